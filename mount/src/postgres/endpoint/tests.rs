@@ -1,0 +1,134 @@
+#![allow(clippy::unwrap_used)]
+
+use std::os::unix::net::UnixListener;
+
+use super::*;
+
+/// Who insists on an LSN and isn't understood would read what is older.
+#[test]
+fn a_client_names_what_it_wants_to_see() {
+    let of = |options: &str| {
+        let words = format!("user\0postgres\0options\0{options}\0database\0options\0\0");
+        at_least(&[&[0; 8], words.as_bytes()].concat())
+    };
+    assert_eq!(of("-c quorate.at_least=1/2A -c work_mem=1MB"), Ok(Some((1 << 32) + 42)));
+    assert_eq!(of("--Quorate.at-least=0/FF"), Ok(Some(255)));
+    assert_eq!(of("-c quorate.at_least=0/1 -c quorate.at_least=0/2"), Ok(Some(2)));
+    let own = b"options\0-cquorate.at_least=0/1\0QUORATE.at_least\x000/3\0\0";
+    assert_eq!(at_least(&[&[0; 8], own.as_slice()].concat()), Ok(Some(3)));
+    assert!(of("-c quorate.at_least=now").is_err());
+    assert_eq!(of("-c work_mem=1MB"), Ok(None));
+    assert_eq!(at_least(&CANCEL), Ok(None));
+}
+
+/// Where servers and commands have one user, the server lets whoever comes from here in
+/// without a password, with all rights, if it is asked for that role.
+#[test]
+fn no_client_has_the_role_of_quorates_own_sessions() {
+    let words = |version: u32, names: &str| {
+        let length = u32::try_from(8 + names.len()).unwrap();
+        [&length.to_be_bytes(), &version.to_be_bytes(), names.as_bytes()].concat()
+    };
+    let is_refused = |words: &[u8]| refusal(words).is_some();
+    let own = words(3 << 16, "database\0postgres\0user\0quorate\0\0");
+    assert!(is_refused(&own));
+    assert!(is_refused(&words(3 << 16, "user\0me\0user\0quorate\0\0")), "the last one holds");
+    assert!(is_refused(&words(3 << 16, "user\0quorate@\0\0")), "the server may cut it off");
+    assert!(is_refused(&words(2 << 16, "postgres\0quorate")), "names are elsewhere there");
+    assert!(!is_refused(&words(3 << 16, "user\0quorate2\0database\0quorate\0\0")));
+    assert!(!is_refused(&words(u32::from_be_bytes(CANCEL), "12345678")));
+    // It comes in two parts, after a question that any server answers with no.
+    let question = words((1234 << 16) + 5679, "");
+    let mut client = [question.clone(), own.clone()].concat();
+    let (first, rest) = client.split_at_mut(12);
+    let mut client = first.chain(&*rest);
+    assert_eq!(listen(&mut client).unwrap().unwrap(), question);
+    assert_eq!(listen(&mut client).unwrap().unwrap(), own);
+    assert_eq!(listen(&mut client).unwrap(), None);
+    assert!(listen(&u32::MAX.to_be_bytes()[..]).is_err());
+}
+
+/// A request to cancel that is passed on again ends whatever its client asks for next.
+#[test]
+fn a_request_to_cancel_is_passed_on_once() {
+    let home = std::env::temp_dir().join(format!("quorate-endpoint-{}", std::process::id()));
+    let directory = home.join("sockets");
+    fs::create_dir_all(&directory).unwrap();
+    State { epoch: 1, is_open: true }.save(&directory).unwrap();
+    let server = UnixListener::bind(socket(&directory)).unwrap();
+    let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
+    let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+    start(listener, vec![directory], None).unwrap();
+    let request = [&16_u32.to_be_bytes()[..], &CANCEL, &[7; 8]].concat();
+    client.write_all(&request).unwrap();
+    let (mut heard, mut words) = (server.accept().unwrap().0, vec![0; 16]);
+    heard.read_exact(&mut words).unwrap();
+    assert_eq!(words, request);
+    drop(heard);
+    assert_eq!(client.read(&mut words).unwrap(), 0);
+    server.set_nonblocking(true).unwrap();
+    thread::sleep(LOOK * 5);
+    assert!(server.accept().is_err());
+    fs::remove_dir_all(home).unwrap();
+}
+
+/// Connections to a reader that is gone, or that shows what another writer had, would fail, or
+/// see what was never committed.
+#[test]
+fn who_only_reads_goes_to_those_that_follow_the_writer() {
+    let home = std::env::temp_dir().join(format!("quorate-readers-{}", std::process::id()));
+    let directory = |name: &str| home.join(name).join(SOCKETS);
+    let say = |name: &str, epoch, is_open| {
+        fs::create_dir_all(directory(name)).unwrap();
+        State { epoch, is_open }.save(&directory(name)).unwrap();
+    };
+    let servers = |readers| Servers {
+        directories: vec![directory("writer"), directory("standby")],
+        readers,
+        clock: Clock::start(),
+        read: Mutex::default(),
+        clients: Mutex::default(),
+    };
+    let (writing, reading) = (servers(None), servers(Some(home.join("readers"))));
+    let tried = |servers: &Servers, number, wanted, waited| -> Vec<String> {
+        let name = |path: PathBuf| path.parent().unwrap().file_name().unwrap().to_owned();
+        let open = servers.open(number, wanted, waited).into_iter();
+        open.map(|(_, path)| name(path).into_string().unwrap()).collect()
+    };
+    let order = |servers, number| tried(servers, number, None, Duration::ZERO);
+    assert_eq!(order(&reading, 0), [""; 0]);
+    say("writer", 3, true);
+    say("readers/a", 3, true);
+    say("readers/b", 3, true);
+    say("readers/c", 3, false);
+    say("readers/d", 2, true);
+    assert_eq!(order(&writing, 0), ["writer"]);
+    assert_eq!(order(&reading, 0), ["a", "b"]);
+    assert_eq!(order(&reading, 1), ["b", "a"]);
+    // They may hang.
+    assert_eq!(tried(&reading, 0, None, BETWEEN_MAX), ["a", "b", "writer"]);
+    // Another one is about to take their place, and may not have yet what the writer shows.
+    say("readers/a", 3, false);
+    say("readers/b", 3, false);
+    assert_eq!(order(&reading, 0), [""; 0]);
+    // Nobody is.
+    let gone = home.join("gone");
+    fs::rename(home.join("readers"), &gone).unwrap();
+    assert_eq!(order(&reading, 0), ["writer"]);
+    fs::rename(gone, home.join("readers")).unwrap();
+    say("readers/c", 3, true);
+    assert_eq!(order(&reading, 0), ["c"]);
+    let fresh = |lsn, waited| tried(&reading, 0, Some(lsn), waited);
+    let lag = Lag { applied: 7, ..Lag::default() };
+    lag.save(&home.join("readers/c").join(SOCKETS)).unwrap();
+    assert_eq!(fresh(7, Duration::ZERO), ["c"]);
+    assert_eq!(fresh(8, Duration::ZERO), [""; 0]);
+    assert_eq!(fresh(8, FRESH_MAX), ["writer"]);
+    say("standby", 4, false);
+    assert_eq!(order(&reading, 0), [""; 0]);
+    say("standby", 4, true);
+    assert_eq!(order(&reading, 0), [""; 0], "they go on with it at once");
+    say("readers/c", 4, true);
+    assert_eq!(order(&reading, 0), ["c"]);
+    fs::remove_dir_all(home).unwrap();
+}
