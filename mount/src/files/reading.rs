@@ -1,0 +1,147 @@
+//! Blocks of files for who reads them: from memory, or else from the volume.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+
+use quorate_core::id::PageId;
+use quorate_node::volume::VolumeError;
+use rustix::io::Errno;
+
+use super::{Files, State, part, patch};
+use crate::cache::Block;
+use crate::layout::{BLOCK_BYTES, ROOT};
+use crate::pages::Pages;
+use crate::tree::Tree;
+
+/// How many blocks are fetched at once for who reads a file from one to the next.
+const AHEAD_BLOCKS: u64 = 128;
+
+/// Blocks by their pages.
+type Blocks = HashMap<PageId, Block>;
+
+/// Returns the block that a page holds.
+fn whole(bytes: &[u8]) -> Block {
+    patch(&[0; BLOCK_BYTES], 0, bytes)
+}
+
+impl<P: Pages> Files<P> {
+    /// Gets the blocks in the pages that `wanted` names, and does `then` under the lock under which
+    /// these were still the right ones. If some aren't in memory, those that `ahead` names are
+    /// fetched with them.
+    pub(super) fn with_blocks<T>(
+        &self,
+        ahead: impl Fn(&Tree) -> Vec<PageId>,
+        wanted: impl Fn(&Tree) -> Result<Vec<PageId>, Errno>,
+        then: impl FnOnce(&mut State, &Blocks) -> Result<T, Errno>,
+    ) -> Result<T, Errno> {
+        let mut state = self.lock();
+        // What was there or read a moment ago; a small cache may have dropped some of it again.
+        let mut known = Blocks::new();
+        loop {
+            let (mut here, mut missing) = (Blocks::new(), Vec::new());
+            for page in wanted(&state.tree)? {
+                match state.cache.get(page).or_else(|| known.get(&page).map(Arc::clone)) {
+                    Some(block) => {
+                        here.insert(page, block);
+                    }
+                    None => missing.push(page),
+                }
+            }
+            if missing.is_empty() {
+                return then(&mut state, &here);
+            }
+            let others = ahead(&state.tree).into_iter();
+            let others = others.filter(|page| !here.contains_key(page) && !missing.contains(page));
+            let others: Vec<PageId> =
+                others.filter(|page| state.cache.get(*page).is_none()).collect();
+            missing.extend(others);
+            here.keys().chain(&missing).for_each(|page| state.cache.start_reading(*page));
+            drop(state);
+            let outcome = self.pages.read(&missing);
+            state = self.lock();
+            here.retain(|page, _| state.cache.end_reading(*page, None));
+            let mut blocks = outcome.as_ref().into_iter().flatten();
+            for page in missing {
+                let block = blocks.next().map(|bytes| whole(bytes));
+                let is_current = state.cache.end_reading(page, block.clone());
+                here.extend(block.filter(|_| is_current).map(|block| (page, block)));
+            }
+            outcome.map_err(|error| {
+                // Of these none passes: whoever asks next hears so at once.
+                if matches!(error, VolumeError::Overtaken { .. } | VolumeError::Closed) {
+                    self.fail(error);
+                }
+                Errno::IO
+            })?;
+            known = here;
+        }
+    }
+
+    /// Reads up to `length` bytes of a file from `offset` on; fewer at its end.
+    ///
+    /// # Errors
+    /// As [`Tree::pages_of`], and `EIO` when the volume can't be read.
+    pub fn read(&self, id: PageId, offset: u64, length: usize) -> Result<Vec<u8>, Errno> {
+        if self.failed().is_some() {
+            // Another writer may have changed what is in memory here.
+            return Err(Errno::IO);
+        }
+        let range = |tree: &Tree| -> Result<(u64, u64, u64), Errno> {
+            let size = tree.show(id)?.attributes.size;
+            let length = size.saturating_sub(offset).min(length as u64);
+            let first = offset / BLOCK_BYTES as u64;
+            let behind = offset.saturating_add(length).div_ceil(BLOCK_BYTES as u64);
+            Ok((length, first, behind.saturating_sub(first)))
+        };
+        let pages = |tree: &Tree| {
+            let (_, first, count) = range(tree)?;
+            tree.pages_of(id, first, count)
+        };
+        let wanted = |tree: &Tree| Ok(pages(tree)?.into_iter().flatten().collect());
+        // Who has read little may have met the block behind another one by chance.
+        let run =
+            if offset == 0 { Some(AHEAD_BLOCKS) } else { self.lock().next.pop(&(id, offset)) };
+        let run = run.unwrap_or_default();
+        let ahead = |tree: &Tree| {
+            let behind = range(tree).map_or(0, |(_, first, count)| first.saturating_add(count));
+            let pages = tree.pages_of(id, behind, run.saturating_mul(4).min(AHEAD_BLOCKS));
+            pages.unwrap_or_default().into_iter().flatten().collect()
+        };
+        self.with_blocks(ahead, wanted, |state, blocks| {
+            let (length, first, count) = range(&state.tree)?;
+            state.next.put((id, offset.saturating_add(length)), run.saturating_add(count));
+            let mut bytes = Vec::with_capacity(usize::try_from(length).unwrap_or_default());
+            for (block, page) in (first..).zip(pages(&state.tree)?) {
+                let (from, to) = part(block, offset, length);
+                match page.and_then(|page| blocks.get(&page)) {
+                    Some(block) => bytes.extend_from_slice(block.get(from..to).unwrap_or_default()),
+                    None => bytes.resize(bytes.len().saturating_add(to.saturating_sub(from)), 0),
+                }
+            }
+            Ok(bytes)
+        })
+    }
+
+    /// Returns how many blocks are kept in memory beside those that aren't durable yet.
+    pub fn cache_blocks(&self) -> u64 {
+        self.lock().cache.blocks()
+    }
+
+    /// Fetches blocks of files, by their paths from the root, for those who read them soon. Those
+    /// that can't be fetched are left out.
+    pub fn prefetch(&self, wanted: &[(String, u64)]) {
+        let page = |tree: &Tree, path: &str, block: u64| {
+            let mut names = path.split('/');
+            let id = names.try_fold(ROOT, |id, name| tree.find(id, name.as_bytes()));
+            let id = id.ok()?;
+            tree.pages_of(id, block, 1).ok()?.into_iter().flatten().next()
+        };
+        let wanted = |tree: &Tree| {
+            let found = wanted.iter().filter_map(|(path, block)| page(tree, path, *block));
+            // Two records may name one page.
+            Ok(found.collect::<BTreeSet<PageId>>().into_iter().collect())
+        };
+        // Whoever needs them and can't have them says so.
+        let _ = self.with_blocks(|_| Vec::new(), wanted, |_, _| Ok(()));
+    }
+}
