@@ -106,9 +106,15 @@ fn authority() -> CertificateParams {
     params
 }
 
+/// Returns a key as strong as the cipher that processes agree on. With P-384, the library's choice,
+/// handshakes were most of what a cluster computes while it starts.
+fn new_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+}
+
 /// Returns a new authority's certificate and its key.
 fn found() -> Result<(String, String), rcgen::Error> {
-    let key = KeyPair::generate()?;
+    let key = new_key()?;
     Ok((authority().self_signed(&key)?.pem(), key.serialize_pem()))
 }
 
@@ -125,7 +131,7 @@ fn certify(
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ClientAuth, ExtendedKeyUsagePurpose::ServerAuth];
     params.use_authority_key_identifier_extension = true;
-    let key = KeyPair::generate()?;
+    let key = new_key()?;
     Ok(params.signed_by(&key, issuer)?.pem() + &key.serialize_pem())
 }
 
