@@ -23,7 +23,7 @@ use crate::pages;
 const CLIENTS_MAX: usize = 16;
 
 /// The most reads under way on one of them: the writer process has others to answer.
-const READS_MAX: usize = 64;
+const READS_MAX: usize = 128;
 
 /// How often the writer hears that the moment is still needed. It waits for ten seconds.
 const RENEW: Duration = Duration::from_millis(500);
@@ -223,9 +223,11 @@ impl Shared {
         let mut left = pages.iter().enumerate();
         let mut read = vec![Vec::new(); pages.len()];
         loop {
-            let room = READS_MAX.saturating_sub(asked.len());
-            for (index, page) in left.by_ref().take(room) {
-                asked.insert(client.read(*page, Consistency::At(self.point))?, index);
+            // Many at a time: one for each answer would wake three processes for each page.
+            if asked.len() <= READS_MAX / 2 {
+                for (index, page) in left.by_ref().take(READS_MAX - asked.len()) {
+                    asked.insert(client.queue_read(*page, Consistency::At(self.point))?, index);
+                }
             }
             if asked.is_empty() {
                 return Ok(read);

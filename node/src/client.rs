@@ -254,6 +254,19 @@ impl Client {
         self.ask(Question::Read { page, consistency }, &[])
     }
 
+    /// Asks for a page with the next request that is sent, or the next [`Client::receive`]: many
+    /// requests in one packet wake the writer once.
+    ///
+    /// # Errors
+    /// [`ClientError`] when the request can't be encoded.
+    pub fn queue_read(
+        &mut self,
+        page: PageId,
+        consistency: Consistency,
+    ) -> Result<Ticket, ClientError> {
+        self.queue(Question::Read { page, consistency }, &[])
+    }
+
     /// Asks for pages to be written as one mini-transaction, at most
     /// [`wire::client::WRITE_PAGES_MAX`] of them.
     ///
@@ -272,13 +285,19 @@ impl Client {
         self.ask(Question::Write { pages: sums }, &bytes)
     }
 
-    /// Sends a request, and returns the ticket that its reply will bear.
-    fn ask(&mut self, question: Question, bytes: &[&[u8]]) -> Result<Ticket, ClientError> {
+    /// Queues a request, and returns the ticket that its reply will bear.
+    fn queue(&mut self, question: Question, bytes: &[&[u8]]) -> Result<Ticket, ClientError> {
         self.last = self.last.saturating_add(1);
         let ticket = Ticket::new(self.last);
         let request = ClientRequest { ticket, question };
         let frame = wire::encode(&Envelope::FromClient(request), bytes)?;
         self.connection.send(Arc::new(frame));
+        Ok(ticket)
+    }
+
+    /// Sends a request, and returns the ticket that its reply will bear.
+    fn ask(&mut self, question: Question, bytes: &[&[u8]]) -> Result<Ticket, ClientError> {
+        let ticket = self.queue(question, bytes)?;
         self.connection.ready(false, true);
         self.connection.flush()?;
         if self.connection.backlog() > 0 {

@@ -79,6 +79,8 @@ fn fetch<P: Pages>(programs: &Programs, data: &Path, files: &Weak<Files<P>>) -> 
         .arg(data.join("pg_wal"))
         .args(["--timeline", of("Latest checkpoint's TimeLineID:")?])
         .args(["--start", of("Latest checkpoint's REDO location:")?])
+        // Without one it looks for the system's time zone anew at each commit.
+        .env("TZ", "UTC0")
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
