@@ -81,6 +81,11 @@ impl Cache {
         }
     }
 
+    /// Returns whether somebody reads a page from the volume, or holds it, without the lock.
+    pub fn is_being_read(&self, page: PageId) -> bool {
+        self.reading.contains_key(&page)
+    }
+
     /// Says that somebody reads a page from the volume, or holds it, without the lock.
     pub fn start_reading(&mut self, page: PageId) {
         let (readers, _) = self.reading.entry(page).or_default();

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 
 use lru::LruCache;
 use quorate_core::id::PageId;
@@ -73,6 +73,8 @@ pub struct Files<P: Pages> {
     pages: P,
     journal: Arc<Journal<P::Commit>>,
     state: Mutex<State>,
+    /// Says that somebody has got pages from the volume, or never will.
+    fetched: Condvar,
     syncs: Syncs,
 }
 
@@ -149,7 +151,7 @@ impl<P: Pages> Files<P> {
             batch: BTreeMap::new(),
             next: LruCache::new(READERS_MAX),
         });
-        Ok(Self { pages, journal, state, syncs })
+        Ok(Self { pages, journal, state, fetched: Condvar::new(), syncs })
     }
 
     /// Returns the volume's pages.

@@ -1,7 +1,8 @@
 //! Blocks of files for who reads them: from memory, or else from the volume.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
 
 use quorate_core::id::PageId;
 use quorate_node::volume::VolumeError;
@@ -16,12 +17,15 @@ use crate::tree::Tree;
 /// How many blocks are fetched at once for who reads a file from one to the next.
 const AHEAD_BLOCKS: u64 = 128;
 
+/// How long somebody waits for a block that another one fetches, before he fetches it, too.
+const SHARED_MAX: Duration = Duration::from_secs(1);
+
 /// Blocks by their pages.
 type Blocks = HashMap<PageId, Block>;
 
 /// Returns the block that a page holds.
 fn whole(bytes: &[u8]) -> Block {
-    patch(&[0; BLOCK_BYTES], 0, bytes)
+    if bytes.len() == BLOCK_BYTES { Block::from(bytes) } else { patch(&[0; BLOCK_BYTES], 0, bytes) }
 }
 
 impl<P: Pages> Files<P> {
@@ -37,6 +41,7 @@ impl<P: Pages> Files<P> {
         let mut state = self.lock();
         // What was there or read a moment ago; a small cache may have dropped some of it again.
         let mut known = Blocks::new();
+        let mut is_first = true;
         loop {
             let (mut here, mut missing) = (Blocks::new(), Vec::new());
             for page in wanted(&state.tree)? {
@@ -50,22 +55,33 @@ impl<P: Pages> Files<P> {
             if missing.is_empty() {
                 return then(&mut state, &here);
             }
-            let others = ahead(&state.tree).into_iter();
-            let others = others.filter(|page| !here.contains_key(page) && !missing.contains(page));
-            let others: Vec<PageId> =
-                others.filter(|page| state.cache.get(*page).is_none()).collect();
+            // A recovery and who fetches for it want the same blocks at the same time. Only at
+            // first: nothing is `known` then that could get old meanwhile.
+            let are_coming =
+                |state: &mut State| missing.iter().all(|page| state.cache.is_being_read(*page));
+            if std::mem::take(&mut is_first) && are_coming(&mut state) {
+                let waited = self.fetched.wait_timeout_while(state, SHARED_MAX, are_coming);
+                (state, _) = waited.unwrap_or_else(PoisonError::into_inner);
+                continue;
+            }
+            let mut others = ahead(&state.tree);
+            others.retain(|page| !here.contains_key(page) && !missing.contains(page));
+            others.retain(|it| !state.cache.is_being_read(*it) && state.cache.get(*it).is_none());
             missing.extend(others);
             here.keys().chain(&missing).for_each(|page| state.cache.start_reading(*page));
             drop(state);
-            let outcome = self.pages.read(&missing);
+            // Memory for them is taken without the lock, too.
+            let outcome: Result<Vec<Block>, VolumeError> =
+                self.pages.read(&missing).map(|all| all.into_iter().map(|it| whole(&it)).collect());
             state = self.lock();
             here.retain(|page, _| state.cache.end_reading(*page, None));
             let mut blocks = outcome.as_ref().into_iter().flatten();
             for page in missing {
-                let block = blocks.next().map(|bytes| whole(bytes));
+                let block = blocks.next().map(Arc::clone);
                 let is_current = state.cache.end_reading(page, block.clone());
                 here.extend(block.filter(|_| is_current).map(|block| (page, block)));
             }
+            self.fetched.notify_all();
             outcome.map_err(|error| {
                 // Of these none passes: whoever asks next hears so at once.
                 if matches!(error, VolumeError::Overtaken { .. } | VolumeError::Closed) {
