@@ -6,6 +6,7 @@ use std::io::{BufRead, BufReader, ErrorKind, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::commands::{Process, Up, directory, refusal, signal, succeed, text, wait_until};
 
@@ -120,7 +121,8 @@ fn files_outlive_the_process_that_has_them_mounted() {
     let mut mounted = Mounted::new(&up, &at);
     use_it(&at);
     let listed = |at: &Path| -> Vec<String> {
-        let shown = Command::new("ls").args(["-lRn", "--time-style=+%s"]).arg(at).output().unwrap();
+        let shown =
+            Command::new("ls").args(["-lRn", "--time-style=+%s.%N"]).arg(at).output().unwrap();
         String::from_utf8(shown.stdout).unwrap().lines().map(str::to_string).collect()
     };
     let is_same = |before: &[String]| {
@@ -197,6 +199,39 @@ fn files_outlive_the_process_that_has_them_mounted() {
     up.down();
 }
 
+/// PostgreSQL logs no full pages here, so nothing could mend one that is half old and half new.
+/// Through its cache the kernel would pass some writes on in two parts.
+#[test]
+fn a_kill_leaves_no_write_in_part() {
+    /// Parts of three blocks.
+    const BYTES: usize = 2 * 8192;
+    const OFFSET: u64 = 3200;
+    if !can_mount() {
+        return;
+    }
+    let up = Up::start_with_standby(&directory("mount-torn"));
+    let at = directory("torn");
+    let mut mounted = Mounted::new(&up, &at);
+    for _ in 0..10 {
+        let file = fs::File::create(at.join("file")).unwrap();
+        let write = |count: u64| file.write_all_at(&count.to_le_bytes().repeat(BYTES / 8), OFFSET);
+        write(1).and_then(|()| file.sync_all()).unwrap();
+        let count = AtomicU64::new(2);
+        std::thread::scope(|scope| {
+            scope.spawn(|| while write(count.fetch_add(1, Ordering::Relaxed)).is_ok() {});
+            wait_until("it writes", || count.load(Ordering::Relaxed) > 300);
+            mounted.process.0.kill().unwrap();
+        });
+        mounted.process.0.wait().unwrap();
+        mounted = Mounted::new(&up, &at);
+        let mut found = vec![0; BYTES];
+        fs::File::open(at.join("file")).unwrap().read_exact_at(&mut found, OFFSET).unwrap();
+        assert!(found[..8] != [0; 8] && found == found[..8].repeat(BYTES / 8), "it is torn");
+    }
+    mounted.unmount();
+    up.down();
+}
+
 /// A mount that hides files, or that writes over pages which somebody else has written, loses them.
 #[test]
 fn nothing_is_mounted_over_what_is_there() {
@@ -214,6 +249,13 @@ fn nothing_is_mounted_over_what_is_there() {
     let before = epoch();
     let said = refusal(&["mount", "/proc/nowhere", "--dir", &home]);
     assert!(said.contains("Give another directory"), "{said}");
+    // The files of another volume.
+    let (other, taken) = (Up::start(&directory("mount-other")), directory("taken"));
+    let mounted = Mounted::new(&other, &taken);
+    let said = refusal(&["mount", text(&taken), "--dir", &home]);
+    assert!(said.contains("is mounted there. Unmount it"), "{said}");
+    mounted.unmount();
+    other.down();
     assert_eq!(epoch(), before);
     if rustix::process::geteuid().is_root() {
         // As on a machine whose kernel has no module of that name.
@@ -225,6 +267,19 @@ fn nothing_is_mounted_over_what_is_there() {
         assert!(said.contains("It takes the kernel's `fuse` module"), "{said}");
     }
     up.down();
+
+    if rustix::process::geteuid().is_root() {
+        // As a user who may not open the device.
+        let closed = "mount -t tmpfs none /dev && install -m 0 /proc/version /dev/fuse && \
+                      exec setpriv --bounding-set=-all --inh-caps=-all \"$@\"";
+        let up = Up::start(&directory("mount-closed"));
+        let mut command = Command::new("unshare");
+        command.args(["--mount", "sh", "-c", closed, "sh", env!("CARGO_BIN_EXE_quorate")]);
+        command.args(["mount", text(&directory("nowhere")), "--dir", text(&up.directory)]);
+        let said = String::from_utf8(command.output().unwrap().stderr).unwrap();
+        assert!(said.contains("Permission denied") && said.contains("`fuse3`"), "{said}");
+        up.down();
+    }
 
     let up = Up::start(&directory("mount-pages"));
     let home = text(&up.directory).to_string();

@@ -352,7 +352,8 @@ impl Tree {
         let inode = self.get(id)?;
         let mut attributes = inode.attributes;
         if let Some(directory) = &inode.directory {
-            attributes.links = directory.directories.saturating_add(2);
+            let links = directory.directories.saturating_add(2);
+            attributes.links = if inode.is_removed { 0 } else { links };
             attributes.size = inode.blocks.count().saturating_mul(layout::BLOCK_BYTES as u64);
         }
         Ok(Shown { inode: id, kind: inode.kind, attributes, blocks: inode.blocks.count() })

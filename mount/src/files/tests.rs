@@ -32,6 +32,8 @@ struct Log {
     grown: u64,
     /// How many pages were asked for each time.
     reads: Vec<usize>,
+    /// How long a read takes.
+    latency: std::time::Duration,
 }
 
 #[derive(Debug)]
@@ -113,6 +115,8 @@ impl Pages for Memory {
     }
 
     fn read(&self, pages: &[PageId]) -> Result<Vec<Vec<u8>>, VolumeError> {
+        let latency = self.log().latency;
+        std::thread::sleep(latency);
         let mut log = self.log();
         log.reads.push(pages.len());
         let of_page = |page: &PageId| {
@@ -554,6 +558,26 @@ fn who_reads_a_file_from_block_to_block_gets_many_at_once() {
     assert!(reads.into_iter().sum::<usize>() as u64 <= 2 * BLOCKS);
 }
 
+/// A server that recovers and who fetches for it read its log side by side, which is the dearest
+/// part of a volume to read.
+#[test]
+fn a_block_that_several_want_is_fetched_once() {
+    let pages = Memory::default();
+    let open = || Files::open(pages.clone(), 1 << 20, Syncs::All, Ownership::default()).unwrap();
+    let new = New { kind: Kind::File, mode: 0, owner: Ownership::default(), target: &[] };
+    let inode = open().create(ROOT, b"log", new).unwrap().inode;
+    open().write(inode, 0, &[1; 3 * BLOCK_BYTES]).unwrap();
+    let files = open();
+    pages.log().reads.clear();
+    pages.log().latency = std::time::Duration::from_millis(50);
+    std::thread::scope(|scope| {
+        for _ in 0..4 {
+            scope.spawn(|| assert_eq!(files.read(inode, 0, 9), Ok(vec![1; 9])));
+        }
+    });
+    assert_eq!(pages.log().reads, [3]);
+}
+
 /// A volume that is full must say so, and go on once something is removed.
 #[test]
 fn a_full_volume_takes_what_it_has_room_for() {
@@ -578,4 +602,25 @@ fn a_full_volume_takes_what_it_has_room_for() {
     files.resize(inode, size / 2).unwrap();
     files.create(ROOT, b"more", new).unwrap();
     assert_eq!(files.read(inode, 0, usize::MAX).unwrap(), vec![1; (size / 2) as usize]);
+}
+
+/// Programs that copy what has changed go by these times, and would miss a name after a crash.
+#[test]
+fn times_are_written_with_the_names_that_change_them() {
+    let open = |memory| Files::open(memory, 0, Syncs::All, Ownership::default()).unwrap();
+    let files = open(Memory::default());
+    let after_a_crash = |inodes: &[PageId]| {
+        let found = open(Memory::with(files.pages().log().writes.clone()));
+        inodes.iter().for_each(|inode| assert_eq!(found.show(*inode), files.show(*inode)));
+    };
+    let new = |kind| New { kind, mode: 0, owner: Ownership::default(), target: &[] };
+    let inner = files.create(ROOT, b"inner", new(Kind::Directory)).unwrap().inode;
+    let file = files.create(ROOT, b"file", new(Kind::File)).unwrap().inode;
+    files.create(inner, b"old", new(Kind::File)).unwrap();
+    after_a_crash(&[ROOT, inner, file]);
+    let (from, to) = ((ROOT, &b"file"[..]), (inner, &b"old"[..]));
+    files.change(|tree, now, changes| tree.rename(from, to, false, now, changes)).unwrap();
+    after_a_crash(&[ROOT, inner, file]);
+    files.change(|tree, now, changes| tree.unlink(inner, b"old", now, changes)).unwrap();
+    after_a_crash(&[ROOT, inner]);
 }

@@ -235,7 +235,7 @@ impl Tree {
             self.remove_name(parent, name, now, changes);
             let block = self.directory_mut(new_parent)?.point(new_name, id);
             self.save_entries(new_parent, block, changes);
-            self.touch(new_parent, now);
+            self.touch(new_parent, now, changes);
             self.lose_name(replaced, now, changes);
             self.count_directories(new_parent, is_directory, -1);
         } else {
@@ -248,10 +248,10 @@ impl Tree {
         let inode = self.get_mut(id)?;
         inode.home = new_parent;
         inode.attributes.times.changed = now;
-        inode.is_stale = true;
         if let Some(directory) = &mut inode.directory {
             directory.parent = new_parent;
         }
+        self.save(id, changes);
         Ok(())
     }
 
@@ -291,14 +291,14 @@ impl Tree {
     ) -> Result<(), Errno> {
         let block = self.directory_mut(parent)?.add(name, id);
         self.save_entries(parent, Some(block), changes);
-        self.touch(parent, now);
+        self.touch(parent, now, changes);
         Ok(())
     }
 
     fn remove_name(&mut self, parent: PageId, name: &[u8], now: Time, changes: &mut Changes) {
         let block = self.directory_mut(parent).ok().and_then(|directory| directory.remove(name));
         self.save_entries(parent, block, changes);
-        self.touch(parent, now);
+        self.touch(parent, now, changes);
     }
 
     fn save_entries(&self, id: PageId, block: Option<usize>, changes: &mut Changes) {
@@ -312,12 +312,12 @@ impl Tree {
         }
     }
 
-    fn touch(&mut self, id: PageId, now: Time) {
+    fn touch(&mut self, id: PageId, now: Time, changes: &mut Changes) {
         if let Ok(inode) = self.get_mut(id) {
             inode.attributes.times.modified = now;
             inode.attributes.times.changed = now;
-            inode.is_stale = true;
         }
+        self.save(id, changes);
     }
 
     /// Counts that a name of an inode is gone; with the last, so is the inode once nobody has it
