@@ -412,10 +412,9 @@ fn begins_tls(mut hurried: Hurried<'_>, server: SocketAddr) -> io::Result<bool> 
 
 /// Returns what a client hears who says without TLS who it is.
 fn refusal() -> Vec<u8> {
-    let fields = "SFATAL\0VFATAL\0C28000\0Mclients on other machines connect by TLS alone: ask for \
-                  it with sslmode=require, or verify-full\0\0";
-    let length = u32::try_from(fields.len() + 4).unwrap_or_default();
-    [b"E", &length.to_be_bytes()[..], fields.as_bytes()].concat()
+    let why = "clients on other machines connect by TLS alone: ask for it with sslmode=require, or \
+               verify-full";
+    endpoint::rejection(("28000", why))
 }
 
 /// Returns what a call came to that may have nothing to do yet.

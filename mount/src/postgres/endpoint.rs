@@ -3,7 +3,8 @@
 //! A connection goes to the server that takes connections now; while there is none, as during a
 //! failover, it waits instead of being refused. Those who only read go to the servers that follow
 //! that one, each to the next, and to itself if there are none. Bytes are passed on as they are:
-//! TLS, passwords and requests to cancel are between client and server.
+//! passwords and requests to cancel are between client and server. A server takes each client for
+//! one of its own machine, and of this process's user: so nobody gets in whom it asks for nothing.
 //!
 //! One who only reads may name an LSN of PostgreSQL's log, with the setting [`AT_LEAST`] in the
 //! `options` of its connection: it gets a server that has applied all up to there.
@@ -26,7 +27,7 @@ use super::relay::Relay;
 use super::state::kept_since;
 use super::{State, socket};
 
-/// How long a connection waits for a server.
+/// How long a connection waits for a server, and for the first words of its client.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// How often it looks for one.
@@ -35,7 +36,7 @@ const LOOK: Duration = Duration::from_millis(20);
 /// The most connections at once.
 const CONNECTIONS_MAX: usize = 1000;
 
-/// The most bytes of a client's first words, as with PostgreSQL, and of their answer.
+/// The most bytes of a client's first words, as with PostgreSQL.
 const WORDS_MAX: usize = 10_000;
 
 /// The first version of the protocol in which first words are names and values.
@@ -44,15 +45,30 @@ const NAMES_SINCE: u16 = 3;
 /// What a request to cancel has after its length. No answer comes to it.
 const CANCEL: [u8; 4] = 80_877_102_u32.to_be_bytes();
 
-/// The SQLSTATE of a server that starts, recovers or ends, as it is in its answer.
-const NOT_NOW: &[u8] = b"C57P03\0";
+/// What a question for encryption has after its length. The answer is one byte.
+const QUESTION: [u8; 2] = 1234_u16.to_be_bytes();
+
+/// What a server says when it lets a client in: `AuthenticationOk`.
+const ADMITTED: &[u8] = b"R\0\0\0\x08\0\0\0\0";
+
+/// How the SQLSTATEs begin of a server that starts, recovers or ends (PostgreSQL's manual,
+/// appendix A).
+const NOT_NOW: &[u8] = b"57P";
+
+/// How those begin of one that can't read its files: errors of the system, and internal ones.
+const BROKEN: [&[u8]; 2] = [b"58", b"XX"];
+
+/// How long a client isn't told that. A server whose writer process was killed has ended by then.
+const BROKEN_MAX: Duration = Duration::from_secs(2);
 
 /// How often it looks whether another server has the database.
 const WATCH: Duration = Duration::from_millis(100);
 
-/// How long one that only reads may take to answer before the next one is asked. That one may take
-/// twice as long, and so on: where all are slow, more connections would make them slower.
+/// How long one that only reads may take to answer before the next one is asked.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
+
+/// How long it is then the last to be asked: it is frozen, or more clients would make it slower.
+const SILENT_MAX: Duration = Duration::from_secs(10);
 
 /// How long clients wait for a server that only reads when another one takes its place, or another
 /// one writes. What that shows meanwhile, those that only read may not have yet.
@@ -76,6 +92,8 @@ struct Servers {
     clock: Clock,
     /// When there last was one that only reads.
     read: Mutex<Option<Moment>>,
+    /// Those of them that didn't answer, and when that was.
+    silent: Mutex<HashMap<PathBuf, Moment>>,
     clients: Mutex<Clients>,
 }
 
@@ -109,8 +127,8 @@ pub fn start(
     readers: Option<PathBuf>,
 ) -> io::Result<()> {
     let clients = Mutex::new(HashMap::new());
-    let (clock, read) = (Clock::start(), Mutex::new(None));
-    let servers = Arc::new(Servers { directories, readers, clock, read, clients });
+    let (clock, read, silent) = (Clock::start(), Mutex::default(), Mutex::default());
+    let servers = Arc::new(Servers { directories, readers, clock, read, silent, clients });
     let relay = Arc::new(Relay::start()?);
     let watching = Arc::clone(&servers);
     thread::Builder::new().name("watch".into()).spawn(move || watching.watch())?;
@@ -124,6 +142,7 @@ pub fn start(
             };
             let mut clients = servers.clients();
             if clients.len() >= CONNECTIONS_MAX {
+                let _ = (&known).write_all(&rejection(("53300", "too many clients already")));
                 continue;
             }
             clients.insert(number, (None, known));
@@ -203,8 +222,31 @@ fn refusal(words: &[u8]) -> Option<(&'static str, &'static str)> {
     at_least(words).err().map(|why| ("22023", why))
 }
 
-/// Returns what a server says to a client that it turns away.
-fn rejection((state, why): (&str, &str)) -> Vec<u8> {
+/// Returns the message in a server's `answer` that asks a client who it is, lets it in or turns it
+/// away; `None` until all of that has come.
+fn verdict(mut answer: &[u8]) -> Option<&[u8]> {
+    loop {
+        let (kind, rest) = answer.split_first()?;
+        let length = usize::try_from(u32::from_be_bytes(*rest.first_chunk()?)).ok()?;
+        let (message, others) = answer.split_at_checked(length.checked_add(1)?)?;
+        if matches!(kind, b'E' | b'R') {
+            return Some(message);
+        }
+        answer = others;
+    }
+}
+
+/// Returns the SQLSTATE of an `answer` that is an error; of others, nothing.
+fn sqlstate(answer: &[u8]) -> &[u8] {
+    let Some([b'E', _, _, _, _, fields @ ..]) = verdict(answer) else { return &[] };
+    let mut fields = fields.split(|byte| *byte == 0).take_while(|field| !field.is_empty());
+    fields.find_map(|field| field.strip_prefix(b"C")).unwrap_or_default()
+}
+
+/// Returns what a server says to a client that it turns away: an `ErrorResponse` of PostgreSQL's
+/// protocol, with this SQLSTATE and these words.
+#[must_use]
+pub fn rejection((state, why): (&str, &str)) -> Vec<u8> {
     let fields = format!("SFATAL\0VFATAL\0C{state}\0M{why}\0\0");
     let length = u32::try_from(fields.len().saturating_add(4)).unwrap_or_default();
     [b"E", &length.to_be_bytes()[..], fields.as_bytes()].concat()
@@ -213,6 +255,13 @@ fn rejection((state, why): (&str, &str)) -> Vec<u8> {
 impl Servers {
     fn clients(&self) -> MutexGuard<'_, Clients> {
         self.clients.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns those that only read and have lately let a client wait in vain.
+    fn silent(&self) -> MutexGuard<'_, HashMap<PathBuf, Moment>> {
+        let mut silent = self.silent.lock().unwrap_or_else(PoisonError::into_inner);
+        silent.retain(|_, since| self.clock.now().since(*since) < SILENT_MAX);
+        silent
     }
 
     /// Returns the server that has the database.
@@ -238,8 +287,7 @@ impl Servers {
         open.retain(|(state, _)| state.is_open && state.epoch == last.0.epoch);
         let now = self.clock.now();
         let mut read = self.read.lock().unwrap_or_else(PoisonError::into_inner);
-        let has_readers = !open.is_empty();
-        if has_readers {
+        if !open.is_empty() {
             *read = Some(now);
         } else if is_expected && read.is_some_and(|at| now.since(at) < BETWEEN_MAX) {
             return open;
@@ -248,13 +296,16 @@ impl Servers {
         open.sort();
         let turn = number.checked_rem(open.len() as u64).unwrap_or_default();
         open.rotate_left(usize::try_from(turn).unwrap_or_default());
+        let silent = self.silent().clone();
+        let has_readers = open.iter().any(|(_, it)| !silent.contains_key(it));
+        open.sort_by_key(|(_, it)| silent.contains_key(it));
         let mut patience = BETWEEN_MAX;
         if let Some(lsn) = wanted {
             patience = FRESH_MAX;
             open.retain(|(_, it)| Lag::load(it).is_some_and(|lag| lag.applied >= lsn));
         }
-        if !has_readers || waited >= patience {
-            open.extend(Some(last).filter(|(state, _)| state.is_open));
+        if last.0.is_open && (!has_readers || waited >= patience) {
+            open.insert(0, last);
         }
         open
     }
@@ -295,6 +346,7 @@ impl Servers {
     /// that wants none.
     fn serve(&self, number: u64, mut client: &TcpStream) -> io::Result<Option<UnixStream>> {
         client.set_nodelay(true)?;
+        client.set_read_timeout(Some(WAIT_MAX))?;
         let mut words = Vec::new();
         let (found, server) = loop {
             let Some(more) = listen(client)? else { return Ok(None) };
@@ -307,7 +359,17 @@ impl Servers {
                 return Ok(None);
             }
             words.push(more);
-            let (found, server, answer) = self.introduce(number, &words)?;
+            let Some((found, server, answer)) = self.introduce(number, &words) else {
+                let why = "no server has answered for a minute: `quorate pg status` says why";
+                client.write_all(&rejection(("57P03", why)))?;
+                return Ok(None);
+            };
+            if verdict(&answer) == Some(ADMITTED) {
+                let why = "nobody connects here without a password: all clients count as `local` \
+                           in pg_hba.conf, so give this one another method than trust or peer";
+                client.write_all(&rejection(("28000", why)))?;
+                return Ok(None);
+            }
             client.write_all(&answer)?;
             // A client that asks for TLS, and hears no, says only then who it is.
             if answer != b"N" {
@@ -322,12 +384,17 @@ impl Servers {
 
     /// Passes a request to cancel on, once: again, it would end what its client asks for next.
     fn cancel(&self, words: &[u8]) {
-        // Only the one that it is meant for knows the secret in it.
-        for (_, directory) in self.open(0, None, Duration::MAX) {
-            if let Ok(mut server) = UnixStream::connect(socket(&directory))
-                && server.write_all(words).is_ok()
-            {
-                // It is done when the server hangs up.
+        // Only the one that it is meant for knows the secret in it; that one may take no new
+        // clients any more.
+        let tell = |(_, directory): (State, PathBuf)| {
+            let mut server = UnixStream::connect(socket(&directory)).ok()?;
+            server.write_all(words).ok().map(|()| server)
+        };
+        let told: Vec<_> = self.last().into_iter().chain(self.reading()).filter_map(tell).collect();
+        let until = self.clock.now().after(ANSWER_MAX);
+        for mut server in told {
+            // It is done when the server hangs up, which a frozen one never does.
+            if server.set_read_timeout(Some(until.since(self.clock.now()).max(LOOK))).is_ok() {
                 let _ = server.read_to_end(&mut Vec::new());
             }
         }
@@ -335,24 +402,33 @@ impl Servers {
 
     /// Says a client's first words to the server that takes connections, and returns its answer to
     /// the last of them. One that ends before it answers, or is about to, was the wrong one.
-    fn introduce(&self, number: u64, words: &[Vec<u8>]) -> io::Result<Introduced> {
+    fn introduce(&self, number: u64, words: &[Vec<u8>]) -> Option<Introduced> {
         let start = self.clock.now();
         let wanted = words.last().and_then(|words| at_least(words).ok()?);
-        let mut patience = ANSWER_MAX;
         loop {
             let waited = self.clock.now().since(start);
             for (state, directory) in self.open(number, wanted, waited) {
                 let Ok(mut server) = UnixStream::connect(socket(&directory)) else { continue };
+                let writes = self.directories.contains(&directory);
+                let patience = if writes { WAIT_MAX } else { ANSWER_MAX };
                 let asked = self.clock.now();
-                if let Some(answer) = self.converse(&mut server, state.epoch, words, patience) {
-                    return Ok(((state, directory), server, answer));
-                }
-                if self.clock.now().since(asked) > patience {
-                    patience = patience.saturating_mul(2);
+                let Some(answer) = self.converse(&mut server, state.epoch, words, patience) else {
+                    if !writes && self.clock.now().since(asked) > patience {
+                        self.silent().insert(directory, self.clock.now());
+                        // Meanwhile others may have found more that are.
+                        break;
+                    }
+                    continue;
+                };
+                let said = sqlstate(&answer);
+                let is_broken = BROKEN.iter().any(|class| said.starts_with(class));
+                let is_ending = said.starts_with(NOT_NOW) || (is_broken && waited < BROKEN_MAX);
+                if !is_ending {
+                    return Some(((state, directory), server, answer));
                 }
             }
-            if waited > WAIT_MAX {
-                return Err(io::ErrorKind::TimedOut.into());
+            if self.clock.now().since(start) > WAIT_MAX {
+                return None;
             }
             thread::sleep(LOOK);
         }
@@ -369,25 +445,33 @@ impl Servers {
         let mut answer = None;
         for words in words {
             server.write_all(words).ok()?;
-            answer = Some(self.answer(server, epoch, patience)?);
+            answer = Some(self.answer(server, words, epoch, patience)?);
         }
         answer
     }
 
-    /// Returns what a server answers next, `None` if it doesn't before another one has the
-    /// database, or one that only reads doesn't within `patience`.
-    fn answer(&self, server: &mut UnixStream, epoch: u64, patience: Duration) -> Option<Vec<u8>> {
+    /// Returns what a server answers to `words`, `None` if it doesn't before another one has the
+    /// database, or within `patience`.
+    fn answer(
+        &self,
+        server: &mut UnixStream,
+        words: &[u8],
+        epoch: u64,
+        patience: Duration,
+    ) -> Option<Vec<u8>> {
         server.set_read_timeout(Some(WATCH)).ok()?;
-        let mut answer = vec![0; WORDS_MAX];
+        let is_question = words.get(4..6) == Some(&QUESTION);
+        let (mut answer, mut more) = (Vec::new(), vec![0; WORDS_MAX]);
         let start = self.clock.now();
         loop {
-            match server.read(&mut answer) {
+            match server.read(&mut more) {
                 Ok(0) => return None,
                 Ok(length) => {
-                    answer.truncate(length);
-                    let is_refusal = answer.windows(NOT_NOW.len()).any(|part| part == NOT_NOW);
-                    server.set_read_timeout(None).ok()?;
-                    return (!is_refusal).then_some(answer);
+                    answer.extend_from_slice(more.get(..length)?);
+                    if (is_question && answer == b"N") || verdict(&answer).is_some() {
+                        server.set_read_timeout(None).ok()?;
+                        return Some(answer);
+                    }
                 }
                 Err(error)
                     if matches!(
@@ -399,7 +483,7 @@ impl Servers {
                 {
                     let is_late = self.clock.now().since(start) > patience;
                     let is_over = self.last().is_some_and(|(state, _)| state.epoch > epoch);
-                    if is_over || (is_late && self.readers.is_some()) {
+                    if is_over || is_late {
                         return None;
                     }
                 }

@@ -87,6 +87,7 @@ fn who_only_reads_goes_to_those_that_follow_the_writer() {
         readers,
         clock: Clock::start(),
         read: Mutex::default(),
+        silent: Mutex::default(),
         clients: Mutex::default(),
     };
     let (writing, reading) = (servers(None), servers(Some(home.join("readers"))));
@@ -106,7 +107,7 @@ fn who_only_reads_goes_to_those_that_follow_the_writer() {
     assert_eq!(order(&reading, 0), ["a", "b"]);
     assert_eq!(order(&reading, 1), ["b", "a"]);
     // They may hang.
-    assert_eq!(tried(&reading, 0, None, BETWEEN_MAX), ["a", "b", "writer"]);
+    assert_eq!(tried(&reading, 0, None, BETWEEN_MAX), ["writer", "a", "b"]);
     // Another one is about to take their place, and may not have yet what the writer shows.
     say("readers/a", 3, false);
     say("readers/b", 3, false);
@@ -131,4 +132,120 @@ fn who_only_reads_goes_to_those_that_follow_the_writer() {
     say("readers/c", 4, true);
     assert_eq!(order(&reading, 0), ["c"]);
     fs::remove_dir_all(home).unwrap();
+}
+
+/// What a server answers that asks a client for its password.
+const WELCOME: &[u8] = b"R\0\0\0\x08\0\0\0\x03";
+
+/// An endpoint for those who only read, before servers that a test plays.
+struct Stage {
+    home: PathBuf,
+    address: std::net::SocketAddr,
+}
+
+impl Stage {
+    fn new(name: &str) -> Self {
+        let home = std::env::temp_dir().join(format!("quorate-{name}-{}", std::process::id()));
+        let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
+        let address = listener.local_addr().unwrap();
+        let writers = vec![home.join("writer").join(SOCKETS)];
+        start(listener, writers, Some(home.join("readers"))).unwrap();
+        Self { home, address }
+    }
+
+    /// Returns a server that answers nobody by itself, as one that is frozen.
+    fn server(&self, name: &str, is_open: bool) -> UnixListener {
+        let directory = self.home.join(name).join(SOCKETS);
+        fs::create_dir_all(&directory).unwrap();
+        State { epoch: 1, is_open }.save(&directory).unwrap();
+        UnixListener::bind(socket(&directory)).unwrap()
+    }
+
+    /// Starts the server that writes, which has one of `answers` for each connection.
+    fn answer(&self, answers: impl Iterator<Item = Vec<u8>> + Send + 'static) {
+        let server = self.server("writer", true);
+        thread::spawn(move || {
+            for (answer, mut client) in answers.zip(server.incoming().flatten()) {
+                listen(&client).unwrap();
+                client.write_all(&answer).unwrap();
+            }
+        });
+    }
+
+    /// Returns all that a client hears who says `words`.
+    fn say(&self, words: &[u8]) -> Vec<u8> {
+        let mut client = TcpStream::connect(self.address).unwrap();
+        client.set_read_timeout(Some(WAIT_MAX / 2)).unwrap();
+        let length = u32::try_from(4 + words.len()).unwrap().to_be_bytes();
+        client.write_all(&[&length, words].concat()).unwrap();
+        let mut heard = Vec::new();
+        client.read_to_end(&mut heard).unwrap();
+        heard
+    }
+
+    fn connect(&self) -> Vec<u8> {
+        self.say(b"\0\x03\0\0user\0me\0\0")
+    }
+}
+
+impl Drop for Stage {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.home);
+    }
+}
+
+/// Returns how many have connected to `server` since it was last looked at.
+fn callers(server: &UnixListener) -> usize {
+    server.set_nonblocking(true).unwrap();
+    server.incoming().take_while(Result::is_ok).count()
+}
+
+/// A server whose writer process was killed says that its files can't be read, and then ends. Who
+/// is just connecting would take a failover for damage.
+#[test]
+fn the_last_words_of_a_server_are_kept_from_new_clients() {
+    let unread = rejection(("XX000", "could not open file: Transport endpoint is not connected"));
+    let ending = rejection(("57P01", "terminating connection due to administrator command"));
+    let unknown = rejection(("28000", "no pg_hba.conf entry"));
+    let stage = Stage::new("last-words");
+    let first = [unread.clone(), ending, WELCOME.to_vec(), unknown.clone()];
+    stage.answer(first.into_iter().chain(std::iter::repeat(unread.clone())));
+    assert_eq!(stage.connect(), WELCOME);
+    assert_eq!(stage.connect(), unknown, "this is about the client");
+    assert_eq!(stage.connect(), unread, "a server that stays and says so is damaged");
+}
+
+/// Each client would wait for each frozen reader, again and again, while the database is well.
+#[test]
+fn a_reader_that_does_not_answer_is_passed_over() {
+    let stage = Stage::new("frozen");
+    let frozen = stage.server("readers/a", true);
+    stage.answer(std::iter::repeat(WELCOME.to_vec()));
+    assert_eq!(stage.connect(), WELCOME);
+    assert_eq!(callers(&frozen), 1);
+    assert_eq!(stage.connect(), WELCOME);
+    assert_eq!(callers(&frozen), 0);
+}
+
+/// Ctrl-C would do nothing for clients of a reader whose place another one has taken, nor for any
+/// while some reader is frozen.
+#[test]
+fn a_request_to_cancel_reaches_all_that_may_have_clients() {
+    let stage = Stage::new("cancel");
+    let servers = [("readers/a", true), ("readers/b", false), ("writer", true)];
+    let servers = servers.map(|(name, is_open)| stage.server(name, is_open));
+    assert_eq!(stage.say(&[&CANCEL[..], &[7; 8]].concat()), b"");
+    assert_eq!(servers.each_ref().map(callers), [1; 3]);
+}
+
+/// A client can make a server say much before it says whether it wants a password.
+#[test]
+fn nobody_is_let_in_unasked_whatever_the_server_says_first() {
+    let negotiation = [&b"v"[..], &12_004_u32.to_be_bytes(), &[b'x'; 12_000]].concat();
+    let asked = [&negotiation, WELCOME].concat();
+    let unasked = [&negotiation[..], b"R\0\0\0\x08\0\0\0\0"].concat();
+    let stage = Stage::new("unasked");
+    stage.answer([unasked, asked.clone()].into_iter());
+    assert!(String::from_utf8_lossy(&stage.connect()).contains("without a password"));
+    assert!(stage.connect() == asked);
 }
