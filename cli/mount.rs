@@ -54,8 +54,8 @@ enum Fsync {
     /// Until everything that was written before is durable
     #[default]
     All,
-    /// The same, but only for PostgreSQL's log, in `pg_wal`: the volume keeps the order of writes
-    /// for which its other files are synced
+    /// The same, but only for directories and PostgreSQL's log, in `pg_wal`: the volume keeps the
+    /// order of writes for which its other files are synced
     Log,
 }
 
@@ -70,6 +70,9 @@ enum Fsync {
 #[command(after_help = "\
 Example: quorate mount /tmp/files
 Then, in another terminal: cp -r documents /tmp/files
+
+`sync /tmp/files` waits until all that was written is durable. `sync` alone and `sync -f` don't:
+the kernel passes neither on to a file system of FUSE.
 
 A volume that holds pages of other commands (`quorate write`, `quorate load`) can't be mounted.")]
 pub(crate) struct Mount {

@@ -51,8 +51,9 @@ pub enum Syncs {
     /// Until everything that was written before is durable.
     #[default]
     All,
-    /// The same, but only for files of PostgreSQL's write-ahead log. Its other files are synced for
-    /// the sake of their order, which the volume keeps anyhow.
+    /// The same, but only for files of PostgreSQL's write-ahead log, and for directories, with
+    /// which it ends changes that aren't in that log: of settings, and of slots. Its other files
+    /// are synced for the sake of their order, which the volume keeps anyhow.
     Log,
 }
 
@@ -407,7 +408,11 @@ impl<P: Pages> Files<P> {
 
     /// Writes what a sync is to make durable. Returns whether there is something to wait for.
     fn begin_sync(&self, id: PageId, is_data_only: bool) -> Result<bool, Errno> {
-        if self.syncs == Syncs::Log && !self.lock().tree.is_in(id, LOG_DIRECTORY) {
+        let is_promise = |tree: &Tree| {
+            tree.is_in(id, LOG_DIRECTORY)
+                || tree.show(id).is_ok_and(|it| it.kind == Kind::Directory)
+        };
+        if self.syncs == Syncs::Log && !is_promise(&self.lock().tree) {
             return self.failed().map_or(Ok(false), |_| Err(Errno::IO));
         }
         if !is_data_only {
