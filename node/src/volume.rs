@@ -421,13 +421,14 @@ impl Volume {
     /// # Errors
     /// [`VolumeError`] when too few segments answer in time, or another writer took it over.
     pub fn open(config: VolumeConfig) -> Result<Self, VolumeError> {
-        Self::open_prepared(config, |_| Ok(()))
+        Self::open_prepared(config, |_| Ok(()), |mut driver| while driver.turn() {})
     }
 
-    /// [`Volume::open`], once `prepare` has done something to the loop.
+    /// [`Volume::open`], once `prepare` has done something to the loop; `run` turns that.
     pub(crate) fn open_prepared<E: From<VolumeError>>(
         config: VolumeConfig,
         prepare: impl FnOnce(&mut VolumeDriver<RealEnvironment>) -> Result<(), E>,
+        run: fn(VolumeDriver<RealEnvironment>),
     ) -> Result<Self, E> {
         let system = |error: io::Error| VolumeError::System(error.kind());
         config.transport.check().map_err(|_| VolumeError::Uncertified)?;
@@ -439,10 +440,8 @@ impl Volume {
             .map_err(system)?;
         prepare(&mut driver)?;
         let frontier = driver.frontier();
-        let thread = thread::Builder::new()
-            .name("volume".into())
-            .spawn(move || while driver.turn() {})
-            .map_err(system)?;
+        let thread = thread::Builder::new().name("volume".into());
+        let thread = thread.spawn(move || run(driver)).map_err(system)?;
         // The loop gives up by itself when the recovery takes longer than it may.
         match wait(&opened, Duration::MAX) {
             Ok(opened) => Ok(Self { commands, frontier, opened, thread: Some(thread), waker }),

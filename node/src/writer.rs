@@ -52,8 +52,14 @@ pub enum WriterError {
 /// # Errors
 /// [`WriterError`] says why it can't.
 pub fn open(config: VolumeConfig, listen: SocketAddr) -> Result<Volume, WriterError> {
-    Volume::open_prepared(config, |driver| {
+    let prepare = |driver: &mut VolumeDriver<_>| {
         driver.listen(listen).map_err(|error| WriterError::Listen { address: listen, error })
+    };
+    Volume::open_prepared(config, prepare, |mut driver| {
+        let mut diary = Diary::default();
+        while driver.turn() {
+            diary.keep(&driver);
+        }
     })
 }
 
