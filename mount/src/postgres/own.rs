@@ -22,8 +22,11 @@ const MAKE: &str = "create role quorate superuser replication login";
 const ACCESS: [&str; 2] =
     ["local all quorate peer map=quorate", "local replication quorate peer map=quorate"];
 
-/// What a session asks for that no limit of the database's is to end.
-const OPTIONS: &str = "-c statement_timeout=0 -c lock_timeout=0";
+/// What a session asks for, whatever the database's settings are: no limit ends it, it waits for no
+/// standby, and it finds no function or operator of a user's, which would run with its rights.
+const OPTIONS: &str = "-c statement_timeout=0 -c lock_timeout=0 -c synchronous_commit=local \
+    -c search_path=pg_catalog -c default_transaction_isolation=read\\ committed \
+    -c default_transaction_read_only=off";
 
 /// Makes the role in the database in `data`, whose server has ended in order.
 pub(super) fn make(programs: &Programs, data: &Path) -> Result<(), PostgresError> {
