@@ -500,10 +500,9 @@ impl Reading {
         let (bytes, age, epoch) = (overlay.bytes(), source.age(), source.epoch().counter());
         self.follower.join(epoch)?;
         let now = clock.now();
-        let (lag, since) = self.follower.lag();
+        let Lag { is_following, .. } = self.follower.lag();
         let writing = State::last(&self.writing).filter(|(state, _)| state.is_open);
         let followed = self.follower.leader().epoch;
-        let is_following = lag.is_following && since < SILENCE_MAX;
         // While nobody writes there is nothing to get.
         if writing.is_none_or(|(state, _)| is_following && state.epoch == followed) {
             self.followed = now;

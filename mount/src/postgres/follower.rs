@@ -26,10 +26,11 @@ const START_MAX: Duration = Duration::from_secs(60);
 
 /// What it is told beside what every server is. What it writes is of no use to anybody after it, so
 /// nothing has to be durable.
-const SETTINGS: [&str; 5] = [
+const SETTINGS: [&str; 6] = [
     "archive_mode=off",
     "fsync=off",
     "hot_standby=on",
+    "primary_slot_name=",
     "recovery_target_timeline=latest",
     // As soon as there is a server that writes again.
     "wal_retrieve_retry_interval=100ms",
@@ -43,6 +44,9 @@ const LEADER: &str = "leader";
 
 /// How often it is asked how far it is.
 const ASK: Duration = Duration::from_millis(100);
+
+/// How long its answer is believed.
+const SAID_MAX: Duration = Duration::from_secs(5);
 
 /// How far it is: whether it gets the log, and doesn't wait for a new start with other settings;
 /// how many bytes of that it has yet to apply, for how many milliseconds there has been something
@@ -62,7 +66,8 @@ fn configured() -> String {
     let told = SETTINGS.iter().chain(&super::SETTINGS).filter_map(|it| it.split_once('='));
     let told: Vec<&str> = told.map(|(name, _)| name).collect();
     format!(
-        "select md5(string_agg(name || '=' || setting, ' ' order by name)) from pg_settings where \
+        "select md5(string_agg(name || '=' || setting, ' ' order by name)), \
+         md5(pg_read_binary_file(current_setting('hba_file'))) from pg_settings where \
          source = 'configuration file' and name <> all('{{{}}}')",
         told.join(",")
     )
@@ -315,16 +320,17 @@ impl Follower {
         Ok(ended.map(|status| format!("PostgreSQL has ended ({status}): {}", self.server.words())))
     }
 
-    /// Returns how far it is behind, and for how long it hasn't said so.
-    pub fn lag(&mut self) -> (Lag, Duration) {
+    /// Returns how far it is behind; one that hasn't said so lately doesn't follow.
+    pub fn lag(&mut self) -> Lag {
         let said = self.watch.as_mut().map(Watch::look);
-        let (lag, since) = said.unwrap_or((Lag::default(), Duration::MAX));
+        let (mut lag, since) = said.unwrap_or((Lag::default(), Duration::MAX));
+        lag.is_following &= since < SAID_MAX;
         if self.told != Some(lag) {
             // For people: a full disk here is no reason to end a server.
             let _ = lag.save(&self.server.places.sockets);
             self.told = Some(lag);
         }
-        (lag, since)
+        lag
     }
 
     /// Lets it take no more connections.
@@ -386,6 +392,8 @@ impl Watch {
         let mut psql = command.spawn().map_err(doing("starting psql"))?;
         let pipes = psql.stdin.take().zip(psql.stdout.take());
         let (input, output) = pipes.ok_or(PostgresError::Ended)?;
+        // Questions to a server that hangs would fill the pipe, and hold up this process.
+        rustix::io::ioctl_fionbio(&input, true).map_err(|it| doing("starting psql")(it.into()))?;
         let (clock, said) = (Clock::start(), Arc::new(Mutex::new(None)));
         let heard = Arc::clone(&said);
         thread::spawn(move || {
@@ -407,7 +415,7 @@ impl Watch {
         if now.since(self.asked) >= ASK {
             self.asked = now;
             // A server that has ended is noticed elsewhere.
-            let _ = writeln!(self.input, "{QUESTION};");
+            let _ = self.input.write_all(format!("{QUESTION};\n").as_bytes());
         }
         let said = *self.said.lock().unwrap_or_else(PoisonError::into_inner);
         said.map_or((Lag::default(), now.since(Moment::default())), |(lag, at)| {
