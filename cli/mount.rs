@@ -338,6 +338,11 @@ fn serve_once(
         password: home.join("..").join(PASSWORD),
     };
     let is_over = || ending.is_over() || mounting.failed().is_some();
+    if let Some(programs) = programs.filter(|_| origin.is_some())
+        && let Err(error) = postgres::ties::cut(programs, &places.files, name)
+    {
+        return mounting.failed().map(Some).ok_or_else(|| error.into());
+    }
     let mut moments = Moments::open(&home.join("..").join(MOMENTS))?;
     let mut database = programs.map(|programs| Database::new(programs, &places, home));
     let (clock, mut clone) = (Clock::start(), Watch::new(home.join(".."), origin.is_some()));

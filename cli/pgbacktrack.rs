@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args};
 use quorate_core::lsn::Lsn;
-use quorate_mount::postgres::State;
 use quorate_mount::postgres::moments::{Left, Moments, now};
+use quorate_mount::postgres::{Programs, State, own};
 use quorate_node::clock::{Clock, Moment};
 use quorate_node::cluster::{self, ClusterFile};
 use quorate_node::config::file::WriterFile;
@@ -170,6 +170,12 @@ fn base(picture: &Picture) -> Lsn {
     Lsn::new(picture.nodes.iter().filter_map(|node| node.base).max().unwrap_or_default())
 }
 
+/// Returns whether the database archives its log, if its server says.
+fn archives(file: &ClusterFile) -> Option<bool> {
+    let sockets = pg::sockets(file, &pg::server(file)?);
+    Some(own::ask(&Programs::find().ok()?, &sockets, "show archive_mode").ok()? != "off")
+}
+
 impl PgBacktrack {
     pub(crate) fn execute(self) -> Outcome {
         let (file, _) = pg::running(&self.place)?;
@@ -248,6 +254,13 @@ impl PgBacktrack {
             ""
         };
         writeln!(io::stdout(), "the database is what it was at {there}{idle}")?;
+        if archives(&file) == Some(true) {
+            writeln!(
+                io::stderr(),
+                "Its log goes on under names that its archive may have already: give it a new \
+                 archive (`archive_command`), and make a new base backup"
+            )?;
+        }
         Ok(())
     }
 }

@@ -53,6 +53,9 @@ const TELL: Duration = Duration::from_millis(500);
 /// It is there at once, however large the database is: what it hasn't copied yet, it reads from the
 /// cluster that it was made of, which has to run until then. Neither sees what the other writes.
 /// Later, `quorate up` runs the new cluster like any other.
+///
+/// A clone archives no log, follows no subscription, waits for no standby and has no replication
+/// slots, until you set that up for it. Its unlogged tables are empty, as after a crash.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Example: quorate pg clone ./clone-data

@@ -35,6 +35,7 @@ pub mod settings;
 mod state;
 pub mod stock;
 pub mod temporary;
+pub mod ties;
 
 pub use programs::Programs;
 pub use state::{State, expect, explain, explanation};

@@ -16,7 +16,7 @@ use quorate_node::clock::{Clock, Moment};
 
 use super::{
     DATA, LOOK, PROCESS, Places, PostgresError, Programs, READY, STANDBY, Server, State, chown,
-    doing, end_earlier, orphans, own, prefetch, progress, put,
+    doing, end_earlier, orphans, own, prefetch, progress, put, ties,
 };
 use crate::files::Files;
 use crate::pages::Pages;
@@ -221,10 +221,7 @@ impl Follower {
             return Err(PostgresError::Early);
         }
         let _ = fs::remove_file(data.join(PROCESS));
-        // Slots are of those who read from the other server, and would keep its log here for ever.
-        for slot in fs::read_dir(data.join("pg_replslot")).into_iter().flatten().flatten() {
-            fs::remove_dir_all(slot.path()).map_err(doing("removing a slot"))?;
-        }
+        ties::remove_slots(programs, &data)?;
         prefetch::start(programs, &data, Arc::downgrade(files));
         put(programs, &data.join(STANDBY), "")?;
         let mut settings = SETTINGS.map(str::to_string).to_vec();

@@ -9,7 +9,7 @@ use std::process::Stdio;
 use super::{DATA, PostgresError, Programs, doing, put};
 
 /// Where `alter system` puts settings.
-const OWN: &str = "postgresql.auto.conf";
+pub(super) const OWN: &str = "postgresql.auto.conf";
 
 /// All files of settings that a database has from its beginning.
 const FILES: [&str; 2] = [OWN, "postgresql.conf"];
