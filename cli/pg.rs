@@ -11,7 +11,7 @@ use std::thread;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use quorate_mount::postgres::{Programs, State, USER, explanation, own};
+use quorate_mount::postgres::{PostgresError, Programs, State, USER, explanation, own};
 use quorate_node::client::{Client, ClientError};
 use quorate_node::clock::{Clock, Moment};
 use quorate_node::cluster::{self, ClusterFile, Member};
@@ -95,12 +95,16 @@ struct Psql {
 /// Let the writer process that stands by run the server, in place of the one that does.
 ///
 /// The server writes a checkpoint and ends in order, so that the next one has nothing to recover.
-/// Clients that are connected are cut off; those that come meanwhile wait.
+/// Transactions that are under way may end first, while all clients go on. Then those that are
+/// connected are cut off, with the transactions that they have begun since; new ones wait.
 #[derive(Args, Debug)]
 #[command(after_help = "Example: quorate pg switch")]
 struct Switch {
     #[command(flatten)]
     place: Place,
+    /// How long to wait for transactions that are under way
+    #[arg(long, value_name = "SECONDS", default_value_t = 10)]
+    drain: u32,
 }
 
 /// Show where PostgreSQL takes connections, and which writer process runs its server.
@@ -241,6 +245,24 @@ impl Psql {
     }
 }
 
+/// Waits for the transactions that clients of the server at `sockets` have begun by now, for so
+/// long at `most`. Returns whether all have ended.
+fn drain(programs: &Programs, sockets: &Path, most: Duration) -> Result<bool, PostgresError> {
+    let now = own::ask(programs, sockets, "select extract(epoch from now())")?;
+    let older = format!(
+        "select count(*) from pg_stat_activity where backend_type = 'client backend' and \
+         xact_start < to_timestamp({now})"
+    );
+    let clock = Clock::start();
+    while own::ask(programs, sockets, &older)? != "0" {
+        if clock.now() > Moment::new(most) {
+            return Ok(false);
+        }
+        thread::sleep(LOOK * 5);
+    }
+    Ok(true)
+}
+
 impl Switch {
     fn execute(self) -> Outcome {
         let (file, _) = running(&self.place)?;
@@ -273,6 +295,14 @@ impl Switch {
                 file.writers().find(|writer| writer.name != name).map_or("another", |it| &it.name)
             )
         })?;
+        let most = Duration::from_secs(self.drain.into());
+        let why = format!("transactions are under way: they have {most:?} to end");
+        if !explained(why, || drain(&programs, &sockets, most))? {
+            writeln!(io::stderr(), "transactions that haven't ended in {most:?} are rolled back")?;
+        }
+        if server(&file).as_ref() != Some(&name) {
+            return Err("the server has ended meanwhile: another one takes its place".into());
+        }
         let earlier = problems(&file);
         let clock = Clock::start();
         std::process::Command::new("kill").args(["-TERM", &process.to_string()]).status()?;

@@ -62,6 +62,10 @@ const RECOVERY_MAX: Duration = Duration::from_secs(600);
 /// How long a server may take to end once it is told to.
 const END_MAX: Duration = Duration::from_secs(10);
 
+/// How long it may wait after its last checkpoint for those who read its log: they may be frozen,
+/// and get the rest from the next one.
+const FAREWELL_MAX: Duration = Duration::from_secs(1);
+
 /// How often this process looks at a server that starts or ends.
 const LOOK: Duration = Duration::from_millis(10);
 
@@ -410,7 +414,8 @@ impl Server {
         // has recovered; after a crash of its own it would do so only then.
         put(programs, &data.join(STANDBY), "")?;
         match Self::run(programs, places.clone(), data, epoch, is_over) {
-            // Of some logs a standby can make nothing, as of those with the least `wal_level`.
+            // Of some logs a standby can make nothing, as of those with the least `wal_level`, or
+            // of a server that has dropped pages between its promotion and its first checkpoint.
             Err(PostgresError::Failed { .. }) if !is_over() => {
                 let _ = fs::remove_file(data.join(STANDBY));
                 Self::run(programs, places, data, epoch, is_over)
@@ -552,7 +557,14 @@ impl Server {
         self.close();
         signal(&self.child, rustix::process::Signal::INT);
         let clock = Clock::start();
+        let (data, mut looked) = (self.places.files.join(DATA), clock.now());
         while self.ended()?.is_none() {
+            if clock.now().since(looked) > FAREWELL_MAX {
+                if state(&data) == Some(SHUT_DOWN) {
+                    return Ok(());
+                }
+                looked = clock.now();
+            }
             if clock.now() > Moment::new(END_MAX) {
                 return Err(PostgresError::Late(END_MAX));
             }
