@@ -36,6 +36,7 @@ mod pgbench;
 mod pgclone;
 mod pgfailover;
 mod pgfirst;
+mod pginit;
 mod pglag;
 mod pgpatroni;
 mod pgprefix;

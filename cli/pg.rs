@@ -19,17 +19,20 @@ use quorate_node::wire::HelloRefusal;
 use rustix::process::{Pid, test_kill_process};
 use serde::Serialize;
 
+use crate::down::Down;
 use crate::failure::Failure;
 use crate::followers::Followers;
 use crate::log::Log;
 use crate::mount::PASSWORD;
 use crate::pgbacktrack::{self, PgBacktrack, Point};
 use crate::pgclone::{self, PgClone};
+use crate::pginit::PgInit;
 use crate::pgreader::{self, PgReader, ReadersShown};
 use crate::pgreset::PgReset;
 use crate::pgtorture::PgTorture;
 use crate::picture::{Picture, examine};
 use crate::place::{Place, explained, print_json};
+use crate::up::Up;
 use crate::{Outcome, endpoint};
 
 /// How long a new database may take.
@@ -55,11 +58,18 @@ pub(crate) struct Pg {
 enum Command {
     Backtrack(PgBacktrack),
     Clone(PgClone),
+    Init(PgInit),
     Password(Password),
     Psql(Psql),
     Reader(PgReader),
     Reset(PgReset),
+    /// Run the database and its cluster until Ctrl-C, as `quorate up --postgres` does.
+    #[command(long_about = None, after_help = "Example: quorate pg start")]
+    Start(Up),
     Status(PgStatus),
+    /// End the database and its cluster in order, as `quorate down` does; its data stay.
+    #[command(long_about = None, after_help = "Example: quorate pg stop")]
+    Stop(Down),
     Switch(Switch),
     Torture(PgTorture),
 }
@@ -152,10 +162,13 @@ impl Pg {
             Command::Reader(reader) => reader.log(),
             Command::Backtrack(_)
             | Command::Clone(_)
+            | Command::Init(_)
             | Command::Password(_)
             | Command::Psql(_)
             | Command::Reset(_)
+            | Command::Start(_)
             | Command::Status(_)
+            | Command::Stop(_)
             | Command::Switch(_)
             | Command::Torture(_) => None,
         }
@@ -165,11 +178,14 @@ impl Pg {
         match self.command {
             Command::Backtrack(backtrack) => backtrack.execute(),
             Command::Clone(clone) => clone.execute(),
+            Command::Init(init) => init.execute(),
             Command::Password(password) => password.execute(),
             Command::Psql(psql) => psql.execute(),
             Command::Reader(reader) => reader.execute(),
             Command::Reset(reset) => reset.execute(),
+            Command::Start(up) => up.with_postgres().execute(),
             Command::Status(status) => status.execute(),
+            Command::Stop(down) => down.execute(),
             Command::Switch(switch) => switch.execute(),
             Command::Torture(torture) => torture.execute(),
         }

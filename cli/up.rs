@@ -171,6 +171,11 @@ impl Up {
         }
     }
 
+    /// Returns the same with PostgreSQL on the volume.
+    pub(crate) fn with_postgres(self) -> Self {
+        Self { postgres: Some(self.postgres.flatten()), ..self }
+    }
+
     /// Checks that a volume that has had no database can get one: once it is to run one, it opens
     /// for nothing else. For that it is started without.
     fn check_files(&self, executable: &Path) -> Outcome {
