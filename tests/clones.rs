@@ -7,7 +7,7 @@ use crate::commands::{Up, directory, refusal, signal, succeed, text};
 use crate::postgres::{OWN_PORTS, ask, can_run, server, status};
 
 /// Kills the process that runs the server.
-fn kill(up: &Up) {
+pub(crate) fn kill(up: &Up) {
     let name = server(&up.directory).unwrap();
     let file = up.file();
     signal("-KILL", file.writers().find(|writer| writer.name == name).unwrap().pid);

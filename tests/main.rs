@@ -1,6 +1,7 @@
 //! The integration tests, in one binary.
 #![forbid(unsafe_code)]
 
+mod administration;
 mod backtrack;
 mod bad_input;
 mod checkpoints;
@@ -16,6 +17,7 @@ mod logs;
 mod mount;
 mod mutants;
 mod operations;
+mod outages;
 mod page;
 mod permissions;
 mod postgres;

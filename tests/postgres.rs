@@ -40,14 +40,14 @@ pub(crate) fn can_run() -> bool {
 }
 
 /// `psql`, asked one thing at a time.
-struct Psql {
+pub(crate) struct Psql {
     process: Child,
     input: ChildStdin,
     output: BufReader<ChildStdout>,
 }
 
 impl Psql {
-    fn connect(home: &Path) -> Self {
+    pub(crate) fn connect(home: &Path) -> Self {
         Self::connect_as(home, &[])
     }
 
@@ -64,7 +64,7 @@ impl Psql {
     }
 
     /// Returns the first line of the answer, `None` if the server is gone.
-    fn ask(&mut self, question: &str) -> Option<String> {
+    pub(crate) fn ask(&mut self, question: &str) -> Option<String> {
         writeln!(self.input, "{question};").ok()?;
         let mut answer = String::new();
         self.output.read_line(&mut answer).ok()?;
@@ -95,7 +95,7 @@ pub(crate) fn status(home: &Path) -> Value {
 }
 
 /// Waits until so many more moments are noted than now, and returns the last one's LSN.
-fn note(home: &Path, change: &str) -> String {
+pub(crate) fn note(home: &Path, change: &str) -> String {
     let noted = || std::fs::read_to_string(home.join("moments.txt")).unwrap();
     let before = noted().lines().count();
     wait_until("moments are noted", || {
@@ -106,7 +106,7 @@ fn note(home: &Path, change: &str) -> String {
 }
 
 /// Asks a server that only reads, or the one that writes while there is none.
-fn ask_reader(home: &Path, question: &str) -> String {
+pub(crate) fn ask_reader(home: &Path, question: &str) -> String {
     let mut psql = Psql::connect_as(home, &["--read-only"]);
     psql.ask(question).unwrap_or_default()
 }
@@ -570,26 +570,6 @@ fn a_database_of_another_version_names_it() {
     });
     of_another(&is);
     assert_eq!(ask(&home, "select count(*) from rows"), "0");
-    up.down();
-}
-
-/// Commits that wait look like a database that hangs.
-#[test]
-fn a_database_says_that_commits_wait() {
-    if !can_run() {
-        return;
-    }
-    let up = Up::start_as(&directory("postgres-quorum"), &["--postgres", "--no-repair"]);
-    let home = up.directory.clone();
-    assert_eq!(ask(&home, "select 1"), "1");
-    let file = up.file();
-    let stopped: Vec<Option<u32>> = file.nodes.iter().take(3).map(|node| node.pid).collect();
-    stopped.iter().for_each(|pid| signal("-STOP", *pid));
-    wait_until("it is said", || status(&home)["takes_writes"] == false);
-    let said = refusal(&["pg", "switch", "--dir", text(&home)]);
-    assert!(said.contains("Writes wait"), "{said}");
-    stopped.iter().for_each(|pid| signal("-CONT", *pid));
-    wait_until("commits go on", || status(&home)["takes_writes"] == true);
     up.down();
 }
 
