@@ -17,8 +17,8 @@ use quorate_node::tls::FOLDER;
 use crate::Outcome;
 use crate::followers::{self, Followers, Supervisor};
 use crate::mount::PASSWORD;
-use crate::pg;
 use crate::remote::{self, Entrance, Shown};
+use crate::{pg, stuck};
 
 /// The port of a new database, unless somebody else has it.
 const PORT: u16 = 5432;
@@ -190,6 +190,7 @@ impl Endpoint {
         }
         endpoint::start(self.listener, sockets.clone(), None)?;
         endpoint::start(self.readers, sockets, Some(home.clone()))?;
+        stuck::watch(file.volume())?;
         Ok(Supervisor::start(directory, home)?)
     }
 }

@@ -57,6 +57,7 @@ mod session;
 mod shell;
 mod status;
 mod stored;
+mod stuck;
 mod top;
 mod torture;
 mod up;

@@ -28,7 +28,7 @@ use crate::database::Database;
 use crate::ending::Ending;
 use crate::pgclone::{self, Watch};
 use crate::place::{self, Place};
-use crate::{Outcome, ending, priority, up};
+use crate::{Outcome, ending, priority, stuck, up};
 
 /// How often this process looks whether it still has the volume.
 const LOOK: Duration = Duration::from_millis(20);
@@ -230,6 +230,7 @@ pub(crate) fn serve(
     let ending = ending::watch(is_leashed, Nobody)?;
     let programs = if mount.postgres { Some(Programs::find()?) } else { None };
     // Of an earlier process here that was killed.
+    stuck::release(config.volume);
     postgres::temporary::tidy(&mount.at);
     for (at, process) in mounting::mounts(config.volume).unwrap_or_default() {
         if at == mount.at && !Path::new("/proc").join(process.to_string()).exists() {

@@ -4,10 +4,12 @@
 use std::process::{Command, Stdio};
 use std::{fs, thread};
 
+use quorate_mount::mounting::mounts;
 use quorate_mount::postgres::Programs;
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::clones::kill;
-use crate::commands::{Up, directory, refusal, signal, text, wait_until};
+use crate::commands::{Up, directory, refusal, signal, skip, text, wait_until};
 use crate::postgres::{Psql, ask, can_run, status};
 
 /// Returns one of PostgreSQL's clients, which connects to the database as its first user.
@@ -98,5 +100,35 @@ fn a_server_is_lost_before_its_first_checkpoint() {
     assert_ne!(ask(&home, "select min_recovery_end_lsn from pg_control_recovery()"), "0/0");
     kill(&up);
     assert_eq!(ask(&home, "select count(*), to_regclass('dropped') from kept"), "200001|");
+    up.down();
+}
+
+/// One that waits for its own files when it is killed never ends: nobody would stand by any more.
+#[test]
+fn a_writer_that_is_killed_while_its_server_starts_ends() {
+    if !can_run() {
+        return;
+    }
+    let up = Up::start_as(&directory("pg-stuck"), &["--postgres"]);
+    ask(&up.directory, "create table rows as select 7 id");
+    let file = up.file();
+    let next = file.standby.as_ref().unwrap().pid.unwrap();
+    let nodes = |how| {
+        let processes = file.nodes.iter().map(|node| node.pid.unwrap().cast_signed());
+        processes.for_each(|it| kill_process(Pid::from_raw(it).unwrap(), how).unwrap());
+    };
+    kill(&up);
+    // Without a pause: it reads its files in the next milliseconds.
+    let has_mounted = || mounts(file.volume()).unwrap().iter().any(|(_, it)| *it == next);
+    wait_until("the next one has its files", || (0..10_000).any(|_| has_mounted()));
+    nodes(Signal::STOP);
+    let waits = || fs::read_to_string(format!("/proc/{next}/wchan")).unwrap().contains("request");
+    if !(0..100_000).any(|_| waits()) {
+        skip("a kill between question and answer", "the writer had read its files already");
+    }
+    signal("-KILL", Some(next));
+    nodes(Signal::CONT);
+    wait_until("it has ended", || fs::metadata(format!("/proc/{next}")).is_err());
+    assert_eq!(ask(&up.directory, "select id from rows"), "7");
     up.down();
 }
