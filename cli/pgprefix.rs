@@ -2,7 +2,6 @@
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use quorate_core::lsn::Lsn;
 use quorate_mount::files::Syncs;
@@ -14,9 +13,6 @@ use quorate_mount::postgres::{self, Places, Programs, Server};
 use quorate_node::cluster::ClusterFile;
 
 use crate::mount::PASSWORD;
-
-/// How long the volume's writer may take to answer.
-const PATIENCE: Duration = Duration::from_secs(10);
 
 /// The most of the files that is kept in memory.
 const CACHE_BYTES: usize = 64 << 20;
@@ -32,17 +28,15 @@ pub(crate) struct Prefix {
 }
 
 impl Prefix {
-    /// Starts a server on the database of the cluster in `directory` as it was at `target`, or
-    /// after the last mini-transaction before that: as after a crash at that moment. Of those at
-    /// once, each has a place of its own.
+    /// Starts a server on the database of the cluster in `directory` as it is `pinned`: as after a
+    /// crash at that moment. Of those at once, each has a place of its own.
     pub(crate) fn start(
         programs: &Programs,
         file: &ClusterFile,
         directory: &Path,
         place: usize,
-        target: Lsn,
+        pinned: Pinned,
     ) -> Result<Self, Box<dyn Error>> {
-        let pinned = Pinned::near(file.connect(PATIENCE)?, target, &file.access(), PATIENCE)?;
         let (point, epoch) = (pinned.point(), pinned.epoch());
         let name = format!("prefix{place}");
         let at = file.files_of(&name);

@@ -1,18 +1,23 @@
 //! `quorate pg torture`: whether a database outlives what happens to its server's process.
 
+use std::collections::BTreeSet;
 use std::error::Error;
 use std::io::{self, Write};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
 use clap::Args;
 use quorate_core::lsn::Lsn;
+use quorate_mount::pinned::Pinned;
 use quorate_mount::postgres::moments::Moments;
 use quorate_mount::postgres::{PostgresError, Programs, USER};
 use quorate_node::client::ClientError;
+use quorate_node::clock::{Clock, Moment};
 use quorate_node::cluster::ClusterFile;
 use quorate_node::env::real::random;
 use quorate_node::wire::client::ClientRefusal;
@@ -33,9 +38,9 @@ use crate::session::{Host, Session};
 /// at most.
 const CALM_MS: (u64, u64) = (1_500, 2_000);
 
-/// How far back servers are started, in LSNs of the volume: some seconds of load, which leaves room
-/// in what the volume can go back over.
-const PREFIX_LSNS: u64 = 1 << 17;
+/// The longest time between two checkpoints, in milliseconds, of a load at whose moments servers
+/// are started: the hardest moments are those when some pages are written, and others aren't yet.
+const CHECKPOINTS_MS: u64 = 1_000;
 
 /// What money there is, in four places: all have to agree.
 const BALANCE: &str = "select (select sum(abalance) from pgbench_accounts) = a.sum and \
@@ -131,11 +136,6 @@ fn portions(mut all: u64, most: u64) -> impl Iterator<Item = u64> {
     })
 }
 
-/// Returns whether a writer has refused an LSN as none of the volume's.
-fn is_nowhere(error: &(dyn Error + 'static)) -> bool {
-    matches!(error.downcast_ref(), Some(ClientError::Refused(ClientRefusal::PointAhead)))
-}
-
 /// A database that is being tortured.
 struct Rack {
     up: Up,
@@ -144,8 +144,8 @@ struct Rack {
     programs: Programs,
     password: String,
     rows: Rows,
-    /// Where the volume was when the database had all its tables.
-    first: Lsn,
+    /// The consistency points at which servers were started: none counts twice.
+    points: Mutex<BTreeSet<Lsn>>,
     found: Found,
 }
 
@@ -227,11 +227,9 @@ impl Rack {
         host.ask(TABLE)?;
         host.ask("create extension amcheck")?;
         host.pgbench(&["-i", "-q", "-s", "2"])?;
-        let mut writer = file.connect(PAUSE_MAX)?;
-        let first = writer.status()?.tail;
         let rows = Rows::start(host.clone());
         let found = Found { mount: quorate_mount::SOURCE.into(), ..Found::default() };
-        Ok(Self { up, file, host, programs, password, rows, first, found })
+        Ok(Self { up, file, host, programs, password, rows, points: Mutex::default(), found })
     }
 
     /// Ends the cluster, and returns what was found.
@@ -285,21 +283,30 @@ impl Rack {
         Ok(())
     }
 
-    /// Has some more load, and then none.
-    fn run_on(&self) -> Outcome {
+    /// Has some more load, and then none. Returns the LSNs that it has written.
+    fn run_on(&self) -> Result<Range<u64>, Box<dyn Error>> {
+        let vdl = || Ok::<_, ClientError>(self.file.connect(PAUSE_MAX)?.status()?.vdl.lsn().get());
+        self.host.ask("checkpoint")?;
+        let first = vdl()?;
         self.rows.book().is_paused = false;
         let mut load = self.load()?;
-        thread::sleep(Duration::from_millis(CALM_MS.0 + CALM_MS.1));
+        let (clock, until) = (Clock::start(), Duration::from_millis(CALM_MS.0 + CALM_MS.1));
+        let mut outcome = Ok(());
+        while outcome.is_ok() && clock.now() < Moment::new(until) {
+            thread::sleep(Duration::from_millis(fastrand::u64(..CHECKPOINTS_MS)));
+            outcome = self.host.ask("checkpoint").map(drop);
+        }
         self.rows.book().is_paused = true;
         load.kill()?;
         load.wait()?;
-        Ok(())
+        outcome?;
+        Ok(first..vdl()?)
     }
 
-    /// Starts servers at mini-transactions of the last minutes.
+    /// Starts servers at mini-transactions of one load after the other.
     fn look_back(&mut self, count: u64) -> Outcome {
         for next in portions(count, PREFIXES_PER_LOAD) {
-            self.run_on()?;
+            let written = self.run_on()?;
             let (rack, trials) = (&*self, AtomicU64::new(0));
             let look = |place: usize| -> Result<(), String> {
                 loop {
@@ -309,7 +316,7 @@ impl Rack {
                     }
                     let reads_all = trial % PREFIXES_PER_FULL_CHECK == 0;
                     let begin = || {
-                        let trial = rack.start_at_random(place, reads_all);
+                        let trial = rack.start_at_random(&written, place, reads_all);
                         trial.map_err(|error| error.to_string())
                     };
                     if let Some(why) = begin()? {
@@ -339,25 +346,19 @@ impl Rack {
     /// tell, if the volume's writer has kept that moment no longer.
     fn start_at_random(
         &self,
+        written: &Range<u64>,
         place: usize,
         reads_all: bool,
     ) -> Result<Option<String>, Box<dyn Error>> {
         let moments = self.up.directory().join(MOMENTS);
-        let (_, to) = Moments::find(&moments, 0).ok_or("no moment is known")?;
-        let prefix = loop {
-            let age = random()? % PREFIX_LSNS;
-            let target = Lsn::new(to.get().saturating_sub(age)).max(self.first);
-            match Prefix::start(&self.programs, &self.file, self.up.directory(), place, target) {
-                Ok(prefix) => break prefix,
-                // Between two writers, or where the volume has gone back from, there was nothing.
-                Err(error) if is_nowhere(&*error) => {}
-                Err(error) if matches!(error.downcast_ref(), Some(PostgresError::Ended)) => {
-                    return Ok(Some("it was, before the server had started".into()));
-                }
-                Err(error) => {
-                    return Err(format!("no server starts at LSN {target}: {error}").into());
-                }
+        let pinned = self.pin_at_random(written)?;
+        let (point, directory) = (pinned.point(), self.up.directory());
+        let prefix = match Prefix::start(&self.programs, &self.file, directory, place, pinned) {
+            Ok(prefix) => prefix,
+            Err(error) if matches!(error.downcast_ref(), Some(PostgresError::Ended)) => {
+                return Ok(Some("it was, before the server had started".into()));
             }
+            Err(error) => return Err(format!("no server starts at LSN {point}: {error}").into()),
         };
         let outcome = self.judge(&prefix, &moments, reads_all);
         if outcome.is_err()
@@ -366,6 +367,23 @@ impl Rack {
             return Ok(Some(why));
         }
         outcome.map(|()| None)
+    }
+
+    /// Pins the end of a mini-transaction among the LSNs `written` at which no server has started.
+    fn pin_at_random(&self, written: &Range<u64>) -> Result<Pinned, Box<dyn Error>> {
+        for _ in written.clone() {
+            let target = Lsn::new(fastrand::u64(written.clone()));
+            let writer = self.file.connect(PAUSE_MAX)?;
+            let pinned = match Pinned::near(writer, target, &self.file.access(), PAUSE_MAX) {
+                // Between two writers there was nothing.
+                Err(ClientError::Refused(ClientRefusal::PointAhead)) => continue,
+                pinned => pinned?,
+            };
+            if self.points.lock().unwrap_or_else(PoisonError::into_inner).insert(pinned.point()) {
+                return Ok(pinned);
+            }
+        }
+        Err("the load has written too little: servers have started at all its moments".into())
     }
 
     /// Checks what a server has at a moment of the volume.
