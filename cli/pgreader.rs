@@ -1,8 +1,9 @@
 //! `quorate pg reader`.
 
 use std::error::Error;
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::net::SocketAddr;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread;
@@ -133,6 +134,8 @@ struct ReaderShown {
     name: String,
     /// Whether it takes connections.
     is_open: bool,
+    /// Whether it answers who connects.
+    answers: bool,
     /// Whether it gets the writer's log.
     is_following: bool,
     /// How much of that it has yet to apply.
@@ -177,16 +180,29 @@ fn problem(file: &ClusterFile, name: &str) -> Option<String> {
     places.iter().find_map(|place| explanation(&place.join(SOCKETS)))
 }
 
+/// Connects to the server at `sockets` until it asks for a password: by then it has opened files.
+fn greet(sockets: &Path) -> io::Result<()> {
+    let mut server = UnixStream::connect(quorate_mount::postgres::socket(sockets))?;
+    server.set_read_timeout(Some(PATIENCE))?;
+    server.write_all(b"\0\0\0\x17\0\x03\0\0user\0postgres\0\0")?;
+    // All of it: a server notes in its log who leaves something unread.
+    let is_gone = server.read(&mut [0; 1024])? == 0;
+    if is_gone { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(()) }
+}
+
 /// Returns how the readers of a cluster are, if it can have any.
 pub(crate) fn show(file: &ClusterFile, directory: &Path) -> Option<ReadersShown> {
     let Followers { address, names } = Followers::load(directory)?;
     let servers = names.into_iter().map(|name| {
         let open = followers::open(file, &name);
-        let (is_open, lag) = (open.is_some(), open.and_then(|sockets| Lag::load(&sockets)));
+        let is_open = open.is_some();
+        // What one that is frozen has said of itself stays.
+        let answering = open.filter(|sockets| greet(sockets).is_ok());
+        let (answers, lag) = (answering.is_some(), answering.and_then(|it| Lag::load(&it)));
         let Lag { is_following, bytes: lag_bytes, milliseconds: lag_ms, .. } =
             lag.unwrap_or_default();
         let problem = problem(file, &name);
-        ReaderShown { name, is_open, is_following, lag_bytes, lag_ms, problem }
+        ReaderShown { name, is_open, answers, is_following, lag_bytes, lag_ms, problem }
     });
     Some(ReadersShown { address, servers: servers.collect() })
 }
@@ -196,12 +212,14 @@ pub(crate) fn tell(shown: &ReadersShown, out: &mut impl Write) -> io::Result<()>
     let ReadersShown { address, servers } = shown;
     let state = if servers.is_empty() { ": none, the server that writes answers" } else { "" };
     writeln!(out, "readers at {address}{state}")?;
-    for ReaderShown { name, is_open, is_following, lag_bytes, lag_ms, problem } in servers {
+    for ReaderShown { name, is_open, answers, is_following, lag_bytes, lag_ms, problem } in servers
+    {
         let state = match (is_open, is_following) {
             (false, _) => match problem {
                 Some(problem) => format!("does not start: {problem}"),
                 None => "starts".into(),
             },
+            (true, _) if !answers => "does not answer: new clients go to others".into(),
             (true, false) => "waits for the log of the server that writes".into(),
             (true, true) => format!("{lag_ms} ms behind, {lag_bytes} bytes of log"),
         };

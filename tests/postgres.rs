@@ -120,15 +120,15 @@ fn readers(home: &Path) -> Vec<(String, bool)> {
     said["servers"].as_array().unwrap().iter().map(reader).collect()
 }
 
-/// Kills the process of a reader that the cluster runs.
-fn kill_reader(home: &Path, name: &str) {
+/// Signals the process of a reader that the cluster runs.
+fn signal_reader(how: &str, home: &Path, name: &str) {
     let own = format!("pg reader run {name} --leashed --dir {}", text(home));
     let is_own = |process: &std::fs::DirEntry| {
         let command = std::fs::read(process.path().join("cmdline")).unwrap_or_default();
         String::from_utf8_lossy(&command).replace('\0', " ").contains(&own)
     };
     let process = std::fs::read_dir("/proc").unwrap().flatten().find(is_own).unwrap();
-    signal("-KILL", process.file_name().to_str().unwrap().parse().ok());
+    signal(how, process.file_name().to_str().unwrap().parse().ok());
 }
 
 /// Returns which process runs the server.
@@ -639,8 +639,12 @@ fn readers_follow_whoever_writes() {
     sees("1 2 3 4 5");
 
     succeed(&["pg", "reader", "add", "--dir", text(&home)]);
-    // What one that is killed says of itself stays.
-    kill_reader(&home, "reader1");
+    // What one that is frozen or killed says of itself stays.
+    signal_reader("-STOP", &home, "reader1");
+    let shown = status(&home)["readers"]["servers"].clone();
+    assert_eq!([&shown[0]["answers"], &shown[1]["answers"]], [false, true], "{shown}");
+    sees("1 2 3 4 5");
+    signal_reader("-KILL", &home, "reader1");
     succeed(&["pg", "reader", "remove", "reader1", "--dir", text(&home)]);
     assert_eq!(readers(&home), [("reader2".to_string(), true)]);
     sees("1 2 3 4 5");
