@@ -132,6 +132,9 @@ impl Endpoint {
             // It has those ports.
             return Err(ClusterError::Live { directory: directory.to_path_buf() }.into());
         }
+        if ports.writes.is_some_and(|port| port != 0) && ports.writes == ports.reads {
+            return Err("readers need a port of their own: give another `--readers-port`".into());
+        }
         Programs::find()?;
         mounting::check()?;
         fs::create_dir_all(directory)?;

@@ -97,7 +97,7 @@ struct Psql {
     /// Connect to a server that only reads
     #[arg(long)]
     read_only: bool,
-    /// What psql is told
+    /// What psql is told; after the options above
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "ARGUMENTS")]
     arguments: Vec<String>,
 }

@@ -21,6 +21,7 @@ use quorate_node::cluster::ClusterFile;
 use serde::Serialize;
 
 use crate::Outcome;
+use crate::endpoint::Ports;
 use crate::mount::PASSWORD;
 use crate::pg;
 use crate::pgbacktrack::When;
@@ -69,6 +70,12 @@ pub(crate) struct PgClone {
     place: Place,
     #[command(flatten)]
     when: When,
+    /// Where its clients connect [default: 5432, or another one if that is taken]
+    #[arg(long, value_name = "PORT")]
+    port: Option<u16>,
+    /// Where those do that only read [default: 5433, or another one if that is taken]
+    #[arg(long, value_name = "PORT")]
+    readers_port: Option<u16>,
     /// End when standard input is closed: whoever starts it so takes it along
     #[arg(long)]
     leashed: bool,
@@ -123,7 +130,8 @@ impl PgClone {
         let place = Place { directory: into.clone() };
         let (of_clone, is_json) = (place.clone(), self.json);
         thread::spawn(move || tell(&of_clone, pinned, clock, is_json));
-        Up::of_clone(place, file.group_pages, self.leashed, self.json).execute()
+        let ports = Ports { writes: self.port, reads: self.readers_port, remote: None };
+        Up::of_clone(place, file.group_pages, ports, self.leashed, self.json).execute()
     }
 }
 

@@ -81,6 +81,9 @@ pub(crate) struct Up {
     /// another one if that is taken]
     #[arg(long, value_name = "PORT", num_args = 0..=1, require_equals = true)]
     postgres: Option<Option<u16>>,
+    /// The same as `--postgres=PORT`
+    #[arg(long, value_name = "PORT", conflicts_with = "postgres")]
+    port: Option<u16>,
     /// Run so many servers that only read beside it, on the same storage [default: as many as
     /// before]
     #[arg(long, value_name = "COUNT")]
@@ -153,15 +156,22 @@ struct Changed {
 impl Up {
     /// Returns the command that runs a clone, whose groups have as many pages as those of the
     /// volume that it was made of.
-    pub(crate) fn of_clone(place: Place, group_pages: u64, leashed: bool, json: bool) -> Self {
+    pub(crate) fn of_clone(
+        place: Place,
+        group_pages: u64,
+        ports: Ports,
+        leashed: bool,
+        json: bool,
+    ) -> Self {
         Self {
             place,
             group_pages: Some(group_pages),
             no_standby: false,
             no_repair: false,
             postgres: Some(None),
+            port: ports.writes,
             readers: None,
-            readers_port: None,
+            readers_port: ports.reads,
             listen: None,
             backtrack_window: None,
             plain: false,
@@ -211,7 +221,8 @@ impl Up {
         })
     }
 
-    pub(crate) fn execute(self) -> Outcome {
+    pub(crate) fn execute(mut self) -> Outcome {
+        self.postgres = self.port.map(Some).or(self.postgres);
         let directory = &self.place.directory;
         let earlier = ClusterFile::load(directory)?;
         let is_new = earlier.is_none();

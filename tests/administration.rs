@@ -111,7 +111,9 @@ fn a_clone_leaves_alone_what_its_original_is_connected_to() {
     succeed(&["pg", "switch", "--dir", text(&home)]);
     let moment = note(&home, "create table noted(); drop table noted");
     let said = succeed(&["pg", "backtrack", "--to", &moment, "--dir", text(&home)]);
-    let clone = Up::run(&into, &["pg", "clone", text(&into), "--json", "--dir", text(&home)]);
+    let arguments = ["pg", "clone", text(&into), "--port=6551", "--json", "--dir", text(&home)];
+    let clone = Up::run(&into, &arguments);
+    assert_eq!(clone.file().postgres.unwrap().port(), 6551);
     let ties = "select current_setting('archive_mode'), \
         current_setting('max_logical_replication_workers'), count(*) from pg_replication_slots";
     assert_eq!([ask(&home, ties), ask(&into, ties)], ["on|4|1", "off|0|0"]);
