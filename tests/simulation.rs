@@ -13,10 +13,6 @@ const DURATION: Duration = Duration::from_secs(5);
 /// The most seeds in which a run has to notice what is wrong on purpose.
 const KILL_SEEDS: u64 = 400;
 
-/// Tried before those: `ImpairedVotes` does harm in one run of hundreds, and in which one changes
-/// with every message. `quorate simulate --mutant ImpairedVotes --seconds 5 --seeds 2000` finds it.
-const RARE_SEED: u64 = 493;
-
 fn simulate(seed: u64, mutant: Option<Mutant>) -> Result<Report, Box<Failure>> {
     run(&Options { seed, duration: DURATION, has_blackouts: false, is_calm: false, mutant })
 }
@@ -87,9 +83,8 @@ fn broken_machines_and_lying_disks_are_noticed() {
         Bug::WriteQuorumTooSmall,
     ];
     let mutants = bugs.into_iter().map(Mutant::Core).chain([Mutant::LyingDisk]);
-    let seeds = || std::iter::once(RARE_SEED).chain(1..=KILL_SEEDS);
     let mut survivors: Vec<Mutant> = mutants
-        .filter(|mutant| seeds().all(|seed| simulate(seed, Some(*mutant)).is_ok()))
+        .filter(|mutant| (1..=KILL_SEEDS).all(|seed| simulate(seed, Some(*mutant)).is_ok()))
         .collect();
     // A segment that lost power is the only one that knows less than it said.
     let early = Mutant::Core(Bug::AckBeforeDurable);

@@ -8,8 +8,7 @@ use crate::answer::Outcome;
 use crate::env::simulated::random::nanoseconds;
 use crate::volume::{Consistency, PageVersion};
 
-/// Enough for each segment to be asked for some.
-const PAGES: u64 = 96;
+const PAGES: u64 = 24;
 
 /// How many reads are under way.
 const IN_FLIGHT: usize = 8;

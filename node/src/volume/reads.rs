@@ -23,10 +23,6 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// How long a read waits for the VDL to come to its LSN.
 const REACH_MAX: Duration = Duration::from_secs(10);
 
-/// So many pages in a row are asked of one segment. They were often written together, and then lie
-/// together on its disk; and each segment's memory has other pages, not all six the same.
-const NEIGHBOURS: u64 = 16;
-
 /// The reads of one volume client.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
@@ -64,12 +60,6 @@ impl WaitingRead {
             }
         }
     }
-}
-
-/// Returns the one of `segments` that has this `turn`, `None` if there are none.
-fn in_turn(segments: &[Position], turn: u64) -> Option<Position> {
-    let turn = turn.checked_rem(segments.len() as u64)?;
-    segments.get(usize::try_from(turn).ok()?).copied()
 }
 
 /// Returns `set` without `position`.
@@ -240,9 +230,8 @@ impl Reads {
         let fresh: Vec<Position> =
             complete.iter().filter(|position| !others.contains(**position)).copied().collect();
         let (preferred, probe) = self.latencies.preferred(group, &fresh, now);
-        let usual = in_turn(complete, read.page.get() / NEIGHBOURS);
-        let usual = usual.filter(|usual| preferred.contains(usual));
-        let chosen = usual.or_else(|| in_turn(&preferred, ticket.get()));
+        let turn = ticket.get().checked_rem(preferred.len() as u64);
+        let chosen = turn.and_then(|turn| preferred.get(usize::try_from(turn).ok()?)).copied();
         let Some(chosen) = chosen else {
             read.state = if read.asked.is_empty() {
                 // Everybody again, a little later.
@@ -541,20 +530,5 @@ mod tests {
         let error = PointError::NotReached { lsn: Lsn::new(9), vdl: vdl(3) };
         assert_eq!(answer.take(), Outcome::Given(Err(error.into())));
         assert_eq!(reads.len(), 1);
-    }
-
-    /// Six segments would each read the same blocks from their disks, for a sixth of what is there.
-    #[test]
-    fn neighbours_are_asked_of_one_segment_and_all_segments_are_asked() {
-        let mut reads = Reads::default();
-        let mut ask = |page| {
-            let reply = Reply::Waiter(crate::answer::answer().0);
-            reads.take(PageId::new(page), Consistency::Snapshot, None, reply, Vdl::ZERO, at(0));
-            let [(ticket, ..)] = reads.due(at(0)).try_into().unwrap();
-            reads.choose(ticket, GROUP, &positions(6), at(0))
-        };
-        let mut asked: Vec<Position> = (0..6 * NEIGHBOURS).flat_map(&mut ask).collect();
-        asked.dedup();
-        assert_eq!(asked, positions(6));
     }
 }
