@@ -166,3 +166,30 @@ fn a_database_is_made_started_and_stopped() {
     succeed(&["pg", "stop", "--dir", text(&home)]);
     assert!(refusal(&["pg", "status", "--dir", text(&home)]).contains("does not run"));
 }
+
+/// One large temporary table used up all that a database could go back by. Unlogged tables have to
+/// be on the volume: they outlive a server that ends in order.
+#[test]
+fn temporary_tables_are_in_no_copy() {
+    if !can_run() {
+        return;
+    }
+    let up = Up::start_as(&directory("pg-temporary"), &["--postgres"]);
+    let home = up.directory.clone();
+    let vdl = || up.status()["writer"]["vdl"].as_u64().unwrap();
+    let mut psql = Psql::connect(&home);
+    psql.ask("create temp table rows(id int primary key, words text); select 1").unwrap();
+    let before = vdl();
+    let fill = "insert into rows select n, repeat('x', 1000) from generate_series(1, 35000) n; \
+                select count(*), pg_relation_size('rows') / 8192 from rows";
+    assert_eq!(psql.ask(fill).unwrap(), "35000|5000");
+    assert!(vdl() - before < 2000, "{} pages were written", vdl() - before);
+    let shrink = "delete from rows where id > 100; vacuum rows; select sum(id) from rows";
+    assert_eq!(psql.ask(shrink).unwrap(), "5050");
+    kill(&up);
+    assert_eq!(ask(&home, "select count(*) from pg_ls_dir('base/5') it where it ~ '^t'"), "0");
+    ask(&home, "create unlogged table kept as select 7 id");
+    succeed(&["pg", "switch", "--dir", text(&home)]);
+    assert_eq!(ask(&home, "select id from kept"), "7");
+    up.down();
+}

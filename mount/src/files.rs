@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
+use std::os::unix::fs::FileExt;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 
 use lru::LruCache;
@@ -23,6 +24,7 @@ use crate::layout::{BLOCK_BYTES, Kind, LayoutError, Time};
 use crate::pages::Pages;
 use crate::tree::{Changes, LoadError, New, Ownership, Setting, Shown, Tree, Written};
 
+mod local;
 mod reading;
 #[cfg(test)]
 mod tests;
@@ -83,6 +85,7 @@ pub struct Files<P: Pages> {
 struct State {
     tree: Tree,
     cache: Cache,
+    local: local::Local,
     /// What has changed and isn't written yet: pages as they were left last.
     batch: BTreeMap<PageId, Vec<u8>>,
     /// Files, and offsets where somebody goes on who reads one from its beginning to its end, with
@@ -149,6 +152,7 @@ impl<P: Pages> Files<P> {
         let state = Mutex::new(State {
             tree,
             cache: Cache::new(cache_bytes),
+            local: local::Local::default(),
             batch: BTreeMap::new(),
             next: LruCache::new(READERS_MAX),
         });
@@ -212,7 +216,7 @@ impl<P: Pages> Files<P> {
     /// # Errors
     /// As [`Tree::create`].
     pub fn create(&self, parent: PageId, name: &[u8], new: New<'_>) -> Result<Shown, Errno> {
-        self.change(|tree, now, changes| {
+        let created = self.change(|tree, now, changes| {
             // What a tablespace has elsewhere is not on the volume: a failover would lose it.
             let is_elsewhere = new.kind == Kind::Symlink && tree.is_named(parent, SPACES_DIRECTORY);
             if self.syncs == Syncs::Log && is_elsewhere {
@@ -220,7 +224,11 @@ impl<P: Pages> Files<P> {
             }
             let id = tree.create(parent, name, new, now, changes)?;
             tree.remember(id)
-        })
+        })?;
+        if new.kind == Kind::File {
+            self.place(created.inode, parent, name);
+        }
+        Ok(created)
     }
 
     /// Does something that may write, once there is room for another write; again if the volume
@@ -303,6 +311,9 @@ impl<P: Pages> Files<P> {
         if bytes.is_empty() {
             return Ok(0);
         }
+        if let Some(path) = self.local(id) {
+            return self.change_local(id, &path, |file| file.write_at(bytes, offset));
+        }
         let length = bytes.len() as u64;
         let first = offset / BLOCK_BYTES as u64;
         let last = offset.saturating_add(length).saturating_sub(1) / BLOCK_BYTES as u64;
@@ -348,6 +359,9 @@ impl<P: Pages> Files<P> {
     /// # Errors
     /// As [`Tree::resize`], and `EIO` when nothing can be written any more.
     pub fn resize(&self, id: PageId, size: u64) -> Result<(), Errno> {
+        if let Some(path) = self.local(id) {
+            return self.change_local(id, &path, |file| file.set_len(size));
+        }
         let last = size / BLOCK_BYTES as u64;
         let (_, kept) = part(last, 0, size);
         let page = |tree: &Tree| -> Result<Option<PageId>, Errno> {

@@ -231,10 +231,7 @@ impl<P: Pages> Filesystem for Mounted<P> {
     }
 
     fn forget(&self, _: &Request, inode: INodeNo, count: u64) {
-        let _ = self.files.look(|tree| {
-            tree.forget(page(inode), count);
-            Ok(())
-        });
+        self.files.forget(page(inode), count);
     }
 
     fn getattr(&self, _: &Request, inode: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {

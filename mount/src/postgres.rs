@@ -383,7 +383,7 @@ pub struct Server {
     epoch: u64,
     /// How long its log was before it.
     log_start: u64,
-    _temporary: Temporary,
+    temporary: Temporary,
 }
 
 impl Server {
@@ -407,27 +407,28 @@ impl Server {
         starting.save(&places.sockets)?;
         let (data, programs) = &prepare(programs, &places)?;
         if state(data) == Some(SHUT_DOWN) {
-            return Self::run(programs, places, data, epoch, is_over);
+            return Self::run(programs, places, files, data, epoch, is_over);
         }
         prefetch::start(programs, data, Arc::downgrade(files));
         // A server that stands by and is promoted takes writes before it has written all that it
         // has recovered; after a crash of its own it would do so only then.
         put(programs, &data.join(STANDBY), "")?;
-        match Self::run(programs, places.clone(), data, epoch, is_over) {
+        match Self::run(programs, places.clone(), files, data, epoch, is_over) {
             // Of some logs a standby can make nothing, as of those with the least `wal_level`, or
             // of a server that has dropped pages between its promotion and its first checkpoint.
             Err(PostgresError::Failed { .. }) if !is_over() => {
                 let _ = fs::remove_file(data.join(STANDBY));
-                Self::run(programs, places, data, epoch, is_over)
+                Self::run(programs, places, files, data, epoch, is_over)
             }
             outcome => outcome,
         }
     }
 
     /// Starts the server of the database in `data`, and waits until it takes writes.
-    fn run(
+    fn run<P: Pages>(
         programs: &Programs,
         places: Places,
+        files: &Files<P>,
         data: &Path,
         epoch: u64,
         is_over: &dyn Fn() -> bool,
@@ -443,6 +444,7 @@ impl Server {
             settings.push("recovery_prefetch=off".into());
         }
         let mut server = Self::spawn(programs, places, data, epoch, &settings)?;
+        files.keep_temporary_in(&server.temporary.tables());
         server.wait_ready(data, programs, is_over)?;
         server.open()?;
         Ok(server)
@@ -475,7 +477,7 @@ impl Server {
         let output = log.try_clone().map_err(doing("opening the server's log"))?;
         let child = command.stdin(Stdio::null()).stdout(output).stderr(log).spawn();
         let child = child.map_err(doing("starting the server"))?;
-        Ok(Self { child, places, epoch, log_start, _temporary: temporary })
+        Ok(Self { child, places, epoch, log_start, temporary })
     }
 
     /// Says that it takes connections.
@@ -493,7 +495,7 @@ impl Server {
         let mut is_asked = false;
         loop {
             if let Some(status) = self.ended()? {
-                let words = self.last_words();
+                let words = self.words();
                 return Err(PostgresError::Failed { program: "postgres", status, words });
             }
             if is_over() {
@@ -524,7 +526,9 @@ impl Server {
         let _ = State { epoch: self.epoch, is_open: false }.save(&self.places.sockets);
     }
 
-    fn last_words(&self) -> String {
+    /// Returns what it said last, for whoever asks why it has ended.
+    #[must_use]
+    pub fn words(&self) -> String {
         let log = fs::read(&self.places.log).unwrap_or_default();
         let start = usize::try_from(self.log_start).unwrap_or_default();
         last_words(&String::from_utf8_lossy(log.get(start..).unwrap_or_default()))
@@ -541,12 +545,6 @@ impl Server {
             orphans::end()?;
         }
         Ok(status)
-    }
-
-    /// Returns what it said last, for whoever asks why it has ended.
-    #[must_use]
-    pub fn words(&self) -> String {
-        self.last_words()
     }
 
     /// Ends it, with a checkpoint; clients are turned away.

@@ -8,7 +8,7 @@ use quorate_core::id::PageId;
 use quorate_node::volume::VolumeError;
 use rustix::io::Errno;
 
-use super::{Files, State, part, patch};
+use super::{Files, State, local, part, patch};
 use crate::cache::Block;
 use crate::layout::{BLOCK_BYTES, ROOT};
 use crate::pages::Pages;
@@ -101,6 +101,9 @@ impl<P: Pages> Files<P> {
         if self.failed().is_some() {
             // Another writer may have changed what is in memory here.
             return Err(Errno::IO);
+        }
+        if let Some(path) = self.local(id) {
+            return local::read(&path, offset, length);
         }
         let range = |tree: &Tree| -> Result<(u64, u64, u64), Errno> {
             let size = tree.show(id)?.attributes.size;

@@ -127,15 +127,6 @@ impl Pages for Memory {
     }
 }
 
-fn forget(files: &Files<Memory>, inode: PageId) {
-    files
-        .look(|tree| {
-            tree.forget(inode, 1);
-            Ok(())
-        })
-        .unwrap();
-}
-
 /// What there is at each path: its kind, its bytes in short, or where it points, and its links.
 type Dump = BTreeMap<String, (Kind, String, u32)>;
 
@@ -358,7 +349,7 @@ impl Pair {
         let is_named = |node: &usize| self.reference.names.values().any(|other| other == node);
         if let Some(node) = node.filter(|node| !is_named(node)) {
             let inode = self.inodes[node];
-            forget(&self.files, inode);
+            self.files.forget(inode, 1);
         }
     }
 
@@ -494,7 +485,7 @@ fn a_file_that_is_removed_while_it_is_open_stays() {
     let free = files.look(|tree| Ok(tree.free())).unwrap();
     make(b"other", 2);
     assert_eq!(files.read(open, 0, usize::MAX), Ok(vec![1; 3 * BLOCK_BYTES]));
-    forget(&files, open);
+    files.forget(open, 1);
     assert_eq!(files.look(|tree| Ok(tree.free())), Ok(free));
     assert_eq!(files.read(open, 0, 1), Err(Errno::STALE));
 }
@@ -623,4 +614,45 @@ fn times_are_written_with_the_names_that_change_them() {
     after_a_crash(&[ROOT, inner, file]);
     files.change(|tree, now, changes| tree.unlink(inner, b"old", now, changes)).unwrap();
     after_a_crash(&[ROOT, inner]);
+}
+
+/// A large temporary table would use up all that a database can go back by; and a table that is
+/// taken for one, as it has the inode of one, would be lost.
+#[test]
+fn only_temporary_tables_stay_off_the_volume() {
+    let open = |memory| Files::open(memory, 0, Syncs::Log, Ownership::default()).unwrap();
+    let files = open(Memory::default());
+    let here = std::env::temp_dir().join(format!("quorate-local-{}", std::process::id()));
+    std::fs::create_dir(&here).unwrap();
+    files.keep_temporary_in(&here);
+    let create = |parent, name: &str, kind| {
+        let new = New { kind, mode: 0, owner: Ownership::default(), target: &[] };
+        files.create(parent, name.as_bytes(), new).unwrap().inode
+    };
+    let database = create(create(ROOT, "base", Kind::Directory), "5", Kind::Directory);
+    for (parent, name, is_local) in [
+        (database, "t3_16400", true),
+        (database, "16400", false),
+        (database, "t12_16400_fsm", true),
+        (database, "16400_init", false),
+        (database, "t3_16400.1", true),
+        (database, "t3_notes", false),
+        (ROOT, "t3_16400", false),
+    ] {
+        let file = create(parent, name, Kind::File);
+        let before = files.pages().log().writes.len();
+        assert_eq!(files.write(file, 2, b"rows and more"), Ok(13));
+        files.resize(file, 6).unwrap();
+        files.write(file, 0, b"a").unwrap();
+        assert_eq!(files.show(file).unwrap().attributes.size, 6);
+        assert_eq!(files.read(file, 0, 99).unwrap(), b"a\0rows");
+        let writes = files.pages().log().writes.clone();
+        assert_eq!(writes.len() == before, is_local, "{name}");
+        assert_eq!(open(Memory::with(writes)).read(file, 0, 99).unwrap().is_empty(), is_local);
+        let name = name.as_bytes();
+        files.change(|tree, now, changes| tree.unlink(parent, name, now, changes)).unwrap();
+        assert_eq!(files.read(file, 2, 3).unwrap(), b"row", "it may still be open");
+        files.forget(file, 1);
+    }
+    assert!(std::fs::remove_dir(here).is_ok(), "something is left");
 }

@@ -1,9 +1,9 @@
-//! Where a server has its temporary files: on this machine's disk. Nobody reads them after it, so
-//! they need no copies, and nothing to go back by.
+//! Where a server has its temporary files and tables: on this machine's disk. Nobody reads them
+//! after it, so they need no copies, and nothing to go back by.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, symlink};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
 use super::{PostgresError, Programs, chown, doing};
@@ -13,6 +13,13 @@ const SYSTEM: &str = "/var/tmp";
 
 /// Where a server looks for its own, in its data directory.
 const OWN: &str = "base/pgsql_tmp";
+
+/// The directory in its place to which that leads, and which is its user's.
+const FILES: &str = "files";
+
+/// The directory in its place for the contents of temporary tables, which is this process's: the
+/// server's user could turn what is written there to any file of the system by a link.
+const TABLES: &str = "tables";
 
 /// The directory of one server's temporary files. It is removed with this value.
 #[derive(Debug)]
@@ -44,28 +51,37 @@ impl Temporary {
         let place = place(files);
         let make = || {
             tidy(files);
-            DirBuilder::new().mode(0o700).create(&place)?;
+            for directory in [&place, &place.join(FILES), &place.join(TABLES)] {
+                DirBuilder::new().mode(0o700).create(directory)?;
+            }
+            fs::set_permissions(&place, fs::Permissions::from_mode(0o711))?;
             let lock = File::open(&place)?;
             rustix::fs::flock(&lock, rustix::fs::FlockOperation::NonBlockingLockShared)?;
             Ok(lock)
         };
         let lock = make().map_err(doing("making a place for temporary files in /var/tmp"))?;
-        chown(&place, programs.owner())?;
+        chown(&place.join(FILES), programs.owner())?;
         let temporary = Self { place, _lock: lock };
         temporary.link(&data.join(OWN)).map_err(doing("saying where temporary files are"))?;
         Ok(temporary)
     }
 
+    /// Returns the directory for the contents of temporary tables.
+    pub(super) fn tables(&self) -> PathBuf {
+        self.place.join(TABLES)
+    }
+
     /// Makes `own` lead here.
     fn link(&self, own: &Path) -> io::Result<()> {
+        let files = self.place.join(FILES);
         match fs::symlink_metadata(own) {
-            Ok(_) if fs::read_link(own).is_ok_and(|place| place == self.place) => return Ok(()),
+            Ok(_) if fs::read_link(own).is_ok_and(|place| place == files) => return Ok(()),
             Ok(found) if found.is_dir() => fs::remove_dir_all(own)?,
             Ok(_) => fs::remove_file(own)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error),
         }
-        symlink(&self.place, own)
+        symlink(files, own)
     }
 }
 
