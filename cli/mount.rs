@@ -10,7 +10,7 @@ use std::thread;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use quorate_mount::files::{Files, FilesError, Syncs};
+use quorate_mount::files::{Files, FilesError, Reads, Syncs};
 use quorate_mount::fuse::{Keeping, Users};
 use quorate_mount::mounting::{self, MountError, MountOptions, Mounting, WholeVolume};
 use quorate_mount::postgres::moments::Moments;
@@ -65,7 +65,7 @@ enum Fsync {
 /// moment. This process is the volume's writer meanwhile; those of the cluster stand by, and take
 /// over when it is gone. If another writer takes over while it runs, its files can't be read or
 /// written any more; until it hears of that, some milliseconds after it was last frozen or cut off,
-/// it may answer a read with what it had.
+/// it may answer a read with what it had, unless it is `--strict`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Example: quorate mount /tmp/files
@@ -93,6 +93,10 @@ pub(crate) struct Mount {
     /// What `fsync` waits for
     #[arg(long, value_name = "WHAT", default_value = "all")]
     fsync: Fsync,
+    /// Answer each read of a file's contents only once three of six nodes have confirmed that no
+    /// other writer has the volume. Names, attributes and what is mapped to memory may still be old
+    #[arg(long)]
+    strict: bool,
 }
 
 /// Nobody has to be woken: this process looks by itself.
@@ -155,6 +159,7 @@ impl Mount {
                 Fsync::All => Syncs::All,
                 Fsync::Log => Syncs::Log,
             },
+            reads: if self.strict { Reads::Strict } else { Reads::Snapshot },
             keeping: Keeping::Nothing,
             owner: mounting::owner(&self.at),
             users: Users::Programs,
@@ -307,6 +312,7 @@ fn serve_once(
         at: mount.at.clone(),
         cache_bytes: mount.cache_mib.saturating_mul(1 << 20),
         syncs: if mount.postgres { Syncs::Log } else { Syncs::All },
+        reads: Reads::Snapshot,
         keeping: Keeping::Nothing,
         owner: programs.map_or_else(|| mounting::owner(&mount.at), Programs::owner),
         users: if mount.postgres { Users::Server } else { Users::Programs },

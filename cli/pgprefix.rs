@@ -4,7 +4,7 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 
 use quorate_core::lsn::Lsn;
-use quorate_mount::files::Syncs;
+use quorate_mount::files::{Reads, Syncs};
 use quorate_mount::fuse::{Keeping, Users};
 use quorate_mount::mounting::{MountOptions, Mounting};
 use quorate_mount::overlay::Overlay;
@@ -45,6 +45,7 @@ impl Prefix {
             at: at.clone(),
             cache_bytes: CACHE_BYTES,
             syncs: Syncs::All,
+            reads: Reads::Snapshot,
             keeping: Keeping::All,
             owner: programs.owner(),
             users: Users::Programs,

@@ -10,7 +10,7 @@ use std::thread;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use quorate_mount::files::Syncs;
+use quorate_mount::files::{Reads, Syncs};
 use quorate_mount::fuse::{Keeping, Users};
 use quorate_mount::mounting::{MountOptions, Mounting};
 use quorate_mount::overlay::Overlay;
@@ -445,6 +445,7 @@ impl Run {
             at: place.join(followers::FILES),
             cache_bytes: CACHE_MIB.saturating_mul(1 << 20),
             syncs: Syncs::All,
+            reads: Reads::Snapshot,
             keeping: Keeping::All,
             owner: programs.owner(),
             users: Users::Server,

@@ -320,3 +320,39 @@ fn a_mounted_volume_outlives_its_cluster() {
         up.down();
     }
 }
+
+/// A mount that was frozen finds reads waiting for it before it hears that it was overtaken.
+#[test]
+fn a_strict_read_is_never_answered_from_memory_alone() {
+    if !can_mount() {
+        return;
+    }
+    let up = Up::start(&directory("mount-strict"));
+    let (home, at, next) = (text(&up.directory), directory("strict"), directory("strict-next"));
+    let first = Mounted::run(&["mount", text(&at), "--strict", "--dir", home], &at);
+    fs::write(at.join("file"), "old").unwrap();
+    let file = fs::File::open(at.join("file")).unwrap();
+    file.sync_all().unwrap();
+    // Whether the read has waited for the `frozen` processes, and what became of it.
+    let read = |frozen: &[Option<u32>]| {
+        std::thread::scope(|scope| {
+            let reading = scope.spawn(|| file.read_at(&mut [0; 3], 0));
+            std::thread::sleep(std::time::Duration::from_millis(300));
+            let has_waited = !reading.is_finished();
+            frozen.iter().for_each(|process| signal("-CONT", *process));
+            (has_waited, reading.join().unwrap().map_err(|error| error.raw_os_error()))
+        })
+    };
+    let nodes: Vec<_> = up.file().nodes[..4].iter().map(|node| node.pid).collect();
+    nodes.iter().for_each(|node| signal("-STOP", *node));
+    assert_eq!(read(&nodes), (true, Ok(3)));
+    let process = Some(first.process.0.id());
+    signal("-STOP", process);
+    let second = Mounted::run(&["mount", text(&next), "--take-over", "--dir", home], &next);
+    fs::write(next.join("file"), "new").unwrap();
+    assert_eq!(read(&[process]), (true, Err(Some(rustix::io::Errno::IO.raw_os_error()))));
+    drop(file);
+    assert!(refusal(&["umount", text(&at)]).contains("taken the volume over"));
+    second.unmount();
+    up.down();
+}

@@ -333,6 +333,10 @@ impl<P: Sparse, S: Snapshot> Pages for Copying<P, S> {
         self.own.grow(count, first)
     }
 
+    fn confirm(&self) -> Result<(), VolumeError> {
+        self.own.confirm()
+    }
+
     fn read(&self, pages: &[PageId]) -> Result<Vec<Vec<u8>>, VolumeError> {
         let Some(source) = self.source() else { return self.own.read(pages) };
         self.read_over(&source, pages)

@@ -59,6 +59,17 @@ pub enum Syncs {
     Log,
 }
 
+/// What a read of a file's contents waits for.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub enum Reads {
+    /// For nothing that is in memory. A writer that was overtaken and doesn't know it yet answers
+    /// with what it had.
+    #[default]
+    Snapshot,
+    /// Until a read quorum has confirmed that there is no newer writer.
+    Strict,
+}
+
 /// Why there are no files.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum FilesError {
@@ -79,6 +90,7 @@ pub struct Files<P: Pages> {
     /// Says that somebody has got pages from the volume, or never will.
     fetched: Condvar,
     syncs: Syncs,
+    reads: Reads,
 }
 
 #[derive(Debug)]
@@ -156,7 +168,14 @@ impl<P: Pages> Files<P> {
             batch: BTreeMap::new(),
             next: LruCache::new(READERS_MAX),
         });
-        Ok(Self { pages, journal, state, fetched: Condvar::new(), syncs })
+        Ok(Self { pages, journal, state, fetched: Condvar::new(), syncs, reads: Reads::default() })
+    }
+
+    /// Returns the same files, whose contents are read so.
+    #[must_use]
+    pub const fn with_reads(mut self, reads: Reads) -> Self {
+        self.reads = reads;
+        self
     }
 
     /// Returns the volume's pages.

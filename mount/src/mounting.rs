@@ -17,7 +17,7 @@ use quorate_node::volume::{Consistency, Volume, VolumeError};
 use rustix::mount::UnmountFlags;
 
 use crate::copying::{Copying, Filling};
-use crate::files::{self, Files, FilesError, Syncs};
+use crate::files::{self, Files, FilesError, Reads, Syncs};
 use crate::fuse::{Keeping, Mounted, Users};
 use crate::layout::{Origin, SUPERBLOCK};
 use crate::pages::{MountedVolume, Pages};
@@ -55,6 +55,8 @@ pub struct MountOptions {
     pub cache_bytes: usize,
     /// What `fsync` waits for.
     pub syncs: Syncs,
+    /// What `read` waits for.
+    pub reads: Reads,
     /// What the kernel keeps: all only of files that nobody misses when this process is gone.
     pub keeping: Keeping,
     /// Whom a new file system belongs to.
@@ -304,7 +306,7 @@ impl<P: Pages> Mounting<P> {
     pub fn over(pages: P, epoch: VolumeEpoch, options: &MountOptions) -> Result<Self, MountError> {
         let at = prepare(&options.at, options.volume)?;
         let files = Files::open(pages, options.cache_bytes, options.syncs, options.owner)?;
-        let files = Arc::new(files);
+        let files = Arc::new(files.with_reads(options.reads));
         let late = Arc::downgrade(&files);
         thread::spawn(move || files::write_late(&late));
         let mut config = fuser::Config::default();

@@ -12,6 +12,8 @@ use quorate_core::lsn::Lsn;
 use quorate_node::config::may_have;
 use quorate_node::volume::{Commit, Consistency, PageImage, PageRead, Volume, VolumeError};
 
+use crate::layout::SUPERBLOCK;
+
 /// How long a read may take; the volume itself gives up earlier.
 const READ_MAX: Duration = Duration::from_secs(60);
 
@@ -55,6 +57,15 @@ pub trait Pages: fmt::Debug + Send + Sync + 'static {
     /// # Errors
     /// When one of them can't be read.
     fn read(&self, pages: &[PageId]) -> Result<Vec<Vec<u8>>, VolumeError>;
+
+    /// Makes sure that no other writer had opened the volume when this was called. Pages that
+    /// nobody else can write need nothing for that.
+    ///
+    /// # Errors
+    /// When one has, or too few segments answer to tell.
+    fn confirm(&self) -> Result<(), VolumeError> {
+        Ok(())
+    }
 }
 
 /// Pages of which is known whether they were ever written.
@@ -152,6 +163,10 @@ impl Pages for MountedVolume {
 
     fn read(&self, pages: &[PageId]) -> Result<Vec<Vec<u8>>, VolumeError> {
         Ok(self.find(pages)?.into_iter().map(Option::unwrap_or_default).collect())
+    }
+
+    fn confirm(&self) -> Result<(), VolumeError> {
+        self.volume.read(SUPERBLOCK, Consistency::Strict)?.wait(READ_MAX).map(drop)
     }
 }
 

@@ -8,7 +8,7 @@ use quorate_core::id::PageId;
 use quorate_node::volume::VolumeError;
 use rustix::io::Errno;
 
-use super::{Files, State, local, part, patch};
+use super::{Files, Reads, State, local, part, patch};
 use crate::cache::Block;
 use crate::layout::{BLOCK_BYTES, ROOT};
 use crate::pages::Pages;
@@ -82,15 +82,18 @@ impl<P: Pages> Files<P> {
                 here.extend(block.filter(|_| is_current).map(|block| (page, block)));
             }
             self.fetched.notify_all();
-            outcome.map_err(|error| {
-                // Of these none passes: whoever asks next hears so at once.
-                if matches!(error, VolumeError::Overtaken { .. } | VolumeError::Closed) {
-                    self.fail(error);
-                }
-                Errno::IO
-            })?;
+            outcome.map_err(|error| self.unread(error))?;
             known = here;
         }
+    }
+
+    /// Returns what a program hears when the volume can't be read.
+    fn unread(&self, error: VolumeError) -> Errno {
+        // Of these none passes: whoever asks next hears so at once.
+        if matches!(error, VolumeError::Overtaken { .. } | VolumeError::Closed) {
+            self.fail(error);
+        }
+        Errno::IO
     }
 
     /// Reads up to `length` bytes of a file from `offset` on; fewer at its end.
@@ -101,6 +104,9 @@ impl<P: Pages> Files<P> {
         if self.failed().is_some() {
             // Another writer may have changed what is in memory here.
             return Err(Errno::IO);
+        }
+        if self.reads == Reads::Strict {
+            self.pages.confirm().map_err(|error| self.unread(error))?;
         }
         if let Some(path) = self.local(id) {
             return local::read(&path, offset, length);
