@@ -230,9 +230,17 @@ impl PgBench {
             writer.pgbench(&self.load(self.clients.last().copied().unwrap_or(1)))?;
         }
         for rates in [[None, None], half.unwrap_or_default()] {
-            // Another server may have taken its place.
-            let [_, reader] = pglag::reader(&up, &programs, &password)?;
-            self.measure_lag([[on_volume, &reader], [primary, &standby]], rates)?;
+            let load = self.load(self.clients.last().copied().unwrap_or(1));
+            let ([volume_rate, standbys_rate], mut took) = (rates, [Vec::new(), Vec::new()]);
+            for _ in 0..self.turns {
+                // Another server may have taken its place.
+                let [_, reader] = pglag::reader(&up, &programs, &password)?;
+                let [volume, standbys] = &mut took;
+                volume.extend(pglag::measure([on_volume, &reader], &load, volume_rate)?);
+                standbys.extend(pglag::measure([primary, &standby], &load, standbys_rate)?);
+            }
+            let [volume, standbys] = took.map(Visible::of);
+            self.tell_lag(&LagRow { volume_rate, standbys_rate, volume, standbys })?;
         }
         drop(up);
         let _ = std::fs::remove_dir_all(&home);
@@ -246,16 +254,11 @@ impl PgBench {
         ["-b", script, "-c", &clients, "-j", "2", "-T", &seconds].map(String::from)
     }
 
-    /// Measures how soon a commit is visible on a reader of the volume, and on a standby.
-    fn measure_lag(&self, pairs: [[&Host; 2]; 2], rates: [Option<f64>; 2]) -> Outcome {
-        let [volume_rate, standbys_rate] = rates;
-        let [volume, standbys] = pairs;
-        let load = self.load(self.clients.last().copied().unwrap_or(1));
-        let volume = pglag::measure(volume, &load, volume_rate)?;
-        let standbys = pglag::measure(standbys, &load, standbys_rate)?;
+    fn tell_lag(&self, row: &LagRow) -> Outcome {
         if self.json {
-            return print_json(&LagRow { volume_rate, standbys_rate, volume, standbys });
+            return print_json(row);
         }
+        let LagRow { volume_rate, volume, standbys, .. } = row;
         let load = if volume_rate.is_some() { "half the load" } else { "all the load" };
         writeln!(
             io::stdout(),

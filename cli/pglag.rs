@@ -37,6 +37,15 @@ pub(crate) struct Visible {
     pub(crate) p99_ms: f64,
 }
 
+impl Visible {
+    /// Sums up the milliseconds that each commit `took`.
+    pub(crate) fn of(mut took: Vec<f64>) -> Self {
+        took.sort_by(f64::total_cmp);
+        let at = |percent: usize| took.get(took.len() * percent / 100).copied().unwrap_or_default();
+        Self { trials: took.len(), p50_ms: at(50), p99_ms: at(99) }
+    }
+}
+
 /// Returns where clients go that only read, and the server that they reach there: the first one, if
 /// the cluster had none.
 pub(crate) fn reader(
@@ -63,12 +72,13 @@ pub(crate) fn reader(
 }
 
 /// Commits changes to `writer`, and looks when `reader` shows them, while `pgbench` runs with
-/// `arguments`, at `rate` transactions a second or at as many as it can.
+/// `arguments`, at `rate` transactions a second or at as many as it can. Returns the milliseconds
+/// that each one took.
 pub(crate) fn measure(
     [writer, reader]: [&Host; 2],
     arguments: &[String],
     rate: Option<f64>,
-) -> Result<Visible, Box<dyn Error>> {
+) -> Result<Vec<f64>, Box<dyn Error>> {
     let mut load: Command = writer.command("pgbench");
     load.arg("-n").args(arguments);
     if let Some(rate) = rate {
@@ -114,9 +124,7 @@ pub(crate) fn measure(
         thread::sleep(PAUSE);
     }
     let _ = setpriority_process(None, own);
-    took.sort_by(f64::total_cmp);
-    let at = |percent: usize| took.get(took.len() * percent / 100).copied().unwrap_or_default();
-    Ok(Visible { trials: took.len(), p50_ms: at(50), p99_ms: at(99) })
+    Ok(took)
 }
 
 /// Commits changes to `writer`, and reads each back from `reader` once that has applied the log up
