@@ -196,8 +196,15 @@ impl Pg {
 pub(crate) fn running(
     place: &Place,
 ) -> Result<(ClusterFile, SocketAddr), Box<dyn std::error::Error>> {
-    let file = place.running()?;
     let up = place.command("up --postgres");
+    if ClusterFile::load(&place.directory)?.is_none() {
+        return Err(format!(
+            "there is no cluster in {}: start one with `{up}`, or say with `--dir` where it is",
+            place.directory.display()
+        )
+        .into());
+    }
+    let file = place.running()?;
     let address = file.postgres.ok_or_else(|| {
         format!(
             "no PostgreSQL runs on this volume: end the cluster, and start a new one with `{up}`"
@@ -242,7 +249,7 @@ impl Password {
 impl Psql {
     fn execute(self) -> Outcome {
         let (file, address) = running(&self.place)?;
-        if server(&file).is_none() {
+        if server(&file).is_none() && !self.read_only {
             for (writer, problem) in problems(&file) {
                 eprintln!("no server takes connections: `{writer}` could not run it: {problem}");
             }

@@ -80,6 +80,12 @@ impl FromStr for Target {
         if let Ok(lsn) = text.parse() {
             return Ok(Self::Lsn(Lsn::new(lsn)));
         }
+        let is_half = |half: &str| u32::from_str_radix(half, 16).is_ok();
+        if text.split_once('/').is_some_and(|(high, low)| is_half(high) && is_half(low)) {
+            return Err("that is a place in PostgreSQL's log. Give a time, or an LSN of the \
+                volume: a plain number, as `quorate pg status` shows one"
+                .into());
+        }
         // PostgreSQL leaves the minutes of an offset out that has none.
         let is_short = text.len().checked_sub(3).and_then(|at| text.get(at..));
         let is_short = is_short.is_some_and(|end| end.starts_with(['+', '-']));
@@ -308,7 +314,10 @@ impl When {
         if let Some(left) = Moments::left(moments).iter().rev().find(|left| left.has_time(time)) {
             return Err(gone(&Time(time).to_string(), left));
         }
-        if time >= now {
+        if time > now {
+            return Err(format!("{} is yet to come: it is {} now", Time(time), Time(now)));
+        }
+        if time == now {
             // It would go nowhere, and cut all clients off.
             return Err("that is no time to go back to: the database is there now".into());
         }
@@ -389,6 +398,7 @@ mod tests {
         assert_eq!(read(text), text);
         assert_eq!(read("2026-02-08 13:08:06.25+01"), text);
         assert!("2026-02-08 13:08:06".parse::<Target>().is_err(), "of which clock?");
+        assert!("0/3A2B1C8".parse::<Target>().unwrap_err().contains("PostgreSQL's log"));
         assert_eq!(
             ["90", "90s", "5m", "2h", "1d"].map(seconds),
             [90, 90, 300, 7200, 86400].map(Ok)

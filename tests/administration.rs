@@ -157,12 +157,15 @@ fn a_database_is_made_started_and_stopped() {
         return;
     }
     let home = directory("pg-init");
+    assert!(refusal(&["pg", "status", "--dir", text(&home)]).contains("up --postgres"));
     succeed(&["pg", "init", "--port=6541", "--readers-port=6542", "--dir", text(&home)]);
     let said = refusal(&["pg", "init", "--dir", text(&home)]);
     assert!(said.contains("pg start"), "{said}");
     let _up = Up::run(&home, &["pg", "start", "--json", "--dir", text(&home)]);
     assert_eq!(ask(&home, "select 1"), "1");
     assert_eq!(status(&home)["address"], "127.0.0.1:6541");
+    let said = refusal(&["pg", "backtrack", "--to=2999-01-01T00:00:00Z", "--dir", text(&home)]);
+    assert!(said.contains("yet to come"), "{said}");
     succeed(&["pg", "stop", "--dir", text(&home)]);
     assert!(refusal(&["pg", "status", "--dir", text(&home)]).contains("does not run"));
 }
