@@ -21,6 +21,10 @@ use quorate_node::wire::members::GroupMembers;
 /// How long a process is left alone after it has ended for the first time.
 const PAUSE_MIN: Duration = Duration::from_millis(200);
 
+/// How long a writer that has stepped down is left alone. Who stands by waits for up to a second
+/// for a node that has just stopped answering; one that starts anew doesn't, and would be first.
+const HANDOVER: Duration = Duration::from_millis(1500);
+
 /// The longest pause.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
@@ -118,6 +122,11 @@ struct Patient {
 }
 
 impl Patient {
+    fn new(name: &str, now: Moment) -> Self {
+        let name = name.to_string();
+        Self { name, starts: 0, due: None, since: now, has_no_disk: false, is_lost: false }
+    }
+
     fn pause(&self) -> Duration {
         PAUSE_MIN.saturating_mul(1 << self.starts.min(16)).min(PAUSE_MAX)
     }
@@ -175,10 +184,7 @@ impl Healing {
         let known = self.patients.iter().position(|patient| patient.name == name);
         let mut patient = match known {
             Some(index) => self.patients.swap_remove(index),
-            None => {
-                let name = name.to_string();
-                Patient { name, starts: 0, due: None, since: now, has_no_disk, is_lost: false }
-            }
+            None => Patient::new(name, now),
         };
         patient.has_no_disk |= has_no_disk;
         if now.since(patient.since) >= WELL_AFTER {
@@ -196,6 +202,15 @@ impl Healing {
         }
         let own = due.last().map_or(pause, |due| due.since(now));
         (!self.is_paused).then_some(own)
+    }
+
+    /// Takes that the writer `name` has ended for the one that stands by to take its place, which
+    /// is no failure, however often; returns when it is started again.
+    pub(crate) fn stepped_down(&mut self, name: &str) -> Option<Duration> {
+        let now = self.clock.now();
+        self.patients.retain(|patient| patient.name != name);
+        self.patients.push(Patient { due: Some(now.after(HANDOVER)), ..Patient::new(name, now) });
+        (!self.is_paused).then_some(HANDOVER)
     }
 
     /// Returns how long there is nothing to do, unless something happens.

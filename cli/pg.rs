@@ -321,15 +321,19 @@ impl Switch {
         let most = Duration::from_secs(self.drain.into());
         let why = format!("transactions are under way: they have {most:?} to end");
         if !explained(why, || drain(&programs, &sockets, most))? {
-            writeln!(io::stderr(), "transactions that haven't ended in {most:?} are rolled back")?;
+            let most = self.drain;
+            writeln!(io::stderr(), "transactions that haven't ended in {most} s are rolled back")?;
         }
-        if server(&file).as_ref() != Some(&name) {
+        let Some((epoch, _)) = serving(&file).filter(|(_, writer)| *writer == name) else {
             return Err("the server has ended meanwhile: another one takes its place".into());
-        }
+        };
         let earlier = problems(&file);
         let clock = Clock::start();
         std::process::Command::new("kill").args(["-TERM", &process.to_string()]).status()?;
-        while server(&file).is_none_or(|other| other == name) {
+        let to = loop {
+            if let Some((_, to)) = serving(&file).filter(|(next, _)| *next > epoch) {
+                break to;
+            }
             let is_new = |(other, why): &(String, String)| earlier.get(other) != Some(why);
             if let Some((other, why)) = problems(&file).into_iter().find(is_new) {
                 return Err(
@@ -347,8 +351,10 @@ impl Switch {
                 return Err("no other server has started: look at `quorate status`".into());
             }
             thread::sleep(LOOK);
+        };
+        if to == name {
+            writeln!(io::stderr(), "who stood by was too slow: `{name}` has a new server itself")?;
         }
-        let to = server(&file).unwrap_or_default();
         let seconds = clock.now().since(Moment::default()).as_secs_f64();
         writeln!(
             io::stdout(),
@@ -509,10 +515,15 @@ pub(crate) fn wait_open(file: &ClusterFile) -> Outcome {
 
 /// Returns the writer process whose server takes connections, if any does.
 pub(crate) fn server(file: &ClusterFile) -> Option<String> {
+    serving(file).map(|(_, writer)| writer)
+}
+
+/// Returns the same, after the counter of its epoch.
+fn serving(file: &ClusterFile) -> Option<(u64, String)> {
     let states = file.writers().filter_map(|writer| {
         Some((State::load(&sockets(file, &writer.name))?, writer.name.clone()))
     });
-    states.max().filter(|(state, _)| state.is_open).map(|(_, writer)| writer)
+    states.max().filter(|(state, _)| state.is_open).map(|(state, writer)| (state.epoch, writer))
 }
 
 /// Waits until some writer process stands by.

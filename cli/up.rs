@@ -489,7 +489,13 @@ impl Up {
             let is_killed = status.signal() == Some(SIGKILL);
             let status = status.to_string();
             let has_no_disk = LOST.iter().any(|lost| words.contains(lost));
-            let pause = if is_overtaken { None } else { healing.ended(&name, has_no_disk) };
+            let pause = if is_overtaken {
+                None
+            } else if is_asked && !self.no_standby && cluster.address_of(&name).is_none() {
+                healing.stepped_down(&name)
+            } else {
+                healing.ended(&name, has_no_disk)
+            };
             if self.json {
                 print_json(&Lost { event: "ended", name: &name, status, words: &words, again })?;
                 continue;

@@ -4,7 +4,7 @@
 use std::fs;
 
 use crate::clones::kill;
-use crate::commands::{Process, Up, directory, refusal, succeed, text, wait_until};
+use crate::commands::{Process, Up, directory, refusal, signal, succeed, text, wait_until};
 use crate::outages::client;
 use crate::postgres::{Psql, ask, ask_reader, can_run, note, server, status};
 
@@ -147,6 +147,37 @@ fn a_switch_lets_transactions_end() {
     let said = succeed(&["pg", "switch", "--drain", "1", "--dir", text(&home)]);
     assert!(String::from_utf8_lossy(&said.stderr).contains("rolled back"), "{said:?}");
     assert_eq!(ask(&home, "select count(*) from rows"), "1");
+    up.down();
+}
+
+/// With a node that hung for a moment, the writer that had stepped down was back before the other
+/// one took over; and the command waited a minute for that one, beside a database that ran.
+#[test]
+fn a_switch_comes_to_an_end_whoever_hangs() {
+    if !can_run() {
+        return;
+    }
+    let up = Up::start_as(&directory("pg-handover"), &["--postgres"]);
+    let home = up.directory.clone();
+    let switch_without = |frozen| {
+        let mut psql = Psql::connect(&home);
+        psql.ask("select 1").unwrap();
+        let before = server(&home).unwrap();
+        let mut switch = Process::start(&["pg", "switch", "--drain", "0", "--dir", text(&home)]);
+        assert_eq!(psql.ask("select pg_sleep(600)"), None, "the server ends");
+        signal("-STOP", frozen);
+        let status = switch.0.wait().unwrap();
+        signal("-CONT", frozen);
+        assert!(status.success());
+        before
+    };
+    let first = switch_without(up.file().nodes[0].pid);
+    assert_ne!(server(&home).unwrap(), first);
+    let process = || up.file().writers().find(|writer| writer.name == first).and_then(|it| it.pid);
+    let runs = |process| fs::exists(format!("/proc/{process}")).unwrap();
+    wait_until("it is started again", || process().is_some_and(runs));
+    switch_without(process());
+    assert_eq!(ask(&home, "select 1"), "1");
     up.down();
 }
 
