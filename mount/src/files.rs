@@ -5,12 +5,15 @@
 //! system as it was at one moment.
 //!
 //! An operation that nobody waits for goes with later ones while the one before is under way: a
-//! write of several pages costs six nodes little more than one of a single page.
+//! write of several pages costs six nodes little more than one of a single page. For the same
+//! reason the pages of a database's tables wait for its next commit, if that comes soon.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 use std::os::unix::fs::FileExt;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
+use std::thread;
+use std::time::Duration;
 
 use lru::LruCache;
 use quorate_core::id::PageId;
@@ -37,6 +40,9 @@ const READERS_MAX: NonZeroUsize = NonZeroUsize::MIN.saturating_add(4095);
 
 /// How many pages are put together, at most, before they are written: half a megabyte.
 const BATCH_PAGES: usize = 64;
+
+/// How long what a database writes beside its log waits for a commit to go with.
+const LINGER: Duration = Duration::from_millis(10);
 
 /// The most inodes whose times are written at once.
 const TIMES_AT_ONCE: usize = 64;
@@ -274,17 +280,29 @@ impl<P: Pages> Files<P> {
         }
     }
 
-    /// Takes what has changed, and writes it unless it can go with what comes next. Under the lock,
-    /// so that the log has the order of the changes.
+    /// Takes what has changed, and writes it unless it can go with what comes next.
     fn submit(
         &self,
         state: &mut State,
         changes: Changes,
         blocks: Vec<(PageId, Block)>,
     ) -> Result<(), Errno> {
-        if changes.is_empty() {
-            return Ok(());
+        self.collect(state, changes, blocks)?;
+        if !state.batch.is_empty() && !self.journal.puts_off() {
+            self.flush(state)?;
         }
+        state.cache.settle(self.journal.durable());
+        Ok(())
+    }
+
+    /// Takes what has changed, and writes it only if it is much. Under the lock, so that the log
+    /// has the order of the changes.
+    fn collect(
+        &self,
+        state: &mut State,
+        changes: Changes,
+        blocks: Vec<(PageId, Block)>,
+    ) -> Result<(), Errno> {
         let pages = changes.into_pages();
         if state.batch.len().saturating_add(pages.len()) > BATCH_PAGES {
             self.flush(state)?;
@@ -295,7 +313,7 @@ impl<P: Pages> Files<P> {
         for (page, block) in blocks {
             state.cache.write(page, block, number);
         }
-        if state.batch.len() >= BATCH_PAGES || !self.journal.puts_off() {
+        if state.batch.len() >= BATCH_PAGES {
             self.flush(state)?;
         }
         state.cache.settle(self.journal.durable());
@@ -366,7 +384,12 @@ impl<P: Pages> Files<P> {
                         changes.put(page, trimmed(&image));
                         blocks.push((page, image));
                     }
-                    self.submit(state, changes, blocks)?;
+                    if self.syncs == Syncs::Log && !state.tree.is_in(id, LOG_DIRECTORY) {
+                        self.collect(state, changes, blocks)?;
+                        self.journal.put_off();
+                    } else {
+                        self.submit(state, changes, blocks)?;
+                    }
                     Ok(bytes.len().saturating_sub(rest.len()))
                 },
             )
@@ -446,6 +469,8 @@ impl<P: Pages> Files<P> {
                 || tree.show(id).is_ok_and(|it| it.kind == Kind::Directory)
         };
         if self.syncs == Syncs::Log && !is_promise(&self.lock().tree) {
+            // Who pins the volume after a checkpoint has to find it there.
+            self.flush(&mut self.lock())?;
             return self.failed().map_or(Ok(false), |_| Err(Errno::IO));
         }
         if !is_data_only {
@@ -481,12 +506,20 @@ impl<P: Pages> Drop for Files<P> {
     }
 }
 
-/// Writes what was put off as soon as nothing else is under way, until `files` are gone.
+/// Writes what was put off once nothing else is under way, and no commit of a database has taken it
+/// along, until `files` are gone.
 pub(crate) fn write_late<P: Pages>(files: &Weak<Files<P>>) {
-    let Some(journal) = files.upgrade().map(|files| Arc::clone(&files.journal)) else { return };
-    while journal.wait_idle()
-        && let Some(files) = files.upgrade()
-    {
+    let found = files.upgrade().map(|files| (Arc::clone(&files.journal), files.syncs));
+    let Some((journal, syncs)) = found else { return };
+    while journal.wait_idle() {
+        if syncs == Syncs::Log {
+            let next = journal.next();
+            thread::sleep(LINGER);
+            if journal.next() != next {
+                continue;
+            }
+        }
+        let Some(files) = files.upgrade() else { return };
         // Whoever writes or syncs next hears that it failed.
         let _ = files.flush(&mut files.lock());
     }

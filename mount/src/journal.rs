@@ -89,6 +89,14 @@ where
         state.is_put_off
     }
 
+    /// Says that a write is put off, whether or not others are under way.
+    pub fn put_off(&self) {
+        let mut state = self.lock();
+        if !std::mem::replace(&mut state.is_put_off, true) && state.is_due() {
+            self.idle.notify_all();
+        }
+    }
+
     /// Waits until a write was put off and nothing is under way any more. Returns `false` once this
     /// is closed.
     pub fn wait_idle(&self) -> bool {

@@ -33,7 +33,7 @@ struct Log {
     /// How many pages were asked for each time.
     reads: Vec<usize>,
     /// How long a read takes.
-    latency: std::time::Duration,
+    latency: Duration,
 }
 
 #[derive(Debug)]
@@ -116,7 +116,7 @@ impl Pages for Memory {
 
     fn read(&self, pages: &[PageId]) -> Result<Vec<Vec<u8>>, VolumeError> {
         let latency = self.log().latency;
-        std::thread::sleep(latency);
+        thread::sleep(latency);
         let mut log = self.log();
         log.reads.push(pages.len());
         let of_page = |page: &PageId| {
@@ -560,8 +560,8 @@ fn a_block_that_several_want_is_fetched_once() {
     open().write(inode, 0, &[1; 3 * BLOCK_BYTES]).unwrap();
     let files = open();
     pages.log().reads.clear();
-    pages.log().latency = std::time::Duration::from_millis(50);
-    std::thread::scope(|scope| {
+    pages.log().latency = Duration::from_millis(50);
+    thread::scope(|scope| {
         for _ in 0..4 {
             scope.spawn(|| assert_eq!(files.read(inode, 0, 9), Ok(vec![1; 9])));
         }
@@ -620,7 +620,7 @@ fn times_are_written_with_the_names_that_change_them() {
 /// taken for one, as it has the inode of one, would be lost.
 #[test]
 fn only_temporary_tables_stay_off_the_volume() {
-    let open = |memory| Files::open(memory, 0, Syncs::Log, Ownership::default()).unwrap();
+    let open = |memory| Files::open(memory, 0, Syncs::All, Ownership::default()).unwrap();
     let files = open(Memory::default());
     let here = std::env::temp_dir().join(format!("quorate-local-{}", std::process::id()));
     std::fs::create_dir(&here).unwrap();
@@ -655,4 +655,33 @@ fn only_temporary_tables_stay_off_the_volume() {
         files.forget(file, 1);
     }
     assert!(std::fs::remove_dir(here).is_ok(), "something is left");
+}
+
+/// A page that a server evicted between two commits had six nodes sync once more, with the next
+/// commit waiting behind it. But it must not wait for ever, nor come after what was written later.
+#[test]
+fn pages_of_tables_go_with_the_next_commit() {
+    let open = |memory| Files::open(memory, 0, Syncs::Log, Ownership::default()).unwrap();
+    let files = Arc::new(open(Memory::default()));
+    let new = |kind| New { kind, mode: 0, owner: Ownership::default(), target: &[] };
+    let logs = files.create(ROOT, LOG_DIRECTORY, new(Kind::Directory)).unwrap().inode;
+    let log = files.create(logs, b"log", new(Kind::File)).unwrap().inode;
+    let table = files.create(ROOT, b"table", new(Kind::File)).unwrap().inode;
+    let writes = || files.pages().log().writes.clone();
+    let after_a_crash = || open(Memory::with(writes())).read(table, 0, 1).unwrap();
+    let before = writes().len();
+    files.write(table, 0, &[1]).unwrap();
+    assert_eq!(files.read(table, 0, 1).unwrap(), [1]);
+    files.write(log, 0, &[1]).unwrap();
+    assert_eq!((writes().len(), after_a_crash()), (before + 1, vec![1]));
+    files.write(table, 0, &[2]).unwrap();
+    files.sync(table, false, |synced| synced.unwrap());
+    assert_eq!(after_a_crash(), [2]);
+    let late = Arc::downgrade(&files);
+    thread::spawn(move || write_late(&late));
+    for byte in [3, 4] {
+        files.write(table, 0, &[byte]).unwrap();
+        let mut looks = (0..6000).inspect(|_| thread::sleep(LINGER));
+        assert!(looks.any(|_| after_a_crash() == [byte]), "without a commit it stays here");
+    }
 }
