@@ -20,10 +20,10 @@ use crate::{Outcome, pg};
 const PAUSE: Duration = Duration::from_millis(3);
 
 /// How often to ask a reader whether it has a commit.
-const LOOK: Duration = Duration::from_micros(300);
+const LOOK: Duration = Duration::from_millis(1);
 
-/// How many clients commit and read back at once.
-const PAIRS: u64 = 8;
+/// How many clients commit and read back at once: many commits share a sync.
+const PAIRS: u64 = 25;
 
 /// How many commits are read back over one connection.
 const READS_PER_CONNECTION: u64 = 200;
