@@ -38,6 +38,7 @@ struct Gone {
 impl Backtrack {
     pub(crate) fn execute(self) -> Outcome {
         let Self { to, reach, json } = self;
+        reach.refuse_database("pg backtrack")?;
         let mut client = reach.connect()?;
         let clock = Clock::start();
         let (epoch, point) = client.backtrack_now(Lsn::new(to))?;

@@ -94,7 +94,9 @@ pub(crate) struct Mount {
     #[arg(long, value_name = "WHAT", default_value = "all")]
     fsync: Fsync,
     /// Answer each read of a file's contents only once three of six nodes have confirmed that no
-    /// other writer has the volume. Names, attributes and what is mapped to memory may still be old
+    /// other writer has the volume. While fewer answer, reads wait, and sixteen of them hold up all
+    /// else. What the kernel keeps may still be old: names, attributes, and contents that programs
+    /// get by `mmap`, `sendfile` or `splice`
     #[arg(long)]
     strict: bool,
 }

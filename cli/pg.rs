@@ -205,11 +205,9 @@ pub(crate) fn running(
         .into());
     }
     let file = place.running()?;
-    let address = file.postgres.ok_or_else(|| {
-        format!(
-            "no PostgreSQL runs on this volume: end the cluster, and start a new one with `{up}`"
-        )
-    })?;
+    let address = file.postgres.ok_or(
+        "no PostgreSQL runs on this volume: `quorate up --postgres --dir ANOTHER` makes one with it",
+    )?;
     // Whoever can't read what its processes say of themselves would take it for down.
     let secret = place.directory.join(PASSWORD);
     if let Err(error) = fs::File::open(&secret)
@@ -252,6 +250,7 @@ impl Psql {
         if server(&file).is_none() && !self.read_only {
             for (writer, problem) in problems(&file) {
                 eprintln!("no server takes connections: `{writer}` could not run it: {problem}");
+                eprintln!("psql waits for one; Ctrl-C ends it");
             }
         }
         let followers = Followers::load(&self.place.directory).filter(|_| self.read_only);
@@ -382,7 +381,8 @@ impl PgStatus {
             address,
             password: directory.join(PASSWORD),
             copied: server.as_ref().and_then(|it| pgclone::progress(&sockets(&file, it))),
-            answers: server.is_some() && answers(address),
+            // A process that was killed has said that it has one, and the next one may answer.
+            answers: server.is_some() && picture.writer.up && answers(address),
             server,
             takes_writes: picture.writer.takes_writes,
             problems: problems(&file),
@@ -419,7 +419,6 @@ impl PgStatus {
         let mut out = io::stdout().lock();
         let state = match &shown.server {
             None => "no server takes connections now; new ones wait".into(),
-            // A process that was killed has said that it has one.
             Some(server) if !shown.answers => format!("the server of `{server}` does not answer"),
             Some(server) => format!("its server runs beside the volume's writer, `{server}`"),
         };

@@ -97,6 +97,15 @@ impl PgClone {
         let clock = Clock::start();
         let (file, _) = pg::running(&self.place)?;
         let into = &self.into;
+        if ClusterFile::load(into).is_ok_and(|found| found.is_some()) {
+            let up = Place { directory: into.clone() }.command("up");
+            return Err(format!(
+                "{} is not empty: `{up}` goes on with the cluster there. For a new clone give \
+                 another directory",
+                into.display()
+            )
+            .into());
+        }
         if into.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
             return Err(format!("{} is not empty: give another directory", into.display()).into());
         }

@@ -220,7 +220,7 @@ pub(crate) fn tell(shown: &ReadersShown, out: &mut impl Write) -> io::Result<()>
                 None => "starts".into(),
             },
             (true, _) if !answers => "does not answer: new clients go to others".into(),
-            (true, false) => "waits for the log of the server that writes".into(),
+            (true, false) => "answers, and waits for the log of the server that writes".into(),
             (true, true) => format!("{lag_ms} ms behind, {lag_bytes} bytes of log"),
         };
         writeln!(out, "  {name}: {state}")?;
@@ -273,7 +273,8 @@ impl Remove {
         let count = found.names.len();
         found.names.retain(|name| *name != self.name);
         if found.names.len() == count {
-            return Err(format!("there is no reader `{}`", self.name).into());
+            let status = self.place.command("pg status");
+            return Err(format!("there is no reader `{}`: `{status}` names them", self.name).into());
         }
         found.save(&self.place.directory)?;
         let places = followers::places(&followers::home(&file), &self.name);

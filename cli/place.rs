@@ -258,9 +258,19 @@ impl Reach {
         })
     }
 
+    /// Fails if PostgreSQL runs on the volume, and names the command to give `instead`.
+    pub(crate) fn refuse_database(&self, instead: &str) -> Result<(), Box<dyn Error>> {
+        if self.own_cluster()?.is_some_and(|file| file.postgres.is_some()) {
+            let instead = self.command(instead);
+            return Err(format!("the volume holds a database: change that by `{instead}`").into());
+        }
+        Ok(())
+    }
+
     /// Connects to the writer for a command that writes pages. It may not where these are those of
     /// files, mounted or not.
     pub(crate) fn connect_to_write(&self) -> Result<Client, Box<dyn Error>> {
+        self.refuse_database("pg psql")?;
         let mut client = self.connect()?;
         let first = client.read_now(SUPERBLOCK, Consistency::Snapshot)?;
         match layout::is_formatted(&first.bytes) {

@@ -81,8 +81,8 @@ pub(crate) struct Up {
     /// another one if that is taken]
     #[arg(long, value_name = "PORT", num_args = 0..=1, require_equals = true)]
     postgres: Option<Option<u16>>,
-    /// The same as `--postgres=PORT`
-    #[arg(long, value_name = "PORT", conflicts_with = "postgres")]
+    /// The same as `--postgres=PORT`, and in its place if both are given
+    #[arg(long, value_name = "PORT")]
     port: Option<u16>,
     /// Run so many servers that only read beside it, on the same storage [default: as many as
     /// before]

@@ -192,11 +192,16 @@ fn a_database_is_made_started_and_stopped() {
     succeed(&["pg", "init", "--port=6541", "--readers-port=6542", "--dir", text(&home)]);
     let said = refusal(&["pg", "init", "--dir", text(&home)]);
     assert!(said.contains("pg start"), "{said}");
-    let _up = Up::run(&home, &["pg", "start", "--json", "--dir", text(&home)]);
+    let _up = Up::run(
+        &home,
+        &["pg", "start", "--postgres", "--port=6541", "--json", "--dir", text(&home)],
+    );
     assert_eq!(ask(&home, "select 1"), "1");
     assert_eq!(status(&home)["address"], "127.0.0.1:6541");
     let said = refusal(&["pg", "backtrack", "--to=2999-01-01T00:00:00Z", "--dir", text(&home)]);
     assert!(said.contains("yet to come"), "{said}");
+    assert!(refusal(&["backtrack", "--to=9", "--dir", text(&home)]).contains("pg backtrack"));
+    assert!(refusal(&["write", "7", "text", "--dir", text(&home)]).contains("pg psql"));
     succeed(&["pg", "stop", "--dir", text(&home)]);
     assert!(refusal(&["pg", "status", "--dir", text(&home)]).contains("does not run"));
 }
