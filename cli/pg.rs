@@ -206,7 +206,7 @@ pub(crate) fn running(
     }
     let file = place.running()?;
     let address = file.postgres.ok_or(
-        "no PostgreSQL runs on this volume: `quorate up --postgres --dir ANOTHER` makes one with it",
+        "no PostgreSQL runs on this volume: `quorate up --postgres --dir ANOTHER` starts one",
     )?;
     // Whoever can't read what its processes say of themselves would take it for down.
     let secret = place.directory.join(PASSWORD);

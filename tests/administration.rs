@@ -188,7 +188,7 @@ fn a_database_is_made_started_and_stopped() {
         return;
     }
     let home = directory("pg-init");
-    assert!(refusal(&["pg", "status", "--dir", text(&home)]).contains("up --postgres"));
+    assert!(refusal(&["pg", "status", "--dir", text(&home)]).contains("--postgres"));
     succeed(&["pg", "init", "--port=6541", "--readers-port=6542", "--dir", text(&home)]);
     let said = refusal(&["pg", "init", "--dir", text(&home)]);
     assert!(said.contains("pg start"), "{said}");
@@ -225,10 +225,16 @@ fn temporary_tables_are_in_no_copy() {
     assert!(vdl() - before < 2000, "{} pages were written", vdl() - before);
     let shrink = "delete from rows where id > 100; vacuum rows; select sum(id) from rows";
     assert_eq!(psql.ask(shrink).unwrap(), "5050");
+    let place = fs::read_link(ask(&home, "show data_directory") + "/base/pgsql_tmp").unwrap();
+    let place = place.parent().unwrap();
     kill(&up);
+    wait_until("what the killed one has left is gone", || !place.exists());
+    // Any user of the machine can do that, and it kept the next server from starting.
+    fs::write(place, "").unwrap();
     assert_eq!(ask(&home, "select count(*) from pg_ls_dir('base/5') it where it ~ '^t'"), "0");
     ask(&home, "create unlogged table kept as select 7 id");
     succeed(&["pg", "switch", "--dir", text(&home)]);
     assert_eq!(ask(&home, "select id from kept"), "7");
+    fs::remove_file(place).unwrap();
     up.down();
 }

@@ -3,8 +3,10 @@
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt, symlink};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
+
+use quorate_node::env::real::random;
 
 use super::{PostgresError, Programs, chown, doing};
 
@@ -29,15 +31,22 @@ pub(super) struct Temporary {
     _lock: File,
 }
 
-/// Returns the place for the server on `files`.
-fn place(files: &Path) -> PathBuf {
+/// Returns how the names begin that the places for the server on `files` have.
+fn stem(files: &Path) -> String {
     let home = files.parent().unwrap_or(files).display().to_string();
-    Path::new(SYSTEM).join(home.trim_matches('/').replace('/', "-"))
+    format!("{}+", home.trim_matches('/').replace('/', "-"))
 }
 
 /// Removes what the server on `files` has left, if it is killed with its process.
 pub fn tidy(files: &Path) {
-    let _ = fs::remove_dir_all(place(files));
+    let (stem, user) = (stem(files), rustix::process::geteuid().as_raw());
+    for entry in fs::read_dir(SYSTEM).into_iter().flatten().flatten() {
+        if entry.file_name().to_string_lossy().starts_with(&stem)
+            && entry.metadata().is_ok_and(|found| found.uid() == user)
+        {
+            let _ = fs::remove_dir_all(entry.path());
+        }
+    }
 }
 
 impl Temporary {
@@ -48,20 +57,20 @@ impl Temporary {
         files: &Path,
         data: &Path,
     ) -> Result<Self, PostgresError> {
-        let place = place(files);
         let make = || {
             tidy(files);
+            // Everybody may write there, and could take a name that he knows before.
+            let place = Path::new(SYSTEM).join(format!("{}{:016x}", stem(files), random()?));
             for directory in [&place, &place.join(FILES), &place.join(TABLES)] {
                 DirBuilder::new().mode(0o700).create(directory)?;
             }
             fs::set_permissions(&place, fs::Permissions::from_mode(0o711))?;
             let lock = File::open(&place)?;
             rustix::fs::flock(&lock, rustix::fs::FlockOperation::NonBlockingLockShared)?;
-            Ok(lock)
+            Ok(Self { place, _lock: lock })
         };
-        let lock = make().map_err(doing("making a place for temporary files in /var/tmp"))?;
-        chown(&place.join(FILES), programs.owner())?;
-        let temporary = Self { place, _lock: lock };
+        let temporary = make().map_err(doing("making a place for temporary files in /var/tmp"))?;
+        chown(&temporary.place.join(FILES), programs.owner())?;
         temporary.link(&data.join(OWN)).map_err(doing("saying where temporary files are"))?;
         Ok(temporary)
     }
@@ -73,15 +82,13 @@ impl Temporary {
 
     /// Makes `own` lead here.
     fn link(&self, own: &Path) -> io::Result<()> {
-        let files = self.place.join(FILES);
         match fs::symlink_metadata(own) {
-            Ok(_) if fs::read_link(own).is_ok_and(|place| place == files) => return Ok(()),
             Ok(found) if found.is_dir() => fs::remove_dir_all(own)?,
             Ok(_) => fs::remove_file(own)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error),
         }
-        symlink(files, own)
+        symlink(self.place.join(FILES), own)
     }
 }
 
