@@ -235,6 +235,9 @@ pub(crate) fn serve(
     is_leashed: bool,
 ) -> Outcome {
     let ending = ending::watch(is_leashed, Nobody)?;
+    if is_leashed {
+        priority::stand_apart();
+    }
     let programs = if mount.postgres { Some(Programs::find()?) } else { None };
     // Of an earlier process here that was killed.
     stuck::release(config.volume);

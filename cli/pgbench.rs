@@ -27,7 +27,9 @@ use crate::session::Host;
 /// volume, and one of the standbys; while others write as much as they can, and half as much.
 ///
 /// All of them have PostgreSQL's own settings, but for those that the volume makes needless, or
-/// that suit pages which come from elsewhere. They run in turns, on the same disk.
+/// that suit pages which come from elsewhere. They run in turns, on the same disk. As root, the
+/// volume's processes, and those that bring the log to its reader, have the raised priority that
+/// they always get; nobody gives that to stock standbys.
 #[derive(Args, Debug)]
 pub(crate) struct PgBench {
     /// Where the volume is; must not exist yet, and is removed afterwards

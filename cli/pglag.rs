@@ -22,6 +22,10 @@ const PAUSE: Duration = Duration::from_millis(3);
 /// How often to ask a reader whether it has a commit.
 const LOOK: Duration = Duration::from_millis(1);
 
+/// The same while that is timed. Who goes first and never pauses keeps the processor from those
+/// that he waits for.
+const GLANCE: Duration = Duration::from_micros(200);
+
 /// How many clients commit and read back at once: many commits share a sync.
 const PAIRS: u64 = 25;
 
@@ -119,6 +123,7 @@ pub(crate) fn measure(
             if shown.parse::<u64>()? >= last {
                 break;
             }
+            thread::sleep(GLANCE);
         }
         took.push(clock.now().since(since).as_secs_f64() * 1000.0);
         thread::sleep(PAUSE);

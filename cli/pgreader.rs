@@ -309,6 +309,8 @@ struct Reading {
     followed: Moment,
     /// Whether it has the settings of the server that it follows.
     is_alike: bool,
+    /// The epoch of the server whose log it got when it was last looked at, if it got any.
+    following: Option<u64>,
 }
 
 /// Why a reader begins anew.
@@ -322,6 +324,9 @@ enum Anew {
 impl Run {
     fn execute(self) -> Outcome {
         let ending = ending::watch(self.leashed, Nobody)?;
+        if self.leashed {
+            priority::stand_apart();
+        }
         let programs = Programs::find()?;
         let clock = Clock::start();
         let (mut current, mut retired): (Option<Reading>, Option<(Reading, Moment)>) = (None, None);
@@ -335,7 +340,7 @@ impl Run {
                 retired = None;
             }
             let anew = match &mut current {
-                Some(reading) => reading.look(self.overlay.saturating_mul(1 << 20), clock)?,
+                Some(reading) => reading.look(&programs, self.overlay.saturating_mul(1 << 20))?,
                 None => Some(Anew::Now("it has no server".into())),
             };
             match anew {
@@ -481,6 +486,7 @@ impl Run {
             start,
             followed: clock.now(),
             is_alike: true,
+            following: None,
         })
     }
 }
@@ -508,7 +514,12 @@ impl Reading {
     }
 
     /// Returns why another server is needed, if so.
-    fn look(&mut self, overlay_max: u64, clock: Clock) -> Result<Option<Anew>, PostgresError> {
+    fn look(
+        &mut self,
+        programs: &Programs,
+        overlay_max: u64,
+    ) -> Result<Option<Anew>, PostgresError> {
+        let clock = self.clock;
         if let Some(why) = self.follower.failed()? {
             return Ok(Some(Anew::Now(why)));
         }
@@ -523,6 +534,11 @@ impl Reading {
         let Lag { is_following, .. } = self.follower.lag();
         let writing = State::last(&self.writing).filter(|(state, _)| state.is_open);
         let followed = self.follower.leader().epoch;
+        let following = is_following.then_some(followed);
+        if std::mem::replace(&mut self.following, following) != following && is_following {
+            let own = self.mounting.at().with_file_name(SOCKETS);
+            priority::hasten_log(programs, [own, self.follower.leader().sockets.clone()]);
+        }
         // While nobody writes there is nothing to get.
         if writing.is_none_or(|(state, _)| is_following && state.epoch == followed) {
             self.followed = now;

@@ -9,7 +9,9 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
 use quorate_mount::postgres::{PORT, Programs, USER};
 use quorate_node::cluster::ClusterFile;
-use rustix::process::{Pid, setpriority_process};
+use rustix::process::Pid;
+
+use crate::priority;
 
 /// The highest priority of a process.
 pub(crate) const FIRST: i32 = -20;
@@ -145,7 +147,7 @@ impl Session {
     pub(crate) fn go_first(&mut self) -> Option<()> {
         let server = Pid::from_raw(self.ask("select pg_backend_pid()")?.parse().ok()?)?;
         for process in [Pid::from_child(&self.process), server] {
-            let _ = setpriority_process(Some(process), FIRST);
+            priority::set(process, FIRST);
         }
         Some(())
     }

@@ -4,7 +4,7 @@
 use std::fs;
 
 use crate::clones::kill;
-use crate::commands::{Process, Up, directory, refusal, signal, succeed, text, wait_until};
+use crate::commands::{Process, Up, directory, refusal, signal, skip, succeed, text, wait_until};
 use crate::outages::client;
 use crate::postgres::{Psql, ask, ask_reader, can_run, note, server, status};
 
@@ -237,4 +237,38 @@ fn temporary_tables_are_in_no_copy() {
     assert_eq!(ask(&home, "select id from kept"), "7");
     fs::remove_file(place).unwrap();
     up.down();
+}
+
+/// A reader's one process has to keep up with all clients that write. And a writer that goes first
+/// by a session of its own must not stay for ever, if it is frozen when its cluster is killed.
+#[test]
+fn those_that_all_wait_for_go_first() {
+    if !can_run() {
+        return;
+    }
+    let up = Up::start_as(&directory("pg-priority"), &["--postgres", "--readers", "1"]);
+    let home = up.directory.clone();
+    // Counted from the state, which comes after the name.
+    let field = |process: &str, index: usize| {
+        let words = fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
+        Some(words.rsplit_once(") ")?.1.split(' ').nth(index)?.to_string())
+    };
+    let may = std::thread::spawn(|| rustix::process::setpriority_process(None, -10).is_ok());
+    if may.join().unwrap() {
+        let sender = "select coalesce(max(pid), 0) from pg_stat_replication";
+        let goes_first = || field(&ask(&home, sender), 16).as_deref() == Some("-10");
+        wait_until("the log goes first", goes_first);
+        kill(&up);
+        wait_until("that of the next server does", goes_first);
+    } else {
+        skip("priorities", "this user can't raise them");
+    }
+    ask(&home, "select 1");
+    let (file, name) = (up.file(), server(&home).unwrap());
+    let writer = file.writers().find(|writer| writer.name == name).unwrap().pid;
+    let number = writer.unwrap().to_string();
+    assert_eq!(field(&number, 3).unwrap(), number, "it leads a session");
+    signal("-STOP", writer);
+    drop(up);
+    wait_until("it has ended", || field(&number, 0).is_none_or(|state| state == "Z"));
 }
