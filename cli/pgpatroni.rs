@@ -154,7 +154,10 @@ impl Patroni {
         if pg::look_until(READY_MAX, || self.whole().is_some()) {
             return Ok(());
         }
-        Err(format!("Patroni has no three servers after {READY_MAX:?}: see its logs").into())
+        let logs = self.servers.first().map(|it| it.data.with_file_name("patroni.log"));
+        let logs = logs.unwrap_or_default();
+        Err(format!("Patroni has no three servers after {READY_MAX:?}: see {}", logs.display())
+            .into())
     }
 
     /// Kills the server that writes, and its Patroni.
@@ -180,7 +183,7 @@ fn configuration(
     api: SocketAddr,
     etcd: &[SocketAddr],
 ) -> serde_json::Value {
-    let server = programs.command("postgres");
+    let server = programs.client("postgres");
     let own = Path::new(server.get_program()).parent();
     let hosts: Vec<String> = etcd.iter().map(ToString::to_string).collect();
     let mut times = serde_json::Map::new();
@@ -214,4 +217,21 @@ fn configuration(
             ],
         },
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Few machines that run tests have Patroni, which would be the first to notice.
+    #[test]
+    fn patroni_is_told_where_the_programs_are() {
+        let Ok(programs) = Programs::find() else {
+            return eprintln!("!!! SKIPPED Patroni's configuration: there is no PostgreSQL");
+        };
+        let address = SocketAddr::from(([127, 0, 0, 1], 1));
+        let told = configuration(&programs, Path::new("/"), address, address, &[]);
+        let folder = told.pointer("/postgresql/bin_dir").and_then(|it| it.as_str());
+        assert!(folder.is_some_and(|it| Path::new(it).join("pg_ctl").exists()), "{folder:?}");
+    }
 }
