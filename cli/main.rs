@@ -52,6 +52,7 @@ mod reader;
 mod remote;
 mod repair;
 mod resume;
+mod scrub;
 mod serve;
 mod session;
 mod shell;
@@ -103,6 +104,7 @@ enum Command {
     Read(read::Read),
     Reader(reader::ReaderArguments),
     Repair(repair::Repair),
+    Scrub(scrub::Scrub),
     Simulate(simulate::SimulateArguments),
     Status(status::StatusArguments),
     Top(top::Top),
@@ -161,6 +163,7 @@ fn main() -> ExitCode {
         Command::Read(read) => read.execute(),
         Command::Reader(reader) => reader.execute(),
         Command::Repair(repair) => repair.execute(),
+        Command::Scrub(scrub) => scrub.execute(),
         Command::Simulate(arguments) => match arguments.execute() {
             Ok(true) => Ok(()),
             Ok(false) => return ExitCode::FAILURE,

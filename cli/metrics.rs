@@ -60,6 +60,9 @@ const OF_NODES: &[Metric<NodeRow>] = &[
     ("node_disk_full", "Whether it takes no writes for lack of space", |node| {
         node.is_full.map(u64::from)
     }),
+    ("node_damaged_records", "Records that it can't read, and has no copy of yet", |node| {
+        node.scrub.map(|scrub| scrub.damaged)
+    }),
     ("node_waiting_bytes", "Bytes on their way to its disk", |node| node.waiting_bytes),
     ("node_promised_epoch", "Counter of the highest epoch that it has promised", |node| {
         counter(node.promised.as_ref())
@@ -69,6 +72,16 @@ const OF_NODES: &[Metric<NodeRow>] = &[
     }),
     ("node_history_ranges", "Ranges of that history: one for each opening", |node| {
         node.history_ranges
+    }),
+];
+
+const COUNTED_OF_NODES: &[Metric<NodeRow>] = &[
+    ("node_writes", "Writes that it has ever made durable", |node| node.writes),
+    ("node_scrubbed_records", "Records of the first group that it has read back", |node| {
+        node.scrub.map(|scrub| scrub.checked)
+    }),
+    ("node_mended_records", "Damaged records that it has got copies of", |node| {
+        node.scrub.map(|scrub| scrub.mended)
     }),
 ];
 
@@ -129,9 +142,11 @@ impl Scrape {
             let values = nodes.iter().filter_map(|node| Some((labels(node), value(node)?)));
             gauges(out, name, help, values)?;
         }
-        let help = "Writes that it has ever made durable";
-        let values = nodes.iter().filter_map(|node| Some((labels(node), node.writes?)));
-        counters(out, "node_writes", help, values)
+        for (name, help, value) in COUNTED_OF_NODES {
+            let values = nodes.iter().filter_map(|node| Some((labels(node), value(node)?)));
+            counters(out, name, help, values)?;
+        }
+        Ok(())
     }
 
     fn groups(&self, out: &mut DescriptorEncoder<'_>) -> fmt::Result {

@@ -13,6 +13,7 @@ use quorate_node::steward::under_way;
 use quorate_node::tls::Access;
 use quorate_node::wire::client::{GroupStatus, Totals, WriterStatus};
 use quorate_node::wire::members::{GroupMembers, MemberView, VolumeMembers};
+use quorate_node::wire::scrub::ScrubStatus;
 use quorate_node::wire::{HelloRefusal, Status};
 use serde::Serialize;
 
@@ -99,6 +100,8 @@ pub(crate) struct NodeRow {
     pub(crate) impaired: Option<bool>,
     /// Its disk is full: it takes no writes until there is space.
     pub(crate) is_full: Option<bool>,
+    /// What its disk has damaged, and what it has mended.
+    pub(crate) scrub: Option<ScrubStatus>,
     /// Whether a writer is connected to it that it obeys.
     pub(crate) hears_writer: Option<bool>,
     /// How long ago it last heard the writer that it obeys, in milliseconds.
@@ -289,6 +292,8 @@ fn verdict(writer: &WriterRow, nodes: &[NodeRow]) -> Verdict {
         (Mood::Bad, "Writes wait: fewer than four nodes answer".into())
     } else if !full.is_empty() {
         (Mood::Warn, format!("Writes go on, without space on the disks of {}", full.join(", ")))
+    } else if let Some(node) = nodes.iter().find(|it| it.scrub.is_some_and(|it| it.damaged > 0)) {
+        (Mood::Warn, format!("Writes go on, {} waits for copies of damaged records", node.name))
     } else if up < all {
         (Mood::Warn, format!("Writes go on, {} of {all} nodes down", all.saturating_sub(up)))
     } else if lagging > 0 {
@@ -389,6 +394,7 @@ fn node_row(node: &Member, status: Result<Status, String>, level: u64) -> NodeRo
         behind: scl.map(|scl| level.saturating_sub(scl)),
         impaired: status.map(|status| status.impaired),
         is_full: status.map(|status| status.is_full),
+        scrub: status.map(|status| status.scrub),
         hears_writer: status.map(|status| status.writer.is_connected),
         silent_ms: status.map(|status| status.writer.silent_ms),
         vdl: status.map(|status| status.vdl.lsn().get()),

@@ -153,6 +153,15 @@ fn render(report: &Picture) -> String {
         let problem = node.problem.as_deref().unwrap_or_default();
         let _ = writeln!(text, "\n  {} at {}: {problem}", node.name, node.address);
     }
+    for node in &report.nodes {
+        if let Some(scrub) = node.scrub.filter(|scrub| scrub.damaged > 0 || scrub.mended > 0) {
+            let _ = writeln!(
+                text,
+                "\n  the disk of {} has damaged records: {} are mended, {} wait for a copy",
+                node.name, scrub.mended, scrub.damaged
+            );
+        }
+    }
     if report.repairs_paused {
         text.push_str("\n  nothing is repaired by itself: `quorate repair --resume` ends that\n");
     }

@@ -3,13 +3,15 @@
 
 use std::fs;
 use std::path::Path;
-use std::thread;
 use std::time::Duration;
 
 use quorate_core::id::PageId;
-use quorate_node::clock::{Clock, Moment};
 use quorate_node::cluster::Cluster;
+use quorate_node::config::FIRST;
+use quorate_node::status::Observer;
 use quorate_node::volume::{Consistency, PageImage, Volume, VolumeConfig, VolumeError};
+
+use crate::commands::wait_until;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_quorate");
 
@@ -62,31 +64,30 @@ fn damage_copy(directory: &Path) {
     fs::write(&path, store).unwrap();
 }
 
-/// A node that finds what it copied damaged would claim to hold it for ever, if the next start
-/// served it again.
-fn assert_lost_for_good(cluster: &mut Cluster) {
+/// A page that is damaged in the page store has to be whole again there, for good.
+fn assert_mended(cluster: &mut Cluster) {
     let first = cluster.positions().next().unwrap();
-    cluster.positions().for_each(|position| cluster.kill(position).unwrap());
+    cluster.kill(first).unwrap();
     damage_copy(&cluster.node_directory(first));
-    for position in cluster.positions() {
-        cluster.restart(position).unwrap();
+    for expected in [1, 0] {
+        cluster.restart(first).unwrap();
+        let (address, access) = (cluster.addresses()[0], cluster.access());
+        let (mut node, _) = Observer::connect(address, &access, FIRST, first, PATIENCE).unwrap();
+        node.scrub().unwrap();
+        wait_until("the pass is over", || {
+            let status = node.status().unwrap().scrub;
+            !status.is_under_way && status.damaged == 0
+        });
+        assert_eq!(node.status().unwrap().scrub.mended, expected);
     }
     let volume = open(cluster).unwrap();
+    let image = PageImage { page: PageId::new(0), bytes: Vec::new() };
+    volume.write(vec![image]).unwrap().wait(PATIENCE).unwrap();
+    cluster.wait_complete(volume.vdl(), PATIENCE).unwrap();
     // There is nobody else left to read from.
     cluster.positions().skip(1).for_each(|position| cluster.kill(position).unwrap());
     let read = volume.read(PageId::new(PAGES), Consistency::Snapshot).unwrap();
-    let clock = Clock::start();
-    let ended = loop {
-        if let Some(ended) = cluster.take_ended().unwrap().pop() {
-            break ended;
-        }
-        assert!(clock.now() < Moment::new(PATIENCE), "the damaged node goes on");
-        thread::sleep(Duration::from_millis(10));
-    };
-    assert!(ended.words.contains("This disk counts as lost"), "{}", ended.words);
-    drop((read, volume));
-    let again = cluster.restart(first).unwrap_err().to_string();
-    assert!(again.contains("its disk counts as lost since it stopped"), "{again}");
+    assert!(read.wait(PATIENCE).unwrap().bytes == bytes(0, PAGES));
 }
 
 /// Pages that are overwritten for long must not fill the disk, and what is acknowledged must come
@@ -135,7 +136,7 @@ fn overwritten_pages_come_back_from_recycled_files() {
         assert!(read.wait(PATIENCE).unwrap().bytes == bytes(0, page), "page {page}");
     }
     drop(volume);
-    assert_lost_for_good(&mut cluster);
+    assert_mended(&mut cluster);
     let ended = cluster.end(PATIENCE).unwrap();
     assert!(ended.is_empty(), "{ended:?}");
     fs::remove_dir_all(directory).unwrap();

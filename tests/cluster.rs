@@ -348,6 +348,7 @@ fn start(directory: &Path, volume: &str, listen: SocketAddr) -> Child {
         directory: ".".into(),
         listen,
         plain: true,
+        scrub_seconds: None,
         certificates: None,
         peers: std::iter::once(listen).chain(others).collect(),
         members: Vec::new(),

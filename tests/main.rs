@@ -24,6 +24,7 @@ mod postgres;
 mod readers;
 mod remote;
 mod repair;
+mod scrub;
 mod simulation;
 mod standby;
 mod tidy;

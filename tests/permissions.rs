@@ -24,6 +24,7 @@ use quorate_core::message::{
     ToWriter,
 };
 use quorate_core::quorum::QuorumSet;
+use quorate_core::record::{Payload, Record};
 use quorate_core::truncation::{History, TruncationRange};
 use quorate_node::addresses::Seats;
 use quorate_node::client::Client;
@@ -36,6 +37,7 @@ use quorate_node::status::Blocking;
 use quorate_node::tls::{self, AUTHORITY_FILE, Credentials, Distrust, FOLDER, Transport};
 use quorate_node::volume::{Consistency, PageImage};
 use quorate_node::wire::client::{ClientRequest, Question};
+use quorate_node::wire::scrub::Scrub;
 use quorate_node::wire::{self, Envelope, Hello, HelloRefusal, Role};
 
 use CertifiedRole::{Node, Operator, Reader, Writer};
@@ -64,7 +66,7 @@ struct Request {
 }
 
 /// How many kinds of requests there are: one more than the highest number of [`number`].
-const KINDS: usize = 28;
+const KINDS: usize = 30;
 
 /// Numbers the kinds of requests; answers have none. Whoever adds a kind of message has to say here
 /// whether it is one, and then to put it into the table.
@@ -79,6 +81,8 @@ const fn number(envelope: &Envelope) -> Option<usize> {
         },
         Envelope::StatusRequest => 5,
         Envelope::Seats(_) => 6,
+        Envelope::Scrub(Scrub::Begin) => 28,
+        Envelope::Scrub(Scrub::Wanted(_)) => 29,
         Envelope::ToSegment(message) => match message {
             ToSegment::Append(_) => 7,
             ToSegment::Behind { .. } => 8,
@@ -107,6 +111,7 @@ const fn number(envelope: &Envelope) -> Option<usize> {
             FromReader::Release { .. } => 24,
         },
         Envelope::ClientWelcome(_)
+        | Envelope::Scrub(Scrub::Copy(_) | Scrub::Lacking(_))
         | Envelope::Refused(_)
         | Envelope::Status(_)
         | Envelope::ToClient(_)
@@ -135,6 +140,7 @@ const fn has_epoch(envelope: &Envelope) -> bool {
         // `a_stopped_writer_that_goes_on_is_refused`.
         Envelope::FromClient(_)
         | Envelope::Hello(_)
+        | Envelope::Scrub(_)
         | Envelope::Seats(_)
         | Envelope::StatusRequest
         | Envelope::ClientWelcome(_)
@@ -196,6 +202,11 @@ fn requests() -> Vec<Request> {
     let seats = || Seats { group, seats: Vec::new(), logs: Vec::new() };
     add(To::Node, segment(), Node, Some(Envelope::Seats(seats())));
     add(To::Node, writer(), Writer, Some(Envelope::Seats(seats())));
+    add(To::Node, Role::Observer, Operator, Some(Envelope::Scrub(Scrub::Begin)));
+    let (lsn, payload) = (Lsn::new(1), Payload { length: 0, checksum: 0 });
+    let record =
+        Record { lsn, epoch, prev_volume: base, prev_group: base, group, page, cpl: true, payload };
+    add(To::Node, segment(), Node, Some(Envelope::Scrub(Scrub::Wanted(record))));
     let pull = Pull { group, history: epoch, scl, base, through: base, beyond: Vec::new() };
     add(To::Node, segment(), Node, Some(Envelope::ToSegment(ToSegment::Pull(pull))));
     let read = Read { epoch, group, ticket, page, read_point, needed };

@@ -4,6 +4,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::time::Duration;
 
 use quorate_core::geometry::{Added, Limits, VolumeGeometry};
 use quorate_core::id::{Incarnation, PgId, Position};
@@ -104,6 +105,8 @@ pub struct NodeConfig {
     /// How many bytes its log grows before it makes a checkpoint; [`CHECKPOINT_BYTES`] but in a
     /// simulation.
     pub checkpoint_bytes: u64,
+    /// How often it reads back all that it holds.
+    pub scrub_period: Duration,
     /// How the node talks to others.
     pub transport: Transport,
 }
@@ -111,6 +114,9 @@ pub struct NodeConfig {
 /// How many bytes a log grows before its segment makes a checkpoint: a file of it, so that each
 /// checkpoint sets one free.
 pub const CHECKPOINT_BYTES: u64 = FILE_BYTES_MAX;
+
+/// How often a segment reads back all that it holds, unless it is told otherwise: once a day.
+pub const SCRUB_PERIOD: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Why a configuration can't be served.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]

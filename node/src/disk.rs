@@ -1,5 +1,6 @@
 //! A segment's log: opened, replayed, appended to, and read from.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::io;
 
@@ -226,9 +227,7 @@ impl<L: LogFile> SegmentLog<L> {
         match Self::replay(&mut file, expected) {
             Ok((identity, replayed, replay)) => {
                 let Replayed { image, payloads, checkpoint, next, at, .. } = replayed;
-                let is_new = |(_, extent): &(&Lsn, &Extent)| extent.offset >= checkpoint.at;
-                let added = payloads.iter().filter(is_new);
-                let added = added.map(|(lsn, extent)| (*lsn, *extent)).collect();
+                let added = placed_from(&payloads, checkpoint.at);
                 let log = Self {
                     file,
                     identity,
@@ -342,8 +341,8 @@ impl<L: LogFile> SegmentLog<L> {
         assert!(!self.is_checkpointing);
         self.is_checkpointing = true;
         let mut added = std::mem::take(&mut self.added);
-        // Of a record that came twice, either place will do.
-        added.sort_unstable();
+        // Of a record that came twice, the last image counts: it may mend the one before.
+        added.sort_unstable_by_key(|(lsn, at)| (*lsn, at.is_delta, Reverse(at.offset)));
         added.dedup_by_key(|(lsn, _)| *lsn);
         self.file.checkpoint(Snapshot {
             state: image.checkpoint(),
@@ -367,6 +366,18 @@ impl<L: LogFile> SegmentLog<L> {
         self.payloads
             .retain(|lsn, extent| extent.offset >= kept && (*lsn > base || is_recent(extent)));
         self.file.trim(kept);
+    }
+
+    /// Takes the report that a checkpoint has failed: the next one has its work to do.
+    pub fn abandon_checkpoint(&mut self) {
+        assert!(self.is_checkpointing);
+        self.is_checkpointing = false;
+        self.added = placed_from(&self.payloads, self.checkpoint.at);
+    }
+
+    /// See [`LogFile::evict`].
+    pub fn evict(&mut self) {
+        self.file.evict();
     }
 
     /// Returns how many durable bytes came after the newest checkpoint, `None` while another one is
@@ -428,6 +439,12 @@ impl<L: LogFile> SegmentLog<L> {
     pub const fn waiting_bytes(&self) -> u64 {
         self.tail.saturating_sub(self.durable)
     }
+}
+
+/// Returns those of `payloads` that lie at `offset` of the log, or behind it.
+fn placed_from(payloads: &BTreeMap<Lsn, Extent>, offset: u64) -> Vec<(Lsn, Extent)> {
+    let placed = payloads.iter().filter(|(_, extent)| extent.offset >= offset);
+    placed.map(|(lsn, extent)| (*lsn, *extent)).collect()
 }
 
 /// Returns the most that a segment with this durable state may say, now or soon.

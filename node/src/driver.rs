@@ -8,7 +8,6 @@ use std::time::Duration;
 use quorate_core::epoch::VolumeEpoch;
 use quorate_core::id::{PgId, Position};
 use quorate_core::membership::MembershipEpoch;
-use quorate_core::message::{Peer, ToSegment};
 use quorate_core::rules::{Rules, Sound};
 
 use crate::addresses::AddressBook;
@@ -19,9 +18,9 @@ use crate::disk::Replay;
 use crate::env::{Environment, Event, Token};
 use crate::gossip::Gossip;
 use crate::host::{HostError, Outgoing, SegmentHost};
-use crate::link::{Link, LinkEvent};
-use crate::payload::Deltas;
-use crate::wire::{self, Envelope, Frame, HelloRefusal, Status};
+use crate::link::Link;
+use crate::usage::{Share, Total};
+use crate::wire::{self, Envelope, HelloRefusal, Status};
 
 mod arrivals;
 mod caller;
@@ -29,13 +28,14 @@ mod error;
 mod leaving;
 mod neighbours;
 mod opening;
+mod receiving;
+mod scrubbing;
 mod upkeep;
 
 use arrivals::Arrivals;
-use caller::{
-    Caller, CallerRole, GREETING_MAX, asks_too_much, epoch_of, is_paused, obeys, waits_for_disk,
-};
+use caller::{Caller, CallerRole, GREETING_MAX, is_paused, obeys, waits_for_disk};
 pub use error::NodeError;
+use scrubbing::Scrubbing;
 use upkeep::{COLLECT_LSNS, MARK_AFTER};
 
 /// The most connections that a node takes.
@@ -50,9 +50,6 @@ const CALL_MAX: Duration = Duration::from_secs(1);
 
 /// The most callers accepted before those that are connected have their turn.
 const ACCEPTS_PER_TURN: usize = 16;
-
-/// The most frames taken from one connection before the others have their turn.
-const FRAMES_PER_TURN: usize = 64;
 
 /// A storage node of one segment.
 #[derive(Debug)]
@@ -72,6 +69,9 @@ pub struct Node<E: Environment, R: Rules = Sound> {
     membership: MembershipEpoch,
     /// Whether it was said that the group goes on without this segment.
     has_left: bool,
+    scrubbing: Scrubbing,
+    /// Its part in the figures of its node.
+    share: Share,
     gossip: Gossip,
     /// No question is asked before so many writes are durable: the answer to the last one would
     /// come again.
@@ -125,14 +125,16 @@ impl<E: Environment, R: Rules> Node<E, R> {
         let address = config.listen;
         let listen =
             |env: &mut E| env.listen(address).map_err(|error| NodeError::Listen { address, error });
-        Self::start_behind(rules, env, config, listen)
+        Self::start_behind(rules, env, config, Total::default(), listen)
     }
 
-    /// [`Node::start_under`] with the listener that `listen` returns.
+    /// [`Node::start_under`] with the listener that `listen` returns, beside the segments that
+    /// have the same `total`.
     pub(crate) fn start_behind(
         rules: R,
         mut env: E,
         config: NodeConfig,
+        total: Total,
         listen: impl FnOnce(&mut E) -> Result<(Token, E::Listener), NodeError>,
     ) -> Result<(Self, Replay), NodeError> {
         config.check()?;
@@ -152,6 +154,8 @@ impl<E: Environment, R: Rules> Node<E, R> {
             book,
             further,
             keep_at: None,
+            scrubbing: Scrubbing::new(config.scrub_period, now),
+            share: Share::of(total),
             gossip: Gossip::new(now),
             gossip_after: 0,
             marked: 0,
@@ -224,12 +228,10 @@ impl<E: Environment, R: Rules> Node<E, R> {
             }
             Event::Checkpointed(checkpoint) => {
                 self.host.checkpointed(checkpoint);
+                self.scrubbing.is_closing = false;
                 Ok(())
             }
-            Event::CheckpointFailed { error } => {
-                let directory = self.config.directory.clone();
-                Err(self.give_up_disk(NodeError::Store { directory, error }))
-            }
+            Event::CheckpointFailed { error } => self.fail_checkpoint(error),
             Event::LogCramped { error } => {
                 self.env.warn(&error::cramped(&self.config.directory, error));
                 Ok(())
@@ -289,173 +291,6 @@ impl<E: Environment, R: Rules> Node<E, R> {
         }
     }
 
-    /// Takes what the segments have answered that this one called.
-    fn serve_links(&mut self) -> Result<(), NodeError> {
-        for position in std::mem::take(&mut self.busy_links) {
-            while let Some(link) = self.links.get_mut(&position) {
-                match link.next(&mut self.env) {
-                    None => break,
-                    Some(LinkEvent::Down) => self.gossip.lost(position),
-                    Some(LinkEvent::Up(welcome)) => {
-                        self.gossip.hurry(self.env.now());
-                        self.meet(position, &welcome)?;
-                    }
-                    Some(LinkEvent::UpToWriter(_)) => self.give_up_on(position),
-                    Some(LinkEvent::Frame(frame)) => self.take_answer(position, *frame)?,
-                }
-            }
-        }
-        Ok(())
-    }
-
-    fn take_answer(&mut self, from: Position, frame: Frame) -> Result<(), NodeError> {
-        let message = match frame.envelope {
-            Envelope::Seats(seats) => return self.learn(&seats),
-            Envelope::ToSegment(message @ (ToSegment::Pulled(_) | ToSegment::Behind { .. })) => {
-                message
-            }
-            Envelope::Hello(_)
-            | Envelope::Refused(_)
-            | Envelope::Status(_)
-            | Envelope::StatusRequest
-            | Envelope::ToSegment(_)
-            | Envelope::ToWriter(_)
-            | Envelope::Welcome(_)
-            | Envelope::ClientWelcome(_)
-            | Envelope::FromClient(_)
-            | Envelope::FromReader(_)
-            | Envelope::ToClient(_)
-            | Envelope::ToReader(_) => {
-                self.give_up_on(from);
-                return Ok(());
-            }
-        };
-        let batch = self.config.geometry.limits().batch_records_max as usize;
-        let is_full =
-            matches!(&message, ToSegment::Pulled(pulled) if pulled.records.len() >= batch);
-        let before = self.host.submitted();
-        let bytes = (&frame.deltas, frame.payload.as_slice());
-        let received = self.host.receive(Peer::Segment(from), message, bytes, &mut self.outgoing);
-        self.check(received)?;
-        // A question names only so many of the records above a hole. Two segments with the same
-        // hole would tell each other what both have, for ever: somebody else has to be asked.
-        let has_more = is_full && self.host.submitted() > before;
-        self.gossip.answered(from, has_more);
-        self.pace(frame.payload.len());
-        self.gossip_after = self.host.submitted();
-        self.deliver(None);
-        Ok(())
-    }
-
-    /// Takes what callers have sent, in turns.
-    fn serve_callers(&mut self) -> Result<(), NodeError> {
-        // The writer goes first: others may ask when it was heard, and this node may have hung.
-        let is_writer = |token: &Token| {
-            self.callers.get(token).is_some_and(|caller| obeys(&self.host, caller.role))
-        };
-        let (writers, others): (Vec<Token>, Vec<Token>) =
-            std::mem::take(&mut self.busy).into_iter().partition(is_writer);
-        for token in writers.into_iter().chain(others) {
-            for _ in 0..FRAMES_PER_TURN {
-                let Some(caller) = self.callers.get_mut(&token) else { break };
-                if is_paused(&self.host, caller) {
-                    self.busy.insert(token);
-                    break;
-                }
-                match caller.connection.receive() {
-                    Ok(None) => {
-                        self.busy.remove(&token);
-                        break;
-                    }
-                    Ok(Some(frame)) => {
-                        if self.take_frame(token, frame)?.is_none() {
-                            self.hang_up(token);
-                        } else {
-                            // There may be another one.
-                            self.busy.insert(token);
-                        }
-                    }
-                    Err(error) => {
-                        self.explain(token, &error);
-                        self.hang_up(token);
-                    }
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Takes one frame of a caller; `None` when the connection is to end.
-    fn take_frame(&mut self, token: Token, frame: Frame) -> Result<Option<()>, NodeError> {
-        let Some(caller) = self.callers.get_mut(&token) else { return Ok(None) };
-        if obeys(&self.host, caller.role) {
-            self.arrivals.hear(token, self.env.now());
-        }
-        match (caller.role, frame.envelope) {
-            (CallerRole::Unknown, Envelope::Hello(hello)) => Ok(self.greet(token, &hello)),
-            (CallerRole::Unknown, _) => Ok(None),
-            (_, Envelope::StatusRequest) => {
-                let status = self.status();
-                Ok(self.send(token, &Envelope::Status(status)))
-            }
-            (CallerRole::Segment(_) | CallerRole::Writer { .. }, Envelope::Seats(seats)) => {
-                self.learn(&seats).map(Some)
-            }
-            (CallerRole::Segment(position), Envelope::ToSegment(message @ ToSegment::Pull(_))) => {
-                if asks_too_much(&message, self.config.geometry.limits().batch_records_max) {
-                    return Ok(None);
-                }
-                self.give(token, Peer::Segment(position), message, (&frame.deltas, &frame.payload))
-            }
-            (CallerRole::Writer { instance, .. }, Envelope::ToSegment(message)) => {
-                // A connection speaks for one writer process, whatever its messages say.
-                let Some(epoch) = epoch_of(&message) else { return Ok(None) };
-                if epoch.instance() != instance {
-                    return Ok(None);
-                }
-                caller.role = CallerRole::Writer { instance, epoch };
-                if !frame.payload.is_empty() {
-                    self.appended = self.env.now();
-                }
-                self.give(token, Peer::Writer(epoch), message, (&frame.deltas, &frame.payload))
-            }
-            (CallerRole::Reader(reader), Envelope::ToSegment(message @ ToSegment::Read(_))) => {
-                self.give(token, Peer::Reader(reader), message, (&frame.deltas, &frame.payload))
-            }
-            (
-                CallerRole::Observer
-                | CallerRole::Reader(_)
-                | CallerRole::Segment(_)
-                | CallerRole::Writer { .. },
-                Envelope::Hello(_)
-                | Envelope::Refused(_)
-                | Envelope::Status(_)
-                | Envelope::ToSegment(_)
-                | Envelope::ToWriter(_)
-                | Envelope::Welcome(_)
-                | Envelope::ClientWelcome(_)
-                | Envelope::FromClient(_)
-                | Envelope::FromReader(_)
-                | Envelope::Seats(_)
-                | Envelope::ToClient(_)
-                | Envelope::ToReader(_),
-            ) => Ok(None),
-        }
-    }
-
-    fn give(
-        &mut self,
-        token: Token,
-        from: Peer,
-        message: ToSegment,
-        payload: (&Deltas, &[u8]),
-    ) -> Result<Option<()>, NodeError> {
-        let received = self.host.receive(from, message, payload, &mut self.outgoing);
-        self.check(received)?;
-        self.deliver(Some(token));
-        Ok(Some(()))
-    }
-
     /// Queues a message of the node itself; `None` when the caller is gone.
     fn send(&mut self, token: Token, envelope: &Envelope) -> Option<()> {
         let frame = wire::encode(envelope, &[]).ok()?;
@@ -512,7 +347,9 @@ impl<E: Environment, R: Rules> Node<E, R> {
         }
         self.collect(now)?;
         self.keep_book(now)?;
-        self.host.checkpoint(self.config.checkpoint_bytes);
+        self.scrub(now)?;
+        self.checkpoint();
+        self.account();
 
         let random = self.env.random()?;
         let history = self.host.durable().history().epoch();
@@ -563,7 +400,7 @@ impl<E: Environment, R: Rules> Node<E, R> {
             .map(|caller| caller.since.after(GREETING_MAX));
         let mark = self.is_mark_due().then(|| self.wrote.1.after(MARK_AFTER));
         let due = links.chain(greetings).chain(mark).chain(self.keep_at);
-        due.fold(self.gossip.deadline(now), Moment::min)
+        due.fold(self.gossip.deadline(now).min(self.scrubbing.scrubber.deadline()), Moment::min)
     }
 
     fn check<T>(&mut self, outcome: Result<T, HostError>) -> Result<T, NodeError> {
@@ -589,6 +426,6 @@ impl<E: Environment, R: Rules> Node<E, R> {
     pub fn status(&self) -> Status {
         let is_writer = |caller: &Caller<E::Stream>| obeys(&self.host, caller.role);
         let is_connected = self.callers.values().any(is_writer);
-        self.host.status(self.arrivals.signs(is_connected, self.env.now()))
+        self.host.status(self.arrivals.signs(is_connected, self.env.now()), self.scrub_status())
     }
 }

@@ -172,6 +172,10 @@ pub trait LogFile {
     /// checkpoint says so. The space is used again.
     fn trim(&mut self, kept: u64);
 
+    /// Has the operating system forget what it caches of the log and the page store, soon: what is
+    /// read then is what the disk has.
+    fn evict(&mut self) {}
+
     /// Returns the notes beside the log that were whole when it was opened, in any order. What they
     /// say was durable was, and once a log has been marked as idle (see [`LogFile::submit`]) one
     /// of them says all that was durable then.

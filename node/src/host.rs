@@ -14,12 +14,15 @@ use quorate_core::rules::{Rules, Sound};
 use quorate_core::segment::Segment;
 
 use crate::addresses::LogTag;
-use crate::delta::{self, Found};
+use crate::delta;
 use crate::disk::{ReadError, SegmentLog};
 use crate::env::{Event, LogFile};
 use crate::payload::{Deltas, Parcel};
 use crate::store::Checkpointed;
+use crate::wire::scrub::ScrubStatus;
 use crate::wire::{self, Envelope, Status, WireError, WriterSigns};
+
+mod payloads;
 
 /// From what came since so many checkpoints nothing is copied to the page store: a page that is
 /// overwritten within that time is written once. Its log is so much longer.
@@ -70,6 +73,8 @@ pub struct SegmentHost<L, R: Rules = Sound> {
     effects: Vec<SegmentEffect>,
     /// Whether what was submitted waits for space on the disk.
     is_full: bool,
+    /// Records that somebody has asked for, and why their payloads can't be read.
+    missed: Vec<(Record, ReadError)>,
 }
 
 /// Above so many bytes on their way to the disk, nothing is taken that would add to them.
@@ -86,7 +91,14 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
     /// [`SegmentHost::new`] under `rules`.
     pub fn new_under(rules: R, image: SegmentImage, log: SegmentLog<L>) -> Self {
         let segment = Segment::recover_under(rules, image);
-        Self { segment, log, writes: VecDeque::new(), effects: Vec::new(), is_full: false }
+        Self {
+            segment,
+            log,
+            writes: VecDeque::new(),
+            effects: Vec::new(),
+            is_full: false,
+            missed: Vec::new(),
+        }
     }
 
     /// Gives a message to the segment, with the parcels of its records: `payload`, of which those
@@ -213,12 +225,20 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
     }
 
     /// Begins a checkpoint of all that is durable if it is time for one, about every `every` bytes
-    /// of the log.
-    pub fn checkpoint(&mut self, every: u64) {
-        if self.log.is_checkpoint_due(every) {
+    /// of the log, or if one `is_owed`; returns whether it has.
+    pub fn checkpoint(&mut self, every: u64, is_owed: bool) -> bool {
+        let is_due =
+            self.log.is_checkpoint_due(every) || (is_owed && self.log.since_checkpoint().is_some());
+        if is_due {
             let recent = every.saturating_mul(RECENT_CHECKPOINTS);
             self.log.checkpoint(self.segment.durable(), recent);
         }
+        is_due
+    }
+
+    /// Takes the report that a checkpoint has failed, and changed nothing.
+    pub fn abandon_checkpoint(&mut self) {
+        self.log.abandon_checkpoint();
     }
 
     /// Takes the report that a checkpoint is durable.
@@ -247,7 +267,7 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
                 SegmentEffect::Persist { id, write } => self.persist(id, &write, payloads)?,
                 SegmentEffect::SendReader { to: _, message } => {
                     let frame = self.frame(&Envelope::ToReader(message))?;
-                    outgoing.push(Outgoing::Answer { frame });
+                    outgoing.extend(frame.map(|frame| Outgoing::Answer { frame }));
                 }
                 SegmentEffect::SendSegment { to, mut message } => {
                     let is_question = if let ToSegment::Pull(pull) = &mut message {
@@ -256,7 +276,7 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
                     } else {
                         false
                     };
-                    let frame = self.frame(&Envelope::ToSegment(message))?;
+                    let Some(frame) = self.frame(&Envelope::ToSegment(message))? else { continue };
                     outgoing.push(if is_question {
                         Outgoing::Ask { to, frame }
                     } else {
@@ -265,7 +285,7 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
                 }
                 SegmentEffect::SendWriter { to, message } => {
                     let frame = self.frame(&Envelope::ToWriter(message))?;
-                    outgoing.push(Outgoing::Tell { to, frame });
+                    outgoing.extend(frame.map(|frame| Outgoing::Tell { to, frame }));
                 }
                 // A refused gossip answer changes nothing, and the next round asks again.
                 SegmentEffect::Unusable(_) => {}
@@ -316,27 +336,9 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
         Ok(())
     }
 
-    /// Returns the frame of a message, with what the log has of its records.
-    fn frame(&self, envelope: &Envelope) -> Result<Vec<u8>, HostError> {
-        // Another segment has, or gets, all records above the base, but none that were discarded.
-        let is_kept = matches!(envelope, Envelope::ToSegment(_));
-        let base = self.segment.durable().base();
-        let read = |record: &Record| {
-            if is_kept && record.lsn > base {
-                self.log.read_kept(record)
-            } else {
-                self.log.read(record).map(Found::Image)
-            }
-        };
-        let found = envelope.records().iter().map(read);
-        let found: Vec<Found> = found.collect::<Result<_, ReadError>>()?;
-        let parcels: Vec<Parcel<'_>> = found.iter().map(Found::parcel).collect();
-        Ok(wire::encode_parcels(envelope, &parcels)?)
-    }
-
-    /// Returns how the segment is, given what its node hears of the `writer`.
+    /// Returns how the segment is, given what its node hears of the `writer` and has scrubbed.
     #[must_use]
-    pub fn status(&self, writer: WriterSigns) -> Status {
+    pub fn status(&self, writer: WriterSigns, scrub: ScrubStatus) -> Status {
         let durable = self.segment.durable();
         Status {
             group: durable.group(),
@@ -359,6 +361,7 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
             impaired: !self.segment.has_vote(),
             is_full: self.is_full,
             writer,
+            scrub,
         }
     }
 

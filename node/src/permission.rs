@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::VolumeId;
 use crate::wire::client::{ClientRequest, Question};
+use crate::wire::scrub::Scrub;
 use crate::wire::{Envelope, Hello, Role};
 
 /// What a process does, as its certificate says.
@@ -182,6 +183,8 @@ const fn roles(envelope: &Envelope) -> &'static [CertifiedRole] {
             | Question::Write { .. } => &[Operator],
         },
         Envelope::FromReader(_) => &[Reader],
+        Envelope::Scrub(Scrub::Begin) => &[Operator],
+        Envelope::Scrub(Scrub::Copy(_) | Scrub::Lacking(_) | Scrub::Wanted(_)) => &[Node],
         Envelope::Seats(_) => &[Node, Writer],
         // What those answer who were called.
         Envelope::Refused(_) => &[Node, Reader, Writer],

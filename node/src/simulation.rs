@@ -30,6 +30,8 @@ mod pinning;
 mod repair;
 mod round;
 #[cfg(test)]
+mod scrubbing;
+#[cfg(test)]
 mod steady;
 
 use cluster::Cluster;

@@ -12,6 +12,7 @@ use crate::env::Stream;
 use crate::permission::Speaker;
 use crate::tls::session::Session;
 use crate::tls::{Access, Transport};
+use crate::wire::scrub::Scrub;
 use crate::wire::{self, Envelope, Hello, HelloRefusal, Role, Status, WireError};
 
 /// Why a segment's status can't be had.
@@ -54,28 +55,59 @@ pub fn ask(
     position: Position,
     patience: Duration,
 ) -> Result<Status, StatusError> {
-    let mut connection = Connection::new(Blocking::connect(address, &access.transport, patience)?);
-    let hello = Hello { volume: access.volume, group, position, role: Role::Observer };
-    connection.send(Arc::new(wire::encode(&Envelope::Hello(hello), &[])?));
-    connection.ready(true, true);
-    connection.flush()?;
-    match connection.receive()?.map(|frame| frame.envelope) {
-        None => Err(StatusError::TimedOut),
-        Some(Envelope::Welcome(welcome)) => Ok(welcome.status),
-        Some(Envelope::Refused(refusal)) => Err(StatusError::Refused(refusal)),
-        Some(
-            Envelope::Hello(_)
-            | Envelope::Status(_)
-            | Envelope::StatusRequest
-            | Envelope::ToSegment(_)
-            | Envelope::ToWriter(_)
-            | Envelope::ClientWelcome(_)
-            | Envelope::FromClient(_)
-            | Envelope::FromReader(_)
-            | Envelope::Seats(_)
-            | Envelope::ToReader(_)
-            | Envelope::ToClient(_),
-        ) => Err(StatusError::Unexpected),
+    Observer::connect(address, access, group, position, patience).map(|(_, status)| status)
+}
+
+/// An operator's connection to a segment.
+#[derive(Debug)]
+pub struct Observer(Connection<Blocking>);
+
+impl Observer {
+    /// [`ask`], and the connection stays.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn connect(
+        address: SocketAddr,
+        access: &Access,
+        group: PgId,
+        position: Position,
+        patience: Duration,
+    ) -> Result<(Self, Status), StatusError> {
+        let mut own =
+            Self(Connection::new(Blocking::connect(address, &access.transport, patience)?));
+        let hello = Hello { volume: access.volume, group, position, role: Role::Observer };
+        let status = own.ask(&Envelope::Hello(hello))?;
+        Ok((own, status))
+    }
+
+    /// Returns how the segment is.
+    ///
+    /// # Errors
+    /// [`StatusError`] when it doesn't say.
+    pub fn status(&mut self) -> Result<Status, StatusError> {
+        self.ask(&Envelope::StatusRequest)
+    }
+
+    /// Makes the segment read back all that it holds; returns how it is when that begins.
+    ///
+    /// # Errors
+    /// [`StatusError`] when it doesn't say.
+    pub fn scrub(&mut self) -> Result<Status, StatusError> {
+        self.ask(&Envelope::Scrub(Scrub::Begin))
+    }
+
+    fn ask(&mut self, question: &Envelope) -> Result<Status, StatusError> {
+        self.0.send(Arc::new(wire::encode(question, &[])?));
+        self.0.ready(true, true);
+        self.0.flush()?;
+        match self.0.receive()?.map(|frame| frame.envelope) {
+            None => Err(StatusError::TimedOut),
+            Some(Envelope::Status(status)) => Ok(status),
+            Some(Envelope::Welcome(welcome)) => Ok(welcome.status),
+            Some(Envelope::Refused(refusal)) => Err(StatusError::Refused(refusal)),
+            Some(_) => Err(StatusError::Unexpected),
+        }
     }
 }
 

@@ -408,11 +408,14 @@ fn image(
         let extent = extent.or_else(|| find(&snapshot.added, of)).or_else(|| find(under, of));
         let Some(Extent { offset, length, is_delta }) = extent else { return Ok(None) };
         let mut bytes = vec![0; usize::try_from(length).unwrap_or(usize::MAX)];
-        log(offset, &mut bytes)?;
+        log(offset, &mut bytes).map_err(|_| StoreError::Copy { lsn })?;
         Ok(Some(if is_delta { Found::Delta(bytes) } else { Found::Image(bytes) }))
     };
-    let image = delta::resolve(lsn, parcel, |lsn| tables.get(Table::Payloads, lsn.get()))?;
-    image.ok_or(StoreError::Copy { lsn })
+    match delta::resolve(lsn, parcel, |lsn| tables.get(Table::Payloads, lsn.get())) {
+        Ok(Some(image)) => Ok(image),
+        Ok(None) | Err(StoreError::Damaged) => Err(StoreError::Copy { lsn }),
+        Err(error) => Err(error),
+    }
 }
 
 /// Compares a table with what it is to hold, in one walk over both.
@@ -481,8 +484,13 @@ impl Comparison<'_> {
             while let Some(gone) = found.next_if(|(old, _)| old.lsn < record.lsn) {
                 self.drop(gone, changes);
             }
+            let mut is_stored = false;
             let extent = match found.next_if(|(old, _)| old.lsn == record.lsn) {
-                Some((old, extent)) if old == record => *extent,
+                Some((old, extent)) if old == record => {
+                    // An image that has come since may mend the one before.
+                    is_stored = extent.is_none();
+                    self.added(record.lsn).filter(|new| !new.is_delta).or(*extent)
+                }
                 Some(other) => {
                     self.drop(other, changes);
                     Some(self.locate(record)?)
@@ -490,7 +498,7 @@ impl Comparison<'_> {
                 None => Some(self.locate(record)?),
             };
             // A delta goes at once: what it builds on may be gone by the next checkpoint.
-            let is_due = |extent: &Extent| extent.offset < *copied || extent.is_delta;
+            let is_due = |extent: &Extent| extent.offset < *copied || extent.is_delta || is_stored;
             if let Some(extent) = extent.filter(is_due)
                 && may_copy(record)
             {
@@ -513,11 +521,9 @@ impl Comparison<'_> {
         }
     }
 
-    /// Returns where in the log the payload of a record is that its table doesn't have: it may have
-    /// come with a frame since the last checkpoint, or from the other table. Records are looked for
-    /// by rising LSN.
-    fn locate(&self, record: &Record) -> Result<Extent, StoreError> {
-        let lsn = record.lsn;
+    /// Returns where in the log a payload is that came with a frame since the last checkpoint. They
+    /// are looked for by rising LSN.
+    fn added(&self, lsn: Lsn) -> Option<Extent> {
         let mut rest = self.snapshot.added.get(self.passed.get()..).unwrap_or(&[]);
         while let Some((first, others)) = rest.split_first()
             && first.0 < lsn
@@ -525,8 +531,15 @@ impl Comparison<'_> {
             rest = others;
         }
         self.passed.set(self.snapshot.added.len().saturating_sub(rest.len()));
-        if let Some((_, extent)) = rest.first().filter(|(first, _)| *first == lsn) {
-            return Ok(*extent);
+        rest.first().filter(|(first, _)| *first == lsn).map(|(_, extent)| *extent)
+    }
+
+    /// Returns where in the log the payload of a record is that its table doesn't have: it may have
+    /// come with a frame since the last checkpoint, or from the other table.
+    fn locate(&self, record: &Record) -> Result<Extent, StoreError> {
+        let lsn = record.lsn;
+        if let Some(extent) = self.added(lsn) {
+            return Ok(extent);
         }
         let key = block_of(lsn);
         for table in [Table::Aside, Table::Records] {

@@ -26,6 +26,7 @@ use crate::env::{Event, KeepNote, LogFile};
 use crate::format::{self, LogIdentity, Note};
 use crate::payload;
 use crate::store::{self, Checkpointed, MemoryTables, Snapshot, StoreError, Stored, Table, Tables};
+use crate::wire::scrub::ScrubStatus;
 use crate::wire::{Envelope, Status, WriterSigns};
 
 /// A folder of its own, which ends with this value.
@@ -223,6 +224,7 @@ pub(crate) fn status() -> Status {
         history_ranges: 0,
         impaired: false,
         is_full: false,
+        scrub: ScrubStatus::default(),
         writer: WriterSigns { is_connected: false, silent_ms: 0, gap_ms: 0 },
     }
 }

@@ -43,11 +43,13 @@ use crate::permission::Denied;
 
 pub mod client;
 pub mod members;
+pub mod scrub;
 
 use client::{Answer, ClientReply, ClientRequest, ClientWelcome, PageSum, Question};
+use scrub::{Scrub, ScrubStatus};
 
 /// The version of this protocol, in every frame.
-pub const PROTOCOL_VERSION: u16 = 11;
+pub const PROTOCOL_VERSION: u16 = 12;
 
 /// The longest envelope: above a seal answer of a volume with the default limits.
 pub const ENVELOPE_BYTES_MAX: usize = 4 << 20;
@@ -176,6 +178,8 @@ pub struct Status {
     pub is_full: bool,
     /// What it hears of the writer that it obeys.
     pub writer: WriterSigns,
+    /// What it has found damaged.
+    pub scrub: ScrubStatus,
 }
 
 /// The signs of life that a segment has of the writer that it obeys.
@@ -258,6 +262,8 @@ pub enum Envelope {
     FromReader(FromReader),
     /// Where the segments of a group are, as far as the sender knows.
     Seats(Seats),
+    /// A message about damaged payloads.
+    Scrub(Scrub),
 }
 
 impl Envelope {
@@ -270,6 +276,7 @@ impl Envelope {
             Self::ToWriter(ToWriter::Read { version, .. })
             | Self::ToReader(ToReader::Read { version, .. }) => version.as_slice(),
             Self::ToReader(ToReader::Redo(redo)) => &redo.records,
+            Self::Scrub(Scrub::Copy(record)) => std::slice::from_ref(record),
             Self::Hello(_)
             | Self::Refused(_)
             | Self::Status(_)
@@ -294,6 +301,7 @@ impl Envelope {
             | Self::ClientWelcome(_)
             | Self::FromClient(_)
             | Self::FromReader(_)
+            | Self::Scrub(Scrub::Begin | Scrub::Lacking(_) | Scrub::Wanted(_))
             | Self::Seats(_)
             | Self::ToClient(_)
             | Self::ToReader(
@@ -323,6 +331,7 @@ impl Envelope {
             | Self::ToSegment(_)
             | Self::ToWriter(_)
             | Self::Welcome(_)
+            | Self::Scrub(_)
             | Self::Seats(_) => &[],
         }
     }

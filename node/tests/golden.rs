@@ -46,6 +46,7 @@ use quorate_node::wire::client::{
     Question, ReaderStatus, SegmentView, Totals, WriterStatus,
 };
 use quorate_node::wire::members::{GroupMembers, MemberView, Stepped, VolumeMembers};
+use quorate_node::wire::scrub::{Scrub, ScrubStatus};
 use quorate_node::wire::{
     self, Decoded, Envelope, Hello, HelloRefusal, Role, Status, Welcome, WriterSigns,
 };
@@ -119,6 +120,7 @@ fn status() -> Status {
         impaired: false,
         is_full: false,
         writer: WriterSigns { is_connected: true, silent_ms: 0x54, gap_ms: 0x58 },
+        scrub: ScrubStatus { is_under_way: true, checked: 0x59, damaged: 0x5a, mended: 0x5b },
     }
 }
 
@@ -246,6 +248,10 @@ fn envelopes() -> Vec<Envelope> {
         Envelope::Status(status()),
         Envelope::StatusRequest,
         Envelope::Welcome(Welcome { geometry, status: status() }),
+        Envelope::Scrub(Scrub::Begin),
+        Envelope::Scrub(Scrub::Wanted(record())),
+        Envelope::Scrub(Scrub::Copy(record())),
+        Envelope::Scrub(Scrub::Lacking(record().lsn)),
         Envelope::Seats(Seats {
             group,
             seats: vec![Seat { position: position(), place: place() }],
@@ -412,12 +418,16 @@ const fn kind(envelope: &Envelope) -> &'static str {
         Envelope::ToWriter(ToWriter::Refused { .. }) => "to-writer-refused",
         Envelope::ToWriter(ToWriter::Sealed { .. }) => "to-writer-sealed",
         Envelope::Welcome(_) => "welcome",
+        Envelope::Scrub(Scrub::Begin) => "scrub-begin",
+        Envelope::Scrub(Scrub::Copy(_)) => "scrub-copy",
+        Envelope::Scrub(Scrub::Lacking(_)) => "scrub-lacking",
+        Envelope::Scrub(Scrub::Wanted(_)) => "scrub-wanted",
         Envelope::Seats(_) => "seats",
     }
 }
 
 /// How many names [`kind`] has.
-const KINDS: usize = 30;
+const KINDS: usize = 34;
 
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
@@ -479,7 +489,7 @@ fn a_delta_is_as_it_was() {
 /// A message must be the same bytes in every build of a version.
 #[test]
 fn the_wire_speaks_as_it_did() {
-    assert_eq!(wire::PROTOCOL_VERSION, 11, "a new version has new golden files");
+    assert_eq!(wire::PROTOCOL_VERSION, 12, "a new version has new golden files");
     let envelopes = envelopes();
     let kinds: BTreeSet<&str> = envelopes.iter().map(kind).collect();
     assert_eq!(kinds.len(), KINDS);

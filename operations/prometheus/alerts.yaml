@@ -47,6 +47,19 @@ groups:
         annotations:
           summary: Node {{ $labels.node }} has had no vote for ten minutes, since its log was damaged
 
+      - alert: QuorateDiskDecays
+        expr: increase(quorate_node_mended_records_total[1h]) > 0
+        labels: { severity: ticket }
+        annotations:
+          summary: The disk of node {{ $labels.node }} has damaged records, which were mended
+
+      - alert: QuorateRecordsDamaged
+        expr: quorate_node_damaged_records > 0
+        for: 5m
+        labels: { severity: page }
+        annotations:
+          summary: Node {{ $labels.node }} finds no copy of records that its disk has damaged
+
       - alert: QuorateNodeBehind
         expr: min_over_time(quorate_node_behind_lsns[10m]) > 10000
         labels: { severity: ticket }

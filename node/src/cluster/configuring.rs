@@ -82,6 +82,7 @@ impl Cluster {
                     directory: ".".into(),
                     listen: seat.place.address,
                     plain: self.is_plain(),
+                    scrub_seconds: None,
                     certificates: None,
                     peers,
                     members,

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
+use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -10,7 +11,9 @@ use quorate_core::id::{Incarnation, PgId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{CHECKPOINT_BYTES, ConfigError, NodeConfig, VolumeId, geometry, growing, position};
+use super::{
+    CHECKPOINT_BYTES, ConfigError, NodeConfig, SCRUB_PERIOD, VolumeId, geometry, growing, position,
+};
 use crate::addresses::{Place, Seat};
 use crate::payload::PAGE_BYTES_MAX;
 use crate::permission::CertifiedRole;
@@ -159,6 +162,9 @@ pub struct NodeFile {
     /// if it isn't given.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificates: Option<PathBuf>,
+    /// How often it reads back all that it holds; [`SCRUB_PERIOD`] if it isn't given.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scrub_seconds: Option<NonZeroU32>,
     /// The addresses of the group's first six segments by position; none if all are in `members`.
     #[serde(default)]
     pub peers: Vec<SocketAddr>,
@@ -194,6 +200,9 @@ impl NodeFile {
             peers: file.peers,
             joined: file.members.iter().map(|it| it.seat(path)).collect::<Result<_, _>>()?,
             checkpoint_bytes: CHECKPOINT_BYTES,
+            scrub_period: file
+                .scrub_seconds
+                .map_or(SCRUB_PERIOD, |seconds| Duration::from_secs(seconds.get().into())),
         };
         let (group, groups) = (config.group, config.geometry.groups_count());
         let is_created = config.geometry.has(group);

@@ -47,7 +47,7 @@ impl<L: LogFile> SegmentLog<L> {
     /// Returns the payload of `record`, checked.
     ///
     /// # Errors
-    /// [`ReadError`] when it can't be had; a segment that finds its disk wrong has to stop.
+    /// [`ReadError`] when it can't be had.
     pub fn read(&self, record: &Record) -> Result<Vec<u8>, ReadError> {
         let lsn = record.lsn;
         let Some(extent) = self.payloads.get(&lsn) else {

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use quorate_core::id::{PgId, SegmentId};
+use quorate_core::record::Record;
 
 use crate::config::{ConfigError, FIRST};
 use crate::disk::{OpenError, ReadError, Replaced};
@@ -215,6 +216,35 @@ pub(super) fn repaired(directory: &Path) -> String {
         "the segment in {} is repaired: it holds again all that it may have acknowledged, and has \
          its vote back",
         directory.display()
+    )
+}
+
+/// Returns the warning of a node that can't read something back.
+pub(super) fn decayed(directory: &Path, why: &dyn std::error::Error) -> String {
+    format!(
+        "the segment in {} can't read all that it holds: {why}. It reads back the rest, and asks \
+         its peers for their copies",
+        directory.display()
+    )
+}
+
+/// Returns what a node says that has got so many copies.
+pub(super) fn mended(directory: &Path, count: u64) -> String {
+    format!(
+        "the segment in {} has mended {count} damaged records with copies of its peers. If that \
+         happens again, replace its disk: `quorate repair`",
+        directory.display()
+    )
+}
+
+/// Returns the warning of a node that has got no copy of so many records.
+pub(super) fn unmended(directory: &Path, count: usize, first: &Record) -> String {
+    format!(
+        "the segment in {} has found no copy of {count} damaged records, first that of {} with \
+         LSN {}. It serves the others, and goes on asking: start the nodes that are down",
+        directory.display(),
+        first.page,
+        first.lsn
     )
 }
 

@@ -7,6 +7,7 @@ use quorate_core::rules::Rules;
 use super::{Node, NodeError, error};
 use crate::clock::Moment;
 use crate::env::Environment;
+use crate::usage::Usage;
 
 /// How long after its last write an idle segment marks its log as durable.
 pub(super) const MARK_AFTER: Duration = Duration::from_millis(50);
@@ -54,6 +55,12 @@ impl<E: Environment, R: Rules> Node<E, R> {
             self.check(collected)?;
         }
         Ok(())
+    }
+
+    /// Tells the other segments of the node how this one is.
+    pub(super) fn account(&mut self) {
+        let damaged = self.scrubbing.scrubber.damaged().len() as u64;
+        self.share.set(Usage { damaged, mended: self.scrubbing.mended });
     }
 
     /// Sets a mark once a segment that has written is idle.

@@ -32,6 +32,8 @@ pub(super) enum Step {
     Append(Vec<usize>),
     /// Append what an idle segment does.
     Mark,
+    /// Append the oldest and the newest record once more, as copies of a peer are.
+    Mend,
     /// Obey a new writer, whose history annuls the last record.
     Obey,
     /// Discard what is superseded, and make a checkpoint.
@@ -143,6 +145,15 @@ impl<'a> Player<'a> {
             Step::Mark => {
                 let write = self.script.nothing();
                 self.submit(&write, &[], true)?;
+                self.settle()?;
+            }
+            Step::Mend => {
+                let held = self.script.image()?.records().to_vec();
+                for record in held.first().into_iter().chain(held.last()) {
+                    let copy = self.script.payload(record.lsn).unwrap_or_default().to_vec();
+                    let write = SegmentWrite { records: vec![*record], ..SegmentWrite::default() };
+                    self.submit(&write, &[Parcel::Image(&copy)], false)?;
+                }
                 self.settle()?;
             }
             Step::Obey => {

@@ -64,6 +64,7 @@ fn drawn(random: &mut fastrand::Rng) -> Vec<Step> {
             1 => steps.push(Step::Mark),
             2 => steps.extend([Step::Close, Step::Open]),
             3..=5 => steps.push(Step::Checkpoint),
+            6 | 7 => steps.push(Step::Mend),
             _ => steps.push(group(random)),
         }
     }

@@ -11,6 +11,7 @@ use quorate_core::quorum::QuorumSet;
 use quorate_core::truncation::{History, TruncationRange};
 
 use super::*;
+use crate::delta::Found;
 use crate::payload::images;
 use crate::testing::{MemoryFile, empty_log, epoch, identity, record};
 

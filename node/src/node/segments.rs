@@ -19,6 +19,7 @@ use crate::config::NodeConfig;
 use crate::driver::{Node, NodeError};
 use crate::env::real::{Door, LOG_NAME, RealEnvironment, RealStream, RealWaker};
 use crate::env::{Environment, LogFileError, Waker};
+use crate::usage::Total;
 
 /// The most callers that wait for a segment's loop.
 const CALLERS_WAITING_MAX: usize = 1024;
@@ -55,6 +56,7 @@ struct Signals {
 #[derive(Clone, Debug)]
 struct Shared {
     founded: Arc<Mutex<Founded>>,
+    total: Total,
     /// The node's own segment has promised or taken something: its peers know its log.
     is_known: Arc<AtomicBool>,
     is_over: Arc<AtomicBool>,
@@ -83,6 +85,7 @@ impl Segments {
     pub(super) fn new(founded: Founded, waker: RealWaker) -> Self {
         let shared = Shared {
             founded: Arc::new(Mutex::new(founded)),
+            total: Total::default(),
             is_known: Arc::new(AtomicBool::new(false)),
             is_over: Arc::new(AtomicBool::new(false)),
             waker,
@@ -226,7 +229,8 @@ impl Shared {
             Ok(env.listen_behind(door))
         };
         let (mut node, replay) =
-            Node::start_behind(rules, environment, config, listen).map_err(failed)?;
+            Node::start_behind(rules, environment, config, self.total.clone(), listen)
+                .map_err(failed)?;
         let mut diary = Diary::new(&node.status());
         if let Some(started) = started {
             let status = node.status();

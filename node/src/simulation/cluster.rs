@@ -1,6 +1,6 @@
 //! The processes of a simulated cluster and who takes the next turn.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
@@ -49,6 +49,9 @@ const STORY_MAX: usize = 60;
 
 /// Small enough that a run crosses many checkpoints, and starts after them.
 const CHECKPOINT_BYTES: u64 = 16 << 10;
+
+/// Short enough that passes meet faults.
+const SCRUB_SECONDS: u64 = 2;
 
 /// Small enough that batches, back-pressure and overload come up.
 const LIMITS: Limits = Limits {
@@ -107,6 +110,8 @@ pub(super) struct Cluster<R: Rules> {
     pub(super) rotten: Option<usize>,
     /// Whether it has not started since.
     pub(super) is_rot_unread: bool,
+    /// The nodes of which payloads were damaged in this round.
+    pub(super) decayed: BTreeSet<usize>,
     /// The disk that is to take the place of a lost one.
     pub(super) rebuilding: Option<Rebuilding>,
     /// How many disks were lost.
@@ -145,6 +150,7 @@ impl<R: Rules> Cluster<R> {
             impaired: [0; NODES],
             rotten: None,
             is_rot_unread: false,
+            decayed: BTreeSet::new(),
             rebuilding: None,
             disks: 0,
             joined: Vec::new(),
@@ -325,6 +331,7 @@ impl<R: Rules> Cluster<R> {
             incarnation,
             geometry,
             checkpoint_bytes: CHECKPOINT_BYTES,
+            scrub_period: Duration::from_secs(SCRUB_SECONDS.saturating_mul(self.pace)),
             transport: Transport::Plain,
         };
         let rules = self.rules;

@@ -27,8 +27,11 @@ const LASTS_MIN: Duration = Duration::from_millis(5);
 const LASTS_MAX: Duration = Duration::from_millis(600);
 
 /// How many kinds of faults are drawn from, without blackouts and with them.
-const KINDS: u64 = 28;
-const KINDS_ALL: u64 = 30;
+const KINDS: u64 = 29;
+const KINDS_ALL: u64 = 31;
+
+/// Of so many nodes at most payloads are damaged in a round.
+const DECAYED_MAX: usize = 2;
 
 /// The most writer processes at a time.
 const CLIENTS_MAX: usize = 4;
@@ -95,6 +98,7 @@ impl<R: Rules> Cluster<R> {
             25 => self.lose_disk(node),
             26 => self.kill_newcomer(),
             27 => self.fill_disk(node),
+            28 => self.decay(node),
             _ => self.black_out()?,
         }
         Ok(())
@@ -276,6 +280,15 @@ impl<R: Rules> Cluster<R> {
             self.tell(&format!("the log of node {node} is damaged"));
             self.rotten = Some(node);
             self.is_rot_unread = true;
+        }
+    }
+
+    /// Damages payloads that no start reads, whether their node is up or not.
+    fn decay(&mut self, node: usize) {
+        let may = self.decayed.len() < DECAYED_MAX || self.decayed.contains(&node);
+        if may && self.world.with(|state| state.decay(node, 300)) {
+            self.tell(&format!("payloads of node {node} are damaged"));
+            self.decayed.insert(node);
         }
     }
 

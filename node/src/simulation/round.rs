@@ -46,6 +46,7 @@ impl Phase {
 
 impl<R: Rules> Cluster<R> {
     pub(super) fn begin_round(&mut self) {
+        self.decayed.clear();
         let time = self.span(FAULTY_MIN, FAULTY_MAX);
         let chosen = self.random.index(PAUSES_MAX.len());
         self.pause_max = PAUSES_MAX.get(chosen).copied().unwrap_or(FAULTY_MIN);
@@ -85,6 +86,15 @@ impl<R: Rules> Cluster<R> {
     fn heal(&mut self) -> Result<(), Objection> {
         self.tell("everything is healed");
         self.undo_all()?;
+        // In calm hours the next pass is far away: an operator asks for one.
+        for node in self.decayed.iter().filter(|_| self.pace > 1) {
+            if let Some((process, running)) =
+                self.nodes.get_mut(*node).and_then(|it| it.up.as_mut())
+            {
+                running.begin_to_scrub();
+                self.world.with(|state| state.rouse(*process));
+            }
+        }
         // Whoever is about to open would overtake the audit.
         let opening = self.clients.iter().filter(|client| client.epoch.is_none());
         let opening: Vec<ProcessId> = opening.map(|client| client.process).collect();
@@ -144,6 +154,10 @@ impl<R: Rules> Cluster<R> {
                 ));
             } else if status.impaired {
                 laggards.push(format!("node {node} has no vote"));
+            } else if self.decayed.contains(&node)
+                && let Some(lsn) = running.find_damage()
+            {
+                laggards.push(format!("node {node} can't read the record with LSN {lsn}"));
             }
         }
         laggards

@@ -14,7 +14,7 @@ use quorate_core::lsn::Lsn;
 use quorate_core::quorum::QuorumSet;
 
 use crate::answer::{Answer, Outcome, answer};
-use crate::config::{CHECKPOINT_BYTES, NodeConfig, VolumeId};
+use crate::config::{CHECKPOINT_BYTES, NodeConfig, SCRUB_PERIOD, VolumeId};
 use crate::driver::{Node, NodeError};
 use crate::env::simulated::random::nanoseconds;
 use crate::env::simulated::{Advance, Crash, ProcessId, SimulatedEnvironment, World, address};
@@ -74,6 +74,7 @@ fn start_node(world: &World, node: usize) -> (ProcessId, Node<SimulatedEnvironme
         incarnation: Incarnation::new(0),
         geometry: VolumeGeometry::new(1, QuorumSet::AURORA, Limits::DEFAULT).unwrap(),
         checkpoint_bytes: CHECKPOINT_BYTES,
+        scrub_period: SCRUB_PERIOD,
         transport: Transport::Plain,
     };
     (process, Node::start(environment, config).unwrap().0)

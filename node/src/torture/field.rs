@@ -170,6 +170,7 @@ impl Field {
                     directory: ".".into(),
                     listen,
                     plain: false,
+                    scrub_seconds: None,
                     certificates: None,
                     peers: reached,
                     members: Vec::new(),

@@ -262,6 +262,7 @@ impl<L, S: Stream> Callers<L, S> {
                         Envelope::StatusRequest => {}
                         Envelope::Hello(_)
                         | Envelope::Refused(_)
+                        | Envelope::Scrub(_)
                         | Envelope::Seats(_)
                         | Envelope::Status(_)
                         | Envelope::ToSegment(_)

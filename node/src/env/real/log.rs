@@ -383,6 +383,10 @@ impl<D: Home> LogFile for RealLog<D> {
         }
     }
 
+    fn evict(&mut self) {
+        self.directory.evict();
+    }
+
     fn replace(&mut self, kept: u64, frame: &[u8], note: Note) -> io::Result<String> {
         self.reader.replace(kept, frame, note)
     }

@@ -110,8 +110,7 @@ impl<D: Home> Pages<D> {
             self.with(|database| {
                 let transaction = database.begin_read()?;
                 let table = transaction.open_table(PAYLOADS)?;
-                let bytes = table.get(lsn.get())?.map(|bytes| unpack(bytes.value()));
-                bytes.transpose().map_err(Trouble::Ours)
+                Ok(table.get(lsn.get())?.map(|bytes| unpack(bytes.value())))
             })
         };
         let mut bytes = read();
@@ -119,7 +118,7 @@ impl<D: Home> Pages<D> {
             // It may refuse everything since a write found the disk full.
             bytes = self.reopen().and_then(|()| read());
         }
-        bytes
+        bytes?.transpose()
     }
 
     /// Makes a checkpoint, as [`store::write`] does.

@@ -5,10 +5,13 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quorate_core::lsn::Lsn;
+use quorate_core::record::Record;
+
 use super::random::Random;
 use super::trace::{Fault, Trace};
 use crate::format::{self, Note};
-use crate::store::{self, Checkpointed, MemoryTables, Snapshot, StoreError};
+use crate::store::{self, Checkpointed, MemoryTables, Snapshot, StoreError, Table, Tables};
 
 /// What a disk writes as a whole or not at all.
 const SECTOR_BYTES: usize = 512;
@@ -228,6 +231,28 @@ impl Disk {
             frames.iter_mut().skip(at).take(SECTOR_BYTES).for_each(|byte| *byte = !*byte);
         }
         true
+    }
+
+    /// Damages the payloads of those records of the checkpoint of which `is_hit` says so, given its
+    /// VDL; returns whether there were any.
+    pub(super) fn decay(&mut self, mut is_hit: impl FnMut(&Record, Lsn) -> bool) -> bool {
+        let Some(file) = &mut self.file else { return false };
+        let Ok((identity, _)) = format::decode_header(&file.contents) else { return false };
+        let Ok(Some(stored)) = store::load(&file.store, identity.salt) else { return false };
+        let places: BTreeMap<_, _> = stored.payloads.into_iter().collect();
+        let (vdl, mut is_any) = (stored.image.vdl().lsn(), false);
+        for record in stored.image.records().iter().filter(|record| is_hit(record, vdl)) {
+            let Some(place) = places.get(&record.lsn) else {
+                is_any |= file.store.put(Table::Payloads, record.lsn.get(), b"decayed").is_ok();
+                continue;
+            };
+            let within = record.payload.checksum.checked_rem(place.length);
+            let at = within.and_then(|it| usize::try_from(place.offset + u64::from(it)).ok());
+            if let Some(byte) = at.and_then(|at| file.contents.get_mut(at)) {
+                (*byte, is_any) = (byte.wrapping_add(1), true);
+            }
+        }
+        is_any
     }
 
     /// Appends a frame; returns when a sync that begins now ends, if one begins.

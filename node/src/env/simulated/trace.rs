@@ -42,6 +42,8 @@ faults! {
     ClockPause = "clock_pause",
     /// A connection was reset.
     ConnectionReset = "connection_reset",
+    /// Payloads were damaged that no start reads: before a checkpoint, or in the page store.
+    Decay = "decay",
     /// A node lost its disk with everything on it, and another one took its place.
     DiskLost = "disk_lost",
     /// A process was stopped while the world went on (SIGSTOP).

@@ -43,6 +43,9 @@ pub trait Home: Debug + Directory + Sync {
     /// lock ends with what is returned.
     fn lock(&self, name: &str) -> io::Result<Option<Self::File>>;
 
+    /// As [`crate::env::LogFile::evict`] says.
+    fn evict(&self) {}
+
     /// Opens the database in a file; makes file and database if that is wanted.
     fn database(
         &self,
@@ -215,6 +218,21 @@ impl Directory for RealDirectory {
 }
 
 impl Home for RealDirectory {
+    #[cfg(target_os = "linux")]
+    fn evict(&self) {
+        let path = Arc::clone(&self.0);
+        // It takes a while for gigabytes. It is advice: where that fails, the cache is read.
+        let _ = std::thread::Builder::new().name("evict".into()).spawn(move || {
+            for entry in std::fs::read_dir(&*path).into_iter().flatten().flatten() {
+                if entry.file_type().is_ok_and(|kind| kind.is_file())
+                    && let Ok(file) = File::open(entry.path())
+                {
+                    let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
+                }
+            }
+        });
+    }
+
     fn lock(&self, name: &str) -> io::Result<Option<RealFile>> {
         let mut options = OpenOptions::new();
         options.create(true).truncate(false).write(true);

@@ -3,6 +3,7 @@
 use std::io;
 
 use quorate_core::lsn::Lsn;
+use quorate_core::record::Record;
 
 use super::super::disk::{CHECKPOINT_MAX, CHECKPOINT_MIN, Disk, SPACE_AFTER, Synced};
 use super::super::random::nanoseconds;
@@ -133,6 +134,24 @@ impl State {
             self.trace.fire(Fault::Rot);
         }
         has_rotted
+    }
+
+    /// Damages so many of a thousand payloads that a checkpoint knows to be on a write quorum;
+    /// returns whether there were any.
+    pub(crate) fn decay(&mut self, machine: usize, per_thousand: u64) -> bool {
+        let Some(machine) = self.machines.get_mut(machine) else { return false };
+        let is_hit = |record: &Record, vdl| record.lsn <= vdl && self.random.chance(per_thousand);
+        let has_decayed = machine.disk.decay(is_hit);
+        if has_decayed {
+            self.trace.fire(Fault::Decay);
+        }
+        has_decayed
+    }
+
+    /// Damages the payloads of a page that a checkpoint knows of.
+    #[cfg(test)]
+    pub(crate) fn decay_page(&mut self, machine: usize, page: u64) -> bool {
+        self.disk(machine).is_some_and(|disk| disk.decay(|record, _| record.page.get() == page))
     }
 
     pub(in crate::env::simulated) fn notes(&self, machine: usize) -> Vec<Note> {

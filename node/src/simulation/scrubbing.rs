@@ -1,0 +1,104 @@
+//! Disks that change what nobody reads.
+#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
+
+use std::time::Duration;
+
+use super::steady::{NODES, Pending, Steady};
+use crate::answer::Outcome;
+use crate::volume::Consistency;
+
+const BOUND: Duration = Duration::from_secs(60);
+
+fn wait<T>(steady: &mut Steady, pending: &Pending<T>) -> T {
+    let mut given = None;
+    steady.run_until(BOUND, |_| {
+        if let Outcome::Given(outcome) = pending.take() {
+            given = Some(outcome.unwrap());
+        }
+        given.is_some()
+    });
+    given.unwrap()
+}
+
+/// Has all nodes make a pass, and so a checkpoint.
+fn scrub(steady: &mut Steady) {
+    for (process, node) in steady.nodes.values_mut() {
+        node.begin_to_scrub();
+        steady.world.with(|state| state.rouse(*process));
+    }
+    steady.run_until(BOUND, |steady| {
+        steady.nodes.values().all(|(_, node)| !node.status().scrub.is_under_way)
+    });
+}
+
+/// Returns a cluster with pages 0 to 9 behind its checkpoints.
+fn written(seed: u64) -> Steady {
+    let mut steady = Steady::start(seed);
+    for page in 0..10 {
+        let write = steady.write(page, b"page");
+        wait(&mut steady, &write);
+    }
+    steady.level();
+    scrub(&mut steady);
+    steady
+}
+
+fn decay(steady: &Steady, node: usize, page: u64) {
+    assert!(steady.world.with(|state| state.decay_page(node, page)));
+    assert!(steady.nodes[&node].1.find_damage().is_some());
+}
+
+/// If a damaged page cost a node, six of them would cost the volume.
+#[test]
+fn one_copy_of_each_page_mends_all_others_unasked_and_for_good() {
+    let mut steady = written(1);
+    for node in 0..NODES {
+        (0..6).filter(|page| *page != node as u64).for_each(|page| decay(&steady, node, page));
+        steady.power_off(node);
+        steady.power_on(node);
+    }
+    steady.run_for(Duration::from_secs(660));
+    for node in 0..NODES {
+        let status = steady.nodes[&node].1.status().scrub;
+        assert_eq!((status.mended, status.damaged), (5, 0));
+        steady.power_off(node);
+        steady.power_on(node);
+        assert_eq!(steady.nodes[&node].1.find_damage(), None);
+    }
+}
+
+/// The only whole copy may be away. The other pages have to be served meanwhile.
+#[test]
+fn a_read_waits_for_the_last_copy() {
+    let mut steady = written(2);
+    steady.power_off(0);
+    (1..NODES).for_each(|node| decay(&steady, node, 3));
+    let (lost, other) = (steady.read(3, Consistency::Strict), steady.read(4, Consistency::Strict));
+    assert_eq!(wait(&mut steady, &other).bytes, b"page");
+    steady.run_for(BOUND);
+    assert!(matches!(lost.take(), Outcome::NotYet) && steady.ended.is_empty());
+    assert!(steady.nodes.values().all(|(_, node)| node.status().scrub.damaged == 1));
+    steady.power_on(0);
+    assert_eq!(wait(&mut steady, &lost).bytes, b"page");
+    steady.run_until(BOUND, |steady| steady.nodes.values().all(|it| it.1.find_damage().is_none()));
+}
+
+/// Each recovery that hears of the record would adopt it, and wait for ever.
+#[test]
+fn a_segment_stops_that_alone_has_what_a_recovery_waits_for() {
+    let mut steady = written(3);
+    (1..NODES).for_each(|node| steady.power_off(node));
+    let _never = steady.write(77, b"on one disk");
+    steady.run_for(Duration::from_secs(1));
+    scrub(&mut steady);
+    decay(&steady, 0, 77);
+    let writer = steady.writer;
+    steady.world.with(|state| state.freeze(writer, false));
+    (1..3).for_each(|node| steady.power_on(node));
+    let _opening = steady.begin_to_take_over();
+    steady.run_for(Duration::from_secs(2));
+    steady.power_on(3);
+    steady.run_until(BOUND, |steady| !steady.ended.is_empty());
+    let (node, why) = &steady.ended[0];
+    assert!(*node == 0 && why.to_string().contains("This disk counts as lost"), "{why}");
+}

@@ -1,0 +1,49 @@
+//! What the segments of one node add up to: each has a thread, and all have one disk.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+/// Figures of a segment, or the sums of all.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(crate) struct Usage {
+    /// Payloads that are known to be damaged.
+    pub(crate) damaged: u64,
+    /// Payloads that were mended.
+    pub(crate) mended: u64,
+}
+
+/// The sums of a node.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Total(Arc<Mutex<Usage>>);
+
+/// A segment's part in them, which ends with it.
+#[derive(Debug)]
+pub(crate) struct Share {
+    own: Usage,
+    total: Total,
+}
+
+impl Share {
+    pub(crate) fn of(total: Total) -> Self {
+        Self { own: Usage::default(), total }
+    }
+
+    pub(crate) fn set(&mut self, new: Usage) {
+        let old = std::mem::replace(&mut self.own, new);
+        if old != new {
+            let mut total = self.total.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let sum = |of: fn(&Usage) -> u64| of(&total) - of(&old) + of(&new);
+            *total = Usage { damaged: sum(|it| it.damaged), mended: sum(|it| it.mended) };
+        }
+    }
+
+    pub(crate) fn total(&self) -> Usage {
+        *self.total.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        // What is counted never goes back.
+        self.set(Usage { mended: self.own.mended, ..Usage::default() });
+    }
+}
