@@ -57,6 +57,7 @@ mod serve;
 mod session;
 mod shell;
 mod status;
+mod steward;
 mod stored;
 mod stuck;
 mod top;
@@ -107,6 +108,7 @@ enum Command {
     Scrub(scrub::Scrub),
     Simulate(simulate::SimulateArguments),
     Status(status::StatusArguments),
+    Steward(steward::Steward),
     Top(top::Top),
     Torture(torture::TortureArguments),
     Umount(mount::Umount),
@@ -127,6 +129,7 @@ fn main() -> ExitCode {
     // Whoever serves may be watched by a program: it tells everything in one way.
     let log = if let Command::Node(node::NodeArguments { log, .. })
     | Command::Reader(reader::ReaderArguments { log, .. })
+    | Command::Steward(steward::Steward { log, .. })
     | Command::Writer(writer::WriterArguments { log, .. }) = &command
     {
         Some(*log)
@@ -170,6 +173,7 @@ fn main() -> ExitCode {
             Err(error) => Err(error),
         },
         Command::Status(status) => status.execute(),
+        Command::Steward(steward) => steward.execute(),
         Command::Top(top) => top.execute(),
         Command::Torture(torture) => torture.execute(),
         Command::Umount(umount) => umount.execute(),

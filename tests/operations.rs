@@ -35,7 +35,8 @@ fn manifests() -> Vec<Value> {
     MANIFESTS.iter().flat_map(|name| yaml(&format!("kubernetes/{name}.yaml"))).collect()
 }
 
-const UNITS: &[&str] = &["quorate-node@", "quorate-postgres", "quorate-status", "quorate-writer"];
+const UNITS: &[&str] =
+    &["quorate-node@", "quorate-postgres", "quorate-status", "quorate-steward", "quorate-writer"];
 
 /// Returns what stands below a heading of the runbook, up to the next one.
 fn section(heading: &str) -> String {

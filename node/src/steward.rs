@@ -108,6 +108,9 @@ pub enum StewardError {
              and --revert takes it back"
     )]
     TimedOut(Duration),
+    /// Whoever was to start a node has not.
+    #[error("no new node joins: {0}")]
+    Unprovided(String),
 }
 
 /// What the steward needs of the world: somebody to ask, and processes.

@@ -3,6 +3,7 @@
 
 use std::fs::{self, File};
 use std::net::TcpListener;
+use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
@@ -51,7 +52,7 @@ impl Stage {
     /// Returns one in a network of its own, `None` if this machine has no address there.
     fn new(name: &str, network: u32) -> Option<Self> {
         // Every address of 127.0.0.0/8 is this machine, and others may play the same.
-        let network = format!("127.{}.", (std::process::id() * 2 + network) % 250 + 1);
+        let network = format!("127.{}.", (std::process::id() * 3 + network) % 250 + 1);
         if TcpListener::bind(format!("{network}1.1:0")).is_err() {
             skip("the runbook", "this machine has no address but 127.0.0.1 of its own");
             return None;
@@ -280,6 +281,63 @@ fn postgresql_runs_as_the_runbook_says() {
     stage.kill(gone);
     wait_until("the next machine has it", || ask(&stage, "select id from rows") == "8");
     stage.stop(next);
+    let directory = stage.directory.clone();
+    drop(stage);
+    fs::remove_dir_all(directory).unwrap();
+}
+
+/// Nobody may have to get up for a zone that is lost, nor for a steward that is killed; and a
+/// node that is only started again has to keep its place.
+#[test]
+fn a_steward_replaces_a_zone_as_the_runbook_says() {
+    let Some(mut stage) = Stage::new("operations-steward", 2) else { return };
+    stage.start_nodes();
+    stage.write_writers("");
+    WRITERS.into_iter().for_each(|config| stage.start("writer", config));
+    stage.wait_until_well();
+    let give = |stage: &Stage, words: &str| {
+        let words = format!("{words} --config /etc/quorate/operator.toml");
+        stage.run(&words.split(' ').map(String::from).collect::<Vec<_>>())
+    };
+    // In a second group.
+    give(&stage, "write 1048577 hello");
+    // All machines are this one, and this test is their systemd.
+    let here = "set -eu\nssh() { eval \"$6\"; }\ninstall() { :; }\n\
+                systemctl() { touch /etc/quorate/$3; }";
+    let program = "/etc/quorate/provide-node";
+    stage.write(program, &read("provide-node").replace("set -eu", here));
+    fs::set_permissions(stage.here(program), fs::Permissions::from_mode(0o700)).unwrap();
+    fs::create_dir(stage.here("/var/lib/quorate/steward")).unwrap();
+    let unit = read("systemd/quorate-steward.service");
+    let command = unit.lines().find_map(|line| line.strip_prefix("ExecStart=")).unwrap();
+    let command: Vec<&str> = command.split(' ').skip(1).chain(["--after", "8"]).collect();
+    stage.start_with("steward", &command);
+
+    for node in ["a1", "c1"] {
+        stage.kill(&format!("/etc/quorate/{node}.toml"));
+    }
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    stage.start("node", "/etc/quorate/a1.toml");
+    stage.kill("/etc/quorate/c2.toml");
+    for name in ["G1", "E1"] {
+        let enabled = stage.here(&format!("/etc/quorate/quorate-node@{name}"));
+        wait_until("a node is asked for", || fs::exists(&enabled).unwrap());
+        stage.start("node", &format!("/etc/quorate/{name}.toml"));
+    }
+    stage.kill("steward");
+    stage.start_with("steward", &command);
+    wait_until("both groups are whole", || {
+        let groups: Value = serde_json::from_str(&give(&stage, "members --json")).unwrap();
+        let all =
+            groups.as_array().unwrap().iter().flat_map(|it| it["members"].as_array().unwrap());
+        all.filter(|it| it["state"] == "up" && it["role"] == "member").count() == 12
+    });
+    assert_eq!(fs::read_dir(stage.here("/var/lib/quorate/steward")).unwrap().count(), 2);
+    // Without the new ones there would be no quorum.
+    stage.kill("/etc/quorate/b1.toml");
+    stage.kill("/etc/quorate/b2.toml");
+    give(&stage, "write 1048578 more");
+    assert!(give(&stage, "read 1048577 --strict").contains("hello"));
     let directory = stage.directory.clone();
     drop(stage);
     fs::remove_dir_all(directory).unwrap();

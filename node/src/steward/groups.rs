@@ -101,10 +101,11 @@ fn goal_in(
                 |position: Position| own.membership.quorums().members().contains(position);
             let mut members = own.members.iter().filter(|member| is_member(member.position));
             let gone = members.clone().find(|member| is_gone(member.address));
-            if is_changing || !is_whole(&own.membership) || members.any(|member| !member.is_up) {
+            let is_other_dead = gone.is_none() && members.any(|member| !member.is_up);
+            if is_changing || !is_whole(&own.membership) || is_other_dead {
                 return Some(Goal::Replace(None));
             }
-            // It is there, and its node is none of the first group any more.
+            // Its node is none of the first group any more. By name: several may be dead.
             gone.map(|member| Goal::Replace(Some(member.position)))
         }
     }
