@@ -49,6 +49,12 @@ pub(crate) struct SimulateArguments {
     /// Simulate something wrong: a seeded bug of `quorate check kill`, or LyingDisk
     #[arg(long, value_name = "NAME", value_parser = parse_mutant)]
     mutant: Option<Mutant>,
+    /// If a promise is broken, leave out as many faults as possible, and tell that run
+    #[arg(long, conflicts_with = "resume")]
+    shrink: bool,
+    /// Leave out all faults but those with these numbers, as --shrink prints them; they begin at 1
+    #[arg(long, value_name = "N,..", value_delimiter = ',', conflicts_with = "resume")]
+    only: Option<Vec<u64>>,
     /// A ledger to add to; what is shown is then its sum over these sources, in place of each run
     #[arg(long, value_name = "LEDGER", conflicts_with = "mutant")]
     resume: Option<PathBuf>,
@@ -132,7 +138,12 @@ impl SimulateArguments {
             return self.resume();
         }
         let mut out = io::stdout().lock();
-        for ran in self.start(self.seed.unwrap_or(1), self.seeds) {
+        for mut ran in self.start(self.seed.unwrap_or(1), self.seeds) {
+            if self.shrink {
+                let shrink =
+                    |it: Box<Failure>| simulation::shrink(&self.options(it.report.seed), it);
+                ran.outcome = ran.outcome.map_err(shrink);
+            }
             if self.json {
                 let line = match &ran.outcome {
                     Ok(report) => serde_json::to_string(report)?,
@@ -189,22 +200,25 @@ impl SimulateArguments {
         Ok(true)
     }
 
-    /// Starts runs with so many seeds; what is returned has them in order. Those under way when it
-    /// is dropped end with the process.
-    fn start(&self, first: u64, count: u64) -> impl Iterator<Item = Ran> + use<> {
-        let duration = Duration::from_secs(self.seconds);
-        let options = Options {
-            seed: first,
-            duration,
+    const fn options(&self, seed: u64) -> Options {
+        Options {
+            seed,
+            duration: Duration::from_secs(self.seconds),
             has_blackouts: self.blackouts,
             is_calm: self.calm,
             mutant: self.mutant,
-        };
+        }
+    }
+
+    /// Starts runs with so many seeds; what is returned has them in order. Those under way when it
+    /// is dropped end with the process.
+    fn start(&self, first: u64, count: u64) -> impl Iterator<Item = Ran> + use<> {
+        let options = self.options(first);
         let next = Arc::new(AtomicU64::new(0));
         let (sender, ended) = mpsc::channel();
         let cores = thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
         for _ in 0..cores.min(count) {
-            let (next, sender) = (Arc::clone(&next), sender.clone());
+            let (next, sender, only) = (Arc::clone(&next), sender.clone(), self.only.clone());
             thread::spawn(move || {
                 loop {
                     let more = next.fetch_add(1, Ordering::Relaxed);
@@ -213,13 +227,21 @@ impl SimulateArguments {
                     }
                     let clock = Clock::start();
                     let seed = first.wrapping_add(more);
-                    let run = || simulation::run(&Options { seed, ..options });
+                    let options = Options { seed, ..options };
+                    let run = || match &only {
+                        Some(faults) => simulation::run_only(&options, faults),
+                        None => simulation::run(&options),
+                    };
                     let ran = panic::catch_unwind(run).map(|outcome| {
                         let wall = clock.now().since(Moment::default());
                         Ran { outcome, wall }
                     });
                     if ran.is_err() {
                         eprintln!("The run with seed {seed} panicked.");
+                    }
+                    if !ran.as_ref().is_ok_and(|ran| ran.outcome.is_ok()) {
+                        // Nobody will look at later seeds.
+                        next.fetch_max(count, Ordering::Relaxed);
                     }
                     if sender.send((more, ran)).is_err() {
                         return;
@@ -236,6 +258,14 @@ impl SimulateArguments {
         write!(out, "Again: quorate simulate --seed {}", failure.report.seed)?;
         let blackouts = if *blackouts { " --blackouts" } else { "" };
         write!(out, " --seconds {seconds}{blackouts}{}", if *calm { " --calm" } else { "" })?;
+        if self.shrink || self.only.is_some() {
+            let faults: Vec<String> = failure.faults.iter().map(ToString::to_string).collect();
+            write!(
+                out,
+                " --only {}",
+                if faults.is_empty() { "0".into() } else { faults.join(",") }
+            )?;
+        }
         match mutant {
             Some(Mutant::Core(bug)) => writeln!(out, " --mutant {}", bug.name()),
             Some(Mutant::LyingDisk) => writeln!(out, " --mutant {}", Mutant::LYING_DISK),

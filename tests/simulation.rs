@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use quorate_core::rules::Bug;
-use quorate_node::simulation::{Failure, Mutant, Options, Report, run};
+use quorate_node::simulation::{Failure, Mutant, Options, Report, run, run_only, shrink};
 
 const DURATION: Duration = Duration::from_secs(5);
 
@@ -123,4 +123,23 @@ fn a_failure_ends_with_its_story() {
     assert_eq!(output.status.code(), Some(1));
     assert!(text.contains("VIOLATION at "), "{text}");
     assert!(text.contains("Again: quorate simulate --seed "), "{text}");
+}
+
+/// Nobody finds the two faults that matter among dozens; and a shorter story that can't be run again
+/// is none.
+#[test]
+fn a_failure_shrinks_to_faults_that_it_needs() {
+    let (duration, mutant) = (Duration::from_secs(1), Some(Mutant::LyingDisk));
+    let options = |seed| Options { seed, duration, has_blackouts: false, is_calm: false, mutant };
+    let mut failures = (1..=KILL_SEEDS).filter_map(|seed| run(&options(seed)).err());
+    let long = failures.find(|failure| failure.faults.len() >= 20).unwrap();
+    let options = options(long.report.seed);
+    let short = shrink(&options, long);
+    assert!((1..10).contains(&short.faults.len()), "{:?}", short.faults);
+    assert_eq!(run_only(&options, &short.faults).unwrap_err(), short);
+    for left_out in 0..short.faults.len() {
+        let mut fewer = short.faults.clone();
+        fewer.remove(left_out);
+        assert!(run_only(&options, &fewer).is_ok(), "{fewer:?}");
+    }
 }

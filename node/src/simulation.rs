@@ -31,10 +31,12 @@ mod repair;
 mod round;
 #[cfg(test)]
 mod scrubbing;
+mod shrinking;
 #[cfg(test)]
 mod steady;
 
 use cluster::Cluster;
+pub use shrinking::shrink;
 
 /// The most simulated seconds of one run.
 pub const SECONDS_MAX: u64 = 100_000;
@@ -113,6 +115,8 @@ pub struct Failure {
     pub violation: String,
     /// When, in nanoseconds of simulated time.
     pub at_ns: u64,
+    /// The numbers of the faults that were drawn until then, and not left out.
+    pub faults: Vec<u64>,
     /// What happened before: faults, writers that opened, nodes that came back.
     pub story: Vec<String>,
     /// The last events.
@@ -140,9 +144,21 @@ impl fmt::Display for Failure {
 /// # Errors
 /// [`Failure`] tells which promise was broken.
 pub fn run(options: &Options) -> Result<Report, Box<Failure>> {
+    run_with(options, None)
+}
+
+/// [`run`] without all faults but those with these numbers.
+///
+/// # Errors
+/// As there.
+pub fn run_only(options: &Options, faults: &[u64]) -> Result<Report, Box<Failure>> {
+    run_with(options, Some(faults.to_vec()))
+}
+
+fn run_with(options: &Options, only: Option<Vec<u64>>) -> Result<Report, Box<Failure>> {
     match options.mutant {
-        Some(Mutant::Core(bug)) => Cluster::new(Seeded(bug), options).run(),
-        Some(Mutant::LyingDisk) | None => Cluster::new(Sound, options).run(),
+        Some(Mutant::Core(bug)) => Cluster::new(Seeded(bug), options, only).run(),
+        Some(Mutant::LyingDisk) | None => Cluster::new(Sound, options, only).run(),
     }
 }
 

@@ -88,7 +88,13 @@ pub(super) struct Slot<R: Rules> {
 #[derive(Debug)]
 pub(super) struct Cluster<R: Rules> {
     rules: R,
-    seed: u64,
+    pub(super) seed: u64,
+    /// The number of the last fault that was drawn.
+    pub(super) drawn: u64,
+    /// The faults that aren't left out, if any are.
+    pub(super) only: Option<Vec<u64>>,
+    /// Those that were brought about.
+    pub(super) struck: Vec<u64>,
     pub(super) end: u64,
     pub(super) world: World,
     pub(super) random: Random,
@@ -123,7 +129,7 @@ pub(super) struct Cluster<R: Rules> {
 }
 
 impl<R: Rules> Cluster<R> {
-    pub(super) fn new(rules: R, options: &Options) -> Self {
+    pub(super) fn new(rules: R, options: &Options, only: Option<Vec<u64>>) -> Self {
         let world = World::new(options.seed, &ZONES);
         if options.mutant == Some(Mutant::LyingDisk) {
             world.with(|state| state.lie());
@@ -131,6 +137,9 @@ impl<R: Rules> Cluster<R> {
         Self {
             rules,
             seed: options.seed,
+            drawn: 0,
+            only,
+            struck: Vec::new(),
             end: nanoseconds(options.duration),
             world,
             random: Random::new(mix(!options.seed)),
@@ -165,6 +174,7 @@ impl<R: Rules> Cluster<R> {
             Err(violation) => Err(Box::new(Failure {
                 violation,
                 at_ns: self.now(),
+                faults: self.struck.clone(),
                 story: self.story.iter().cloned().collect(),
                 last: self
                     .world

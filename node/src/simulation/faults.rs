@@ -10,6 +10,7 @@ use quorate_core::rules::Rules;
 use super::cluster::{Cluster, FAULT, NODES, ZONES};
 use super::oracle::Objection;
 use crate::disk::Replay;
+use crate::env::simulated::random::{Random, mix};
 use crate::env::simulated::{Crash, Fault, ProcessId};
 
 /// The time between two faults: at least this, and at most one of those, another one each round.
@@ -61,16 +62,29 @@ pub(super) enum Undo {
 impl<R: Rules> Cluster<R> {
     /// Brings about the next fault.
     pub(super) fn fault(&mut self) -> Result<(), Objection> {
+        // Each draws its own lots, so that it is the same one when others are left out.
+        self.drawn = self.drawn.saturating_add(1);
+        let own = Random::new(mix(mix(self.seed) ^ self.drawn));
+        let others = std::mem::replace(&mut self.random, own);
+        let outcome = self.draw();
+        self.random = others;
+        outcome
+    }
+
+    fn draw(&mut self) -> Result<(), Objection> {
         let pause = self.span(PAUSE_MIN, self.pause_max);
         self.world.with(|state| state.set_alarm(pause, FAULT));
-        if !self.phase.is_faulty() {
+        let is_left_out = self.only.as_ref().is_some_and(|only| !only.contains(&self.drawn));
+        if !self.phase.is_faulty() || is_left_out {
             return Ok(());
         }
+        self.struck.push(self.drawn);
+        let node = self.random.index(NODES);
+        let kind = self.random.below(if self.has_blackouts { KINDS_ALL } else { KINDS });
         if self.clients.is_empty() {
             self.start_client()?;
         }
-        let node = self.random.index(NODES);
-        match self.random.below(if self.has_blackouts { KINDS_ALL } else { KINDS }) {
+        match kind {
             0 | 1 => self.crash(&[node], Crash::Kill),
             2 | 3 => self.crash(&[node], Crash::Power),
             4 => self.lose_zone(),
