@@ -9,7 +9,9 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use quorate_core::rules::Bug;
 use quorate_node::bench::repair::Foreground;
-use quorate_node::bench::{self, Options, backtrack, etcd, floor, plain, reader, repair, report};
+use quorate_node::bench::{
+    self, Options, backtrack, etcd, floor, memory, plain, reader, repair, report,
+};
 
 use crate::mutant;
 use crate::pgbench::PgBench;
@@ -132,6 +134,24 @@ enum Part {
         #[arg(long, value_name = "N", default_value_t = 1)]
         seed: u64,
         /// One object a line instead of a table
+        #[arg(long)]
+        json: bool,
+    },
+    /// Memory: what nodes have resident under a flood with a dead peer, and when they are full.
+    ///
+    /// Ends with exit code 1 if that is more than a tenth above what they are given.
+    Memory {
+        /// Where to work; must not exist yet, and is removed afterwards
+        #[arg(long, value_name = "DIR", default_value = DIRECTORY)]
+        dir: PathBuf,
+        /// What each node is given
+        #[arg(long, value_name = "MIB", default_value_t = 160)]
+        #[arg(value_parser = clap::value_parser!(u32).range(160..))]
+        memory_mib: u32,
+        /// Seconds of the flood
+        #[arg(long, value_name = "SECONDS", default_value_t = 600)]
+        seconds: u32,
+        /// One object instead of words
         #[arg(long)]
         json: bool,
     },
@@ -288,6 +308,12 @@ impl Bench {
             }
             Some(Part::Groups { groups, seed, json }) => {
                 return parts::enlarge(&groups, seed, json);
+            }
+            Some(Part::Memory { dir, memory_mib, seconds, json }) => {
+                let (executable, directory) = (std::env::current_exe()?, dir.clone());
+                let span = Duration::from_secs(seconds.into());
+                let options = memory::Options { executable, directory, memory_mib, span };
+                return within(&dir, || parts::flood(&options, json));
             }
             Some(Part::Pg(bench)) => {
                 return bench.execute();

@@ -63,6 +63,10 @@ const OF_NODES: &[Metric<NodeRow>] = &[
     ("node_damaged_records", "Records that it can't read, and has no copy of yet", |node| {
         node.scrub.map(|scrub| scrub.damaged)
     }),
+    ("node_memory_needed_bytes", "The least limit under which it would take writes", |node| {
+        node.memory.map(|memory| memory.needed)
+    }),
+    ("node_memory_limit_bytes", "The memory that it is given", |node| node.memory?.limit),
     ("node_waiting_bytes", "Bytes on their way to its disk", |node| node.waiting_bytes),
     ("node_promised_epoch", "Counter of the highest epoch that it has promised", |node| {
         counter(node.promised.as_ref())

@@ -23,7 +23,7 @@ group_pages (how many pages each has; left out for a volume that never grows), g
 (of its log, from that of the file), listen (an address), peers (the addresses of the group's first
 six segments by position, this one's included), members (segments that joined later, or moved),
 certificates (a folder), plain (true: no TLS), scrub_seconds (how often it reads back all that it
-holds; once a day).")]
+holds; once a day), memory_mib (the most memory that it takes; no limit).")]
 pub(crate) struct NodeArguments {
     /// The node's configuration, in TOML
     #[arg(long, value_name = "FILE")]

@@ -8,6 +8,7 @@ use quorate_core::epoch::VolumeEpoch;
 use quorate_core::id::{PgId, Position, SegmentSet};
 use quorate_node::client::{Client, ClientError};
 use quorate_node::cluster::{ClusterFile, Member};
+use quorate_node::memory::Memory;
 use quorate_node::status;
 use quorate_node::steward::under_way;
 use quorate_node::tls::Access;
@@ -102,6 +103,8 @@ pub(crate) struct NodeRow {
     pub(crate) is_full: Option<bool>,
     /// What its disk has damaged, and what it has mended.
     pub(crate) scrub: Option<ScrubStatus>,
+    /// What it may need, and is given.
+    pub(crate) memory: Option<Memory>,
     /// Whether a writer is connected to it that it obeys.
     pub(crate) hears_writer: Option<bool>,
     /// How long ago it last heard the writer that it obeys, in milliseconds.
@@ -238,7 +241,7 @@ pub(crate) fn examine(file: &ClusterFile) -> Picture {
     let repairs = writer.as_ref().map_or(Vec::new(), |said| repairs(&said.members));
     let mut full = SegmentSet::EMPTY;
     let statuses = nodes.iter().filter_map(|(_, status)| status.as_ref().ok());
-    for status in statuses.filter(|status| status.is_full) {
+    for status in statuses.filter(|status| status.is_full || status.memory.is_full()) {
         full.insert(status.position);
     }
     let takes_writes = writer.as_ref().is_ok_and(|said| takes_writes(&said.members, full));
@@ -272,6 +275,8 @@ fn verdict(writer: &WriterRow, nodes: &[NodeRow]) -> Verdict {
     let lagging = nodes.iter().filter(lags).count();
     let full = nodes.iter().filter(|node| node.is_full == Some(true)).map(|node| &*node.name);
     let full: Vec<&str> = full.collect();
+    let short = nodes.iter().filter(|node| node.memory.is_some_and(Memory::is_full));
+    let short = short.map(|node| &*node.name).collect::<Vec<_>>().join(", ");
     let able = up.saturating_sub(full.len());
     let (mood, words) = if !writer.up && !full.is_empty() && able < QUORUM {
         let full = full.join(", ");
@@ -288,6 +293,10 @@ fn verdict(writer: &WriterRow, nodes: &[NodeRow]) -> Verdict {
             "Writes wait: {up} of {all} nodes answer, without space on the disks of {full}"
         );
         (Mood::Bad, words)
+    } else if !short.is_empty() {
+        let (mood, how) =
+            if writer.takes_writes { (Mood::Warn, "go on") } else { (Mood::Bad, "wait") };
+        (mood, format!("Writes {how}: {up} of {all} nodes answer, without memory on {short}"))
     } else if !writer.takes_writes {
         (Mood::Bad, "Writes wait: fewer than four nodes answer".into())
     } else if !full.is_empty() {
@@ -395,6 +404,7 @@ fn node_row(node: &Member, status: Result<Status, String>, level: u64) -> NodeRo
         impaired: status.map(|status| status.impaired),
         is_full: status.map(|status| status.is_full),
         scrub: status.map(|status| status.scrub),
+        memory: status.map(|status| status.memory),
         hears_writer: status.map(|status| status.writer.is_connected),
         silent_ms: status.map(|status| status.writer.silent_ms),
         vdl: status.map(|status| status.vdl.lsn().get()),

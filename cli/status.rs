@@ -7,6 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use clap::Args;
+use quorate_node::memory::Memory;
 
 use crate::Outcome;
 use crate::picture::{Epoch, GroupRow, OtherRow, Picture, RepairRow, examine};
@@ -154,6 +155,9 @@ fn render(report: &Picture) -> String {
         let _ = writeln!(text, "\n  {} at {}: {problem}", node.name, node.address);
     }
     for node in &report.nodes {
+        if node.memory.is_some_and(Memory::is_full) {
+            let _ = writeln!(text, "\n  {} takes no writes: raise its `memory_mib`", node.name);
+        }
         if let Some(scrub) = node.scrub.filter(|scrub| scrub.damaged > 0 || scrub.mended > 0) {
             let _ = writeln!(
                 text,

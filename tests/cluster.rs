@@ -349,6 +349,7 @@ fn start(directory: &Path, volume: &str, listen: SocketAddr) -> Child {
         listen,
         plain: true,
         scrub_seconds: None,
+        memory_mib: None,
         certificates: None,
         peers: std::iter::once(listen).chain(others).collect(),
         members: Vec::new(),

@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_checks::source::CORE;
-use quorate_node::bench::{Options, backtrack, groups, reader, repair, slow, start, takeover};
+use quorate_node::bench::{
+    Options, backtrack, groups, memory, reader, repair, slow, start, takeover,
+};
 use quorate_node::source::NODE;
 use quorate_node::torture::Fault;
 use serde::Serialize;
@@ -43,6 +45,23 @@ pub(super) fn enlarge(all: &[u32], seed: u64, is_json: bool) -> Result<(), Box<d
         }
         let groups::Row { groups, messages, writer_ms, all_ms } = row;
         writeln!(out, "{groups:>7} {messages:>9} {writer_ms:>9.1} {all_ms:>13.1}")?;
+    }
+    Ok(())
+}
+
+pub(super) fn flood(options: &memory::Options, is_json: bool) -> Result<(), Box<dyn Error>> {
+    let report = memory::run(options)?;
+    let memory::Report { memory_mib, writes, flood_peak_mib, records, full_peak_mib } = report;
+    let mut out = io::stdout().lock();
+    if is_json {
+        writeln!(out, "{}", serde_json::to_string(&report)?)?;
+    } else {
+        writeln!(out, "the most that a node had resident, of {memory_mib} MiB that it was given")?;
+        writeln!(out, "{flood_peak_mib:>6} MiB after {writes} writes with a dead peer")?;
+        writeln!(out, "{full_peak_mib:>6} MiB when it took no more, with {records} records")?;
+    }
+    if full_peak_mib * 10 > u64::from(memory_mib) * 11 {
+        return Err("a node took more memory than it was given: please report that".into());
     }
     Ok(())
 }

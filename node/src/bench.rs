@@ -12,6 +12,7 @@ pub mod etcd;
 pub mod floor;
 pub mod groups;
 mod grpc;
+pub mod memory;
 pub mod plain;
 pub mod reader;
 pub mod repair;

@@ -107,6 +107,8 @@ pub struct NodeConfig {
     pub checkpoint_bytes: u64,
     /// How often it reads back all that it holds.
     pub scrub_period: Duration,
+    /// How much memory the node is given for all its segments, if there is a limit.
+    pub memory_bytes: Option<u64>,
     /// How the node talks to others.
     pub transport: Transport,
 }

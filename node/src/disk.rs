@@ -410,6 +410,12 @@ impl<L: LogFile> SegmentLog<L> {
         self.floor = said_at_most(durable);
     }
 
+    /// Returns how many places of payloads are kept in memory.
+    #[must_use]
+    pub fn places(&self) -> u64 {
+        self.payloads.len().saturating_add(self.added.len()) as u64
+    }
+
     /// Returns whose log this is.
     #[must_use]
     pub const fn identity(&self) -> &LogIdentity {

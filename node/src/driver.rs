@@ -72,6 +72,8 @@ pub struct Node<E: Environment, R: Rules = Sound> {
     scrubbing: Scrubbing,
     /// Its part in the figures of its node.
     share: Share,
+    /// No lack of memory is warned of before.
+    warn_at: Moment,
     gossip: Gossip,
     /// No question is asked before so many writes are durable: the answer to the last one would
     /// come again.
@@ -156,6 +158,7 @@ impl<E: Environment, R: Rules> Node<E, R> {
             keep_at: None,
             scrubbing: Scrubbing::new(config.scrub_period, now),
             share: Share::of(total),
+            warn_at: now,
             gossip: Gossip::new(now),
             gossip_after: 0,
             marked: 0,
@@ -349,7 +352,7 @@ impl<E: Environment, R: Rules> Node<E, R> {
         self.keep_book(now)?;
         self.scrub(now)?;
         self.checkpoint();
-        self.account();
+        self.account(now);
 
         let random = self.env.random()?;
         let history = self.host.durable().history().epoch();

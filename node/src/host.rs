@@ -17,6 +17,7 @@ use crate::addresses::LogTag;
 use crate::delta;
 use crate::disk::{ReadError, SegmentLog};
 use crate::env::{Event, LogFile};
+use crate::memory::Memory;
 use crate::payload::{Deltas, Parcel};
 use crate::store::Checkpointed;
 use crate::wire::scrub::ScrubStatus;
@@ -73,12 +74,14 @@ pub struct SegmentHost<L, R: Rules = Sound> {
     effects: Vec<SegmentEffect>,
     /// Whether what was submitted waits for space on the disk.
     is_full: bool,
+    /// That of the whole node, as it was last told.
+    memory: Memory,
     /// Records that somebody has asked for, and why their payloads can't be read.
     missed: Vec<(Record, ReadError)>,
 }
 
-/// Above so many bytes on their way to the disk, nothing is taken that would add to them.
-const WAITING_BYTES_MAX: u64 = 32 << 20;
+/// Where memory is short, a checkpoint is made for the places of so many payloads at least.
+const PLACES_MIN: u64 = 8192;
 
 impl<L: LogFile> SegmentHost<L> {
     /// Returns the host of the segment that was found as `image` in `log`.
@@ -97,6 +100,7 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
             writes: VecDeque::new(),
             effects: Vec::new(),
             is_full: false,
+            memory: Memory::default(),
             missed: Vec::new(),
         }
     }
@@ -125,7 +129,9 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
             | ToSegment::Seal(_) => &[],
         };
         let payloads = Payloads::of(records, deltas, payload);
-        let has_room = !self.is_full || !self.is_crowded() || records.is_empty();
+        let is_peer = matches!(from, Peer::Segment(_));
+        let is_short = if is_peer { self.memory.is_exhausted() } else { self.memory.is_full() };
+        let has_room = records.is_empty() || !(is_short || (self.is_full && self.is_crowded()));
         if !has_room || (!deltas.is_empty() && !self.can_build(records, &payloads)) {
             // As if the message was lost. Its writer hears that it was, and sends images.
             if let ToSegment::Append(Append { epoch, .. }) = &message {
@@ -133,6 +139,11 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
                 let (ticket, refusal) = (None, Refusal::Overloaded);
                 let refused = Envelope::ToWriter(ToWriter::Refused { epoch, ticket, refusal });
                 outgoing.push(Outgoing::Tell { to: epoch, frame: wire::encode(&refused, &[])? });
+            }
+            if is_short && let ToSegment::Append(append) = message {
+                // Its garbage floor is what makes room.
+                let message = ToSegment::Append(Append { records: Vec::new(), ..append });
+                return self.step(SegmentInput::Receive { from, message }, &payloads, outgoing);
             }
             return Ok(());
         }
@@ -197,10 +208,26 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
         self.is_full
     }
 
+    /// Returns how many bytes of memory the segment may need for what it has taken.
+    pub(crate) fn needs(&self) -> u64 {
+        let records =
+            self.segment.durable().records().len().saturating_add(self.log.waiting().count());
+        Memory::of_segment(records as u64, self.log.places())
+    }
+
+    /// Takes how the node's memory is.
+    pub(crate) const fn set_memory(&mut self, memory: Memory) {
+        self.memory = memory;
+    }
+
+    pub(crate) const fn memory(&self) -> Memory {
+        self.memory
+    }
+
     /// Returns whether as much is on its way to the disk as may be.
     #[must_use]
     pub const fn is_crowded(&self) -> bool {
-        self.log.waiting_bytes() > WAITING_BYTES_MAX
+        self.log.waiting_bytes() > self.memory.queue_bytes()
     }
 
     /// Begins to make durable what was submitted; see [`LogFile::commit`].
@@ -227,10 +254,14 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
     /// Begins a checkpoint of all that is durable if it is time for one, about every `every` bytes
     /// of the log, or if one `is_owed`; returns whether it has.
     pub fn checkpoint(&mut self, every: u64, is_owed: bool) -> bool {
-        let is_due =
-            self.log.is_checkpoint_due(every) || (is_owed && self.log.since_checkpoint().is_some());
+        let Some(since) = self.log.since_checkpoint() else { return false };
+        // Many tiny records fill the memory long before the log, also when they are discarded.
+        let records = self.segment.durable().records().len() as u64;
+        let spare = self.log.places().saturating_sub(records);
+        let is_tight = since > 0 && spare >= self.memory.room().saturating_mul(2).max(PLACES_MIN);
+        let is_due = is_owed || is_tight || self.log.is_checkpoint_due(every);
         if is_due {
-            let recent = every.saturating_mul(RECENT_CHECKPOINTS);
+            let recent = if is_tight { 0 } else { every.saturating_mul(RECENT_CHECKPOINTS) };
             self.log.checkpoint(self.segment.durable(), recent);
         }
         is_due
@@ -332,6 +363,7 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
         let parcels: Vec<Parcel<'_>> =
             write.records.iter().map(payload).collect::<Result<_, ReadError>>()?;
         let number = self.log.append(write, &parcels)?;
+        self.memory.take(write.records.len());
         self.writes.push_back((number, id));
         Ok(())
     }
@@ -362,6 +394,7 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
             is_full: self.is_full,
             writer,
             scrub,
+            memory: self.memory,
         }
     }
 

@@ -40,6 +40,7 @@ mod interleavings;
 pub mod ledger;
 mod link;
 pub mod mailbox;
+pub mod memory;
 pub mod node;
 pub mod payload;
 pub mod permission;

@@ -24,6 +24,8 @@ mod faults;
 mod hedging;
 #[cfg(test)]
 mod links;
+#[cfg(test)]
+mod memory;
 mod oracle;
 #[cfg(test)]
 mod pinning;

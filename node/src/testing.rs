@@ -24,6 +24,7 @@ use crate::config::{self, VolumeId};
 use crate::env::real::random;
 use crate::env::{Event, KeepNote, LogFile};
 use crate::format::{self, LogIdentity, Note};
+use crate::memory::Memory;
 use crate::payload;
 use crate::store::{self, Checkpointed, MemoryTables, Snapshot, StoreError, Stored, Table, Tables};
 use crate::wire::scrub::ScrubStatus;
@@ -225,6 +226,7 @@ pub(crate) fn status() -> Status {
         impaired: false,
         is_full: false,
         scrub: ScrubStatus::default(),
+        memory: Memory::default(),
         writer: WriterSigns { is_connected: false, silent_ms: 0, gap_ms: 0 },
     }
 }

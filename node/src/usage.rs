@@ -1,4 +1,4 @@
-//! What the segments of one node add up to: each has a thread, and all have one disk.
+//! What the segments of one node add up to: each has a thread, and all have one disk and memory.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -9,6 +9,8 @@ pub(crate) struct Usage {
     pub(crate) damaged: u64,
     /// Payloads that were mended.
     pub(crate) mended: u64,
+    /// Bytes of memory that may be needed.
+    pub(crate) bytes: u64,
 }
 
 /// The sums of a node.
@@ -32,7 +34,11 @@ impl Share {
         if old != new {
             let mut total = self.total.0.lock().unwrap_or_else(PoisonError::into_inner);
             let sum = |of: fn(&Usage) -> u64| of(&total) - of(&old) + of(&new);
-            *total = Usage { damaged: sum(|it| it.damaged), mended: sum(|it| it.mended) };
+            *total = Usage {
+                damaged: sum(|it| it.damaged),
+                mended: sum(|it| it.mended),
+                bytes: sum(|it| it.bytes),
+            };
         }
     }
 

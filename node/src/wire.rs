@@ -38,6 +38,7 @@ use serde::de::DeserializeOwned;
 
 use crate::addresses::{LogTag, Seats};
 use crate::config::VolumeId;
+use crate::memory::Memory;
 use crate::payload::{self, Deltas, PAGE_BYTES_MAX, Parcel, PayloadError};
 use crate::permission::Denied;
 
@@ -180,6 +181,8 @@ pub struct Status {
     pub writer: WriterSigns,
     /// What it has found damaged.
     pub scrub: ScrubStatus,
+    /// The memory of its node.
+    pub memory: Memory,
 }
 
 /// The signs of life that a segment has of the writer that it obeys.

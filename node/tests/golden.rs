@@ -37,6 +37,7 @@ use quorate_node::addresses::{KnownLog, LogTag, Place, Seat, Seats};
 use quorate_node::config::{self, VolumeId};
 use quorate_node::delta;
 use quorate_node::format::{self, FrameHeader, LogIdentity, Note};
+use quorate_node::memory::Memory;
 use quorate_node::payload::{self, Extent, Parcel};
 use quorate_node::permission::{CertifiedRole, Denied};
 use quorate_node::store::{self, MemoryTables, Snapshot, Table, Tables};
@@ -121,6 +122,7 @@ fn status() -> Status {
         is_full: false,
         writer: WriterSigns { is_connected: true, silent_ms: 0x54, gap_ms: 0x58 },
         scrub: ScrubStatus { is_under_way: true, checked: 0x59, damaged: 0x5a, mended: 0x5b },
+        memory: Memory { needed: 0x5c, limit: Some(0x5d) },
     }
 }
 

@@ -73,6 +73,12 @@ groups:
         annotations:
           summary: Node {{ $labels.node }} takes no writes, for lack of space on its disk
 
+      - alert: QuorateMemoryFillsUp
+        expr: min_over_time(quorate_node_memory_needed_bytes[10m]) > 0.8 * quorate_node_memory_limit_bytes
+        labels: { severity: ticket }
+        annotations:
+          summary: Node {{ $labels.node }} needs most of the memory that it is given
+
       - alert: QuorateDiskSlow
         expr: min_over_time(quorate_node_waiting_bytes[5m]) > 4194304
         labels: { severity: ticket }

@@ -83,6 +83,7 @@ impl Cluster {
                     listen: seat.place.address,
                     plain: self.is_plain(),
                     scrub_seconds: None,
+                    memory_mib: None,
                     certificates: None,
                     peers,
                     members,

@@ -15,6 +15,7 @@ use super::{
     CHECKPOINT_BYTES, ConfigError, NodeConfig, SCRUB_PERIOD, VolumeId, geometry, growing, position,
 };
 use crate::addresses::{Place, Seat};
+use crate::memory::LIMIT_MIB_MIN;
 use crate::payload::PAGE_BYTES_MAX;
 use crate::permission::CertifiedRole;
 use crate::reader::ReaderConfig;
@@ -165,6 +166,9 @@ pub struct NodeFile {
     /// How often it reads back all that it holds; [`SCRUB_PERIOD`] if it isn't given.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scrub_seconds: Option<NonZeroU32>,
+    /// The most memory that it takes, in MiB; no limit if it isn't given.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory_mib: Option<u32>,
     /// The addresses of the group's first six segments by position; none if all are in `members`.
     #[serde(default)]
     pub peers: Vec<SocketAddr>,
@@ -187,6 +191,10 @@ impl NodeFile {
         let file = self;
         let wrong = |key, problem: String| key_error(path, key, problem);
         let volume = volume(path, &file.volume)?;
+        if file.memory_mib.is_some_and(|mib| mib < LIMIT_MIB_MIN) {
+            let problem = format!("is too little for a node: give {LIMIT_MIB_MIN} or more");
+            return Err(wrong("memory_mib", problem));
+        }
         let config = NodeConfig {
             directory: beside(path, &file.directory),
             listen: file.listen,
@@ -200,6 +208,7 @@ impl NodeFile {
             peers: file.peers,
             joined: file.members.iter().map(|it| it.seat(path)).collect::<Result<_, _>>()?,
             checkpoint_bytes: CHECKPOINT_BYTES,
+            memory_bytes: file.memory_mib.map(|mib| u64::from(mib) << 20),
             scrub_period: file
                 .scrub_seconds
                 .map_or(SCRUB_PERIOD, |seconds| Duration::from_secs(seconds.get().into())),

@@ -12,9 +12,6 @@ use crate::connection::Connection;
 use crate::env::{LogFile, Stream};
 use crate::host::SegmentHost;
 
-/// Above so many bytes that a caller doesn't fetch, a node stops taking its questions.
-const BACKLOG_BYTES_MAX: usize = 32 << 20;
-
 /// How long a caller may take to say who it is.
 pub(super) const GREETING_MAX: Duration = Duration::from_secs(5);
 
@@ -91,7 +88,7 @@ pub(super) fn is_paused<L: LogFile, R: Rules, S: Stream>(
     host: &SegmentHost<L, R>,
     caller: &Caller<S>,
 ) -> bool {
-    waits_for_disk(host) || caller.connection.backlog() > BACKLOG_BYTES_MAX
+    waits_for_disk(host) || caller.connection.backlog() as u64 > host.memory().queue_bytes()
 }
 
 /// Returns whether a pull lists more records than a batch has: no segment does, and looking each up

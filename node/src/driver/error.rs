@@ -12,6 +12,7 @@ use crate::disk::{OpenError, ReadError, Replaced};
 use crate::env::{LogFileError, is_full};
 use crate::format;
 use crate::host::HostError;
+use crate::memory::Memory;
 use crate::store::StoreError;
 use crate::wire::WireError;
 
@@ -175,6 +176,18 @@ pub(super) fn full(directory: &Path) -> String {
         "The disk of {} is full: its segment takes no writes until there is space, and goes on by \
          itself then. Nothing that was acknowledged is lost, and reads go on",
         directory.display()
+    )
+}
+
+/// Returns the warning of a node that has no memory for more records.
+pub(super) fn out_of_memory(directory: &Path, memory: Memory) -> String {
+    format!(
+        "the segment in {} takes no writes while its node may need {} MiB of memory, and is given \
+         {}: raise `memory_mib` and start it again, or lower the writer's \
+         `backtrack_window_lsns`. Nothing is lost, and reads go on",
+        directory.display(),
+        memory.needed.div_ceil(1 << 20),
+        memory.limit.unwrap_or(0) >> 20
     )
 }
 

@@ -218,7 +218,8 @@ impl<E: Environment, R: Rules> Node<E, R> {
     /// that are on their way. A full disk takes nothing.
     pub(super) fn may_lack(&self, now: Moment) -> bool {
         let is_asking = now.since(self.appended) > QUIET || self.host.has_hole();
-        !self.host.is_full() && (is_asking || !self.host.has_vote())
+        let has_memory = !self.host.memory().is_exhausted();
+        !self.host.is_full() && has_memory && (is_asking || !self.host.has_vote())
     }
 
     /// Waits after an answer of so many bytes, if the segment only joins its group and somebody

@@ -7,10 +7,14 @@ use quorate_core::rules::Rules;
 use super::{Node, NodeError, error};
 use crate::clock::Moment;
 use crate::env::Environment;
+use crate::memory::Memory;
 use crate::usage::Usage;
 
 /// How long after its last write an idle segment marks its log as durable.
 pub(super) const MARK_AFTER: Duration = Duration::from_millis(50);
+
+/// How often a lack of memory is warned of.
+const WARN_EVERY: Duration = Duration::from_secs(600);
 
 /// How far the garbage floor rises before a segment discards what lies under it: enough that one
 /// write for it is cheap.
@@ -45,7 +49,8 @@ impl<E: Environment, R: Rules> Node<E, R> {
     /// Discards what no read can need any more, if there is enough of it or it has been a while.
     pub(super) fn collect(&mut self, now: Moment) -> Result<(), NodeError> {
         let garbage = self.host.garbage();
-        if garbage >= self.collect_after || (garbage > 0 && self.collect_at <= now) {
+        let is_tight = garbage >= self.host.memory().room().max(COLLECT_LSNS);
+        if is_tight || garbage >= self.collect_after || (garbage > 0 && self.collect_at <= now) {
             let records = self.host.durable().records().len() as u64;
             let most = u64::from(self.config.geometry.limits().log_records_max);
             let room = most.saturating_sub(records);
@@ -57,10 +62,16 @@ impl<E: Environment, R: Rules> Node<E, R> {
         Ok(())
     }
 
-    /// Tells the other segments of the node how this one is.
-    pub(super) fn account(&mut self) {
+    /// Tells the other segments of the node how this one is, and hears what memory is left.
+    pub(super) fn account(&mut self, now: Moment) {
         let damaged = self.scrubbing.scrubber.damaged().len() as u64;
-        self.share.set(Usage { damaged, mended: self.scrubbing.mended });
+        self.share.set(Usage { damaged, mended: self.scrubbing.mended, bytes: self.host.needs() });
+        let memory = Memory::of(self.share.total().bytes, self.config.memory_bytes);
+        self.host.set_memory(memory);
+        if memory.is_full() && self.warn_at <= now {
+            self.warn_at = now.after(WARN_EVERY);
+            self.env.warn(&error::out_of_memory(&self.config.directory, memory));
+        }
     }
 
     /// Sets a mark once a segment that has written is idle.

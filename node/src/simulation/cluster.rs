@@ -341,6 +341,7 @@ impl<R: Rules> Cluster<R> {
             incarnation,
             geometry,
             checkpoint_bytes: CHECKPOINT_BYTES,
+            memory_bytes: None,
             scrub_period: Duration::from_secs(SCRUB_SECONDS.saturating_mul(self.pace)),
             transport: Transport::Plain,
         };

@@ -3,22 +3,11 @@
 
 use std::time::Duration;
 
-use super::steady::{NODES, Pending, Steady};
+use super::steady::{NODES, Steady};
 use crate::answer::Outcome;
 use crate::volume::Consistency;
 
 const BOUND: Duration = Duration::from_secs(60);
-
-fn wait<T>(steady: &mut Steady, pending: &Pending<T>) -> T {
-    let mut given = None;
-    steady.run_until(BOUND, |_| {
-        if let Outcome::Given(outcome) = pending.take() {
-            given = Some(outcome.unwrap());
-        }
-        given.is_some()
-    });
-    given.unwrap()
-}
 
 /// Has all nodes make a pass, and so a checkpoint.
 fn scrub(steady: &mut Steady) {
@@ -36,7 +25,7 @@ fn written(seed: u64) -> Steady {
     let mut steady = Steady::start(seed);
     for page in 0..10 {
         let write = steady.write(page, b"page");
-        wait(&mut steady, &write);
+        steady.wait(&write);
     }
     steady.level();
     scrub(&mut steady);
@@ -74,12 +63,12 @@ fn a_read_waits_for_the_last_copy() {
     steady.power_off(0);
     (1..NODES).for_each(|node| decay(&steady, node, 3));
     let (lost, other) = (steady.read(3, Consistency::Strict), steady.read(4, Consistency::Strict));
-    assert_eq!(wait(&mut steady, &other).bytes, b"page");
+    assert_eq!(steady.wait(&other).bytes, b"page");
     steady.run_for(BOUND);
     assert!(matches!(lost.take(), Outcome::NotYet) && steady.ended.is_empty());
     assert!(steady.nodes.values().all(|(_, node)| node.status().scrub.damaged == 1));
     steady.power_on(0);
-    assert_eq!(wait(&mut steady, &lost).bytes, b"page");
+    assert_eq!(steady.wait(&lost).bytes, b"page");
     steady.run_until(BOUND, |steady| steady.nodes.values().all(|it| it.1.find_damage().is_none()));
 }
 

@@ -56,12 +56,18 @@ pub(super) struct Steady {
     /// Held open: a writer process ends when this side is gone.
     others: Vec<Arc<Mailbox<Command>>>,
     alarms: u64,
+    /// What nodes are given that start from now on.
+    pub(super) memory_bytes: Option<u64>,
 }
 
 /// What a request will come to.
 pub(super) type Pending<T> = Answer<Result<T, VolumeError>>;
 
-fn start_node(world: &World, node: usize) -> (ProcessId, Node<SimulatedEnvironment>) {
+fn start_node(
+    world: &World,
+    node: usize,
+    memory_bytes: Option<u64>,
+) -> (ProcessId, Node<SimulatedEnvironment>) {
     let (process, environment) = world.spawn(node);
     let config = NodeConfig {
         directory: PathBuf::from(format!("node-{node}")),
@@ -74,6 +80,7 @@ fn start_node(world: &World, node: usize) -> (ProcessId, Node<SimulatedEnvironme
         incarnation: Incarnation::new(0),
         geometry: VolumeGeometry::new(1, QuorumSet::AURORA, Limits::DEFAULT).unwrap(),
         checkpoint_bytes: CHECKPOINT_BYTES,
+        memory_bytes,
         scrub_period: SCRUB_PERIOD,
         transport: Transport::Plain,
     };
@@ -90,7 +97,7 @@ impl Steady {
     pub(super) fn start_with(seed: u64, backtrack_window: u64) -> Self {
         let world = World::new(seed, &[0, 0, 1, 1, 2, 2, 0]);
         let segments: Vec<SocketAddr> = (0..NODES).map(address).collect();
-        let nodes = (0..NODES).map(|node| (node, start_node(&world, node))).collect();
+        let nodes = (0..NODES).map(|node| (node, start_node(&world, node, None))).collect();
         let (writer, environment) = world.spawn(WRITER);
         let commands = Arc::new(Mailbox::new(1 << 12));
         let (reply, opening) = answer();
@@ -110,6 +117,7 @@ impl Steady {
             commands,
             others: Vec::new(),
             alarms: 0,
+            memory_bytes: None,
         };
         steady.run_until(BOUND, |_| matches!(opening.take(), Outcome::Given(Ok(_))));
         steady
@@ -128,6 +136,18 @@ impl Steady {
     /// Goes on until `is_so`, and fails when that takes longer than `most`.
     pub(super) fn run_until(&mut self, most: Duration, is_so: impl FnMut(&Self) -> bool) {
         assert!(self.run(most, is_so), "not within {most:?} of simulated time");
+    }
+
+    /// Goes on until a request has succeeded.
+    pub(super) fn wait<T>(&mut self, pending: &Pending<T>) -> T {
+        let mut given = None;
+        self.run_until(BOUND, |_| {
+            if let Outcome::Given(outcome) = pending.take() {
+                given = Some(outcome.unwrap());
+            }
+            given.is_some()
+        });
+        given.unwrap()
     }
 
     fn run(&mut self, most: Duration, mut is_so: impl FnMut(&Self) -> bool) -> bool {
@@ -177,7 +197,7 @@ impl Steady {
     /// Starts the node on a machine without power again, on what its disk holds.
     pub(super) fn power_on(&mut self, node: usize) {
         self.world.with(|state| state.power_on(node));
-        self.nodes.insert(node, start_node(&self.world, node));
+        self.nodes.insert(node, start_node(&self.world, node, self.memory_bytes));
     }
 
     /// Begins or ends a partition between machines, in both directions.

@@ -171,6 +171,7 @@ impl Field {
                     listen,
                     plain: false,
                     scrub_seconds: None,
+                    memory_mib: None,
                     certificates: None,
                     peers: reached,
                     members: Vec::new(),
