@@ -26,12 +26,13 @@ fn black_out(seed: u64, mutant: Option<Mutant>) -> Result<Report, Box<Failure>> 
 #[test]
 fn a_cluster_stands_every_fault_that_it_claims_to_stand() {
     let mut fired: BTreeMap<&str, u64> = BTreeMap::new();
-    let (mut commits, mut seconds) = (0, 0);
+    let (mut commits, mut seconds, mut rounds) = (0, 0, 0);
     for seed in 1..=40 {
         let has_blackouts = seed > 30;
         let outcome = if has_blackouts { black_out(seed, None) } else { simulate(seed, None) };
         let report = outcome.unwrap_or_else(|failure| panic!("{failure}"));
         assert!(report.rounds > 0 && report.strict_reads > 0 && report.snapshot_reads > 0);
+        rounds += report.rounds;
         if !has_blackouts {
             commits += report.commits;
             seconds += report.simulated_ns / 1_000_000_000;
@@ -41,6 +42,7 @@ fn a_cluster_stands_every_fault_that_it_claims_to_stand() {
         }
     }
     assert!(commits > 80 * seconds, "{commits} commits in {seconds} simulated seconds");
+    assert!(fired.get("collected") > Some(&(rounds / 2)), "{fired:?} in {rounds} rounds");
     let never: Vec<&str> =
         fired.iter().filter(|(_, count)| **count == 0).map(|(fault, _)| *fault).collect();
     assert!(never.is_empty(), "faults that never fired: {never:?}");

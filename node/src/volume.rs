@@ -7,7 +7,6 @@
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -17,25 +16,23 @@ use std::time::Duration;
 use quorate_core::consistency::{ReadPoint, Vdl};
 use quorate_core::epoch::VolumeEpoch;
 use quorate_core::geometry::VolumeGeometry;
-use quorate_core::id::{PageId, PgId};
+use quorate_core::id::PageId;
 use quorate_core::lsn::Lsn;
 use serde::{Deserialize, Serialize};
 
-use crate::addresses::Seat;
 use crate::answer::{Answer, Outcome, answer};
-use crate::config::VolumeId;
 use crate::env::real::{RealEnvironment, RealWaker};
 use crate::env::{Environment, Waker};
 use crate::frontier::Frontier;
 use crate::mailbox::Mailbox;
-use crate::permission::CertifiedRole;
-use crate::tls::{Access, Distrust, Transport};
+use crate::tls::Distrust;
 use crate::wire::HelloRefusal;
 
 mod backlog;
 mod bounds;
 pub(crate) mod callers;
 mod check;
+mod config;
 pub mod driver;
 mod flow;
 mod gathered;
@@ -47,88 +44,14 @@ mod recovery;
 pub(crate) mod reply;
 pub(crate) mod vigil;
 
+pub(crate) use config::LEASE;
+pub use config::{BACKTRACK_WINDOW_LSNS, IMAGES_MAX, PINNED_LSNS_MAX, VolumeConfig};
 use driver::VolumeDriver;
 pub use points::PointError;
 pub use reply::Waiter;
 
 /// The most commands that wait to be taken; above that, callers wait.
 const COMMANDS_MAX: usize = 1024;
-
-/// Which volume to open, and where its segments are.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct VolumeConfig {
-    /// The volume.
-    pub volume: VolumeId,
-    /// The addresses of its first segments: by group, by position.
-    pub segments: Vec<Vec<SocketAddr>>,
-    /// Segments that have joined since, or have moved.
-    pub joined: Vec<(PgId, Seat)>,
-    /// Where to keep what is learned of the segments' addresses; nowhere if `None`.
-    pub home: Option<PathBuf>,
-    /// Where segments were whose disks are lost for good, if that leaves no write quorum: all the
-    /// others open the volume, and what was there counts no more, even if it comes back.
-    pub lost: Vec<SocketAddr>,
-    /// How long the recovery may take.
-    pub patience: Duration,
-    /// How far below the VDL the volume can go back, in LSNs.
-    pub backtrack_window: u64,
-    /// How far below the VDL a client can keep a point pinned, in LSNs.
-    pub pinned_max: u64,
-    /// Whether to open the volume only when no writer has it, and to wait for that.
-    pub is_standby: bool,
-    /// Whether to take the volume over at the start all the same.
-    pub takes_over: bool,
-    /// Whether this process has files in the volume, so that no client may write pages.
-    pub is_mounted: bool,
-    /// Of how many pages, at least one, the newest image stays here: only what changes travels.
-    pub images_max: usize,
-    /// How the client talks to others.
-    pub transport: Transport,
-}
-
-/// Of how many pages a volume client keeps the newest image unless it is told otherwise: 64 MiB of
-/// whole pages.
-pub const IMAGES_MAX: usize = 1 << 13;
-
-/// How far below the VDL a volume can go back unless its writer is told otherwise, in LSNs: for
-/// pages of 8 KiB, at most 2 GiB of its log, which all segments of a group keep.
-pub const BACKTRACK_WINDOW_LSNS: u64 = 1 << 18;
-
-/// How far below the VDL a client can keep a point pinned unless the writer is told otherwise, in
-/// LSNs: the segments keep so much of their logs for it, and no client may fill their disks.
-pub const PINNED_LSNS_MAX: u64 = 1 << 21;
-
-impl VolumeConfig {
-    /// Returns the configuration of a client that keeps nothing, of a volume whose segments have
-    /// never changed.
-    #[must_use]
-    pub fn new(access: Access, segments: Vec<Vec<SocketAddr>>, patience: Duration) -> Self {
-        let (volume, joined) = (access.volume, Vec::new());
-        let transport = access.transport.of(CertifiedRole::Writer);
-        Self {
-            volume,
-            segments,
-            joined,
-            lost: Vec::new(),
-            home: None,
-            patience,
-            backtrack_window: BACKTRACK_WINDOW_LSNS,
-            pinned_max: PINNED_LSNS_MAX,
-            is_standby: false,
-            takes_over: false,
-            is_mounted: false,
-            images_max: IMAGES_MAX,
-            transport,
-        }
-    }
-
-    /// Returns how a client reaches the volume's processes.
-    #[must_use]
-    pub fn access(&self) -> Access {
-        let transport = self.transport.of(CertifiedRole::Operator);
-        Access { volume: self.volume, transport }
-    }
-}
 
 /// What a recovery came to.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

@@ -20,7 +20,7 @@ use crate::payload::PAGE_BYTES_MAX;
 use crate::permission::CertifiedRole;
 use crate::reader::ReaderConfig;
 use crate::tls::{Credentials, FOLDER, Transport};
-use crate::volume::{BACKTRACK_WINDOW_LSNS, IMAGES_MAX, PINNED_LSNS_MAX, VolumeConfig};
+use crate::volume::{BACKTRACK_WINDOW_LSNS, IMAGES_MAX, LEASE, PINNED_LSNS_MAX, VolumeConfig};
 
 /// How long a recovery may take unless the configuration says otherwise.
 const PATIENCE_SECONDS: u64 = 60;
@@ -370,6 +370,7 @@ impl WriterFile {
             patience,
             backtrack_window,
             pinned_max: PINNED_LSNS_MAX,
+            grace: LEASE,
             is_standby: file.standby,
             takes_over: false,
             is_mounted: file.mount.is_some(),

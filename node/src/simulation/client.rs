@@ -27,6 +27,9 @@ use crate::wire::members::{Stepped, VolumeMembers};
 /// How many records the segments keep below the VDL: few, so that logs are trimmed.
 const WINDOW_RECORDS: u64 = 64;
 
+/// Few writers live for a second here: with the usual grace, none would have anything discarded.
+const GRACE: Duration = Duration::from_millis(100);
+
 /// How long a recovery may take before the writer gives up.
 const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -62,9 +65,9 @@ impl<R: Rules> Client<R> {
         world: &World,
         machine: usize,
         volume: VolumeId,
-        segments: Vec<Vec<SocketAddr>>,
-        joined: &[Seat],
+        (segments, joined): (Vec<Vec<SocketAddr>>, &[Seat]),
         is_standby: bool,
+        is_calm: bool,
     ) -> io::Result<Self> {
         let (process, environment) = world.spawn(machine);
         // Never full: it would make this one thread wait for itself.
@@ -78,6 +81,7 @@ impl<R: Rules> Client<R> {
             is_standby,
             ..VolumeConfig::new(Access::plain(volume), segments, PATIENCE)
         };
+        let config = if is_calm { config } else { VolumeConfig { grace: GRACE, ..config } };
         let driver =
             VolumeDriver::start_under(rules, environment, config, Arc::clone(&commands), reply)?;
         Ok(Self {

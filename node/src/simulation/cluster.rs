@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use quorate_core::geometry::{Limits, VolumeGeometry};
 use quorate_core::id::{Incarnation, PageId, PgId, Position, SegmentId};
+use quorate_core::lsn::Lsn;
 use quorate_core::quorum::QuorumSet;
 use quorate_core::rules::Rules;
 
@@ -103,6 +104,8 @@ pub(super) struct Cluster<R: Rules> {
     pub(super) oracle: Oracle,
     pub(super) phase: Phase,
     pub(super) rounds: u64,
+    /// The highest base that a segment had at the end of a round.
+    pub(super) base: Lsn,
     pub(super) has_blackouts: bool,
     /// So much slower than usual are faults and users.
     pub(super) pace: u64,
@@ -151,6 +154,7 @@ impl<R: Rules> Cluster<R> {
             oracle: Oracle::default(),
             phase: Phase::default(),
             rounds: 0,
+            base: Lsn::ZERO,
             has_blackouts: options.has_blackouts,
             pace: if options.is_calm { CALM } else { 1 },
             pause_max: Duration::ZERO,
@@ -379,9 +383,9 @@ impl<R: Rules> Cluster<R> {
             &self.world,
             machine,
             volume(),
-            vec![segments()],
-            &self.joined,
+            (vec![segments()], &self.joined),
             is_standby,
+            self.pace > 1,
         )
         .map_err(|error| format!("a writer can't start: {error}"))?;
         let process = client.process;

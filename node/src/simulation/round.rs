@@ -9,7 +9,7 @@ use super::cluster::{Cluster, LOOK, NODES, PAGES};
 use super::faults::PAUSES_MAX;
 use super::oracle::Objection;
 use crate::env::simulated::random::nanoseconds;
-use crate::env::simulated::{Crash, ProcessId};
+use crate::env::simulated::{Crash, Fault, ProcessId};
 
 /// How long the faults of a round go on.
 const FAULTY_MIN: Duration = Duration::from_millis(800);
@@ -74,6 +74,11 @@ impl<R: Rules> Cluster<R> {
                     return Ok(false);
                 }
                 self.oracle.judge()?;
+                let up = self.nodes.iter().filter_map(|slot| slot.up.as_ref());
+                let base = up.map(|(_, node)| node.status().base).fold(self.base, Ord::max);
+                if std::mem::replace(&mut self.base, base) < base {
+                    self.world.with(|state| state.trace.fire(Fault::Collected));
+                }
                 self.tell("all segments are level");
                 self.rounds = self.rounds.saturating_add(1);
                 self.begin_round();

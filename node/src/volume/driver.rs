@@ -191,6 +191,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         let books = members::books(&mut env, &config)?;
         let until = now.after(config.patience);
         let images = Images::new(config.images_max);
+        let leases = Leases::new(now, config.grace);
         let mut driver = Self {
             phase: if config.is_standby && !config.takes_over {
                 Phase::StandingBy(Vigil::new(reply))
@@ -237,7 +238,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
             publish: None,
             answered: 0,
             pulse: Pulse::default(),
-            leases: Leases::new(now),
+            leases,
             warned: None,
             advanced: now,
             busy: BTreeSet::new(),

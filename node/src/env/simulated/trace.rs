@@ -40,6 +40,8 @@ faults! {
     Checkpoint = "checkpoint",
     /// A machine was paused with its clock, as a virtual machine is.
     ClockPause = "clock_pause",
+    /// In a round, segments discarded old versions.
+    Collected = "collected",
     /// A connection was reset.
     ConnectionReset = "connection_reset",
     /// Payloads were damaged that no start reads: before a checkpoint, or in the page store.

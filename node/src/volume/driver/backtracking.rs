@@ -237,7 +237,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         for client in self.leases.pinning() {
             self.callers.hang_up(client);
         }
-        self.leases = Leases::new(now);
+        self.leases = Leases::new(now, self.config.grace);
     }
 
     /// Returns the next writer, which goes where this volume is to go.

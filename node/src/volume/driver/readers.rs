@@ -18,19 +18,12 @@ use super::super::check::encode;
 use super::VolumeDriver;
 use crate::clock::Moment;
 use crate::env::{Environment, Token};
+use crate::volume::LEASE;
 use crate::wire::Envelope;
 use crate::wire::client::{Answer, ClientRefusal};
 
-/// How long a reader, or a client that has pinned a point, may be silent before it is taken for
-/// dead. It says something every second.
-const LEASE: Duration = Duration::from_secs(10);
-
-/// How long after its start a writer discards nothing: those who had pinned points with the one
-/// before come back to theirs meanwhile.
-const RETURN_MAX: Duration = LEASE;
-
-/// How often readers are told what each segment holds, and holds are looked at.
-const BRIEF_EVERY: Duration = Duration::from_secs(1);
+/// So often in a grace, readers are told what each segment holds, and holds are looked at.
+const BRIEFS: u32 = 10;
 
 /// Returns the last epoch that has taken back what was durable: by going back, or by going on in
 /// another region.
@@ -57,8 +50,8 @@ pub(super) struct Leases {
 }
 
 impl Leases {
-    pub(super) const fn new(now: Moment) -> Self {
-        let grace = now.after(RETURN_MAX);
+    pub(super) const fn new(now: Moment, grace: Duration) -> Self {
+        let grace = now.after(grace);
         Self { heard: BTreeMap::new(), pins: BTreeMap::new(), brief: now, grace, held: None }
     }
 
@@ -132,7 +125,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         if self.leases.brief > now {
             return;
         }
-        self.leases.brief = now.after(BRIEF_EVERY);
+        self.leases.brief = now.after(self.config.grace / BRIEFS);
         let is_silent = |_: &ReaderId, heard: &mut Moment| now.since(*heard) >= LEASE;
         let silent: Vec<ReaderId> =
             self.leases.heard.extract_if(.., is_silent).map(|(reader, _)| reader).collect();
