@@ -111,7 +111,7 @@ const fn number(envelope: &Envelope) -> Option<usize> {
             FromReader::Release { .. } => 24,
         },
         Envelope::ClientWelcome(_)
-        | Envelope::Scrub(Scrub::Copy(_) | Scrub::Lacking(_))
+        | Envelope::Scrub(Scrub::Copy(_) | Scrub::Discarded(_) | Scrub::Lacking(_))
         | Envelope::Refused(_)
         | Envelope::Status(_)
         | Envelope::ToClient(_)

@@ -184,7 +184,9 @@ const fn roles(envelope: &Envelope) -> &'static [CertifiedRole] {
         },
         Envelope::FromReader(_) => &[Reader],
         Envelope::Scrub(Scrub::Begin) => &[Operator],
-        Envelope::Scrub(Scrub::Copy(_) | Scrub::Lacking(_) | Scrub::Wanted(_)) => &[Node],
+        Envelope::Scrub(
+            Scrub::Copy(_) | Scrub::Discarded(_) | Scrub::Lacking(_) | Scrub::Wanted(_),
+        ) => &[Node],
         Envelope::Seats(_) => &[Node, Writer],
         // What those answer who were called.
         Envelope::Refused(_) => &[Node, Reader, Writer],

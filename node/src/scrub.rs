@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_core::id::{Position, SegmentSet};
+use quorate_core::id::{PageId, Position, SegmentSet};
 use quorate_core::lsn::Lsn;
 use quorate_core::record::Record;
 use quorate_core::records::Records;
@@ -69,6 +69,8 @@ struct Damaged {
     asked: (u32, Moment),
     /// Who has said that it has no copy.
     lacking: SegmentSet,
+    /// Whether a peer has discarded it, as this segment will when it hears of the garbage floor.
+    is_garbage: bool,
 }
 
 impl Damaged {
@@ -162,7 +164,13 @@ impl Scrubber {
         if let Some(pass) = &mut self.pass {
             pass.pause = PAUSE_MIN;
         }
-        let damaged = Damaged { record, since: now, asked: (0, now), lacking: SegmentSet::EMPTY };
+        let damaged = Damaged {
+            record,
+            since: now,
+            asked: (0, now),
+            lacking: SegmentSet::EMPTY,
+            is_garbage: false,
+        };
         self.damaged.insert(record.lsn, damaged);
         self.ask_at = Some(now);
         true
@@ -200,10 +208,11 @@ impl Scrubber {
         is_wanted && self.damaged.remove(&record.lsn).is_some()
     }
 
-    /// Takes a peer's word that it has no copy.
-    pub(crate) fn lacks(&mut self, peer: Position, lsn: Lsn) {
+    /// Takes a peer's word that it has no copy, and whether it has discarded its own.
+    pub(crate) fn lacks(&mut self, peer: Position, lsn: Lsn, is_garbage: bool) {
         if let Some(damaged) = self.damaged.get_mut(&lsn) {
             damaged.lacking.insert(peer);
+            damaged.is_garbage |= is_garbage;
         }
     }
 
@@ -216,9 +225,14 @@ impl Scrubber {
         self.damaged.contains_key(&lsn)
     }
 
-    /// Returns the records whose payloads are known to be damaged.
-    pub(crate) fn damaged(&self) -> impl ExactSizeIterator<Item = &Record> {
-        self.damaged.values().map(|damaged| &damaged.record)
+    /// Returns whether some version of a page is known to be damaged: others may build on it.
+    pub(crate) fn is_suspect(&self, page: PageId) -> bool {
+        self.damaged.values().any(|damaged| damaged.record.page == page)
+    }
+
+    /// Returns the records whose payloads are known to be damaged, and may be needed.
+    pub(crate) fn damaged(&self) -> impl Iterator<Item = &Record> {
+        self.damaged.values().filter(|it| !it.is_garbage).map(|damaged| &damaged.record)
     }
 
     /// Returns whether a pass is under way, or one in a hurry is about to be.
@@ -285,10 +299,10 @@ mod tests {
         let held = records(DAMAGED_MAX as u64 + 100);
         let mut scrubber = Scrubber::new(HOUR, Moment::default());
         let (read, now) = pass(&mut scrubber, &held, true);
-        assert_eq!((read.len(), scrubber.damaged().len()), (held.len(), DAMAGED_MAX));
+        assert_eq!((read.len(), scrubber.damaged().count()), (held.len(), DAMAGED_MAX));
         let last = *held.last().unwrap();
         assert!(scrubber.missed(last, now) && scrubber.is_damaged(last.lsn));
-        assert_eq!(scrubber.damaged().len(), DAMAGED_MAX);
+        assert_eq!(scrubber.damaged().count(), DAMAGED_MAX);
     }
 
     /// Edge 62: a peer may have another record under the same LSN, of a history that is over.

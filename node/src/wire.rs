@@ -304,7 +304,9 @@ impl Envelope {
             | Self::ClientWelcome(_)
             | Self::FromClient(_)
             | Self::FromReader(_)
-            | Self::Scrub(Scrub::Begin | Scrub::Lacking(_) | Scrub::Wanted(_))
+            | Self::Scrub(
+                Scrub::Begin | Scrub::Discarded(_) | Scrub::Lacking(_) | Scrub::Wanted(_),
+            )
             | Self::Seats(_)
             | Self::ToClient(_)
             | Self::ToReader(

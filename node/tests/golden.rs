@@ -254,6 +254,7 @@ fn envelopes() -> Vec<Envelope> {
         Envelope::Scrub(Scrub::Wanted(record())),
         Envelope::Scrub(Scrub::Copy(record())),
         Envelope::Scrub(Scrub::Lacking(record().lsn)),
+        Envelope::Scrub(Scrub::Discarded(record().lsn)),
         Envelope::Seats(Seats {
             group,
             seats: vec![Seat { position: position(), place: place() }],
@@ -422,6 +423,7 @@ const fn kind(envelope: &Envelope) -> &'static str {
         Envelope::Welcome(_) => "welcome",
         Envelope::Scrub(Scrub::Begin) => "scrub-begin",
         Envelope::Scrub(Scrub::Copy(_)) => "scrub-copy",
+        Envelope::Scrub(Scrub::Discarded(_)) => "scrub-discarded",
         Envelope::Scrub(Scrub::Lacking(_)) => "scrub-lacking",
         Envelope::Scrub(Scrub::Wanted(_)) => "scrub-wanted",
         Envelope::Seats(_) => "seats",
@@ -429,7 +431,7 @@ const fn kind(envelope: &Envelope) -> &'static str {
 }
 
 /// How many names [`kind`] has.
-const KINDS: usize = 34;
+const KINDS: usize = 35;
 
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()

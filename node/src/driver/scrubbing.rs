@@ -66,10 +66,15 @@ impl<E: Environment, R: Rules> Node<E, R> {
         self.scrubbing.scrubber.begin(self.env.now());
     }
 
-    /// Returns a record whose payload can't be read, if there is any. It reads all of them.
-    pub(crate) fn find_damage(&self) -> Option<Lsn> {
-        let mut records = self.host.durable().records().iter();
-        records.find(|record| self.host.payload(record).is_err()).map(|record| record.lsn)
+    /// Returns a record whose payload can't be read, and that nothing at or under `base` supersedes.
+    /// It reads all of them.
+    pub(crate) fn find_damage(&self, base: Lsn) -> Option<Lsn> {
+        let records = self.host.durable().records();
+        let is_needed = |old: &&Record| {
+            !records.above(old.lsn).any(|new| new.page == old.page && new.lsn <= base)
+        };
+        let mut damaged = records.iter().filter(|record| self.host.payload(record).is_err());
+        damaged.find(is_needed).map(|record| record.lsn)
     }
 
     /// Reads back what it is time for, and asks for what is damaged.
@@ -110,7 +115,7 @@ impl<E: Environment, R: Rules> Node<E, R> {
 
     fn read_back(&mut self, record: &Record, now: Moment) {
         self.scrubbing.checked = self.scrubbing.checked.saturating_add(1);
-        if let Err(why) = self.host.verify(record)
+        if let Err(why) = self.host.verify(record, self.scrubbing.scrubber.is_suspect(record.page))
             && self.scrubbing.scrubber.found(*record, now)
         {
             self.warn_of_damage(&why);
@@ -131,7 +136,7 @@ impl<E: Environment, R: Rules> Node<E, R> {
             self.env.say(&error::mended(directory, mended));
         }
         if let Some(first) = own.scrubber.damaged().next() {
-            self.env.warn(&error::unmended(directory, own.scrubber.damaged().len(), first));
+            self.env.warn(&error::unmended(directory, own.scrubber.damaged().count(), first));
         }
         (own.told, own.has_warned) = (own.mended, false);
         own.owed = Some(self.host.submitted());
@@ -141,7 +146,9 @@ impl<E: Environment, R: Rules> Node<E, R> {
     pub(super) fn lend(&mut self, token: Token, record: Record) -> Option<()> {
         let is_held = self.host.durable().records().get(record.lsn) == Some(&record);
         let Some(bytes) = is_held.then(|| self.host.payload(&record).ok()).flatten() else {
-            return self.send(token, &Envelope::Scrub(Scrub::Lacking(record.lsn)));
+            let is_garbage = !is_held && record.lsn <= self.host.durable().base();
+            let answer = if is_garbage { Scrub::Discarded } else { Scrub::Lacking };
+            return self.send(token, &Envelope::Scrub(answer(record.lsn)));
         };
         let frame = wire::encode(&Envelope::Scrub(Scrub::Copy(record)), &[&bytes]).ok()?;
         self.callers.get_mut(&token)?.connection.send(Arc::new(frame));
@@ -159,7 +166,7 @@ impl<E: Environment, R: Rules> Node<E, R> {
         match answer {
             Scrub::Copy(record) if !self.host.is_crowded() && own.scrubber.copied(&record) => {
                 own.mended = own.mended.saturating_add(1);
-                let is_last = !own.scrubber.is_under_way() && own.scrubber.damaged().len() == 0;
+                let is_last = !own.scrubber.is_under_way() && own.scrubber.damaged().count() == 0;
                 let mended = self.host.mend(record, payload);
                 self.check(mended)?;
                 if is_last {
@@ -168,7 +175,8 @@ impl<E: Environment, R: Rules> Node<E, R> {
             }
             // Another peer was faster, or all are asked again.
             Scrub::Copy(_) => {}
-            Scrub::Lacking(lsn) => own.scrubber.lacks(from, lsn),
+            Scrub::Lacking(lsn) => own.scrubber.lacks(from, lsn, false),
+            Scrub::Discarded(lsn) => own.scrubber.lacks(from, lsn, true),
             Scrub::Begin | Scrub::Wanted(_) => self.give_up_on(from),
         }
         Ok(())

@@ -55,9 +55,12 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
     }
 
     /// Reads back what the disk has of `record`, unless a copy is on its way there. What a delta
-    /// above the base builds on is a record of its own.
-    pub(crate) fn verify(&self, record: &Record) -> Result<(), ReadError> {
-        if self.is_waiting(record.lsn) { Ok(()) } else { self.kept(record).map(drop) }
+    /// above the base builds on is a record of its own, and read again only if it `is_suspect`.
+    pub(crate) fn verify(&self, record: &Record, is_suspect: bool) -> Result<(), ReadError> {
+        if self.is_waiting(record.lsn) {
+            return Ok(());
+        }
+        if is_suspect { self.payload(record).map(drop) } else { self.kept(record).map(drop) }
     }
 
     /// Returns whether a payload is on its way to the disk.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorate_core::id::PageId;
+use quorate_core::lsn::Lsn;
 use quorate_core::rules::Rules;
 
 use super::cluster::{Cluster, LOOK, NODES, PAGES};
@@ -74,8 +75,7 @@ impl<R: Rules> Cluster<R> {
                     return Ok(false);
                 }
                 self.oracle.judge()?;
-                let up = self.nodes.iter().filter_map(|slot| slot.up.as_ref());
-                let base = up.map(|(_, node)| node.status().base).fold(self.base, Ord::max);
+                let base = self.highest_base();
                 if std::mem::replace(&mut self.base, base) < base {
                     self.world.with(|state| state.trace.fire(Fault::Collected));
                 }
@@ -85,6 +85,12 @@ impl<R: Rules> Cluster<R> {
                 Ok(now >= self.end)
             }
         }
+    }
+
+    /// Returns how far any segment has discarded.
+    fn highest_base(&self) -> Lsn {
+        let up = self.nodes.iter().filter_map(|slot| slot.up.as_ref());
+        up.map(|(_, node)| node.status().base).fold(self.base, Ord::max)
     }
 
     /// Undoes every fault and starts a writer that has to find everything.
@@ -160,7 +166,7 @@ impl<R: Rules> Cluster<R> {
             } else if status.impaired {
                 laggards.push(format!("node {node} has no vote"));
             } else if self.decayed.contains(&node)
-                && let Some(lsn) = running.find_damage()
+                && let Some(lsn) = running.find_damage(self.highest_base())
             {
                 laggards.push(format!("node {node} can't read the record with LSN {lsn}"));
             }

@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use quorate_core::lsn::Lsn;
+
 use super::steady::{NODES, Steady};
 use crate::answer::Outcome;
 use crate::volume::Consistency;
@@ -34,7 +36,7 @@ fn written(seed: u64) -> Steady {
 
 fn decay(steady: &Steady, node: usize, page: u64) {
     assert!(steady.world.with(|state| state.decay_page(node, page)));
-    assert!(steady.nodes[&node].1.find_damage().is_some());
+    assert!(steady.nodes[&node].1.find_damage(Lsn::ZERO).is_some());
 }
 
 /// If a damaged page cost a node, six of them would cost the volume.
@@ -52,7 +54,7 @@ fn one_copy_of_each_page_mends_all_others_unasked_and_for_good() {
         assert_eq!((status.mended, status.damaged), (5, 0));
         steady.power_off(node);
         steady.power_on(node);
-        assert_eq!(steady.nodes[&node].1.find_damage(), None);
+        assert_eq!(steady.nodes[&node].1.find_damage(Lsn::ZERO), None);
     }
 }
 
@@ -69,7 +71,9 @@ fn a_read_waits_for_the_last_copy() {
     assert!(steady.nodes.values().all(|(_, node)| node.status().scrub.damaged == 1));
     steady.power_on(0);
     assert_eq!(steady.wait(&lost).bytes, b"page");
-    steady.run_until(BOUND, |steady| steady.nodes.values().all(|it| it.1.find_damage().is_none()));
+    steady.run_until(BOUND, |steady| {
+        steady.nodes.values().all(|it| it.1.find_damage(Lsn::ZERO).is_none())
+    });
 }
 
 /// Each recovery that hears of the record would adopt it, and wait for ever.

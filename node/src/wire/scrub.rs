@@ -18,6 +18,8 @@ pub enum Scrub {
     Copy(Record),
     /// The answer of one that can't either, or has no such record.
     Lacking(Lsn),
+    /// The answer of one that has no such record under its base: nobody can need it any more.
+    Discarded(Lsn),
 }
 
 /// What scrubbing has come to since a node started.
