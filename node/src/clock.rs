@@ -23,12 +23,11 @@ impl Moment {
     /// Returns the next moment of those that are `every` apart, the first of them `offset` after
     /// the start, itself less than that: whoever asks with the same ones is due at the same time.
     #[must_use]
-    pub const fn next_of(self, every: Duration, offset: Duration) -> Self {
-        let past = self.0.saturating_add(every).saturating_sub(offset).as_nanos();
-        let over = match past.checked_rem(every.as_nanos()) {
-            Some(over) => Duration::from_nanos_u128(over),
-            None => Duration::ZERO,
-        };
+    pub fn next_of(self, every: Duration, offset: Duration) -> Self {
+        // Five centuries fit, and every turn of a loop divides for every link.
+        let count = |span: Duration| u64::try_from(span.as_nanos()).unwrap_or(u64::MAX);
+        let past = count(self.0).saturating_add(count(every)).saturating_sub(count(offset));
+        let over = Duration::from_nanos(past.checked_rem(count(every)).unwrap_or(0));
         self.after(every.saturating_sub(over))
     }
 

@@ -82,7 +82,7 @@ impl Life {
     }
 
     /// Returns when the other side is asked again, once it has answered.
-    const fn next_probe(&self, times: Times) -> Moment {
+    fn next_probe(&self, times: Times) -> Moment {
         self.asked.next_of(times.every, times.offset)
     }
 
@@ -90,7 +90,7 @@ impl Life {
         !self.is_silent && now >= self.next_probe(times)
     }
 
-    const fn deadline(&self, times: Times) -> Moment {
+    fn deadline(&self, times: Times) -> Moment {
         match self.is_silent {
             // It is over at once.
             _ if self.is_clogged => self.asked,
@@ -341,7 +341,7 @@ impl<S: crate::env::Stream> Link<S> {
     }
 
     /// Returns when something is to be done next, if ever.
-    pub(crate) const fn deadline(&self) -> Option<Moment> {
+    pub(crate) fn deadline(&self) -> Option<Moment> {
         match &self.state {
             State::Down { retry } => Some(*retry),
             State::Greeting { until, .. } => Some(*until),

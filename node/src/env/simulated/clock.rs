@@ -22,8 +22,8 @@ impl LocalClock {
 
     /// Returns what it shows at `now`.
     pub(super) fn read(&self, now: u64) -> Moment {
-        let run = i128::from(self.stopped.unwrap_or(now).saturating_sub(self.lost));
-        let shown = run + run * i128::from(self.drift) / MILLION;
+        let run = self.stopped.unwrap_or(now).saturating_sub(self.lost).cast_signed();
+        let shown = run + run.saturating_mul(self.drift) / 1_000_000;
         Moment::new(Duration::from_nanos(u64::try_from(shown).unwrap_or(0)))
     }
 

@@ -135,6 +135,8 @@ pub(crate) struct State {
     pub(super) network: Network,
     machines: Vec<Machine>,
     processes: Vec<Process>,
+    /// Those of them that haven't ended.
+    alive: Vec<usize>,
     ready: VecDeque<ProcessId>,
     tokens: usize,
     spinning: Option<ProcessId>,
@@ -158,6 +160,7 @@ impl State {
             random,
             network: Network::new(zones),
             processes: Vec::new(),
+            alive: Vec::new(),
             ready: VecDeque::new(),
             tokens: 0,
             spinning: None,
@@ -206,6 +209,7 @@ impl State {
 impl State {
     pub(super) fn spawn(&mut self, machine: usize, woken: Arc<AtomicBool>) -> ProcessId {
         let process = ProcessId(self.processes.len());
+        self.alive.push(process.0);
         self.processes.push(Process {
             machine,
             inbox: Vec::new(),
@@ -235,9 +239,9 @@ impl State {
     pub(crate) fn next_ready(&mut self) -> Option<ProcessId> {
         if self.ready.is_empty() {
             let is_woken = |slot: &Process| slot.woken.load(Ordering::SeqCst);
-            let slots = self.processes.iter().enumerate();
+            let slots = self.alive.iter().filter_map(|at| Some((*at, self.processes.get(*at)?)));
             let woken: Vec<usize> = slots
-                .filter(|(_, slot)| slot.is_alive && !slot.is_frozen && is_woken(slot))
+                .filter(|(_, slot)| !slot.is_frozen && is_woken(slot))
                 .map(|(index, _)| index)
                 .collect();
             woken.into_iter().for_each(|index| self.rouse(ProcessId(index)));
@@ -346,6 +350,7 @@ impl State {
         let Some(slot) = self.processes.get_mut(process.0) else { return };
         slot.is_alive = false;
         slot.inbox.clear();
+        self.alive.retain(|other| *other != process.0);
         let index = slot.machine;
         let Some(machine) = self.machines.get_mut(index) else { return };
         machine.disk.is_failing = false;
