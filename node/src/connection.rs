@@ -72,6 +72,8 @@ pub struct Connection<S> {
     needed: usize,
     /// How long a frame may be now.
     longest: usize,
+    /// How long the last one was.
+    last: usize,
     outbound: VecDeque<Arc<Vec<u8>>>,
     /// How much of the first outbound frame is written.
     written: usize,
@@ -94,6 +96,7 @@ impl<S: Stream> Connection<S> {
             end: 0,
             needed: wire::HEADER_BYTES,
             longest: usize::MAX,
+            last: 0,
             outbound: VecDeque::new(),
             written: 0,
             backlog: 0,
@@ -197,7 +200,7 @@ impl<S: Stream> Connection<S> {
                 match wire::decode(unread)? {
                     Decoded::Frame { frame, length } => {
                         self.start = self.start.saturating_add(length);
-                        self.needed = wire::HEADER_BYTES;
+                        (self.needed, self.last) = (wire::HEADER_BYTES, length);
                         permission::judge(self.stream.speaker(), &frame.envelope)?;
                         return Ok(Some(frame));
                     }
@@ -234,8 +237,8 @@ impl<S: Stream> Connection<S> {
         let memory = self.inbound.len();
         let size = if self.needed > memory {
             self.needed.max(READ_BYTES_MIN)
-        } else if unread == 0 && memory > READ_BYTES_MAX {
-            // A long frame is over.
+        } else if unread == 0 && memory > READ_BYTES_MAX && self.last <= READ_BYTES_MAX {
+            // Long frames come in a row, and that is over.
             READ_BYTES_MAX
         } else if is_full && memory < READ_BYTES_MAX {
             memory.saturating_mul(2)

@@ -104,6 +104,11 @@ impl Deltas {
         deltas.collect::<Option<_>>().map(Self).ok_or(WireError::Oversized)
     }
 
+    /// Returns those of records that have a delta of such a length, or none.
+    pub(crate) fn with(lengths: impl Iterator<Item = Option<u32>>) -> Self {
+        Self((0..).zip(lengths).filter_map(|(place, length)| Some((place, length?))).collect())
+    }
+
     /// Returns whether there are none.
     #[must_use]
     pub const fn is_empty(&self) -> bool {

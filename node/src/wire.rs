@@ -63,6 +63,9 @@ pub const HEADER_BYTES: usize = 20;
 
 const MAGIC: [u8; 4] = *b"QRT\x01";
 
+/// Most values are shorter: their memory needn't grow step by step.
+const VALUE_BYTES: usize = 512;
+
 /// An encoded record, with every field at its full width.
 const RECORD_BYTES: usize = 8 + 16 + 8 + 8 + 4 + 8 + 1 + 8;
 
@@ -405,8 +408,21 @@ pub fn encode(envelope: &Envelope, payloads: &[&[u8]]) -> Result<Vec<u8>, WireEr
 /// # Errors
 /// [`WireError::Oversized`] when it is above the bounds.
 pub fn encode_parcels(envelope: &Envelope, parcels: &[Parcel<'_>]) -> Result<Vec<u8>, WireError> {
-    let encoded = encode_value(&(envelope, Deltas::of(parcels)?))?;
-    let payload_bytes: usize = parcels.iter().map(|parcel| parcel.bytes().len()).sum();
+    let payload_bytes = parcels.iter().map(|parcel| parcel.bytes().len()).sum();
+    let mut frame = begin_frame(envelope, &Deltas::of(parcels)?, payload_bytes)?;
+    for parcel in parcels {
+        frame.extend_from_slice(parcel.bytes());
+    }
+    Ok(frame)
+}
+
+/// Returns a frame up to its payload, with room for that.
+pub(crate) fn begin_frame(
+    envelope: &Envelope,
+    deltas: &Deltas,
+    payload_bytes: usize,
+) -> Result<Vec<u8>, WireError> {
+    let encoded = encode_value(&(envelope, deltas))?;
     if encoded.len() > ENVELOPE_BYTES_MAX || payload_bytes > PAYLOAD_BYTES_MAX {
         return Err(WireError::Oversized);
     }
@@ -421,9 +437,6 @@ pub fn encode_parcels(envelope: &Envelope, parcels: &[Parcel<'_>]) -> Result<Vec
     let checksum = crc32c::crc32c_append(crc32c::crc32c(&frame), &encoded);
     frame.extend_from_slice(&checksum.to_le_bytes());
     frame.extend_from_slice(&encoded);
-    for parcel in parcels {
-        frame.extend_from_slice(parcel.bytes());
-    }
     Ok(frame)
 }
 
@@ -518,7 +531,9 @@ impl Header {
 /// # Errors
 /// [`WireError::Oversized`] when it is longer than any envelope.
 pub fn encode_value<T: Serialize>(value: &T) -> Result<Vec<u8>, WireError> {
-    bincode::serde::encode_to_vec(value, codec()).map_err(|_| WireError::Oversized)
+    let mut bytes = Vec::with_capacity(VALUE_BYTES);
+    let written = bincode::serde::encode_into_std_write(value, &mut bytes, codec());
+    written.map(|_| bytes).map_err(|_| WireError::Oversized)
 }
 
 /// Returns the value that `bytes`, all of them, encode.

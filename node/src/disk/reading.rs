@@ -101,6 +101,12 @@ impl<L: LogFile> SegmentLog<L> {
         }
     }
 
+    /// Returns the length of what [`SegmentLog::read_kept`] reads, if that is a delta.
+    #[must_use]
+    pub fn delta_length(&self, lsn: Lsn) -> Option<u32> {
+        self.payloads.get(&lsn).filter(|extent| extent.is_delta).map(|extent| extent.length)
+    }
+
     /// Returns whether a record is on its way to the disk.
     #[must_use]
     pub fn is_waiting(&self, lsn: Lsn) -> bool {

@@ -11,7 +11,7 @@ use super::{HostError, SegmentHost};
 use crate::delta::Found;
 use crate::disk::ReadError;
 use crate::env::LogFile;
-use crate::payload::Parcel;
+use crate::payload::{Deltas, Parcel};
 use crate::wire::{self, Envelope};
 
 impl<L: LogFile, R: Rules> SegmentHost<L, R> {
@@ -19,12 +19,18 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
     /// damaged, a read is refused and anything else is lost: somebody else is asked then.
     pub(super) fn frame(&mut self, envelope: &Envelope) -> Result<Option<Vec<u8>>, HostError> {
         let is_kept = matches!(envelope, Envelope::ToSegment(_));
-        let mut found = Vec::with_capacity(envelope.records().len());
-        for record in envelope.records() {
+        let (records, base) = (envelope.records(), self.segment.durable().base());
+        let delta =
+            |it: &Record| self.log.delta_length(it.lsn).filter(|_| is_kept && it.lsn > base);
+        let deltas = Deltas::with(records.iter().map(delta));
+        let bytes = deltas.lengths(records).map(|(_, length, _)| length).sum();
+        // Each payload goes there while the processor still has it.
+        let mut frame = wire::begin_frame(envelope, &deltas, bytes)?;
+        for record in records {
             let read =
                 if is_kept { self.kept(record) } else { self.payload(record).map(Found::Image) };
             match read {
-                Ok(bytes) => found.push(bytes),
+                Ok(found) => frame.extend_from_slice(found.parcel().bytes()),
                 // No disk is to blame for that.
                 Err(error @ ReadError::Unknown { .. }) => return Err(error.into()),
                 Err(error) => {
@@ -35,8 +41,7 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
                 }
             }
         }
-        let parcels: Vec<Parcel<'_>> = found.iter().map(Found::parcel).collect();
-        Ok(Some(wire::encode_parcels(envelope, &parcels)?))
+        Ok(Some(frame))
     }
 
     /// Returns what another segment needs of `record`: that one has, or gets, all records above the

@@ -48,6 +48,10 @@ const HAS_LOG: &[u8] = b"There is, or was, a log in this directory.\n";
 /// than disks take that are well, and short beside all timeouts of a volume.
 const OWN_WRITE_MAX: Duration = Duration::from_millis(25);
 
+/// Longer groups are left to the thread, so that the next ones are received meanwhile: those of a
+/// repair are.
+const OWN_BYTES_MAX: usize = 1536 << 10;
+
 /// How long after a checkpoint found the disk full it is tried again.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
@@ -300,7 +304,8 @@ impl<D: Home> Writing<D> {
             self.submissions.offer();
             return None;
         };
-        if !appender.writer.is_ready(self.submissions.length()) {
+        let length = self.submissions.length();
+        if length > OWN_BYTES_MAX || !appender.writer.is_ready(length) {
             self.submissions.offer();
             return None;
         }
