@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use quorate_core::id::Position;
+use quorate_core::lsn::Lsn;
 
 use crate::clock::Moment;
 
@@ -34,11 +35,13 @@ pub(crate) struct Gossip {
     /// How many writes the segment had made at the last round, and how many rounds ago it had made
     /// less.
     idle: (u64, u32),
+    /// Who has last sent a part of its base, and where that began.
+    part: Option<(Position, Lsn)>,
 }
 
 impl Gossip {
     pub(crate) const fn new(now: Moment) -> Self {
-        Self { asked: None, round: Vec::new(), next: now, paced: now, idle: (0, 0) }
+        Self { asked: None, round: Vec::new(), next: now, paced: now, idle: (0, 0), part: None }
     }
 
     /// Begins a round that asks `peers`, the last one first.
@@ -92,6 +95,11 @@ impl Gossip {
                 self.round.push(peer);
             }
         }
+    }
+
+    /// Takes a part of a peer's base; returns whether it is another one than the last.
+    pub(crate) fn advances(&mut self, peer: Position, after: Lsn) -> bool {
+        self.part.replace((peer, after)) != Some((peer, after))
     }
 
     /// Asks nobody before `until`.

@@ -15,6 +15,8 @@ use serde::Serialize;
 
 #[cfg(test)]
 mod backtracking;
+#[cfg(test)]
+mod catching_up;
 mod client;
 mod cluster;
 #[cfg(test)]

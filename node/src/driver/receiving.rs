@@ -1,6 +1,7 @@
 //! What peers answer and callers say, given to whom it concerns.
 
 use quorate_core::id::Position;
+use quorate_core::lsn::Lsn;
 use quorate_core::message::{Peer, ToSegment};
 use quorate_core::rules::Rules;
 
@@ -60,15 +61,20 @@ impl<E: Environment, R: Rules> Node<E, R> {
             }
         };
         let batch = self.config.geometry.limits().batch_records_max as usize;
-        let is_full =
-            matches!(&message, ToSegment::Pulled(pulled) if pulled.records.len() >= batch);
+        let (is_full, has_advanced) = if let ToSegment::Pulled(pulled) = &message {
+            let is_base = pulled.base > Lsn::ZERO;
+            (pulled.records.len() >= batch, is_base && self.gossip.advances(from, pulled.after))
+        } else {
+            (false, false)
+        };
         let before = self.host.submitted();
         let bytes = (&frame.deltas, frame.payload.as_slice());
         let received = self.host.receive(Peer::Segment(from), message, bytes, &mut self.outgoing);
         self.check(received)?;
         // A question names only so many of the records above a hole. Two segments with the same
         // hole would tell each other what both have, for ever: somebody else has to be asked.
-        let has_more = is_full && self.host.submitted() > before;
+        // Of a base that was interrupted, much may be there already.
+        let has_more = is_full && (has_advanced || self.host.submitted() > before);
         self.gossip.answered(from, has_more);
         self.pace(frame.payload.len());
         self.gossip_after = self.host.submitted();
