@@ -127,7 +127,7 @@ fn a_failure_ends_with_its_story() {
     assert!(text.contains("Again: quorate simulate --seed "), "{text}");
 }
 
-/// Nobody finds the two faults that matter among dozens; and a shorter story that can't be run again
+/// Nobody finds the two faults that matter among dozens; a shorter story that can't be run again
 /// is none.
 #[test]
 fn a_failure_shrinks_to_faults_that_it_needs() {

@@ -1,7 +1,7 @@
 //! How a node stays within the memory that it is given.
 //!
 //! Payloads are on disk; what grows is the index of records, and that can't be given back. So a
-//! node counts what its segments may need at their worst, in the middle of checkpoints, and takes no
+//! node counts what its segments may need at worst, in the middle of checkpoints, and takes no
 //! records beyond that: writes wait, as at a full disk, and reads go on. A process that its kernel
 //! ends for lack of memory would need as much at its next start.
 //!

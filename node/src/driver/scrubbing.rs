@@ -66,7 +66,7 @@ impl<E: Environment, R: Rules> Node<E, R> {
         self.scrubbing.scrubber.begin(self.env.now());
     }
 
-    /// Returns a record whose payload can't be read, and that nothing at or under `base` supersedes.
+    /// Returns a record whose payload can't be read, if nothing at or under `base` supersedes it.
     /// It reads all of them.
     pub(crate) fn find_damage(&self, base: Lsn) -> Option<Lsn> {
         let records = self.host.durable().records();

@@ -108,7 +108,7 @@ impl<R: Rules> Cluster<R> {
                 self.take_over()?;
                 self.take_over()?;
             }
-            24 => self.rot(node),
+            24 => self.rot(node)?,
             25 => self.lose_disk(node),
             26 => self.kill_newcomer(),
             27 => self.fill_disk(node),
@@ -278,14 +278,14 @@ impl<R: Rules> Cluster<R> {
 
     /// Ends a node if it is up, and damages durable bytes of its log: at most one copy at a time is
     /// damaged, until its peers have repaired it.
-    fn rot(&mut self, node: usize) {
+    fn rot(&mut self, node: usize) -> Result<(), Objection> {
         self.look_for_rot();
         // Damage that no start has met could be undone by more of it.
         if self.rebuilding.is_some()
             || self.is_rot_unread
             || self.rotten.is_some_and(|other| other != node)
         {
-            return;
+            return Ok(());
         }
         let how = if self.random.chance(500) { Crash::Kill } else { Crash::Power };
         self.crash(&[node], how);
@@ -294,7 +294,24 @@ impl<R: Rules> Cluster<R> {
             self.tell(&format!("the log of node {node} is damaged"));
             self.rotten = Some(node);
             self.is_rot_unread = true;
+            self.change_sides()?;
         }
+        Ok(())
+    }
+
+    /// If three nodes are down, brings them back as the other three lose power, and has a new
+    /// writer open: all that it hears of the last commits may come from one of them.
+    fn change_sides(&mut self) -> Result<(), Objection> {
+        let is_restart = |(_, undo): &(&u64, &Undo)| matches!(undo, Undo::Restart { .. });
+        let down: Vec<u64> = self.undos.iter().filter(is_restart).map(|(id, _)| *id).collect();
+        if down.len() != NODES / 2 {
+            return Ok(());
+        }
+        let others: Vec<usize> =
+            (0..NODES).filter(|it| self.impaired.get(*it) == Some(&0)).collect();
+        down.into_iter().try_for_each(|id| self.undo(id))?;
+        self.crash(&others, Crash::Power);
+        self.take_over()
     }
 
     /// Damages payloads that no start reads, whether their node is up or not.

@@ -1,6 +1,6 @@
 //! What is said about payloads that a disk has damaged.
 //!
-//! None of it names an epoch, or changes which records a segment holds: a copy is taken for a record
+//! None of it is fenced, or changes which records a segment holds: a copy is taken for a record
 //! that is held already, and only if its bytes are what that record's checksum says (edge 62).
 
 use quorate_core::lsn::Lsn;
