@@ -67,6 +67,9 @@ const OF_NODES: &[Metric<NodeRow>] = &[
         node.memory.map(|memory| memory.needed)
     }),
     ("node_memory_limit_bytes", "The memory that it is given", |node| node.memory?.limit),
+    ("node_unsound", "Whether it has lost files of a log, and may not start again", |node| {
+        node.scrub.map(|scrub| scrub.is_unsound.into())
+    }),
     ("node_waiting_bytes", "Bytes on their way to its disk", |node| node.waiting_bytes),
     ("node_promised_epoch", "Counter of the highest epoch that it has promised", |node| {
         counter(node.promised.as_ref())

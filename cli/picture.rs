@@ -303,6 +303,8 @@ fn verdict(writer: &WriterRow, nodes: &[NodeRow]) -> Verdict {
         (Mood::Warn, format!("Writes go on, without space on the disks of {}", full.join(", ")))
     } else if let Some(node) = nodes.iter().find(|it| it.scrub.is_some_and(|it| it.damaged > 0)) {
         (Mood::Warn, format!("Writes go on, {} waits for copies of damaged records", node.name))
+    } else if let Some(node) = nodes.iter().find(|it| it.scrub.is_some_and(|it| it.is_unsound)) {
+        (Mood::Warn, format!("Writes go on, {} has lost files and is to be replaced", node.name))
     } else if up < all {
         (Mood::Warn, format!("Writes go on, {} of {all} nodes down", all.saturating_sub(up)))
     } else if lagging > 0 {

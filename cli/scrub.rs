@@ -42,6 +42,8 @@ struct Row {
     checked: u64,
     mended: u64,
     damaged: u64,
+    /// Whether it has lost files of a log, and may not start again.
+    is_unsound: bool,
     /// Why it didn't get through.
     problem: Option<String>,
 }
@@ -79,7 +81,7 @@ impl Scrub {
     }
 
     fn report(&self, rows: &[Row]) -> Outcome {
-        for row @ Row { node, checked, mended, damaged, problem } in rows {
+        for row @ Row { node, checked, mended, damaged, problem, .. } in rows {
             match problem {
                 _ if self.json => print_json(row)?,
                 Some(problem) => writeln!(io::stdout(), "{node}: not through: {problem}")?,
@@ -93,6 +95,17 @@ impl Scrub {
             return Err("of some records no whole copy was found. Start the nodes that are down, \
                         and replace none: the log of each node names a page that it can't read"
                 .into());
+        }
+        let unsound: Vec<&str> =
+            rows.iter().filter(|it| it.is_unsound).map(|it| &*it.node).collect();
+        if !unsound.is_empty() {
+            return Err(format!(
+                "files of a log are gone or damaged on {}, which may not start again: leave them \
+                 running, and replace one after the other with `{}`",
+                unsound.join(", "),
+                self.reach.command("repair NODE")
+            )
+            .into());
         }
         if rows.iter().any(|row| row.problem.is_some()) {
             let status = self.reach.command("status");
@@ -119,6 +132,7 @@ impl Row {
         self.checked += now.checked.saturating_sub(before.checked);
         self.mended += now.mended.saturating_sub(before.mended);
         self.damaged = now.damaged;
+        self.is_unsound = now.is_unsound;
         Ok(())
     }
 }

@@ -158,6 +158,9 @@ fn render(report: &Picture) -> String {
         if node.memory.is_some_and(Memory::is_full) {
             let _ = writeln!(text, "\n  {} takes no writes: raise its `memory_mib`", node.name);
         }
+        if node.scrub.is_some_and(|scrub| scrub.is_unsound) {
+            let _ = writeln!(text, "\n  {} has lost files: replace it while it runs", node.name);
+        }
         if let Some(scrub) = node.scrub.filter(|scrub| scrub.damaged > 0 || scrub.mended > 0) {
             let _ = writeln!(
                 text,

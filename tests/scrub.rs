@@ -74,3 +74,22 @@ fn damage_is_mended_or_told() {
     }
     up.down();
 }
+
+/// What a node has open, or cached, passed for what its disk has: three such starts cost a quorum.
+#[test]
+fn a_disk_that_no_start_would_take_is_not_called_clean() {
+    let directory = directory("scrub-files");
+    let (up, dir) = (Up::start(&directory), text(&directory));
+    succeed(&["write", "1", "hello", "--dir", dir]);
+    assert_eq!(scrub(dir), (true, 0, 0));
+    fs::remove_file(directory.join("a1/segment.000000.log")).unwrap();
+    assert!(!scrub(dir).0);
+    assert_eq!(up.status()["nodes"][0]["scrub"]["is_unsound"], true);
+
+    fs::remove_file(directory.join("a2/pages.redb")).unwrap();
+    fs::write(directory.join("a2/pages.redb"), [0x55; 8192]).unwrap();
+    scrub(dir);
+    assert!(up.lost().to_string().contains("This disk counts as lost"));
+    assert!(directory.join("a2/disk-lost").exists());
+    up.down();
+}

@@ -375,9 +375,16 @@ impl<L: LogFile> SegmentLog<L> {
         self.added = placed_from(&self.payloads, self.checkpoint.at);
     }
 
-    /// See [`LogFile::evict`].
-    pub fn evict(&mut self) {
-        self.file.evict();
+    /// [`LogFile::reopen`]; returns whether the header is whole, too.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn reopen(&mut self) -> Result<bool, StoreError> {
+        assert!(!self.is_checkpointing);
+        let has_files = self.file.reopen(self.durable)?;
+        let mut start = [0; HEADER_BYTES + IDENTITY_BYTES_MAX];
+        let is_read = self.file.read_at(0, &mut start).is_ok();
+        Ok(has_files && is_read && format::decode_header(&start).is_ok())
     }
 
     /// Returns how many durable bytes came after the newest checkpoint, `None` while another one is

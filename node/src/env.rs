@@ -172,9 +172,15 @@ pub trait LogFile {
     /// checkpoint says so. The space is used again.
     fn trim(&mut self, kept: u64);
 
-    /// Has the operating system forget what it caches of the log and the page store, soon: what is
-    /// read then is what the disk has.
-    fn evict(&mut self) {}
+    /// Has all forgotten that is cached of the log and the page store, so that what is read is what
+    /// the disk has. Returns whether the files that a start needs for so many `durable` bytes are
+    /// there, at their lengths. No checkpoint may be under way.
+    ///
+    /// # Errors
+    /// [`StoreError`] when the page store can't be opened again.
+    fn reopen(&mut self, _durable: u64) -> Result<bool, StoreError> {
+        Ok(true)
+    }
 
     /// Returns the notes beside the log that were whole when it was opened, in any order. What they
     /// say was durable was, and once a log has been marked as idle (see [`LogFile::submit`]) one

@@ -64,6 +64,14 @@ pub enum Outgoing {
     },
 }
 
+impl Outgoing {
+    /// Returns what tells a writer that an append was not taken.
+    pub(crate) fn lost(epoch: VolumeEpoch) -> Result<Self, WireError> {
+        let refused = ToWriter::Refused { epoch, ticket: None, refusal: Refusal::Overloaded };
+        Ok(Self::Tell { to: epoch, frame: wire::encode(&Envelope::ToWriter(refused), &[])? })
+    }
+}
+
 /// A segment's machine with its log.
 #[derive(Debug)]
 pub struct SegmentHost<L, R: Rules = Sound> {
@@ -135,10 +143,7 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
         if !has_room || (!deltas.is_empty() && !self.can_build(records, &payloads)) {
             // As if the message was lost. Its writer hears that it was, and sends images.
             if let ToSegment::Append(Append { epoch, .. }) = &message {
-                let epoch = *epoch;
-                let (ticket, refusal) = (None, Refusal::Overloaded);
-                let refused = Envelope::ToWriter(ToWriter::Refused { epoch, ticket, refusal });
-                outgoing.push(Outgoing::Tell { to: epoch, frame: wire::encode(&refused, &[])? });
+                outgoing.push(Outgoing::lost(*epoch)?);
             }
             if is_short && let ToSegment::Append(append) = message {
                 // Its garbage floor is what makes room.

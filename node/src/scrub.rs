@@ -42,6 +42,8 @@ pub(crate) struct Scrubber {
     period: Duration,
     /// When the next one begins.
     next: Moment,
+    /// It had to wait, and nobody need wake up for it before.
+    postponed: Moment,
     pass: Option<Pass>,
     /// Whether the next one is in a hurry.
     is_urgent: bool,
@@ -92,7 +94,15 @@ pub(crate) enum Step {
 impl Scrubber {
     pub(crate) fn new(period: Duration, now: Moment) -> Self {
         let next = now.after(period.min(FIRST_AFTER));
-        Self { period, next, pass: None, is_urgent: false, damaged: BTreeMap::new(), ask_at: None }
+        Self {
+            period,
+            next,
+            postponed: now,
+            pass: None,
+            is_urgent: false,
+            damaged: BTreeMap::new(),
+            ask_at: None,
+        }
     }
 
     /// Lets a pass over everything begin at once, in a hurry, in place of one under way.
@@ -101,10 +111,12 @@ impl Scrubber {
         self.ask_again(now);
     }
 
-    /// Returns what is to be done now, if anything, by a segment that holds `records`.
-    pub(crate) fn step(&mut self, records: &Records, now: Moment) -> Option<Step> {
+    /// Returns what is to be done now, if anything, by a segment that holds `records`, and
+    /// `may_begin` a pass or not.
+    pub(crate) fn step(&mut self, records: &Records, may_begin: bool, now: Moment) -> Option<Step> {
         let Some(pass) = &mut self.pass else {
-            return (self.next <= now).then(|| self.begin_pass(records, now));
+            self.postponed = if may_begin { now } else { now.after(PAUSE_MAX) };
+            return (may_begin && self.next <= now).then(|| self.begin_pass(records, now));
         };
         if now < pass.step_at {
             return None;
@@ -130,7 +142,8 @@ impl Scrubber {
         let pause = (self.period / 2 / steps.max(1)).clamp(PAUSE_MIN, PAUSE_MAX);
         let pause = if std::mem::take(&mut self.is_urgent) { PAUSE_MIN } else { pause };
         let through = records.last().map_or(Lsn::ZERO, |record| record.lsn);
-        self.pass = Some(Pass { after: Lsn::ZERO, through, pause, step_at: now });
+        // Caches are being emptied meanwhile.
+        self.pass = Some(Pass { after: Lsn::ZERO, through, pause, step_at: now.after(PAUSE_MAX) });
         self.next = now.after(self.period);
         Step::Begin
     }
@@ -242,7 +255,7 @@ impl Scrubber {
 
     /// Returns when something is to be done next.
     pub(crate) fn deadline(&self) -> Moment {
-        let step = self.pass.as_ref().map_or(self.next, |pass| pass.step_at);
+        let step = self.pass.as_ref().map_or(self.next.max(self.postponed), |pass| pass.step_at);
         self.ask_at.map_or(step, |ask| ask.min(step))
     }
 }
@@ -265,7 +278,7 @@ mod tests {
         let mut read = Vec::new();
         loop {
             let now = scrubber.deadline();
-            match scrubber.step(held, now) {
+            match scrubber.step(held, true, now) {
                 Some(Step::End) => return (read, now),
                 Some(Step::Read(next)) => {
                     for record in next.iter().filter(|_| is_rotten) {

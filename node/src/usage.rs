@@ -9,6 +9,8 @@ pub(crate) struct Usage {
     pub(crate) damaged: u64,
     /// Payloads that were mended.
     pub(crate) mended: u64,
+    /// Segments that may not start again.
+    pub(crate) unsound: u64,
     /// Bytes of memory that may be needed.
     pub(crate) bytes: u64,
 }
@@ -37,6 +39,7 @@ impl Share {
             *total = Usage {
                 damaged: sum(|it| it.damaged),
                 mended: sum(|it| it.mended),
+                unsound: sum(|it| it.unsound),
                 bytes: sum(|it| it.bytes),
             };
         }

@@ -121,7 +121,13 @@ fn status() -> Status {
         impaired: false,
         is_full: false,
         writer: WriterSigns { is_connected: true, silent_ms: 0x54, gap_ms: 0x58 },
-        scrub: ScrubStatus { is_under_way: true, checked: 0x59, damaged: 0x5a, mended: 0x5b },
+        scrub: ScrubStatus {
+            is_under_way: true,
+            checked: 0x59,
+            damaged: 0x5a,
+            mended: 0x5b,
+            is_unsound: false,
+        },
         memory: Memory { needed: 0x5c, limit: Some(0x5d) },
     }
 }

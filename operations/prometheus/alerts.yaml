@@ -60,6 +60,12 @@ groups:
         annotations:
           summary: Node {{ $labels.node }} finds no copy of records that its disk has damaged
 
+      - alert: QuorateNodeUnsound
+        expr: quorate_node_unsound == 1
+        labels: { severity: page }
+        annotations:
+          summary: Node {{ $labels.node }} has lost files of its log, and may not start again
+
       - alert: QuorateNodeBehind
         expr: min_over_time(quorate_node_behind_lsns[10m]) > 10000
         labels: { severity: ticket }

@@ -241,6 +241,15 @@ pub(super) fn decayed(directory: &Path, why: &dyn std::error::Error) -> String {
     )
 }
 
+/// Returns the warning of a node that runs on files which a start would refuse.
+pub(super) fn unsound(directory: &Path) -> String {
+    format!(
+        "a file of the log in {} is gone or cut short, or its header is damaged: this node may not \
+         start again. Leave it running, and replace it with `quorate repair`",
+        directory.display()
+    )
+}
+
 /// Returns what a node says that has got so many copies.
 pub(super) fn mended(directory: &Path, count: u64) -> String {
     format!(

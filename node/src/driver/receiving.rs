@@ -8,6 +8,7 @@ use quorate_core::rules::Rules;
 use super::caller::{CallerRole, asks_too_much, epoch_of, is_paused, obeys};
 use super::{Node, NodeError};
 use crate::env::{Environment, Token};
+use crate::host::Outgoing;
 use crate::link::LinkEvent;
 use crate::payload::Deltas;
 use crate::wire::scrub::Scrub;
@@ -193,8 +194,15 @@ impl<E: Environment, R: Rules> Node<E, R> {
         message: ToSegment,
         payload: (&Deltas, &[u8]),
     ) -> Result<Option<()>, NodeError> {
-        let received = self.host.receive(from, message, payload, &mut self.outgoing);
-        self.check(received)?;
+        if let ToSegment::Append(append) = &message
+            && payload.0.cut(&append.records, payload.1).any(|it| self.builds_on_damage(it))
+        {
+            // It would be acknowledged, and unreadable. The writer sends images now.
+            self.outgoing.push(Outgoing::lost(append.epoch)?);
+        } else {
+            let received = self.host.receive(from, message, payload, &mut self.outgoing);
+            self.check(received)?;
+        }
         self.deliver(Some(token));
         Ok(Some(()))
     }

@@ -14,7 +14,9 @@ use quorate_core::rules::Rules;
 
 use super::{Node, NodeError, error};
 use crate::clock::Moment;
+use crate::delta;
 use crate::env::{Environment, Token};
+use crate::payload::Parcel;
 use crate::scrub::{Scrubber, Step};
 use crate::store::StoreError;
 use crate::wire::scrub::{Scrub, ScrubStatus};
@@ -27,6 +29,8 @@ const PATIENCE: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(super) struct Scrubbing {
     pub(super) scrubber: Scrubber,
+    /// Whether a file of the log was gone or cut, or its header damaged, at the last pass.
+    pub(super) is_unsound: bool,
     checked: u64,
     pub(super) mended: u64,
     /// How many had been mended when that was last said.
@@ -45,6 +49,7 @@ impl Scrubbing {
     pub(super) fn new(period: Duration, now: Moment) -> Self {
         Self {
             scrubber: Scrubber::new(period, now),
+            is_unsound: false,
             checked: 0,
             mended: 0,
             told: 0,
@@ -87,9 +92,13 @@ impl<E: Environment, R: Rules> Node<E, R> {
                 self.warn_of_damage(&why);
             }
         }
-        match self.scrubbing.scrubber.step(self.host.durable().records(), now) {
+        match self.scrubbing.scrubber.step(
+            self.host.durable().records(),
+            self.host.can_reopen(),
+            now,
+        ) {
             None => {}
-            Some(Step::Begin) => self.host.evict(),
+            Some(Step::Begin) => self.reopen()?,
             Some(Step::Read(records)) => records.iter().for_each(|it| self.read_back(it, now)),
             Some(Step::End) => self.conclude(),
         }
@@ -111,6 +120,27 @@ impl<E: Environment, R: Rules> Node<E, R> {
         let is_adopted = durable.vdl().lsn() < lsn && lsn <= durable.history().after();
         let is_alone = lacking >= self.config.geometry.quorums().read();
         is_adopted && is_alone && now.since(since) > PATIENCE
+    }
+
+    /// Returns whether a parcel is a delta to a version that is known to be unreadable here.
+    pub(super) fn builds_on_damage(&self, (record, parcel): (&Record, Parcel<'_>)) -> bool {
+        let Parcel::Delta(delta) = parcel else { return false };
+        let base = || self.host.durable().records().get(delta::base(delta)?);
+        self.scrubbing.scrubber.is_suspect(record.page)
+            && base().is_some_and(|base| self.host.payload(base).is_err())
+    }
+
+    /// Looks at the files as a start would, past all that is cached of them.
+    fn reopen(&mut self) -> Result<(), NodeError> {
+        let directory = self.config.directory.clone();
+        match self.host.reopen() {
+            Ok(is_whole) => self.scrubbing.is_unsound = !is_whole,
+            Err(error) => return Err(self.give_up_disk(NodeError::Store { directory, error })),
+        }
+        if self.scrubbing.is_unsound {
+            self.env.warn(&error::unsound(&directory));
+        }
+        Ok(())
     }
 
     fn read_back(&mut self, record: &Record, now: Moment) {
@@ -224,6 +254,7 @@ impl<E: Environment, R: Rules> Node<E, R> {
             checked: own.checked,
             damaged: all.damaged,
             mended: all.mended,
+            is_unsound: all.unsound > 0,
         }
     }
 }

@@ -65,7 +65,12 @@ impl<E: Environment, R: Rules> Node<E, R> {
     /// Tells the other segments of the node how this one is, and hears what memory is left.
     pub(super) fn account(&mut self, now: Moment) {
         let damaged = self.scrubbing.scrubber.damaged().count() as u64;
-        self.share.set(Usage { damaged, mended: self.scrubbing.mended, bytes: self.host.needs() });
+        self.share.set(Usage {
+            damaged,
+            mended: self.scrubbing.mended,
+            unsound: self.scrubbing.is_unsound.into(),
+            bytes: self.host.needs(),
+        });
         let memory = Memory::of(self.share.total().bytes, self.config.memory_bytes);
         self.host.set_memory(memory);
         if memory.is_full() && self.warn_at <= now {

@@ -32,7 +32,7 @@ pub(super) enum Step {
     Append(Vec<usize>),
     /// Append what an idle segment does.
     Mark,
-    /// Append the oldest and the newest record once more, as copies of a peer are.
+    /// Scrub: open the files anew, and append a peer's copy of the oldest and the newest record.
     Mend,
     /// Obey a new writer, whose history annuls the last record.
     Obey,
@@ -148,6 +148,9 @@ impl<'a> Player<'a> {
                 self.settle()?;
             }
             Step::Mend => {
+                if self.log()?.since_checkpoint().is_some() {
+                    self.log()?.reopen().map_err(|error| typed(&error))?;
+                }
                 let held = self.script.image()?.records().to_vec();
                 for record in held.first().into_iter().chain(held.last()) {
                     let copy = self.script.payload(record.lsn).unwrap_or_default().to_vec();

@@ -30,6 +30,7 @@ pub(super) fn story(seed: u64, random: &mut fastrand::Rng) -> Vec<Step> {
         append(&[7000]),
         Step::Obey,
         append(&[300]),
+        Step::Mend,
         Step::Checkpoint,
         append(&[7000, 7000, 7000]),
         append(&[7000, 7000, 7000]),

@@ -12,6 +12,7 @@ use crate::delta::Found;
 use crate::disk::ReadError;
 use crate::env::LogFile;
 use crate::payload::{Deltas, Parcel};
+use crate::store::StoreError;
 use crate::wire::{self, Envelope};
 
 impl<L: LogFile, R: Rules> SegmentHost<L, R> {
@@ -73,9 +74,14 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
         self.log.is_waiting(lsn)
     }
 
-    /// See [`LogFile::evict`].
-    pub(crate) fn evict(&mut self) {
-        self.log.evict();
+    /// Returns whether nobody writes to the page store, and there is space to close it.
+    pub(crate) const fn can_reopen(&self) -> bool {
+        self.log.since_checkpoint().is_some() && !self.is_full
+    }
+
+    /// See [`crate::disk::SegmentLog::reopen`].
+    pub(crate) fn reopen(&mut self) -> Result<bool, StoreError> {
+        self.log.reopen()
     }
 
     /// Returns the records that couldn't be read for others since this was last asked.

@@ -95,3 +95,20 @@ fn a_segment_stops_that_alone_has_what_a_recovery_waits_for() {
     let (node, why) = &steady.ended[0];
     assert!(*node == 0 && why.to_string().contains("This disk counts as lost"), "{why}");
 }
+
+/// Only what has changed of a page travels: that was acknowledged on top of what nobody could read.
+#[test]
+fn a_page_without_any_copy_can_be_written_anew() {
+    let mut steady = written(4);
+    let mut page: Vec<u8> = (0..=u8::MAX).collect();
+    let write = steady.write(77, &page);
+    steady.wait(&write);
+    scrub(&mut steady);
+    (0..NODES).for_each(|node| decay(&steady, node, 77));
+    scrub(&mut steady);
+    page[9] = 0;
+    let write = steady.write(77, &page);
+    steady.wait(&write);
+    let read = steady.read(77, Consistency::Strict);
+    assert_eq!(steady.wait(&read).bytes, page);
+}

@@ -33,4 +33,6 @@ pub struct ScrubStatus {
     pub damaged: u64,
     /// How many were replaced by a peer's copy, in all of them.
     pub mended: u64,
+    /// Whether any of them has lost a file of its log, or a part of one: it may not start again.
+    pub is_unsound: bool,
 }

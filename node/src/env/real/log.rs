@@ -388,8 +388,15 @@ impl<D: Home> LogFile for RealLog<D> {
         }
     }
 
-    fn evict(&mut self) {
+    fn reopen(&mut self, durable: u64) -> Result<bool, StoreError> {
         self.directory.evict();
+        self.pages.as_ref().ok_or(StoreError::Gone)?.reopen()?;
+        let is_whole = |index| match self.directory.open(&files::name(index)) {
+            Ok(Some(file)) => file.length().is_ok_and(|it| it >= self.layout.file_bytes(index)),
+            Ok(None) | Err(_) => false,
+        };
+        let last = self.layout.locate(durable.saturating_sub(1)).index;
+        Ok((self.reader.first()..=last).chain([0]).all(is_whole))
     }
 
     fn replace(&mut self, kept: u64, frame: &[u8], note: Note) -> io::Result<String> {

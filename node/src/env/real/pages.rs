@@ -70,7 +70,7 @@ impl<D: Home> Pages<D> {
     /// Does `job` with the database, as [`guard`] does.
     fn with<T>(&self, job: impl FnOnce(&Database) -> Result<T, Trouble>) -> Result<T, StoreError> {
         let database = self.database.read().unwrap_or_else(PoisonError::into_inner);
-        let database = database.as_ref().ok_or(StoreError::Gone)?;
+        let database = database.as_ref().ok_or(StoreError::Failed(io::ErrorKind::BrokenPipe))?;
         guard(|| job(database))
     }
 
@@ -114,7 +114,7 @@ impl<D: Home> Pages<D> {
             })
         };
         let mut bytes = read();
-        if bytes.is_err() {
+        if matches!(bytes, Err(StoreError::Failed(_))) {
             // It may refuse everything since a write found the disk full.
             bytes = self.reopen().and_then(|()| read());
         }
@@ -206,6 +206,9 @@ fn guard<T>(job: impl FnOnce() -> Result<T, Trouble>) -> Result<T, StoreError> {
         Ok(Err(Trouble::Theirs(redb::Error::Io(error)))) => Err(failed(&error)),
         Ok(Err(Trouble::Theirs(redb::Error::DatabaseAlreadyOpen))) => {
             Err(StoreError::Failed(io::ErrorKind::ResourceBusy))
+        }
+        Ok(Err(Trouble::Theirs(redb::Error::PreviousIo))) => {
+            Err(StoreError::Failed(io::ErrorKind::BrokenPipe))
         }
         Ok(Err(Trouble::Theirs(_))) | Err(_) => Err(StoreError::Damaged),
     }

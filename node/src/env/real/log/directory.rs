@@ -43,7 +43,7 @@ pub trait Home: Debug + Directory + Sync {
     /// lock ends with what is returned.
     fn lock(&self, name: &str) -> io::Result<Option<Self::File>>;
 
-    /// As [`crate::env::LogFile::evict`] says.
+    /// Has the operating system forget what it caches of the files, soon.
     fn evict(&self) {}
 
     /// Opens the database in a file; makes file and database if that is wanted.
