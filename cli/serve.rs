@@ -298,7 +298,7 @@ fn health(picture: &Picture) -> Answer {
     let writer = &picture.writer;
     match &writer.problem {
         None if writer.takes_writes => (200, TEXT, "The volume takes writes.\n".into()),
-        None => (503, TEXT, "Writes wait: four of six nodes have to answer.\n".into()),
+        None => (503, TEXT, format!("{}.\n", picture.verdict.words)),
         Some(problem) => (503, TEXT, format!("No writer has the volume: {problem}.\n")),
     }
 }

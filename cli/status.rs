@@ -258,7 +258,10 @@ fn render_writer(report: &Picture, text: &mut String) {
             few.group, few.segments
         );
     }
-    if !writer.takes_writes {
+    if !writer.takes_writes && report.nodes.iter().any(|it| it.memory.is_some_and(Memory::is_full))
+    {
+        let _ = writeln!(text, "  {}", report.verdict.words);
+    } else if !writer.takes_writes {
         let _ = writeln!(
             text,
             "  WRITES WAIT: four of the six nodes of each group have to answer, and to have space \

@@ -60,7 +60,7 @@ fn metrics_and_health_tell_what_is() {
         signal("-KILL", up.file().nodes[node].pid);
     }
     wait_until("it is known that writes wait", || {
-        get(&page, "/health") == (503, "Writes wait: four of six nodes have to answer.\n".into())
+        get(&page, "/health") == (503, "Writes wait: fewer than four nodes answer.\n".into())
     });
 
     signal("-KILL", up.file().nodes[2].pid);
