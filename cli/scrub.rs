@@ -24,7 +24,8 @@ const LOOK: Duration = Duration::from_millis(100);
 /// Have all nodes read back what they hold, and mend from each other what their disks have damaged.
 ///
 /// They do so by themselves once a day, slowly (`scrub_seconds` in node.toml). Reads and writes go
-/// on meanwhile. Ends with exit code 1 if a node doesn't answer, or finds no copy of something.
+/// on meanwhile; a writer has to run, which knows the members. Ends with exit code 1 if a node
+/// doesn't answer, has lost files, or finds no copy of something.
 #[derive(Args, Debug)]
 #[command(after_help = "Example: quorate scrub")]
 pub(crate) struct Scrub {

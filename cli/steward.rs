@@ -51,9 +51,10 @@ const PATIENCE: Duration = Duration::from_secs(3600);
 Example: quorate steward --config operator.toml --provide ./provide-node
 
 PROGRAM gets two arguments: the address of the node that is gone, and a name for the new one, as G1.
-On standard input is the new one's node.toml, with @ADDRESS@ and @DIRECTORY@ to be filled in. It
-starts that node, in the same zone, prints its address and ends. Given a name again, it has to print
-the same address, and must not start a second node. operations/provide-node is an example.")]
+On standard input is the new one's node.toml, with @ADDRESS@ and @DIRECTORY@ to be filled in, and
+memory_mib, scrub_seconds or certificates to be added. It starts that node, in the same zone, prints
+its address and ends. It must never start two nodes of one name: given that again, it prints the
+same address, or fails if that is in the wrong zone. operations/provide-node is an example.")]
 pub(crate) struct Steward {
     /// The configuration of a writer of the volume
     #[arg(long, value_name = "FILE")]
@@ -90,7 +91,7 @@ impl Steward {
             after: Duration::from_secs(self.after),
             clock: Clock::start(),
             away: BTreeMap::new(),
-            provided: None,
+            started: None,
             has_begun: false,
         };
         tracing::info!(seconds = self.after, "nodes that are away for so long are replaced");
@@ -115,10 +116,19 @@ struct Watch {
     clock: Clock,
     /// Since when the writer doesn't reach members of the first group.
     away: BTreeMap<Position, Moment>,
-    /// What the program was last asked for, when, and what came of it.
-    provided: Option<(SegmentId, Moment, Result<SocketAddr, String>)>,
+    /// The node that the program has started, until it joins.
+    started: Option<Started>,
     /// Whether a replacement of this process isn't through.
     has_begun: bool,
+}
+
+/// A node that is to take the place of `old`.
+#[derive(Clone, Copy)]
+struct Started {
+    old: Position,
+    new: SegmentId,
+    address: SocketAddr,
+    at: Moment,
 }
 
 impl Watch {
@@ -163,6 +173,7 @@ impl Watch {
             let since = before.get(&member.position).copied().unwrap_or_else(|| self.clock.now());
             self.away.insert(member.position, since);
         }
+        self.started.take_if(|it| first.membership.knows(it.new.position, it.new.incarnation));
         Ok((first, groups.filter(|it| !created.has(it.group)).collect()))
     }
 
@@ -188,8 +199,11 @@ impl Watch {
         if further.iter().any(is_in_vain) {
             return Some(Goal::Revert);
         }
-        if let Some(gone) = first.membership.quorums().members().iter().find(|it| self.is_gone(*it))
-        {
+        let members = first.membership.quorums().members();
+        // A node that was started joins even if the old one is back: its name is the next one.
+        let owed = self.started.map(|it| it.old).filter(|old| members.contains(*old));
+        let gone = members.iter().filter(|it| self.is_gone(*it));
+        if let Some(gone) = owed.or_else(|| gone.min_by_key(|it| self.away.get(it))) {
             return Some(Goal::Replace(Some(gone)));
         }
         let mut segments = further.iter().flat_map(|group| &group.members);
@@ -222,32 +236,36 @@ impl Watch {
         ))
     }
 
-    /// Returns where the program has started `new`. It is asked again when that one hasn't joined
-    /// for as long as any node may be away.
+    /// Returns where the program has started `new`. If it can't, or that one doesn't answer, `old`
+    /// counts as away from now on: another node may have better luck meanwhile.
     fn start(
         &mut self,
         group: &GroupMembers,
-        old: SocketAddr,
+        (old, gone): (Position, SocketAddr),
         new: SegmentId,
     ) -> Result<SocketAddr, StewardError> {
-        let started = match &self.provided {
-            Some((id, at, it)) if *id == new && self.clock.now().since(*at) < self.after => {
-                it.clone()
+        let problem = match self.started.filter(|it| (it.old, it.new) == (old, new)) {
+            Some(it) if self.clock.now().since(it.at) < self.after => return Ok(it.address),
+            Some(it) => format!("the writer doesn't reach {new} at {}", it.address),
+            None if !self.is_gone(old) => {
+                return Err(StewardError::Unprovided(format!("{old} may be back")));
             }
-            Some(_) | None => {
-                let (name, file) = (
-                    format!("{}{}", new.position, new.incarnation.get()),
-                    self.template(group, new)?,
-                );
-                tracing::warn!("the node at {old} stays away: {name} is started in its place");
-                let started = run(&self.program, old, &name, &file).map_err(|error| {
-                    format!("{} has started none: {error}", self.program.display())
-                });
-                self.provided = Some((new, self.clock.now(), started.clone()));
-                started
+            None => {
+                let name = format!("{}{}", new.position, new.incarnation.get());
+                let file = self.template(group, new)?;
+                tracing::warn!("the node at {gone} stays away: {name} is asked for in its place");
+                match run(&self.program, gone, &name, &file) {
+                    Ok(address) => {
+                        self.started = Some(Started { old, new, address, at: self.clock.now() });
+                        return Ok(address);
+                    }
+                    Err(error) => format!("{} has started none: {error}", self.program.display()),
+                }
             }
         };
-        started.map_err(StewardError::Unprovided)
+        self.started = None;
+        self.away.remove(&old);
+        Err(StewardError::Unprovided(problem))
     }
 }
 
@@ -264,8 +282,8 @@ impl Hands for Watch {
                 return Err(StewardError::Unprovided(format!("{new} stays away, too")));
             }
             (Some(joined), _) => joined,
-            (None, Some(gone)) if self.is_gone(old) => self.start(&first, gone, new)?,
-            (None, _) => return Err(StewardError::Unprovided(format!("{old} may be back"))),
+            (None, Some(gone)) => self.start(&first, (old, gone), new)?,
+            (None, None) => return Err(StewardError::NoMember { position: old }),
         };
         Ok(Place { incarnation: new.incarnation, revision: 0, address })
     }

@@ -302,7 +302,7 @@ fn a_steward_replaces_a_zone_as_the_runbook_says() {
     // In a second group.
     give(&stage, "write 1048577 hello");
     // All machines are this one, and this test is their systemd.
-    let here = "set -eu\nssh() { eval \"$6\"; }\ninstall() { :; }\n\
+    let here = "set -eu\nssh() { [ $5 != root@10.0.1.2 ] && eval \"$6\"; }\ninstall() { :; }\n\
                 systemctl() { touch /etc/quorate/$3; }";
     let program = "/etc/quorate/provide-node";
     stage.write(program, &read("provide-node").replace("set -eu", here));
@@ -334,10 +334,13 @@ fn a_steward_replaces_a_zone_as_the_runbook_says() {
     });
     assert_eq!(fs::read_dir(stage.here("/var/lib/quorate/steward")).unwrap().count(), 2);
     // Without the new ones there would be no quorum.
-    stage.kill("/etc/quorate/b1.toml");
+    stage.kill("/etc/quorate/a1.toml");
     stage.kill("/etc/quorate/b2.toml");
     give(&stage, "write 1048578 more");
     assert!(give(&stage, "read 1048577 --strict").contains("hello"));
+    // The spare machine of the first zone is away, which must not keep the second one waiting.
+    let next = || fs::read_to_string(stage.here("/var/lib/quorate/steward/F1")).unwrap_or_default();
+    wait_until("the next node is asked for", || next().starts_with(&stage.here("10.0.2.2:")));
     let directory = stage.directory.clone();
     drop(stage);
     fs::remove_dir_all(directory).unwrap();
