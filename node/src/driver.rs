@@ -156,7 +156,7 @@ impl<E: Environment, R: Rules> Node<E, R> {
             book,
             further,
             keep_at: None,
-            scrubbing: Scrubbing::new(config.scrub_period, now),
+            scrubbing: Scrubbing::new(config.scrub_period, config.position, now),
             share: Share::of(total),
             warn_at: now,
             gossip: Gossip::new(now),

@@ -92,8 +92,11 @@ pub(crate) enum Step {
 }
 
 impl Scrubber {
-    pub(crate) fn new(period: Duration, now: Moment) -> Self {
-        let next = now.after(period.min(FIRST_AFTER));
+    pub(crate) fn new(period: Duration, position: Position, now: Moment) -> Self {
+        // Nodes that start together shouldn't empty their caches together.
+        let first = period.min(FIRST_AFTER);
+        let sooner = first / 16 * u32::try_from(position.index()).unwrap_or(0);
+        let next = now.after(first.saturating_sub(sooner));
         Self {
             period,
             next,
@@ -269,6 +272,10 @@ mod tests {
 
     const HOUR: Duration = Duration::from_secs(3600);
 
+    fn hourly() -> Scrubber {
+        Scrubber::new(HOUR, Position::new(7).unwrap(), Moment::default())
+    }
+
     fn records(count: u64) -> Records {
         (1..=count).map(|lsn| record(lsn, lsn - 1, 1, b"")).collect::<Vec<_>>().into()
     }
@@ -296,7 +303,7 @@ mod tests {
     #[test]
     fn every_record_is_read_once_in_a_period() {
         for count in [0, 1, 17, 300_000] {
-            let (held, mut scrubber) = (records(count), Scrubber::new(HOUR, Moment::default()));
+            let (held, mut scrubber) = (records(count), hourly());
             for round in 1..=2 {
                 let (read, ended) = pass(&mut scrubber, &held, false);
                 assert!(read == held.to_vec(), "{count}");
@@ -310,7 +317,7 @@ mod tests {
     #[test]
     fn a_pass_ends_though_nobody_answers() {
         let held = records(DAMAGED_MAX as u64 + 100);
-        let mut scrubber = Scrubber::new(HOUR, Moment::default());
+        let mut scrubber = hourly();
         let (read, now) = pass(&mut scrubber, &held, true);
         assert_eq!((read.len(), scrubber.damaged().count()), (held.len(), DAMAGED_MAX));
         let last = *held.last().unwrap();
@@ -321,7 +328,7 @@ mod tests {
     /// Edge 62: a peer may have another record under the same LSN, of a history that is over.
     #[test]
     fn only_the_very_record_is_taken() {
-        let mut scrubber = Scrubber::new(HOUR, Moment::default());
+        let mut scrubber = hourly();
         let own = record(1, 0, 2, b"own");
         assert!(!scrubber.copied(&own), "nobody has asked");
         scrubber.missed(own, Moment::default());

@@ -46,9 +46,9 @@ pub(super) struct Scrubbing {
 }
 
 impl Scrubbing {
-    pub(super) fn new(period: Duration, now: Moment) -> Self {
+    pub(super) fn new(period: Duration, position: Position, now: Moment) -> Self {
         Self {
-            scrubber: Scrubber::new(period, now),
+            scrubber: Scrubber::new(period, position, now),
             is_unsound: false,
             checked: 0,
             mended: 0,
