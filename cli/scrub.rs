@@ -25,7 +25,7 @@ const LOOK: Duration = Duration::from_millis(100);
 ///
 /// They do so by themselves once a day, slowly (`scrub_seconds` in node.toml). Reads and writes go
 /// on meanwhile; a writer has to run, which knows the members. Ends with exit code 1 if a node
-/// doesn't answer, has lost files, or finds no copy of something.
+/// doesn't answer, has lost files, or finds no copy of something. It waits while a disk is full.
 #[derive(Args, Debug)]
 #[command(after_help = "Example: quorate scrub")]
 pub(crate) struct Scrub {

@@ -68,6 +68,8 @@ fn seeds_that_found_mistakes_find_none_any_more() {
     for seed in [1, 11, 163] {
         simulate(seed, None).unwrap_or_else(|failure| panic!("{failure}"));
     }
+    // The last writer of a round is overtaken when it has nothing more to ask.
+    black_out(1186, None).unwrap_or_else(|failure| panic!("{failure}"));
 }
 
 /// An oracle that a broken machine or a lying disk satisfies would be satisfied by anything.

@@ -147,6 +147,11 @@ impl<R: Rules> Client<R> {
         self.reads.len() < UNDER_WAY_MAX
     }
 
+    /// Returns whether it knows of a later epoch; its user hears that only when asking something.
+    pub(super) const fn is_overtaken(&self) -> bool {
+        matches!(self.driver.over(), Some(VolumeError::Overtaken { .. }))
+    }
+
     pub(super) fn is_idle(&self) -> bool {
         self.writes.is_empty() && self.reads.is_empty()
     }

@@ -123,7 +123,7 @@ impl<R: Rules> Cluster<R> {
         mut writes: u32,
         mut pages: u64,
     ) -> Result<bool, Objection> {
-        let index = self.clients.iter().position(|client| client.process == auditor);
+        let index = self.clients.iter().position(|it| it.process == auditor && !it.is_overtaken());
         let Some(index) = index else {
             // The seal of a writer that is gone may have been on its way.
             let auditor = self.start_client()?;
