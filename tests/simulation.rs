@@ -68,6 +68,10 @@ fn seeds_that_found_mistakes_find_none_any_more() {
     for seed in [1, 11, 163] {
         simulate(seed, None).unwrap_or_else(|failure| panic!("{failure}"));
     }
+    // A segment with too many writes under way passed over a part of a peer's base.
+    let (duration, mutant) = (2 * DURATION, None);
+    let options = Options { seed: 1090, duration, has_blackouts: false, is_calm: false, mutant };
+    run(&options).unwrap_or_else(|failure| panic!("{failure}"));
     // The last writer of a round is overtaken when it has nothing more to ask.
     black_out(1186, None).unwrap_or_else(|failure| panic!("{failure}"));
 }

@@ -13,8 +13,11 @@ use quorate_core::membership::Membership;
 use quorate_core::message::{Append, Install, Peer, Pulled, Seal, ToSegment};
 use quorate_core::quorum::QuorumSet;
 use quorate_core::record::{Payload, Record};
+use quorate_core::refusal::Refusal;
 use quorate_core::segment::Segment;
 use quorate_core::truncation::{History, TruncationRange};
+use serde::Deserialize;
+use serde::de::value::{Error, U64Deserializer};
 
 const E: VolumeEpoch = VolumeEpoch::new(1, InstanceId::new(1));
 const G: PgId = PgId::new(0);
@@ -157,4 +160,28 @@ fn a_record_inside_the_whole_chain_is_refused() {
     println!("{:?}", give(&mut segment, append(record(6, 0))));
     sync(&mut segment);
     assert_eq!(segment.durable().records().len(), 2);
+}
+
+/// A part of a peer's base that was refused counted as taken: with the last part the SCL rose over
+/// pages that the segment didn't have, and it served older versions of them (edge 39).
+#[test]
+fn a_part_of_a_base_that_is_refused_has_not_come() {
+    let part = |after: u64, lsn: u64| {
+        let ToSegment::Pulled(pulled) = pulled(record(lsn, lsn)) else { unreachable!() };
+        let vdl = Vdl::deserialize(U64Deserializer::<Error>::new(7)).unwrap();
+        ToSegment::Pulled(Pulled { vdl, base: Lsn::new(7), after: Lsn::new(after), ..pulled })
+    };
+    let busy = Limits { log_records_max: 9, pending_writes_max: 1, ..limits() };
+    for (limits, refusal) in [(busy, Refusal::Overloaded), (limits(), Refusal::Full)] {
+        let mut segment = segment(limits);
+        give(&mut segment, append(record(7, 7)));
+        let before = segment.clone();
+        assert_eq!(give(&mut segment, part(0, 6)), [SegmentEffect::Unusable(refusal)]);
+        let is_unchanged = segment == before;
+        sync(&mut segment);
+        give(&mut segment, part(6, 7));
+        sync(&mut segment);
+        assert_eq!(segment.durable().scl().lsn(), Lsn::ZERO, "page 6 is missing");
+        assert!(is_unchanged);
+    }
 }

@@ -53,26 +53,25 @@ impl<R: Rules> Segment<R> {
         (if resumes { pull.through } else { scl }, base)
     }
 
-    /// Takes in what a peer's answer brings of its base. Returns the base to take over in the same
-    /// write as the answer's records: zero unless all of it is there by then (edge 39).
-    pub(super) fn hydrate(&mut self, pulled: &Pulled) -> Lsn {
+    /// Returns how much of a peer's base has come once its answer is taken, and the base to take
+    /// over in the same write as its records: zero unless all of it is there by then (edge 39).
+    pub(super) fn hydrated(&self, pulled: &Pulled) -> (Option<Hydration>, Lsn) {
         let scl = self.durable.scl().lsn();
         if pulled.base <= scl {
-            return Lsn::ZERO;
+            return (self.hydration, Lsn::ZERO);
         }
         let resumes = |known: Hydration| known.base <= pulled.base && pulled.after <= known.through;
         if pulled.after > scl && !self.hydration.is_some_and(resumes) {
             // The answer to a question of another time.
-            return Lsn::ZERO;
+            return (self.hydration, Lsn::ZERO);
         }
         let batch = self.durable.geometry.limits().batch_records_max as usize;
         let last = pulled.records.last().map_or(pulled.after, |record| record.lsn);
         if last >= pulled.base || pulled.records.len() < batch || self.rules.has(Bug::SclBeforeBase)
         {
-            return pulled.base;
+            return (self.hydration, pulled.base);
         }
-        self.hydration = Some(Hydration { base: pulled.base, through: last });
-        Lsn::ZERO
+        (Some(Hydration { base: pulled.base, through: last }), Lsn::ZERO)
     }
 
     /// Returns whether a record that came is one that this segment has, or has discarded.

@@ -90,7 +90,7 @@ impl<R: Rules> Segment<R> {
         let own = self.durable.history.epoch();
         let is_newer = epoch > own || (epoch < own && self.rules.has(Bug::GossipAnyHistory));
         let ignores_history = self.rules.has(Bug::GossipWithoutHistory);
-        let base = self.hydrate(&pulled);
+        let (hydration, base) = self.hydrated(&pulled);
         let mut records = pulled.records;
         records.retain(|record| {
             !self.is_known(record) && (ignores_history || !pulled.history.annuls(record))
@@ -104,6 +104,7 @@ impl<R: Rules> Segment<R> {
         let is_base_new = base > Lsn::ZERO;
         if records.is_empty() && !is_newer && membership.is_none() && !is_base_new {
             self.durable.vdl = vdl;
+            self.hydration = hydration;
             return Ok(());
         }
         let vdl = self.carried_vdl(pulled.vdl);
@@ -114,6 +115,8 @@ impl<R: Rules> Segment<R> {
         if self.would_overfill(records.len()) {
             return Err(Refusal::Full);
         }
+        // Only now: what is refused has not come (edge 39).
+        self.hydration = hydration;
         if ignores_history {
             let promised = self.durable.promised;
             let write = SegmentWrite { promised, vdl, records, base, ..SegmentWrite::default() };
