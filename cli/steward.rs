@@ -21,8 +21,8 @@ use quorate_core::id::{Position, SegmentId};
 use quorate_node::addresses::Place;
 use quorate_node::client::{Client, ClientError};
 use quorate_node::clock::{Clock, Moment};
+use quorate_node::config::FIRST;
 use quorate_node::config::file::WriterFile;
-use quorate_node::config::{FIRST, group_pages};
 use quorate_node::steward::{self, Goal, Hands, Progress, StewardError, Task, under_way};
 use quorate_node::tls::{Access, Transport};
 use quorate_node::wire::members::{GroupMembers, MemberView};
@@ -230,7 +230,7 @@ impl Watch {
              plain = {}\nmembers = [\n{}]\n",
             self.access.volume,
             geometry.groups_count(),
-            group_pages(&geometry),
+            geometry.group_pages(),
             matches!(self.access.transport, Transport::Plain),
             members.collect::<String>()
         ))

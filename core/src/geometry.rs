@@ -192,6 +192,12 @@ impl VolumeGeometry {
         self.growth.added
     }
 
+    /// Returns how many pages each group has; zero for a volume that never grows.
+    #[must_use]
+    pub const fn group_pages(&self) -> u64 {
+        self.growth.group_pages
+    }
+
     /// Returns the groups, in order.
     pub fn groups(&self) -> impl Iterator<Item = PgId> + Clone + use<> {
         (0..self.groups_count()).map(PgId::new)

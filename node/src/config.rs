@@ -7,7 +7,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use quorate_core::geometry::{Added, Limits, VolumeGeometry};
-use quorate_core::id::{Incarnation, PageId, PgId, Position};
+use quorate_core::id::{Incarnation, PgId, Position};
 use quorate_core::quorum::QuorumSet;
 use serde::{Deserialize, Serialize};
 
@@ -205,15 +205,6 @@ pub fn growing(groups: u32, pages: u64) -> Result<VolumeGeometry, ConfigError> {
     created.with_group_pages(pages).map_err(|_| ConfigError::GroupPages { pages })
 }
 
-/// Returns the `pages` that [`growing`] was given.
-#[must_use]
-pub fn group_pages(geometry: &VolumeGeometry) -> u64 {
-    let has = |page: &u64| geometry.has_page(PageId::new(*page));
-    let bits = (0..u64::BITS).rev();
-    let last = bits.fold(0, |last, bit| Some(last | 1 << bit).filter(has).unwrap_or(last));
-    last.wrapping_add(1) / u64::from(geometry.groups_count())
-}
-
 /// Returns the position with this index.
 ///
 /// # Errors
@@ -265,13 +256,6 @@ impl NodeConfig {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_geometry_tells_what_it_was_made_of() {
-        for (groups, pages) in [(1, 0), (3, 0), (1, 1), (1, GROUP_PAGES), (3, 1000)] {
-            assert_eq!(growing(groups, pages).map(|it| group_pages(&it)), Ok(pages));
-        }
-    }
 
     #[test]
     fn a_volume_is_named_by_hexadecimal_digits() {
