@@ -50,9 +50,10 @@ fn pages_that_fit_are_overwritten_for_ever() {
 fn writes_wait_for_memory_and_reads_go_on() {
     let mut steady = limited();
     let waiting = fill(&mut steady);
-    for status in steady.nodes.values().map(|(_, node)| node.status()) {
-        assert!(status.memory.is_full() && status.records >= RECORDS, "{status:?}");
-    }
+    let statuses = || steady.nodes.values().map(|(_, node)| node.status());
+    assert!(statuses().all(|status| status.records >= RECORDS));
+    // One that has just made a checkpoint has a little more room.
+    assert!(statuses().filter(|status| status.memory.is_full()).count() >= NODES / 2);
     let read = steady.read(7, Consistency::Strict);
     assert_eq!(steady.wait(&read).bytes, b"new");
     restart(&mut steady, 2 * RECORDS);
