@@ -8,7 +8,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::commands::{PROGRAM, Up, directory, succeed, text, wait_until};
+use crate::commands::{PROGRAM, Up, directory, refusal, succeed, text, wait_until};
 
 const NODES: [&str; 6] = ["a1", "a2", "b1", "b2", "c1", "c2"];
 
@@ -90,6 +90,7 @@ fn a_disk_that_no_start_would_take_is_not_called_clean() {
     fs::write(directory.join("a2/pages.redb"), [0x55; 8192]).unwrap();
     scrub(dir);
     assert!(up.lost().to_string().contains("This disk counts as lost"));
-    assert!(directory.join("a2/disk-lost").exists());
+    let again = refusal(&["node", "--config", text(&directory.join("a2/node.toml"))]);
+    assert!(again.contains("its disk counts as lost since it stopped"), "{again}");
     up.down();
 }
