@@ -9,8 +9,6 @@ fn main() {
         ("CORE", "../core/src", &[][..]),
         ("LIVENESS", "../models/src", &[]),
         ("MODELS", "../models/src", &["liveness"]),
-        ("NODE", "../node/src", &sources::AROUND_NODES),
-        ("MOUNT", "../mount/src", &[]),
     ];
     for (name, folder, except) in sources {
         let hash = sources::hash(Path::new(folder), except);

@@ -26,6 +26,11 @@ pub(crate) fn hash(folder: &Path, except: &[&str]) -> String {
             || name.split('/').any(|part| part == "tests" || part == "tests.rs")
     };
     files.retain(|file| !is_left_out(file));
+    hash_files(folder, files)
+}
+
+/// [`hash`] of these `files` of `folder` alone.
+pub(crate) fn hash_files(folder: &Path, mut files: Vec<PathBuf>) -> String {
     files.sort();
     let mut hash = Sha256::new();
     for file in &files {

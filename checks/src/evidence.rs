@@ -10,6 +10,7 @@ use quorate_models::configuration::{self, Tier};
 use quorate_models::invariant::Property;
 use serde::de::DeserializeOwned;
 
+use crate::source::Tree;
 use crate::{expected, fleet, kill, live, source, tla};
 
 mod disks;
@@ -38,6 +39,8 @@ pub enum When {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Of {
     Core,
+    /// Of the files that the row lists, too; as below, subject by subject.
+    Files,
     /// Of the models, and of what judges their liveness, too.
     Liveness,
     /// Of the models, too.
@@ -147,8 +150,8 @@ const FAULTS: Ledger = Ledger {
 };
 const FUZZ: Ledger = Ledger {
     file: "fuzz.jsonl",
-    command: "fuzz/run 600 >>",
-    of: Of::Node,
+    command: "fuzz/run 100",
+    of: Of::Files,
     when: When::Release,
     subjects: Vec::new,
 };
@@ -185,24 +188,28 @@ impl Ledger {
 #[derive(Default, serde::Deserialize)]
 #[serde(default)]
 struct Measured {
-    #[serde(alias = "bug")]
+    #[serde(alias = "bug", alias = "decoder")]
     name: String,
     core: String,
     models: String,
     node: String,
     mount: String,
+    files: Vec<String>,
+    /// The hash of these.
+    sources: String,
 }
 
 impl Measured {
-    /// Returns whether it is of the sources of this build.
-    fn is_current(&self, of: Of) -> bool {
+    /// Returns whether it is of the sources of this build, and of `tree`.
+    fn is_current(&self, of: Of, tree: &Tree) -> bool {
         self.core == source::CORE
             && match of {
                 Of::Core => true,
+                Of::Files => self.sources == tree.hash(&self.files),
                 Of::Liveness => self.models == source::LIVENESS,
                 Of::Models => self.models == source::MODELS,
-                Of::Mount => self.node == source::NODE && self.mount == source::MOUNT,
-                Of::Node => self.node == source::NODE,
+                Of::Mount => self.node == tree.node && self.mount == tree.mount,
+                Of::Node => self.node == tree.node,
             }
     }
 }
@@ -217,11 +224,15 @@ enum Standing {
     Stale,
 }
 
-fn standing(rows: Option<&[Measured]>, of: Of, subjects: &[&'static str]) -> Standing {
+fn standing(rows: Option<&[Measured]>, of: Of, subjects: &[&'static str], tree: &Tree) -> Standing {
     let Some(rows) = rows else { return Standing::Missing };
-    let is_current = |row: &Measured| row.is_current(of);
+    let is_current = |row: &Measured| row.is_current(of, tree);
     let is_stale = match of {
         Of::Core | Of::Liveness | Of::Models => !rows.iter().all(is_current),
+        Of::Files => {
+            let current: Vec<&Measured> = rows.iter().filter(|row| is_current(row)).collect();
+            !rows.iter().all(|row| current.iter().any(|it| it.name == row.name))
+        }
         Of::Mount | Of::Node => !rows.iter().any(is_current),
     };
     if is_stale {
@@ -238,10 +249,10 @@ fn standing(rows: Option<&[Measured]>, of: Of, subjects: &[&'static str]) -> Sta
 /// # Errors
 /// When a ledger can't be read.
 pub fn complaints(folder: &Path, until: When) -> Result<Vec<String>, String> {
-    let mut complaints = Vec::new();
+    let (mut complaints, tree) = (Vec::new(), Tree::around(folder));
     for ledger in LEDGERS.iter().filter(|ledger| ledger.when <= until) {
         let (file, remedy) = (ledger.file, ledger.remedy());
-        match standing(ledger.read(folder)?.as_deref(), ledger.of, &(ledger.subjects)()) {
+        match standing(ledger.read(folder)?.as_deref(), ledger.of, &(ledger.subjects)(), &tree) {
             Standing::Missing if ledger.when == When::Change => {
                 complaints.push(format!("MISSING: evidence/{file}. Measure it: {remedy}."));
             }
@@ -256,7 +267,7 @@ pub fn complaints(folder: &Path, until: When) -> Result<Vec<String>, String> {
                     Of::Core => "core",
                     Of::Liveness | Of::Models => "core or models",
                     Of::Mount => "core, node or mount",
-                    Of::Node => "core or node",
+                    Of::Files | Of::Node => "core or node",
                 }
             )),
         }
@@ -603,6 +614,10 @@ mod tests {
         Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
     }
 
+    fn tree() -> Tree {
+        Tree::around(&root().join("evidence"))
+    }
+
     /// A document that was edited by hand, or not made again, would tell figures that nobody
     /// measured.
     #[test]
@@ -630,7 +645,7 @@ mod tests {
             ..Measured::default()
         };
         let own = || row(source::CORE, source::MODELS);
-        let standing = |rows: &[Measured]| standing(Some(rows), Of::Models, &["a"]);
+        let standing = |rows: &[Measured]| standing(Some(rows), Of::Models, &["a"], &tree());
         assert_eq!(standing(&[own(), own()]), Standing::Current);
         assert_eq!(standing(&[own(), row("0", source::MODELS)]), Standing::Stale);
         assert_eq!(standing(&[row(source::CORE, "0"), own()]), Standing::Stale);
@@ -645,11 +660,12 @@ mod tests {
             models: source::MODELS.to_owned(),
             ..Measured::default()
         };
-        let of = Of::Models;
-        assert_eq!(standing(None, of, &["a"]), Standing::Missing);
-        assert_eq!(standing(Some(&[]), of, &["a"]), Standing::Lacks("a"));
-        assert_eq!(standing(Some(&[row()]), of, &["a", "b"]), Standing::Lacks("b"));
-        assert_eq!(standing(Some(&[row()]), of, &["a"]), Standing::Current);
+        let standing = |rows, subjects| standing(rows, Of::Models, subjects, &tree());
+        let rows = [row()];
+        assert_eq!(standing(None, &["a"]), Standing::Missing);
+        assert_eq!(standing(Some(&[]), &["a"]), Standing::Lacks("a"));
+        assert_eq!(standing(Some(&rows), &["a", "b"]), Standing::Lacks("b"));
+        assert_eq!(standing(Some(&rows), &["a"]), Standing::Current);
     }
 
     /// Figures of other processes, or of another core, would be quoted as if they were of these;
@@ -661,17 +677,35 @@ mod tests {
             node: node.to_owned(),
             ..Measured::default()
         };
-        let of = |rows: &[Measured], of| standing(Some(rows), of, &[]);
+        let tree = tree();
+        let of = |rows: &[Measured], of| standing(Some(rows), of, &[], &tree);
         assert_eq!(of(&[row(source::CORE, "0")], Of::Node), Standing::Stale);
-        assert_eq!(of(&[row("0", source::NODE)], Of::Node), Standing::Stale);
-        let both = [row("0", "0"), row(source::CORE, source::NODE)];
+        assert_eq!(of(&[row("0", &tree.node)], Of::Node), Standing::Stale);
+        let both = [row("0", "0"), row(source::CORE, &tree.node)];
         assert_eq!(of(&both, Of::Node), Standing::Current);
         let mounted =
-            |mount: &str| Measured { mount: mount.to_owned(), ..row(source::CORE, source::NODE) };
+            |mount: &str| Measured { mount: mount.to_owned(), ..row(source::CORE, &tree.node) };
         assert_eq!(of(&[mounted("0")], Of::Mount), Standing::Stale);
-        assert_eq!(of(&[mounted(source::MOUNT)], Of::Mount), Standing::Current);
+        assert_eq!(of(&[mounted(&tree.mount)], Of::Mount), Standing::Current);
         assert_eq!(of(&[row("0", ""), row(source::CORE, "")], Of::Core), Standing::Stale);
         assert_eq!(of(&[row(source::CORE, "")], Of::Core), Standing::Current);
+    }
+
+    /// A decoder that has changed would rest on what its former self was given, or on another one.
+    #[test]
+    fn figures_of_decoders_are_of_their_own_files() {
+        let tree = tree();
+        let row = |name: &str, file: &str| Measured {
+            name: name.to_owned(),
+            core: source::CORE.to_owned(),
+            files: vec![file.to_owned()],
+            sources: tree.hash(&["node/src/wire.rs".to_owned()]),
+            ..Measured::default()
+        };
+        let (own, other) = (|name| row(name, "node/src/wire.rs"), |name| row(name, "README.md"));
+        let of = |rows: &[Measured]| standing(Some(rows), Of::Files, &[], &tree);
+        assert_eq!(of(&[other("a"), own("a"), own("b")]), Standing::Current);
+        assert_eq!(of(&[other("a"), own("b")]), Standing::Stale);
     }
 
     /// A stale or missing ledger of which the document doesn't say so would be taken for evidence.

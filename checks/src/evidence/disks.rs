@@ -9,6 +9,7 @@ use serde::Deserialize;
 
 use super::processes::by_sources;
 use super::{FAULTS, FUZZ, SIMULATION};
+use crate::source::{CORE, Tree};
 
 /// A row of `evidence/simulation.jsonl`, as far as it is shown.
 #[derive(Deserialize)]
@@ -42,10 +43,14 @@ struct Faults {
 #[derive(Deserialize)]
 struct Fuzz {
     core: String,
-    node: String,
+    files: Vec<String>,
+    sources: String,
     decoder: String,
     executions: u64,
-    seconds: u64,
+    /// Of a processor.
+    seconds: f64,
+    /// Edges between basic blocks that were taken.
+    edges: u64,
 }
 
 /// Shows for how long clusters were simulated, and what was done to them.
@@ -125,22 +130,25 @@ pub(super) fn render_fuzz(text: &mut String, folder: &Path) -> Result<(), String
         text,
         "Made by {}: each decoder is given what libFuzzer thinks of, guided by coverage. One that \
          panics, or says something else when it is encoded again, ends the run, which adds no \
-         row.\n",
+         row. Only rows count that are of core `{CORE}`, and of the other files that \
+         the decoder is compiled from as they are now. Edges are those between basic blocks that \
+         were taken; the rate is of one core.\n\n\
+         | decoder | files | executions | a second | edges |\n|---|---|---|---|---|",
         FUZZ.remedy()
     );
-    for ((core, node), rows) in by_sources(&rows, |row| (&row.core, &row.node)) {
-        let mut decoders: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
-        for row in rows {
-            let sum = decoders.entry(&row.decoder).or_default();
-            *sum = (sum.0 + row.executions, sum.1 + row.seconds);
-        }
-        let _ = writeln!(text, "Sources: core `{core}`, node `{node}`.\n");
-        let _ = writeln!(text, "| decoder | executions | a second |\n|---|---|---|");
-        for (decoder, (executions, seconds)) in decoders {
-            let rate = executions / seconds.max(1);
-            let _ = writeln!(text, "| {decoder} | {executions} | {rate} |");
-        }
-        let _ = writeln!(text);
+    let tree = Tree::around(folder);
+    let is_current = |row: &&Fuzz| row.core == CORE && row.sources == tree.hash(&row.files);
+    for decoder in rows.iter().map(|row| &row.decoder).collect::<BTreeSet<_>>() {
+        let own: Vec<&Fuzz> =
+            rows.iter().filter(|row| row.decoder == *decoder).filter(is_current).collect();
+        let Some(last) = own.last() else {
+            let _ = writeln!(text, "| {decoder} | STALE | 0 | - | - |");
+            continue;
+        };
+        let executions: u64 = own.iter().map(|row| row.executions).sum();
+        let rate = executions as f64 / own.iter().map(|row| row.seconds).sum::<f64>();
+        let (sources, edges) = (&last.sources, own.iter().fold(0, |most, row| row.edges.max(most)));
+        let _ = writeln!(text, "| {decoder} | `{sources}` | {executions} | {rate:.0} | {edges} |");
     }
     Ok(())
 }
