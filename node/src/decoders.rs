@@ -16,12 +16,12 @@ use crate::addresses::Seats;
 use crate::cluster::ClusterFile;
 use crate::config::file::{NodeFile, ReaderFile, WriterFile};
 use crate::format::{self, FRAME_HEADER_BYTES, FrameHeader, Note, SLOT_BYTES};
-use crate::payload::{Deltas, Parcel};
+use crate::payload::{Deltas, PAGE_BYTES_MAX, Parcel};
 use crate::permission::Identity;
 use crate::store::{self, MemoryTables};
 use crate::wire::client::{ClientReply, ClientRequest};
 use crate::wire::{self, Decoded, Envelope, Hello, HelloRefusal, Welcome};
-use crate::{node, tls};
+use crate::{delta, node, tls};
 
 mod machines;
 
@@ -35,11 +35,12 @@ pub struct Decoder {
 }
 
 /// All of them.
-pub const ALL: [Decoder; 26] = [
+pub const ALL: [Decoder; 27] = [
     Decoder { name: "certificate", take: certificate },
     Decoder { name: "client-reply", take: value::<ClientReply> },
     Decoder { name: "client-request", take: value::<ClientRequest> },
     Decoder { name: "cluster-file", take: cluster_file },
+    Decoder { name: "delta", take: page_delta },
     Decoder { name: "envelope", take: envelope },
     Decoder { name: "founded", take: node::accepts_founded },
     Decoder { name: "frame", take: frame },
@@ -119,6 +120,15 @@ fn frame(bytes: &[u8]) -> bool {
 fn envelope(bytes: &[u8]) -> bool {
     let Some((payload_bytes, rest)) = bytes.split_first() else { return false };
     take_frame(&framed(rest, usize::from(*payload_bytes)))
+}
+
+/// The image of a page behind its length, and a delta to it.
+fn page_delta(bytes: &[u8]) -> bool {
+    let Some((length, rest)) = bytes.split_first() else { return false };
+    let Some((old, delta)) = rest.split_at_checked(usize::from(*length)) else { return false };
+    let Some(new) = delta::apply(old.to_vec(), delta) else { return false };
+    assert!(new.len() <= PAGE_BYTES_MAX && delta::base(delta).is_some());
+    true
 }
 
 fn certificate(bytes: &[u8]) -> bool {

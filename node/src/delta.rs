@@ -51,26 +51,57 @@ pub type Place = (PgId, PageId, Lsn);
 /// that saves less than half.
 #[must_use]
 pub fn encode(place: Place, base: Lsn, old: &[u8], new: &[u8]) -> Option<Vec<u8>> {
-    let most = (new.len() / 2).checked_sub(HEADER_BYTES)?;
-    let runs = runs(old, new, most);
-    let is_short = runs.as_ref().is_some_and(|runs| runs.len() <= RUNS_BYTES_MIN);
-    let moved = (new.len() >= LZ4_BYTES_MIN && !is_short)
-        .then(|| lz4_flex::block::compress_with_dict(new, old))
-        .filter(|moved| moved.len() < runs.as_ref().map_or(most, Vec::len));
-    let (kind, body) = moved.map(|moved| (LZ4, moved)).or(runs.map(|runs| (RUNS, runs)))?;
-    let mut rest = Vec::with_capacity(HEADER_BYTES.saturating_add(body.len()));
-    rest.extend_from_slice(&base.get().to_le_bytes());
-    rest.extend_from_slice(&u16::try_from(new.len()).ok()?.to_le_bytes());
-    rest.push(kind);
-    rest.extend_from_slice(&body);
-    let mut delta = checksum(place, &rest).to_le_bytes().to_vec();
-    delta.append(&mut rest);
-    Some(delta)
+    let mut delta = Vec::new();
+    Encoder::default().encode(place, (base, old), new, &mut delta).map(|()| delta)
 }
 
-/// Returns the runs that make `new` of `old`, `None` when they have more than `most` bytes.
-fn runs(old: &[u8], new: &[u8], most: usize) -> Option<Vec<u8>> {
-    let mut runs = Vec::new();
+/// Makes deltas in memory that it uses again.
+#[derive(Debug, Default)]
+pub(crate) struct Encoder {
+    runs: Vec<u8>,
+    block: Vec<u8>,
+}
+
+impl Encoder {
+    /// [`encode`] in place of what `delta` holds.
+    pub(crate) fn encode(
+        &mut self,
+        place: Place,
+        (base, old): (Lsn, &[u8]),
+        new: &[u8],
+        delta: &mut Vec<u8>,
+    ) -> Option<()> {
+        let most = (new.len() / 2).checked_sub(HEADER_BYTES)?;
+        let runs = find_runs(old, new, most, &mut self.runs).map(|()| self.runs.as_slice());
+        let is_short = runs.is_some_and(|runs| runs.len() <= RUNS_BYTES_MIN);
+        let moved = (new.len() >= LZ4_BYTES_MIN && !is_short)
+            .then(|| compress(old, new, &mut self.block))
+            .flatten()
+            .filter(|moved| moved.len() < runs.map_or(most, <[u8]>::len));
+        let (kind, body) = moved.map(|moved| (LZ4, moved)).or(runs.map(|runs| (RUNS, runs)))?;
+        delta.clear();
+        delta.reserve(HEADER_BYTES.saturating_add(body.len()));
+        delta.extend_from_slice(&[0; 4]);
+        delta.extend_from_slice(&base.get().to_le_bytes());
+        delta.extend_from_slice(&u16::try_from(new.len()).ok()?.to_le_bytes());
+        delta.push(kind);
+        delta.extend_from_slice(body);
+        let (sum, rest) = delta.split_first_chunk_mut::<4>()?;
+        *sum = checksum(place, rest).to_le_bytes();
+        Some(())
+    }
+}
+
+/// Returns the LZ4 block that makes `new` of `old`, which is put into `room`.
+fn compress<'a>(old: &[u8], new: &[u8], room: &'a mut Vec<u8>) -> Option<&'a [u8]> {
+    room.resize(lz4_flex::block::get_maximum_output_size(new.len()), 0);
+    let length = lz4_flex::block::compress_into_with_dict(new, room, old).ok()?;
+    room.get(..length)
+}
+
+/// Makes `runs` those that make `new` of `old`; `None` when they have more than `most` bytes.
+fn find_runs(old: &[u8], new: &[u8], most: usize, runs: &mut Vec<u8>) -> Option<()> {
+    runs.clear();
     let (mut done, mut at) = (0, 0);
     while at < new.len() {
         if is_same(old, new, at) {
@@ -94,7 +125,7 @@ fn runs(old: &[u8], new: &[u8], most: usize) -> Option<Vec<u8>> {
         }
         (done, at) = (behind, end);
     }
-    Some(runs)
+    Some(())
 }
 
 /// Returns whether the word at `at` is the same in both; behind its end an image has zeros.

@@ -137,6 +137,15 @@ pub enum VolumeError {
     /// The client has been closed.
     #[error("the volume has been closed by this process")]
     Closed,
+    /// No whole copy of a page is left.
+    #[error(
+        "every copy of {page} is damaged: all segments of its group are there, and none can read \
+         it. Other pages are served. Write the page anew, or go back to before it was written"
+    )]
+    Damaged {
+        /// The page.
+        page: PageId,
+    },
     /// A mini-transaction without changes.
     #[error("a write needs at least one page")]
     Empty,

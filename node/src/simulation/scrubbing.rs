@@ -3,11 +3,12 @@
 
 use std::time::Duration;
 
+use quorate_core::id::PageId;
 use quorate_core::lsn::Lsn;
 
 use super::steady::{NODES, Steady};
 use crate::answer::Outcome;
-use crate::volume::Consistency;
+use crate::volume::{Consistency, VolumeError};
 
 const BOUND: Duration = Duration::from_secs(60);
 
@@ -74,6 +75,18 @@ fn a_read_waits_for_the_last_copy() {
     steady.run_until(BOUND, |steady| {
         steady.nodes.values().all(|it| it.1.find_damage(Lsn::ZERO).is_none())
     });
+}
+
+/// With all segments there and no whole copy, there is nothing to wait for: the read never ended.
+#[test]
+fn a_read_of_a_page_without_any_copy_fails() {
+    let mut steady = written(5);
+    (0..NODES).for_each(|node| decay(&steady, node, 3));
+    let lost = steady.read(3, Consistency::Strict);
+    steady.run_for(Duration::from_secs(6));
+    assert_eq!(lost.take(), Outcome::Given(Err(VolumeError::Damaged { page: PageId::new(3) })));
+    let other = steady.read(4, Consistency::Strict);
+    assert_eq!(steady.wait(&other).bytes, b"page");
 }
 
 /// Each recovery that hears of the record would adopt it, and wait for ever.

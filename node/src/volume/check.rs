@@ -1,13 +1,11 @@
 //! What a volume client checks before it does something.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_core::geometry::VolumeGeometry;
-use quorate_core::lsn::Lsn;
 
 use super::flow::Peer;
-use super::images::Bytes;
+use super::images::Flying;
 use super::{PageImage, VolumeConfig, VolumeError};
 use crate::payload::{PAGE_BYTES_MAX, Parcel};
 use crate::wire::{self, Envelope};
@@ -60,13 +58,13 @@ pub(super) fn is_history_full<S>(peers: &[Peer<S>], geometry: &VolumeGeometry) -
 /// record is complete, and gossip brings it then.
 pub(super) fn encode(
     envelope: &Envelope,
-    payloads: &BTreeMap<Lsn, Bytes>,
+    payloads: &Flying,
     can_build: bool,
 ) -> Option<Arc<Vec<u8>>> {
     let parcels: Vec<Parcel<'_>> = envelope
         .records()
         .iter()
-        .map(|record| payloads.get(&record.lsn).map(|bytes| bytes.parcel(can_build)))
+        .map(|record| payloads.get(record.lsn).map(|bytes| bytes.parcel(can_build)))
         .collect::<Option<_>>()?;
     wire::encode_parcels(envelope, &parcels).ok().map(Arc::new)
 }

@@ -1,6 +1,6 @@
 //! The loop of a volume client: commands and events in, the writer's effects out.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use super::bounds::Bounds;
 use super::callers::{Admits, Callers};
 use super::flow::Peer;
 use super::gathered::Gathered;
-use super::images::{Bytes, Images};
+use super::images::{Flying, Images};
 use super::points::Points;
 use super::reads::Reads;
 use super::recovery::Recovery;
@@ -98,10 +98,8 @@ pub struct VolumeDriver<E: Environment, R: Rules = Sound> {
     phase: Phase,
     writer: Option<Writer<R>>,
     effects: Vec<WriterEffect>,
-    /// The bytes of every record above the VCL: a segment may need them again.
-    payloads: BTreeMap<Lsn, Bytes>,
+    payloads: Flying,
     images: Images,
-    flying_bytes: usize,
     gathered: Gathered,
     /// The LSNs at or under this one are used up.
     used: Lsn,
@@ -215,9 +213,8 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
             peers: Vec::new(),
             writer: None,
             effects: Vec::new(),
-            payloads: BTreeMap::new(),
+            payloads: Flying::default(),
             images,
-            flying_bytes: 0,
             gathered: Gathered::default(),
             used: Lsn::ZERO,
             writes: Backlog::default(),

@@ -2,6 +2,7 @@
 //! images of pages, against which the next ones travel as deltas. It has those of pages that were
 //! written, and of those that were read, as a database changes what it has read.
 
+use std::collections::VecDeque;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use quorate_core::id::PageId;
 use quorate_core::lsn::Lsn;
 use quorate_core::record::Record;
 
-use crate::delta::{self, CHAIN_MAX, Place};
+use crate::delta::{CHAIN_MAX, Encoder, Place};
 use crate::payload::{self, PAGE_BYTES_MAX, Parcel};
 
 /// From this length on, a page that nothing older is known of is made shorter by itself.
@@ -18,6 +19,9 @@ const PACKED_BYTES_MIN: usize = 2048;
 
 /// One in so many pages that were read travels whole when it is written.
 const RENEWED_IN: u32 = 16;
+
+/// So many pieces of memory of each kind are kept to be used again: as many as a turn takes writes.
+const SPARE_MAX: usize = 1024;
 
 /// What no read is above.
 const NEVER: Lsn = Lsn::new(u64::MAX);
@@ -49,6 +53,71 @@ impl Bytes {
     }
 }
 
+/// The bytes of every record above the VDL: a segment may need them again.
+#[derive(Debug, Default)]
+pub(super) struct Flying {
+    /// By rising LSN.
+    records: VecDeque<(Lsn, Bytes)>,
+    bytes: usize,
+}
+
+impl Flying {
+    /// Adds those of a record above all others.
+    pub(super) fn push(&mut self, lsn: Lsn, bytes: Bytes) {
+        assert!(self.records.back().is_none_or(|(last, _)| *last < lsn));
+        self.bytes = self.bytes.saturating_add(bytes.length());
+        self.records.push_back((lsn, bytes));
+    }
+
+    pub(super) fn get(&self, lsn: Lsn) -> Option<&Bytes> {
+        let at = self.records.binary_search_by_key(&lsn, |(lsn, _)| *lsn).ok()?;
+        self.records.get(at).map(|(_, bytes)| bytes)
+    }
+
+    /// Removes those of the first record, if it is at or under `lsn`.
+    pub(super) fn pop_through(&mut self, lsn: Lsn) -> Option<Bytes> {
+        let (_, bytes) = self.records.pop_front_if(|(first, _)| *first <= lsn)?;
+        self.bytes = self.bytes.saturating_sub(bytes.length());
+        Some(bytes)
+    }
+
+    /// Returns the length of all their images.
+    pub(super) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+}
+
+/// Memory that records have left, for the next ones: a record costs no allocation.
+#[derive(Debug, Default)]
+struct Spare {
+    /// What images are shared by; nobody else has these, and they are empty.
+    cells: Vec<Arc<Vec<u8>>>,
+    images: Vec<Vec<u8>>,
+    deltas: Vec<Vec<u8>>,
+}
+
+impl Spare {
+    fn share(&mut self, image: Vec<u8>) -> Arc<Vec<u8>> {
+        let mut cell = self.cells.pop().unwrap_or_default();
+        *Arc::make_mut(&mut cell) = image;
+        cell
+    }
+
+    /// Takes an image, if nobody else has it.
+    fn take(&mut self, mut cell: Arc<Vec<u8>>) {
+        if let Some(image) = Arc::get_mut(&mut cell) {
+            keep_spare(&mut self.images, std::mem::take(image));
+            keep_spare(&mut self.cells, cell);
+        }
+    }
+}
+
+fn keep_spare<T>(spare: &mut Vec<T>, one: T) {
+    if spare.len() < SPARE_MAX {
+        spare.push(one);
+    }
+}
+
 /// The newest image of a page.
 #[derive(Debug)]
 struct Newest {
@@ -67,6 +136,8 @@ pub(super) struct Images {
     /// A page whose newest record has a higher LSN than this one is among them. So what was read at
     /// a point above it is the newest image of a page that isn't.
     known_above: Lsn,
+    encoder: Encoder,
+    spare: Spare,
 }
 
 impl Images {
@@ -75,7 +146,7 @@ impl Images {
         // Memory is taken as pages come.
         let mut newest = LruCache::unbounded();
         newest.resize(NonZeroUsize::new(pages_max).unwrap_or(NonZeroUsize::MIN));
-        Self { newest, known_above: NEVER }
+        Self { newest, known_above: NEVER, encoder: Encoder::default(), spare: Spare::default() }
     }
 
     /// Forgets all of them, as others may have written meanwhile. From now on only this writer
@@ -101,31 +172,54 @@ impl Images {
     }
 
     fn keep(&mut self, page: PageId, newest: Newest) {
-        if let Some((other, dropped)) = self.newest.push(page, newest)
-            && other != page
-        {
+        let Some((other, dropped)) = self.newest.push(page, newest) else { return };
+        if other != page {
             self.known_above = self.known_above.max(dropped.lsn);
+        }
+        self.spare.take(dropped.image);
+    }
+
+    /// Returns a copy of `bytes` that are to be written, in the memory of an image that is gone.
+    pub(super) fn copy(&mut self, bytes: &[u8]) -> Vec<u8> {
+        // What waits is bounded by its length: that has to be about what it takes.
+        let fits = |spare: &Vec<u8>| spare.capacity() / 2 <= bytes.len();
+        let mut copy = self.spare.images.pop().filter(fits).unwrap_or_default();
+        copy.clear();
+        copy.reserve_exact(bytes.len());
+        copy.extend_from_slice(bytes);
+        copy
+    }
+
+    /// Takes back the memory of a record that no segment gets from here any more.
+    pub(super) fn release(&mut self, Bytes { image, delta }: Bytes) {
+        self.spare.take(image);
+        if let Some(delta) = delta {
+            keep_spare(&mut self.spare.deltas, delta);
         }
     }
 
     /// Takes `image`, which the record at `place` writes to its page, and returns it as it is to be
     /// sent.
     pub(super) fn write(&mut self, place: Place, image: Vec<u8>) -> Bytes {
-        let ((_, page, lsn), image) = (place, Arc::new(image));
+        let ((_, page, lsn), image) = (place, self.spare.share(image));
         // Whoever reads the page reads all deltas since the last image.
         let is_short =
             |before: &&Newest| before.deltas < CHAIN_MAX && before.bytes < PAGE_BYTES_MAX;
         let before = self.newest.get(&page).filter(is_short);
         let (mut deltas, mut bytes) = (0, 0);
+        let mut delta = self.spare.deltas.pop().unwrap_or_default();
+        let mut encode = |old, delta: &mut _| self.encoder.encode(place, old, &image, delta);
         let delta = if let Some(before) = before
-            && let Some(delta) = delta::encode(place, before.lsn, &before.image, &image)
+            && encode((before.lsn, &before.image), &mut delta).is_some()
         {
             deltas = before.deltas.saturating_add(1);
             bytes = before.bytes.saturating_add(delta.len());
             Some(delta)
-        } else if image.len() >= PACKED_BYTES_MIN {
-            delta::encode(place, Lsn::ZERO, &[], &image)
+        } else if image.len() >= PACKED_BYTES_MIN && encode((Lsn::ZERO, &[]), &mut delta).is_some()
+        {
+            Some(delta)
         } else {
+            keep_spare(&mut self.spare.deltas, delta);
             None
         };
         self.keep(page, Newest { lsn, image: Arc::clone(&image), deltas, bytes });
@@ -143,6 +237,7 @@ mod tests {
     use quorate_core::id::PgId;
 
     use super::*;
+    use crate::delta;
     use crate::testing::record;
 
     fn old() -> Vec<u8> {

@@ -23,6 +23,10 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// How long a read waits for the VDL to come to its LSN.
 const REACH_MAX: Duration = Duration::from_secs(10);
 
+/// How long segments have to mend a page of which all say that it is damaged: one that is behind,
+/// and so isn't asked, may have a copy.
+const MEND_MAX: Duration = Duration::from_secs(5);
+
 /// The reads of one volume client.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
@@ -46,6 +50,10 @@ struct WaitingRead {
     asked: SegmentSet,
     /// Segments that were asked in vain; a late answer of theirs is as good as any.
     tried: SegmentSet,
+    /// Segments that have said that their copy is damaged.
+    damaged: SegmentSet,
+    /// Since when nobody is left who could have a whole one.
+    hopeless: Option<Moment>,
     state: ReadState,
 }
 
@@ -112,8 +120,10 @@ impl Reads {
         };
         let (group, asked, tried) = (None, SegmentSet::EMPTY, SegmentSet::EMPTY);
         self.latencies.earn();
-        self.waiting
-            .insert(ticket, WaitingRead { page, read_point, reply, group, asked, tried, state });
+        let (damaged, hopeless) = (SegmentSet::EMPTY, None);
+        let read =
+            WaitingRead { page, read_point, reply, group, asked, tried, damaged, hopeless, state };
+        self.waiting.insert(ticket, read);
     }
 
     /// Takes an advance of the VDL.
@@ -263,6 +273,32 @@ impl Reads {
             && read.group == Some(from.0)
         {
             read.give_up_on(from.1, now);
+        }
+    }
+
+    /// Takes the word of a segment that its copy of the page is damaged.
+    pub(super) fn damaged(&mut self, ticket: Ticket, (group, segment): (PgId, Position)) {
+        if let Some(read) = self.waiting.get_mut(&ticket).filter(|it| it.group == Some(group)) {
+            read.damaged.insert(segment);
+        }
+    }
+
+    /// Fails a read whose page has been damaged for a while on all `complete` segments, unless a
+    /// member `is_away`: that one may come back with a copy.
+    pub(super) fn fail_if_lost(
+        &mut self,
+        ticket: Ticket,
+        (complete, is_away): (&[Position], bool),
+        now: Moment,
+        outbox: &mut Outbox,
+    ) {
+        let Some(read) = self.waiting.get_mut(&ticket) else { return };
+        if is_away || complete.is_empty() || !complete.iter().all(|it| read.damaged.contains(*it)) {
+            read.hopeless = None;
+        } else if now.since(*read.hopeless.get_or_insert(now)) >= MEND_MAX
+            && let Some(WaitingRead { page, reply, .. }) = self.waiting.remove(&ticket)
+        {
+            reply.send(Err(VolumeError::Damaged { page }), outbox);
         }
     }
 

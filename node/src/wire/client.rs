@@ -283,12 +283,21 @@ pub enum ClientRefusal {
          it. Read what is there, and ask again"
     )]
     WentElsewhere,
-    /// The writer process has files in the volume. (The last one: the others stay what they were
-    /// on the wire.)
+    /// The writer process has files in the volume. (From here on in the order in which they came:
+    /// the others stay what they were on the wire.)
     #[error(
         "the volume is mounted: its pages are those of files. Change these, or unmount it first"
     )]
     Mounted,
+    /// No whole copy of a page is left.
+    #[error(
+        "every copy of {page} is damaged: all segments of its group are there, and none can read \
+         it. Other pages are served. Write the page anew, or go back to before it was written"
+    )]
+    Damaged {
+        /// The page.
+        page: PageId,
+    },
 }
 
 impl From<VolumeError> for ClientRefusal {
@@ -296,6 +305,7 @@ impl From<VolumeError> for ClientRefusal {
         match error {
             VolumeError::BatchRefused => Self::BatchRefused,
             VolumeError::BeyondVolume { page, pages } => Self::BeyondVolume { page, pages },
+            VolumeError::Damaged { page } => Self::Damaged { page },
             VolumeError::Empty => Self::Empty,
             VolumeError::LogFull => Self::LogFull,
             VolumeError::NoPoint { nearest } => Self::NoPoint { nearest },

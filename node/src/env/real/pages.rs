@@ -231,10 +231,15 @@ const LZ4: u8 = 1;
 fn pack(payload: &[u8]) -> Vec<u8> {
     let mut packed = vec![LZ4];
     packed.extend(u16::try_from(payload.len()).unwrap_or_default().to_le_bytes());
-    packed.extend(lz4_flex::block::compress(payload));
-    if packed.len() > payload.len() {
-        packed = vec![PLAIN];
-        packed.extend_from_slice(payload);
+    let head = packed.len();
+    packed.resize(head + lz4_flex::block::get_maximum_output_size(payload.len()), 0);
+    match lz4_flex::block::compress_into(payload, packed.split_at_mut(head).1) {
+        Ok(length) if head + length <= payload.len() => packed.truncate(head + length),
+        Ok(_) | Err(_) => {
+            packed.clear();
+            packed.push(PLAIN);
+            packed.extend_from_slice(payload);
+        }
     }
     packed
 }

@@ -20,6 +20,7 @@ use quorate_core::rules::Rules;
 use quorate_core::writer::Writer;
 
 use super::super::gathered::Gathered;
+use super::super::images::Flying;
 use super::super::recovery::Recovery;
 use super::super::reply::Reply;
 use super::super::{Opened, VolumeError};
@@ -224,9 +225,8 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         // Half made, a group is made anew by the next writer.
         self.growing = None;
         self.reads.fail(VolumeError::WentElsewhere, &mut self.outbox);
-        self.payloads.clear();
+        self.payloads = Flying::default();
         self.images.clear();
-        self.flying_bytes = 0;
         self.gathered = Gathered::default();
         self.points.forget_above(target);
         self.publish = None;

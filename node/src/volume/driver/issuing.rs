@@ -37,8 +37,8 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
                 self.grow();
                 continue;
             }
-            let has_room = self.flying_bytes == 0
-                || self.flying_bytes.saturating_add(write.bytes()) <= FLYING_BYTES_MAX;
+            let flying = self.payloads.bytes();
+            let has_room = flying == 0 || flying.saturating_add(write.bytes()) <= FLYING_BYTES_MAX;
             // Above the allowance it would be throttled: the VDL has to advance first.
             if !has_room || writer.allowance().is_none_or(|most| most < pages) {
                 return;
@@ -68,8 +68,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
             let group = geometry.group_of(page);
             let payload = payload::describe(group, page, lsn, &bytes)?;
             changes.push(Change { page, payload });
-            self.flying_bytes = self.flying_bytes.saturating_add(bytes.len());
-            self.payloads.insert(lsn, self.images.write((group, page, lsn), bytes));
+            self.payloads.push(lsn, self.images.write((group, page, lsn), bytes));
         }
         // The writer has to have another LSN to go on to.
         lsn.plus(1)?;
@@ -99,6 +98,8 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
             }
             let group = geometry.group_of(page);
             let complete = self.readable(group);
+            let is_away = self.peers.iter().any(|peer| peer.group == group && !peer.link.is_up());
+            self.reads.fail_if_lost(ticket, (&complete, is_away), now, &mut self.outbox);
             for from in self.reads.choose(ticket, group, &complete, now) {
                 self.step(WriterInput::Read { ticket, page, read_point, from });
             }

@@ -8,6 +8,7 @@ use quorate_core::lsn::Lsn;
 use quorate_core::refusal::Refusal;
 use quorate_core::rules::Rules;
 
+use super::super::images::Flying;
 use super::super::{Committed, Opened, VolumeError};
 use super::readers::kept_since;
 use super::{PUBLISH_AFTER, Phase, VolumeDriver};
@@ -69,8 +70,11 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
                     self.reads.answer(ticket, page, answered, from, now, &mut self.outbox);
                 }
             }
-            Report::ReadRefused { ticket, .. } => {
+            Report::ReadRefused { ticket, refusal } => {
                 if let Some(from) = self.from {
+                    if refusal == Refusal::Impaired {
+                        self.reads.damaged(ticket, from);
+                    }
                     self.reads.refused(ticket, from, now);
                 }
             }
@@ -160,11 +164,9 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         self.pulse.reached(vdl.lsn(), now);
         self.reads.reach(vdl, now);
         // A reader that begins to follow gets what is above the VDL, also what is on its quorum.
-        while let Some(first) = self.payloads.first_entry()
-            && *first.key() <= vdl.lsn()
-        {
-            let length = first.remove().length();
-            self.flying_bytes = self.flying_bytes.saturating_sub(length);
+        while let Some(bytes) = self.payloads.pop_through(vdl.lsn()) {
+            let length = bytes.length();
+            self.images.release(bytes);
             self.totals.pages = self.totals.pages.saturating_add(1);
             self.totals.bytes = self.totals.bytes.saturating_add(length as u64);
         }
@@ -186,7 +188,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         self.refuse_writes(error);
         self.end_going(Err(error));
         self.reads.fail(error, &mut self.outbox);
-        self.payloads.clear();
+        self.payloads = Flying::default();
         self.images.clear();
         self.peers.clear();
         self.writer = None;

@@ -22,7 +22,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
             let batch_max = limits.map_or(0, |limits| limits.batch_records_max);
             let batch_max = usize::try_from(batch_max).unwrap_or(usize::MAX);
             let bytes =
-                |record: &Record| self.payloads.get(&record.lsn).map_or(0, Bytes::travelling);
+                |record: &Record| self.payloads.get(record.lsn).map_or(0, Bytes::travelling);
             let bytes = append.records.iter().map(bytes).sum();
             self.gathered.add(group, to, (append, bytes), batch_max)
         } else {

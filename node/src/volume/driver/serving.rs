@@ -132,7 +132,10 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
             }
             Question::Write { pages } => {
                 let pages = cut(&pages, bytes)
-                    .map(|(sum, bytes)| PageImage { page: sum.page, bytes: bytes.to_vec() })
+                    .map(|(sum, bytes)| PageImage {
+                        page: sum.page,
+                        bytes: self.images.copy(bytes),
+                    })
                     .collect();
                 self.take_write(pages, Reply::Caller { token, ticket });
             }
@@ -200,7 +203,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
             reads_under_way: self.reads.len() as u64,
             reads_hedged: self.reads.latencies().hedges(),
             reads_probed: self.reads.latencies().probes(),
-            bytes_under_way: self.flying_bytes as u64,
+            bytes_under_way: self.payloads.bytes() as u64,
             totals: self.totals,
         })
     }
