@@ -51,6 +51,7 @@ mod read;
 mod reader;
 mod remote;
 mod repair;
+mod replay;
 mod resume;
 mod scrub;
 mod serve;
@@ -105,6 +106,7 @@ enum Command {
     Read(read::Read),
     Reader(reader::ReaderArguments),
     Repair(repair::Repair),
+    Replay(replay::Replay),
     Scrub(scrub::Scrub),
     Simulate(simulate::SimulateArguments),
     Status(status::StatusArguments),
@@ -139,6 +141,10 @@ fn main() -> ExitCode {
         None
     };
     log::begin(log);
+    if let Err(error) = replay::record_if_asked() {
+        failure::tell(&*error, is_json);
+        return ExitCode::FAILURE;
+    }
     let outcome = match command {
         Command::Backtrack(backtrack) => backtrack.execute(),
         Command::Bench(bench) => bench.execute(),
@@ -166,6 +172,11 @@ fn main() -> ExitCode {
         Command::Read(read) => read.execute(),
         Command::Reader(reader) => reader.execute(),
         Command::Repair(repair) => repair.execute(),
+        Command::Replay(replay) => match replay.execute() {
+            Ok(true) => Ok(()),
+            Ok(false) => return ExitCode::FAILURE,
+            Err(error) => Err(error),
+        },
         Command::Scrub(scrub) => scrub.execute(),
         Command::Simulate(arguments) => match arguments.execute() {
             Ok(true) => Ok(()),

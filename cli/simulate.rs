@@ -1,9 +1,10 @@
 //! `quorate simulate`: whole clusters in simulated worlds, one for each seed.
 
 use std::collections::BTreeMap;
-use std::io::{self, IsTerminal, Write};
+use std::fs::File;
+use std::io::{self, BufWriter, IsTerminal, Write};
 use std::panic;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, Receiver};
@@ -13,6 +14,7 @@ use std::time::Duration;
 use clap::Args;
 use quorate_checks::source::CORE;
 use quorate_node::clock::{Clock, Moment};
+use quorate_node::recording::Recording;
 use quorate_node::simulation::{self, Failure, Mutant, Options, Report, SECONDS_MAX};
 use quorate_node::source::NODE;
 use serde::{Deserialize, Serialize};
@@ -55,6 +57,9 @@ pub(crate) struct SimulateArguments {
     /// Leave out all faults but those with these numbers, as --shrink prints them; they begin at 1
     #[arg(long, value_name = "N,..", value_delimiter = ',', conflicts_with = "resume")]
     only: Option<Vec<u64>>,
+    /// Write a recording of the last run here, for `quorate replay`: of the one that fails, if any
+    #[arg(long, value_name = "FILE", conflicts_with = "resume")]
+    record: Option<PathBuf>,
     /// A ledger to add to; what is shown is then its sum over these sources, in place of each run
     #[arg(long, value_name = "LEDGER", conflicts_with = "mutant")]
     resume: Option<PathBuf>,
@@ -138,11 +143,18 @@ impl SimulateArguments {
             return self.resume();
         }
         let mut out = io::stdout().lock();
-        for mut ran in self.start(self.seed.unwrap_or(1), self.seeds) {
+        for (ended, mut ran) in (1..).zip(self.start(self.seed.unwrap_or(1), self.seeds)) {
             if self.shrink {
                 let shrink =
                     |it: Box<Failure>| simulation::shrink(&self.options(it.report.seed), it);
                 ran.outcome = ran.outcome.map_err(shrink);
+            }
+            if let Some(path) = &self.record
+                && (ran.outcome.is_err() || ended == self.seeds)
+            {
+                let recorded = self.record(&ran.outcome, path);
+                recorded
+                    .map_err(|error| format!("cannot record to {}: {error}", path.display()))?;
             }
             if self.json {
                 let line = match &ran.outcome {
@@ -198,6 +210,19 @@ impl SimulateArguments {
         }
         self.report(&Runs::sum(ledger.found()))?;
         Ok(true)
+    }
+
+    /// Makes the run that came to `outcome` once more, and writes its recording.
+    fn record(&self, outcome: &Result<Report, Box<Failure>>, path: &Path) -> Outcome {
+        let (seed, faults) = match outcome {
+            Ok(report) => (report.seed, self.only.as_deref()),
+            Err(failure) if self.shrink => (failure.report.seed, Some(failure.faults.as_slice())),
+            Err(failure) => (failure.report.seed, self.only.as_deref()),
+        };
+        let mut lines = Vec::new();
+        // It ends as it did before.
+        let _ = simulation::record(&self.options(seed), faults, &mut lines);
+        Ok(Recording::new(lines)?.write(BufWriter::new(File::create(path)?))?)
     }
 
     const fn options(&self, seed: u64) -> Options {

@@ -75,6 +75,8 @@ pub struct Scene {
     pub beats: Vec<Beat>,
     /// The state after it.
     pub table: Table,
+    /// What segments were given that may change them, with what came of it.
+    pub inputs: Vec<(Party, SegmentInput, Vec<SegmentEffect>)>,
 }
 
 /// Returns the state after `action` and the story of it, or `None` when the step is not possible
@@ -91,10 +93,11 @@ pub fn scene<R: Rules>(world: &World<R>, before: &State, action: Action) -> Opti
         after: &after,
         writers: world.writers(before).cloned().collect(),
         beats: Vec::new(),
+        inputs: Vec::new(),
     };
     narrator.tell(action);
-    let beats = narrator.beats;
-    Some((after, Scene { beats, table: Table::of(world, &after) }))
+    let Narrator { beats, inputs, .. } = narrator;
+    Some((after, Scene { beats, table: Table::of(world, &after), inputs }))
 }
 
 /// Returns what `action` is about, in a few words, before it is taken.
@@ -203,6 +206,7 @@ struct Narrator<'a, R: Rules> {
     /// As they are at this moment of the step.
     writers: Vec<Writer<R>>,
     beats: Vec<Beat>,
+    inputs: Vec<(Party, SegmentInput, Vec<SegmentEffect>)>,
 }
 
 impl<R: Rules> Narrator<'_, R> {
@@ -368,7 +372,8 @@ impl<R: Rules> Narrator<'_, R> {
         let image = segment.durable().clone();
         let is_sync = matches!(input, SegmentInput::Durable(_));
         let mut effects = Vec::new();
-        segment.step(input, &mut effects);
+        segment.step(input.clone(), &mut effects);
+        self.inputs.push((at, input, effects.clone()));
         let label = self.names.change(&image, segment.durable());
         if !label.is_empty() {
             self.beats.push(Beat::Durable { at, label });

@@ -19,6 +19,10 @@ use crate::story::{Scene, attribute, headline, scene};
 use crate::table::Table;
 use crate::verdict::explain;
 
+mod happenings;
+
+pub use happenings::{Happening, happenings};
+
 /// The format that this program writes and reads.
 pub const FORMAT: u32 = 1;
 
@@ -100,6 +104,11 @@ pub enum TraceError {
         /// What happened.
         found: &'static str,
     },
+    /// It isn't a story of segments that start and take inputs.
+    #[error(
+        "The trace {0}, of which a recording can't tell: replay it with `quorate check replay`."
+    )]
+    Unrecordable(&'static str),
     /// The bug it names doesn't exist.
     #[error("There is no seeded bug called {0}.")]
     UnknownBug(String),

@@ -19,6 +19,7 @@ use crate::env::{Environment, Event, Token};
 use crate::gossip::Gossip;
 use crate::host::{HostError, Outgoing, SegmentHost};
 use crate::link::Link;
+use crate::recording::Line;
 use crate::usage::{Share, Total};
 use crate::wire::{self, Envelope, HelloRefusal, Status};
 
@@ -304,6 +305,9 @@ impl<E: Environment, R: Rules> Node<E, R> {
     /// Queues what the segment wants to be sent. What can't be delivered is dropped: whoever
     /// misses it asks again.
     fn deliver(&mut self, asking: Option<Token>) {
+        for entry in self.host.take_recorded() {
+            self.env.record(Line { volume: self.config.volume, entry });
+        }
         for outgoing in self.outgoing.drain(..) {
             match outgoing {
                 Outgoing::Answer { frame } => {

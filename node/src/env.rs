@@ -17,6 +17,7 @@ use quorate_core::lsn::Lsn;
 use crate::clock::Moment;
 use crate::format::Note;
 use crate::permission::Speaker;
+use crate::recording::Line;
 use crate::store::{Checkpointed, Snapshot, StoreError, Stored};
 
 pub mod real;
@@ -330,6 +331,12 @@ pub trait Environment {
     fn warn(&self, words: &str) {
         self.say(words);
     }
+
+    /// Returns whether somebody wants a [`crate::recording`].
+    fn is_recording(&self) -> bool;
+
+    /// Adds a line to it, before anybody else hears of what that tells.
+    fn record(&self, line: Line);
 
     /// Returns what wakes this environment's loop.
     fn waker(&self) -> Self::Waker;

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use quorate_core::effect::{SegmentEffect, SegmentInput, SegmentWrite};
 use quorate_core::epoch::VolumeEpoch;
-use quorate_core::id::{Position, WriteId};
+use quorate_core::id::{Position, SegmentId, WriteId};
 use quorate_core::image::SegmentImage;
 use quorate_core::lsn::Lsn;
 use quorate_core::message::{Append, Peer, Pull, ToSegment, ToWriter};
@@ -17,8 +17,10 @@ use crate::addresses::LogTag;
 use crate::delta;
 use crate::disk::{ReadError, SegmentLog};
 use crate::env::{Event, LogFile};
+use crate::format::LogIdentity;
 use crate::memory::Memory;
 use crate::payload::{Deltas, Parcel};
+use crate::recording::{Entry, Name};
 use crate::store::Checkpointed;
 use crate::wire::scrub::ScrubStatus;
 use crate::wire::{self, Envelope, Status, WireError, WriterSigns};
@@ -86,6 +88,8 @@ pub struct SegmentHost<L, R: Rules = Sound> {
     memory: Memory,
     /// Records that somebody has asked for, and why their payloads can't be read.
     missed: Vec<(Record, ReadError)>,
+    /// The segment's name in a recording, and its steps that aren't there yet.
+    recorded: Option<(Name, Vec<Entry>)>,
 }
 
 /// Where memory is short, a checkpoint is made for the places of so many payloads at least.
@@ -110,7 +114,19 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
             is_full: false,
             memory: Memory::default(),
             missed: Vec::new(),
+            recorded: None,
         }
+    }
+
+    /// Keeps the segment's steps from now on, for [`SegmentHost::take_recorded`].
+    pub(crate) fn record(&mut self) {
+        let LogIdentity { group, position, incarnation, .. } = *self.log.identity();
+        self.recorded = Some(((group, SegmentId { position, incarnation }), Vec::new()));
+    }
+
+    /// Returns the steps since this was last asked.
+    pub(crate) fn take_recorded(&mut self) -> Vec<Entry> {
+        self.recorded.as_mut().map(|(_, steps)| std::mem::take(steps)).unwrap_or_default()
     }
 
     /// Gives a message to the segment, with the parcels of its records: `payload`, of which those
@@ -194,7 +210,7 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
         self.is_full = false;
         self.log.settle(through);
         while let Some((_, id)) = self.writes.pop_front_if(|(number, _)| *number <= through) {
-            self.segment.step(SegmentInput::Durable(id), &mut self.effects);
+            self.give(SegmentInput::Durable(id));
         }
         self.log.note(self.segment.durable());
         keep_last_acks(&mut self.effects);
@@ -288,8 +304,17 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
         payloads: &Payloads<'_>,
         outgoing: &mut Vec<Outgoing>,
     ) -> Result<(), HostError> {
-        self.segment.step(input, &mut self.effects);
+        self.give(input);
         self.carry_out(payloads, outgoing)
+    }
+
+    fn give(&mut self, input: SegmentInput) {
+        let Some((name, steps)) = &mut self.recorded else {
+            return self.segment.step(input, &mut self.effects);
+        };
+        let before = self.effects.len();
+        self.segment.step(input.clone(), &mut self.effects);
+        steps.push(Entry::stepped(*name, input, self.effects.split_at(before).1));
     }
 
     fn carry_out(

@@ -45,6 +45,7 @@ pub mod node;
 pub mod payload;
 pub mod permission;
 pub mod reader;
+pub mod recording;
 mod scrub;
 pub mod simulation;
 pub mod source;

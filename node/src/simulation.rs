@@ -13,6 +13,8 @@ use std::time::Duration;
 use quorate_core::rules::{Bug, Seeded, Sound};
 use serde::Serialize;
 
+use crate::recording::Line;
+
 #[cfg(test)]
 mod backtracking;
 #[cfg(test)]
@@ -148,7 +150,7 @@ impl fmt::Display for Failure {
 /// # Errors
 /// [`Failure`] tells which promise was broken.
 pub fn run(options: &Options) -> Result<Report, Box<Failure>> {
-    run_with(options, None)
+    run_with(options, None, None)
 }
 
 /// [`run`] without all faults but those with these numbers.
@@ -156,13 +158,30 @@ pub fn run(options: &Options) -> Result<Report, Box<Failure>> {
 /// # Errors
 /// As there.
 pub fn run_only(options: &Options, faults: &[u64]) -> Result<Report, Box<Failure>> {
-    run_with(options, Some(faults.to_vec()))
+    run_with(options, Some(faults), None)
 }
 
-fn run_with(options: &Options, only: Option<Vec<u64>>) -> Result<Report, Box<Failure>> {
+/// [`run`], or [`run_only`] with these `faults`, which puts its [`crate::recording`] into `lines`.
+///
+/// # Errors
+/// As there.
+pub fn record(
+    options: &Options,
+    faults: Option<&[u64]>,
+    lines: &mut Vec<Line>,
+) -> Result<Report, Box<Failure>> {
+    run_with(options, faults, Some(lines))
+}
+
+fn run_with(
+    options: &Options,
+    only: Option<&[u64]>,
+    lines: Option<&mut Vec<Line>>,
+) -> Result<Report, Box<Failure>> {
+    let only = only.map(<[u64]>::to_vec);
     match options.mutant {
-        Some(Mutant::Core(bug)) => Cluster::new(Seeded(bug), options, only).run(),
-        Some(Mutant::LyingDisk) | None => Cluster::new(Sound, options, only).run(),
+        Some(Mutant::Core(bug)) => Cluster::new(Seeded(bug), options, only).run(lines),
+        Some(Mutant::LyingDisk) | None => Cluster::new(Sound, options, only).run(lines),
     }
 }
 

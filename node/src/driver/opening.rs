@@ -8,6 +8,7 @@ use crate::disk::{Replay, SegmentLog};
 use crate::env::Environment;
 use crate::format::{self, LogIdentity};
 use crate::host::SegmentHost;
+use crate::recording::{Entry, Line};
 
 /// Opens the segment's log, and says so if damage has cost the segment its vote.
 pub(super) fn open<E: Environment, R: Rules>(
@@ -35,7 +36,14 @@ pub(super) fn open<E: Environment, R: Rules>(
         .map_err(|error| NodeError::Log { directory: directory.clone(), error })?;
     let (log, image, replay) = SegmentLog::open_or_replace(file, &identity)
         .map_err(|error| NodeError::Open { directory: directory.clone(), error })?;
-    let host = SegmentHost::new_under(rules, image, log);
+    let mut host = SegmentHost::new_under(rules, image, log);
+    if env.is_recording() {
+        env.record(Line {
+            volume: *volume,
+            entry: Entry::started(rules, *position, host.durable()),
+        });
+        host.record();
+    }
     if let Some(replaced) = &replay.replaced {
         env.warn(&error::replaced(directory, replaced, host.has_vote()));
     } else if !host.has_vote() {

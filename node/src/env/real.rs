@@ -15,6 +15,7 @@ use super::{Environment, Event, LogFileError, Stream, Token, Waker};
 use crate::clock::{Clock, Moment};
 use crate::mailbox::Mailbox;
 use crate::permission::Speaker;
+use crate::recording::{self, Line};
 use crate::tls::Transport;
 use crate::tls::session::Session;
 
@@ -222,6 +223,14 @@ impl Environment for RealEnvironment {
 
     fn warn(&self, words: &str) {
         tracing::warn!("{words}");
+    }
+
+    fn is_recording(&self) -> bool {
+        recording::is_on()
+    }
+
+    fn record(&self, line: Line) {
+        recording::record(&line);
     }
 
     fn waker(&self) -> RealWaker {

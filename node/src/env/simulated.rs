@@ -20,6 +20,7 @@ use super::{Environment, Event, KeepNote, LogFile, LogFileError, Stream, Token, 
 use crate::clock::Moment;
 use crate::format::Note;
 use crate::permission::Speaker;
+use crate::recording::Line;
 use crate::store::{Snapshot, StoreError, Stored};
 
 mod clock;
@@ -143,6 +144,16 @@ impl Environment for SimulatedEnvironment {
 
     /// Nobody listens: a simulated cluster tells its own story.
     fn say(&self, _words: &str) {}
+
+    fn is_recording(&self) -> bool {
+        self.world.borrow().recording.is_some()
+    }
+
+    fn record(&self, line: Line) {
+        if let Some(lines) = &mut self.world.borrow_mut().recording {
+            lines.push(line);
+        }
+    }
 
     fn waker(&self) -> SimulatedWaker {
         SimulatedWaker(Arc::clone(&self.woken))

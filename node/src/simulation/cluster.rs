@@ -23,6 +23,7 @@ use crate::config::{NodeConfig, VolumeId};
 use crate::driver::{Node, NodeError};
 use crate::env::simulated::random::{Random, mix, nanoseconds};
 use crate::env::simulated::{Advance, Crash, ProcessId, SimulatedEnvironment, World, address};
+use crate::recording::Line;
 use crate::tls::Transport;
 use crate::volume::Consistency;
 
@@ -172,8 +173,14 @@ impl<R: Rules> Cluster<R> {
         }
     }
 
-    pub(super) fn run(mut self) -> Result<Report, Box<Failure>> {
-        match self.run_to_end() {
+    /// Runs to the end, and puts a recording into `lines`, if there are any.
+    pub(super) fn run(mut self, lines: Option<&mut Vec<Line>>) -> Result<Report, Box<Failure>> {
+        self.world.with(|state| state.recording = lines.is_some().then(Vec::new));
+        let outcome = self.run_to_end();
+        if let Some(lines) = lines {
+            *lines = self.world.with(|state| state.recording.take()).unwrap_or_default();
+        }
+        match outcome {
             Ok(()) => Ok(self.report()),
             Err(violation) => Err(Box::new(Failure {
                 violation,

@@ -13,6 +13,7 @@ use super::trace::{Fault, Happening, Trace, What};
 use super::{EndState, Parcel, Side};
 use crate::clock::Moment;
 use crate::env::{Event, Token};
+use crate::recording::Line;
 
 mod connections;
 mod disks;
@@ -141,6 +142,8 @@ pub(crate) struct State {
     tokens: usize,
     spinning: Option<ProcessId>,
     pub(crate) trace: Trace,
+    /// What processes have recorded, if they are to.
+    pub(crate) recording: Option<Vec<Line>>,
 }
 
 impl State {
@@ -165,6 +168,7 @@ impl State {
             tokens: 0,
             spinning: None,
             trace: Trace::new(seed),
+            recording: None,
         }
     }
 

@@ -14,6 +14,7 @@ use super::readers::kept_since;
 use super::{PUBLISH_AFTER, Phase, VolumeDriver};
 use crate::clock::Moment;
 use crate::env::Environment;
+use crate::recording::{Entry, Line};
 use crate::wire::client::Totals;
 
 impl<E: Environment, R: Rules> VolumeDriver<E, R> {
@@ -21,7 +22,13 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         let now = self.env.now();
         match report {
             Report::Confirmed { ticket, read_point: _ } => self.reads.confirmed(ticket, now),
-            Report::Durable { vdl } => self.settle(vdl, now),
+            Report::Durable { vdl } => {
+                if let Some(epoch) = self.epoch().filter(|_| self.env.is_recording()) {
+                    let entry = Entry::Committed { epoch, cpl: vdl.lsn() };
+                    self.env.record(Line { volume: self.config.volume, entry });
+                }
+                self.settle(vdl, now);
+            }
             Report::Opened { vdl, through } => {
                 self.used = through;
                 self.images.open(through);

@@ -1,0 +1,99 @@
+//! A trace as the segments live through it, for whoever replays it outside of its model.
+
+use std::collections::BTreeMap;
+
+use quorate_core::effect::{SegmentEffect, SegmentInput};
+use quorate_core::epoch::VolumeEpoch;
+use quorate_core::id::{PgId, Position, SegmentId};
+use quorate_core::image::SegmentImage;
+use quorate_core::lsn::Lsn;
+use quorate_core::rules::{Rules, Seeded, Sound};
+use quorate_core::segment::Segment;
+use quorate_models::step::Action;
+use quorate_models::world::{State, World};
+use stateright::Model;
+
+use super::{Trace, TraceError, locate, position_of};
+use crate::label::Party;
+use crate::story::{headline, scene};
+
+/// Something that a segment goes through, or that clients are told.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Happening {
+    /// The writer of an epoch acknowledges its commits up to an LSN.
+    Committed(VolumeEpoch, Lsn),
+    /// The segment at a position starts, or starts again.
+    Started(Position, Box<SegmentImage>),
+    /// A segment takes an input, with these effects.
+    Stepped((PgId, SegmentId), Box<SegmentInput>, Vec<SegmentEffect>),
+}
+
+/// Returns what happens in a trace, under the rules that it was recorded with.
+///
+/// # Errors
+/// [`TraceError`] when it isn't a run of its model, has a second region, or begins with segments
+/// that know more than their disks.
+pub fn happenings(trace: &Trace) -> Result<Vec<Happening>, TraceError> {
+    let configuration = trace.configuration()?;
+    if configuration.regions.is_some() {
+        return Err(TraceError::Unrecordable("has a second region"));
+    }
+    match trace.bug()? {
+        None => follow(&World::new(configuration, Sound, trace.seed), trace),
+        Some(bug) => follow(&World::new(configuration, Seeded(bug), trace.seed), trace),
+    }
+}
+
+fn follow<R: Rules>(world: &World<R>, trace: &Trace) -> Result<Vec<Happening>, TraceError> {
+    let Some(mut state) = world.init_states().pop() else { unreachable!("models have a start") };
+    let (mut all, mut told) = (Vec::new(), BTreeMap::new());
+    for group in world.configuration().groups() {
+        for position in Position::first(world.configuration().members()) {
+            let Some(segment) = world.segment(&state, group, position) else { continue };
+            if *segment != Segment::recover_under(world.rules(), segment.durable().clone()) {
+                return Err(TraceError::Unrecordable("begins with segments that are under way"));
+            }
+            all.push(Happening::Started(position, Box::new(segment.durable().clone())));
+        }
+    }
+    tell(world, &state, &mut told, &mut all);
+    for (number, step) in (1..).zip(&trace.steps) {
+        let impossible =
+            || TraceError::Impossible { number, action: headline(world, &state, step.action) };
+        let action = locate(world, &state, step).ok_or_else(impossible)?;
+        let (after, scene) = scene(world, &state, action).ok_or_else(impossible)?;
+        state = after;
+        for (party, input, effects) in scene.inputs {
+            let Party::Segment { group, position } = party else { continue };
+            let Some(segment) = world.segment(&state, group, position) else { continue };
+            let id = SegmentId { position, incarnation: segment.durable().incarnation() };
+            all.push(Happening::Stepped((group, id), Box::new(input), effects));
+        }
+        if let Action::Crash { group, position, .. }
+        | Action::Damage { group, position, .. }
+        | Action::Lose { group, position } = action
+            && let Some(position) = position_of(position)
+            && let Some(segment) = world.segment(&state, PgId::new(group.into()), position)
+        {
+            all.push(Happening::Started(position, Box::new(segment.durable().clone())));
+        }
+        tell(world, &state, &mut told, &mut all);
+    }
+    Ok(all)
+}
+
+/// Adds what writers have acknowledged of their own since they `told` anything.
+fn tell<R: Rules>(
+    world: &World<R>,
+    state: &State,
+    told: &mut BTreeMap<VolumeEpoch, Lsn>,
+    all: &mut Vec<Happening>,
+) {
+    for writer in world.writers(state) {
+        let Some((vdl, history)) = writer.vdl().zip(writer.history()) else { continue };
+        let (epoch, cpl) = (writer.epoch(), vdl.lsn());
+        if cpl > history.through() && told.insert(epoch, cpl) != Some(cpl) {
+            all.push(Happening::Committed(epoch, cpl));
+        }
+    }
+}
