@@ -3,44 +3,48 @@
 use std::fmt;
 use std::time::{Duration, Instant};
 
-/// A time since some fixed start, which never goes back.
+/// A time since some fixed start, which never goes back. In nanoseconds, of which five centuries
+/// fit: every turn of a loop adds and compares dozens, and a [`Duration`] has two parts to carry.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
-pub struct Moment(Duration);
+pub struct Moment(u64);
+
+/// Returns the nanoseconds of `span`, as many as fit.
+const fn count(span: Duration) -> u64 {
+    span.as_secs().saturating_mul(1_000_000_000).saturating_add(span.subsec_nanos() as u64)
+}
 
 impl Moment {
     /// Returns the moment `since` the clock's start.
     #[must_use]
     pub const fn new(since: Duration) -> Self {
-        Self(since)
+        Self(count(since))
     }
 
     /// Returns the moment `later` than this one.
     #[must_use]
     pub const fn after(self, later: Duration) -> Self {
-        Self(self.0.saturating_add(later))
+        Self(self.0.saturating_add(count(later)))
     }
 
     /// Returns the next moment of those that are `every` apart, the first of them `offset` after
     /// the start, itself less than that: whoever asks with the same ones is due at the same time.
     #[must_use]
     pub fn next_of(self, every: Duration, offset: Duration) -> Self {
-        // Five centuries fit, and every turn of a loop divides for every link.
-        let count = |span: Duration| u64::try_from(span.as_nanos()).unwrap_or(u64::MAX);
-        let past = count(self.0).saturating_add(count(every)).saturating_sub(count(offset));
-        let over = Duration::from_nanos(past.checked_rem(count(every)).unwrap_or(0));
-        self.after(every.saturating_sub(over))
+        let past = self.0.saturating_add(count(every)).saturating_sub(count(offset));
+        let over = past.checked_rem(count(every)).unwrap_or(0);
+        Self(self.0.saturating_add(count(every).saturating_sub(over)))
     }
 
     /// Returns the time from `earlier` to this moment, zero if it lies ahead.
     #[must_use]
     pub const fn since(self, earlier: Self) -> Duration {
-        self.0.saturating_sub(earlier.0)
+        Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 }
 
 impl fmt::Display for Moment {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{:.3} s", self.0.as_secs_f64())
+        write!(out, "{:.3} s", Duration::from_nanos(self.0).as_secs_f64())
     }
 }
 

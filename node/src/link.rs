@@ -66,6 +66,8 @@ struct Life {
     /// When it was last asked how it is. It is asked again whatever else it says: a segment that
     /// has much to acknowledge has to hear its writer meanwhile, or it calls the writer gone.
     asked: Moment,
+    /// When it is asked again, once it has answered.
+    next_probe: Moment,
     /// Whether nothing has come since.
     is_silent: bool,
     /// Whether something was dropped because too much was queued.
@@ -73,29 +75,25 @@ struct Life {
 }
 
 impl Life {
-    const fn new(now: Moment) -> Self {
-        Self { received: 0, asked: now, is_silent: false, is_clogged: false }
+    fn new(now: Moment, times: Times) -> Self {
+        let next_probe = times.after(now);
+        Self { received: 0, asked: now, next_probe, is_silent: false, is_clogged: false }
     }
 
     fn is_over(&self, now: Moment) -> bool {
-        self.is_clogged || (self.is_silent && now.since(self.asked) >= ANSWER_MAX)
+        self.is_clogged || (self.is_silent && now >= self.asked.after(ANSWER_MAX))
     }
 
-    /// Returns when the other side is asked again, once it has answered.
-    fn next_probe(&self, times: Times) -> Moment {
-        self.asked.next_of(times.every, times.offset)
+    fn is_probe_due(&self, now: Moment) -> bool {
+        !self.is_silent && now >= self.next_probe
     }
 
-    fn is_probe_due(&self, now: Moment, times: Times) -> bool {
-        !self.is_silent && now >= self.next_probe(times)
-    }
-
-    fn deadline(&self, times: Times) -> Moment {
+    const fn deadline(&self) -> Moment {
         match self.is_silent {
             // It is over at once.
             _ if self.is_clogged => self.asked,
             true => self.asked.after(ANSWER_MAX),
-            false => self.next_probe(times),
+            false => self.next_probe,
         }
     }
 }
@@ -117,6 +115,10 @@ const TURNS: u32 = 64;
 impl Times {
     fn new(every: Duration, group: PgId) -> Self {
         Self { every, offset: every / TURNS * (group.get() % TURNS) }
+    }
+
+    fn after(self, asked: Moment) -> Moment {
+        asked.next_of(self.every, self.offset)
     }
 }
 
@@ -145,6 +147,9 @@ impl<S: crate::env::Stream> Link<S> {
     /// Asks the other side how it is this often.
     pub(crate) fn probe_every(&mut self, every: Duration) {
         self.times = Times::new(every, self.hello.group);
+        if let State::Up { life, .. } = &mut self.state {
+            life.next_probe = self.times.after(life.asked);
+        }
     }
 
     /// Dials if it is time to, gives up a connection that takes too long, and asks the other side
@@ -157,7 +162,7 @@ impl<S: crate::env::Stream> Link<S> {
                 self.fail(env, now);
                 return true;
             }
-            State::Up { life, .. } if life.is_probe_due(now, self.times) => self.ask(now),
+            State::Up { life, .. } if life.is_probe_due(now) => self.ask(now),
             State::Down { .. } | State::Greeting { .. } | State::Up { .. } => {}
         }
         false
@@ -169,7 +174,7 @@ impl<S: crate::env::Stream> Link<S> {
             && !life.is_silent
             && let Ok(frame) = wire::encode(&Envelope::StatusRequest, &[])
         {
-            (life.asked, life.is_silent) = (now, true);
+            (life.asked, life.next_probe, life.is_silent) = (now, self.times.after(now), true);
             connection.send(Arc::new(frame));
         }
     }
@@ -251,14 +256,14 @@ impl<S: crate::env::Stream> Link<S> {
         let state = std::mem::replace(&mut self.state, State::Down { retry: now });
         match (state, &frame.envelope) {
             (State::Greeting { token, connection, .. }, Envelope::Welcome(welcome)) => {
-                self.state = State::Up { token, connection, life: Life::new(now) };
+                self.state = State::Up { token, connection, life: Life::new(now, self.times) };
                 self.failures = 0;
                 self.refusal = None;
                 self.status = Some((now, Box::new(welcome.status)));
                 LinkEvent::Up(*welcome)
             }
             (State::Greeting { token, connection, .. }, Envelope::ClientWelcome(welcome)) => {
-                self.state = State::Up { token, connection, life: Life::new(now) };
+                self.state = State::Up { token, connection, life: Life::new(now, self.times) };
                 self.failures = 0;
                 self.refusal = None;
                 LinkEvent::UpToWriter(*welcome)
@@ -345,7 +350,7 @@ impl<S: crate::env::Stream> Link<S> {
         match &self.state {
             State::Down { retry } => Some(*retry),
             State::Greeting { until, .. } => Some(*until),
-            State::Up { life, .. } => Some(life.deadline(self.times)),
+            State::Up { life, .. } => Some(life.deadline()),
         }
     }
 }

@@ -3,7 +3,7 @@
 //! Bytes of one connection keep their order; connections overtake each other. What a partition
 //! holds up comes after it, as a retransmission would, unless the connection is reset then.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -195,6 +195,8 @@ pub(super) struct Sent {
 #[derive(Debug)]
 pub(super) struct Network {
     connections: Vec<Connection>,
+    /// Those of which something is held up: all that there ever were are too many to look at.
+    holding: BTreeSet<usize>,
     pub(super) listeners: BTreeMap<SocketAddr, Listener>,
     /// How many partitions cover a direction, by sender and receiver.
     blocked: Vec<u32>,
@@ -214,6 +216,7 @@ impl Network {
         let links = zones.len().saturating_mul(zones.len());
         Self {
             connections: Vec::new(),
+            holding: BTreeSet::new(),
             listeners: BTreeMap::new(),
             blocked: vec![0; links],
             slow: vec![false; links],
@@ -360,6 +363,7 @@ impl Network {
         let end = self.connections.get_mut(connection)?.end(to);
         if is_blocked || !end.held.is_empty() {
             end.held.push_back(parcel);
+            self.holding.insert(connection);
             return None;
         }
         Some(parcel)
@@ -389,11 +393,15 @@ impl Network {
         trace: &mut Trace,
     ) -> Vec<Sent> {
         let mut sent = Vec::new();
-        for connection in 0..self.connections.len() {
+        for connection in std::mem::take(&mut self.holding) {
             for to in [Side::Caller, Side::Callee] {
                 let Some(pair) = self.connections.get_mut(connection) else { continue };
                 let (source, target) = (pair.end(to.other()).machine, pair.end(to).machine);
-                if pair.end(to).held.is_empty() || self.is_blocked(source, target) {
+                if pair.end(to).held.is_empty() {
+                    continue;
+                }
+                if self.is_blocked(source, target) {
+                    self.holding.insert(connection);
                     continue;
                 }
                 let Some(pair) = self.connections.get_mut(connection) else { continue };

@@ -176,8 +176,7 @@ impl Trace {
     }
 
     pub(crate) fn fire(&mut self, fault: Fault) {
-        let index = Fault::ALL.iter().position(|other| *other == fault);
-        if let Some(count) = index.and_then(|index| self.fired.get_mut(index)) {
+        if let Some(count) = self.fired.get_mut(fault as usize) {
             *count = count.saturating_add(1);
         }
     }

@@ -18,9 +18,9 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         if matches!(self.phase, Phase::Open) {
             return self.heed_overtaking(now);
         }
+        let Phase::StandingBy(_) = &self.phase else { return };
         // Somebody who finds the segments to be another volume's will say so once it opens it.
         let Shape::Known(geometry) = shape(&self.peers, &self.config) else { return };
-        let Phase::StandingBy(_) = &self.phase else { return };
         let known = self.known_memberships(&geometry);
         let Some(membership) = known.first() else { return };
         // Who is to be a member, or was one, says nothing of the writer.
