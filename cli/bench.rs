@@ -10,14 +10,15 @@ use clap::{Args, Subcommand, ValueEnum};
 use quorate_core::rules::Bug;
 use quorate_node::bench::repair::Foreground;
 use quorate_node::bench::{
-    self, Options, backtrack, etcd, floor, memory, plain, reader, repair, report,
+    self, Options, backtrack, etcd, floor, full, memory, plain, reader, repair, report,
 };
+use quorate_node::torture::blips;
 
-use crate::mutant;
 use crate::pgbench::PgBench;
 use crate::pgfailover::Failover;
 use crate::pgfirst::FirstQuery;
 use crate::resume::Resumed;
+use crate::{mutant, priority};
 
 mod parts;
 
@@ -109,6 +110,29 @@ enum Part {
         #[arg(long)]
         json: bool,
     },
+    /// Loss and blips: a writer is cut off or frozen for a moment every few seconds, in a network
+    /// that loses something all the time, and another one stands by.
+    ///
+    /// Ends with exit code 1 if that one takes the volume over.
+    Blips {
+        /// Where to work; must not exist yet, and is removed afterwards
+        #[arg(long, value_name = "DIR", default_value = DIRECTORY)]
+        dir: PathBuf,
+        /// For how long
+        #[arg(long, value_name = "SECONDS", default_value_t = 3600)]
+        seconds: u32,
+        /// So many of a thousand pieces are lost, on every link, and sent again after 200 ms
+        #[arg(long, value_name = "N", default_value_t = 10)]
+        #[arg(value_parser = clap::value_parser!(u32).range(0..=200))]
+        loss: u32,
+        /// The longest blip; a writer is suspected after 600 ms, and idle for 250 of them anyway
+        #[arg(long, value_name = "MS", default_value_t = blips::BLIP_MAX.subsec_millis())]
+        #[arg(value_parser = clap::value_parser!(u32).range(0..=10_000))]
+        blip_ms: u32,
+        /// One object instead of words
+        #[arg(long)]
+        json: bool,
+    },
     Failover(Failover),
     FirstQuery(FirstQuery),
     /// One node of the plain program.
@@ -120,6 +144,21 @@ enum Part {
         listen: SocketAddr,
         #[arg(long)]
         keeps: bool,
+    },
+    /// Full disks: how soon nodes say so and serve reads, and writes go on when there is space.
+    ///
+    /// It mounts a small file system in memory for each node, which takes root.
+    Full {
+        /// Where to work; must not exist yet, and is removed afterwards
+        #[arg(long, value_name = "DIR", default_value = DIRECTORY)]
+        dir: PathBuf,
+        /// How many clusters are filled; each stays full for longer than the one before
+        #[arg(long, value_name = "N", default_value_t = 6)]
+        #[arg(value_parser = clap::value_parser!(u32).range(1..=100))]
+        trials: u32,
+        /// One object a line instead of a table
+        #[arg(long)]
+        json: bool,
     },
     /// Large volumes: what the recovery of one costs, by its number of protection groups.
     ///
@@ -260,7 +299,8 @@ enum Part {
     /// Takeovers under load: from the end of a writer to the first durable write of the next one.
     ///
     /// With 64 writes under way the writer is killed (SIGKILL) or frozen (SIGSTOP), in turns, and
-    /// another process is started at once, or has stood by. Every acknowledged write is read back.
+    /// another process is started at once, or has stood by: then it is cut off, too. Every
+    /// acknowledged write is read back.
     Takeover {
         /// Where to work; must not exist yet, and is removed afterwards
         #[arg(long, value_name = "DIR", default_value = DIRECTORY)]
@@ -297,6 +337,18 @@ impl Bench {
                     backtrack::Options { executable, directory, megabytes, by_megabytes, trials };
                 return within(&dir, || parts::go_back(&options, json));
             }
+            Some(Part::Blips { dir, seconds, loss, blip_ms, json }) => {
+                // It is the network here, which waits for no processor.
+                priority::go_early();
+                let options = blips::Options {
+                    executable: std::env::current_exe()?,
+                    directory: dir.clone(),
+                    span: Duration::from_secs(seconds.into()),
+                    loss,
+                    blip_max: Duration::from_millis(blip_ms.into()),
+                };
+                return within(&dir, || parts::blip(&options, json));
+            }
             Some(Part::Failover(bench)) => {
                 return bench.execute();
             }
@@ -305,6 +357,11 @@ impl Bench {
             }
             Some(Part::FloorNode { dir, listen, keeps }) => {
                 return Ok(floor::serve(&dir, listen, keeps)?);
+            }
+            Some(Part::Full { dir, trials, json }) => {
+                let (executable, directory) = (std::env::current_exe()?, dir.clone());
+                let options = full::Options { executable, directory, trials };
+                return within(&dir, || parts::fill(&options, json));
             }
             Some(Part::Groups { groups, seed, json }) => {
                 return parts::enlarge(&groups, seed, json);
@@ -346,6 +403,8 @@ impl Bench {
                 return within(&dir, || parts::repair(&options, json));
             }
             Some(Part::Slow { dir, in_flight, turns, seconds, json }) => {
+                // It is the writer here, which doesn't wait behind its nodes anywhere else.
+                priority::go_early();
                 let options = Options {
                     executable: std::env::current_exe()?,
                     directory: dir.clone(),

@@ -81,7 +81,7 @@ impl Replay {
         let mut start = Vec::new();
         File::open(&self.file)?.take(64).read_to_end(&mut start)?;
         // The first key of a trace; a recording begins with its volume.
-        if !start.split(|byte| *byte == b'"').nth(1).is_some_and(|key| key == b"format") {
+        if start.split(|byte| *byte == b'"').nth(1).is_none_or(|key| key != b"format") {
             return Ok(Recording::read(BufReader::new(File::open(&self.file)?))?);
         }
         let trace = Trace::read(&self.file)?;

@@ -49,14 +49,22 @@ pub(crate) struct TortureArguments {
     dir: PathBuf,
     /// Let the next writer stand by, and find out by itself that the one before is gone: it must
     /// not take over from one that can write
-    #[arg(long, conflicts_with = "resume")]
+    #[arg(long)]
     standby: bool,
+    /// The kinds of faults, in turns: kill_nodes, kill_writer, kill_writer_and_zone, stop_nodes,
+    /// stop_writer, cut_writer, cut_zone, cut_one_way, delay, reset [default: all]
+    #[arg(long, value_name = "KIND,..", value_delimiter = ',', value_parser = parse_fault)]
+    faults: Vec<Fault>,
     /// Run everything with this seeded bug of `quorate check list`, to show that it is noticed
     #[arg(long, value_name = "BUG", value_parser = mutant::parse, conflicts_with = "resume")]
     mutant: Option<Bug>,
     /// One object instead of words
     #[arg(long)]
     json: bool,
+}
+
+fn parse_fault(name: &str) -> Result<Fault, serde_json::Error> {
+    serde_json::from_value(name.into())
 }
 
 impl TortureArguments {
@@ -74,7 +82,7 @@ impl TortureArguments {
             writes: self.writes,
             in_flight: usize::from(self.in_flight),
             seed,
-            faults: Fault::ALL.to_vec(),
+            faults: if self.faults.is_empty() { Fault::ALL.to_vec() } else { self.faults.clone() },
             has_standby: self.standby,
             mutant: self.mutant,
         };
@@ -97,8 +105,10 @@ impl TortureArguments {
             let error = self.found(&error.to_string());
             Failure::new(format!("{error}\nThe same faults again: `{}`", self.again(seed)), about)
         })?;
-        sittings.add(Sitting { seed, findings })?;
-        self.report(&sum(sittings.found()))
+        sittings.add(Sitting { seed, standby: self.standby, findings })?;
+        // A takeover that has to be found out is another thing than one on demand.
+        let alike = sum(sittings.found().iter().filter(|it| it.standby == self.standby));
+        self.report(&Findings { takeovers_ms: alike.takeovers_ms, ..sum(sittings.found()) })
     }
 
     /// Returns the first line of `error`. The others, which say how all processes were, go to a
@@ -118,9 +128,12 @@ impl TortureArguments {
         let standby = if self.standby { " --standby" } else { "" };
         let mutant =
             self.mutant.map_or_else(String::new, |bug| format!(" --mutant {}", bug.name()));
+        let names = self.faults.iter().flat_map(serde_json::to_string);
+        let faults: String =
+            names.map(|it| format!(" --faults {}", it.trim_matches('"'))).collect();
         format!(
             "quorate torture --cycles {cycles} --writes {writes} --in-flight {in_flight} --seed \
-             {seed}{standby}{mutant}"
+             {seed}{faults}{standby}{mutant}"
         )
     }
 
@@ -166,8 +179,8 @@ impl TortureArguments {
     }
 }
 
-fn sum(sittings: &[Sitting]) -> Findings {
+fn sum<'a>(sittings: impl IntoIterator<Item = &'a Sitting>) -> Findings {
     let mut sum = Findings::default();
-    sittings.iter().for_each(|sitting| sum.add(&sitting.findings));
+    sittings.into_iter().for_each(|sitting| sum.add(&sitting.findings));
     sum
 }

@@ -10,6 +10,7 @@ use std::thread;
 use std::time::Duration;
 
 use quorate_core::id::{PageId, Position};
+use quorate_node::bench::full::Small;
 use quorate_node::clock::{Clock, Moment};
 use quorate_node::cluster::Cluster;
 use quorate_node::env::Stream;
@@ -249,39 +250,12 @@ fn commands_without_a_cluster_say_how_to_start_one() {
     assert!(output.status.success() && said.contains("nothing to end"), "{said}");
 }
 
-/// A file system of a few mebibytes; unmounted with this value.
-struct Small(PathBuf);
-
-impl Small {
-    /// `None` where this user may mount nothing.
-    fn mount(at: &Path, bytes: u64) -> Option<Self> {
-        fs::create_dir_all(at).unwrap();
-        let options = format!("size={bytes}");
-        let mut mount = Command::new("mount");
-        mount.args(["-t", "tmpfs", "-o", &options, "none"]).arg(at).stderr(Stdio::null());
-        let is_mounted = mount.status().is_ok_and(|status| status.success());
-        is_mounted.then(|| Self(at.to_path_buf()))
-    }
-
-    fn resize(&self, bytes: u64) {
-        let options = format!("remount,size={bytes}");
-        let status = Command::new("mount").args(["-o", &options]).arg(&self.0).status().unwrap();
-        assert!(status.success());
-    }
-}
-
-impl Drop for Small {
-    fn drop(&mut self) {
-        let _ = Command::new("umount").arg("-l").arg(&self.0).status();
-    }
-}
-
 /// A node whose disk is full must say so and go on to answer, the volume must go on, and nothing
 /// that was acknowledged may be lost; with more space the node must catch up by itself.
 #[test]
 fn a_full_disk_holds_up_one_node_and_loses_nothing() {
     let directory = directory("full");
-    let Some(disk) = Small::mount(&directory.join("a1"), 6 << 20) else {
+    let Ok(disk) = Small::mount(&directory.join("a1"), 6 << 20) else {
         eprintln!("SKIPPED: this user can mount no file system, so that no disk gets full");
         return;
     };
@@ -304,7 +278,7 @@ fn a_full_disk_holds_up_one_node_and_loses_nothing() {
         pages += 64;
         is_full(&cluster)
     });
-    disk.resize(512 << 20);
+    disk.resize(512 << 20).unwrap();
     wait_until("there is space", || !is_full(&cluster));
     assert!(cluster.take_ended().unwrap().is_empty(), "no node has ended");
     write(&volume, 5000, b"after");
@@ -322,7 +296,7 @@ fn writes_wait_for_space_on_full_disks() {
     let directory = directory("all-full");
     let names = ["a1", "a2", "b1", "b2", "c1", "c2"];
     let disks = names.map(|name| Small::mount(&directory.join(name), 6 << 20));
-    if disks.iter().any(Option::is_none) {
+    if disks.iter().any(Result::is_err) {
         eprintln!("SKIPPED: this user can mount no file system, so that no disk gets full");
         return;
     }
@@ -342,7 +316,7 @@ fn writes_wait_for_space_on_full_disks() {
     wait_until("all disks are full", || statuses().all(|status| status.is_full));
     assert_eq!(read(&volume, 0), b"before");
     for disk in disks.iter().flatten() {
-        disk.resize(512 << 20);
+        disk.resize(512 << 20).unwrap();
     }
     for commit in commits {
         commit.wait(PATIENCE).unwrap();

@@ -150,7 +150,7 @@ const FAULTS: Ledger = Ledger {
 };
 const FUZZ: Ledger = Ledger {
     file: "fuzz.jsonl",
-    command: "fuzz/run 100",
+    command: "fuzz/run 100 --resume",
     of: Of::Files,
     when: When::Release,
     subjects: Vec::new,

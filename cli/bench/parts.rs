@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use quorate_checks::source::CORE;
 use quorate_node::bench::{
-    Options, backtrack, groups, memory, reader, repair, slow, start, takeover,
+    Options, backtrack, full, groups, memory, reader, repair, slow, start, takeover,
 };
 use quorate_node::source::NODE;
-use quorate_node::torture::Fault;
+use quorate_node::torture::{Fault, blips};
 use serde::Serialize;
 
 use crate::resume::Resumed;
@@ -28,6 +28,53 @@ pub(super) fn go_back(options: &backtrack::Options, is_json: bool) -> Result<(),
     writeln!(out, "{:<8} {trials:>7} {back_p50_ms:>9.1} {back_max_ms:>9.1}", "back")?;
     writeln!(out, "{:<8} {trials:>7} {forward_p50_ms:>9.1} {forward_max_ms:>9.1}", "forward")?;
     writeln!(out, "{verified} pages read afterwards, each what it was there")?;
+    Ok(())
+}
+
+pub(super) fn blip(options: &blips::Options, is_json: bool) -> Result<(), Box<dyn Error>> {
+    let shows_progress = io::stderr().is_terminal();
+    let outcome = blips::run(options, |report| {
+        if shows_progress {
+            eprint!("\r{:.0} of {} seconds", report.seconds, options.span.as_secs());
+        }
+        Ok(())
+    });
+    if shows_progress {
+        eprint!("\r\x1b[K");
+    }
+    let report = outcome?;
+    let mut out = io::stdout().lock();
+    if is_json {
+        return Ok(writeln!(out, "{}", serde_json::to_string(&report)?)?);
+    }
+    let blips::Report { seconds, cuts, freezes, verified, last_takeover_ms } = report;
+    writeln!(
+        out,
+        "no takeover in {seconds:.0} s with {} % of loss, in which the writer was cut off {cuts} \
+         times and frozen {freezes} times, for up to {} ms; {verified} writes read back",
+        f64::from(options.loss) / 10.0,
+        options.blip_max.as_millis()
+    )?;
+    writeln!(out, "cut off for good, it was replaced after {last_takeover_ms:.0} ms")?;
+    Ok(())
+}
+
+pub(super) fn fill(options: &full::Options, is_json: bool) -> Result<(), Box<dyn Error>> {
+    let rows = full::run(options)?;
+    let mut out = io::stdout().lock();
+    if is_json {
+        return rows
+            .iter()
+            .try_for_each(|row| Ok(writeln!(out, "{}", serde_json::to_string(row)?)?));
+    }
+    writeln!(out, "ms from the first write without space, and from when there is space again")?;
+    writeln!(out, "{:>9} {:>9} {:>9} {:>9} {:>9}", "said", "read", "full for", "written", "pages")?;
+    for full::Row { said_ms, read_ms, full_ms, resumed_ms, verified } in rows {
+        writeln!(
+            out,
+            "{said_ms:>9.1} {read_ms:>9.1} {full_ms:>9.0} {resumed_ms:>9.1} {verified:>9}"
+        )?;
+    }
     Ok(())
 }
 
@@ -252,9 +299,11 @@ pub(super) fn take_over(
     }
     writeln!(out, "first durable write of the next writer, ms after the signal")?;
     writeln!(out, "{:<18} {:>7} {:>9} {:>9} {:>9}", "", "trials", "p50", "p99", "max")?;
-    for takeover::Row { kind, trials, p50_ms, p99_ms, max_ms } in rows {
-        let kind = if kind == Fault::StopWriter { "frozen (SIGSTOP)" } else { "killed (SIGKILL)" };
-        writeln!(out, "{kind:<18} {trials:>7} {p50_ms:>9.1} {p99_ms:>9.1} {max_ms:>9.1}")?;
+    for takeover::Row { kind, trials, p50_ms, p99_ms, max_ms, suspicion_ms } in rows {
+        let names = [(Fault::StopWriter, "frozen (SIGSTOP)"), (Fault::CutWriter, "cut off")];
+        let kind = names.iter().find(|(of, _)| *of == kind).map_or("killed (SIGKILL)", |it| it.1);
+        let wait = suspicion_ms.map(|ms| format!("   suspected after {ms:.0}")).unwrap_or_default();
+        writeln!(out, "{kind:<18} {trials:>7} {p50_ms:>9.1} {p99_ms:>9.1} {max_ms:>9.1}{wait}")?;
     }
     writeln!(
         out,

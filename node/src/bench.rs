@@ -10,6 +10,7 @@ pub mod backtrack;
 mod copy;
 pub mod etcd;
 pub mod floor;
+pub mod full;
 pub mod groups;
 mod grpc;
 pub mod memory;

@@ -15,6 +15,7 @@ use quorate_core::id::{PageId, Position};
 use quorate_core::rules::Bug;
 use serde::{Deserialize, Serialize};
 
+pub mod blips;
 pub mod book;
 mod fault;
 mod field;
@@ -127,6 +128,14 @@ pub enum TortureError {
     /// The operating system.
     #[error("{0}")]
     System(io::Error),
+    /// A writer has lost the volume that was away for a moment only.
+    #[error("the writer has lost the volume after {seconds:.0} s; its last blip was of {blip:.0?}")]
+    TakenOver {
+        /// Since the start.
+        seconds: f64,
+        /// For how long it was away last.
+        blip: Duration,
+    },
     /// What must never happen.
     #[error("{0}")]
     Violation(#[from] Violation),
@@ -160,6 +169,9 @@ pub struct Findings {
 pub struct Sitting {
     /// What its choices followed from.
     pub seed: u64,
+    /// Whether the next writer stood by, and had to find out by itself.
+    #[serde(default)]
+    pub standby: bool,
     /// What it did and found.
     #[serde(flatten)]
     pub findings: Findings,
@@ -390,7 +402,7 @@ impl<'a> Torture<'a> {
         if self.session.step(&mut self.book)? != Step::Acknowledged {
             return Err(TortureError::WriterGone);
         }
-        let took = self.clock.now().since(start).as_secs_f64() * 1e3;
+        let took = (self.clock.now().since(start).as_secs_f64() * 1e4).ceil() / 10.0;
         findings.takeovers_ms.entry(fault).or_default().push(took);
         if matches!(fault, Fault::KillWriter | Fault::KillWriterAndZone) {
             // What it had said before may still be on its way to the client.

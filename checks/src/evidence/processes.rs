@@ -17,6 +17,10 @@ struct Torture {
     acknowledged: u64,
     verified: u64,
     refused: u64,
+    faults: BTreeMap<String, u64>,
+    #[serde(default)]
+    standby: bool,
+    takeovers_ms: BTreeMap<String, Vec<f64>>,
 }
 
 /// A row of `evidence/reader.jsonl`.
@@ -68,24 +72,43 @@ pub(super) fn render_torture(text: &mut String, folder: &Path) -> Result<(), Str
         text,
         "Made by {}, which adds to what was found before: in each cycle processes are killed, \
          stopped, cut off or overtaken under load. A run that finds an acknowledged write lost, or \
-         one of an overtaken writer acknowledged, fails and adds no row.\n\n\
-         | core | node | cycles | writes acknowledged | read back | of overtaken writers, \
-         refused |\n\
-         |---|---|---|---|---|---|",
+         one of an overtaken writer acknowledged, fails and adds no row. `--faults` chooses among the \
+         kinds. With `--standby` the next writer has to find out by itself, which takes 150 ms \
+         after a kill and 600 ms otherwise; in brackets are the milliseconds from the fault to its \
+         first durable write, in the median and at p99.\n\n\
+         | core | node | cycles | with kill -9 | writes acknowledged | read back | of overtaken \
+         writers, refused | takeovers with `--standby` |\n\
+         |---|---|---|---|---|---|---|---|",
         TORTURE.remedy()
     );
     for ((core, node), rows) in by_sources(&rows, |row| (&row.core, &row.node)) {
         let sum = |of: fn(&Torture) -> u64| rows.iter().map(|row| of(row)).sum::<u64>();
+        let faults = rows.iter().flat_map(|row| &row.faults);
+        let kills: u64 = faults.filter(|(kind, _)| kind.starts_with("kill")).map(|it| it.1).sum();
+        let mut takeovers: BTreeMap<&str, Vec<f64>> = BTreeMap::new();
+        for (kind, times) in rows.iter().filter(|row| row.standby).flat_map(|it| &it.takeovers_ms) {
+            takeovers.entry(kind).or_default().extend(times);
+        }
+        let shown = takeovers.into_iter().map(|(kind, times)| format!("{kind} {}", spread(times)));
         let _ = writeln!(
             text,
-            "| `{core}` | `{node}` | {} | {} | {} | {} |",
+            "| `{core}` | `{node}` | {} | {kills} | {} | {} | {} | {} |",
             sum(|row| row.cycles),
             sum(|row| row.acknowledged),
             sum(|row| row.verified),
-            sum(|row| row.refused)
+            sum(|row| row.refused),
+            shown.collect::<Vec<_>>().join(", ")
         );
     }
     Ok(())
+}
+
+/// Returns how many times there are, and in brackets their median and their p99.
+fn spread(mut times: Vec<f64>) -> String {
+    times.sort_unstable_by(f64::total_cmp);
+    let at = |percent: usize| times.get(times.len() * percent / 100);
+    let shown = at(50).zip(at(99)).map(|(half, most)| format!(" ({half:.0}, {most:.0})"));
+    format!("{}{}", times.len(), shown.unwrap_or_default())
 }
 
 /// Shows how soon a reader sees what is acknowledged, and how often it was stale.
@@ -149,11 +172,7 @@ pub(super) fn render_postgres(text: &mut String, folder: &Path) -> Result<(), St
     for ((node, mount), rows) in by_sources(&rows, |row| (&row.node, &row.mount)) {
         let sum = |of: fn(&Postgres) -> u64| rows.iter().map(|row| of(row)).sum::<u64>();
         let pauses = |of: fn(&Postgres) -> &Vec<u64>| {
-            let mut pauses: Vec<u64> = rows.iter().flat_map(|row| of(row)).copied().collect();
-            pauses.sort_unstable();
-            let at = |percent: usize| pauses.get(pauses.len() * percent / 100);
-            let shown = at(50).zip(at(99)).map(|(half, most)| format!(" ({half}, {most})"));
-            format!("{}{}", pauses.len(), shown.unwrap_or_default())
+            spread(rows.iter().flat_map(|row| of(row)).map(|ms| *ms as f64).collect())
         };
         let _ = writeln!(
             text,

@@ -33,6 +33,10 @@ const IN_FLIGHT: usize = 8;
 /// How long the load goes on before a node is killed.
 const BEFORE: Duration = Duration::from_millis(500);
 
+/// The same where what writes take then is compared: for about as long as a replacement takes, or
+/// its p99 is that of one hiccup.
+const COMPARED: Duration = Duration::from_secs(4);
+
 /// The longest time from the beginning of a replacement to what goes wrong in it.
 const FAULT_MAX_MS: u64 = 700;
 
@@ -291,12 +295,12 @@ impl Bench {
         self.in_doubt = 0;
 
         self.pace = None;
-        let mut before = self.write_before(options.foreground)?;
+        let mut before = self.write_before(options.foreground, BEFORE)?;
         if options.foreground == Foreground::Half {
             // So much was possible; what counts is how long writes take at half of that.
             let gap = BEFORE.checked_div(u32::try_from(before.took.len()).unwrap_or(u32::MAX));
             self.pace = gap.map(|gap| (self.clock.now(), gap.saturating_mul(2)));
-            before = self.write_before(options.foreground)?;
+            before = self.write_before(options.foreground, COMPARED)?;
         }
 
         let old = self.pick()?;
@@ -366,8 +370,12 @@ impl Bench {
     }
 
     /// Writes for a while before anything is lost, and returns how long it took.
-    fn write_before(&mut self, foreground: Foreground) -> Result<Times, RepairError> {
-        let until = self.clock.now().after(BEFORE);
+    fn write_before(
+        &mut self,
+        foreground: Foreground,
+        span: Duration,
+    ) -> Result<Times, RepairError> {
+        let until = self.clock.now().after(span);
         self.times.took.clear();
         while foreground != Foreground::Idle && self.clock.now() < until {
             self.write(Fault::None, None)?;

@@ -56,9 +56,9 @@ pub enum BenchError {
     /// A client of a writer or a reader.
     #[error(transparent)]
     Client(#[from] ClientError),
-    /// The plain program.
-    #[error("the floor: {0}")]
-    Floor(#[from] io::Error),
+    /// The operating system, or the plain program.
+    #[error("{0}")]
+    System(#[from] io::Error),
     /// The reader.
     #[error(transparent)]
     Reader(#[from] ReaderTrouble),

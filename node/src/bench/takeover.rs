@@ -1,7 +1,7 @@
 //! How long a volume is without a writer: takeovers under load, one after the other.
 //!
-//! It is a torture whose only faults are writers that are killed or frozen, so that every
-//! acknowledged write is read back as well.
+//! It is a torture whose only faults are writers that are killed, frozen or cut off, so that
+//! every acknowledged write is read back as well.
 
 use std::io;
 use std::path::PathBuf;
@@ -23,7 +23,8 @@ pub struct Options {
     pub executable: PathBuf,
     /// Where to work; removed afterwards.
     pub directory: PathBuf,
-    /// How many takeovers; half of them after a SIGKILL, half after a SIGSTOP.
+    /// How many takeovers; in turns after a SIGKILL, a SIGSTOP and, if the next writer stands by, a
+    /// cut.
     pub trials: u64,
     /// Whether the next writer stands by, and has to find out by itself.
     pub has_standby: bool,
@@ -45,6 +46,8 @@ pub struct Row {
     pub p99_ms: f64,
     /// None took longer.
     pub max_ms: f64,
+    /// How much of each passes before one that stands by suspects the writer.
+    pub suspicion_ms: Option<f64>,
 }
 
 impl Row {
@@ -59,7 +62,7 @@ impl Row {
             sorted.get(rank.saturating_sub(1)).copied()
         };
         let (p50_ms, p99_ms, max_ms) = (at(50)?, at(99)?, at(100)?);
-        Some(Self { kind, trials: sorted.len(), p50_ms, p99_ms, max_ms })
+        Some(Self { kind, trials: sorted.len(), p50_ms, p99_ms, max_ms, suspicion_ms: None })
     }
 }
 
@@ -71,6 +74,8 @@ pub fn run(
     options: &Options,
     tell: impl FnMut(&Findings) -> io::Result<()>,
 ) -> Result<(Vec<Row>, Findings), TortureError> {
+    let mut faults = vec![Fault::KillWriter, Fault::StopWriter];
+    faults.extend(options.has_standby.then_some(Fault::CutWriter));
     let options = torture::Options {
         executable: options.executable.clone(),
         directory: options.directory.clone(),
@@ -78,12 +83,15 @@ pub fn run(
         writes: WRITES,
         in_flight: IN_FLIGHT,
         seed: options.seed,
-        faults: vec![Fault::KillWriter, Fault::StopWriter],
+        faults,
         has_standby: options.has_standby,
         mutant: None,
     };
     let findings = torture::run(&options, tell)?;
     let rows = findings.takeovers_ms.iter().filter_map(|(kind, times)| Row::of(*kind, times));
+    let suspicion = |row: &Row| row.kind.suspected_after().as_secs_f64() * 1e3;
+    let rows =
+        rows.map(|row| Row { suspicion_ms: options.has_standby.then(|| suspicion(&row)), ..row });
     Ok((rows.collect(), findings))
 }
 

@@ -1,8 +1,11 @@
 //! What goes wrong.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+
+use crate::volume::vigil::{ABSENCE_MAX, SILENCE_MAX};
 
 /// A kind of fault. Each is within what the protocol claims to bear.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
@@ -56,6 +59,17 @@ impl Fault {
             | Self::CutOneWay
             | Self::Delay
             | Self::Reset => false,
+        }
+    }
+
+    /// Returns how long after it a process that stands by begins to suspect a writer under load:
+    /// the connections of a killed one end, any other is silent.
+    #[must_use]
+    pub const fn suspected_after(self) -> Duration {
+        if matches!(self, Self::KillWriter | Self::KillWriterAndZone) {
+            ABSENCE_MAX
+        } else {
+            SILENCE_MAX
         }
     }
 

@@ -303,6 +303,11 @@ impl Field {
         }
     }
 
+    /// Changes all links.
+    pub(super) fn set_all(&self, condition: Condition) {
+        self.links.values().for_each(|link| self.proxy.set(*link, condition));
+    }
+
     /// Ends the connections of a link.
     pub(super) fn reset(&self, from: End, to: Position) {
         if let Some(link) = self.links.get(&(from, to)) {
@@ -312,9 +317,7 @@ impl Field {
 
     /// Lets every link pass everything, every node run, and every stopped process go on.
     pub(super) fn heal(&mut self) -> Result<(), TortureError> {
-        for link in self.links.values() {
-            self.proxy.set(*link, Condition::default());
-        }
+        self.set_all(Condition::default());
         let ends: Vec<End> = self.seats.keys().copied().collect();
         for end in ends {
             if self.seat(end)?.is_stopped {

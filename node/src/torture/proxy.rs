@@ -23,6 +23,9 @@ const READ_BYTES: usize = 64 << 10;
 /// The most bytes that one direction holds back; above that, it takes no more.
 const HELD_BYTES_MAX: usize = 4 << 20;
 
+/// After how long Linux sends again what is lost, at the least; it doubles each time (RFC 6298).
+const RETRANSMIT_AFTER: Duration = Duration::from_millis(200);
+
 /// What wakes the proxy.
 const WAKER: Token = Token(0);
 
@@ -37,6 +40,9 @@ pub enum Way {
     Cut,
     /// Everything arrives so much later.
     Delayed(Duration),
+    /// So many of a thousand pieces are lost, and arrive when TCP would have sent them again; those
+    /// behind them wait.
+    Lossy(u32),
     /// Everything arrives at once.
     #[default]
     Open,
@@ -295,10 +301,11 @@ impl Pipe {
         now: Moment,
         watch: &mut dyn FnMut(&[u8]),
     ) -> io::Result<Option<Moment>> {
-        let delay = match way {
+        let (delay, loss) = match way {
             Way::Cut => return Ok(None),
-            Way::Delayed(delay) => delay,
-            Way::Open => Duration::ZERO,
+            Way::Delayed(delay) => (delay, 0),
+            Way::Lossy(loss) => (Duration::ZERO, loss),
+            Way::Open => (Duration::ZERO, 0),
         };
         while !self.has_ended && self.held_bytes < HELD_BYTES_MAX {
             match from.read(buffer) {
@@ -306,7 +313,9 @@ impl Pipe {
                 Ok(count) => {
                     let bytes = buffer.get(..count).unwrap_or_default().to_vec();
                     watch(&bytes);
-                    self.held.push_back((now.after(delay), bytes));
+                    let lost = (0..8).take_while(|_| fastrand::u32(..1000) < loss);
+                    let late: Duration = lost.map(|times| RETRANSMIT_AFTER * (1 << times)).sum();
+                    self.held.push_back((now.after(delay + late), bytes));
                     self.held_bytes += count;
                 }
                 Err(error) if is_for_later(&error) => break,

@@ -23,7 +23,7 @@ pub(crate) const HEARTBEAT: Duration = Duration::from_millis(250);
 pub(crate) const LOOK: Duration = Duration::from_millis(250);
 
 /// How long a writer that is connected may be silent.
-const SILENCE_MAX: Duration = Duration::from_millis(600);
+pub(crate) const SILENCE_MAX: Duration = Duration::from_millis(600);
 
 /// An answer that is given just before the writer is heard lasts until the next one is there: an
 /// idle writer never looks gone.
@@ -33,7 +33,7 @@ const _: () = assert!(HEARTBEAT.as_millis() + LOOK.as_millis() < SILENCE_MAX.as_
 const GAPS_MAX: u64 = 2;
 
 /// How long it may be gone without a connection: it may call again.
-const ABSENCE_MAX: Duration = Duration::from_millis(150);
+pub(crate) const ABSENCE_MAX: Duration = Duration::from_millis(150);
 
 /// How long it has to look gone, and still when the segments are asked once more: one that was busy
 /// with its disk tells of silence before it has read what came meanwhile.
