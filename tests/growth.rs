@@ -10,9 +10,10 @@ use std::thread;
 use std::time::Duration;
 
 use quorate_core::id::{PageId, Position};
-use quorate_node::client::{Client, ClientError};
+use quorate_node::client::{Client, ClientError, Outcome};
 use quorate_node::clock::{Clock, Moment};
 use quorate_node::cluster::Cluster;
+use quorate_node::config::file::{self, NodeFile};
 use quorate_node::volume::{Consistency, PageImage};
 use quorate_node::wire::client::ClientRefusal;
 use serde_json::Value;
@@ -356,4 +357,32 @@ fn a_volume_goes_back_to_a_point_before_it_grew() {
     assert_reads(&mut client, [0, 20, 60].into_iter());
     drop(cluster);
     fs::remove_dir_all(&directory).unwrap();
+}
+
+/// A write beyond the end made nodes take a segment that they had no memory for, and from then on
+/// no write at all.
+#[test]
+fn a_volume_grows_only_as_far_as_its_nodes_have_memory() {
+    let mut cluster = start(&directory("memory"));
+    let give = |cluster: &mut Cluster, memory_mib| {
+        for position in cluster.positions() {
+            let path = cluster.node_directory(position).join("node.toml");
+            let own = NodeFile { memory_mib: Some(memory_mib), ..file::read(&path).unwrap() };
+            file::write(&path, "Of a test.", &own).unwrap();
+            cluster.restart(position).unwrap();
+        }
+    };
+    give(&mut cluster, 128);
+    let (mut waiting, mut client) = (connect(&cluster), connect(&cluster));
+    waiting.write(&[image(PAGES)]).unwrap();
+    let has_refused = |position| {
+        let words = fs::read_to_string(cluster.node_directory(position).join("messages.txt"));
+        words.unwrap().contains("raise `memory_mib` by 64")
+    };
+    crate::commands::wait_until("nodes say why", || cluster.positions().all(has_refused));
+    client.write_now(&[image(1)]).unwrap();
+    assert_eq!(groups(&mut client), 1);
+    give(&mut cluster, 192);
+    assert!(matches!(waiting.receive().unwrap().1, Outcome::Written(_)));
+    assert_reads(&mut client, [1, PAGES].into_iter());
 }

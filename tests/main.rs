@@ -24,6 +24,7 @@ mod postgres;
 mod readers;
 mod remote;
 mod repair;
+mod replay;
 mod scrub;
 mod simulation;
 mod standby;

@@ -11,7 +11,7 @@ use quorate_node::bench::BenchError;
 use quorate_node::bench::reader::{self, ReaderTrouble};
 use quorate_node::demo::{self, Colour, DemoError, Narrator};
 use quorate_node::torture::book::Violation;
-use quorate_node::torture::{self, Fault, Options, TortureError};
+use quorate_node::torture::{self, Fault, Options, TortureError, blips};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_quorate");
 
@@ -102,4 +102,18 @@ fn a_failed_demonstration_exits_with_one() {
     );
     let words = fs::read_to_string(dir.join("c2/messages.txt")).unwrap();
     assert!(words.contains("WARNING") && words.contains("NoFence"), "{words}");
+}
+
+/// An hour without a takeover says nothing if none would be noticed.
+#[test]
+fn blips_that_are_too_long_cost_the_volume() {
+    let options = blips::Options {
+        executable: PROGRAM.into(),
+        directory: directory("blips"),
+        span: Duration::from_secs(120),
+        loss: 0,
+        blip_max: Duration::from_secs(5),
+    };
+    let error = blips::run(&options, |_| Ok(())).unwrap_err();
+    assert!(matches!(error, TortureError::TakenOver { .. }), "{error}");
 }

@@ -1,5 +1,6 @@
 //! How long a segment waits for its disk: from a submitted frame to the report that it is durable,
-//! on files written ahead, and for comparison on one file that grows with every frame.
+//! on files written ahead, and for comparison on one file that grows with every frame, and in redb,
+//! which the page store is.
 //!
 //! `cargo bench -p quorate-node --bench log [DIRECTORY]`; the disk of DIRECTORY is what is measured
 //! (without one, that of the temporary directory). Nothing is asserted: the figures are the disk's.
@@ -43,7 +44,7 @@ fn main() {
     println!("microseconds from submission to durable, one page of {PAGE_BYTES_MAX} bytes a frame");
     println!("{:>5}  {:<20} {:>7} {:>7} {:>7}", "logs", "way", "p50", "p99", "most");
     for logs in [1, 6] {
-        for (way, run) in [("grows", growing as Way), ("written ahead", ahead)] {
+        for (way, run) in [("grows", growing as Way), ("redb", database), ("written ahead", ahead)] {
             let root = place.join(format!("quorate-bench-{}", std::process::id()));
             let mut latencies: Vec<Duration> = thread::scope(|scope| {
                 let runs: Vec<_> = (0..logs)
@@ -111,6 +112,22 @@ fn growing(directory: &Path, warm_up: u64, frames: u64) -> io::Result<Vec<Durati
         file.write_all_at(&frame, tail)?;
         tail += frame.len() as u64;
         file.sync_data()?;
+        latencies.push(clock.now().since(start));
+    }
+    Ok(latencies.split_off(usize::try_from(warm_up).unwrap_or(0)))
+}
+
+/// A transaction of a database for each frame: what it would cost to have no log of our own.
+fn database(directory: &Path, warm_up: u64, frames: u64) -> io::Result<Vec<Duration>> {
+    let database = redb::Database::create(directory.join("frames.redb")).unwrap();
+    let table = redb::TableDefinition::<u64, &[u8]>::new("frames");
+    let (page, clock) = (vec![7; PAGE_BYTES_MAX], Clock::start());
+    let mut latencies = Vec::new();
+    for lsn in 1..=warm_up + frames {
+        let start = clock.now();
+        let transaction = database.begin_write().unwrap();
+        transaction.open_table(table).unwrap().insert(lsn, page.as_slice()).unwrap();
+        transaction.commit().unwrap();
         latencies.push(clock.now().since(start));
     }
     Ok(latencies.split_off(usize::try_from(warm_up).unwrap_or(0)))
