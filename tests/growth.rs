@@ -13,7 +13,6 @@ use quorate_core::id::{PageId, Position};
 use quorate_node::client::{Client, ClientError, Outcome};
 use quorate_node::clock::{Clock, Moment};
 use quorate_node::cluster::Cluster;
-use quorate_node::config::file::{self, NodeFile};
 use quorate_node::volume::{Consistency, PageImage};
 use quorate_node::wire::client::ClientRefusal;
 use serde_json::Value;
@@ -364,11 +363,12 @@ fn a_volume_goes_back_to_a_point_before_it_grew() {
 #[test]
 fn a_volume_grows_only_as_far_as_its_nodes_have_memory() {
     let mut cluster = start(&directory("memory"));
-    let give = |cluster: &mut Cluster, memory_mib| {
+    let give = |cluster: &mut Cluster, mib: u32| {
         for position in cluster.positions() {
             let path = cluster.node_directory(position).join("node.toml");
-            let own = NodeFile { memory_mib: Some(memory_mib), ..file::read(&path).unwrap() };
-            file::write(&path, "Of a test.", &own).unwrap();
+            let mut own: toml::Table = fs::read_to_string(&path).unwrap().parse().unwrap();
+            own.insert("memory_mib".into(), mib.into());
+            fs::write(&path, own.to_string()).unwrap();
             cluster.restart(position).unwrap();
         }
     };

@@ -19,6 +19,12 @@ pub(crate) struct Usage {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Total(Arc<Mutex<Usage>>);
 
+impl Total {
+    pub(crate) fn get(&self) -> Usage {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 /// A segment's part in them, which ends with it.
 #[derive(Debug)]
 pub(crate) struct Share {
@@ -46,7 +52,7 @@ impl Share {
     }
 
     pub(crate) fn total(&self) -> Usage {
-        *self.total.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.total.get()
     }
 }
 

@@ -69,6 +69,16 @@ pub enum NodeError {
         /// Why.
         error: io::Error,
     },
+    /// Another segment would need more memory than the node is given.
+    #[error(
+        "with it this node may need more than the {limit_mib} MiB of memory that it is given: raise \
+         `memory_mib` by 64 for each group, and start it again. Writes to that group wait, and \
+         others go on"
+    )]
+    NoMemory {
+        /// What it is given.
+        limit_mib: u64,
+    },
     /// The log can't be opened.
     #[error(
         "cannot use the directory {}: {error}. {}",
@@ -153,6 +163,7 @@ impl NodeError {
             | Self::Listen { .. }
             | Self::Log { .. }
             | Self::LogFailed { .. }
+            | Self::NoMemory { .. }
             | Self::Open { .. }
             | Self::OtherLog { .. }
             | Self::System(_)

@@ -19,6 +19,7 @@ use crate::config::NodeConfig;
 use crate::driver::{Node, NodeError};
 use crate::env::real::{Door, LOG_NAME, RealEnvironment, RealStream, RealWaker};
 use crate::env::{Environment, LogFileError, Waker};
+use crate::memory::Memory;
 use crate::usage::Total;
 
 /// The most callers that wait for a segment's loop.
@@ -218,6 +219,14 @@ impl Shared {
             Some(_) => Ended::Stopped(error),
             None => Ended::NotFounded(error),
         };
+        // With a segment too many the node would take no writes to any group, for good.
+        let needed = self.total.get().bytes.saturating_add(Memory::of_segment(0, 0));
+        if let Some(limit) = config.memory_bytes
+            && started.is_none()
+            && Memory::of(needed, Some(limit)).is_full()
+        {
+            return Err(Ended::NotFounded(NodeError::NoMemory { limit_mib: limit >> 20 }));
+        }
         let listen = |env: &mut RealEnvironment| {
             // The log is there, and nobody has heard a word of it.
             if started.is_none() {
