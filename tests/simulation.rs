@@ -80,15 +80,30 @@ fn seeds_that_found_mistakes_find_none_any_more() {
 #[test]
 fn broken_machines_and_lying_disks_are_noticed() {
     let bugs = [
+        // Writes.
+        Bug::WriteQuorumTooSmall,
+        // The fence.
         Bug::CounterOnlyEpochs,
-        Bug::CplLostInGossip,
-        Bug::HistoryNotCarried,
-        Bug::ImpairedVotes,
-        Bug::LowestSclChosen,
-        Bug::LsnReuse,
         Bug::NoFence,
         Bug::ReadThenFence,
-        Bug::WriteQuorumTooSmall,
+        // Recovery and truncation.
+        Bug::HistoryNotCarried,
+        Bug::LowestSclChosen,
+        Bug::LsnReuse,
+        // Gossip.
+        Bug::CplLostInGossip,
+        Bug::GossipWithoutHistory,
+        // Damage, and repair.
+        Bug::ImpairedVotes,
+        Bug::SclBeforeBase,
+        // Members.
+        Bug::JointForEver,
+        // Garbage.
+        Bug::CollectAboveVdl,
+        // Reads.
+        Bug::ReadIncomplete,
+        // Liveness.
+        Bug::SealNotResent,
     ];
     let mutants = bugs.into_iter().map(Mutant::Core).chain([Mutant::LyingDisk]);
     let mut survivors: Vec<Mutant> = mutants

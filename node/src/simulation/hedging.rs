@@ -1,4 +1,4 @@
-//! Reads of a cluster in which one node hangs and another one is a hundred times slower.
+//! Reads and commits of a cluster in which nodes hang, or are a hundred times slower than others.
 #![allow(clippy::indexing_slicing, clippy::panic, clippy::unwrap_used)]
 
 use std::time::Duration;
@@ -112,4 +112,40 @@ fn segments_that_are_well_again_are_read_from() {
     // A segment that is still taken for a slow one would be probed every other time.
     let probes = probed_in(60);
     assert!(probes < 15, "{probes} probes in 18 s");
+}
+
+/// Writes one page after the other, and returns what 99 of 100 took at most, in nanoseconds.
+fn commit_p99(steady: &mut Steady) -> u64 {
+    let mut took: Vec<u64> = (0..2000)
+        .map(|page| {
+            let (since, commit) = (steady.now(), steady.write(page % PAGES, &[7; 100]));
+            steady.wait(&commit);
+            steady.now() - since
+        })
+        .collect();
+    took.sort_unstable();
+    took[took.len() * 99 / 100]
+}
+
+/// A commit waits for the fourth of the healthy segments, and for nothing else: it takes no longer
+/// than where the slow ones aren't there at all. Here no processor is shared, so that this shows.
+#[test]
+fn commits_do_not_wait_for_slow_segments() {
+    let p99 = |slow: usize, is_there: bool| {
+        let mut steady = filled(1);
+        for node in 0..slow {
+            if is_there {
+                slow_down(&steady, node, true);
+                steady.world.with(|state| state.slow_disk(node, true));
+            } else {
+                steady.power_off(node);
+            }
+        }
+        commit_p99(&mut steady)
+    };
+    for slow in 1..=2 {
+        let (with, without) = (p99(slow, true), p99(slow, false));
+        assert!(with * 100 <= without * 115, "{slow} slow: {with} ns, without them {without} ns");
+    }
+    assert!(p99(3, true) > 10 * p99(2, true), "they aren't slow");
 }

@@ -210,13 +210,13 @@ fn a_writer_that_is_overtaken_while_it_writes_rests() {
 }
 
 /// Every network loses something, and is gone for a moment now and then. A volume must not change
-/// its writer for that, in an hour of it (six minutes where all is checked and slow).
+/// its writer for that, in an hour of it.
 #[test]
 fn a_writer_stands_losses_and_blips() {
     let mut steady = Steady::start(7);
     let opening = steady.stand_by();
     steady.world.with(|state| state.lose(10));
-    let rounds: u64 = if cfg!(debug_assertions) { 90 } else { 900 };
+    let rounds: u64 = 900;
     for round in 0..rounds {
         // At times that have nothing to do with those at which an idle writer is heard.
         for turn in 0..13 {
