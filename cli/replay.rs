@@ -52,7 +52,8 @@ pub(crate) fn record_if_asked() -> Result<(), Box<dyn Error>> {
 impl Replay {
     /// Returns whether nothing is wrong.
     pub(crate) fn execute(self) -> Result<bool, Box<dyn Error>> {
-        let recording = self.read().map_err(|error| format!("{}: {error}", self.file.display()))?;
+        let (recording, broken) =
+            self.read().map_err(|error| format!("{}: {error}", self.file.display()))?;
         let replayed = recording::replay(&recording);
         let mut hosted = None;
         if let Some(directory) = &self.nodes {
@@ -69,20 +70,32 @@ impl Replay {
         let mut out = io::stdout().lock();
         if self.json {
             let bug = recording.bug().map(|bug| bug.name());
-            let row = serde_json::json!({ "bug": bug, "machines": replayed, "nodes": hosted });
+            let row = serde_json::json!({
+                "bug": bug, "machines": replayed, "nodes": hosted, "broken_in_model": broken,
+            });
             writeln!(out, "{row}")?;
         } else {
             print(&mut out, &recording, &replayed, hosted)?;
+            match (&replayed.finding, broken) {
+                (Some(finding), _) => writeln!(out, "At entry {}: {finding}.", replayed.entries)?,
+                (None, Some(broken)) => writeln!(
+                    out,
+                    "All is as in the model. What that finds broken ({broken}) has lost no commit \
+                     yet: `quorate check replay` shows it."
+                )?,
+                (None, None) => writeln!(out, "All is as it was recorded, and no commit is lost.")?,
+            }
         }
-        Ok(replayed.finding.is_none())
+        Ok(replayed.finding.is_none() && broken.is_none())
     }
 
-    fn read(&self) -> Result<Recording, Box<dyn Error>> {
+    /// Returns the recording, and the property that it breaks in its model if it is a trace.
+    fn read(&self) -> Result<(Recording, Option<&'static str>), Box<dyn Error>> {
         let mut start = Vec::new();
         File::open(&self.file)?.take(64).read_to_end(&mut start)?;
         // The first key of a trace; a recording begins with its volume.
         if start.split(|byte| *byte == b'"').nth(1).is_none_or(|key| key != b"format") {
-            return Ok(Recording::read(BufReader::new(File::open(&self.file)?))?);
+            return Ok((Recording::read(BufReader::new(File::open(&self.file)?))?, None));
         }
         let trace = Trace::read(&self.file)?;
         let bug = trace.bug()?;
@@ -95,7 +108,8 @@ impl Replay {
             Happening::Stepped(name, input, effects) => Entry::stepped(name, *input, &effects),
         };
         let entries = trace::happenings(&trace)?.into_iter().map(entry);
-        Ok(Recording::new(entries.map(|entry| Line { volume: VolumeId::new(0), entry }).collect())?)
+        let lines = entries.map(|entry| Line { volume: VolumeId::new(0), entry }).collect();
+        Ok((Recording::new(lines)?, trace.broken()?.map(|property| property.name())))
     }
 }
 
@@ -105,7 +119,7 @@ fn print(
     replayed: &Replayed,
     hosted: Option<Hosted>,
 ) -> io::Result<()> {
-    let Replayed { entries, starts, commits, recoveries, finding, segments } = replayed;
+    let Replayed { entries, starts, commits, recoveries, finding: _, segments } = replayed;
     if let Some(bug) = recording.bug() {
         writeln!(out, "With the seeded bug {}.", bug.name())?;
     }
@@ -141,8 +155,5 @@ fn print(
     {
         writeln!(out, "  {name:<18}{promised:<24}{history:<24}{scl:>8}{vdl:>11}  {vote}")?;
     }
-    match finding {
-        Some(finding) => writeln!(out, "\nAt entry {entries}: {finding}."),
-        None => writeln!(out, "\nAll is as it was recorded, and no commit is lost."),
-    }
+    writeln!(out)
 }

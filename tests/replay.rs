@@ -60,7 +60,8 @@ fn a_recording_that_was_changed_is_noticed() {
         finding(lines)
     };
     let remove = |lines: &mut Vec<Line>, at| drop(lines.remove(at));
-    let unsynced = changed(|it| matches!(it, Entry::Stepped { input: Input::Durable(_), .. }), remove);
+    let unsynced =
+        changed(|it| matches!(it, Entry::Stepped { input: Input::Durable(_), .. }), remove);
     assert!(matches!(unsynced, Some(Finding::Diverged { .. })), "{unsynced:?}");
     let unstarted = changed(|it| matches!(it, Entry::Started(_)), remove);
     assert!(matches!(unstarted, Some(Finding::Impossible { .. })), "{unstarted:?}");
@@ -94,12 +95,15 @@ fn nodes_follow_the_counterexamples_of_models() {
         ("NoFence", "zombie-e2r2"),
         ("AckBeforeDurable", "write-split"),
         ("ImpairedVotes", "damage-small"),
+        ("ReadQuorumOfJointWithNew", "change-begin"),
         ("IdleGroupIgnored", "two-groups"),
     ] {
         let file = directory.join(format!("{bug}.json"));
         run(&["check", "run", configuration, "--mutant", bug, "--trace", text(&file)]);
         let (said, is_fine) = replay(&file);
-        assert!(!is_fine && said["machines"]["finding"]["lost"].is_object(), "{bug}: {said}");
+        // The last one opens a volume on too few copies, before anybody was told anything.
+        let is_lost = said["machines"]["finding"]["lost"].is_object();
+        assert!(!is_fine && is_lost == (bug != "IdleGroupIgnored"), "{bug}: {said}");
     }
 }
 

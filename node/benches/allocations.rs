@@ -28,16 +28,16 @@ use quorate_node::tls::{self, Access, Credentials, Transport};
 use quorate_node::volume::{PageImage, VolumeConfig};
 use quorate_node::writer::WriterProcess;
 
-/// What the loop of the writer, and that of a node, may allocate for a record: the nodes of trees
-/// that hold several each.
-const PER_RECORD_MAX: f64 = 0.5;
+/// What the loop of the writer, and that of a node, may allocate for a record. One allocation of
+/// its own would be more; what is left are its shares of a batch, and of the nodes of two B-trees.
+const PER_RECORD_MAX: f64 = 0.9;
 
 /// Records that are written before anything is counted, and then again.
 const RECORDS: u64 = 1 << 14;
 
 /// The pages that they go to, in turns, and how many are under way.
 const PAGES: u64 = 1 << 11;
-const IN_FLIGHT: u64 = 256;
+const IN_FLIGHT: u64 = 1024;
 
 const NODES: usize = 6;
 const VOLUME: VolumeId = VolumeId::new(1);
@@ -86,7 +86,7 @@ fn main() -> ExitCode {
     }
     let mut is_within = true;
     for has_tls in [false, true] {
-        for (bytes, records) in [(256, 64), (8192, 64), (256, 1)] {
+        for (bytes, records) in [(256, 512), (8192, 512), (256, 1)] {
             let [writer, node, behind] = measure(&directory, has_tls, bytes, records);
             std::fs::remove_dir_all(&directory).unwrap();
             is_within &= has_tls || records == 1 || writer.max(node) <= PER_RECORD_MAX;

@@ -44,7 +44,8 @@ fn main() {
     println!("microseconds from submission to durable, one page of {PAGE_BYTES_MAX} bytes a frame");
     println!("{:>5}  {:<20} {:>7} {:>7} {:>7}", "logs", "way", "p50", "p99", "most");
     for logs in [1, 6] {
-        for (way, run) in [("grows", growing as Way), ("redb", database), ("written ahead", ahead)] {
+        for (way, run) in [("grows", growing as Way), ("redb", database), ("written ahead", ahead)]
+        {
             let root = place.join(format!("quorate-bench-{}", std::process::id()));
             let mut latencies: Vec<Duration> = thread::scope(|scope| {
                 let runs: Vec<_> = (0..logs)

@@ -44,7 +44,8 @@ struct Open {
 
 /// Returns a page as the record with this LSN leaves it: some text, in which a little has changed.
 fn page(lsn: u64) -> Vec<u8> {
-    let lines = (0..).flat_map(|line| format!("line {line} of page {}\n", lsn % PAGES).into_bytes());
+    let lines =
+        (0..).flat_map(|line| format!("line {line} of page {}\n", lsn % PAGES).into_bytes());
     let mut bytes: Vec<u8> = lines.take(PAGE_BYTES_MAX).collect();
     bytes[100..108].copy_from_slice(&lsn.to_le_bytes());
     // Every other version has moved.
@@ -86,7 +87,8 @@ impl Open {
     fn append(&mut self, lsn: u64) {
         let (own, new) = (record(lsn), page(lsn));
         let delta = lsn.checked_sub(PAGES).filter(|before| *before > 0).map(|before| {
-            delta::encode((FIRST, own.page, own.lsn), Lsn::new(before), &page(before), &new).unwrap()
+            delta::encode((FIRST, own.page, own.lsn), Lsn::new(before), &page(before), &new)
+                .unwrap()
         });
         let write = SegmentWrite {
             promised: EPOCH,
@@ -131,7 +133,8 @@ impl Open {
 
 fn files(directory: &Path) -> BTreeMap<String, Vec<u8>> {
     let entries = fs::read_dir(directory).unwrap().map(Result::unwrap);
-    let file = |it: fs::DirEntry| (it.file_name().into_string().unwrap(), fs::read(it.path()).unwrap());
+    let file =
+        |it: fs::DirEntry| (it.file_name().into_string().unwrap(), fs::read(it.path()).unwrap());
     entries.map(file).collect()
 }
 
