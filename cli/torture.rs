@@ -55,6 +55,9 @@ pub(crate) struct TortureArguments {
     /// stop_writer, cut_writer, cut_zone, cut_one_way, delay, reset [default: all]
     #[arg(long, value_name = "KIND,..", value_delimiter = ',', value_parser = parse_fault)]
     faults: Vec<Fault>,
+    /// Let the volume grow by groups meanwhile; not with faults of links (cut_*, delay, reset)
+    #[arg(long, requires = "faults")]
+    grow: bool,
     /// Run everything with this seeded bug of `quorate check list`, to show that it is noticed
     #[arg(long, value_name = "BUG", value_parser = mutant::parse, conflicts_with = "resume")]
     mutant: Option<Bug>,
@@ -73,6 +76,9 @@ impl TortureArguments {
             let shown = self.dir.display();
             return Err(format!("{shown} exists: give another directory with --dir").into());
         }
+        if let Some(fault) = self.faults.iter().find(|fault| self.grow && fault.is_of_links()) {
+            return Err(format!("no volume grows with {fault:?}: leave out that, or --grow").into());
+        }
         let mut sittings = Resumed::<Sitting>::read(self.resume.clone())?;
         let seed = self.seed.unwrap_or_else(|| sum(sittings.found()).cycles);
         let options = Options {
@@ -84,6 +90,7 @@ impl TortureArguments {
             seed,
             faults: if self.faults.is_empty() { Fault::ALL.to_vec() } else { self.faults.clone() },
             has_standby: self.standby,
+            grows: self.grow,
             mutant: self.mutant,
         };
         if let Some(bug) = self.mutant {
@@ -126,6 +133,7 @@ impl TortureArguments {
     fn again(&self, seed: u64) -> String {
         let Self { cycles, writes, in_flight, .. } = self;
         let standby = if self.standby { " --standby" } else { "" };
+        let grow = if self.grow { " --grow" } else { "" };
         let mutant =
             self.mutant.map_or_else(String::new, |bug| format!(" --mutant {}", bug.name()));
         let names = self.faults.iter().flat_map(serde_json::to_string);
@@ -133,7 +141,7 @@ impl TortureArguments {
             names.map(|it| format!(" --faults {}", it.trim_matches('"'))).collect();
         format!(
             "quorate torture --cycles {cycles} --writes {writes} --in-flight {in_flight} --seed \
-             {seed}{faults}{standby}{mutant}"
+             {seed}{faults}{grow}{standby}{mutant}"
         )
     }
 

@@ -31,6 +31,7 @@ fn options(name: &str, mutant: Option<Bug>) -> Options {
         seed: 1,
         faults: vec![Fault::StopWriter],
         has_standby: false,
+        grows: true,
         mutant,
     }
 }

@@ -69,6 +69,8 @@ pub struct Options {
     /// Whether the next writer stands by, and finds out by itself that the one before is gone. It
     /// must take nothing over while that one can write.
     pub has_standby: bool,
+    /// Whether the volume grows by groups meanwhile; with faults of links it never does.
+    pub grows: bool,
     /// A seeded bug in every process, to show that it is noticed.
     pub mutant: Option<Bug>,
 }

@@ -85,6 +85,7 @@ pub fn run(
         seed: options.seed,
         faults,
         has_standby: options.has_standby,
+        grows: true,
         mutant: None,
     };
     let findings = torture::run(&options, tell)?;

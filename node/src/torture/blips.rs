@@ -70,6 +70,7 @@ pub fn run(
         seed: 1,
         faults: vec![Fault::CutWriter],
         has_standby: true,
+        grows: false,
         mutant: None,
     };
     let mut random = fastrand::Rng::with_seed(own.seed);

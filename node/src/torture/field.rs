@@ -85,6 +85,7 @@ pub(super) struct Field {
     executable: PathBuf,
     mutant: Option<Bug>,
     has_standby: bool,
+    grows: bool,
     access: Access,
     proxy: Proxy,
     seats: BTreeMap<End, Seat>,
@@ -109,6 +110,9 @@ impl Field {
             executable: options.executable.clone(),
             mutant: options.mutant,
             has_standby: options.has_standby,
+            // Where the segments of further groups are, processes tell each other: through links
+            // that are somebody else's, and cut when his are.
+            grows: options.grows && !has_links,
             access: Access { volume, transport },
             seats: BTreeMap::new(),
             links: BTreeMap::new(),
@@ -155,9 +159,7 @@ impl Field {
         let home = directory.join(&name);
         std::fs::create_dir_all(&home)?;
         let config = home.join(format!("{kind}.toml"));
-        // Where the segments of further groups are, processes tell each other: through links that
-        // are somebody else's, and cut when his are.
-        let group_pages = if self.links.is_empty() { GROUP_PAGES } else { 0 };
+        let group_pages = if self.grows { GROUP_PAGES } else { 0 };
         match end {
             End::Node(position) => {
                 let node = NodeFile {

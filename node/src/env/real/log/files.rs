@@ -170,7 +170,10 @@ impl<D: Directory> Reader<D> {
                 window.resize(chunk(end.saturating_sub(first)), 0);
                 let start = end.saturating_sub(window.len() as u64);
                 self.read_at(start, &mut window)?;
-                if let Some(last) = window.iter().rposition(|byte| *byte != 0) {
+                // Most of it is zeros written ahead, and without a branch many are seen at once.
+                if window.iter().fold(0, |any, byte| any | byte) != 0
+                    && let Some(last) = window.iter().rposition(|byte| *byte != 0)
+                {
                     return Ok(start.saturating_add(last as u64).saturating_add(1));
                 }
                 end = start;
