@@ -358,31 +358,61 @@ fn a_volume_goes_back_to_a_point_before_it_grew() {
     fs::remove_dir_all(&directory).unwrap();
 }
 
+/// Starts a node, or starts it again, with so much memory.
+fn give(cluster: &mut Cluster, position: Position, mib: u32) {
+    let path = cluster.node_directory(position).join("node.toml");
+    let mut own: toml::Table = fs::read_to_string(&path).unwrap().parse().unwrap();
+    own.insert("memory_mib".into(), mib.into());
+    fs::write(&path, own.to_string()).unwrap();
+    cluster.restart(position).unwrap();
+}
+
+fn has_refused(cluster: &Cluster, position: Position) -> bool {
+    let words = fs::read_to_string(cluster.node_directory(position).join("messages.txt"));
+    words.unwrap().contains("raise `memory_mib` by 64")
+}
+
+/// A node that was away is asked for all new groups at once, and each found room for itself.
+#[test]
+fn segments_that_begin_together_share_the_memory() {
+    let (mut cluster, away) = (start(&directory("together")), position(5));
+    let mut client = connect(&cluster);
+    client.write_now(&[image(1)]).unwrap();
+    wait_until("it is known", || cluster.status(away).is_ok_and(|it| it.records > 0));
+    cluster.kill(away).unwrap();
+    client.write_now(&[image(6 * PAGES)]).unwrap();
+    give(&mut cluster, away, 160);
+    wait_until("the node says why", || has_refused(&cluster, away));
+    let own = fs::read_dir(cluster.node_directory(away)).unwrap().map(|it| it.unwrap().file_name());
+    assert!(own.filter(|name| name.to_string_lossy().starts_with("group-")).count() <= 1);
+    assert!(!cluster.status(away).unwrap().memory.is_full());
+}
+
 /// A write beyond the end made nodes take a segment that they had no memory for, and from then on
 /// no write at all.
 #[test]
 fn a_volume_grows_only_as_far_as_its_nodes_have_memory() {
     let mut cluster = start(&directory("memory"));
-    let give = |cluster: &mut Cluster, mib: u32| {
-        for position in cluster.positions() {
-            let path = cluster.node_directory(position).join("node.toml");
-            let mut own: toml::Table = fs::read_to_string(&path).unwrap().parse().unwrap();
-            own.insert("memory_mib".into(), mib.into());
-            fs::write(&path, own.to_string()).unwrap();
-            cluster.restart(position).unwrap();
-        }
-    };
-    give(&mut cluster, 128);
+    for position in cluster.positions() {
+        give(&mut cluster, position, 128);
+    }
     let (mut waiting, mut client) = (connect(&cluster), connect(&cluster));
     waiting.write(&[image(PAGES)]).unwrap();
-    let has_refused = |position| {
-        let words = fs::read_to_string(cluster.node_directory(position).join("messages.txt"));
-        words.unwrap().contains("raise `memory_mib` by 64")
-    };
-    crate::commands::wait_until("nodes say why", || cluster.positions().all(has_refused));
+    wait_until("nodes say why", || cluster.positions().all(|it| has_refused(&cluster, it)));
     client.write_now(&[image(1)]).unwrap();
     assert_eq!(groups(&mut client), 1);
-    give(&mut cluster, 192);
+    // Clients that ask again and again filled the writer, which then took nothing of anybody.
+    let mut crowd: Vec<Client> = (0..11).map(|_| connect(&cluster)).collect();
+    for one in &mut crowd {
+        assert!((0..93).all(|_| one.write(&[image(PAGES)]).is_ok()));
+    }
+    let refused = Outcome::Refused(ClientRefusal::NotGrown);
+    assert_eq!(waiting.receive().unwrap().1, refused, "it and those are 1,024");
+    client.write_now(&[image(1)]).unwrap();
+    waiting.write(&[image(PAGES)]).unwrap();
+    for position in cluster.positions() {
+        give(&mut cluster, position, 192);
+    }
     assert!(matches!(waiting.receive().unwrap().1, Outcome::Written(_)));
     assert_reads(&mut client, [1, PAGES].into_iter());
 }

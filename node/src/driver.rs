@@ -128,16 +128,16 @@ impl<E: Environment, R: Rules> Node<E, R> {
         let address = config.listen;
         let listen =
             |env: &mut E| env.listen(address).map_err(|error| NodeError::Listen { address, error });
-        Self::start_behind(rules, env, config, Total::default(), listen)
+        Self::start_behind(rules, env, config, Share::of(Total::default()), listen)
     }
 
-    /// [`Node::start_under`] with the listener that `listen` returns, beside the segments that
-    /// have the same `total`.
+    /// [`Node::start_under`] with the listener that `listen` returns, and with a `share` in what
+    /// all segments of the node add up to.
     pub(crate) fn start_behind(
         rules: R,
         mut env: E,
         config: NodeConfig,
-        total: Total,
+        share: Share,
         listen: impl FnOnce(&mut E) -> Result<(Token, E::Listener), NodeError>,
     ) -> Result<(Self, Replay), NodeError> {
         config.check()?;
@@ -158,7 +158,7 @@ impl<E: Environment, R: Rules> Node<E, R> {
             further,
             keep_at: None,
             scrubbing: Scrubbing::new(config.scrub_period, config.position, now),
-            share: Share::of(total),
+            share,
             warn_at: now,
             gossip: Gossip::new(now),
             gossip_after: 0,

@@ -37,6 +37,14 @@ impl Share {
         Self { own: Usage::default(), total }
     }
 
+    /// Returns a share of so many bytes, if all bytes `fit` with it.
+    pub(crate) fn reserve(total: Total, bytes: u64, fit: impl Fn(u64) -> bool) -> Option<Self> {
+        let mut sums = total.0.lock().unwrap_or_else(PoisonError::into_inner);
+        sums.bytes = Some(sums.bytes.saturating_add(bytes)).filter(|all| fit(*all))?;
+        drop(sums);
+        Some(Self { own: Usage { bytes, ..Usage::default() }, total })
+    }
+
     pub(crate) fn set(&mut self, new: Usage) {
         let old = std::mem::replace(&mut self.own, new);
         if old != new {

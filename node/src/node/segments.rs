@@ -20,7 +20,7 @@ use crate::driver::{Node, NodeError};
 use crate::env::real::{Door, LOG_NAME, RealEnvironment, RealStream, RealWaker};
 use crate::env::{Environment, LogFileError, Waker};
 use crate::memory::Memory;
-use crate::usage::Total;
+use crate::usage::{Share, Total};
 
 /// The most callers that wait for a segment's loop.
 const CALLERS_WAITING_MAX: usize = 1024;
@@ -220,13 +220,12 @@ impl Shared {
             None => Ended::NotFounded(error),
         };
         // With a segment too many the node would take no writes to any group, for good.
-        let needed = self.total.get().bytes.saturating_add(Memory::of_segment(0, 0));
-        if let Some(limit) = config.memory_bytes
-            && started.is_none()
-            && Memory::of(needed, Some(limit)).is_full()
-        {
-            return Err(Ended::NotFounded(NodeError::NoMemory { limit_mib: limit >> 20 }));
-        }
+        let limit = config.memory_bytes.filter(|_| started.is_none());
+        let fit = |bytes| !Memory::of(bytes, limit).is_full();
+        let Some(share) = Share::reserve(self.total.clone(), Memory::of_segment(0, 0), fit) else {
+            let limit_mib = limit.unwrap_or_default() >> 20;
+            return Err(Ended::NotFounded(NodeError::NoMemory { limit_mib }));
+        };
         let listen = |env: &mut RealEnvironment| {
             // The log is there, and nobody has heard a word of it.
             if started.is_none() {
@@ -238,8 +237,7 @@ impl Shared {
             Ok(env.listen_behind(door))
         };
         let (mut node, replay) =
-            Node::start_behind(rules, environment, config, self.total.clone(), listen)
-                .map_err(failed)?;
+            Node::start_behind(rules, environment, config, share, listen).map_err(failed)?;
         let mut diary = Diary::new(&node.status());
         if let Some(started) = started {
             let status = node.status();

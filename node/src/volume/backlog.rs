@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use quorate_core::id::PageId;
+use quorate_core::id::{PageId, Ticket};
 
 use super::reply::Reply;
 use super::{Committed, PageImage};
+use crate::env::Token;
 
 /// The most writes that wait.
 const WRITES_MAX: usize = 1024;
@@ -84,6 +85,22 @@ impl Backlog {
     /// Returns the write that has been parked longest.
     pub(super) fn parked(&self) -> Option<&WaitingWrite> {
         self.parked.front()
+    }
+
+    /// Removes the parked writes of callers, and returns whose they were. Those of this process
+    /// stay, to be parked anew.
+    pub(super) fn dismiss_parked(&mut self) -> Vec<(Token, Ticket)> {
+        let mut dismissed = Vec::new();
+        self.parked.retain(|write| {
+            let Reply::Caller { token, ticket } = write.reply else { return true };
+            self.bytes = self.bytes.saturating_sub(write.bytes);
+            dismissed.push((token, ticket));
+            false
+        });
+        if !dismissed.is_empty() {
+            self.unpark();
+        }
+        dismissed
     }
 
     /// Puts the parked writes before all others.

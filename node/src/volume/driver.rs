@@ -109,8 +109,8 @@ pub struct VolumeDriver<E: Environment, R: Rules = Sound> {
     has_more_writes: bool,
     /// Writes under way, by consistency point, and since when.
     commits: VecDeque<(Committed, Moment, Reply<Committed>)>,
-    /// The group that is being added.
-    growing: Option<PgId>,
+    /// The group that is being added, and since when.
+    growing: Option<(PgId, Moment)>,
     /// Where the volume is going, if it is.
     going: Option<Going>,
     /// How many questions for a point were asked, ever: a late answer to one of an earlier command

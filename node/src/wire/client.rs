@@ -273,8 +273,9 @@ pub enum ClientRefusal {
     Stopped,
     /// No segment could answer a read in time.
     #[error(
-        "no segment could answer in time: those that have the page are down, or have discarded \
-         versions that this reader needs since its writer took it for dead. Ask again"
+        "no segment could answer in time: those that have the page are down, have only damaged \
+         copies of it, or have discarded versions that this reader needs since its writer took it \
+         for dead. Ask again, or ask the writer"
     )]
     Unanswered,
     /// The volume has gone to another point of its log meanwhile, or is about to.
@@ -298,6 +299,13 @@ pub enum ClientRefusal {
         /// The page.
         page: PageId,
     },
+    /// The write waited for a further group, among too many others. It has no effect.
+    #[error(
+        "nothing is written: the volume has to grow first, too few nodes begin the new group, and \
+         too many writes wait for that. Start nodes that are down; those that are up say why they \
+         don't, such as for lack of `memory_mib`"
+    )]
+    NotGrown,
 }
 
 impl From<VolumeError> for ClientRefusal {

@@ -4,6 +4,7 @@
 //! begin them when they are called. Its writes wait meanwhile, and others go on.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use quorate_core::effect::WriterInput;
 use quorate_core::geometry::VolumeGeometry;
@@ -17,7 +18,11 @@ use super::VolumeDriver;
 use crate::addresses::{AddressBook, Place, Seat, Seats};
 use crate::config::{FIRST, may_have};
 use crate::env::Environment;
+use crate::wire::client::{Answer, ClientRefusal, ClientReply};
 use crate::wire::members::{MemberRole, role};
+
+/// A group that isn't there after so long may not come for hours.
+const PATIENCE: Duration = Duration::from_secs(5);
 
 /// Returns why `pages` can't be written, however far the volume grows.
 pub(super) fn refuse_beyond(geometry: &VolumeGeometry, pages: &[PageImage]) -> Option<VolumeError> {
@@ -42,11 +47,24 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         let Some(writer) = &self.writer else { return };
         let group = PgId::new(writer.geometry().groups_count());
         let seats = self.founders(group);
-        self.growing = Some(group);
+        self.growing = Some((group, self.env.now()));
         // Ahead of the membership that counts the group, to those who will hold it.
         self.take_seats(&Seats { group, seats, logs: Vec::new() });
         self.seat_peers();
         self.step(WriterInput::Step { group: FIRST, step: Step::Grow });
+    }
+
+    /// Refuses callers that wait for a group that doesn't come, once no other command finds room:
+    /// those who ask again and again would stop everybody.
+    pub(super) fn dismiss_parked(&mut self) {
+        let is_stuck = self.growing.is_some_and(|(_, at)| self.env.now().since(at) > PATIENCE);
+        if !is_stuck || self.writes.has_room() {
+            return;
+        }
+        for (token, ticket) in self.writes.dismiss_parked() {
+            let answer = Answer::Refused(ClientRefusal::NotGrown);
+            self.outbox.replies.push((token, ClientReply { ticket, answer }, Vec::new()));
+        }
     }
 
     /// Takes that the volume has the group: what waited for it is looked at again.

@@ -17,6 +17,7 @@ use crate::payload;
 impl<E: Environment, R: Rules> VolumeDriver<E, R> {
     /// Gives LSNs to as many waiting writes as there is room for.
     pub(super) fn issue_writes(&mut self) {
+        self.dismiss_parked();
         let mut issued: usize = 0;
         while let Some(write) = self.writes.first() {
             let Some(writer) = &self.writer else { return };

@@ -86,7 +86,8 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         let mut before = std::mem::take(&mut self.peers);
         for (group, book) in (0..).map(PgId::new).zip(&self.books) {
             let membership = self.writer.as_ref().and_then(|writer| writer.membership(group));
-            if is_open && membership.is_none() && self.growing != Some(group) {
+            let is_growing = self.growing.is_some_and(|(growing, _)| growing == group);
+            if is_open && membership.is_none() && !is_growing {
                 // Somebody else was about to add it.
                 continue;
             }
