@@ -53,6 +53,7 @@ mod remote;
 mod repair;
 mod replay;
 mod resume;
+mod scratch;
 mod scrub;
 mod serve;
 mod session;
@@ -141,7 +142,7 @@ fn main() -> ExitCode {
         None
     };
     log::begin(log);
-    if let Err(error) = replay::record_if_asked() {
+    if let Err(error) = replay::record_if_asked(matches!(command, Command::Simulate(_))) {
         failure::tell(&*error, is_json);
         return ExitCode::FAILURE;
     }

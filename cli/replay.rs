@@ -11,6 +11,8 @@ use quorate_core::rules::{Seeded, Sound};
 use quorate_node::config::VolumeId;
 use quorate_node::recording::{self, Entry, Hosted, Line, Recording, Replayed, SegmentRow};
 
+use crate::scratch;
+
 /// Where the processes of a cluster record, if anywhere.
 const VARIABLE: &str = "QUORATE_RECORD";
 
@@ -38,10 +40,13 @@ pub(crate) struct Replay {
 }
 
 /// Lets this process record, if its environment says so; so do those that it starts.
-pub(crate) fn record_if_asked() -> Result<(), Box<dyn Error>> {
+pub(crate) fn record_if_asked(is_simulation: bool) -> Result<(), Box<dyn Error>> {
     let Some(path) = std::env::var_os(VARIABLE).filter(|path| !path.is_empty()) else {
         return Ok(());
     };
+    if is_simulation {
+        return Err(format!("a simulation records with --record FILE: unset {VARIABLE}").into());
+    }
     let shown = path.display();
     recording::begin(Path::new(&path)).map_err(|error| {
         format!("cannot record to {shown}: {error}. Name another file in {VARIABLE}, or none")
@@ -55,38 +60,52 @@ impl Replay {
         let (recording, broken) =
             self.read().map_err(|error| format!("{}: {error}", self.file.display()))?;
         let replayed = recording::replay(&recording);
-        let mut hosted = None;
+        let (mut hosted, mut difference) = (None, None);
         if let Some(directory) = &self.nodes {
-            fs::create_dir(directory).map_err(|error| {
-                let shown = directory.display();
-                format!("{shown}: {error}: give --nodes a directory that does not exist yet")
-            })?;
-            let outcome = recording::host(&recording, replayed.entries, directory);
+            scratch::create(directory, "--nodes")?;
+            match recording::host(&recording, replayed.entries, directory) {
+                Ok(done) => hosted = Some(done),
+                Err(error) => difference = Some(error.to_string()),
+            }
             fs::remove_dir_all(directory)?;
-            let before = replayed.finding.as_ref().map(|it| format!("; and there {it}"));
-            hosted =
-                Some(outcome.map_err(|error| format!("{error}{}", before.unwrap_or_default()))?);
         }
         let mut out = io::stdout().lock();
         if self.json {
             let bug = recording.bug().map(|bug| bug.name());
             let row = serde_json::json!({
                 "bug": bug, "machines": replayed, "nodes": hosted, "broken_in_model": broken,
+                "torn_lines": recording.torn(), "nodes_differ": difference,
             });
             writeln!(out, "{row}")?;
         } else {
             print(&mut out, &recording, &replayed, hosted)?;
+            if let Some(difference) = &difference {
+                writeln!(out, "Nodes do not follow: {difference}.")?;
+                if recording.bug().is_some() {
+                    writeln!(out, "Their logs and frames have no seeded bug, and may refuse one.")?;
+                }
+            }
             match (&replayed.finding, broken) {
                 (Some(finding), _) => writeln!(out, "At entry {}: {finding}.", replayed.entries)?,
                 (None, Some(broken)) => writeln!(
                     out,
-                    "All is as in the model. What that finds broken ({broken}) has lost no commit \
-                     yet: `quorate check replay` shows it."
+                    "All is as in the model. What that finds broken ({broken}) is no loss that \
+                     this replay sees: `quorate check replay` shows it."
                 )?,
+                (None, None) if replayed.unjudged > 0 => writeln!(
+                    out,
+                    "At {} advances the recording has no read quorum of segments, so nothing can \
+                     be said of these. Did all nodes have {VARIABLE} from their start?",
+                    replayed.unjudged
+                )?,
+                (None, None) if replayed.advances == 0 => {
+                    writeln!(out, "All is as it was recorded, but it has no commit to look for.")?;
+                }
                 (None, None) => writeln!(out, "All is as it was recorded, and no commit is lost.")?,
             }
         }
-        Ok(replayed.finding.is_none() && broken.is_none())
+        let is_followed = replayed.finding.is_none() && difference.is_none();
+        Ok(is_followed && broken.is_none() && replayed.unjudged == 0)
     }
 
     /// Returns the recording, and the property that it breaks in its model if it is a trace.
@@ -119,16 +138,23 @@ fn print(
     replayed: &Replayed,
     hosted: Option<Hosted>,
 ) -> io::Result<()> {
-    let Replayed { entries, starts, commits, recoveries, finding: _, segments } = replayed;
+    let Replayed { entries, starts, volumes, advances, recoveries, segments, .. } = replayed;
     if let Some(bug) = recording.bug() {
         writeln!(out, "With the seeded bug {}.", bug.name())?;
     }
     writeln!(
         out,
-        "{entries} of {} entries: {starts} starts of segments, {commits} acknowledgements to \
-         clients, {recoveries} recoveries tried.",
+        "Entries: {entries} of {}. Starts of segments: {starts}. Advances of the VDL, each by one \
+         commit or many: {advances}. Recoveries tried: {recoveries}.",
         recording.lines().len()
     )?;
+    if recording.torn() > 0 {
+        let torn = recording.torn();
+        writeln!(out, "Lines left out that end too early, by a kill or a cut file: {torn}.")?;
+    }
+    if *volumes > 1 {
+        writeln!(out, "It has {volumes} volumes; these are the segments of the last one.")?;
+    }
     if let Some(Hosted { answers, restarts }) = hosted {
         writeln!(
             out,
@@ -136,24 +162,22 @@ fn print(
              logs."
         )?;
     }
-    let heading = ["segment", "promised", "history", "SCL", "known VDL", "vote"].map(str::to_owned);
-    let row = |SegmentRow { segment: (group, id), promised, history, scl, vdl, has_vote }: &_| {
-        let vote = if *has_vote { "yes" } else { "no" };
-        let name = format!("{id} of {group}");
-        [
-            name,
-            promised.to_string(),
-            history.to_string(),
-            scl.to_string(),
-            vdl.to_string(),
-            vote.into(),
-        ]
+    let heading = ["segment", "promised", "history", "SCL", "known VDL", ""].map(str::to_owned);
+    let row = |row: &SegmentRow| {
+        let ((group, id), number) = (row.segment, |it: u64| it.to_string());
+        let remark = match (row.is_member, row.is_impaired) {
+            (false, _) => "  no member: as it was last",
+            (true, true) => "  damaged: in no read quorum",
+            (true, false) => "",
+        };
+        let [promised, history] = [row.promised, row.history].map(|epoch| number(epoch.counter()));
+        let (scl, vdl) = (number(row.scl.get()), number(row.vdl.get()));
+        [format!("{id} of {group}"), promised, history, scl, vdl, remark.into()]
     };
     writeln!(out)?;
-    for [name, promised, history, scl, vdl, vote] in
-        [heading].into_iter().chain(segments.iter().map(row))
-    {
-        writeln!(out, "  {name:<18}{promised:<24}{history:<24}{scl:>8}{vdl:>11}  {vote}")?;
+    let rows = [heading].into_iter().chain(segments.iter().map(row));
+    for [name, promised, history, scl, vdl, remark] in rows {
+        writeln!(out, "  {name:<12}{promised:>9}{history:>9}{scl:>11}{vdl:>11}{remark}")?;
     }
     writeln!(out)
 }

@@ -42,7 +42,7 @@ fn simulated_clusters_lose_nothing_at_any_moment() {
         let (lines, is_content) = simulated(seed, None);
         let replayed = recording::replay(&Recording::new(lines).unwrap());
         assert!(is_content && replayed.finding.is_none(), "seed {seed}: {replayed:?}");
-        assert!(replayed.commits > 0 && replayed.recoveries > replayed.commits);
+        assert!(replayed.advances > 0 && replayed.recoveries > replayed.advances);
     }
     let file = directory("replay-seed").join("seed.jsonl");
     assert!(run(&["simulate", "--seconds", "1", "--record", text(&file)]).status.success());
@@ -96,15 +96,38 @@ fn nodes_follow_the_counterexamples_of_models() {
         ("AckBeforeDurable", "write-split"),
         ("ImpairedVotes", "damage-small"),
         ("ReadQuorumOfJointWithNew", "change-begin"),
-        ("IdleGroupIgnored", "two-groups"),
+        // It opens a volume on too few copies.
+        ("CompleteOnReadQuorum", "zombie-e2r2"),
     ] {
         let file = directory.join(format!("{bug}.json"));
         run(&["check", "run", configuration, "--mutant", bug, "--trace", text(&file)]);
         let (said, is_fine) = replay(&file);
-        // The last one opens a volume on too few copies, before anybody was told anything.
-        let is_lost = said["machines"]["finding"]["lost"].is_object();
-        assert!(!is_fine && is_lost == (bug != "IdleGroupIgnored"), "{bug}: {said}");
+        assert!(!is_fine && said["machines"]["finding"]["lost"].is_object(), "{bug}: {said}");
     }
+}
+
+/// Its trace had a membership that no trace can have, and could not be read back.
+#[test]
+fn a_counterexample_with_invalid_messages_is_replayed() {
+    let file = directory("replay-invalid").join("trace.json");
+    run(&["check", "run", "change-single", "--mutant", "RevertFromSingle", "--trace", text(&file)]);
+    let said = run(&["replay", text(&file)]).stdout;
+    assert!(String::from_utf8(said).unwrap().contains("With the seeded bug RevertFromSingle."));
+}
+
+/// Without a read quorum no recovery loses anything, and that passed for durability.
+#[test]
+fn a_recording_of_too_few_nodes_is_not_judged() {
+    let is_kept = |line: &Line| !matches!(line.entry, Entry::Stepped { .. });
+    let mut lines: Vec<Line> = simulated(1, None).0.into_iter().filter(is_kept).collect();
+    let commit = lines.iter().rfind(|it| matches!(it.entry, Entry::Committed { .. })).cloned();
+    lines.truncate(2);
+    lines.extend(commit);
+    let file = directory("replay-few").join("few.jsonl");
+    Recording::new(lines).unwrap().write(fs::File::create(&file).unwrap()).unwrap();
+    let output = run(&["replay", text(&file)]);
+    assert_eq!(output.status.code(), Some(1));
+    assert!(String::from_utf8(output.stdout).unwrap().contains("has no read quorum"));
 }
 
 /// Processes that are killed while they record, and overtake each other, leave one story.
@@ -135,7 +158,8 @@ fn only_a_torn_line_is_passed_over() {
     for line in [first, second] {
         for length in 0..line.len() {
             let torn = [&line[..length], b"\n", first].concat();
-            assert_eq!(Recording::read(&torn[..]).unwrap().lines().len(), 1, "{length}");
+            let read = Recording::read(&torn[..]).unwrap();
+            assert_eq!((read.lines().len(), read.torn()), (1, length.min(1)), "{length}");
         }
     }
     assert_eq!(Recording::read(&whole[..]).unwrap(), recording);

@@ -94,7 +94,7 @@ pub enum TraceError {
         action: String,
     },
     /// The text is not a trace.
-    #[error("This is not a trace: {0}.")]
+    #[error("This is not a trace: {0}. A recording of a cluster is for `quorate replay`.")]
     Malformed(#[from] serde_json::Error),
     /// It doesn't end as it says.
     #[error("The trace should end with {expected}, but it ends with {found}.")]
@@ -367,6 +367,10 @@ fn play<R: Rules>(
         let action = locate(world, &state, step);
         let headline = headline(world, &state, action.unwrap_or(step.action));
         let message = action.and_then(|action| carried(world, &state, action));
+        // A seeded bug may make one that nobody could read back. Then its number has to do.
+        let message = message.filter(|message| {
+            serde_json::to_value(message).and_then(serde_json::from_value::<Message>).is_ok()
+        });
         let taken = action.and_then(|action| scene(world, &state, action));
         if taken.is_none() && missing == Missing::Stops {
             let number = index.saturating_add(1);

@@ -54,7 +54,8 @@ pub type Name = (PgId, SegmentId);
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Entry {
-    /// A writer tells its clients that all commits up to one of its own are durable.
+    /// A writer tells its clients that all commits up to one are durable: one of its own, or that
+    /// at which it opens the volume.
     Committed {
         /// The writer.
         epoch: VolumeEpoch,
@@ -206,6 +207,7 @@ pub enum RecordingError {
 pub struct Recording {
     lines: Vec<Line>,
     bug: Option<Bug>,
+    torn: usize,
 }
 
 impl Recording {
@@ -228,7 +230,7 @@ impl Recording {
         if bug.is_some() != first.bug.is_some() || starts().any(|start| start.bug != first.bug) {
             return Err(RecordingError::Rules);
         }
-        Ok(Self { lines, bug })
+        Ok(Self { lines, bug, torn: 0 })
     }
 
     /// Reads a recording. A line that ends too early is left out: its process was killed while it
@@ -237,15 +239,16 @@ impl Recording {
     /// # Errors
     /// [`RecordingError`] when it is none.
     pub fn read(from: impl BufRead) -> Result<Self, RecordingError> {
-        let mut lines = Vec::new();
+        let (mut lines, mut torn) = (Vec::new(), 0);
         for (line, bytes) in (1..).zip(from.split(b'\n')) {
-            match serde_json::from_slice(&bytes?) {
+            let bytes = bytes?;
+            match serde_json::from_slice(&bytes) {
                 Ok(read) => lines.push(read),
-                Err(error) if error.is_eof() => {}
+                Err(error) if error.is_eof() => torn += usize::from(!bytes.is_empty()),
                 Err(error) => return Err(RecordingError::Line { line, error }),
             }
         }
-        Self::new(lines)
+        Ok(Self { torn, ..Self::new(lines)? })
     }
 
     /// Writes it as [`Recording::read`] reads it.
@@ -261,6 +264,12 @@ impl Recording {
     #[must_use]
     pub fn lines(&self) -> &[Line] {
         &self.lines
+    }
+
+    /// Returns how many lines were left out because they end too early.
+    #[must_use]
+    pub const fn torn(&self) -> usize {
+        self.torn
     }
 
     /// Returns the seeded bug that its segments ran with.

@@ -20,7 +20,7 @@ use crate::story::{headline, scene};
 /// Something that a segment goes through, or that clients are told.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Happening {
-    /// The writer of an epoch acknowledges its commits up to an LSN.
+    /// The writer of an epoch tells that all commits up to an LSN are durable.
     Committed(VolumeEpoch, Lsn),
     /// The segment at a position starts, or starts again.
     Started(Position, Box<SegmentImage>),
@@ -82,7 +82,7 @@ fn follow<R: Rules>(world: &World<R>, trace: &Trace) -> Result<Vec<Happening>, T
     Ok(all)
 }
 
-/// Adds what writers have acknowledged of their own since they `told` anything.
+/// Adds what writers have opened at or acknowledged since they `told` anything.
 fn tell<R: Rules>(
     world: &World<R>,
     state: &State,
@@ -90,9 +90,9 @@ fn tell<R: Rules>(
     all: &mut Vec<Happening>,
 ) {
     for writer in world.writers(state) {
-        let Some((vdl, history)) = writer.vdl().zip(writer.history()) else { continue };
+        let Some(vdl) = writer.vdl() else { continue };
         let (epoch, cpl) = (writer.epoch(), vdl.lsn());
-        if cpl > history.through() && told.insert(epoch, cpl) != Some(cpl) {
+        if cpl > Lsn::ZERO && told.insert(epoch, cpl) != Some(cpl) {
             all.push(Happening::Committed(epoch, cpl));
         }
     }

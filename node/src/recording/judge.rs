@@ -30,8 +30,12 @@ pub struct Replayed {
     pub entries: usize,
     /// How often segments started.
     pub starts: u64,
-    /// How often writers told of commits.
-    pub commits: u64,
+    /// How many volumes these are of.
+    pub volumes: usize,
+    /// How often a writer told of a VDL: the one that it opens at, or one with new commits.
+    pub advances: u64,
+    /// At how many of these the recording has no read quorum of segments, so nothing was tried.
+    pub unjudged: u64,
     /// How many recoveries were tried.
     pub recoveries: u64,
     /// What is wrong.
@@ -72,10 +76,10 @@ pub enum Finding {
 impl fmt::Display for Finding {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Diverged { segment: (group, id), recorded, replayed } => write!(
+            Self::Diverged { segment: (group, id), .. } => write!(
                 out,
-                "segment {id} of {group} said {recorded:?}, and the machine says {replayed:?}: \
-                 the recording is of another core, or entries of it are changed or missing"
+                "the machine does not say what segment {id} of {group} said: the recording is of \
+                 another core, or entries of it are changed or missing"
             ),
             Self::Impossible { segment: (group, id) } => write!(
                 out,
@@ -85,7 +89,7 @@ impl fmt::Display for Finding {
                 let quorum: Vec<String> = quorum.iter().map(ToString::to_string).collect();
                 write!(
                     out,
-                    "P1 durability is broken: the writer of {epoch} has acknowledged the commit \
+                    "P1 durability is broken: the writer of {epoch} has told of the commit \
                      at LSN {cpl}, and a recovery that {} answer does not find it",
                     quorum.join(", ")
                 )
@@ -107,8 +111,10 @@ pub struct SegmentRow {
     pub scl: Lsn,
     /// The highest VDL that it knows.
     pub vdl: Lsn,
-    /// Whether it counts in read quorums.
-    pub has_vote: bool,
+    /// Whether the newest membership of its group has it.
+    pub is_member: bool,
+    /// Whether its log was damaged, and it lacks something that it may have acknowledged.
+    pub is_impaired: bool,
 }
 
 /// Replays a recording up to its end, or to the first thing that is wrong.
@@ -134,16 +140,8 @@ fn replay_under<R: Rules>(rules: R, lines: &[Line]) -> Replayed {
             break;
         }
     }
-    let segments = last.and_then(|last| volumes.get(last)).into_iter().flat_map(|it| &it.segments);
-    let row = |(segment, machine): (&Name, &Segment<R>)| SegmentRow {
-        segment: *segment,
-        promised: machine.durable().promised(),
-        history: machine.durable().history().epoch(),
-        scl: machine.durable().scl().lsn(),
-        vdl: machine.durable().vdl().lsn(),
-        has_vote: machine.has_vote(),
-    };
-    Replayed { segments: segments.map(row).collect(), ..replayed }
+    let segments = last.and_then(|last| volumes.get(last)).map(Volume::rows).unwrap_or_default();
+    Replayed { segments, volumes: volumes.len(), ..replayed }
 }
 
 /// The segments of one volume. One that is down stays as it was last: its disk has that at least.
@@ -158,9 +156,12 @@ impl<R: Rules> Volume<R> {
     fn take(&mut self, entry: &Entry, replayed: &mut Replayed) -> Result<(), Finding> {
         match entry {
             Entry::Committed { epoch, cpl } => {
-                replayed.commits += 1;
+                replayed.advances += 1;
                 self.told.insert(*epoch, *cpl);
-                return self.judge(&BTreeMap::from([(*epoch, *cpl)]), replayed);
+                let before = replayed.recoveries;
+                self.judge(&BTreeMap::from([(*epoch, *cpl)]), replayed)?;
+                replayed.unjudged += u64::from(replayed.recoveries == before);
+                return Ok(());
             }
             Entry::Started(start) => {
                 replayed.starts += 1;
@@ -222,9 +223,28 @@ impl<R: Rules> Volume<R> {
         Ok(())
     }
 
-    /// Returns what the members of each group would answer to a seal. Disks that the newest
-    /// membership does without are left out: an operator may have declared them lost.
+    fn rows(&self) -> Vec<SegmentRow> {
+        let row = |(segment, machine): (&Name, &Segment<R>)| SegmentRow {
+            segment: *segment,
+            promised: machine.durable().promised(),
+            history: machine.durable().history().epoch(),
+            scl: machine.durable().scl().lsn(),
+            vdl: machine.durable().vdl().lsn(),
+            is_member: self.members().any(|(member, _)| member == segment),
+            is_impaired: !machine.has_vote(),
+        };
+        self.segments.iter().map(row).collect()
+    }
+
+    /// Returns what the members of each group would answer to a seal.
     fn reports(&self) -> BTreeMap<(PgId, Position), SealAnswer> {
+        let voters = self.members().filter(|(_, segment)| segment.has_vote());
+        voters.map(|((group, id), segment)| ((*group, id.position), segment.report())).collect()
+    }
+
+    /// Returns the segments but for those that the newest membership of their group does without:
+    /// an operator may have declared them lost.
+    fn members(&self) -> impl Iterator<Item = (&Name, &Segment<R>)> {
         let mut newest: BTreeMap<PgId, &Membership> = BTreeMap::new();
         for ((group, _), segment) in &self.segments {
             let own = segment.durable().membership();
@@ -233,14 +253,13 @@ impl<R: Rules> Volume<R> {
                 *best = own;
             }
         }
-        let is_member = |(group, SegmentId { position, incarnation }): Name| {
+        let is_member = move |(group, SegmentId { position, incarnation }): Name| {
             newest.get(&group).is_some_and(|membership| {
                 membership.quorums().members().contains(position)
                     && membership.knows(position, incarnation)
             })
         };
-        let voters = self.segments.iter().filter(|(name, it)| it.has_vote() && is_member(**name));
-        voters.map(|((group, id), segment)| ((*group, id.position), segment.report())).collect()
+        self.segments.iter().filter(move |(name, _)| is_member(**name))
     }
 
     /// Returns what a recovery decides that the segments at these positions answer, if they are

@@ -23,13 +23,11 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         match report {
             Report::Confirmed { ticket, read_point: _ } => self.reads.confirmed(ticket, now),
             Report::Durable { vdl } => {
-                if let Some(epoch) = self.epoch().filter(|_| self.env.is_recording()) {
-                    let entry = Entry::Committed { epoch, cpl: vdl.lsn() };
-                    self.env.record(Line { volume: self.config.volume, entry });
-                }
+                self.record(vdl);
                 self.settle(vdl, now);
             }
             Report::Opened { vdl, through } => {
+                self.record(vdl);
                 self.used = through;
                 self.images.open(through);
                 self.recovery_point = vdl;
@@ -102,6 +100,15 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
                     self.commits.push_back((Committed { first, cpl }, now, reply));
                 }
             }
+        }
+    }
+
+    /// Adds to a recording that clients are about to be told of `vdl`.
+    fn record(&mut self, vdl: Vdl) {
+        let cpl = vdl.lsn();
+        if let Some(epoch) = self.epoch().filter(|_| self.env.is_recording() && cpl > Lsn::ZERO) {
+            let entry = Entry::Committed { epoch, cpl };
+            self.env.record(Line { volume: self.config.volume, entry });
         }
     }
 
