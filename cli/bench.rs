@@ -18,7 +18,7 @@ use crate::pgbench::PgBench;
 use crate::pgfailover::Failover;
 use crate::pgfirst::FirstQuery;
 use crate::resume::Resumed;
-use crate::{mutant, priority};
+use crate::{mutant, priority, scratch};
 
 mod parts;
 
@@ -125,7 +125,8 @@ enum Part {
         #[arg(long, value_name = "N", default_value_t = 10)]
         #[arg(value_parser = clap::value_parser!(u32).range(0..=200))]
         loss: u32,
-        /// The longest blip; a writer is suspected after 600 ms, and idle for 250 of them anyway
+        /// The longest blip. A writer is suspected after 600 ms of silence, and an idle one speaks
+        /// only every 250 ms
         #[arg(long, value_name = "MS", default_value_t = blips::BLIP_MAX.subsec_millis())]
         #[arg(value_parser = clap::value_parser!(u32).range(0..=10_000))]
         blip_ms: u32,
@@ -147,7 +148,8 @@ enum Part {
     },
     /// Full disks: how soon nodes say so and serve reads, and writes go on when there is space.
     ///
-    /// It mounts a small file system in memory for each node, which takes root.
+    /// It mounts a small file system in memory for each node, in a namespace of its own: that takes
+    /// Linux, and root unless users may make one.
     Full {
         /// Where to work; must not exist yet, and is removed afterwards
         #[arg(long, value_name = "DIR", default_value = DIRECTORY)]
@@ -359,6 +361,7 @@ impl Bench {
                 return Ok(floor::serve(&dir, listen, keeps)?);
             }
             Some(Part::Full { dir, trials, json }) => {
+                parts::own_mounts()?;
                 let (executable, directory) = (std::env::current_exe()?, dir.clone());
                 let options = full::Options { executable, directory, trials };
                 return within(&dir, || parts::fill(&options, json));
@@ -494,10 +497,7 @@ fn within(
     directory: &Path,
     job: impl FnOnce() -> Result<(), Box<dyn Error>>,
 ) -> Result<(), Box<dyn Error>> {
-    std::fs::create_dir(directory).map_err(|error| {
-        let shown = directory.display();
-        format!("{shown}: {error}: give a directory that does not exist yet with --dir")
-    })?;
+    scratch::create(directory, "--dir")?;
     let outcome = job();
     std::fs::remove_dir_all(directory)?;
     outcome

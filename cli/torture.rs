@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use clap::Args;
 use quorate_checks::source::CORE;
 use quorate_core::rules::Bug;
+use quorate_node::bench::takeover::Row;
 use quorate_node::source::NODE;
 use quorate_node::torture::{self, Fault, Findings, Options, Sitting};
 
@@ -52,7 +53,7 @@ pub(crate) struct TortureArguments {
     #[arg(long)]
     standby: bool,
     /// The kinds of faults, in turns: kill_nodes, kill_writer, kill_writer_and_zone, stop_nodes,
-    /// stop_writer, cut_writer, cut_zone, cut_one_way, delay, reset [default: all]
+    /// stop_writer, cut_writer, cut_zone, cut_one_way, delay, reset. Without this, all of them
     #[arg(long, value_name = "KIND,..", value_delimiter = ',', value_parser = parse_fault)]
     faults: Vec<Fault>,
     /// Let the volume grow by groups meanwhile; not with faults of links (cut_*, delay, reset)
@@ -66,8 +67,11 @@ pub(crate) struct TortureArguments {
     json: bool,
 }
 
-fn parse_fault(name: &str) -> Result<Fault, serde_json::Error> {
-    serde_json::from_value(name.into())
+fn parse_fault(name: &str) -> Result<Fault, String> {
+    Fault::ALL
+        .into_iter()
+        .find(|fault| fault.name() == name)
+        .ok_or_else(|| format!("the kinds are {}", Fault::ALL.map(Fault::name).join(", ")))
 }
 
 impl TortureArguments {
@@ -77,7 +81,11 @@ impl TortureArguments {
             return Err(format!("{shown} exists: give another directory with --dir").into());
         }
         if let Some(fault) = self.faults.iter().find(|fault| self.grow && fault.is_of_links()) {
-            return Err(format!("no volume grows with {fault:?}: leave out that, or --grow").into());
+            return Err(format!(
+                "no volume grows with {}: leave out that, or --grow",
+                fault.name()
+            )
+            .into());
         }
         let mut sittings = Resumed::<Sitting>::read(self.resume.clone())?;
         let seed = self.seed.unwrap_or_else(|| sum(sittings.found()).cycles);
@@ -136,9 +144,8 @@ impl TortureArguments {
         let grow = if self.grow { " --grow" } else { "" };
         let mutant =
             self.mutant.map_or_else(String::new, |bug| format!(" --mutant {}", bug.name()));
-        let names = self.faults.iter().flat_map(serde_json::to_string);
         let faults: String =
-            names.map(|it| format!(" --faults {}", it.trim_matches('"'))).collect();
+            self.faults.iter().map(|it| format!(" --faults {}", it.name())).collect();
         format!(
             "quorate torture --cycles {cycles} --writes {writes} --in-flight {in_flight} --seed \
              {seed}{faults}{grow}{standby}{mutant}"
@@ -147,15 +154,12 @@ impl TortureArguments {
 
     fn report(&self, findings: &Findings) -> Outcome {
         let mut out = io::stdout().lock();
-        let takeovers: Vec<serde_json::Value> = findings
-            .takeovers_ms
-            .iter()
-            .map(|(fault, times)| {
-                let mut times = times.clone();
-                times.sort_unstable_by(f64::total_cmp);
-                let at = |share: usize| times.get(times.len().saturating_sub(1) * share / 100);
+        let rows = findings.takeovers_ms.iter().filter_map(|(kind, times)| Row::of(*kind, times));
+        let takeovers: Vec<serde_json::Value> = rows
+            .clone()
+            .map(|Row { kind, trials, p50_ms, p99_ms, .. }| {
                 serde_json::json!({
-                    "fault": fault, "takeovers": times.len(), "p50_ms": at(50), "p99_ms": at(99),
+                    "fault": kind, "takeovers": trials, "p50_ms": p50_ms, "p99_ms": p99_ms,
                 })
             })
             .collect();
@@ -178,10 +182,11 @@ impl TortureArguments {
             findings.cycles, findings.acknowledged, findings.verified, findings.refused
         )?;
         for (fault, count) in &findings.faults {
-            writeln!(out, "  {count:>6} x {fault:?}")?;
+            writeln!(out, "  {count:>6} x {}", fault.name())?;
         }
-        for takeover in takeovers {
-            writeln!(out, "  takeover {takeover}")?;
+        for Row { kind, p50_ms, p99_ms, .. } in rows {
+            let kind = kind.name();
+            writeln!(out, "  after {kind} the next one wrote in {p50_ms} ms, p99 {p99_ms} ms")?;
         }
         Ok(())
     }

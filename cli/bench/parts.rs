@@ -2,7 +2,9 @@
 
 use std::error::Error;
 use std::io::{self, IsTerminal, Write};
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use quorate_checks::source::CORE;
@@ -59,6 +61,18 @@ pub(super) fn blip(options: &blips::Options, is_json: bool) -> Result<(), Box<dy
     Ok(())
 }
 
+/// Starts this command again where its mounts are its own, and end with it however it ends.
+pub(super) fn own_mounts() -> Result<(), Box<dyn Error>> {
+    const IS_APART: &str = "QUORATE_OWN_MOUNTS";
+    if std::env::var_os(IS_APART).is_some() {
+        return Ok(());
+    }
+    let mut again = Command::new("unshare");
+    again.arg("--mount").args((!rustix::process::geteuid().is_root()).then_some("--map-root-user"));
+    again.arg(std::env::current_exe()?).args(std::env::args_os().skip(1)).env(IS_APART, "1");
+    Err(format!("this takes `unshare` of util-linux: {}", again.exec()).into())
+}
+
 pub(super) fn fill(options: &full::Options, is_json: bool) -> Result<(), Box<dyn Error>> {
     let rows = full::run(options)?;
     let mut out = io::stdout().lock();
@@ -67,14 +81,17 @@ pub(super) fn fill(options: &full::Options, is_json: bool) -> Result<(), Box<dyn
             .iter()
             .try_for_each(|row| Ok(writeln!(out, "{}", serde_json::to_string(row)?)?));
     }
-    writeln!(out, "ms from the first write without space, and from when there is space again")?;
-    writeln!(out, "{:>9} {:>9} {:>9} {:>9} {:>9}", "said", "read", "full for", "written", "pages")?;
-    for full::Row { said_ms, read_ms, full_ms, resumed_ms, verified } in rows {
-        writeln!(
-            out,
-            "{said_ms:>9.1} {read_ms:>9.1} {full_ms:>9.0} {resumed_ms:>9.1} {verified:>9}"
-        )?;
+    writeln!(out, "ms from the first write without space until nodes have said so, and a read is")?;
+    writeln!(
+        out,
+        "answered; for how long disks stay full then; from new space until writes go on"
+    )?;
+    writeln!(out, "{:>9} {:>9} {:>9} {:>9}", "said so", "read", "stay full", "go on")?;
+    for full::Row { said_ms, read_ms, full_ms, resumed_ms, .. } in &rows {
+        writeln!(out, "{said_ms:>9.1} {read_ms:>9.1} {full_ms:>9.0} {resumed_ms:>9.1}")?;
     }
+    let verified: u64 = rows.iter().map(|row| row.verified).sum();
+    writeln!(out, "no node has ended; {verified} pages written, all of them read back")?;
     Ok(())
 }
 
@@ -293,9 +310,14 @@ pub(super) fn take_over(
     let (rows, findings) = outcome?;
     let mut out = io::stdout().lock();
     if is_json {
-        return rows
-            .iter()
-            .try_for_each(|row| Ok(writeln!(out, "{}", serde_json::to_string(row)?)?));
+        for row in &rows {
+            writeln!(out, "{}", serde_json::to_string(row)?)?;
+        }
+        let sum = serde_json::json!({
+            "acknowledged": findings.acknowledged, "verified": findings.verified,
+            "refused_to_overtaken": findings.refused,
+        });
+        return Ok(writeln!(out, "{sum}")?);
     }
     writeln!(out, "first durable write of the next writer, ms after the signal")?;
     writeln!(out, "{:<18} {:>7} {:>9} {:>9} {:>9}", "", "trials", "p50", "p99", "max")?;

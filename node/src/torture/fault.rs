@@ -48,6 +48,23 @@ impl Fault {
         Self::Reset,
     ];
 
+    /// Returns its name, which is that in JSON too.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::KillNodes => "kill_nodes",
+            Self::KillWriter => "kill_writer",
+            Self::KillWriterAndZone => "kill_writer_and_zone",
+            Self::StopNodes => "stop_nodes",
+            Self::StopWriter => "stop_writer",
+            Self::CutWriter => "cut_writer",
+            Self::CutZone => "cut_zone",
+            Self::CutOneWay => "cut_one_way",
+            Self::Delay => "delay",
+            Self::Reset => "reset",
+        }
+    }
+
     /// Returns whether another writer takes over.
     #[must_use]
     pub const fn takes_over(self) -> bool {
