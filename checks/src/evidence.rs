@@ -13,18 +13,9 @@ use serde::de::DeserializeOwned;
 use crate::source::Tree;
 use crate::{expected, fleet, kill, live, source, tla};
 
+mod acks;
 mod disks;
 mod processes;
-
-/// A row of `evidence/acks.jsonl`, as the benchmark prints it.
-#[derive(Debug, serde::Deserialize)]
-struct Acks {
-    groups: u32,
-    acks_per_second: f64,
-    allocations: u64,
-    #[serde(default)]
-    core: String,
-}
 
 /// When a ledger has to be measured again.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -296,7 +287,7 @@ pub fn render(folder: &Path) -> Result<String, String> {
     disks::render_simulation(&mut text, folder)?;
     disks::render_faults(&mut text, folder)?;
     disks::render_fuzz(&mut text, folder)?;
-    render_acks(&mut text, folder)?;
+    acks::render(&mut text, folder)?;
     Ok(text)
 }
 
@@ -550,26 +541,6 @@ fn render_unique(text: &mut String, folder: &Path) -> Result<(), String> {
                 let _ = writeln!(text, "| {} | {} |", unique.configuration, unique.reason());
             }
         }
-    }
-    Ok(())
-}
-
-fn render_acks(text: &mut String, folder: &Path) -> Result<(), String> {
-    let _ = writeln!(text, "\n## Acknowledgements\n");
-    let Some(acks) = ACKS.rows::<Acks>(text, folder)? else { return Ok(()) };
-    let _ = writeln!(
-        text,
-        "Made by {}: acknowledgements a second through `Writer::step` on one core, and allocations \
-         on that path.\n",
-        ACKS.remedy()
-    );
-    let mut cores: Vec<&str> = acks.iter().map(|row| row.core.as_str()).collect();
-    cores.dedup();
-    let _ = writeln!(text, "Sources: core `{}`.\n", cores.join("`, `"));
-    let _ = writeln!(text, "| groups | acknowledgements/s | allocations |\n|---|---|---|");
-    for row in acks {
-        let rate = row.acks_per_second / 1e6;
-        let _ = writeln!(text, "| {} | {rate:.1} M | {} |", row.groups, row.allocations);
     }
     Ok(())
 }

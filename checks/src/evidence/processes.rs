@@ -72,8 +72,8 @@ pub(super) fn render_torture(text: &mut String, folder: &Path) -> Result<(), Str
         text,
         "Made by {}, which adds to what was found before: in each cycle processes are killed, \
          stopped, cut off or overtaken under load. A run that finds an acknowledged write lost, or \
-         one of an overtaken writer acknowledged, fails and adds no row. `--faults` chooses among the \
-         kinds. With `--standby` the next writer has to find out by itself, which takes 150 ms \
+         one of an overtaken writer acknowledged, fails and adds no row. `--faults` chooses among \
+         the kinds. With `--standby` the next writer has to find out by itself, which takes 150 ms \
          after a kill and 600 ms otherwise; in brackets are the milliseconds from the fault to its \
          first durable write, in the median and at p99.\n\n\
          | core | node | cycles | with kill -9 | writes acknowledged | read back | of overtaken \

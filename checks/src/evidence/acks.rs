@@ -1,0 +1,36 @@
+//! What an acknowledgement costs the core.
+
+use std::fmt::Write;
+use std::path::Path;
+
+use super::ACKS;
+
+/// A row of `evidence/acks.jsonl`, as the benchmark prints it.
+#[derive(Debug, serde::Deserialize)]
+struct Acks {
+    groups: u32,
+    acks_per_second: f64,
+    allocations: u64,
+    #[serde(default)]
+    core: String,
+}
+
+pub(super) fn render(text: &mut String, folder: &Path) -> Result<(), String> {
+    let _ = writeln!(text, "\n## Acknowledgements\n");
+    let Some(acks) = ACKS.rows::<Acks>(text, folder)? else { return Ok(()) };
+    let _ = writeln!(
+        text,
+        "Made by {}: acknowledgements a second through `Writer::step` on one core, and allocations \
+         on that path.\n",
+        ACKS.remedy()
+    );
+    let mut cores: Vec<&str> = acks.iter().map(|row| row.core.as_str()).collect();
+    cores.dedup();
+    let _ = writeln!(text, "Sources: core `{}`.\n", cores.join("`, `"));
+    let _ = writeln!(text, "| groups | acknowledgements/s | allocations |\n|---|---|---|");
+    for row in acks {
+        let rate = row.acks_per_second / 1e6;
+        let _ = writeln!(text, "| {} | {rate:.1} M | {} |", row.groups, row.allocations);
+    }
+    Ok(())
+}
