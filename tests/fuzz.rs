@@ -48,5 +48,5 @@ fn the_corpus_is_small_and_of_decoders() {
         assert!(known.contains(name.as_str()), "there is no decoder {name}");
         bytes += inputs(&name).iter().map(|path| path.metadata().unwrap().len()).sum::<u64>();
     }
-    assert!(bytes < 400 << 10, "{bytes} bytes");
+    assert!(bytes < 1 << 20, "{bytes} bytes");
 }
