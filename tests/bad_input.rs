@@ -289,6 +289,31 @@ fn a_full_disk_holds_up_one_node_and_loses_nothing() {
     drop((volume, cluster));
 }
 
+/// A node ended that had to note addresses on a full disk.
+#[test]
+fn a_node_without_space_notes_addresses_later() {
+    let directory = directory("full-book");
+    let Ok(_disk) = Small::mount(&directory.join("a1"), 32 << 20) else {
+        eprintln!("SKIPPED: this user can mount no file system, so that no disk gets full");
+        return;
+    };
+    let cluster = Cluster::start_growing(PROGRAM.as_ref(), &directory, 16).unwrap();
+    let volume = open(&cluster);
+    write(&volume, 0, b"before");
+    let [ballast, book] = ["ballast", "addresses-g1.book"].map(|it| directory.join("a1").join(it));
+    fs::write(&ballast, vec![1; 32 << 20]).unwrap_err();
+    write(&volume, 16, b"in another group");
+    // It has heard of the group before this.
+    let records = |cluster: &Cluster| cluster.status(first()).unwrap().records;
+    let before = records(&cluster);
+    write(&volume, 1, b"after");
+    wait_until("it has taken that", || records(&cluster) > before);
+    assert!(!book.exists());
+    fs::remove_file(ballast).unwrap();
+    wait_until("it has noted them", || book.exists());
+    drop((volume, cluster));
+}
+
 /// With all disks full writes have to wait, reads to go on, and everybody has to be told; with more
 /// space the writes have to end by themselves.
 #[test]
@@ -311,8 +336,10 @@ fn writes_wait_for_space_on_full_disks() {
     };
     let images = (1..1200).map(|page| PageImage { page: PageId::new(page), bytes: bytes(page) });
     let commits: Vec<_> = images.map(|image| volume.write(vec![image]).unwrap()).collect();
-    let statuses =
-        || Position::first(names.len()).map(|position| cluster.status(position).unwrap());
+    // What a node has said goes with its disk.
+    let said = |position| fs::read_to_string(cluster.node_directory(position).join("messages.txt"));
+    let status = |it| cluster.status(it).unwrap_or_else(|error| panic!("{error}: {:?}", said(it)));
+    let statuses = || Position::first(names.len()).map(status);
     wait_until("all disks are full", || statuses().all(|status| status.is_full));
     assert_eq!(read(&volume, 0), b"before");
     for disk in disks.iter().flatten() {

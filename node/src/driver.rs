@@ -15,7 +15,7 @@ use crate::clock::Moment;
 use crate::config::NodeConfig;
 use crate::connection::Connection;
 use crate::disk::Replay;
-use crate::env::{Environment, Event, Token};
+use crate::env::{Environment, Event, Token, is_full};
 use crate::gossip::Gossip;
 use crate::host::{HostError, Outgoing, SegmentHost};
 use crate::link::Link;
@@ -66,6 +66,8 @@ pub struct Node<E: Environment, R: Rules = Sound> {
     further: BTreeMap<PgId, AddressBook>,
     /// When the book is to be made durable, if it isn't.
     keep_at: Option<Moment>,
+    /// The groups whose books have changed since they were made durable.
+    unkept: BTreeSet<PgId>,
     /// The version of the segment's membership at the last turn.
     membership: MembershipEpoch,
     /// Whether it was said that the group goes on without this segment.
@@ -145,7 +147,10 @@ impl<E: Environment, R: Rules> Node<E, R> {
         let (host, replay) = opening::open(rules, &mut env, &config)?;
         let (listener_token, listener) = listen(&mut env)?;
         let now = env.now();
-        book.restore(&mut env, &config.directory)?;
+        let is_kept = match book.restore(&mut env, &config.directory) {
+            Err(error) if is_full(error.kind()) => false,
+            restored => restored.map(|()| true)?,
+        };
         let further = neighbours::further_books(&mut env, &config)?;
         let mut node = Self {
             history: host.durable().history().epoch(),
@@ -157,6 +162,7 @@ impl<E: Environment, R: Rules> Node<E, R> {
             book,
             further,
             keep_at: None,
+            unkept: BTreeSet::new(),
             scrubbing: Scrubbing::new(config.scrub_period, config.position, now),
             share,
             warn_at: now,
@@ -179,6 +185,9 @@ impl<E: Environment, R: Rules> Node<E, R> {
             busy_links: BTreeSet::new(),
             outgoing: Vec::new(),
         };
+        if !is_kept {
+            node.keep_soon();
+        }
         node.relink();
         node.heed_leaving();
         Ok((node, replay))

@@ -15,7 +15,7 @@ use crate::addresses::{AddressBook, Place, Seats};
 use crate::clock::Moment;
 use crate::config::{FIRST, NodeConfig, further, may_have};
 use crate::connection::ConnectionError;
-use crate::env::{Environment, Token};
+use crate::env::{Environment, Token, is_full};
 use crate::link::Link;
 use crate::wire::{self, Envelope, Hello, HelloRefusal, Role, Welcome};
 
@@ -118,7 +118,7 @@ impl<E: Environment, R: Rules> Node<E, R> {
         if incarnation > place.incarnation {
             let place = Place { incarnation, revision: 0, ..place };
             self.book.learn(position, place);
-            self.book.keep(&mut self.env, &self.config.directory)?;
+            self.keep_now(self.config.group)?;
         }
         let told = self.told();
         let Some(link) = self.links.get_mut(&position) else { return Ok(()) };
@@ -133,7 +133,8 @@ impl<E: Environment, R: Rules> Node<E, R> {
     }
 
     /// Takes what another process knows of the group's addresses. News are durable before anything
-    /// that it says next is taken: a membership that needs them comes behind them.
+    /// that it says next is taken, unless the disk is full: a membership that needs them comes
+    /// behind them.
     ///
     /// # Errors
     /// [`NodeError::OtherLog`] when this segment's log is a new one, and there was another one
@@ -155,7 +156,7 @@ impl<E: Environment, R: Rules> Node<E, R> {
         if !self.book.merge(seats) {
             return Ok(());
         }
-        self.book.keep(&mut self.env, &self.config.directory)?;
+        self.keep_now(group)?;
         self.relink();
         self.spread(self.book.told())
     }
@@ -175,9 +176,9 @@ impl<E: Environment, R: Rules> Node<E, R> {
         if !has_logs && !has_places {
             return Ok(());
         }
-        book.keep(&mut self.env, &self.config.directory)?;
+        let told = book.told();
+        self.keep_now(seats.group)?;
         if has_places {
-            let told = book.told();
             return self.spread(told);
         }
         Ok(())
@@ -199,16 +200,37 @@ impl<E: Environment, R: Rules> Node<E, R> {
 
     /// Makes the book durable before long: where a log was met first is needed only once that is
     /// gone, and many are met at once.
-    fn keep_soon(&mut self) {
+    pub(super) fn keep_soon(&mut self) {
         let soon = self.env.now().after(KEEP_AFTER);
+        self.unkept.insert(self.config.group);
         self.keep_at.get_or_insert(soon);
     }
 
-    /// Makes the book durable if it is time to.
+    /// Makes the book of `group` durable.
+    fn keep_now(&mut self, group: PgId) -> Result<(), NodeError> {
+        self.unkept.insert(group);
+        self.keep_books()
+    }
+
+    /// Makes books durable if it is time to.
     pub(super) fn keep_book(&mut self, now: Moment) -> Result<(), NodeError> {
-        if self.keep_at.is_some_and(|at| at <= now) {
-            self.keep_at = None;
-            self.book.keep(&mut self.env, &self.config.directory)?;
+        if self.keep_at.is_some_and(|at| at <= now) { self.keep_books() } else { Ok(()) }
+    }
+
+    /// Makes the books durable that have changed. On a full disk that has to wait, and the segment
+    /// goes on: after a crash the others tell it what it has forgotten, as with a damaged book.
+    fn keep_books(&mut self) -> Result<(), NodeError> {
+        self.keep_at = None;
+        while let Some(group) = self.unkept.first() {
+            let book = self.further.get(group).unwrap_or(&self.book);
+            match book.keep(&mut self.env, &self.config.directory) {
+                Err(error) if is_full(error.kind()) => {
+                    self.keep_at = Some(self.env.now().after(KEEP_AFTER));
+                    break;
+                }
+                kept => kept?,
+            }
+            self.unkept.pop_first();
         }
         Ok(())
     }
