@@ -50,7 +50,7 @@ use client::{Answer, ClientReply, ClientRequest, ClientWelcome, PageSum, Questio
 use scrub::{Scrub, ScrubStatus};
 
 /// The version of this protocol, in every frame.
-pub const PROTOCOL_VERSION: u16 = 12;
+pub const PROTOCOL_VERSION: u16 = 13;
 
 /// The longest envelope: above a seal answer of a volume with the default limits.
 pub const ENVELOPE_BYTES_MAX: usize = 4 << 20;

@@ -499,7 +499,7 @@ fn a_delta_is_as_it_was() {
 /// A message must be the same bytes in every build of a version.
 #[test]
 fn the_wire_speaks_as_it_did() {
-    assert_eq!(wire::PROTOCOL_VERSION, 12, "a new version has new golden files");
+    assert_eq!(wire::PROTOCOL_VERSION, 13, "a new version has new golden files");
     let envelopes = envelopes();
     let kinds: BTreeSet<&str> = envelopes.iter().map(kind).collect();
     assert_eq!(kinds.len(), KINDS);
