@@ -1,6 +1,7 @@
 //! What the parts of `quorate bench` print.
 
 use std::error::Error;
+use std::fmt;
 use std::io::{self, IsTerminal, Write};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -16,6 +17,29 @@ use quorate_node::torture::{Fault, blips};
 use serde::Serialize;
 
 use crate::resume::Resumed;
+
+/// A line that tells how far something is, if somebody looks; it goes with this.
+struct Progress {
+    is_shown: bool,
+}
+
+impl Progress {
+    fn new() -> Self {
+        Self { is_shown: io::stderr().is_terminal() }
+    }
+
+    fn show(&self, words: fmt::Arguments<'_>) {
+        if self.is_shown {
+            eprint!("\r{words}");
+        }
+    }
+}
+
+impl Drop for Progress {
+    fn drop(&mut self) {
+        self.show(format_args!("\x1b[K"));
+    }
+}
 
 pub(super) fn go_back(options: &backtrack::Options, is_json: bool) -> Result<(), Box<dyn Error>> {
     let report = backtrack::run(options)?;
@@ -34,16 +58,12 @@ pub(super) fn go_back(options: &backtrack::Options, is_json: bool) -> Result<(),
 }
 
 pub(super) fn blip(options: &blips::Options, is_json: bool) -> Result<(), Box<dyn Error>> {
-    let shows_progress = io::stderr().is_terminal();
+    let progress = Progress::new();
     let outcome = blips::run(options, |report| {
-        if shows_progress {
-            eprint!("\r{:.0} of {} seconds", report.seconds, options.span.as_secs());
-        }
+        progress.show(format_args!("{:.0} of {} seconds", report.seconds, options.span.as_secs()));
         Ok(())
     });
-    if shows_progress {
-        eprint!("\r\x1b[K");
-    }
+    drop(progress);
     let report = outcome?;
     let mut out = io::stdout().lock();
     if is_json {
@@ -173,15 +193,11 @@ pub(super) fn start(
 ) -> Result<(), Box<dyn Error>> {
     let executable = std::env::current_exe()?;
     let options = start::Options { executable, directory: dir.to_path_buf(), starts, idle };
-    let shows_progress = io::stderr().is_terminal();
+    let progress = Progress::new();
     let outcome = start::run(&options, |started| {
-        if shows_progress {
-            eprint!("\r{started} of {starts} clusters");
-        }
+        progress.show(format_args!("{started} of {starts} clusters"));
     });
-    if shows_progress {
-        eprint!("\r\x1b[K");
-    }
+    drop(progress);
     let report = outcome?;
     let mut out = io::stdout().lock();
     if is_json {
@@ -297,16 +313,12 @@ pub(super) fn take_over(
     }
     let executable = std::env::current_exe()?;
     let options = takeover::Options { executable, directory, trials, has_standby, seed: 1 };
-    let shows_progress = io::stderr().is_terminal();
+    let progress = Progress::new();
     let outcome = takeover::run(&options, |findings| {
-        if shows_progress {
-            eprint!("\r{} of {trials} takeovers", findings.cycles);
-        }
+        progress.show(format_args!("{} of {trials} takeovers", findings.cycles));
         Ok(())
     });
-    if shows_progress {
-        eprint!("\r\x1b[K");
-    }
+    drop(progress);
     let (rows, findings) = outcome?;
     let mut out = io::stdout().lock();
     if is_json {
