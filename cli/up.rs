@@ -469,7 +469,7 @@ impl Up {
         }
         let names = names.join(", ");
         match event {
-            "provided" => self.say(&format!("\n{names} has been started by `quorate repair`")),
+            "provided" => self.say(&format!("\n{names} has been started, to join its group")),
             _ => self.say(&format!("\n{names} is no part of the cluster any more")),
         }
     }
