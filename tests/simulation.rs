@@ -72,6 +72,11 @@ fn seeds_that_found_mistakes_find_none_any_more() {
     let (duration, mutant) = (2 * DURATION, None);
     let options = Options { seed: 1090, duration, has_blackouts: false, is_calm: false, mutant };
     run(&options).unwrap_or_else(|failure| panic!("{failure}"));
+    // A segment that had forgotten records took none until a checkpoint, which needed some.
+    // And it took a peer's base that left out what it had said it had.
+    for seed in [2864, 3012, 2716] {
+        black_out(seed, None).unwrap_or_else(|failure| panic!("{failure}"));
+    }
     // The last writer of a round is overtaken when it has nothing more to ask.
     black_out(1186, None).unwrap_or_else(|failure| panic!("{failure}"));
 }

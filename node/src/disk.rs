@@ -368,6 +368,12 @@ impl<L: LogFile> SegmentLog<L> {
         self.file.trim(kept);
     }
 
+    /// Forgets where the payloads are of all records but those that are kept.
+    pub(crate) fn retain(&mut self, is_kept: impl Fn(Lsn) -> bool) {
+        self.payloads.retain(|lsn, _| is_kept(*lsn));
+        self.added.retain(|(lsn, _)| is_kept(*lsn));
+    }
+
     /// Takes the report that a checkpoint has failed: the next one has its work to do.
     pub fn abandon_checkpoint(&mut self) {
         assert!(self.is_checkpointing);

@@ -31,12 +31,14 @@ mod neighbours;
 mod opening;
 mod receiving;
 mod scrubbing;
+mod shedding;
 mod upkeep;
 
 use arrivals::Arrivals;
 use caller::{Caller, CallerRole, GREETING_MAX, is_paused, obeys, waits_for_disk};
 pub use error::NodeError;
 use scrubbing::Scrubbing;
+use shedding::Shedding;
 use upkeep::{COLLECT_LSNS, MARK_AFTER};
 
 /// The most connections that a node takes.
@@ -77,6 +79,7 @@ pub struct Node<E: Environment, R: Rules = Sound> {
     share: Share,
     /// No lack of memory is warned of before.
     warn_at: Moment,
+    shedding: Shedding,
     gossip: Gossip,
     /// No question is asked before so many writes are durable: the answer to the last one would
     /// come again.
@@ -166,6 +169,7 @@ impl<E: Environment, R: Rules> Node<E, R> {
             scrubbing: Scrubbing::new(config.scrub_period, config.position, now),
             share,
             warn_at: now,
+            shedding: Shedding::default(),
             gossip: Gossip::new(now),
             gossip_after: 0,
             marked: 0,
@@ -366,6 +370,7 @@ impl<E: Environment, R: Rules> Node<E, R> {
         self.scrub(now)?;
         self.checkpoint();
         self.account(now);
+        self.unstick(now)?;
 
         let random = self.env.random()?;
         let history = self.host.durable().history().epoch();
@@ -377,6 +382,7 @@ impl<E: Environment, R: Rules> Node<E, R> {
             self.gossip.begin(self.reachable(random).into_iter().take(1).collect());
         }
         if (self.host.settled() >= self.gossip_after || self.host.can_ask_ahead())
+            && !self.shedding.is_yielding()
             && let Some(peer) = self.gossip.choose(now)
         {
             let pulled = self.host.pull(peer, &mut self.outgoing);

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use quorate_core::effect::{SegmentEffect, SegmentInput, SegmentWrite};
 use quorate_core::epoch::VolumeEpoch;
 use quorate_core::id::{Position, SegmentId, WriteId};
-use quorate_core::image::SegmentImage;
+use quorate_core::image::{CorruptImage, SegmentImage};
 use quorate_core::lsn::Lsn;
 use quorate_core::message::{Append, Peer, Pull, ToSegment, ToWriter};
 use quorate_core::record::Record;
@@ -26,6 +26,7 @@ use crate::wire::scrub::ScrubStatus;
 use crate::wire::{self, Envelope, Status, WireError, WriterSigns};
 
 mod payloads;
+mod shedding;
 
 /// From what came since so many checkpoints nothing is copied to the page store: a page that is
 /// overwritten within that time is written once. Its log is so much longer.
@@ -34,6 +35,9 @@ const RECENT_CHECKPOINTS: u64 = 2;
 /// Why a segment has to stop.
 #[derive(Debug, thiserror::Error)]
 pub enum HostError {
+    /// Its state contradicts itself.
+    #[error("the segment's state contradicts itself: {0}")]
+    Image(#[from] CorruptImage),
     /// Its disk has lost or changed something.
     #[error(transparent)]
     Read(#[from] ReadError),
@@ -77,6 +81,7 @@ impl Outgoing {
 /// A segment's machine with its log.
 #[derive(Debug)]
 pub struct SegmentHost<L, R: Rules = Sound> {
+    rules: R,
     segment: Segment<R>,
     log: SegmentLog<L>,
     /// Writes under way: the log's name of each, and the machine's.
@@ -84,6 +89,8 @@ pub struct SegmentHost<L, R: Rules = Sound> {
     effects: Vec<SegmentEffect>,
     /// Whether what was submitted waits for space on the disk.
     is_full: bool,
+    /// How many records it has forgotten that a start would still find.
+    forgotten: u64,
     /// That of the whole node, as it was last told.
     memory: Memory,
     /// Records that somebody has asked for, and why their payloads can't be read.
@@ -107,11 +114,13 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
     pub fn new_under(rules: R, image: SegmentImage, log: SegmentLog<L>) -> Self {
         let segment = Segment::recover_under(rules, image);
         Self {
+            rules,
             segment,
             log,
             writes: VecDeque::new(),
             effects: Vec::new(),
             is_full: false,
+            forgotten: 0,
             memory: Memory::default(),
             missed: Vec::new(),
             recorded: None,
@@ -153,8 +162,7 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
             | ToSegment::Seal(_) => &[],
         };
         let payloads = Payloads::of(records, deltas, payload);
-        let is_peer = matches!(from, Peer::Segment(_));
-        let is_short = if is_peer { self.memory.is_exhausted() } else { self.memory.is_full() };
+        let is_short = self.lacks_room(from, records);
         let has_room = records.is_empty() || !(is_short || (self.is_full && self.is_crowded()));
         if !has_room || (!deltas.is_empty() && !self.can_build(records, &payloads)) {
             // As if the message was lost. Its writer hears that it was, and sends images.
@@ -295,6 +303,7 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
 
     /// Takes the report that a checkpoint is durable.
     pub fn checkpointed(&mut self, checkpoint: Checkpointed) {
+        self.forgotten = 0;
         self.log.checkpointed(checkpoint);
     }
 

@@ -487,9 +487,10 @@ impl Comparison<'_> {
             let mut is_stored = false;
             let extent = match found.next_if(|(old, _)| old.lsn == record.lsn) {
                 Some((old, extent)) if old == record => {
-                    // An image that has come since may mend the one before.
+                    // An image that has come since may mend the one before. Of a record that was
+                    // forgotten and fetched again, the log knows the new place alone.
                     is_stored = extent.is_none();
-                    self.added(record.lsn).filter(|new| !new.is_delta).or(*extent)
+                    self.added(record.lsn).filter(|new| !new.is_delta || !is_stored).or(*extent)
                 }
                 Some(other) => {
                     self.drop(other, changes);

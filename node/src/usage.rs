@@ -11,6 +11,8 @@ pub(crate) struct Usage {
     pub(crate) mended: u64,
     /// Segments that may not start again.
     pub(crate) unsound: u64,
+    /// Segments that fetch much of what they lack, and can discard none of it yet.
+    pub(crate) behind: u64,
     /// Bytes of memory that may be needed.
     pub(crate) bytes: u64,
 }
@@ -54,6 +56,7 @@ impl Share {
                 damaged: sum(|it| it.damaged),
                 mended: sum(|it| it.mended),
                 unsound: sum(|it| it.unsound),
+                behind: sum(|it| it.behind),
                 bytes: sum(|it| it.bytes),
             };
         }

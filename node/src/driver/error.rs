@@ -202,6 +202,16 @@ pub(super) fn out_of_memory(directory: &Path, memory: Memory) -> String {
     )
 }
 
+/// Returns what a node says that has forgotten records above a hole.
+pub(super) fn shed(directory: &Path) -> String {
+    format!(
+        "the segment in {} is behind and had no room to catch up: it begins anew, from what it has \
+         acknowledged. Nothing is lost. If this goes on when little is written, raise \
+         `memory_mib`: it needs room for its pages, and for those that have changed since",
+        directory.display()
+    )
+}
+
 /// Returns what a node says that has space for its log again.
 pub(super) fn roomy(directory: &Path) -> String {
     format!("there is space for the log in {} again: its segment takes writes", directory.display())
@@ -304,6 +314,7 @@ fn host_remedy(error: &HostError) -> &'static str {
         HostError::Read(
             ReadError::Damaged { .. } | ReadError::Io(_) | ReadError::Unknown { .. },
         )
+        | HostError::Image(_)
         | HostError::Wire(_) => {
             "Start it again: it sets a damaged log aside, and they repair it. If its disk is lost, \
              replace the node with `quorate repair`: in an empty directory it would forget what it \

@@ -79,7 +79,7 @@ impl<E: Environment, R: Rules> Node<E, R> {
         }
     }
 
-    /// Ends the link to somebody who is no segment, or speaks out of turn.
+    /// Ends the link to a peer, as to one who is no segment or speaks out of turn.
     pub(super) fn give_up_on(&mut self, position: Position) {
         let now = self.env.now();
         if let Some(link) = self.links.get_mut(&position) {

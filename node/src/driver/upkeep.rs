@@ -52,9 +52,7 @@ impl<E: Environment, R: Rules> Node<E, R> {
         let is_tight = garbage >= self.host.memory().room().max(COLLECT_LSNS);
         if is_tight || garbage >= self.collect_after || (garbage > 0 && self.collect_at <= now) {
             let records = self.host.durable().records().len() as u64;
-            let most = u64::from(self.config.geometry.limits().log_records_max);
-            let room = most.saturating_sub(records);
-            self.collect_after = collect_after(records, room, self.env.random()?);
+            self.collect_after = collect_after(records, self.host.log_room(), self.env.random()?);
             self.collect_at = now.after(collect_every(records));
             let collected = self.host.collect(&mut self.outgoing);
             self.check(collected)?;
@@ -69,6 +67,7 @@ impl<E: Environment, R: Rules> Node<E, R> {
             damaged,
             mended: self.scrubbing.mended,
             unsound: self.scrubbing.is_unsound.into(),
+            behind: (self.host.is_far_behind() && !self.shedding.is_yielding()).into(),
             bytes: self.host.needs(),
         });
         let memory = Memory::of(self.share.total().bytes, self.config.memory_bytes);

@@ -22,7 +22,9 @@ use crate::addresses::{Place, Seat};
 use crate::config::{NodeConfig, VolumeId};
 use crate::driver::{Node, NodeError};
 use crate::env::simulated::random::{Random, mix, nanoseconds};
-use crate::env::simulated::{Advance, Crash, ProcessId, SimulatedEnvironment, World, address};
+use crate::env::simulated::{
+    Advance, Crash, Fault, ProcessId, SimulatedEnvironment, World, address,
+};
 use crate::recording::Line;
 use crate::tls::Transport;
 use crate::volume::Consistency;
@@ -54,6 +56,11 @@ const CHECKPOINT_BYTES: u64 = 16 << 10;
 
 /// Short enough that passes meet faults.
 const SCRUB_SECONDS: u64 = 2;
+
+/// Under one of so many seeds, nodes do as if what lies above a hole took all their memory, in so
+/// many of a thousand turns.
+const TIGHT_SEEDS: u64 = 4;
+const TIGHT_TURNS: u64 = 100;
 
 /// Small enough that batches, back-pressure and overload come up.
 const LIMITS: Limits = Limits {
@@ -292,7 +299,15 @@ impl<R: Rules> Cluster<R> {
         let Some(slot) = self.nodes.get_mut(node) else { return Ok(()) };
         let Some((process, running)) = &mut slot.up else { return Ok(()) };
         let process = *process;
-        let outcome = catch_unwind(AssertUnwindSafe(|| running.turn()));
+        let is_tight = self.seed.is_multiple_of(TIGHT_SEEDS)
+            && self.phase.is_faulty()
+            && self.random.chance(TIGHT_TURNS);
+        let outcome = catch_unwind(AssertUnwindSafe(|| {
+            if is_tight && running.shed()? {
+                self.world.with(|state| state.trace.fire(Fault::Shed));
+            }
+            running.turn()
+        }));
         match outcome.map_err(|panic| panicked(&format!("node {node}"), &*panic))? {
             Ok(()) => Ok(()),
             Err(NodeError::LogFailed { .. }) if slot.is_failing => {

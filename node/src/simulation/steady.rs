@@ -12,14 +12,17 @@ use quorate_core::geometry::{Limits, VolumeGeometry};
 use quorate_core::id::{Incarnation, PageId, PgId, Position};
 use quorate_core::lsn::Lsn;
 use quorate_core::quorum::QuorumSet;
+use quorate_core::rules::Sound;
 
 use crate::answer::{Answer, Outcome, answer};
 use crate::config::{CHECKPOINT_BYTES, NodeConfig, SCRUB_PERIOD, VolumeId};
 use crate::driver::{Node, NodeError};
+use crate::env::Environment;
 use crate::env::simulated::random::nanoseconds;
 use crate::env::simulated::{Advance, Crash, ProcessId, SimulatedEnvironment, World, address};
 use crate::mailbox::Mailbox;
 use crate::tls::{Access, Transport};
+use crate::usage::{Share, Total};
 use crate::volume::driver::VolumeDriver;
 use crate::volume::{
     BACKTRACK_WINDOW_LSNS, Command, Committed, Consistency, Opened, PageImage, PageVersion,
@@ -58,6 +61,8 @@ pub(super) struct Steady {
     alarms: u64,
     /// What nodes are given that start from now on.
     pub(super) memory_bytes: Option<u64>,
+    /// The sums in which they have a share, if not their own.
+    pub(super) total: Option<Total>,
 }
 
 /// What a request will come to.
@@ -67,6 +72,7 @@ fn start_node(
     world: &World,
     node: usize,
     memory_bytes: Option<u64>,
+    total: Option<Total>,
 ) -> (ProcessId, Node<SimulatedEnvironment>) {
     let (process, environment) = world.spawn(node);
     let config = NodeConfig {
@@ -84,7 +90,9 @@ fn start_node(
         scrub_period: SCRUB_PERIOD,
         transport: Transport::Plain,
     };
-    (process, Node::start(environment, config).unwrap().0)
+    let share = Share::of(total.unwrap_or_default());
+    let listen = |env: &mut SimulatedEnvironment| Ok(env.listen(address(node)).unwrap());
+    (process, Node::start_behind(Sound, environment, config, share, listen).unwrap().0)
 }
 
 impl Steady {
@@ -97,7 +105,7 @@ impl Steady {
     pub(super) fn start_with(seed: u64, backtrack_window: u64) -> Self {
         let world = World::new(seed, &[0, 0, 1, 1, 2, 2, 0]);
         let segments: Vec<SocketAddr> = (0..NODES).map(address).collect();
-        let nodes = (0..NODES).map(|node| (node, start_node(&world, node, None))).collect();
+        let nodes = (0..NODES).map(|node| (node, start_node(&world, node, None, None))).collect();
         let (writer, environment) = world.spawn(WRITER);
         let commands = Arc::new(Mailbox::new(1 << 12));
         let (reply, opening) = answer();
@@ -118,6 +126,7 @@ impl Steady {
             others: Vec::new(),
             alarms: 0,
             memory_bytes: None,
+            total: None,
         };
         steady.run_until(BOUND, |_| matches!(opening.take(), Outcome::Given(Ok(_))));
         steady
@@ -197,7 +206,8 @@ impl Steady {
     /// Starts the node on a machine without power again, on what its disk holds.
     pub(super) fn power_on(&mut self, node: usize) {
         self.world.with(|state| state.power_on(node));
-        self.nodes.insert(node, start_node(&self.world, node, self.memory_bytes));
+        self.nodes
+            .insert(node, start_node(&self.world, node, self.memory_bytes, self.total.clone()));
     }
 
     /// Begins or ends a partition between machines, in both directions.

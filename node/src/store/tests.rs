@@ -285,3 +285,24 @@ fn a_checkpoint_writes_what_has_changed() {
     let is_new = |(key, value): &(&(Table, u64), &Vec<u8>)| before.0.get(key) != Some(value);
     assert_eq!(world.tables.0.iter().filter(is_new).count(), 2);
 }
+
+/// A log that has a delta of a record counts on its copy once the base has passed it. None was
+/// made while the store knew a recent image from before the record was forgotten.
+#[test]
+fn of_a_record_that_came_again_as_a_delta_the_delta_counts() {
+    let mut world = World::new();
+    (0..20).for_each(|_| world.append(400));
+    world.change();
+    let (lsn, delta) = world.added.pop().unwrap();
+    assert!(delta.is_delta);
+    let image = world.images[&lsn].clone();
+    let (offset, length) = (world.log.len() as u64, u32::try_from(image.len()).unwrap());
+    world.log.extend(image);
+    world.added.push((lsn, Extent { offset, length, is_delta: false }));
+    world.checkpoint(u64::MAX).unwrap();
+    world.added.push((lsn, delta));
+    world.checkpoint(u64::MAX).unwrap();
+    let stored = load(&world.tables, SALT).unwrap().unwrap();
+    assert!(stored.payloads.contains(&(lsn, delta)));
+    world.assert_stored();
+}

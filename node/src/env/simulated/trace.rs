@@ -72,6 +72,8 @@ faults! {
     Restored = "restored",
     /// Durable bytes of the log of a node that is down were damaged.
     Rot = "rot",
+    /// A segment forgot records above a hole, as it does where its memory is used up.
+    Shed = "shed",
     /// A read returned fewer bytes than were there.
     ShortRead = "short_read",
     /// A write took fewer bytes than it was given.
