@@ -369,7 +369,7 @@ fn give(cluster: &mut Cluster, position: Position, mib: u32) {
 
 fn has_refused(cluster: &Cluster, position: Position) -> bool {
     let words = fs::read_to_string(cluster.node_directory(position).join("messages.txt"));
-    words.unwrap().contains("raise `memory_mib` by 64")
+    words.unwrap().contains("raise `memory_mib` by 72")
 }
 
 /// A node that was away is asked for all new groups at once, and each found room for itself.
@@ -381,7 +381,7 @@ fn segments_that_begin_together_share_the_memory() {
     wait_until("it is known", || cluster.status(away).is_ok_and(|it| it.records > 0));
     cluster.kill(away).unwrap();
     client.write_now(&[image(6 * PAGES)]).unwrap();
-    give(&mut cluster, away, 160);
+    give(&mut cluster, away, 176);
     wait_until("the node says why", || has_refused(&cluster, away));
     let own = fs::read_dir(cluster.node_directory(away)).unwrap().map(|it| it.unwrap().file_name());
     assert!(own.filter(|name| name.to_string_lossy().starts_with("group-")).count() <= 1);

@@ -14,6 +14,7 @@
 #![deny(unsafe_code)]
 
 pub mod addresses;
+mod allocator;
 pub mod answer;
 pub mod bench;
 pub mod client;

@@ -17,7 +17,7 @@ const PROCESS_BYTES: u64 = 16 << 20;
 
 /// A segment without records: the cache of its page store, its connections, frames under way, and
 /// what the allocator keeps for its threads.
-const SEGMENT_BYTES: u64 = 48 << 20;
+const SEGMENT_BYTES: u64 = 56 << 20;
 
 /// A record, by LSN and by page, and the copies of it that a checkpoint makes.
 const RECORD_BYTES: u64 = 384;

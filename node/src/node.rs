@@ -17,6 +17,7 @@ use std::time::Duration;
 use quorate_core::id::{Position, SegmentId};
 use quorate_core::rules::{Rules, Sound};
 
+use crate::allocator;
 use crate::clock::Moment;
 use crate::config::{FIRST, NodeConfig, further};
 use crate::connection::HELLO_BYTES_MAX;
@@ -81,7 +82,7 @@ impl<R: Rules + Send + 'static> NodeProcess<R> {
         config: NodeConfig,
     ) -> Result<(Self, Vec<Started>), NodeError> {
         config.check()?;
-        keep_freed_memory();
+        allocator::keep_freed_memory();
         let mut founded = Founded::load(&mut env, &config.directory)?;
         let mut configs = vec![config.clone()];
         configs.extend(segments::restarted(&mut env, &config, &mut founded)?);
@@ -242,11 +243,4 @@ impl<R: Rules + Send + 'static> NodeProcess<R> {
         self.segments.serve(self.rules, order)?;
         Ok(true)
     }
-}
-
-/// Has the allocator keep the memory of long frames for the next ones: in a repair, to have it
-/// cleared and mapped anew each time costs more than TLS. glibc keeps twice as much as the largest
-/// block that it has seen freed (mallopt(3), `M_MMAP_THRESHOLD`); to others this is nothing.
-fn keep_freed_memory() {
-    drop(std::hint::black_box(Vec::<u8>::with_capacity(wire::PAYLOAD_BYTES_MAX)));
 }

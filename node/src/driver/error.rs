@@ -72,7 +72,7 @@ pub enum NodeError {
     /// Another segment would need more memory than the node is given.
     #[error(
         "with it this node may need more than the {limit_mib} MiB of memory that it is given: \
-         raise `memory_mib` by 64 for each group, and start it again. Writes to that group wait, \
+         raise `memory_mib` by 72 for each group, and start it again. Writes to that group wait, \
          and others go on"
     )]
     NoMemory {

@@ -220,8 +220,11 @@ impl<E: Environment, R: Rules> Node<E, R> {
         }
         own.obstacle = None;
         let is_owed = own.owed.is_some_and(|writes| self.host.settled() >= writes);
-        if self.host.checkpoint(self.config.checkpoint_bytes, is_owed) && is_owed {
-            (own.owed, own.is_closing) = (None, true);
+        if self.host.checkpoint(self.config.checkpoint_bytes, is_owed) {
+            if is_owed {
+                (own.owed, own.is_closing) = (None, true);
+            }
+            self.spare_memory();
         }
     }
 

@@ -68,6 +68,7 @@ impl<E: Environment, R: Rules> Node<E, R> {
         let peers: Vec<Position> = self.links.keys().copied().collect();
         peers.into_iter().for_each(|peer| self.give_up_on(peer));
         self.deliver(None);
+        self.spare_memory();
         Ok(true)
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use quorate_core::rules::Rules;
 
 use super::{Node, NodeError, error};
+use crate::allocator;
 use crate::clock::Moment;
 use crate::env::Environment;
 use crate::memory::Memory;
@@ -75,6 +76,13 @@ impl<E: Environment, R: Rules> Node<E, R> {
         if memory.is_full() && self.warn_at <= now {
             self.warn_at = now.after(WARN_EVERY);
             self.env.warn(&error::out_of_memory(&self.config.directory, memory));
+        }
+    }
+
+    /// Makes room within the node's limit, if it has one, for a checkpoint that begins.
+    pub(super) fn spare_memory(&self) {
+        if self.config.memory_bytes.is_some() {
+            allocator::give_back_freed_memory();
         }
     }
 
