@@ -62,8 +62,9 @@ pub(super) fn render_simulation(text: &mut String, folder: &Path) -> Result<(), 
         "Made by {}, which adds to what was found before: whole clusters in worlds that a seed \
          decides, with faults of nodes, disks, links, clocks and writers. A run that breaks a \
          promise to a client, or doesn't come level once all is healed, ends the command; its row \
-         isn't added. In calm hours, of `--calm`, faults last for seconds and minutes, and users \
-         write as seldom.\n\n\
+         isn't added, so this table shows no failure: seeds that still fail are among the known \
+         limits in ARCHITECTURE.md. In calm hours, of `--calm`, faults last for seconds and \
+         minutes, and users write as seldom.\n\n\
          | core | node | runs | hours simulated | calm ones | commits | reads \
          | writers that opened | faults |\n\
          |---|---|---|---|---|---|---|---|---|",
