@@ -302,3 +302,20 @@ pub(crate) fn message(index: u64, payload: &[u8]) -> Envelope {
         records: vec![record(index + 1, index, 1, payload)],
     }))
 }
+
+/// Runs the test of this `name`, which is `test`, in a process that ends with it. The harness would
+/// never end after what `env/real/panics.rs` does at some damage of a page store.
+pub(crate) fn in_own_process(name: &str, test: impl FnOnce()) {
+    const VARIABLE: &str = "QUORATE_TEST_IN_OWN_PROCESS";
+    // Neither that of a harness that has found no such test, nor that of a failure.
+    const PASSED: i32 = 42;
+    if std::env::var_os(VARIABLE).is_some() {
+        let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(test));
+        #[expect(clippy::disallowed_methods, reason = "to return is to wait for the harness")]
+        std::process::exit(if outcome.is_ok() { PASSED } else { 1 });
+    }
+    let mut command = std::process::Command::new(std::env::current_exe().unwrap());
+    let output = command.args([name, "--nocapture"]).env(VARIABLE, "1").output().unwrap();
+    eprint!("{}", String::from_utf8_lossy(&output.stderr));
+    assert_eq!(output.status.code(), Some(PASSED), "{}", output.status);
+}

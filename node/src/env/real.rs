@@ -21,6 +21,7 @@ use crate::tls::session::Session;
 
 mod log;
 mod pages;
+mod panics;
 
 pub use log::{Directory, DirectoryFile, Home, RealDirectory, RealFile, RealLog};
 pub(crate) use log::{LOCK_NAME, LOG_NAME, Layout};

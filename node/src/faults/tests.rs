@@ -5,6 +5,7 @@ use super::model::Model;
 use super::player::Step;
 use super::trials::{Recorded, environment};
 use super::*;
+use crate::testing::in_own_process;
 
 /// How many states are tried between two changes of a disk: `quorate faults` tries more.
 const STATES_MAX: usize = 8;
@@ -13,26 +14,30 @@ const STATES_MAX: usize = 8;
 /// of its disk is no log; and a fault that never happens shows nothing.
 #[test]
 fn nothing_acknowledged_is_lost_whatever_the_disk_does() {
-    let findings = run(&Options { seed: 0, states_max: STATES_MAX, mutant: None });
-    let findings = findings.unwrap_or_else(|failure| panic!("{failure}"));
-    assert!(findings.missed.is_empty(), "these never happened: {:#?}", findings.missed);
-    for kind in Kind::ALL {
-        assert!(findings.faults.contains_key(&kind), "{kind:?} never happened");
-    }
-    assert!(findings.sites.len() > 70, "{:#?}", findings.sites);
-    let Findings { crashes, flips, repaired, refused, .. } = findings;
-    assert!(crashes > 1_500 && flips > 300, "{crashes} crashes, {flips} flips");
-    assert!(repaired > 50 && refused > 5, "{repaired} repaired, {refused} refused");
+    in_own_process("nothing_acknowledged_is_lost_whatever_the_disk_does", || {
+        let findings = run(&Options { seed: 0, states_max: STATES_MAX, mutant: None });
+        let findings = findings.unwrap_or_else(|failure| panic!("{failure}"));
+        assert!(findings.missed.is_empty(), "these never happened: {:#?}", findings.missed);
+        for kind in Kind::ALL {
+            assert!(findings.faults.contains_key(&kind), "{kind:?} never happened");
+        }
+        assert!(findings.sites.len() > 70, "{:#?}", findings.sites);
+        let Findings { crashes, flips, repaired, refused, .. } = findings;
+        assert!(crashes > 1_500 && flips > 300, "{crashes} crashes, {flips} flips");
+        assert!(repaired > 50 && refused > 5, "{repaired} repaired, {refused} refused");
+    });
 }
 
 /// Checks that a mistaken log passes would find nothing in a sound one either.
 #[test]
 fn every_mistaken_log_is_noticed() {
-    for mutant in Mutant::ALL {
-        let options = Options { seed: 0, states_max: STATES_MAX, mutant: Some(mutant) };
-        let failure = run(&options).map(|_| ()).unwrap_err();
-        eprintln!("{mutant:?}: {failure}");
-    }
+    in_own_process("every_mistaken_log_is_noticed", || {
+        for mutant in Mutant::ALL {
+            let options = Options { seed: 0, states_max: STATES_MAX, mutant: Some(mutant) };
+            let failure = run(&options).map(|_| ()).unwrap_err();
+            eprintln!("{mutant:?}: {failure}");
+        }
+    });
 }
 
 fn append(length: usize) -> Step {
@@ -113,17 +118,23 @@ fn every_call_fails(steps: Vec<Step>, call: Call, kind: Kind) {
 /// A node whose page store is damaged has to say so and end; a panic while it ends says nothing.
 #[test]
 fn a_log_with_a_damaged_store_ends_without_a_panic() {
-    let (mut trials, recorded) = played(started_twice());
-    let mut model = Model::default();
-    recorded.changes.iter().for_each(|change| model.apply(change));
-    let model = model.durable();
-    let file = *model.names.get("pages.redb").unwrap();
-    let env = environment().unwrap();
-    let bytes = &model.files.get(file).unwrap().now;
-    let written: Vec<usize> = (0..bytes.length()).filter(|at| bytes.is_written(*at)).collect();
-    for (at, bit) in written.iter().step_by(89).zip((0..8).cycle()) {
-        let flipped = trials.flip_one(&env, &model, &recorded.script, (file, *at, bit));
-        flipped.unwrap_or_else(|flaw| panic!("bit {bit} of byte {at}: {flaw}"));
-    }
-    assert!(trials.findings.flips > 500 && trials.findings.refused > 5, "{:?}", trials.findings);
+    in_own_process("a_log_with_a_damaged_store_ends_without_a_panic", || {
+        let (mut trials, recorded) = played(started_twice());
+        let mut model = Model::default();
+        recorded.changes.iter().for_each(|change| model.apply(change));
+        let model = model.durable();
+        let file = *model.names.get("pages.redb").unwrap();
+        let env = environment().unwrap();
+        let bytes = &model.files.get(file).unwrap().now;
+        let written: Vec<usize> = (0..bytes.length()).filter(|at| bytes.is_written(*at)).collect();
+        for (at, bit) in written.iter().step_by(89).zip((0..8).cycle()) {
+            let flipped = trials.flip_one(&env, &model, &recorded.script, (file, *at, bit));
+            flipped.unwrap_or_else(|flaw| panic!("bit {bit} of byte {at}: {flaw}"));
+        }
+        assert!(
+            trials.findings.flips > 500 && trials.findings.refused > 5,
+            "{:?}",
+            trials.findings
+        );
+    });
 }

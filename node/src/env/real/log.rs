@@ -206,21 +206,25 @@ impl<D: Home> RealLog<D> {
     fn start_checkpoint(&mut self, snapshot: Snapshot) -> Result<(), StoreError> {
         self.end_checkpoint();
         let pages = Arc::clone(self.pages.as_ref().ok_or(StoreError::Gone)?);
-        let files = Files::new(self.directory.clone(), self.layout);
+        let (directory, layout, snapshot) =
+            (self.directory.clone(), self.layout, Arc::new(snapshot));
         let (salt, reports) = (self.reader.salt(), self.reports.clone());
         let is_over = Arc::new(AtomicBool::new(false));
         let ends = Arc::clone(&is_over);
-        let job = move || {
-            let courtesy = Courtesy::begin();
-            let read = |at, into: &mut [u8]| {
+        let ended = Arc::clone(&is_over);
+        let open_log = move || {
+            let (files, courtesy) = (Files::new(directory, layout), Courtesy::begin());
+            move |at, into: &mut [u8]| {
                 courtesy.look();
-                if ends.load(Ordering::Relaxed) {
+                if ended.load(Ordering::Relaxed) {
                     return Err(io::ErrorKind::Interrupted.into());
                 }
                 files.read_at(at, into)
-            };
+            }
+        };
+        let job = move || {
             loop {
-                match pages.write(salt, &snapshot, &read) {
+                match pages.write(salt, Arc::clone(&snapshot), open_log.clone()) {
                     Ok(made) => {
                         reports.send(Event::Checkpointed(made));
                     }

@@ -11,13 +11,13 @@
 use std::borrow::Cow;
 use std::cell::Cell;
 use std::io;
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Once, PoisonError, RwLock};
+use std::sync::{Arc, PoisonError, RwLock};
 
 use quorate_core::lsn::Lsn;
-use redb::{Builder, Database, ReadableDatabase, ReadableTable, TableDefinition};
+use redb::{Builder, Database, ReadTransaction, ReadableDatabase, ReadableTable, TableDefinition};
 
 use super::log::Home;
+use super::panics::{self, Panicked};
 use crate::payload::PAGE_BYTES_MAX;
 use crate::store::{self, Checkpointed, Snapshot, StoreError, Stored, Table, Tables, Visitor};
 
@@ -44,7 +44,7 @@ const RECORDS: Definition = TableDefinition::new("records");
 pub(super) struct Pages<D> {
     directory: D,
     /// `None` only while it is being opened again.
-    database: RwLock<Option<Database>>,
+    database: RwLock<Option<Arc<Database>>>,
 }
 
 impl<D: Home> Pages<D> {
@@ -53,25 +53,34 @@ impl<D: Home> Pages<D> {
         if !directory.names()?.iter().any(|name| name == PAGES_NAME) {
             return Ok(None);
         }
-        let database = guard(|| Ok(directory.database(&builder(), PAGES_NAME, false)?))?;
+        let database = open(directory.clone())?;
         Ok(Some(Self { directory, database: RwLock::new(Some(database)) }))
     }
 
     /// Opens the database again: after an error it refuses everything.
     pub(super) fn reopen(&self) -> Result<(), StoreError> {
         let mut database = self.database.write().unwrap_or_else(PoisonError::into_inner);
-        let before = database.take();
-        let _ = close(before);
-        let again = || Ok(self.directory.database(&builder(), PAGES_NAME, false)?);
-        *database = Some(guard(again)?);
+        let closed = close(database.take());
+        // Where closing has failed, that is the reason why it can't be opened.
+        *database = Some(open(self.directory.clone()).or_else(|error| closed.and(Err(error)))?);
         Ok(())
     }
 
-    /// Does `job` with the database, as [`guard`] does.
-    fn with<T>(&self, job: impl FnOnce(&Database) -> Result<T, Trouble>) -> Result<T, StoreError> {
+    /// Does `job` with the database, which isn't opened again meanwhile.
+    fn with<T>(
+        &self,
+        job: impl FnOnce(&Arc<Database>) -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
         let database = self.database.read().unwrap_or_else(PoisonError::into_inner);
-        let database = database.as_ref().ok_or(StoreError::Failed(io::ErrorKind::BrokenPipe))?;
-        guard(|| job(database))
+        job(database.as_ref().ok_or(StoreError::Failed(io::ErrorKind::BrokenPipe))?)
+    }
+
+    /// Does `job` in a transaction that reads.
+    fn reading<T>(
+        &self,
+        job: impl FnOnce(&ReadTransaction) -> Result<T, Trouble>,
+    ) -> Result<T, StoreError> {
+        self.with(|database| guard(|| job(&database.begin_read()?)))
     }
 
     /// Makes an empty store in `directory`: whole, or not at all.
@@ -80,8 +89,9 @@ impl<D: Home> Pages<D> {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),
             Ok(()) | Err(_) => {}
         }
-        guard(|| {
-            let database = directory.database(&builder(), UNFINISHED_NAME, true)?;
+        let home = directory.clone();
+        guard_writing(move || {
+            let database = home.database(&builder(), UNFINISHED_NAME, true)?;
             let transaction = database.begin_write()?;
             drop(Writing::open(&transaction)?);
             transaction.commit()?;
@@ -94,8 +104,7 @@ impl<D: Home> Pages<D> {
 
     /// Returns the checkpoint, as [`store::load`] does.
     pub(super) fn load(&self, salt: u64) -> Result<Option<Stored>, StoreError> {
-        self.with(|database| {
-            let transaction = database.begin_read()?;
+        self.reading(|transaction| {
             let [aside, meta, payloads, records] =
                 [ASIDE, META, PAYLOADS, RECORDS].map(|table| transaction.open_table(table));
             let tables =
@@ -107,8 +116,7 @@ impl<D: Home> Pages<D> {
     /// Returns the bytes of a payload, unchecked.
     pub(super) fn read(&self, lsn: Lsn) -> Result<Option<Vec<u8>>, StoreError> {
         let read = || {
-            self.with(|database| {
-                let transaction = database.begin_read()?;
+            self.reading(|transaction| {
                 let table = transaction.open_table(PAYLOADS)?;
                 Ok(table.get(lsn.get())?.map(|bytes| unpack(bytes.value())))
             })
@@ -121,22 +129,27 @@ impl<D: Home> Pages<D> {
         bytes?.transpose()
     }
 
-    /// Makes a checkpoint, as [`store::write`] does.
-    pub(super) fn write(
+    /// Makes a checkpoint, as [`store::write`] does, on a thread of its own. There `open_log` is
+    /// called for what reads the log. After [`StoreError::Damaged`] no other one may be made.
+    pub(super) fn write<L: Fn(u64, &mut [u8]) -> io::Result<()>>(
         &self,
         salt: u64,
-        snapshot: &Snapshot,
-        log: &dyn Fn(u64, &mut [u8]) -> io::Result<()>,
+        snapshot: Arc<Snapshot>,
+        open_log: impl FnOnce() -> L + Send + 'static,
     ) -> Result<Checkpointed, StoreError> {
         self.with(|database| {
-            let mut transaction = database.begin_write()?;
-            transaction.set_quick_repair(true);
-            let mut tables = Writing::open(&transaction)?;
-            let made = store::write(&mut tables, salt, snapshot, log).map_err(Trouble::Ours);
-            drop(tables);
-            let made = made?;
-            transaction.commit()?;
-            Ok(made)
+            let database = Arc::clone(database);
+            guard_writing(move || {
+                let log = open_log();
+                let mut transaction = database.begin_write()?;
+                transaction.set_quick_repair(true);
+                let mut tables = Writing::open(&transaction)?;
+                let made = store::write(&mut tables, salt, &snapshot, &log).map_err(Trouble::Ours);
+                drop(tables);
+                let made = made?;
+                transaction.commit()?;
+                Ok(made)
+            })
         })
     }
 }
@@ -149,9 +162,12 @@ impl<D> Drop for Pages<D> {
     }
 }
 
-/// Closes a database, which writes to it.
-fn close(database: Option<Database>) -> Result<(), StoreError> {
-    guard(|| {
+fn open(directory: impl Home) -> Result<Arc<Database>, StoreError> {
+    guard_writing(move || Ok(Arc::new(directory.database(&builder(), PAGES_NAME, false)?)))
+}
+
+fn close(database: Option<Arc<Database>>) -> Result<(), StoreError> {
+    guard_writing(move || {
         drop(database);
         Ok(())
     })
@@ -175,31 +191,20 @@ impl<E: Into<redb::Error>> From<E> for Trouble {
     }
 }
 
-thread_local! {
-    /// Whether a panic of this thread is an error that is told in words.
-    static IS_GUARDED: Cell<bool> = const { Cell::new(false) };
-}
-
-/// Keeps panics quiet that [`guard`] makes errors of: they would stand before the words that say
-/// what is wrong.
-fn keep_quiet() {
-    static SET: Once = Once::new();
-    SET.call_once(|| {
-        let before = std::panic::take_hook();
-        std::panic::set_hook(Box::new(move |panic| {
-            if !IS_GUARDED.get() {
-                before(panic);
-            }
-        }));
-    });
-}
-
-/// Does `job` with the database, which may be damaged.
+/// Does `job`, which only reads the database; that may be damaged.
 fn guard<T>(job: impl FnOnce() -> Result<T, Trouble>) -> Result<T, StoreError> {
-    keep_quiet();
-    let was_guarded = IS_GUARDED.replace(true);
-    let outcome = catch_unwind(AssertUnwindSafe(job));
-    IS_GUARDED.set(was_guarded);
+    judge(panics::catch(job))
+}
+
+/// Does `job`, which may write to the database, as opening and closing do. After
+/// [`StoreError::Damaged`] the file may stay locked, and closed to writes, until the process ends.
+fn guard_writing<T: Send + 'static>(
+    job: impl FnOnce() -> Result<T, Trouble> + Send + 'static,
+) -> Result<T, StoreError> {
+    judge(panics::isolate("store", job)?)
+}
+
+fn judge<T>(outcome: Result<Result<T, Trouble>, Panicked>) -> Result<T, StoreError> {
     match outcome {
         Ok(Ok(done)) => Ok(done),
         Ok(Err(Trouble::Ours(error))) => Err(error),
@@ -210,7 +215,7 @@ fn guard<T>(job: impl FnOnce() -> Result<T, Trouble>) -> Result<T, StoreError> {
         Ok(Err(Trouble::Theirs(redb::Error::PreviousIo))) => {
             Err(StoreError::Failed(io::ErrorKind::BrokenPipe))
         }
-        Ok(Err(Trouble::Theirs(_))) | Err(_) => Err(StoreError::Damaged),
+        Ok(Err(Trouble::Theirs(_))) | Err(Panicked) => Err(StoreError::Damaged),
     }
 }
 

@@ -12,7 +12,7 @@ use crate::env::real::RealEnvironment;
 use crate::format;
 use crate::payload::{PAGE_BYTES_MAX, images};
 use crate::store;
-use crate::testing::{append, identity, payload_of, record};
+use crate::testing::{append, identity, in_own_process, payload_of, record};
 
 fn directory(name: &str) -> PathBuf {
     let directory = std::env::temp_dir().join(format!("quorate-{}-{name}", std::process::id()));
@@ -313,48 +313,80 @@ fn a_log_with_a_checkpoint_comes_back() {
     std::fs::remove_dir_all(directory).unwrap();
 }
 
+/// At some damage of what redb keeps for itself it panics in a commit, and once more in a
+/// destructor: that aborted the process, without a word.
+#[test]
+fn a_checkpoint_into_a_damaged_store_ends_no_process() {
+    in_own_process("a_checkpoint_into_a_damaged_store_ends_no_process", || {
+        let (directory, image) = with_checkpoint("aborting", 8);
+        let path = directory.join("pages.redb");
+        let whole = std::fs::read(&path).unwrap();
+        let (state, records, aside, added) =
+            (image.checkpoint(), Vec::new(), Vec::new(), Vec::new());
+        let snapshot =
+            Arc::new(Snapshot { state, records, aside, frames: 99, at: 0, added, copied: 0 });
+        let (mut refused, mut stuck) = (0, 0);
+        // There the first entries of each page begin.
+        for at in (0..whole.len()).filter(|at| (40..56).contains(&(at % 4096))) {
+            let mut bytes = whole.clone();
+            bytes[at] = !bytes[at];
+            // The file before may stay locked.
+            std::fs::remove_file(&path).unwrap();
+            std::fs::write(&path, &bytes).unwrap();
+            let open = || Pages::open(RealDirectory::create(&directory).unwrap());
+            let Ok(Some(pages)) = open() else { continue };
+            let written = pages.write(identity().salt, Arc::clone(&snapshot), || |_, _| Ok(()));
+            drop(pages);
+            refused += usize::from(written == Err(StoreError::Damaged));
+            stuck +=
+                usize::from(matches!(open(), Err(StoreError::Failed(io::ErrorKind::ResourceBusy))));
+        }
+        assert!(refused >= stuck && stuck > 0, "{refused} refused, {stuck} with two panics");
+        std::fs::remove_dir_all(directory).unwrap();
+    });
+}
+
 /// Whatever a disk does to the database, the segment must be as it was, or be refused, and a page
 /// must be right or an error.
 #[test]
 fn no_damage_to_the_store_is_taken_for_a_segment() {
-    let (directory, image) = with_checkpoint("rotten", 40);
-    let path = directory.join("pages.redb");
-    let whole = std::fs::read(&path).unwrap();
-    let (mut refused, mut bad, mut harmless) = (0, 0, 0);
-    // The panics of a database that is damaged are expected.
-    let hook = std::panic::take_hook();
-    std::panic::set_hook(Box::new(|_| {}));
-    let used = whole.len().min(300 << 10);
-    for at in (0..used).step_by(701) {
-        let mut bytes = whole.clone();
-        bytes[at..(at + 48).min(whole.len())].iter_mut().for_each(|byte| *byte = !*byte);
-        std::fs::write(&path, &bytes).unwrap();
-        let pages = match Pages::open(RealDirectory::create(&directory).unwrap()) {
-            Ok(pages) => pages.unwrap(),
-            Err(_) => {
-                refused += 1;
-                continue;
-            }
-        };
-        match pages.load(identity().salt) {
-            Err(_) => refused += 1,
-            Ok(stored) => {
-                let stored = stored.unwrap();
-                assert_eq!(stored.image, image, "{at}");
-                let under = |lsn: &Lsn| *lsn <= image.base();
-                for record in image.records().iter().filter(|record| under(&record.lsn)) {
-                    match store::payload_of(record, pages.read(record.lsn)) {
-                        Ok(bytes) => {
-                            assert_eq!(bytes, payload_of(record.lsn.get(), PAGE_BYTES_MAX));
-                            harmless += 1;
+    in_own_process("no_damage_to_the_store_is_taken_for_a_segment", || {
+        let (directory, image) = with_checkpoint("rotten", 40);
+        let path = directory.join("pages.redb");
+        let whole = std::fs::read(&path).unwrap();
+        let (mut refused, mut bad, mut harmless) = (0, 0, 0);
+        let used = whole.len().min(300 << 10);
+        for at in (0..used).step_by(701) {
+            let mut bytes = whole.clone();
+            bytes[at..(at + 48).min(whole.len())].iter_mut().for_each(|byte| *byte = !*byte);
+            std::fs::remove_file(&path).unwrap();
+            std::fs::write(&path, &bytes).unwrap();
+            let pages = match Pages::open(RealDirectory::create(&directory).unwrap()) {
+                Ok(pages) => pages.unwrap(),
+                Err(_) => {
+                    refused += 1;
+                    continue;
+                }
+            };
+            match pages.load(identity().salt) {
+                Err(_) => refused += 1,
+                Ok(stored) => {
+                    let stored = stored.unwrap();
+                    assert_eq!(stored.image, image, "{at}");
+                    let under = |lsn: &Lsn| *lsn <= image.base();
+                    for record in image.records().iter().filter(|record| under(&record.lsn)) {
+                        match store::payload_of(record, pages.read(record.lsn)) {
+                            Ok(bytes) => {
+                                assert_eq!(bytes, payload_of(record.lsn.get(), PAGE_BYTES_MAX));
+                                harmless += 1;
+                            }
+                            Err(_) => bad += 1,
                         }
-                        Err(_) => bad += 1,
                     }
                 }
             }
         }
-    }
-    std::panic::set_hook(hook);
-    assert!(refused > 5 && bad > 2 && harmless > 100, "{refused} {bad} {harmless}");
-    std::fs::remove_dir_all(directory).unwrap();
+        assert!(refused > 5 && bad > 2 && harmless > 100, "{refused} {bad} {harmless}");
+        std::fs::remove_dir_all(directory).unwrap();
+    });
 }
