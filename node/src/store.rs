@@ -499,7 +499,7 @@ impl Comparison<'_> {
                 None => Some(self.locate(record)?),
             };
             // A delta goes at once: what it builds on may be gone by the next checkpoint.
-            let is_due = |extent: &Extent| extent.offset < *copied || extent.is_delta || is_stored;
+            let is_due = |extent: &Extent| extent.offset < *copied || extent.is_delta;
             if let Some(extent) = extent.filter(is_due)
                 && may_copy(record)
             {
@@ -508,6 +508,8 @@ impl Comparison<'_> {
                 continue;
             }
             if let Some(Extent { offset, .. }) = extent {
+                // Scrubbing reads the one in the log: another in the store could rot unseen.
+                changes.dropped.extend(is_stored.then_some(record.lsn));
                 changes.lowest = Some(changes.lowest.map_or(offset, |lowest| lowest.min(offset)));
             }
             block.push((*record, extent));

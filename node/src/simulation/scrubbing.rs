@@ -125,3 +125,31 @@ fn a_page_without_any_copy_can_be_written_anew() {
     let read = steady.read(77, Consistency::Strict);
     assert_eq!(steady.wait(&read).bytes, page);
 }
+
+/// A mended payload was in the log and in the store. A pass read the one in the log, and the node
+/// went on to use the other one (`quorate simulate --seed 833 --seconds 3600 --calm`).
+#[test]
+fn a_pass_reads_the_copy_that_lasts() {
+    let mut steady = Steady::start_with(6, 1);
+    steady.run_for(Duration::from_secs(11));
+    // What is a delta moves into the store as soon as it is under the base.
+    for (page, byte) in [3; 2].into_iter().chain([77; 250]).zip(0..) {
+        let mut bytes = [7; 1000];
+        bytes[0] = byte;
+        let write = steady.write(page, &bytes);
+        steady.wait(&write);
+    }
+    // This one stays in the log, and so does what comes after it.
+    let write = steady.write(78, &(0..=u8::MAX).collect::<Vec<u8>>());
+    steady.wait(&write);
+    scrub(&mut steady);
+    assert!(steady.nodes[&0].1.status().base > Lsn::ZERO);
+    for mended in 1..=2 {
+        assert!(steady.world.with(|state| state.decay_page(0, 3)));
+        scrub(&mut steady);
+        assert_eq!(steady.nodes[&0].1.status().scrub.mended, mended);
+    }
+    steady.power_off(0);
+    steady.power_on(0);
+    assert_eq!(steady.nodes[&0].1.find_damage(Lsn::ZERO), None);
+}
