@@ -121,6 +121,14 @@ fn broken_machines_and_lying_disks_are_noticed() {
     assert!(survivors.is_empty(), "nobody notices {survivors:?}");
 }
 
+/// A segment whose pages aren't those of the others is seldom the one that a read asks.
+#[test]
+fn level_segments_that_differ_are_noticed() {
+    let mutant = Some(Mutant::Core(Bug::CplLostInGossip));
+    let mut failures = (1..=KILL_SEEDS).filter_map(|seed| simulate(seed, mutant).err());
+    assert!(failures.any(|failure| failure.to_string().contains("are level, and differ in page")));
+}
+
 fn simulate_apart(seed: &str) -> String {
     let output = Command::new(env!("CARGO_BIN_EXE_quorate"))
         .args(["simulate", "--seconds", "5", "--json", "--seed", seed])

@@ -4,10 +4,11 @@
 //! crash leaves the damage or the copy. The checkpoint that ends a pass puts the damage behind what
 //! a start replays, and reads all of the page store but its payloads.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::id::Position;
+use quorate_core::id::{PageId, Position};
 use quorate_core::lsn::Lsn;
 use quorate_core::record::Record;
 use quorate_core::rules::Rules;
@@ -80,6 +81,11 @@ impl<E: Environment, R: Rules> Node<E, R> {
         };
         let mut damaged = records.iter().filter(|record| self.host.payload(record).is_err());
         damaged.find(is_needed).map(|record| record.lsn)
+    }
+
+    /// Returns the newest record of each page.
+    pub(crate) fn newest(&self) -> BTreeMap<PageId, Record> {
+        self.host.durable().records().iter().map(|record| (record.page, *record)).collect()
     }
 
     /// Reads back what it is time for, and asks for what is damaged.

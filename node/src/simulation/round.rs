@@ -75,6 +75,7 @@ impl<R: Rules> Cluster<R> {
                     return Ok(false);
                 }
                 self.oracle.judge()?;
+                self.compare_pages()?;
                 let base = self.highest_base();
                 if std::mem::replace(&mut self.base, base) < base {
                     self.world.with(|state| state.trace.fire(Fault::Collected));
@@ -85,6 +86,21 @@ impl<R: Rules> Cluster<R> {
                 Ok(now >= self.end)
             }
         }
+    }
+
+    /// Demands that segments which are level have the same newest version of every page. A read
+    /// asks one of them, and would seldom find the one that has lost a page with a peer's base.
+    fn compare_pages(&self) -> Result<(), Objection> {
+        let nodes = self.nodes.iter().enumerate().take(NODES);
+        let mut all = nodes.filter_map(|(node, slot)| Some((node, slot.up.as_ref()?.1.newest())));
+        let Some((first, pages)) = all.next() else { return Ok(()) };
+        for (node, others) in all {
+            let differs = |page: &&PageId| pages.get(page) != others.get(page);
+            if let Some(page) = pages.keys().chain(others.keys()).find(differs) {
+                return Err(format!("nodes {first} and {node} are level, and differ in {page}"));
+            }
+        }
+        Ok(())
     }
 
     /// Returns how far any segment has discarded.
