@@ -325,8 +325,8 @@ fn host_remedy(error: &HostError) -> &'static str {
 
 /// What is to be done when a start would find no more than the last one did.
 const DISK_LOST: &str = "This disk counts as lost, as far as it can be told: leave the node down, \
-    and replace it with `quorate repair`; the other copies have its records. Nothing was changed \
-    in the directory";
+    and replace it with `quorate repair`; the other copies have its records. Nothing was removed \
+    from the directory";
 
 fn store_remedy(error: &StoreError) -> &'static str {
     match error {
@@ -396,6 +396,8 @@ fn remedy(error: &OpenError) -> &'static str {
             "Set the node's own `directory`, or correct `volume`, `group`, `position` and \
              `incarnation`"
         }
-        OpenError::OtherGeometry { .. } => "Set `groups` to the number that the volume has",
+        OpenError::OtherGeometry { .. } => {
+            "Set `groups` and `group_pages` to what the volume was created with"
+        }
     }
 }

@@ -11,6 +11,7 @@
 use std::borrow::Cow;
 use std::cell::Cell;
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
 use quorate_core::lsn::Lsn;
@@ -45,6 +46,9 @@ pub(super) struct Pages<D> {
     directory: D,
     /// `None` only while it is being opened again.
     database: RwLock<Option<Arc<Database>>>,
+    /// Whether damage was met elsewhere than in a payload. Nothing is asked of redb afterwards: no
+    /// copy mends that, and to meet it again may take gigabytes, or never end.
+    is_damaged: AtomicBool,
 }
 
 impl<D: Home> Pages<D> {
@@ -53,12 +57,13 @@ impl<D: Home> Pages<D> {
         if !directory.names()?.iter().any(|name| name == PAGES_NAME) {
             return Ok(None);
         }
-        let database = open(directory.clone())?;
-        Ok(Some(Self { directory, database: RwLock::new(Some(database)) }))
+        let database = RwLock::new(Some(open(directory.clone())?));
+        Ok(Some(Self { directory, database, is_damaged: AtomicBool::new(false) }))
     }
 
     /// Opens the database again: after an error it refuses everything.
     pub(super) fn reopen(&self) -> Result<(), StoreError> {
+        self.check()?;
         let mut database = self.database.write().unwrap_or_else(PoisonError::into_inner);
         let closed = close(database.take());
         // Where closing has failed, that is the reason why it can't be opened.
@@ -66,13 +71,23 @@ impl<D: Home> Pages<D> {
         Ok(())
     }
 
+    fn check(&self) -> Result<(), StoreError> {
+        if self.is_damaged.load(Ordering::Relaxed) { Err(StoreError::Damaged) } else { Ok(()) }
+    }
+
     /// Does `job` with the database, which isn't opened again meanwhile.
     fn with<T>(
         &self,
         job: impl FnOnce(&Arc<Database>) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
+        self.check()?;
         let database = self.database.read().unwrap_or_else(PoisonError::into_inner);
-        job(database.as_ref().ok_or(StoreError::Failed(io::ErrorKind::BrokenPipe))?)
+        let done = job(database.as_ref().ok_or(StoreError::Failed(io::ErrorKind::BrokenPipe))?);
+        if matches!(done, Err(StoreError::Damaged)) {
+            self.is_damaged.store(true, Ordering::Relaxed);
+        }
+        // A job that fails as another thread meets the damage hears only of an earlier error.
+        done.or_else(|error| self.check().and(Err(error)))
     }
 
     /// Does `job` in a transaction that reads.
@@ -130,7 +145,7 @@ impl<D: Home> Pages<D> {
     }
 
     /// Makes a checkpoint, as [`store::write`] does, on a thread of its own. There `open_log` is
-    /// called for what reads the log. After [`StoreError::Damaged`] no other one may be made.
+    /// called for what reads the log.
     pub(super) fn write<L: Fn(u64, &mut [u8]) -> io::Result<()>>(
         &self,
         salt: u64,
@@ -381,13 +396,20 @@ impl<'a> Writing<'a> {
         }
     }
 
-    const fn table_mut(&mut self, table: Table) -> &mut redb::Table<'a, u64, &'static [u8]> {
-        match table {
+    /// Returns a table in which `key` can be changed. redb notices a cycle on the way there when it
+    /// reads; when it writes, it goes round until the stack overflows.
+    fn table_for(
+        &mut self,
+        table: Table,
+        key: u64,
+    ) -> Result<&mut redb::Table<'a, u64, &'static [u8]>, StoreError> {
+        self.table(table).get(key).map_err(theirs)?;
+        Ok(match table {
             Table::Aside => &mut self.aside,
             Table::Meta => &mut self.meta,
             Table::Payloads => &mut self.payloads,
             Table::Records => &mut self.records,
-        }
+        })
     }
 }
 
@@ -407,13 +429,13 @@ impl Tables for Writing<'_> {
         self.touch();
         let packed = if table == Table::Payloads { Some(pack(value)) } else { None };
         let value = packed.as_deref().unwrap_or(value);
-        self.table_mut(table).insert(key, value).map_err(theirs)?;
+        self.table_for(table, key)?.insert(key, value).map_err(theirs)?;
         Ok(())
     }
 
     fn remove(&mut self, table: Table, key: u64) -> Result<(), StoreError> {
         self.touch();
-        self.table_mut(table).remove(key).map_err(theirs)?;
+        self.table_for(table, key)?.remove(key).map_err(theirs)?;
         Ok(())
     }
 }

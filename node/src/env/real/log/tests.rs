@@ -1,5 +1,6 @@
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic)]
 
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -10,7 +11,7 @@ use crate::disk::SegmentLog;
 use crate::env::Environment;
 use crate::env::real::RealEnvironment;
 use crate::format;
-use crate::payload::{PAGE_BYTES_MAX, images};
+use crate::payload::{Extent, PAGE_BYTES_MAX, images};
 use crate::store;
 use crate::testing::{append, identity, in_own_process, payload_of, record};
 
@@ -313,6 +314,12 @@ fn a_log_with_a_checkpoint_comes_back() {
     std::fs::remove_dir_all(directory).unwrap();
 }
 
+/// Returns the snapshot of a checkpoint that removes all payloads.
+fn without_records(image: &SegmentImage) -> Arc<Snapshot> {
+    let (state, records, aside, added) = (image.checkpoint(), Vec::new(), Vec::new(), Vec::new());
+    Arc::new(Snapshot { state, records, aside, frames: 99, at: 0, added, copied: 0 })
+}
+
 /// At some damage of what redb keeps for itself it panics in a commit, and once more in a
 /// destructor: that aborted the process, without a word.
 #[test]
@@ -321,10 +328,7 @@ fn a_checkpoint_into_a_damaged_store_ends_no_process() {
         let (directory, image) = with_checkpoint("aborting", 8);
         let path = directory.join("pages.redb");
         let whole = std::fs::read(&path).unwrap();
-        let (state, records, aside, added) =
-            (image.checkpoint(), Vec::new(), Vec::new(), Vec::new());
-        let snapshot =
-            Arc::new(Snapshot { state, records, aside, frames: 99, at: 0, added, copied: 0 });
+        let snapshot = without_records(&image);
         let (mut refused, mut stuck) = (0, 0);
         // There the first entries of each page begin.
         for at in (0..whole.len()).filter(|at| (40..56).contains(&(at % 4096))) {
@@ -342,6 +346,58 @@ fn a_checkpoint_into_a_damaged_store_ends_no_process() {
                 usize::from(matches!(open(), Err(StoreError::Failed(io::ErrorKind::ResourceBusy))));
         }
         assert!(refused >= stuck && stuck > 0, "{refused} refused, {stuck} with two panics");
+        std::fs::remove_dir_all(directory).unwrap();
+    });
+}
+
+/// redb's writes followed a child that is its own parent until the stack overflowed. After a child
+/// beyond the end of the file a read failed, and then a checkpoint with "broken pipe".
+#[test]
+fn a_store_whose_tree_is_damaged_says_so_to_whoever_comes_first_and_after() {
+    in_own_process("a_store_whose_tree_is_damaged_says_so", || {
+        const PAGE: usize = 4096;
+        let (directory, image) = with_checkpoint("tangled", 60);
+        let snapshot = without_records(&image);
+        // More payloads than a leaf holds. The place of each in the log is its LSN.
+        let mut full = Snapshot { copied: u64::MAX, ..Snapshot::clone(&snapshot) };
+        for lsn in 1..=50 {
+            full.records.push(record(lsn, lsn - 1, 1, &payload_of(lsn, 256)));
+            full.added.push((Lsn::new(lsn), Extent { offset: lsn, length: 256, is_delta: false }));
+        }
+        let log = |at, into: &mut [u8]| (&mut *into).write_all(&payload_of(at, 256));
+        let pages = Pages::create(RealDirectory::create(&directory).unwrap()).unwrap();
+        pages.write(identity().salt, Arc::new(full), move || log).unwrap();
+        drop(pages);
+        let path = directory.join("pages.redb");
+        let whole = std::fs::read(&path).unwrap();
+        let mut refused = 0;
+        // In redb's file the first page is the header, and a branch begins with a 2.
+        for (number, page) in whole.chunks(PAGE).skip(1).enumerate().filter(|it| it.1[0] == 2) {
+            let children = usize::from(u16::from_le_bytes([page[2], page[3]])) + 1;
+            let pointers = (number + 1) * PAGE + 8 + 16 * children;
+            for (child, is_read) in [(number, false), (number, true), (1 << 19, true)] {
+                let mut bytes = whole.clone();
+                for pointer in bytes[pointers..].chunks_mut(8).take(children) {
+                    pointer.copy_from_slice(&(child as u64).to_le_bytes());
+                }
+                std::fs::remove_file(&path).unwrap();
+                std::fs::write(&path, &bytes).unwrap();
+                let Ok(Some(pages)) = Pages::open(RealDirectory::create(&directory).unwrap())
+                else {
+                    continue;
+                };
+                if is_read && pages.read(Lsn::new(1)).is_ok() {
+                    continue;
+                }
+                let written = pages.write(identity().salt, Arc::clone(&snapshot), || |_, _| Ok(()));
+                if is_read || written.is_err() {
+                    assert_eq!(written, Err(StoreError::Damaged), "{number} {child}");
+                    assert_eq!(pages.reopen(), Err(StoreError::Damaged), "{number} {child}");
+                    refused += 1;
+                }
+            }
+        }
+        assert!(refused >= 3, "{refused}");
         std::fs::remove_dir_all(directory).unwrap();
     });
 }
