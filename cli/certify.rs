@@ -8,7 +8,7 @@ use clap::Args;
 use quorate_node::cluster::ClusterFile;
 use quorate_node::config::VolumeId;
 use quorate_node::permission::CertifiedRole;
-use quorate_node::tls::{self, FOLDER};
+use quorate_node::tls::{self, Credentials, CredentialsError, FOLDER, Transport};
 use serde::Serialize;
 
 use crate::place::{Place, print_json};
@@ -23,7 +23,7 @@ use crate::{Outcome, remote};
 #[command(after_help = "\
 Example: quorate certify
 makes new ones for the cluster of `quorate up`.
-On several machines: quorate certify --volume a1 --into certificates
+On several machines: quorate certify --volume f00d --into certificates
 Then copy ca.pem and ROLE.pem to a folder called certificates beside the configuration of whoever
 has that role: node, writer, reader, or operator for commands.")]
 pub(crate) struct Certify {
@@ -57,6 +57,23 @@ fn role(text: &str) -> Result<CertifiedRole, String> {
     known.ok_or_else(|| "a role is node, operator, reader or writer".into())
 }
 
+/// Refuses a folder in which a certificate of another volume is in use: a slip in the name would
+/// lock out whoever starts next.
+fn spare_others(folder: &Path, volume: VolumeId, role: CertifiedRole) -> Result<(), String> {
+    let own = Credentials::new(folder.to_path_buf(), volume, role);
+    match Transport::Tls(own).check() {
+        Err(CredentialsError::Identity { path, found, .. }) if found.volume != volume => {
+            Err(format!(
+                "{} is a certificate of volume {}, not of {volume}: correct --volume, or name \
+                 another folder with --into, or remove that file. Nothing was changed",
+                path.display(),
+                found.volume
+            ))
+        }
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
 #[derive(Serialize)]
 struct Made<'a> {
     volume: String,
@@ -70,6 +87,7 @@ impl Certify {
             None => self.of_cluster(&self.place.directory)?,
         };
         let all = CertifiedRole::ALL;
+        all.into_iter().try_for_each(|role| spare_others(&folder, volume, role))?;
         let is_for_all = self.roles.is_empty() && self.postgres.is_empty();
         let roles = if is_for_all { &all[..] } else { &self.roles };
         let valid_for = Duration::from_secs(u64::from(self.days) * 24 * 60 * 60);

@@ -20,6 +20,8 @@ use quorate_node::tls::Transport;
 use quorate_node::volume::{Consistency, PageImage, Volume, VolumeConfig};
 use quorate_node::wire::{self, Decoded, Envelope, HelloRefusal};
 
+use crate::commands::{succeed, text};
+
 const PROGRAM: &str = env!("CARGO_BIN_EXE_quorate");
 
 /// Longer than anything here takes on a busy machine.
@@ -363,4 +365,31 @@ fn a_file_in_place_of_a_directory_is_refused() {
     assert!(said.contains("directory"), "{said}");
     assert_eq!(fs::read(&directory).unwrap(), b"kept");
     fs::remove_file(&directory).unwrap();
+}
+
+/// Certificates that nobody takes, in the place of good ones, are noticed at the next start only.
+#[test]
+fn certificates_are_not_replaced_by_useless_ones() {
+    let home = directory("recertified");
+    let (old, new) = (home.join("old"), home.join("new"));
+    let certify = |volume, folder| ["certify", "--volume", volume, "--into", text(folder)];
+    let read = |folder: &Path, name| fs::read_to_string(folder.join(name)).unwrap();
+    succeed(&certify("f00d", &old));
+    succeed(&certify("f00d", &new));
+    let before = read(&old, "node.pem");
+    let said = refusal(&certify("beef", &old));
+    assert!(said.contains("is a certificate of volume") && said.contains("f00d"), "{said}");
+    assert_eq!(read(&old, "node.pem"), before);
+
+    // The steps by which a new authority takes the place of the old one.
+    fs::write(old.join("ca.pem"), read(&new, "ca.pem") + &read(&old, "ca.pem")).unwrap();
+    succeed(&certify("f00d", &old));
+    fs::write(old.join("ca.pem"), read(&new, "ca.pem")).unwrap();
+    let before = read(&old, "node.pem");
+    let said = refusal(&certify("f00d", &old));
+    assert!(said.contains("has a ca.key of no authority in its ca.pem"), "{said}");
+    assert_eq!(read(&old, "node.pem"), before);
+    fs::copy(new.join("ca.key"), old.join("ca.key")).unwrap();
+    succeed(&certify("f00d", &old));
+    fs::remove_dir_all(home).unwrap();
 }

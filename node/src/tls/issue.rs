@@ -11,6 +11,8 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, SanType,
 };
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
 
 use super::AUTHORITY_FILE;
 use crate::config::VolumeId;
@@ -36,6 +38,17 @@ pub enum IssueError {
         .folder.display()
     )]
     NoKey {
+        /// The folder.
+        folder: PathBuf,
+    },
+    /// The key is of an authority that is not trusted there, as after a change to a new one.
+    #[error(
+        "{} has a {KEY_FILE} of no authority in its {AUTHORITY_FILE}, so nobody would take what it \
+         signs: make certificates where that authority was made, or put its key there. Nothing was \
+         changed",
+        .folder.display()
+    )]
+    OtherKey {
         /// The folder.
         folder: PathBuf,
     },
@@ -85,6 +98,9 @@ pub fn issue(
     let read = |path: &Path| fs::read_to_string(path).map_err(at);
     let wrong = |path: &Path, error| IssueError::Authority { path: path.to_path_buf(), error };
     let own_key = KeyPair::from_pem(&read(&key)?).map_err(|error| wrong(&key, error))?;
+    if !is_trusted(&own_key, &read(&certificate)?) {
+        return Err(IssueError::OtherKey { folder: folder.to_path_buf() });
+    }
     let issuer = Issuer::new(authority(), own_key);
     let mut made = Vec::new();
     for role in roles {
@@ -95,6 +111,14 @@ pub fn issue(
         made.push(path);
     }
     Ok(made)
+}
+
+/// Returns whether `key` is that of one of the `authorities`, which are given as PEM.
+fn is_trusted(key: &KeyPair, authorities: &str) -> bool {
+    CertificateDer::pem_slice_iter(authorities.as_bytes()).flatten().any(|authority| {
+        webpki::anchor_from_trusted_cert(&authority)
+            .is_ok_and(|anchor| anchor.subject_public_key_info.ends_with(key.public_key_raw()))
+    })
 }
 
 /// Returns what an authority's certificate says: the same of each, so that its key is enough to go
