@@ -7,13 +7,14 @@ use std::time::Duration;
 use quorate_core::id::{Incarnation, Position, SegmentId, SegmentSet};
 use quorate_core::membership::Membership;
 use quorate_core::rules::Sound;
+use quorate_node::clock::{Clock, Moment};
 use quorate_node::cluster::{ClusterFile, Member};
 use quorate_node::config::FIRST;
 use quorate_node::config::file::WriterFile;
 use quorate_node::status;
 use quorate_node::steward::is_short;
 use quorate_node::volume::{Volume, VolumeConfig};
-use quorate_node::wire::members::{GroupMembers, VolumeMembers};
+use quorate_node::wire::members::{GroupMembers, MemberView, VolumeMembers};
 
 use crate::place::{PATIENCE, Reach};
 use crate::repair::parse;
@@ -21,14 +22,17 @@ use crate::repair::parse;
 /// How long a node may take to say how it is.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
+/// How long a writer may take to notice that a node is gone, and how often it is asked meanwhile.
+const NOTICE_MAX: Duration = Duration::from_secs(10);
+const LOOK_AFTER: Duration = Duration::from_millis(100);
+
 /// Opens the volume without the nodes named, by all others, and leaves it to its writers. Returns
 /// whether that was to be done: an earlier try may have come so far.
 ///
 /// Whoever is named by mistake is lost for good by this, so it is done only if nothing else helps.
 pub(crate) fn open_without(reach: &Reach, named: &[String]) -> Result<bool, Box<dyn Error>> {
     let file = reach.cluster()?;
-    let told = file.connect(ANSWER_MAX).and_then(|mut writer| writer.members());
-    if let Ok(VolumeMembers { groups }) = told
+    if let Some(groups) = groups_after_loss(&file, named)
         && groups.iter().all(GroupMembers::can_write)
     {
         if groups.iter().any(|group| is_short(&group.membership)) {
@@ -117,6 +121,24 @@ pub(crate) fn open_without(reach: &Reach, named: &[String]) -> Result<bool, Box<
     // Its writers find the group as this leaves it.
     drop(Volume::open(config)?);
     Ok(true)
+}
+
+/// Returns the groups as the writer sees them, once it has noticed which of the `named` are gone.
+fn groups_after_loss(file: &ClusterFile, named: &[String]) -> Option<Vec<GroupMembers>> {
+    let named = named.iter().filter_map(|text| find(file, text).ok());
+    let silent: Vec<&Member> = named.filter(|node| ask(file, node).is_none()).collect();
+    let is_believed = |member: &MemberView| {
+        member.is_up && silent.iter().any(|node| member.address == Some(node.address))
+    };
+    let clock = Clock::start();
+    loop {
+        let VolumeMembers { groups } = file.connect(ANSWER_MAX).ok()?.members().ok()?;
+        let has_noticed = !groups.iter().flat_map(|group| &group.members).any(is_believed);
+        if has_noticed || clock.now() > Moment::new(NOTICE_MAX) {
+            return Some(groups);
+        }
+        std::thread::sleep(LOOK_AFTER);
+    }
 }
 
 /// Why a volume isn't opened by force.

@@ -280,10 +280,24 @@ fn a_node_that_only_has_ended_is_not_given_up() {
         signal("-KILL", node.pid);
     }
     let mut said = String::new();
-    wait_until("the writer misses them", || {
+    wait_until("they have ended", || {
         said = refusal(&["repair", "--lost", "a1", "a2", "b1", "--dir", &home]);
-        !said.contains("none has to be given up") && !said.contains("answers")
+        !said.contains("answers")
     });
+    assert!(said.contains("a1 only doesn't run: its log is in"), "{said}");
+    up.down();
+}
+
+/// The writer still had its connections, and the command said that enough nodes were there.
+#[test]
+fn nodes_that_have_just_fallen_silent_are_not_taken_for_a_quorum() {
+    let up = Up::start(&directory("just-silent"));
+    let home = text(&up.directory).to_string();
+    let mut nodes = up.file().nodes;
+    nodes.retain(|node| ["a1", "a2", "b1"].contains(&&*node.name));
+    nodes.iter().for_each(|node| signal("-STOP", node.pid));
+    let said = refusal(&["repair", "--lost", "a1", "a2", "b1", "--dir", &home]);
+    nodes.iter().for_each(|node| signal("-CONT", node.pid));
     assert!(said.contains("a1 only doesn't run: its log is in"), "{said}");
     up.down();
 }
