@@ -127,7 +127,11 @@ fn row(group: &GroupMembers, member: &MemberView, file: Option<&ClusterFile>) ->
 }
 
 fn print(out: &mut impl Write, group: &Group) -> io::Result<()> {
-    let state = if group.settled { "settled" } else { "not settled" };
+    let state = match (group.settled, &group.change) {
+        (true, None) => "settled",
+        (true, Some(_)) => "joint",
+        (false, _) => "not settled",
+    };
     let quorums = group.quorums.join(" and ");
     writeln!(out, "group {}: membership {}, {state}: {quorums}", group.group, group.membership)?;
     if let Some(change) = &group.change {

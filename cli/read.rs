@@ -71,8 +71,8 @@ impl Read {
                     .into()
             }
             None => format!(
-                "the read waits: a strict one needs three of six nodes, and --min the commit that \
-                 it names. `{status}` shows them"
+                "the read waits: it needs a writer that has opened the volume, a strict one three \
+                 of six nodes, and --min the commit that it names. `{status}` shows them"
             ),
         };
         let page = PageId::new(self.page);

@@ -198,11 +198,17 @@ fn render_writer(report: &Picture, text: &mut String) {
                  volume; or it was started by hand, then end it, or ask it with --config"
             );
         } else if up.saturating_sub(full) < 4 {
+            let able = up.saturating_sub(full);
             let _ = writeln!(
                 text,
-                "  no writer can open the volume: {up} nodes are up, {full} of them without space \
-                 on their disks, and it takes four that have some"
+                "  no writer can open the volume: that takes four nodes that are up and have space \
+                 on their disks, and there are {able}"
             );
+            if up < 4 {
+                text.push_str(
+                    "  if disks are lost for good, name them to `quorate repair --lost`\n",
+                );
+            }
         }
         let impaired = report.nodes.iter().filter(|node| node.impaired == Some(true)).count();
         let voters = report.nodes.iter().filter(|node| node.up).count().saturating_sub(impaired);

@@ -58,7 +58,10 @@ impl Write {
             .into());
         }
         let read = reach.command(&format!("read {page} --strict"));
-        let unknown = format!("Whether page {page} was written before that, `{read}` tells");
+        let unknown = format!(
+            "Page {page} may have been written, or may be yet, once four of six nodes hold it. \
+             After a later write has succeeded, `{read}` tells"
+        );
         ending::explain(unknown.clone())?;
         let status = reach.command("status");
         let why = if more > 0 {

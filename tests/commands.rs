@@ -737,7 +737,8 @@ fn an_interrupted_write_says_how_to_find_out() {
     assert!(said.next().unwrap().contains("the write waits: four of six nodes"));
     signal("-INT", Some(write.0.id()));
     let last = said.next().unwrap();
-    assert!(last.contains("page 7") && last.contains("--strict` tells"), "{last}");
+    assert!(last.contains("Page 7 may have been written, or may be yet"), "{last}");
+    assert!(last.contains("After a later write") && last.contains("--strict` tells"), "{last}");
     assert!(!write.0.wait().unwrap().success());
     nodes.iter().for_each(|node| signal("-CONT", *node));
     up.down();
