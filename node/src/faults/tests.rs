@@ -104,6 +104,28 @@ fn a_file_that_is_gone_at_any_time_is_missed() {
     every_call_fails(steps, Call::Open, Kind::MissingFile);
 }
 
+/// A start and a pass of scrubbing open the store at one site, of whose calls a story fails one.
+#[test]
+fn a_store_that_is_opened_again_meets_every_fault() {
+    in_own_process("a_store_that_is_opened_again_meets_every_fault", || {
+        let begin = [Step::Open, Step::Obey, append(100), append(2000)];
+        let story = |more: &[Step]| played([&begin, more, &[append(100), Step::Close]].concat());
+        let (_, without) = story(&[]);
+        let (mut trials, with) = story(&[Step::Mend]);
+        let mut failed = Vec::new();
+        for (site, count) in with.sites.iter().filter(|(site, _)| site.file.ends_with("pages.rs")) {
+            for skipped in without.sites.get(site).copied().unwrap_or(0)..*count {
+                for kind in Kind::ALL.into_iter().filter(|kind| kind.concerns(site.call)) {
+                    let has_fired = trials.fail(Injection { kind, site: *site, skipped });
+                    assert_eq!(has_fired, Ok(true), "{kind:?} at call {skipped} of {site}");
+                    failed.push(site.call);
+                }
+            }
+        }
+        assert!(failed.contains(&Call::Open) && failed.contains(&Call::Length), "{failed:?}");
+    });
+}
+
 fn every_call_fails(steps: Vec<Step>, call: Call, kind: Kind) {
     let (mut trials, recorded) = played(steps);
     let sites = recorded.sites.iter().filter(|(site, _)| site.call == call);
