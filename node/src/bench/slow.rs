@@ -1,9 +1,13 @@
 //! Slow segments: how long commits take with one or two of them, beside how long they have to.
 //!
 //! A commit needs four acknowledgements. With some segments slow, those are the first four of the
-//! others: whatever a commit takes longer than them is the writer's fault. Between the writer and
-//! its segments is a proxy that makes some of them slow, and reads along when each segment
-//! acknowledges each record. After "The Tail at Scale" (Dean and Barroso 2013).
+//! others. Between the writer and its segments is a proxy that makes some of them slow, and reads
+//! along when each segment acknowledges each record. After "The Tail at Scale" (Dean and Barroso
+//! 2013).
+//!
+//! A commit has the way to the proxy and back as well, which an acknowledgement there hasn't. So
+//! the ratio is above one for any writer, and what slow segments cost is how much higher it is than
+//! in the row without any.
 
 use std::collections::BTreeMap;
 use std::io;
