@@ -16,7 +16,7 @@ use quorate_node::steward::is_short;
 use quorate_node::volume::{Volume, VolumeConfig};
 use quorate_node::wire::members::{GroupMembers, MemberView, VolumeMembers};
 
-use crate::place::{PATIENCE, Reach};
+use crate::place::{PATIENCE, Reach, outdated};
 use crate::repair::parse;
 
 /// How long a node may take to say how it is.
@@ -37,6 +37,12 @@ pub(crate) fn open_without(reach: &Reach, named: &[String]) -> Result<bool, Box<
     {
         if groups.iter().any(|group| is_short(&group.membership)) {
             return Ok(false);
+        }
+        let answers = |text: &String| find(&file, text).is_ok_and(|it| ask(&file, it).is_some());
+        if named.iter().all(answers) {
+            return Err("all that are named are members, and answer: none has to be given up. If \
+                        they have taken the places of lost ones, that is done"
+                .into());
         }
         let first = named.first().map_or("", String::as_str);
         let command = reach.command(&format!("repair {first}"));
@@ -93,21 +99,8 @@ pub(crate) fn open_without(reach: &Reach, named: &[String]) -> Result<bool, Box<
              not, so the volume is not opened with them. Get the directory of another node back, \
              from its disk as it last was, and name it no more"
         ),
-        Problem::Silent(silent) => {
-            let name = |position: Position| {
-                let node = at(&file, position);
-                node.map_or_else(|| position.to_string(), |node| node.name.clone())
-            };
-            let silent: Vec<String> = silent.iter().map(name).collect();
-            let all =
-                reach.command(&format!("repair --lost {} {}", named.join(" "), silent.join(" ")));
-            format!(
-                "{} does not answer either. Each node that is left may be the only one that has \
-                 the last writes, so all of them are needed: start it first. If its disk is lost \
-                 too, name it: `{all}`",
-                silent.join(", ")
-            )
-        }
+        Problem::Silent(silent) => outdated(&file, &newest, silent)
+            .unwrap_or_else(|| ask_for_silent(reach, &file, named, silent)),
     })?;
     let (config, _) = WriterFile::load(&reach.writer_file())?;
     let config = VolumeConfig {
@@ -121,6 +114,27 @@ pub(crate) fn open_without(reach: &Reach, named: &[String]) -> Result<bool, Box<
     // Its writers find the group as this leaves it.
     drop(Volume::open(config)?);
     Ok(true)
+}
+
+/// Returns what is to be done about nodes that don't answer, and are not among the `named`.
+fn ask_for_silent(
+    reach: &Reach,
+    file: &ClusterFile,
+    named: &[String],
+    silent: SegmentSet,
+) -> String {
+    let name = |position: Position| {
+        at(file, position).map_or_else(|| position.to_string(), |node| node.name.clone())
+    };
+    let silent: Vec<String> = silent.iter().map(name).collect();
+    let all = reach.command(&format!("repair --lost {} {}", named.join(" "), silent.join(" ")));
+    format!(
+        "{} {} not answer either. Each node that is left may be the only one that has the last \
+         writes, so all of them are needed: start them first. Name those whose disks are lost, \
+         too: `{all}`",
+        silent.join(", "),
+        if silent.len() == 1 { "does" } else { "do" },
+    )
 }
 
 /// Returns the groups as the writer sees them, once it has noticed which of the `named` are gone.
@@ -177,7 +191,12 @@ fn find<'a>(file: &'a ClusterFile, text: &str) -> Result<&'a Member, String> {
         return Ok(node);
     }
     let position = parse(text, Some(file))?;
-    at(file, position).ok_or_else(|| format!("there is no node at position {position}"))
+    at(file, position).ok_or_else(|| {
+        format!(
+            "no node is known at position {position}. With --config, one that has joined later \
+             has to be under `members` there"
+        )
+    })
 }
 
 fn at(file: &ClusterFile, position: Position) -> Option<&Member> {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quorate_core::epoch::VolumeEpoch;
 use quorate_core::id::{PgId, Position, SegmentSet};
+use quorate_core::membership::Membership;
 use quorate_node::client::{Client, ClientError};
 use quorate_node::cluster::{ClusterFile, Member};
 use quorate_node::memory::Memory;
@@ -17,6 +18,8 @@ use quorate_node::wire::members::{GroupMembers, MemberView, VolumeMembers};
 use quorate_node::wire::scrub::ScrubStatus;
 use quorate_node::wire::{HelloRefusal, Status};
 use serde::Serialize;
+
+use crate::place::outdated;
 
 /// How long one process may take to answer before it counts as down.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
@@ -40,6 +43,8 @@ pub(crate) struct Picture {
     pub(crate) repairs: Vec<RepairRow>,
     /// Whether `quorate up` was told to repair nothing by itself.
     pub(crate) repairs_paused: bool,
+    /// Which members are missing among the nodes here, since no writer tells where they are.
+    pub(crate) outdated: Option<String>,
 }
 
 /// How the cluster is, in a sentence.
@@ -253,6 +258,9 @@ pub(crate) fn examine(file: &ClusterFile) -> Picture {
         // Without a writer the best that is known is what some node has.
         (None, _) => told.first().copied().unwrap_or(0),
     };
+    let told = nodes.iter().filter_map(|(_, status)| Some(status.as_ref().ok()?.membership));
+    let newest = told.max_by_key(Membership::epoch).filter(|_| writer.is_err());
+    let outdated = newest.and_then(|it| outdated(file, &it, it.quorums().reading().members()));
     let mut nodes: Vec<NodeRow> =
         nodes.into_iter().map(|(node, status)| node_row(node, status, level)).collect();
     // A new node has the position of none of its neighbours.
@@ -266,6 +274,7 @@ pub(crate) fn examine(file: &ClusterFile) -> Picture {
         others: others.collect(),
         repairs,
         repairs_paused: file.repairs_paused,
+        outdated,
     }
 }
 

@@ -9,8 +9,9 @@ use std::thread;
 use std::time::Duration;
 
 use clap::Args;
-use quorate_core::id::{PageId, PgId};
+use quorate_core::id::{PageId, PgId, Position, SegmentId, SegmentSet};
 use quorate_core::lsn::Lsn;
+use quorate_core::membership::Membership;
 use quorate_mount::layout::{self, LayoutError, SUPERBLOCK};
 use quorate_node::addresses::{AddressBook, Place as Address, Seat};
 use quorate_node::client::{Client, ClientError};
@@ -301,7 +302,11 @@ impl Reach {
             ClientError::Connect { .. } => {
                 let program = std::env::args().next().unwrap_or_else(|| "quorate".into());
                 let path = path.display();
-                format!("{error}. Start it with `{program} writer --config {path}`").into()
+                format!(
+                    "{error}. Start a writer: by its service if it has one, or with `{program} \
+                     writer --config {path}` if that is its own file"
+                )
+                .into()
             }
             ClientError::Connection(_)
             | ClientError::Credentials(_)
@@ -323,6 +328,33 @@ fn members(address: SocketAddr, access: &Access) -> Option<Vec<Seat>> {
         Some(Seat { position, place: Address { incarnation, revision: 0, address: address? } })
     };
     groups.first()?.members.iter().map(seat).collect()
+}
+
+/// Returns what a person has to know if `file` lacks any of those members of `membership` that are
+/// `among` these: nobody can tell how they are.
+pub(crate) fn outdated(
+    file: &ClusterFile,
+    membership: &Membership,
+    among: SegmentSet,
+) -> Option<String> {
+    let is_listed = |id: &SegmentId| {
+        let mut nodes = file.nodes.iter().enumerate();
+        nodes.any(|(index, node)| {
+            node.position.unwrap_or(index) == id.position.index()
+                && node.incarnation == id.incarnation.get()
+        })
+    };
+    let id =
+        |position: Position| SegmentId { position, incarnation: membership.incarnation(position) };
+    let lacking = among.iter().map(id).filter(|id| !is_listed(id));
+    let lacking: Vec<String> = lacking.map(|id| id.to_string()).collect();
+    (!lacking.is_empty()).then(|| {
+        format!(
+            "the configuration lacks the members {}, which may well be up. Add them to `members` \
+             there, as in their own files: without a writer, commands know no others",
+            lacking.join(", ")
+        )
+    })
 }
 
 /// Does `work`, and says `why` it takes long if it does.

@@ -91,7 +91,7 @@ struct Told {
     progress: Progress,
 }
 
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 struct Report {
     event: &'static str,
     group: u32,
@@ -174,7 +174,7 @@ impl Repair {
         let task = Task { group, goal, patience: Duration::from_secs(self.patience) };
         let is_drawn = io::stderr().is_terminal() && !self.json;
         let mut last = None;
-        let outcomes = steward::run_all(&mut *hands, task, &mut |group, progress| {
+        let outcomes = self.run(&mut *hands, task, &mut |group, progress| {
             if last.replace((group, progress)) != Some((group, progress)) {
                 self.tell(group, progress, is_drawn);
             }
@@ -182,7 +182,16 @@ impl Repair {
         if is_drawn {
             eprint!("\r\x1b[K");
         }
-        for (group, outcome) in outcomes? {
+        let outcomes = outcomes?;
+        if outcomes.is_empty() {
+            return self.report(&Report {
+                event: "done",
+                group: self.group,
+                old: named.map(|position| position.to_string()),
+                ..Report::default()
+            });
+        }
+        for (group, outcome) in outcomes {
             let status = outcome.change.filter(|_| !outcome.is_reverted).and_then(|change| {
                 let members = hands.connect().ok()?.members().ok()?;
                 let members = members.groups.into_iter().find(|of| of.group == group)?.members;
@@ -207,6 +216,30 @@ impl Repair {
             })?;
         }
         Ok(())
+    }
+
+    /// Carries out `task`, or what an earlier try has left of it; returns no outcome if that is
+    /// nothing.
+    fn run(
+        &self,
+        hands: &mut dyn Hands,
+        task: Task,
+        tell: &mut dyn FnMut(PgId, Progress),
+    ) -> Result<Vec<(PgId, steward::Outcome)>, StewardError> {
+        let outcomes = steward::run_all(hands, task, tell);
+        if !matches!(outcomes, Err(StewardError::NoMember { .. })) {
+            return outcomes;
+        }
+        let groups = hands.connect()?.members()?.groups.into_iter();
+        let mut members = groups.filter(|of| of.group == task.group).flat_map(|of| of.members);
+        if !members.any(|member| member.address.is_some_and(|at| self.by == [at])) {
+            return outcomes;
+        }
+        // The new node has taken the place in this group; in further ones it may not have yet.
+        match steward::run_all(hands, Task { goal: Goal::Replace(None), ..task }, tell) {
+            Err(StewardError::NobodyDead) => Ok(Vec::new()),
+            outcomes => outcomes,
+        }
     }
 
     /// Returns whether a member is being replaced.
@@ -280,6 +313,9 @@ impl Repair {
             }
             (Some(old), Some(new)) => {
                 writeln!(out, "taken back after {seconds:.2} s: {old} stays, {new} is out")?;
+            }
+            (Some(old), None) if report.event == "done" => {
+                writeln!(out, "{old} is replaced already: it is no member, and the new node is")?;
             }
             (_, _) if report.event == "rebuilt" => {
                 writeln!(out, "the group is whole again, after {seconds:.2} s")?;

@@ -188,6 +188,11 @@ fn render_writer(report: &Picture, text: &mut String) {
     let Some(epoch) = &writer.epoch else {
         let problem = writer.problem.as_deref().unwrap_or_default();
         let _ = writeln!(text, "\n  writer: down ({problem})");
+        if let Some(outdated) = &report.outdated {
+            // What follows counts nodes.
+            let _ = writeln!(text, "  {outdated}");
+            return;
+        }
         let hearing = report.nodes.iter().filter(|node| node.hears_writer == Some(true)).count();
         let up = report.nodes.iter().filter(|node| node.up).count();
         let full = report.nodes.iter().filter(|node| node.is_full == Some(true)).count();

@@ -2,6 +2,7 @@
 //! addresses of this one.
 
 use std::fs::{self, File};
+use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
@@ -52,7 +53,7 @@ impl Stage {
     /// Returns one in a network of its own, `None` if this machine has no address there.
     fn new(name: &str, network: u32) -> Option<Self> {
         // Every address of 127.0.0.0/8 is this machine, and others may play the same.
-        let network = format!("127.{}.", (std::process::id() * 3 + network) % 250 + 1);
+        let network = format!("127.{}.", (std::process::id() * 5 + network) % 250 + 1);
         if TcpListener::bind(format!("{network}1.1:0")).is_err() {
             skip("the runbook", "this machine has no address but 127.0.0.1 of its own");
             return None;
@@ -151,12 +152,80 @@ impl Stage {
         all.iter().map(|command| self.run(command)).collect()
     }
 
+    fn command(&self, words: &[String]) -> Command {
+        let mut command = Command::new(PROGRAM);
+        command.args(words.iter().map(|word| self.here(word)));
+        command.current_dir(self.directory.join("etc"));
+        command
+    }
+
+    /// Gives a command with the operator's configuration.
+    fn give(&self, words: &str) -> String {
+        let words = format!("{words} --config /etc/quorate/operator.toml");
+        self.run(&words.split(' ').map(String::from).collect::<Vec<_>>())
+    }
+
+    /// Returns why a command fails.
+    fn refuse(&self, command: &[String]) -> String {
+        let output = self.command(command).output().unwrap();
+        assert_eq!(output.status.code(), Some(1), "{command:?}");
+        String::from_utf8(output.stderr).unwrap()
+    }
+
+    /// Kills a node, and removes its disk.
+    fn lose(&mut self, node: &str) {
+        self.kill(&format!("/etc/quorate/{node}.toml"));
+        fs::remove_dir_all(self.here(&format!("/var/lib/quorate/{node}"))).unwrap();
+    }
+
+    /// Loses `c2`, and starts the node that is to take its place.
+    fn lose_one(&mut self) {
+        self.lose("c2");
+        self.write("/etc/quorate/c3.toml", &blocks(&section("Replace a node"), "toml")[0]);
+        self.start("node", "/etc/quorate/c3.toml");
+    }
+
+    /// Loses the first three nodes, and starts new ones at their positions.
+    fn lose_three(&mut self) {
+        let replacement = &blocks(&section("Replace a node"), "toml")[0];
+        for (position, (lost, address)) in
+            [("a1", "1.1:7011"), ("a2", "1.1:7012"), ("b1", "2.1:7011")].into_iter().enumerate()
+        {
+            self.lose(lost);
+            let own = replacement
+                .replace("position = 6", &format!("position = {position}"))
+                .replace("10.0.3.1:7003", &format!("10.0.{address}"))
+                .replace("quorate/c3", &format!("quorate/{lost}-new"));
+            let config = format!("/etc/quorate/{lost}-new.toml");
+            self.write(&config, &own);
+            self.start("node", &config);
+        }
+    }
+
+    /// Returns how many segments of all groups are members, and up.
+    fn members_up(&self) -> usize {
+        let groups: Value = serde_json::from_str(&self.give("members --json")).unwrap();
+        let all =
+            groups.as_array().unwrap().iter().flat_map(|it| it["members"].as_array().unwrap());
+        all.filter(|it| it["state"] == "up" && it["role"] == "member").count()
+    }
+
+    /// Starts all nodes and both writers, and waits for them.
+    fn start_all(&mut self) {
+        self.start_nodes();
+        self.write_writers("");
+        WRITERS.into_iter().for_each(|config| self.start("writer", config));
+        self.wait_until_well();
+    }
+
+    fn clear(self) {
+        let directory = self.directory.clone();
+        drop(self);
+        fs::remove_dir_all(directory).unwrap();
+    }
+
     fn run(&self, command: &[String]) -> String {
-        let output = Command::new(PROGRAM)
-            .args(command.iter().map(|word| self.here(word)))
-            .current_dir(self.directory.join("etc"))
-            .output()
-            .unwrap();
+        let output = self.command(command).output().unwrap();
         let said = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{command:?}: {said}");
         String::from_utf8(output.stdout).unwrap()
@@ -189,30 +258,14 @@ fn the_runbook_does_what_it_says() {
     assert!(all[1..].iter().map(|command| stage.run(command)).any(|said| said.contains("hello")));
 
     // The disk of one is lost for good.
-    stage.kill("/etc/quorate/c2.toml");
-    fs::remove_dir_all(stage.here("/var/lib/quorate/c2")).unwrap();
-    let replacement = &blocks(&section("Replace a node"), "toml")[0];
-    stage.write("/etc/quorate/c3.toml", replacement);
-    stage.start("node", "/etc/quorate/c3.toml");
+    stage.lose_one();
     assert!(
         stage.play("Replace a node").iter().any(|said| said.contains("F#0 is replaced by G#1"))
     );
     stage.wait_until_well();
 
     // Three more are, and none of them comes back.
-    for (position, (lost, address)) in
-        [("a1", "1.1:7011"), ("a2", "1.1:7012"), ("b1", "2.1:7011")].into_iter().enumerate()
-    {
-        stage.kill(&format!("/etc/quorate/{lost}.toml"));
-        fs::remove_dir_all(stage.here(&format!("/var/lib/quorate/{lost}"))).unwrap();
-        let own = replacement
-            .replace("position = 6", &format!("position = {position}"))
-            .replace("10.0.3.1:7003", &format!("10.0.{address}"))
-            .replace("quorate/c3", &format!("quorate/{lost}-new"));
-        let config = format!("/etc/quorate/{lost}-new.toml");
-        stage.write(&config, &own);
-        stage.start("node", &config);
-    }
+    stage.lose_three();
     assert!(stage.play("Three disks lost").iter().any(|said| said.contains("whole again")));
     stage.wait_until_well();
 
@@ -239,9 +292,7 @@ fn the_runbook_does_what_it_says() {
         let said = stage.run(&command);
         assert!(command[0] != "read" || said.contains("hello"), "{said}");
     }
-    let directory = stage.directory.clone();
-    drop(stage);
-    fs::remove_dir_all(directory).unwrap();
+    stage.clear();
 }
 
 /// A database has to be there on the next machine when the first one is gone, for clients who do as
@@ -281,9 +332,7 @@ fn postgresql_runs_as_the_runbook_says() {
     stage.kill(gone);
     wait_until("the next machine has it", || ask(&stage, "select id from rows") == "8");
     stage.stop(next);
-    let directory = stage.directory.clone();
-    drop(stage);
-    fs::remove_dir_all(directory).unwrap();
+    stage.clear();
 }
 
 /// Nobody may have to get up for a zone that is lost, nor for a steward that is killed; and a
@@ -291,16 +340,9 @@ fn postgresql_runs_as_the_runbook_says() {
 #[test]
 fn a_steward_replaces_a_zone_as_the_runbook_says() {
     let Some(mut stage) = Stage::new("operations-steward", 2) else { return };
-    stage.start_nodes();
-    stage.write_writers("");
-    WRITERS.into_iter().for_each(|config| stage.start("writer", config));
-    stage.wait_until_well();
-    let give = |stage: &Stage, words: &str| {
-        let words = format!("{words} --config /etc/quorate/operator.toml");
-        stage.run(&words.split(' ').map(String::from).collect::<Vec<_>>())
-    };
+    stage.start_all();
     // In a second group.
-    give(&stage, "write 1048577 hello");
+    stage.give("write 1048577 hello");
     // All machines are this one, and this test is their systemd.
     let here = "set -eu\nssh() { [ $5 != root@10.0.1.2 ] && eval \"$6\"; }\ninstall() { :; }\n\
                 systemctl() { touch /etc/quorate/$3; }";
@@ -326,22 +368,58 @@ fn a_steward_replaces_a_zone_as_the_runbook_says() {
     }
     stage.kill("steward");
     stage.start_with("steward", &command);
-    wait_until("both groups are whole", || {
-        let groups: Value = serde_json::from_str(&give(&stage, "members --json")).unwrap();
-        let all =
-            groups.as_array().unwrap().iter().flat_map(|it| it["members"].as_array().unwrap());
-        all.filter(|it| it["state"] == "up" && it["role"] == "member").count() == 12
-    });
+    wait_until("both groups are whole", || stage.members_up() == 12);
     assert_eq!(fs::read_dir(stage.here("/var/lib/quorate/steward")).unwrap().count(), 2);
     // Without the new ones there would be no quorum.
     stage.kill("/etc/quorate/a1.toml");
     stage.kill("/etc/quorate/b2.toml");
-    give(&stage, "write 1048578 more");
-    assert!(give(&stage, "read 1048577 --strict").contains("hello"));
+    stage.give("write 1048578 more");
+    assert!(stage.give("read 1048577 --strict").contains("hello"));
     // The spare machine of the first zone is away, which must not keep the second one waiting.
     let next = || fs::read_to_string(stage.here("/var/lib/quorate/steward/F1")).unwrap_or_default();
     wait_until("the next node is asked for", || next().starts_with(&stage.here("10.0.2.2:")));
-    let directory = stage.directory.clone();
-    drop(stage);
-    fs::remove_dir_all(directory).unwrap();
+    stage.clear();
+}
+
+/// A replacement that is interrupted after the first group, and fails when it is given again, would
+/// leave the other groups with five copies.
+#[test]
+fn a_replacement_can_be_given_again_at_any_moment() {
+    let Some(mut stage) = Stage::new("operations-again", 3) else { return };
+    stage.start_all();
+    // In a fourth group.
+    stage.give("write 3145729 hello --grow");
+    stage.lose_one();
+    let replace = &commands(&section("Replace a node"))[1];
+    let mut first = stage.command(replace).stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(first.stdout.take().unwrap()).lines();
+    assert!(lines.any(|line| line.unwrap().starts_with("g1: ")));
+    first.kill().unwrap();
+    first.wait().unwrap();
+    stage.run(replace);
+    wait_until("all groups are whole", || stage.members_up() == 24);
+    assert!(stage.run(replace).contains("replaced already"));
+    stage.clear();
+}
+
+/// Without a writer, commands know the nodes of their file alone. Who is told that the others are
+/// down, or lost, gives up disks that are well.
+#[test]
+fn commands_say_which_members_their_configuration_lacks() {
+    let Some(mut stage) = Stage::new("operations-outdated", 4) else { return };
+    stage.start_all();
+    stage.lose_three();
+    let lost = &commands(&section("Three disks lost"))[0];
+    stage.run(lost);
+    stage.wait_until_well();
+    let again = stage.refuse(lost);
+    assert!(again.contains("that is done") && !again.contains("replaces one"), "{again}");
+
+    WRITERS.into_iter().for_each(|config| stage.kill(config));
+    let (status, refusal) = (stage.give("status"), stage.refuse(lost));
+    for said in [status, refusal] {
+        assert!(said.contains("lacks the members A#1, B#1, C#1"), "{said}");
+        assert!(!said.contains("--lost") && !said.contains("no writer can open"), "{said}");
+    }
+    stage.clear();
 }
