@@ -8,6 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use clap::Args;
+use quorate_core::geometry::Added;
 use quorate_core::id::{PgId, Position, SegmentId};
 use quorate_node::addresses::Place as Address;
 use quorate_node::client::{Client, ClientError};
@@ -218,28 +219,38 @@ impl Repair {
         Ok(())
     }
 
-    /// Carries out `task`, or what an earlier try has left of it; returns no outcome if that is
-    /// nothing.
+    /// Carries out `task`, and what earlier repairs have left in further groups; returns no outcome
+    /// if all was done before.
     fn run(
         &self,
         hands: &mut dyn Hands,
         task: Task,
         tell: &mut dyn FnMut(PgId, Progress),
     ) -> Result<Vec<(PgId, steward::Outcome)>, StewardError> {
-        let outcomes = steward::run_all(hands, task, tell);
-        if !matches!(outcomes, Err(StewardError::NoMember { .. })) {
-            return outcomes;
+        let mut outcomes = match steward::run_all(hands, task, tell) {
+            // An earlier try may have come so far.
+            Err(StewardError::NoMember { .. }) if is_left(hands)? || self.has_joined(hands)? => {
+                Vec::new()
+            }
+            outcomes => outcomes?,
+        };
+        // Each time one member of each group is replaced.
+        while !self.revert && task.group == FIRST && is_left(hands)? {
+            let task = Task { goal: Goal::Replace(None), ..task };
+            match steward::run_all(hands, task, tell) {
+                Err(StewardError::NobodyDead) => break,
+                more => outcomes.extend(more?),
+            }
         }
+        Ok(outcomes)
+    }
+
+    /// Returns whether the node that is to join is a member already.
+    fn has_joined(&self, hands: &mut dyn Hands) -> Result<bool, StewardError> {
         let groups = hands.connect()?.members()?.groups.into_iter();
-        let mut members = groups.filter(|of| of.group == task.group).flat_map(|of| of.members);
-        if !members.any(|member| member.address.is_some_and(|at| self.by == [at])) {
-            return outcomes;
-        }
-        // The new node has taken the place in this group; in further ones it may not have yet.
-        match steward::run_all(hands, Task { goal: Goal::Replace(None), ..task }, tell) {
-            Err(StewardError::NobodyDead) => Ok(Vec::new()),
-            outcomes => outcomes,
-        }
+        let mut members =
+            groups.filter(|of| of.group.get() == self.group).flat_map(|of| of.members);
+        Ok(members.any(|member| member.address.is_some_and(|at| self.by == [at])))
     }
 
     /// Returns whether a member is being replaced.
@@ -324,6 +335,18 @@ impl Repair {
         }
         Ok(())
     }
+}
+
+/// Returns whether a group by which the volume has grown counts a node that the first group goes on
+/// without, and the nodes of that are all there to take its place.
+fn is_left(hands: &mut dyn Hands) -> Result<bool, StewardError> {
+    let mut client = hands.connect()?;
+    let created = client.welcome().geometry.grown(Added::NONE);
+    let groups = client.members()?.groups;
+    let nodes = &groups.first().ok_or(StewardError::NoGroup)?.members;
+    let mut further = groups.iter().filter(|of| !created.has(of.group)).flat_map(|of| &of.members);
+    Ok(nodes.iter().all(|node| node.is_up)
+        && further.any(|segment| nodes.iter().all(|node| node.address != segment.address)))
 }
 
 /// Ends this process when standard input is closed.

@@ -12,7 +12,7 @@ use std::time::Duration;
 use quorate_core::id::{PageId, Position};
 use quorate_node::client::{Client, ClientError, Outcome};
 use quorate_node::clock::{Clock, Moment};
-use quorate_node::cluster::Cluster;
+use quorate_node::cluster::{Cluster, ClusterFile};
 use quorate_node::volume::{Consistency, PageImage};
 use quorate_node::wire::client::ClientRefusal;
 use serde_json::Value;
@@ -245,8 +245,8 @@ fn a_reader_follows_a_volume_that_grows() {
     fs::remove_dir_all(&directory).unwrap();
 }
 
-/// Starts `quorate up` with a volume of three groups, and loses its node b2 for good.
-fn up_without_a_node(directory: &Path) -> Child {
+/// Starts `quorate up` with a volume of three groups.
+fn up_with_three_groups(directory: &Path) -> Child {
     let home = directory.to_str().unwrap();
     let mut up = Command::new(PROGRAM)
         .args(["up", "--json", "--no-repair", "--group-pages", "16", "--dir", home])
@@ -254,19 +254,64 @@ fn up_without_a_node(directory: &Path) -> Child {
         .spawn()
         .unwrap();
     let mut lines = BufReader::new(up.stdout.take().unwrap()).lines();
-    let mut next = || -> Value { serde_json::from_str(&lines.next().unwrap().unwrap()).unwrap() };
-    let ready = next();
+    lines.next().unwrap().unwrap();
+    // What it says later is for nobody; it must not find the pipe closed.
+    thread::spawn(move || lines.for_each(drop));
     for page in ["1", "17", "33"] {
         quorate(directory, &["write", page, page]);
     }
-    let victim = ready["cluster"]["nodes"][3]["pid"].as_i64().unwrap();
+    up
+}
+
+/// Returns the process of a node that the cluster has.
+fn process(directory: &Path, name: &str) -> Option<u32> {
+    let nodes = ClusterFile::load(directory).unwrap().unwrap().nodes;
+    nodes.into_iter().find(|node| node.name == name)?.pid
+}
+
+/// Returns the members of each group, of which the writer says that they are up, by their names.
+fn members_up(directory: &Path) -> Vec<Vec<String>> {
+    let groups = quorate(directory, &["members", "--json"]).stdout;
+    let groups: Vec<Value> = serde_json::from_slice(&groups).unwrap();
+    let names = |group: &Value| {
+        let up = group["members"].as_array().unwrap().iter().filter(|it| it["state"] == "up");
+        let mut names: Vec<String> =
+            up.map(|it| it["name"].as_str().unwrap_or("").into()).collect();
+        names.sort_unstable();
+        names
+    };
+    groups.iter().map(names).collect()
+}
+
+/// Loses the node b2 for good.
+fn lose_b2(directory: &Path) {
+    let victim = process(directory, "b2").unwrap();
     let victim = rustix::process::Pid::from_raw(victim.try_into().unwrap()).unwrap();
     rustix::process::kill_process(victim, rustix::process::Signal::KILL).unwrap();
-    assert_eq!(next()["name"], "b2");
+    wait_until("b2 is gone", || !members_up(directory).concat().contains(&"b2".into()));
     fs::remove_dir_all(directory.join("b2")).unwrap();
-    // What it says later is for nobody; it must not find the pipe closed.
-    thread::spawn(move || lines.for_each(drop));
+}
+
+fn up_without_a_node(directory: &Path) -> Child {
+    let up = up_with_three_groups(directory);
+    lose_b2(directory);
     up
+}
+
+/// Gives `quorate repair`, and kills it once a new member joins `group`.
+fn interrupt_repair(directory: &Path, words: &[&str], group: u32) {
+    let mut repair = Command::new(PROGRAM)
+        .args(["repair", "--json", "--dir", directory.to_str().unwrap()])
+        .args(words)
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let lines = BufReader::new(repair.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let mut lines = lines.map(|line| serde_json::from_str::<Value>(&line).unwrap());
+    let begun = lines.find(|line| line["group"] == group && line["event"] == "begun");
+    repair.kill().unwrap();
+    repair.wait().unwrap();
+    assert!(begun.is_some());
 }
 
 /// Checks that b3 has the place of b2 in all groups, and that the volume grows on.
@@ -317,20 +362,50 @@ fn a_lost_node_is_replaced_in_all_groups() {
 fn a_repair_that_was_taken_back_can_be_made_again() {
     let directory = directory("revert");
     let mut up = up_without_a_node(&directory);
-    let mut repair = Command::new(PROGRAM)
-        .args(["repair", "--json", "--dir", directory.to_str().unwrap()])
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let lines = BufReader::new(repair.stdout.take().unwrap()).lines().map(Result::unwrap);
-    let mut lines = lines.map(|line| serde_json::from_str::<Value>(&line).unwrap());
-    let begun = lines.find(|line| line["group"] == 1 && line["event"] == "begun");
-    repair.kill().unwrap();
-    repair.wait().unwrap();
-    assert!(begun.is_some());
+    interrupt_repair(&directory, &[], 1);
     quorate(&directory, &["repair", "--revert"]);
     quorate(&directory, &["repair", "--patience", "60"]);
     assert_replaced(&directory);
+    quorate(&directory, &["down"]);
+    assert!(up.wait().unwrap().success());
+    fs::remove_dir_all(&directory).unwrap();
+}
+
+/// `quorate up` repairs by name, again and again: if that fails once the first group is through,
+/// the others stay without a copy.
+#[test]
+fn a_repair_by_name_goes_on_in_further_groups() {
+    let directory = directory("again");
+    let mut up = up_without_a_node(&directory);
+    interrupt_repair(&directory, &["b2"], 1);
+    quorate(&directory, &["repair", "b2", "--patience", "60"]);
+    assert_replaced(&directory);
+    quorate(&directory, &["down"]);
+    assert!(up.wait().unwrap().success());
+    fs::remove_dir_all(&directory).unwrap();
+}
+
+/// A node that only the first group goes on without has copies of the others. It was ended when
+/// its replacement was taken back there, or when the next new node got its position.
+#[test]
+fn a_node_stays_as_long_as_any_group_counts_it() {
+    let directory = directory("counted");
+    let mut up = up_with_three_groups(&directory);
+    let counted = process(&directory, "a1");
+    interrupt_repair(&directory, &["a1"], 1);
+    quorate(&directory, &["repair", "--revert"]);
+    assert_eq!(process(&directory, "a1"), counted, "after taking it back");
+    lose_b2(&directory);
+    interrupt_repair(&directory, &["b2"], 0);
+    assert_eq!(process(&directory, "a1"), counted, "after another one has joined");
+
+    // Whoever repairs next sees to all that was left.
+    quorate(&directory, &["repair", "b2", "--patience", "60"]);
+    let nodes = ClusterFile::load(&directory).unwrap().unwrap().nodes;
+    let mut names: Vec<String> = nodes.into_iter().map(|node| node.name).collect();
+    names.sort_unstable();
+    assert_eq!(names, ["a2", "a3", "b1", "b3", "c1", "c2"]);
+    wait_until("all groups are whole", || members_up(&directory) == vec![names.clone(); 3]);
     quorate(&directory, &["down"]);
     assert!(up.wait().unwrap().success());
     fs::remove_dir_all(&directory).unwrap();

@@ -361,3 +361,14 @@ fn one_disk_of_three_that_comes_back_is_enough() {
     wait_until("the others are replaced", || is_level(&up));
     up.down();
 }
+
+/// Requests overwrote each other, and whose was lost waited for half a minute: also the repair of
+/// a lost disk.
+#[test]
+fn requests_that_come_together_are_all_answered() {
+    let up = Up::start_whole(&directory("together"));
+    let home = text(&up.directory);
+    let ask = || (0..5).for_each(|_| drop(succeed(&["repair", "--resume", "--dir", home])));
+    thread::scope(|scope| (0..6).for_each(|_| drop(scope.spawn(ask))));
+    up.down();
+}

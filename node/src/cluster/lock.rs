@@ -23,6 +23,9 @@ const LOCK_NAME: &str = "cluster.lock";
 /// The file that whoever replaces nodes locks.
 const STEWARD_LOCK_NAME: &str = "steward.lock";
 
+/// The name of the file that is locked from a request to its answer.
+const REQUEST_LOCK_NAME: &str = "request.lock";
+
 /// The time between two looks at a lock that is waited for.
 const POLL: Duration = Duration::from_millis(10);
 
@@ -93,6 +96,26 @@ impl StewardLock {
     /// Takes the lock of `directory`; `None` when another process has it.
     pub(super) fn take(directory: &Path) -> io::Result<Option<Self>> {
         Ok(locked(directory, STEWARD_LOCK_NAME)?.map(|file| Self { _file: file }))
+    }
+}
+
+/// The right to ask whoever runs a cluster: there is one file for requests, and one for answers.
+#[derive(Debug)]
+pub(super) struct RequestLock {
+    _file: File,
+}
+
+impl RequestLock {
+    /// Waits for it; `None` if another process has it for longer than `patience`.
+    pub(super) fn take(directory: &Path, patience: Duration) -> io::Result<Option<Self>> {
+        let clock = Clock::start();
+        while clock.now() < Moment::new(patience) {
+            if let Some(file) = locked(directory, REQUEST_LOCK_NAME)? {
+                return Ok(Some(Self { _file: file }));
+            }
+            thread::sleep(POLL);
+        }
+        Ok(None)
     }
 }
 

@@ -6,17 +6,18 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
-use quorate_core::id::{Incarnation, Position, SegmentId};
+use quorate_core::id::{Incarnation, Position, SEGMENTS_MAX, SegmentId};
 use serde::{Deserialize, Serialize};
 
-use super::lock::{self, StewardLock};
-use super::{Cluster, ClusterError, ClusterFile, POLL, doing};
+use super::lock::{self, RequestLock, StewardLock};
+use super::{Cluster, ClusterError, ClusterFile, Member, POLL, doing};
 use crate::addresses::Place;
 use crate::client::{Client, ClientError};
 use crate::clock::{Clock, Moment};
 use crate::config::file;
 use crate::env::real::random;
 use crate::steward::{Hands, StewardError};
+use crate::wire::members::VolumeMembers;
 
 const REQUEST_FILE: &str = "request.toml";
 const ANSWER_FILE: &str = "answer.toml";
@@ -154,10 +155,16 @@ impl Cluster {
 }
 
 /// The hands of a steward for a cluster on this machine that another process runs.
+///
+/// Such a cluster has one node at each position of the first group, and a steward names those that
+/// stay by that group. A node that has left it has segments of the others until these have gone on
+/// without it, too: so long it is not ended, and no new one gets its position.
 #[derive(Debug)]
 pub struct LocalHands {
     directory: PathBuf,
     patience: Duration,
+    /// The disk that was chosen to join, if that wasn't left to the steward.
+    chosen: Option<SegmentId>,
     _lock: StewardLock,
 }
 
@@ -173,12 +180,36 @@ impl LocalHands {
         let Some(lock) = lock else {
             return Err(ClusterError::OtherSteward { directory: directory.to_path_buf() });
         };
-        Ok(Self { directory: directory.to_path_buf(), patience, _lock: lock })
+        Ok(Self { directory: directory.to_path_buf(), patience, chosen: None, _lock: lock })
     }
 
     fn ask(&self, request: &Request) -> Result<Answer, ClusterError> {
         ask(&self.directory, request)
     }
+
+    fn file(&self) -> Result<ClusterFile, ClientError> {
+        ClusterFile::load(&self.directory).ok().flatten().ok_or(ClientError::Unexpected)
+    }
+
+    fn look(&self) -> Result<(ClusterFile, VolumeMembers), StewardError> {
+        let file = self.file()?;
+        let members = file.connect(self.patience)?.members()?;
+        Ok((file, members))
+    }
+}
+
+/// Returns the nodes that have a segment of any group, each with its disk in the first one.
+fn counted<'a>(
+    file: &'a ClusterFile,
+    members: &'a VolumeMembers,
+) -> impl Iterator<Item = (Disk, &'a Member)> {
+    let is_counted = |(_, node): &(usize, &Member)| {
+        let mut segments = members.groups.iter().flat_map(|group| &group.members);
+        segments.any(|segment| segment.address == Some(node.address))
+    };
+    file.nodes.iter().enumerate().filter(is_counted).map(|(index, node)| {
+        (Disk { position: node.position.unwrap_or(index), incarnation: node.incarnation }, node)
+    })
 }
 
 /// Tells whoever runs the cluster of `directory` to repair nothing by itself from now on, or to go
@@ -191,6 +222,9 @@ pub fn pause_repairs(directory: &Path, is_paused: bool) -> Result<(), ClusterErr
 }
 
 fn ask(directory: &Path, request: &Request) -> Result<Answer, ClusterError> {
+    let turn =
+        RequestLock::take(directory, ANSWER_MAX).map_err(doing("waiting for other requests"))?;
+    let _turn = turn.ok_or_else(|| ClusterError::OtherSteward { directory: directory.into() })?;
     let path = directory.join(ANSWER_FILE);
     file::write(&directory.join(REQUEST_FILE), "Written by `quorate repair`.", request)?;
     let not_running = || ClusterError::NotRunning { directory: directory.to_path_buf() };
@@ -221,20 +255,45 @@ fn request() -> Result<Request, ClusterError> {
 
 impl Hands for LocalHands {
     fn connect(&mut self) -> Result<Client, ClientError> {
-        let file = ClusterFile::load(&self.directory).ok().flatten();
-        let file = file.ok_or(ClientError::Unexpected)?;
-        file.connect(self.patience)
+        self.file()?.connect(self.patience)
+    }
+
+    fn newcomer(&mut self) -> Result<Option<SegmentId>, StewardError> {
+        let (file, members) = self.look()?;
+        let first = members.groups.first().ok_or(StewardError::NoGroup)?.membership;
+        let has_copies = |(_, node): &(Disk, &Member)| node.has_log(&self.directory);
+        let held = counted(&file, &members).filter(has_copies).filter_map(|(disk, _)| disk.id());
+        let held: Vec<Position> = held.map(|id| id.position).collect();
+        let free = || Position::first(SEGMENTS_MAX).filter(|it| !first.everyone().contains(*it));
+        if !free().any(|position| held.contains(&position)) {
+            return Ok(None);
+        }
+        let position = free().find(|position| !held.contains(position)).ok_or_else(|| {
+            StewardError::Unprovided(
+                "all free positions are those of nodes that are only half replaced. Start the \
+                 nodes that are down, and give `quorate repair` without a name"
+                    .into(),
+            )
+        })?;
+        let known = first.incarnation(position);
+        let highest = file.disks.get(position.index()).copied().unwrap_or(0).max(known.get());
+        let new = SegmentId { position, incarnation: Incarnation::new(highest.saturating_add(1)) };
+        let chosen = self.chosen.filter(|it| it.position == position && it.incarnation > known);
+        Ok(Some(*self.chosen.insert(chosen.unwrap_or(new))))
     }
 
     fn provide(&mut self, old: Position, new: SegmentId) -> Result<Place, StewardError> {
         let (old, disk) = (Some(old.index()), Some(new.into()));
-        let answer = self.ask(&Request { old, new: disk, ..request()? })?;
+        let answer = self.ask(&Request { old, new: disk, ..request()? });
+        let answer = answer.inspect_err(|_| self.chosen = None)?;
         let address = answer.address.ok_or(ClusterError::NoPorts)?;
         Ok(Place { incarnation: new.incarnation, revision: answer.revision, address })
     }
 
     fn retire(&mut self, keep: &[SegmentId]) -> Result<(), StewardError> {
-        let keep = Some(keep.iter().map(|id| (*id).into()).collect());
+        let (file, members) = self.look()?;
+        let counted = counted(&file, &members).map(|(disk, _)| disk);
+        let keep = Some(keep.iter().map(|id| (*id).into()).chain(counted).collect());
         self.ask(&Request { keep, ..request()? })?;
         Ok(())
     }
