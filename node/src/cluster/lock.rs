@@ -60,6 +60,11 @@ pub(super) struct VolumeLock {
 }
 
 impl VolumeLock {
+    /// How long it may outlive its owner: a child that another thread has just forked has the
+    /// socket, too, until it runs its program.
+    #[cfg(target_os = "linux")]
+    const RELEASE_MAX: Duration = Duration::from_secs(1);
+
     /// Takes the lock of `volume`.
     ///
     /// # Errors
@@ -69,12 +74,17 @@ impl VolumeLock {
         use std::os::linux::net::SocketAddrExt;
         use std::os::unix::net::{SocketAddr, UnixListener};
         let address = SocketAddr::from_abstract_name(format!("quorate-{volume}"));
-        match address.and_then(|address| UnixListener::bind_addr(&address)) {
-            Ok(listener) => Ok(Self { _listener: listener }),
-            Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
-                Err(ClusterError::Copy { volume })
+        let failed = || doing("looking for copies of the cluster");
+        let (address, clock) = (address.map_err(failed())?, Clock::start());
+        loop {
+            match UnixListener::bind_addr(&address) {
+                Ok(listener) => return Ok(Self { _listener: listener }),
+                Err(error) if error.kind() != io::ErrorKind::AddrInUse => {
+                    return Err(failed()(error));
+                }
+                Err(_) if clock.now() < Moment::new(Self::RELEASE_MAX) => thread::sleep(POLL),
+                Err(_) => return Err(ClusterError::Copy { volume }),
             }
-            Err(error) => Err(doing("looking for copies of the cluster")(error)),
         }
     }
 
