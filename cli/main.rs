@@ -51,6 +51,7 @@ mod read;
 mod reader;
 mod remote;
 mod repair;
+mod replacing;
 mod replay;
 mod resume;
 mod scratch;

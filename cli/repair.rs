@@ -8,7 +8,6 @@ use std::thread;
 use std::time::Duration;
 
 use clap::Args;
-use quorate_core::geometry::Added;
 use quorate_core::id::{PgId, Position, SegmentId};
 use quorate_node::addresses::Place as Address;
 use quorate_node::client::{Client, ClientError};
@@ -16,14 +15,14 @@ use quorate_node::cluster::{ClusterError, ClusterFile, LocalHands, pause_repairs
 use quorate_node::config::FIRST;
 use quorate_node::config::file::WriterFile;
 use quorate_node::status::{self, StatusError};
-use quorate_node::steward::{self, Goal, Hands, Progress, StewardError, Task, under_way};
+use quorate_node::steward::{Goal, Hands, Progress, StewardError, Task, under_way};
 use quorate_node::tls::Access;
 use quorate_node::wire::members::GroupMembers;
 use quorate_node::wire::{HelloRefusal, Status};
 use serde::Serialize;
 
 use crate::place::{Place, Reach, print_json};
-use crate::{Outcome, ending, lost, pg};
+use crate::{Outcome, ending, lost, pg, replacing};
 
 /// How long one answer may take.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
@@ -175,7 +174,7 @@ impl Repair {
         let task = Task { group, goal, patience: Duration::from_secs(self.patience) };
         let is_drawn = io::stderr().is_terminal() && !self.json;
         let mut last = None;
-        let outcomes = self.run(&mut *hands, task, &mut |group, progress| {
+        let outcomes = replacing::run(&mut *hands, task, &mut |group, progress| {
             if last.replace((group, progress)) != Some((group, progress)) {
                 self.tell(group, progress, is_drawn);
             }
@@ -183,8 +182,7 @@ impl Repair {
         if is_drawn {
             eprint!("\r\x1b[K");
         }
-        let outcomes = outcomes?;
-        if outcomes.is_empty() {
+        if matches!(outcomes, Err(StewardError::NoMember { .. })) && self.has_joined(&mut *hands)? {
             return self.report(&Report {
                 event: "done",
                 group: self.group,
@@ -192,7 +190,7 @@ impl Repair {
                 ..Report::default()
             });
         }
-        for (group, outcome) in outcomes {
+        for (group, outcome) in outcomes? {
             let status = outcome.change.filter(|_| !outcome.is_reverted).and_then(|change| {
                 let members = hands.connect().ok()?.members().ok()?;
                 let members = members.groups.into_iter().find(|of| of.group == group)?.members;
@@ -217,32 +215,6 @@ impl Repair {
             })?;
         }
         Ok(())
-    }
-
-    /// Carries out `task`, and what earlier repairs have left in further groups; returns no outcome
-    /// if all was done before.
-    fn run(
-        &self,
-        hands: &mut dyn Hands,
-        task: Task,
-        tell: &mut dyn FnMut(PgId, Progress),
-    ) -> Result<Vec<(PgId, steward::Outcome)>, StewardError> {
-        let mut outcomes = match steward::run_all(hands, task, tell) {
-            // An earlier try may have come so far.
-            Err(StewardError::NoMember { .. }) if is_left(hands)? || self.has_joined(hands)? => {
-                Vec::new()
-            }
-            outcomes => outcomes?,
-        };
-        // Each time one member of each group is replaced.
-        while !self.revert && task.group == FIRST && is_left(hands)? {
-            let task = Task { goal: Goal::Replace(None), ..task };
-            match steward::run_all(hands, task, tell) {
-                Err(StewardError::NobodyDead) => break,
-                more => outcomes.extend(more?),
-            }
-        }
-        Ok(outcomes)
     }
 
     /// Returns whether the node that is to join is a member already.
@@ -335,18 +307,6 @@ impl Repair {
         }
         Ok(())
     }
-}
-
-/// Returns whether a group by which the volume has grown counts a node that the first group goes on
-/// without, and the nodes of that are all there to take its place.
-fn is_left(hands: &mut dyn Hands) -> Result<bool, StewardError> {
-    let mut client = hands.connect()?;
-    let created = client.welcome().geometry.grown(Added::NONE);
-    let groups = client.members()?.groups;
-    let nodes = &groups.first().ok_or(StewardError::NoGroup)?.members;
-    let mut further = groups.iter().filter(|of| !created.has(of.group)).flat_map(|of| &of.members);
-    Ok(nodes.iter().all(|node| node.is_up)
-        && further.any(|segment| nodes.iter().all(|node| node.address != segment.address)))
 }
 
 /// Ends this process when standard input is closed.

@@ -283,19 +283,42 @@ fn members_up(directory: &Path) -> Vec<Vec<String>> {
     groups.iter().map(names).collect()
 }
 
-/// Loses the node b2 for good.
-fn lose_b2(directory: &Path) {
-    let victim = process(directory, "b2").unwrap();
+/// Loses a node for good.
+fn lose(directory: &Path, name: &str) {
+    let victim = process(directory, name).unwrap();
     let victim = rustix::process::Pid::from_raw(victim.try_into().unwrap()).unwrap();
     rustix::process::kill_process(victim, rustix::process::Signal::KILL).unwrap();
-    wait_until("b2 is gone", || !members_up(directory).concat().contains(&"b2".into()));
-    fs::remove_dir_all(directory.join("b2")).unwrap();
+    wait_until("it is gone", || !members_up(directory).concat().contains(&name.into()));
+    fs::remove_dir_all(directory.join(name)).unwrap();
 }
 
 fn up_without_a_node(directory: &Path) -> Child {
     let up = up_with_three_groups(directory);
-    lose_b2(directory);
+    lose(directory, "b2");
     up
+}
+
+/// Replaces a node in the first group alone.
+fn replace_by_half(directory: &Path, name: &str) {
+    interrupt_repair(directory, &[name], 1);
+    quorate(directory, &["repair", "--revert"]);
+}
+
+/// Checks that the cluster has two nodes in each zone, that these are the members of all groups,
+/// and that they have all pages; ends it.
+fn end_whole(directory: &Path, mut up: Child) {
+    let nodes = ClusterFile::load(directory).unwrap().unwrap().nodes;
+    let mut names: Vec<String> = nodes.into_iter().map(|node| node.name).collect();
+    names.sort_unstable();
+    assert_eq!(names.iter().map(|name| &name[..1]).collect::<String>(), "aabbcc", "{names:?}");
+    wait_until("all groups are whole", || members_up(directory) == vec![names.clone(); 3]);
+    for page in ["1", "17", "33"] {
+        let read = quorate(directory, &["read", page, "--strict"]).stdout;
+        assert!(String::from_utf8_lossy(&read).contains(page));
+    }
+    quorate(directory, &["down"]);
+    assert!(up.wait().unwrap().success());
+    fs::remove_dir_all(directory).unwrap();
 }
 
 /// Gives `quorate repair`, and kills it once a new member joins `group`.
@@ -390,25 +413,42 @@ fn a_repair_by_name_goes_on_in_further_groups() {
 #[test]
 fn a_node_stays_as_long_as_any_group_counts_it() {
     let directory = directory("counted");
-    let mut up = up_with_three_groups(&directory);
+    let up = up_with_three_groups(&directory);
     let counted = process(&directory, "a1");
-    interrupt_repair(&directory, &["a1"], 1);
-    quorate(&directory, &["repair", "--revert"]);
+    replace_by_half(&directory, "a1");
     assert_eq!(process(&directory, "a1"), counted, "after taking it back");
-    lose_b2(&directory);
-    interrupt_repair(&directory, &["b2"], 0);
+    // Who was to take its place in the others can't.
+    lose(&directory, "a3");
+    interrupt_repair(&directory, &["a3"], 0);
     assert_eq!(process(&directory, "a1"), counted, "after another one has joined");
+    quorate(&directory, &["repair", "--patience", "60"]);
+    end_whole(&directory, up);
+}
 
-    // Whoever repairs next sees to all that was left.
-    quorate(&directory, &["repair", "b2", "--patience", "60"]);
-    let nodes = ClusterFile::load(&directory).unwrap().unwrap().nodes;
-    let mut names: Vec<String> = nodes.into_iter().map(|node| node.name).collect();
-    names.sort_unstable();
-    assert_eq!(names, ["a2", "a3", "b1", "b3", "c1", "c2"]);
-    wait_until("all groups are whole", || members_up(&directory) == vec![names.clone(); 3]);
-    quorate(&directory, &["down"]);
-    assert!(up.wait().unwrap().success());
-    fs::remove_dir_all(&directory).unwrap();
+/// Nodes that are half replaced keep their positions: two of them left none for any new node.
+#[test]
+fn what_was_left_of_a_repair_comes_before_the_next() {
+    let directory = directory("halves");
+    let up = up_with_three_groups(&directory);
+    replace_by_half(&directory, "a1");
+    interrupt_repair(&directory, &["b1"], 0);
+    assert_eq!(process(&directory, "a1"), None);
+    quorate(&directory, &["repair", "--patience", "60"]);
+    end_whole(&directory, up);
+}
+
+/// Further groups may have lost three disks where the first one has lost two. A repair of the first
+/// forgot a lost node, which then could not be given up; and giving up failed at two dead members.
+#[test]
+fn three_disks_are_lost_of_which_one_was_half_replaced() {
+    let directory = directory("beyond");
+    let up = up_with_three_groups(&directory);
+    replace_by_half(&directory, "a1");
+    ["a1", "b1", "c1"].into_iter().for_each(|name| lose(&directory, name));
+    let in_vain = ["repair", "c1", "--patience", "1", "--dir", directory.to_str().unwrap()];
+    assert!(!Command::new(PROGRAM).args(in_vain).output().unwrap().status.success());
+    quorate(&directory, &["repair", "--lost", "a1", "b1", "c1", "--patience", "60"]);
+    end_whole(&directory, up);
 }
 
 /// What was written before a volume grew must be where it goes back to, and nothing else; the

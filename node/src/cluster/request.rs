@@ -198,17 +198,15 @@ impl LocalHands {
     }
 }
 
-/// Returns the nodes that have a segment of any group, each with its disk in the first one.
-fn counted<'a>(
-    file: &'a ClusterFile,
-    members: &'a VolumeMembers,
-) -> impl Iterator<Item = (Disk, &'a Member)> {
+/// Returns the nodes that have a segment of any group, by their disks in the first one.
+fn counted(file: &ClusterFile, members: &VolumeMembers) -> impl Iterator<Item = Disk> {
     let is_counted = |(_, node): &(usize, &Member)| {
         let mut segments = members.groups.iter().flat_map(|group| &group.members);
         segments.any(|segment| segment.address == Some(node.address))
     };
-    file.nodes.iter().enumerate().filter(is_counted).map(|(index, node)| {
-        (Disk { position: node.position.unwrap_or(index), incarnation: node.incarnation }, node)
+    file.nodes.iter().enumerate().filter(is_counted).map(|(index, node)| Disk {
+        position: node.position.unwrap_or(index),
+        incarnation: node.incarnation,
     })
 }
 
@@ -261,8 +259,7 @@ impl Hands for LocalHands {
     fn newcomer(&mut self) -> Result<Option<SegmentId>, StewardError> {
         let (file, members) = self.look()?;
         let first = members.groups.first().ok_or(StewardError::NoGroup)?.membership;
-        let has_copies = |(_, node): &(Disk, &Member)| node.has_log(&self.directory);
-        let held = counted(&file, &members).filter(has_copies).filter_map(|(disk, _)| disk.id());
+        let held = counted(&file, &members).filter_map(Disk::id);
         let held: Vec<Position> = held.map(|id| id.position).collect();
         let free = || Position::first(SEGMENTS_MAX).filter(|it| !first.everyone().contains(*it));
         if !free().any(|position| held.contains(&position)) {
@@ -292,7 +289,7 @@ impl Hands for LocalHands {
 
     fn retire(&mut self, keep: &[SegmentId]) -> Result<(), StewardError> {
         let (file, members) = self.look()?;
-        let counted = counted(&file, &members).map(|(disk, _)| disk);
+        let counted = counted(&file, &members);
         let keep = Some(keep.iter().map(|id| (*id).into()).chain(counted).collect());
         self.ask(&Request { keep, ..request()? })?;
         Ok(())
