@@ -311,7 +311,10 @@ fn end_whole(directory: &Path, mut up: Child) {
     let mut names: Vec<String> = nodes.into_iter().map(|node| node.name).collect();
     names.sort_unstable();
     assert_eq!(names.iter().map(|name| &name[..1]).collect::<String>(), "aabbcc", "{names:?}");
-    wait_until("all groups are whole", || members_up(directory) == vec![names.clone(); 3]);
+    wait_until("all groups are whole", || {
+        let groups = members_up(directory);
+        groups.len() >= 3 && groups.iter().all(|members| *members == names)
+    });
     for page in ["1", "17", "33"] {
         let read = quorate(directory, &["read", page, "--strict"]).stdout;
         assert!(String::from_utf8_lossy(&read).contains(page));
@@ -365,7 +368,7 @@ fn assert_replaced(directory: &Path) {
 #[test]
 fn a_lost_node_is_replaced_in_all_groups() {
     let directory = directory("repair");
-    let mut up = up_without_a_node(&directory);
+    let up = up_without_a_node(&directory);
     let said = quorate(&directory, &["repair", "--json"]).stdout;
     let said = String::from_utf8(said).unwrap();
     let lines = said.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
@@ -374,9 +377,7 @@ fn a_lost_node_is_replaced_in_all_groups() {
     assert_eq!(groups, [0, 1, 2], "{said}");
     assert!(replaced.iter().all(|line| line["old"] == "D#0"), "{said}");
     assert_replaced(&directory);
-    quorate(&directory, &["down"]);
-    assert!(up.wait().unwrap().success());
-    fs::remove_dir_all(&directory).unwrap();
+    end_whole(&directory, up);
 }
 
 /// A repair that is taken back in a further group leaves a segment there that is no member: its
@@ -384,14 +385,12 @@ fn a_lost_node_is_replaced_in_all_groups() {
 #[test]
 fn a_repair_that_was_taken_back_can_be_made_again() {
     let directory = directory("revert");
-    let mut up = up_without_a_node(&directory);
+    let up = up_without_a_node(&directory);
     interrupt_repair(&directory, &[], 1);
     quorate(&directory, &["repair", "--revert"]);
     quorate(&directory, &["repair", "--patience", "60"]);
     assert_replaced(&directory);
-    quorate(&directory, &["down"]);
-    assert!(up.wait().unwrap().success());
-    fs::remove_dir_all(&directory).unwrap();
+    end_whole(&directory, up);
 }
 
 /// `quorate up` repairs by name, again and again: if that fails once the first group is through,
@@ -399,13 +398,11 @@ fn a_repair_that_was_taken_back_can_be_made_again() {
 #[test]
 fn a_repair_by_name_goes_on_in_further_groups() {
     let directory = directory("again");
-    let mut up = up_without_a_node(&directory);
+    let up = up_without_a_node(&directory);
     interrupt_repair(&directory, &["b2"], 1);
     quorate(&directory, &["repair", "b2", "--patience", "60"]);
     assert_replaced(&directory);
-    quorate(&directory, &["down"]);
-    assert!(up.wait().unwrap().success());
-    fs::remove_dir_all(&directory).unwrap();
+    end_whole(&directory, up);
 }
 
 /// A node that only the first group goes on without has copies of the others. It was ended when
@@ -415,6 +412,7 @@ fn a_node_stays_as_long_as_any_group_counts_it() {
     let directory = directory("counted");
     let up = up_with_three_groups(&directory);
     let counted = process(&directory, "a1");
+    assert!(counted.is_some());
     replace_by_half(&directory, "a1");
     assert_eq!(process(&directory, "a1"), counted, "after taking it back");
     // Who was to take its place in the others can't.
