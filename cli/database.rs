@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_mount::files::Files;
 use quorate_mount::pages::Pages;
 use quorate_mount::postgres::settings::{self, Unwanted};
-use quorate_mount::postgres::{self, Places, PostgresError, Programs, Server};
+use quorate_mount::postgres::{self, Launch, Places, PostgresError, Programs, Server};
 use quorate_node::clock::{Clock, Moment};
 
 use crate::pgreset;
@@ -22,6 +22,9 @@ const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// The longest pause.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
+/// How often the WAL high-water mark is brought up to date.
+const RECORD_INTERVAL: Duration = Duration::from_secs(1);
+
 /// A database, with its server if one runs.
 ///
 /// One that doesn't start is started again by the process that has the volume: with another one it
@@ -31,6 +34,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 pub(crate) struct Database<'a> {
     programs: &'a Programs,
     places: &'a Places,
+    launch: Launch,
+    /// When the WAL high-water mark is recorded next.
+    record_due: Moment,
     /// The directory of the cluster, which says what settings to take back.
     cluster: PathBuf,
     clock: Clock,
@@ -44,11 +50,16 @@ pub(crate) struct Database<'a> {
 
 impl<'a> Database<'a> {
     /// Returns the database at `places`, of the writer process whose directory is `home`.
-    pub(crate) fn new(programs: &'a Programs, places: &'a Places, home: &Path) -> Self {
+    pub(crate) fn new(
+        programs: &'a Programs,
+        places: &'a Places,
+        home: &Path,
+        launch: Launch,
+    ) -> Self {
         let (clock, due, pause) = (Clock::start(), Moment::default(), Duration::ZERO);
         let cluster = home.join("..");
         postgres::explain(&places.sockets, None);
-        Self { programs, places, cluster, clock, server: None, due, pause }
+        Self { programs, places, launch, record_due: due, cluster, clock, server: None, due, pause }
     }
 
     /// Starts the server if none runs, and none has failed just now.
@@ -58,14 +69,20 @@ impl<'a> Database<'a> {
     pub(crate) fn look<P: Pages>(
         &mut self,
         files: &Arc<Files<P>>,
-        epoch: u64,
         is_over: &dyn Fn() -> bool,
     ) -> Result<(), PostgresError> {
+        if self.server.is_some() && self.clock.now() >= self.record_due {
+            self.record_due = self.clock.now().after(RECORD_INTERVAL);
+            if let Err(error) = self.launch.record_history(files) {
+                tracing::warn!(%error, "cannot record the WAL high-water mark");
+                self.record_due = self.clock.now().after(PAUSE_MAX);
+            }
+        }
         if let Some((server, since)) = &mut self.server {
             let Some(status) = server.ended()? else { return Ok(()) };
             let (words, since) = (server.words(), *since);
             self.server = None;
-            tracing::warn!(%status, "PostgreSQL has ended. It said: {words}");
+            tracing::warn!(%status, "PostgreSQL exited: {words}");
             if is_over() {
                 return Err(PostgresError::Ended);
             }
@@ -80,7 +97,7 @@ impl<'a> Database<'a> {
         if unwanted.is_empty() && self.clock.now() < self.due {
             return Ok(());
         }
-        match self.start(&unwanted, files, epoch, is_over) {
+        match self.start(&unwanted, files, is_over) {
             Ok(server) => {
                 tracing::info!("PostgreSQL takes connections");
                 postgres::explain(&self.places.sockets, None);
@@ -101,7 +118,6 @@ impl<'a> Database<'a> {
         &self,
         unwanted: &[Unwanted],
         files: &Arc<Files<P>>,
-        epoch: u64,
         is_over: &dyn Fn() -> bool,
     ) -> Result<Server, PostgresError> {
         if !unwanted.is_empty() {
@@ -109,7 +125,7 @@ impl<'a> Database<'a> {
             let names: Vec<&str> = unwanted.iter().map(|it| it.name.as_str()).collect();
             tracing::info!("settings are taken back: {}", names.join(", "));
         }
-        Server::start(self.programs, self.places.clone(), files, epoch, is_over)
+        Server::launch(self.programs, self.places, files, &self.launch, is_over)
     }
 
     /// Says why there is no server, and waits with the next one.
@@ -125,32 +141,27 @@ impl<'a> Database<'a> {
         let reset = |name: &str| {
             Place { directory: directory.clone() }.command(&format!("pg reset {name}"))
         };
+        // Values are left out: connection strings and commands may hold passwords.
+        let names: Vec<&str> = found.iter().map(|(name, _)| name.as_str()).collect();
         let advice = if is_named {
-            let found = found.iter().map(|(name, value)| {
-                let reset = reset(name);
-                format!(" `alter system` has set {name} to '{value}': `{reset}` takes that back.")
-            });
-            found.collect::<String>()
-        } else if found.is_empty() {
+            let hint = |name: &&str| format!("\nHint: `{}` resets {name}.", reset(name));
+            names.iter().map(hint).collect::<String>()
+        } else if names.is_empty() {
             String::new()
         } else {
-            let found = found.iter().map(|(name, value)| format!("{name} = '{value}'"));
-            let found = found.collect::<Vec<_>>().join(", ");
-            let reset = reset("NAME");
-            format!(
-                " If it is for a setting, `{reset}` takes it back; `alter system` has set {found}."
-            )
+            let (reset, names) = (reset("NAME"), names.join(", "));
+            format!("\nHint: if a setting is the cause, `{reset}` resets it. Changed: {names}.")
         };
-        let problem = format!("{error}.{advice}");
+        let problem = format!("{error}{advice}");
         let seconds = self.pause.as_secs();
-        tracing::error!("{problem} The server is started again in {seconds} s");
+        tracing::error!(retry_seconds = seconds, "PostgreSQL is down: {problem}");
         postgres::explain(&self.places.sockets, Some(&problem));
     }
 
-    /// Ends the server, with a checkpoint.
+    /// Shuts the server down with a checkpoint.
     ///
     /// # Errors
-    /// [`PostgresError::Late`] when it took too long: then it was killed.
+    /// When the shutdown had to be forced.
     pub(crate) fn end(self) -> Result<(), PostgresError> {
         self.server.map_or(Ok(()), |(server, _)| server.end())
     }

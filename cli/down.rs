@@ -4,6 +4,7 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use clap::Args;
+use quorate_mount::postgres::shutdown::ShutdownWatch;
 use quorate_node::cluster::{self, ClusterFile, Stopped};
 use serde::Serialize;
 
@@ -11,7 +12,7 @@ use crate::pgclone::{self, Lacking};
 use crate::place::{Place, print_json};
 use crate::{Outcome, mount, pg};
 
-/// How long `quorate up` may take to end its processes.
+/// How long `quorate up` may show no progress in stopping its processes.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// How long it may take after that to clear away where the volume was mounted.
@@ -21,6 +22,9 @@ const CLEAR_MAX: Duration = Duration::from_secs(2);
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// End the cluster that `quorate up` runs; its data stay.
+///
+/// PostgreSQL shuts down with a checkpoint, for as long as that makes progress. If the shutdown has
+/// to be forced, which empties unlogged tables, this command says so and exits with 1.
 ///
 /// A clone of a database is ended once it has all its pages: what it lacks, the cluster that it was
 /// made of may discard meanwhile, and then the clone is lost.
@@ -59,7 +63,15 @@ impl Down {
                 at.display()
             )?;
         }
-        let stopped = cluster::stop(&self.place.directory, PATIENCE);
+        let mut shutdown = file.as_ref().map(|it| ShutdownWatch::new(it, &self.place.directory));
+        let stopped = loop {
+            let stopped = cluster::stop(&self.place.directory, PATIENCE);
+            let is_progressing = shutdown.as_mut().is_some_and(ShutdownWatch::is_progressing);
+            if !(is_progressing && matches!(stopped, Ok(Stopped::StillRunning(_)))) {
+                break stopped;
+            }
+            writeln!(io::stderr(), "PostgreSQL is still shutting down")?;
+        };
         let stopped = stopped.map_err(|error| {
             if error.kind() == io::ErrorKind::PermissionDenied {
                 format!("the cluster in {directory} is another user's: end it as him")
@@ -83,6 +95,7 @@ impl Down {
         let clones = clones.unwrap_or_default();
         if let Some(file) = file {
             pg::look_until(CLEAR_MAX, || !file.mounts().exists());
+            shutdown.as_ref().map_or(Ok(()), ShutdownWatch::verdict)?;
         }
         if self.json {
             return print_json(&Ended { was_running: pid.is_some(), pid, clones });

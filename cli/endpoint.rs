@@ -136,6 +136,7 @@ impl Endpoint {
             return Err("readers need a port of their own: give another `--readers-port`".into());
         }
         Programs::find()?;
+        quorate_mount::timeouts::check()?;
         mounting::check()?;
         fs::create_dir_all(directory)?;
         make_password(directory)?;

@@ -43,6 +43,7 @@ mod pgprefix;
 mod pgreader;
 mod pgreset;
 mod pgrows;
+mod pgswitch;
 mod pgtorture;
 mod picture;
 mod place;

@@ -3,7 +3,9 @@
 use std::error::Error;
 use std::io::{self, Write};
 use std::net::SocketAddr;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Weak};
 use std::thread;
@@ -13,8 +15,12 @@ use clap::{Args, ValueEnum};
 use quorate_mount::files::{Files, FilesError, Reads, Syncs};
 use quorate_mount::fuse::{Keeping, Users};
 use quorate_mount::mounting::{self, MountError, MountOptions, Mounting, WholeVolume};
+use quorate_mount::pages::Pages;
 use quorate_mount::postgres::moments::Moments;
-use quorate_mount::postgres::{self, Places, Programs};
+use quorate_mount::postgres::shutdown::{self, ShutdownReport};
+use quorate_mount::postgres::watchdog::Watchdog;
+use quorate_mount::postgres::{self, Launch, Places, Programs, WalHistory};
+use quorate_mount::timeouts;
 use quorate_node::client::Client;
 use quorate_node::clock::{Clock, Moment};
 use quorate_node::cluster::{self, ClusterFile, Member};
@@ -38,9 +44,6 @@ const ANSWER_MAX: Duration = Duration::from_secs(2);
 
 /// How long a process that has mounted a volume may take to end.
 const END_MAX: Duration = Duration::from_secs(30);
-
-/// How long the last writes may take to be durable when this process ends.
-const SYNC_MAX: Duration = Duration::from_secs(8);
 
 /// The operating system's number of the error that files have when they are lost.
 const EIO: i32 = rustix::io::Errno::IO.raw_os_error();
@@ -226,14 +229,17 @@ fn open(
 }
 
 /// Serves a volume as `quorate writer` does, with its files mounted and PostgreSQL on them if the
-/// configuration says so, until SIGINT or SIGTERM.
+/// configuration says so, until SIGINT or SIGTERM. `port` is where this process accepts clients of
+/// PostgreSQL, if it does.
 pub(crate) fn serve(
     config: VolumeConfig,
     listen: SocketAddr,
     mount: &MountFile,
     file: &Path,
     is_leashed: bool,
+    port: Option<u16>,
 ) -> Outcome {
+    timeouts::check()?;
     let ending = ending::watch(is_leashed, Nobody)?;
     if is_leashed {
         priority::stand_apart();
@@ -263,7 +269,7 @@ pub(crate) fn serve(
                     "the volume is open"
                 );
                 attempts = ATTEMPTS_MAX;
-                serve_once(config.volume, volume, mount, file, programs.as_ref(), &ending)?
+                serve_once(config.volume, volume, mount, file, programs.as_ref(), port, &ending)?
             }
             Err(WriterError::Volume(error)) => Some(error),
             Err(WriterError::Listen { .. }) if attempts > 0 => {
@@ -286,9 +292,12 @@ pub(crate) fn serve(
     }
 }
 
-/// Ends whatever waits for `files` when this process is to end: without a write quorum it would
-/// wait for ever, and the nodes may end with this process, or be gone with who started it.
-fn release(files: &Weak<Files<WholeVolume>>, ending: &Ending<Nobody>) {
+/// Waits until this process is asked to stop, and then keeps the shutdown from waiting forever.
+fn supervise_shutdown(
+    files: &Weak<Files<WholeVolume>>,
+    ending: &Ending<Nobody>,
+    report: Option<&ShutdownReport>,
+) {
     while !ending.is_over() {
         if files.strong_count() == 0 {
             return;
@@ -296,9 +305,9 @@ fn release(files: &Weak<Files<WholeVolume>>, ending: &Ending<Nobody>) {
         thread::sleep(LOOK);
     }
     if !ending.is_abandoned() {
-        thread::sleep(SYNC_MAX);
-    }
-    if let Some(files) = files.upgrade() {
+        shutdown::supervise(files, report);
+    } else if let Some(files) = files.upgrade() {
+        // The parent was killed, and the nodes exit with it.
         files.fail(VolumeError::TimedOut);
     }
 }
@@ -310,6 +319,7 @@ fn serve_once(
     mount: &MountFile,
     file: &Path,
     programs: Option<&Programs>,
+    port: Option<u16>,
     ending: &Arc<Ending<Nobody>>,
 ) -> Result<Option<VolumeError>, Box<dyn Error>> {
     let options = MountOptions {
@@ -341,8 +351,11 @@ fn serve_once(
         }
         Ok(mounting) => mounting,
     };
+    let _watchdog = programs.and_then(|_| start_watchdog(&mounting, &sockets));
+    let report = programs.map(|_| ShutdownReport::new(home, &sockets, epoch));
     let (files, watched) = (Arc::downgrade(mounting.files()), Arc::clone(ending));
-    thread::spawn(move || release(&files, &watched));
+    let reported = report.clone();
+    thread::spawn(move || supervise_shutdown(&files, &watched, reported.as_ref()));
     let places = Places {
         files: mounting.at().to_path_buf(),
         sockets,
@@ -350,18 +363,22 @@ fn serve_once(
         password: home.join("..").join(PASSWORD),
     };
     let is_over = || ending.is_over() || mounting.failed().is_some();
-    if let Some(programs) = programs.filter(|_| origin.is_some())
-        && let Err(error) = postgres::ties::cut(programs, &places.files, name)
+    let isolate = if origin.is_some() { postgres::ties::cut } else { postgres::ties::upgrade };
+    if let Some(programs) = programs
+        && let Err(error) = isolate(programs, &places.files, name)
     {
         return mounting.failed().map(Some).ok_or_else(|| error.into());
     }
     let mut moments = Moments::open(&home.join("..").join(MOMENTS))?;
-    let mut database = programs.map(|programs| Database::new(programs, &places, home));
+    let launch = Launch::new(epoch)
+        .with_port(port.map_or_else(|| endpoint_port(home, name), Ok)?)
+        .with_history(WalHistory::new(home, name, kept_since));
+    let mut database = programs.map(|programs| Database::new(programs, &places, home, launch));
     let (clock, mut clone) = (Clock::start(), Watch::new(home.join(".."), origin.is_some()));
     clone.look(&mounting, &places.sockets, clock.now())?;
     while !is_over() {
         if let Some(database) = &mut database
-            && let Err(error) = database.look(mounting.files(), epoch, &is_over)
+            && let Err(error) = database.look(mounting.files(), &is_over)
         {
             // It has lost its files, or is to end: neither is its fault.
             if is_over() {
@@ -381,6 +398,10 @@ fn serve_once(
         drop(database);
         // Whatever was wrong with it is for the next one to find.
         postgres::explain(&places.sockets, None);
+        if ending.is_over() {
+            // The requested shutdown was not clean, so this process must not exit with success.
+            return Err(error.into());
+        }
         return Ok(Some(error));
     }
     let files = Arc::clone(mounting.files());
@@ -391,12 +412,31 @@ fn serve_once(
         let _ = mounting.end();
         return Ok(None);
     }
-    if let Some(database) = database {
-        database.end()?;
+    let stopped = database.map_or(Ok(()), Database::end);
+    let synced = mounting.end();
+    let outcome: Outcome = stopped.map_err(Into::into).and_then(|()| {
+        synced.map_err(|error| files.failed().map_or_else(|| error.into(), Into::into))
+    });
+    if let Some(report) = report {
+        report.finish(outcome.as_ref().err().map(ToString::to_string).as_deref());
     }
-    let ended = mounting.end();
-    ended.map_err(|error| files.failed().map_or_else(|| error.into(), Box::<dyn Error>::from))?;
-    Ok(None)
+    outcome.map(|()| None)
+}
+
+/// Returns the port of the endpoint that `quorate up` runs for the writer in `home`. Without one,
+/// the server is reached only through its socket.
+fn endpoint_port(home: &Path, volume: VolumeId) -> Result<u16, Box<dyn Error>> {
+    let cluster = ClusterFile::load(&home.join(".."))?.filter(|it| it.volume() == volume);
+    Ok(cluster.and_then(|it| it.postgres).map_or(postgres::PORT, |address| address.port()))
+}
+
+/// Starts the watchdog of the server whose sockets are in `sockets`. The server can run without.
+pub(crate) fn start_watchdog<P: Pages>(mounting: &Mounting<P>, sockets: &Path) -> Option<Watchdog> {
+    // This path stays valid when an upgrade replaces the executable.
+    let mut command = Command::new("/proc/self/exe");
+    command.arg0("quorate").args(["pg", "watchdog"]).arg(sockets);
+    let started = Watchdog::start(command, mounting);
+    started.inspect_err(|error| tracing::warn!(%error, "cannot start the watchdog")).ok()
 }
 
 /// The file in a cluster's directory that says where the volume was when.

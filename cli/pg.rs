@@ -11,12 +11,10 @@ use std::thread;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use quorate_mount::postgres::{PostgresError, Programs, State, USER, explanation, own};
+use quorate_mount::postgres::{State, USER, explanation, own, watchdog};
 use quorate_node::client::{Client, ClientError};
-use quorate_node::clock::{Clock, Moment};
-use quorate_node::cluster::{self, ClusterFile, Member};
+use quorate_node::cluster::{ClusterFile, Member};
 use quorate_node::wire::HelloRefusal;
-use rustix::process::{Pid, test_kill_process};
 use serde::Serialize;
 
 use crate::down::Down;
@@ -29,9 +27,10 @@ use crate::pgclone::{self, PgClone};
 use crate::pginit::PgInit;
 use crate::pgreader::{self, PgReader, ReadersShown};
 use crate::pgreset::PgReset;
+use crate::pgswitch::Switch;
 use crate::pgtorture::PgTorture;
-use crate::picture::{Picture, examine};
-use crate::place::{Place, explained, print_json};
+use crate::picture::examine;
+use crate::place::{Place, print_json};
 use crate::up::Up;
 use crate::{Outcome, endpoint};
 
@@ -43,6 +42,20 @@ const ANSWER_MAX: Duration = Duration::from_secs(5);
 
 /// What a client asks who wants TLS. Any server answers, with one byte, before it asks anything.
 pub(crate) const WHETHER_TLS: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
+
+/// The `PG*` variables that `pg psql` passes on. None of them selects the server.
+const SESSION_VARIABLES: [&str; 10] = [
+    "PGAPPNAME",
+    "PGCLIENTENCODING",
+    "PGCONNECT_TIMEOUT",
+    "PGDATABASE",
+    "PGDATESTYLE",
+    "PGOPTIONS",
+    "PGSERVICEFILE",
+    "PGSYSCONFDIR",
+    "PGTZ",
+    "PG_COLOR",
+];
 
 /// How often to look.
 const LOOK: Duration = Duration::from_millis(20);
@@ -72,6 +85,12 @@ enum Command {
     Stop(Down),
     Switch(Switch),
     Torture(PgTorture),
+    /// Stop a server when standard input closes. Writers and read replicas start this process.
+    #[command(hide = true)]
+    Watchdog {
+        /// The server's socket directory
+        sockets: PathBuf,
+    },
 }
 
 /// Give the database's first user the password that is in the cluster's directory.
@@ -100,21 +119,6 @@ struct Psql {
     /// What psql is told; after the options above
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "ARGUMENTS")]
     arguments: Vec<String>,
-}
-
-/// Let the writer process that stands by run the server, in place of the one that does.
-///
-/// The server writes a checkpoint and ends in order, so that the next one has nothing to recover.
-/// Transactions that are under way may end first, while all clients go on. Then those that are
-/// connected are cut off, with the transactions that they have begun since; new ones wait.
-#[derive(Args, Debug)]
-#[command(after_help = "Example: quorate pg switch")]
-struct Switch {
-    #[command(flatten)]
-    place: Place,
-    /// How long to wait for transactions that are under way
-    #[arg(long, value_name = "SECONDS", default_value_t = 10)]
-    drain: u32,
 }
 
 /// Show where PostgreSQL takes connections, and which writer process runs its server.
@@ -170,7 +174,8 @@ impl Pg {
             | Command::Status(_)
             | Command::Stop(_)
             | Command::Switch(_)
-            | Command::Torture(_) => None,
+            | Command::Torture(_)
+            | Command::Watchdog { .. } => None,
         }
     }
 
@@ -188,6 +193,10 @@ impl Pg {
             Command::Stop(down) => down.execute(),
             Command::Switch(switch) => switch.execute(),
             Command::Torture(torture) => torture.execute(),
+            Command::Watchdog { sockets } => {
+                watchdog::run(&sockets);
+                Ok(())
+            }
         }
     }
 }
@@ -235,9 +244,7 @@ impl Password {
         let name = server(&file).ok_or("no server takes connections now: see `pg status`")?;
         let directory = &self.place.directory;
         endpoint::make_password(directory)?;
-        let quoted = password(directory)?.replace('\'', "''");
-        let change = format!("alter role {USER} password '{quoted}'");
-        own::ask(&Programs::find()?, &sockets(&file, &name), &change)?;
+        own::set_password(&sockets(&file, &name), &password(directory)?)?;
         let path = directory.join(PASSWORD);
         writeln!(io::stdout(), "`{USER}` has the password in {} now", path.display())?;
         Ok(())
@@ -267,105 +274,16 @@ impl Psql {
     }
 }
 
-/// Waits for the transactions that clients of the server at `sockets` have begun by now, for so
-/// long at `most`. Returns whether all have ended.
-fn drain(programs: &Programs, sockets: &Path, most: Duration) -> Result<bool, PostgresError> {
-    let now = own::ask(programs, sockets, "select extract(epoch from now())")?;
-    let older = format!(
-        "select count(*) from pg_stat_activity where backend_type = 'client backend' and \
-         xact_start < to_timestamp({now})"
-    );
-    let clock = Clock::start();
-    while own::ask(programs, sockets, &older)? != "0" {
-        if clock.now() > Moment::new(most) {
-            return Ok(false);
-        }
-        thread::sleep(LOOK * 5);
-    }
-    Ok(true)
-}
-
-impl Switch {
-    fn execute(self) -> Outcome {
-        let (file, _) = running(&self.place)?;
-        let name = server(&file).ok_or("no server takes connections now: see `pg status`")?;
-        let from = file.writers().find(|writer| writer.name == name);
-        let process = from.and_then(|writer| writer.pid).ok_or("its process isn't known")?;
-        if file.standby.is_none() {
-            return Err("no other writer process could take it: `quorate up` starts one".into());
-        }
-        let Picture { verdict, writer, .. } = examine(&file);
-        if !writer.takes_writes {
-            return Err(format!("{}. The server goes on as it is", verdict.words).into());
-        }
-        let why = "no other writer process stands by yet: it is waited for";
-        explained(why.into(), || wait_standby(&file))?;
-        // While clients go on: the one at the end is short then.
-        let (programs, sockets) = (Programs::find()?, sockets(&file, &name));
-        let why = "the server writes a checkpoint, while its clients go on";
-        explained(why.into(), || own::ask(&programs, &sockets, "checkpoint")).map_err(|error| {
-            let is_there = Pid::from_raw(process.cast_signed())
-                .is_some_and(|process| test_kill_process(process).is_ok());
-            if !is_there {
-                return "the server has ended meanwhile: another one takes its place, as after any \
-                        failure"
-                    .to_string();
-            }
-            format!(
-                "the server makes no checkpoint, and goes on as it is: {error}. If it hangs, end \
-                 its process, and `{}` takes its place: `kill -KILL {process}`",
-                file.writers().find(|writer| writer.name != name).map_or("another", |it| &it.name)
-            )
-        })?;
-        let most = Duration::from_secs(self.drain.into());
-        let why = format!("transactions are under way: they have {most:?} to end");
-        if !explained(why, || drain(&programs, &sockets, most))? {
-            let most = self.drain;
-            writeln!(io::stderr(), "transactions that haven't ended in {most} s are rolled back")?;
-        }
-        let Some((epoch, _)) = serving(&file).filter(|(_, writer)| *writer == name) else {
-            return Err("the server has ended meanwhile: another one takes its place".into());
-        };
-        let earlier = problems(&file);
-        let clock = Clock::start();
-        std::process::Command::new("kill").args(["-TERM", &process.to_string()]).status()?;
-        let to = loop {
-            if let Some((_, to)) = serving(&file).filter(|(next, _)| *next > epoch) {
-                break to;
-            }
-            let is_new = |(other, why): &(String, String)| earlier.get(other) != Some(why);
-            if let Some((other, why)) = problems(&file).into_iter().find(is_new) {
-                return Err(
-                    format!("`{other}` has the database now, without a server: {why}").into()
-                );
-            }
-            if cluster::running(&self.place.directory)?.is_none() {
-                return Err(
-                    "the cluster has been ended meanwhile: `quorate up` starts it again, with \
-                     its server"
-                        .into(),
-                );
-            }
-            if clock.now() > Moment::new(OPEN_MAX) {
-                return Err("no other server has started: look at `quorate status`".into());
-            }
-            thread::sleep(LOOK);
-        };
-        if to == name {
-            writeln!(io::stderr(), "who stood by was too slow: `{name}` has a new server itself")?;
-        }
-        let seconds = clock.now().since(Moment::default()).as_secs_f64();
-        writeln!(
-            io::stdout(),
-            "`{to}` has the database now, after {seconds:.2} s without a server"
-        )?;
-        Ok(())
-    }
-}
-
 /// Returns `psql` for the database at `address`, as its first user.
 fn psql(address: SocketAddr, password: &str) -> std::process::Command {
     let mut psql = std::process::Command::new("psql");
+    // Others, such as PGSERVICE and PGHOSTADDR, take precedence over the address set here.
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if text.starts_with("PG") && !SESSION_VARIABLES.contains(&&*text) {
+            psql.env_remove(name);
+        }
+    }
     psql.env("PGHOST", address.ip().to_string()).env("PGPORT", address.port().to_string());
     psql.env("PGUSER", USER).env("PGPASSWORD", password.trim());
     psql
@@ -518,7 +436,7 @@ pub(crate) fn server(file: &ClusterFile) -> Option<String> {
 }
 
 /// Returns the same, after the counter of its epoch.
-fn serving(file: &ClusterFile) -> Option<(u64, String)> {
+pub(crate) fn serving(file: &ClusterFile) -> Option<(u64, String)> {
     let states = file.writers().filter_map(|writer| {
         Some((State::load(&sockets(file, &writer.name))?, writer.name.clone()))
     });

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args};
 use quorate_core::lsn::Lsn;
+use quorate_mount::postgres::State;
 use quorate_mount::postgres::moments::{Left, Moments, now};
-use quorate_mount::postgres::{Programs, State, own};
 use quorate_node::clock::{Clock, Moment};
 use quorate_node::cluster::{self, ClusterFile};
 use quorate_node::config::file::WriterFile;
@@ -35,11 +35,19 @@ const IDLE_MS: i64 = 1000;
 /// How long nodes may take to answer before nothing is done.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
+/// What a backtrack means for other systems.
+const CONSEQUENCES: &str = "\
+Unlogged tables are empty, replication slots are dropped and subscriptions are disabled.
+The WAL continues on a new timeline: take a new base backup, and resynchronize subscribers, CDC \
+consumers and external standbys.";
+
 /// Take the whole database back to what it was some time ago, in place.
 ///
 /// Everything that was committed since is gone for good, and clients that are connected are cut
 /// off. The server takes connections again once it has recovered, as after a crash at that moment.
 /// That is the last one known before the time given, up to a tenth of a second earlier.
+/// Replication slots are dropped, subscriptions are disabled, and the WAL continues on a new
+/// timeline, so that external consumers fail instead of skipping changes.
 /// Each time uses up some 50,000 LSNs of those that the volume can go back over: `quorate pg
 /// status` says how far that is, and `quorate up --backtrack-window` sets it.
 #[derive(Args, Debug)]
@@ -176,12 +184,6 @@ fn base(picture: &Picture) -> Lsn {
     Lsn::new(picture.nodes.iter().filter_map(|node| node.base).max().unwrap_or_default())
 }
 
-/// Returns whether the database archives its log, if its server says.
-fn archives(file: &ClusterFile) -> Option<bool> {
-    let sockets = pg::sockets(file, &pg::server(file)?);
-    Some(own::ask(&Programs::find().ok()?, &sockets, "show archive_mode").ok()? != "off")
-}
-
 impl PgBacktrack {
     pub(crate) fn execute(self) -> Outcome {
         let (file, _) = pg::running(&self.place)?;
@@ -238,6 +240,7 @@ impl PgBacktrack {
         let there = named(&moments, target);
         Moments::leave(&moments, target, end)?;
         drop(volume);
+        writeln!(io::stderr(), "{CONSEQUENCES}")?;
         let is_open = || epoch(&file).is_some_and(|state| state.epoch > before && state.is_open);
         let is_ended = || cluster::running(directory).is_ok_and(|running| running.is_none());
         pg::look_until(OPEN_MAX, || is_open() || is_ended());
@@ -260,13 +263,6 @@ impl PgBacktrack {
             ""
         };
         writeln!(io::stdout(), "the database is what it was at {there}{idle}")?;
-        if archives(&file) == Some(true) {
-            writeln!(
-                io::stderr(),
-                "Its log goes on under names that its archive may have already: give it a new \
-                 archive (`archive_command`), and make a new base backup"
-            )?;
-        }
         Ok(())
     }
 }

@@ -16,7 +16,8 @@ use quorate_mount::mounting::{MountOptions, Mounting};
 use quorate_mount::overlay::Overlay;
 use quorate_mount::pinned::Pinned;
 use quorate_mount::postgres::endpoint::SOCKETS;
-use quorate_mount::postgres::follower::{self, Follower, Lag, Leader};
+use quorate_mount::postgres::follower::{self, Follower, Lag, Leader, ReplicaOptions};
+use quorate_mount::postgres::watchdog::Watchdog;
 use quorate_mount::postgres::{Places, PostgresError, Programs, State, explain, explanation};
 use quorate_mount::source::Source;
 use quorate_node::clock::{Clock, Moment};
@@ -28,7 +29,7 @@ use serde::Serialize;
 use crate::ending::Ending;
 use crate::followers::{self, Followers};
 use crate::log::Log;
-use crate::mount::PASSWORD;
+use crate::mount::{self, PASSWORD};
 use crate::pg;
 use crate::place::{Place, print_json};
 use crate::priority;
@@ -299,6 +300,7 @@ impl Waker for Nobody {
 struct Reading {
     // Before its files.
     follower: Follower,
+    _watchdog: Option<Watchdog>,
     mounting: Mounting<Overlay<Source>>,
     /// The directories of the sockets of all servers that may write.
     writing: Vec<PathBuf>,
@@ -476,10 +478,14 @@ impl Run {
             }
         })?;
         let is_over = || ending.is_over() || has_moved(files.pages().snapshot(), &leader);
+        let _watchdog = mount::start_watchdog(&mounting, &places.sockets);
+        let endpoint = Followers::load(&directory).ok_or("the cluster has no reader endpoint")?;
+        let replica = ReplicaOptions::new(&self.name, endpoint.address.port());
         let follower =
-            Follower::start(programs, &places, files, leader.clone(), &self.name, &is_over)?;
+            Follower::launch(programs, &places, files, leader.clone(), &replica, &is_over)?;
         Ok(Reading {
             follower,
+            _watchdog,
             mounting,
             writing,
             clock,
@@ -509,6 +515,9 @@ impl Reading {
 
     /// Returns why what it shows is of no use, if so.
     fn lost(&self) -> Option<String> {
+        if let Some(error) = self.mounting.files().failed() {
+            return Some(format!("its files failed: {error}"));
+        }
         let problem = self.mounting.files().pages().snapshot().problem();
         problem.filter(|problem| problem.is_final()).map(|problem| problem.to_string())
     }

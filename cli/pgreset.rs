@@ -2,12 +2,13 @@
 
 use std::fs;
 use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::process::Stdio;
 
 use clap::Args;
 use quorate_mount::postgres::settings::Unwanted;
-use quorate_mount::postgres::{PostgresError, Programs, own};
+use quorate_mount::postgres::{PostgresError, Programs, State, own};
 
 use crate::Outcome;
 use crate::pg::{self, OPEN_MAX};
@@ -87,7 +88,7 @@ pub(crate) fn take(directory: &Path, forget: impl FnOnce()) -> Vec<Unwanted> {
 fn is_set(sockets: &Path, setting: &str) -> Result<bool, PostgresError> {
     let question =
         format!("select exists(select from pg_file_settings where lower(name) = '{setting}')");
-    Ok(own::ask(&Programs::find()?, sockets, &question)? == "t")
+    Ok(own::query(sockets, &question)? == "t")
 }
 
 /// Checks that PostgreSQL knows `setting`, and takes `value` for it: with another one, or without a
@@ -105,15 +106,16 @@ fn check(programs: &Programs, setting: &str, value: Option<&str>) -> Outcome {
         return Ok(());
     }
     let words = String::from_utf8_lossy(&output.stderr);
-    let why = words.lines().find_map(|line| line.split_once("FATAL:"));
-    Err(format!("PostgreSQL refuses that: {}", why.map_or(&*words, |(_, why)| why).trim()).into())
+    Err(format!("PostgreSQL rejects the setting: {}", words.trim()).into())
 }
 
 impl PgReset {
     pub(crate) fn execute(self) -> Outcome {
         let (file, _) = pg::running(&self.place)?;
         let Self { setting, to, place } = self;
-        check(&Programs::find()?, &setting, to.as_deref())?;
+        let sockets: Vec<_> = file.writers().map(|it| pg::sockets(&file, &it.name)).collect();
+        let last = State::last(&sockets).map(|(_, sockets)| Programs::of_server(sockets));
+        check(&last.unwrap_or_else(Programs::find)?, &setting, to.as_deref())?;
         let running = pg::server(&file);
         let is_running = running.is_some();
         if let Some(server) = running
@@ -124,7 +126,9 @@ impl PgReset {
             return Err(format!("`{setting}` isn't set: there is nothing to take back").into());
         }
         let mut list = fs::OpenOptions::new();
-        let mut list = list.create(true).append(true).open(place.directory.join(LIST))?;
+        // A value may hold a password.
+        let mut list =
+            list.create(true).append(true).mode(0o600).open(place.directory.join(LIST))?;
         let value = to.as_ref().map(|value| format!(" {value}")).unwrap_or_default();
         list.write_all(format!("{setting}{value}\n").as_bytes())?;
         if is_running {

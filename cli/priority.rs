@@ -71,7 +71,7 @@ pub(crate) fn hasten_log(programs: &Programs, servers: [PathBuf; 2]) {
             let found = fs::metadata(format!("/proc/{process}"));
             found.is_ok_and(|found| found.uid() == programs.owner().user)
         };
-        for said in servers.iter().flat_map(|it| own::ask(&programs, it, &question)) {
+        for said in servers.iter().flat_map(|it| own::query(it, &question)) {
             let numbers = said.lines().flat_map(str::parse).filter(|number| *number > 0);
             numbers.filter_map(Pid::from_raw).filter(is_own).for_each(|it| set(it, EARLY));
         }

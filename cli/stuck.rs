@@ -10,6 +10,8 @@ use std::time::Duration;
 use std::{fs, io, thread};
 
 use quorate_mount::mounting;
+use quorate_mount::postgres::endpoint::SOCKETS;
+use quorate_mount::postgres::watchdog;
 use quorate_node::config::VolumeId;
 use rustix::fs::{AtFlags, CWD, StatxFlags};
 use rustix::mount::UnmountFlags;
@@ -33,6 +35,8 @@ pub(crate) fn watch(volume: VolumeId) -> io::Result<()> {
 pub(crate) fn release(volume: VolumeId) {
     for (at, process) in mounting::mounts(volume).unwrap_or_default() {
         if is_stuck(process) == Some(true) {
+            // Its watchdog cannot notice before the process has exited.
+            watchdog::stop_server(&at.with_file_name(SOCKETS));
             // It may have ended by itself meanwhile.
             let _ = abort(&at);
         }

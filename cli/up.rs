@@ -12,6 +12,7 @@ use clap::Args;
 use quorate_core::quorum::QuorumSet;
 use quorate_mount::layout::LayoutError;
 use quorate_mount::postgres;
+use quorate_mount::postgres::shutdown::ShutdownWatch;
 use quorate_node::clock::Clock;
 use quorate_node::cluster::{Absent, Answered, Cluster, ClusterFile, Ended, Terms};
 use quorate_node::tls::Transport;
@@ -26,7 +27,7 @@ use crate::pgclone;
 use crate::place::{self, PATIENCE, Place, print_json};
 use crate::{Outcome, mount, remote, serve};
 
-/// How long the processes may take to end before they are killed.
+/// How long a shutdown may show no progress before the processes are killed.
 const END_MAX: Duration = Duration::from_secs(10);
 
 /// How long what was written to a mounted volume may take to be durable then.
@@ -317,14 +318,19 @@ impl Up {
             }
         }
         healing.pause(true);
-        self.unmount(&file)?;
+        let is_synced = self.unmount(&file)?;
         self.say("ending the writer and the nodes ...")?;
         if let Some(readers) = readers {
             readers.end();
         }
-        let stubborn = cluster.end(END_MAX)?;
+        let mut shutdown = ShutdownWatch::new(&file, directory);
+        let stubborn = cluster.end_while(END_MAX, || shutdown.is_progressing())?;
         if file.postgres.is_some() {
             file.writers().for_each(|it| postgres::tidy(&file.files_of(&it.name)));
+        }
+        shutdown.verdict()?;
+        if !is_synced {
+            return Err("the cluster stopped before all writes to its mount were durable".into());
         }
         if !stubborn.is_empty() {
             let names = stubborn.join(", ");
@@ -343,12 +349,14 @@ impl Up {
         self.say(&format!("ended. The data stay in {}; go on with `{up}`", directory.display()))
     }
 
-    /// Unmounts the volume while its nodes still take what isn't durable yet.
-    fn unmount(&self, file: &ClusterFile) -> Outcome {
+    /// Unmounts the volume while its nodes still run. Returns whether all writes became durable.
+    fn unmount(&self, file: &ClusterFile) -> Result<bool, Box<dyn std::error::Error>> {
+        let mut is_synced = true;
         for (at, process) in mount::mounts(file) {
             let shown = at.display();
             self.say(&format!("unmounting {shown}, once everything there is durable ..."))?;
             if let Err(error) = mount::unmount(&at, process, UNMOUNT_MAX, true) {
+                is_synced = false;
                 let _ = writeln!(
                     io::stderr(),
                     "quorate: {shown}: {error}. What isn't durable there is lost when the cluster \
@@ -356,7 +364,7 @@ impl Up {
                 );
             }
         }
-        Ok(())
+        Ok(is_synced)
     }
 
     fn say(&self, text: &str) -> Outcome {

@@ -81,7 +81,8 @@ impl WriterArguments {
                 };
                 remote::follow(address, mounted.at.with_file_name("sockets"), folder)?;
             }
-            return mount::serve(config, listen, &mounted, &self.config, self.leashed);
+            let port = self.postgres.map(|address| address.port());
+            return mount::serve(config, listen, &mounted, &self.config, self.leashed, port);
         }
         match self.mutant {
             Some(bug) => {

@@ -67,6 +67,11 @@ impl Cache {
         }
     }
 
+    #[cfg(test)]
+    pub(crate) fn evict(&mut self, page: PageId) {
+        self.clean.pop(&page);
+    }
+
     /// Says that every write with a number up to this one is durable.
     pub fn settle(&mut self, durable: Sequence) {
         while let Some((number, page)) = self.order.front().copied()

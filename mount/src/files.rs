@@ -11,7 +11,8 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 use std::os::unix::fs::FileExt;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock, Weak};
 use std::thread;
 use std::time::Duration;
 
@@ -21,12 +22,14 @@ use quorate_node::volume::VolumeError;
 use rustix::io::Errno;
 use rustix::time::{ClockId, clock_gettime};
 
+pub(crate) use self::gate::Gate;
 use crate::cache::{Block, Cache, zeros};
 use crate::journal::Journal;
 use crate::layout::{BLOCK_BYTES, Kind, LayoutError, Time};
 use crate::pages::Pages;
 use crate::tree::{Changes, LoadError, New, Ownership, Setting, Shown, Tree, Written};
 
+mod gate;
 mod local;
 mod reading;
 #[cfg(test)]
@@ -97,6 +100,13 @@ pub struct Files<P: Pages> {
     fetched: Condvar,
     syncs: Syncs,
     reads: Reads,
+    /// Whether a read that times out is retried, instead of failing.
+    retries_reads: AtomicBool,
+    /// Counts reads and their retries.
+    read_count: AtomicU64,
+    /// Why a request last failed with `EIO`.
+    fault: Mutex<Option<String>>,
+    gates: RwLock<Vec<Weak<dyn Gate<P>>>>,
 }
 
 #[derive(Debug)]
@@ -174,7 +184,18 @@ impl<P: Pages> Files<P> {
             batch: BTreeMap::new(),
             next: LruCache::new(READERS_MAX),
         });
-        Ok(Self { pages, journal, state, fetched: Condvar::new(), syncs, reads: Reads::default() })
+        Ok(Self {
+            pages,
+            journal,
+            state,
+            fetched: Condvar::new(),
+            syncs,
+            reads: Reads::default(),
+            retries_reads: AtomicBool::new(false),
+            read_count: AtomicU64::new(0),
+            fault: Mutex::default(),
+            gates: RwLock::default(),
+        })
     }
 
     /// Returns the same files, whose contents are read so.
@@ -201,6 +222,28 @@ impl<P: Pages> Files<P> {
     /// Ends everything that waits, now and later.
     pub fn fail(&self, error: VolumeError) {
         self.journal.fail(error);
+    }
+
+    /// Returns the number of durable writes. It grows while writing makes progress.
+    pub(crate) fn durable_writes(&self) -> u64 {
+        self.journal.durable()
+    }
+
+    /// Records why a request fails, and returns the error for it.
+    pub(crate) fn report_fault(&self, reason: String) -> Errno {
+        tracing::error!(reason, "file system request failed");
+        *self.fault.lock().unwrap_or_else(PoisonError::into_inner) = Some(reason);
+        Errno::IO
+    }
+
+    /// Returns the reason that was last recorded.
+    pub(crate) fn fault(&self) -> Option<String> {
+        self.fault.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Returns the reason that was last recorded, and clears it.
+    pub(crate) fn take_fault(&self) -> Option<String> {
+        self.fault.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
     /// Looks at the tree.
@@ -272,7 +315,9 @@ impl<P: Pages> Files<P> {
                 self.flush(&mut state)?;
                 state.tree.pages()
             };
-            let pages = self.pages.grow(before, Vec::new()).map_err(|_| Errno::IO)?;
+            let pages = self.pages.grow(before, Vec::new());
+            let pages = pages
+                .map_err(|error| self.report_fault(format!("cannot grow the volume: {error}")))?;
             if pages <= before {
                 return outcome;
             }
@@ -364,6 +409,7 @@ impl<P: Pages> Files<P> {
         };
         self.with_room(|| {
             self.with_blocks(
+                Some(id),
                 |_| Vec::new(),
                 wanted,
                 |state, before| {
@@ -413,6 +459,7 @@ impl<P: Pages> Files<P> {
         let wanted = |tree: &Tree| Ok(page(tree)?.into_iter().collect());
         self.with_room(|| {
             self.with_blocks(
+                Some(id),
                 |_| Vec::new(),
                 wanted,
                 |state, before| {

@@ -18,6 +18,7 @@ use fuser::{
     WriteFlags,
 };
 use quorate_core::id::PageId;
+use quorate_node::volume::VolumeError;
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::directory::NAME_BYTES_MAX;
@@ -47,7 +48,9 @@ pub enum Users {
     /// Programs, which hear that there was an error.
     #[default]
     Programs,
-    /// The server of a database: it is ended before it hears of it.
+    /// A PostgreSQL server, which must never see an I/O error: during recovery it takes one for the
+    /// end of the WAL. A read that times out is retried. On any other error the server is stopped
+    /// before the request is answered.
     Server,
 }
 
@@ -77,19 +80,31 @@ impl<P: Pages> Mounted<P> {
         Self { files, keeping, users }
     }
 
-    /// Passes on what became of a request, once who made it has ended if he isn't to hear of it.
+    /// Returns the outcome of a request. If it is an I/O error, stops a server first.
     fn told<T>(
         &self,
         request: &Request,
         outcome: Result<T, rustix::io::Errno>,
     ) -> Result<T, rustix::io::Errno> {
-        if self.users == Users::Server
-            && matches!(outcome, Err(rustix::io::Errno::IO))
-            && self.files.failed().is_some()
-        {
-            lost::end(request.pid());
+        if self.users == Users::Server && matches!(outcome, Err(rustix::io::Errno::IO)) {
+            lost::end(request.pid(), self.files.failed().is_some());
         }
         outcome
+    }
+
+    /// Syncs a file, and then calls `reply`.
+    fn sync(
+        &self,
+        request: &Request,
+        file: PageId,
+        is_data_only: bool,
+        reply: impl FnOnce(Result<(), rustix::io::Errno>) + Send + 'static,
+    ) {
+        let then = self.synced(request, reply);
+        match self.files.admit(|gate| gate.before_sync(&self.files, file)) {
+            Ok(()) => self.files.sync(file, is_data_only, then),
+            Err(error) => then(Err(error)),
+        }
     }
 
     /// Returns what passes on that a sync is over, as [`Self::told`] does: one that fails so has
@@ -102,7 +117,7 @@ impl<P: Pages> Mounted<P> {
         let (users, process) = (self.users, request.pid());
         move |outcome| {
             if users == Users::Server && outcome == Err(rustix::io::Errno::IO) {
-                lost::end(process);
+                lost::end(process, true);
             }
             reply(outcome);
         }
@@ -213,6 +228,7 @@ fn empty(reply: ReplyEmpty, outcome: Result<(), rustix::io::Errno>) {
 
 impl<P: Pages> Filesystem for Mounted<P> {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        self.files.retry_reads(self.users == Users::Server);
         // What a kernel doesn't have isn't needed for PostgreSQL.
         let _ = config.add_capabilities(match self.keeping {
             Keeping::Nothing => InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP,
@@ -376,8 +392,10 @@ impl<P: Pages> Filesystem for Mounted<P> {
         }
         let from = (page(parent), name.as_bytes());
         let to = (page(new_parent), new_name.as_bytes());
-        let renamed =
-            self.files.change(|tree, now, changes| tree.rename(from, to, is_new, now, changes));
+        let renamed = self.files.look(|tree| tree.find(from.0, from.1)).and_then(|file| {
+            self.files.admit_name(to.0, to.1, Some(file))?;
+            self.files.change(|tree, now, changes| tree.rename(from, to, is_new, now, changes))
+        });
         empty(reply, self.told(request, renamed));
     }
 
@@ -390,9 +408,11 @@ impl<P: Pages> Filesystem for Mounted<P> {
         reply: ReplyEntry,
     ) {
         let (inode, parent, name) = (page(inode), page(parent), name.as_bytes());
-        let linked = self.files.change(|tree, now, changes| {
-            tree.link(inode, parent, name, now, changes)?;
-            tree.remember(inode)
+        let linked = self.files.admit_name(parent, name, Some(inode)).and_then(|()| {
+            self.files.change(|tree, now, changes| {
+                tree.link(inode, parent, name, now, changes)?;
+                tree.remember(inode)
+            })
         });
         entry(reply, self.told(request, linked));
     }
@@ -413,7 +433,9 @@ impl<P: Pages> Filesystem for Mounted<P> {
         reply: ReplyData,
     ) {
         let length = usize::try_from(size).unwrap_or(usize::MAX);
-        match self.told(request, self.files.read(page(inode), offset, length)) {
+        let admitted = self.files.admit(|gate| gate.before_read(&self.files, page(inode), offset));
+        let read = admitted.and_then(|()| self.files.read(page(inode), offset, length));
+        match self.told(request, read) {
             Ok(bytes) => reply.data(&bytes),
             Err(error) => reply.error(errno(error)),
         }
@@ -432,7 +454,10 @@ impl<P: Pages> Filesystem for Mounted<P> {
         reply: ReplyWrite,
     ) {
         let inode = page(inode);
-        let written = self.files.write(inode, offset, bytes).and_then(|written| {
+        let admitted =
+            self.files.admit(|gate| gate.before_write(&self.files, inode, offset, bytes));
+        let written = admitted.and_then(|()| {
+            let written = self.files.write(inode, offset, bytes)?;
             if how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID) {
                 let mode = self.files.show(inode)?.attributes.mode;
                 // Without execution by its group, the second bit means something else.
@@ -444,6 +469,14 @@ impl<P: Pages> Filesystem for Mounted<P> {
             }
             Ok(written)
         });
+        if self.users == Users::Server
+            && how.contains(WriteFlags::FUSE_WRITE_CACHE)
+            && let Err(error) = written
+        {
+            // The kernel reports a failed writeback to no process, and a later read would return
+            // the old contents.
+            self.files.fail(VolumeError::System(error.kind()));
+        }
         let written = match self.told(request, written) {
             Ok(written) => u32::try_from(written).unwrap_or(u32::MAX),
             Err(error) => return reply.error(errno(error)),
@@ -454,11 +487,10 @@ impl<P: Pages> Filesystem for Mounted<P> {
             return reply.written(written);
         }
         let is_data_only = !flags.contains(rustix::fs::OFlags::SYNC);
-        let then = self.synced(request, move |synced| match synced {
+        self.sync(request, inode, is_data_only, move |synced| match synced {
             Ok(()) => reply.written(written),
             Err(error) => reply.error(errno(error)),
         });
-        self.files.sync(inode, is_data_only, then);
     }
 
     fn fsync(
@@ -469,8 +501,7 @@ impl<P: Pages> Filesystem for Mounted<P> {
         is_data_only: bool,
         reply: ReplyEmpty,
     ) {
-        let then = self.synced(request, |synced| empty(reply, synced));
-        self.files.sync(page(inode), is_data_only, then);
+        self.sync(request, page(inode), is_data_only, |synced| empty(reply, synced));
     }
 
     fn fsyncdir(
@@ -481,8 +512,7 @@ impl<P: Pages> Filesystem for Mounted<P> {
         _: bool,
         reply: ReplyEmpty,
     ) {
-        let then = self.synced(request, |synced| empty(reply, synced));
-        self.files.sync(page(inode), true, then);
+        self.sync(request, page(inode), true, |synced| empty(reply, synced));
     }
 
     fn readdir(
@@ -549,7 +579,9 @@ impl<P: Pages> Filesystem for Mounted<P> {
     ) {
         let (mode, owner) = (permissions(mode, umask), ownership(owner));
         let new = New { kind: Kind::File, mode, owner, target: &[] };
-        match self.told(request, self.files.create(page(parent), name.as_bytes(), new)) {
+        let (parent, name) = (page(parent), name.as_bytes());
+        let admitted = self.files.admit_name(parent, name, None);
+        match self.told(request, admitted.and_then(|()| self.files.create(parent, name, new))) {
             Ok(shown) => reply.created(
                 &VALID,
                 &attributes(&shown),
@@ -561,8 +593,8 @@ impl<P: Pages> Filesystem for Mounted<P> {
         }
     }
 
-    fn syncfs(&self, _: &Request, _: INodeNo, reply: ReplyEmpty) {
-        empty(reply, self.files.sync_all());
+    fn syncfs(&self, request: &Request, _: INodeNo, reply: ReplyEmpty) {
+        empty(reply, self.told(request, self.files.sync_all()));
     }
 
     fn destroy(&mut self) {

@@ -23,6 +23,7 @@ pub mod pinned;
 pub mod postgres;
 pub mod source;
 pub mod space;
+pub mod timeouts;
 pub mod tree;
 
 /// The first 64 bits of the SHA-256 of this package's sources, as hexadecimal digits.

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -9,7 +10,7 @@ use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Duration;
 
-use fuser::{BackgroundSession, MountOption, SessionACL};
+use fuser::{BackgroundSession, MountOption, Session, SessionACL};
 use quorate_core::epoch::VolumeEpoch;
 use quorate_node::clock::{Clock, Moment};
 use quorate_node::config::VolumeId;
@@ -174,6 +175,15 @@ pub struct Mounting<P: Pages = WholeVolume> {
     at: PathBuf,
     files: Arc<Files<P>>,
     session: Option<BackgroundSession>,
+    /// The FUSE connection.
+    device: OwnedFd,
+}
+
+impl<P: Pages> Drop for Mounting<P> {
+    fn drop(&mut self) {
+        // A thread that kept retrying would keep the volume open.
+        self.files.retry_reads(false);
+    }
 }
 
 /// Returns whether something is mounted at `at`, with the name of its source.
@@ -324,9 +334,15 @@ impl<P: Pages> Mounting<P> {
         config.acl = if is_root { SessionACL::All } else { SessionACL::Owner };
         config.n_threads = Some(THREADS);
         let mounted = Mounted::new(Arc::clone(&files), options.keeping, options.users);
-        let session = fuser::spawn_mount(mounted, &at, &config)
+        let (device, session) = Session::new(mounted, &at, &config)
+            .and_then(|session| Ok((session.as_fd().try_clone_to_owned()?, session.spawn()?)))
             .map_err(|error| MountError::Kernel { at: at.clone(), error })?;
-        Ok(Self { at, files, session: Some(session) })
+        Ok(Self { at, files, session: Some(session), device })
+    }
+
+    /// Returns a descriptor that keeps the FUSE connection open, even after this process exits.
+    pub(crate) fn device(&self) -> io::Result<OwnedFd> {
+        self.device.try_clone()
     }
 
     /// Returns the directory.
@@ -356,6 +372,7 @@ impl<P: Pages> Mounting<P> {
     /// When something isn't durable, or the kernel refuses.
     pub fn end(mut self) -> io::Result<()> {
         let synced = self.files.sync_all().map_err(io::Error::from);
+        self.files.retry_reads(false);
         let ended = self.session.take().map_or(Ok(()), BackgroundSession::umount_and_join);
         match ended {
             // Another mount namespace, as of a container, has a copy: it ends with this process.

@@ -13,8 +13,9 @@ use quorate_node::config::may_have;
 use quorate_node::volume::{Commit, Consistency, PageImage, PageRead, Volume, VolumeError};
 
 use crate::layout::SUPERBLOCK;
+use crate::timeouts;
 
-/// How long a read may take; the volume itself gives up earlier.
+/// The default limit for one attempt to read.
 const READ_MAX: Duration = Duration::from_secs(60);
 
 /// How long a volume may take to grow.
@@ -166,7 +167,7 @@ impl Pages for MountedVolume {
     }
 
     fn confirm(&self) -> Result<(), VolumeError> {
-        self.volume.read(SUPERBLOCK, Consistency::Strict)?.wait(READ_MAX).map(drop)
+        self.volume.read(SUPERBLOCK, Consistency::Strict)?.wait(timeouts::read(READ_MAX)).map(drop)
     }
 }
 
@@ -177,7 +178,7 @@ impl Sparse for MountedVolume {
             let asked = pages.iter().map(|page| self.volume.read(*page, Consistency::Snapshot));
             let asked: Vec<PageRead> = asked.collect::<Result<_, _>>()?;
             for page in asked {
-                let version = page.wait(READ_MAX)?;
+                let version = page.wait(timeouts::read(READ_MAX))?;
                 read.push(version.lsn.is_some().then_some(version.bytes));
             }
         }

@@ -256,7 +256,13 @@ impl Snapshot for Pinned {
             Ok(read)
         };
         read().map_err(|error| {
-            // A server that was told once that a page can't be read has to begin anew anyhow.
+            if let ClientError::Refused(ClientRefusal::Damaged { page }) = error {
+                // Other pages remain readable. The connection has unread answers, so it is closed.
+                let mut state = self.shared.state();
+                state.count = state.count.saturating_sub(1);
+                self.shared.returned.notify_one();
+                return VolumeError::Damaged { page };
+            }
             self.shared.lose(error);
             VolumeError::Closed
         })

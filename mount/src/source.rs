@@ -20,6 +20,7 @@ use crate::copying::CloneError;
 use crate::layout::Origin;
 use crate::overlay::Snapshot;
 use crate::pinned::Pinned;
+use crate::timeouts;
 
 /// How long the other volume's writer may take to answer.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -235,12 +236,19 @@ impl Snapshot for Source {
             return Ok(Vec::new());
         }
         let clock = Clock::start();
-        while clock.now() < Moment::new(READ_MAX) && !self.is_lost() {
-            if let Some(read) = self.pinned().and_then(|pinned| pinned.read(pages).ok()) {
-                return Ok(read);
+        while !self.is_lost() {
+            match self.pinned().map(|pinned| pinned.read(pages)) {
+                Some(outcome @ (Ok(_) | Err(VolumeError::Damaged { .. }))) => return outcome,
+                Some(Err(_)) | None => thread::sleep(AGAIN),
             }
-            thread::sleep(AGAIN);
+            if clock.now() > Moment::new(timeouts::read(READ_MAX)) {
+                return Err(VolumeError::TimedOut);
+            }
         }
-        Err(VolumeError::TimedOut)
+        // Not a timeout, which would be retried.
+        Err(match self.problem().as_deref() {
+            Some(SourceError::Left) => VolumeError::WentElsewhere,
+            _ => VolumeError::PointDiscarded { floor: self.origin.at },
+        })
     }
 }

@@ -318,24 +318,45 @@ impl Cluster {
     ///
     /// # Errors
     /// [`ClusterError::Io`] when the operating system can't tell.
-    pub fn end(mut self, patience: Duration) -> Result<Vec<String>, ClusterError> {
+    pub fn end(self, patience: Duration) -> Result<Vec<String>, ClusterError> {
+        self.end_while(patience, || false)
+    }
+
+    /// Stops all processes as [`Self::end`] does. The timeout starts again whenever
+    /// `is_progressing`.
+    ///
+    /// # Errors
+    /// [`ClusterError::Io`] when the state of a process is unavailable.
+    pub fn end_while(
+        mut self,
+        timeout: Duration,
+        mut is_progressing: impl FnMut() -> bool,
+    ) -> Result<Vec<String>, ClusterError> {
         let clock = Clock::start();
+        let mut deadline = Moment::new(timeout);
         let mut stubborn = Vec::new();
-        // Who stands by goes first: it would take the writer's place.
-        let standby = self.standby.take().map(|standby| vec![(STANDBY.to_string(), standby)]);
-        let writer = self.writer.take().map(|writer| vec![(WRITER.to_string(), writer)]);
+        let named = |name: &str, process| (name.to_string(), process);
+        // The standby goes first, or it would take over.
+        let mut first = Vec::from_iter(self.standby.take().map(|it| named(STANDBY, it)));
+        let mut second = Vec::from_iter(self.writer.take().map(|it| named(WRITER, it)));
+        if self.postgres.is_some() {
+            // Either may be the standby by now. The other outlasts it, as it stops PostgreSQL.
+            first.append(&mut second);
+        }
         let nodes = self.nodes.iter_mut();
         let nodes = nodes.filter_map(|node| Some((node.name.clone(), node.running.take()?)));
-        let nodes = nodes.collect();
-        for mut processes in [standby.unwrap_or_default(), writer.unwrap_or_default(), nodes] {
+        for mut processes in [first, second, nodes.collect()] {
             processes.iter_mut().for_each(|(_, process)| process.ask_to_end());
             while !processes.is_empty() {
+                if is_progressing() {
+                    deadline = clock.now().after(timeout);
+                }
                 let mut left = Vec::new();
                 for (name, mut process) in processes {
                     if process.ended().map_err(doing("looking at a process"))?.is_some() {
                         continue;
                     }
-                    if clock.now() > Moment::new(patience) {
+                    if clock.now() > deadline {
                         process.kill().map_err(doing("ending a process"))?;
                         stubborn.push(name);
                     } else {

@@ -1,7 +1,9 @@
 //! Blocks of files for who reads them: from memory, or else from the volume.
 
 use std::collections::{BTreeSet, HashMap};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
+use std::thread;
 use std::time::Duration;
 
 use quorate_core::id::PageId;
@@ -10,7 +12,7 @@ use rustix::io::Errno;
 
 use super::{Files, Reads, State, local, part, patch};
 use crate::cache::Block;
-use crate::layout::{BLOCK_BYTES, ROOT};
+use crate::layout::BLOCK_BYTES;
 use crate::pages::Pages;
 use crate::tree::Tree;
 
@@ -19,6 +21,9 @@ const AHEAD_BLOCKS: u64 = 128;
 
 /// How long somebody waits for a block that another one fetches, before he fetches it, too.
 const SHARED_MAX: Duration = Duration::from_secs(1);
+
+/// The pause before a read that timed out is retried.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Blocks by their pages.
 type Blocks = HashMap<PageId, Block>;
@@ -31,9 +36,10 @@ fn whole(bytes: &[u8]) -> Block {
 impl<P: Pages> Files<P> {
     /// Gets the blocks in the pages that `wanted` names, and does `then` under the lock under which
     /// these were still the right ones. If some aren't in memory, those that `ahead` names are
-    /// fetched with them.
+    /// fetched with them. `file` is the file of a request; a prefetch has none, and is not retried.
     pub(super) fn with_blocks<T>(
         &self,
+        file: Option<PageId>,
         ahead: impl Fn(&Tree) -> Vec<PageId>,
         wanted: impl Fn(&Tree) -> Result<Vec<PageId>, Errno>,
         then: impl FnOnce(&mut State, &Blocks) -> Result<T, Errno>,
@@ -41,7 +47,7 @@ impl<P: Pages> Files<P> {
         let mut state = self.lock();
         // What was there or read a moment ago; a small cache may have dropped some of it again.
         let mut known = Blocks::new();
-        let mut is_first = true;
+        let (mut is_first, mut reads_ahead) = (true, true);
         loop {
             let (mut here, mut missing) = (Blocks::new(), Vec::new());
             for page in wanted(&state.tree)? {
@@ -64,9 +70,10 @@ impl<P: Pages> Files<P> {
                 (state, _) = waited.unwrap_or_else(PoisonError::into_inner);
                 continue;
             }
-            let mut others = ahead(&state.tree);
+            let mut others = if reads_ahead { ahead(&state.tree) } else { Vec::new() };
             others.retain(|page| !here.contains_key(page) && !missing.contains(page));
             others.retain(|it| !state.cache.is_being_read(*it) && state.cache.get(*it).is_none());
+            let has_others = !others.is_empty();
             missing.extend(others);
             here.keys().chain(&missing).for_each(|page| state.cache.start_reading(*page));
             drop(state);
@@ -82,9 +89,46 @@ impl<P: Pages> Files<P> {
                 here.extend(block.filter(|_| is_current).map(|block| (page, block)));
             }
             self.fetched.notify_all();
-            outcome.map_err(|error| self.unread(error))?;
             known = here;
+            let Err(error) = outcome else { continue };
+            if has_others && matches!(error, VolumeError::Damaged { .. }) {
+                // The damaged page may be one that was only read ahead.
+                reads_ahead = false;
+                continue;
+            }
+            // The lock is released, so a write could make these stale.
+            known.clear();
+            drop(state);
+            self.pause_before_retry(file, error)?;
+            state = self.lock();
         }
+    }
+
+    /// Makes reads that time out wait until the volume responds, or fail again.
+    pub(crate) fn retry_reads(&self, retries: bool) {
+        self.retries_reads.store(retries, Ordering::Relaxed);
+    }
+
+    /// Returns the number of reads and retries. It grows while a reader progresses or waits.
+    pub(crate) fn read_count(&self) -> u64 {
+        self.read_count.load(Ordering::Relaxed)
+    }
+
+    /// Returns when a read of `file` that failed with `error` is to be retried.
+    fn pause_before_retry(&self, file: Option<PageId>, error: VolumeError) -> Result<(), Errno> {
+        let errno = self.unread(error);
+        let path = self.path(file.ok_or(errno)?);
+        if self.failed().is_some() {
+            return Err(errno);
+        }
+        let is_transient = matches!(error, VolumeError::TimedOut | VolumeError::Unavailable(_));
+        if !is_transient || !self.retries_reads.load(Ordering::Relaxed) {
+            return Err(self.report_fault(format!("cannot read {path} from the volume: {error}")));
+        }
+        tracing::warn!(path, "volume read timed out, retrying");
+        self.read_count.fetch_add(1, Ordering::Relaxed);
+        thread::sleep(RETRY_PAUSE);
+        Ok(())
     }
 
     /// Returns what a program hears when the volume can't be read.
@@ -105,8 +149,11 @@ impl<P: Pages> Files<P> {
             // Another writer may have changed what is in memory here.
             return Err(Errno::IO);
         }
-        if self.reads == Reads::Strict {
-            self.pages.confirm().map_err(|error| self.unread(error))?;
+        self.read_count.fetch_add(1, Ordering::Relaxed);
+        while self.reads == Reads::Strict
+            && let Err(error) = self.pages.confirm()
+        {
+            self.pause_before_retry(Some(id), error)?;
         }
         if let Some(path) = self.local(id) {
             return local::read(&path, offset, length);
@@ -132,7 +179,7 @@ impl<P: Pages> Files<P> {
             let pages = tree.pages_of(id, behind, run.saturating_mul(4).min(AHEAD_BLOCKS));
             pages.unwrap_or_default().into_iter().flatten().collect()
         };
-        self.with_blocks(ahead, wanted, |state, blocks| {
+        self.with_blocks(Some(id), ahead, wanted, |state, blocks| {
             let (length, first, count) = range(&state.tree)?;
             state.next.put((id, offset.saturating_add(length)), run.saturating_add(count));
             let mut bytes = Vec::with_capacity(usize::try_from(length).unwrap_or_default());
@@ -156,9 +203,7 @@ impl<P: Pages> Files<P> {
     /// that can't be fetched are left out.
     pub fn prefetch(&self, wanted: &[(String, u64)]) {
         let page = |tree: &Tree, path: &str, block: u64| {
-            let mut names = path.split('/');
-            let id = names.try_fold(ROOT, |id, name| tree.find(id, name.as_bytes()));
-            let id = id.ok()?;
+            let id = tree.resolve(path).ok()?;
             tree.pages_of(id, block, 1).ok()?.into_iter().flatten().next()
         };
         let wanted = |tree: &Tree| {
@@ -167,6 +212,17 @@ impl<P: Pages> Files<P> {
             Ok(found.collect::<BTreeSet<PageId>>().into_iter().collect())
         };
         // Whoever needs them and can't have them says so.
-        let _ = self.with_blocks(|_| Vec::new(), wanted, |_, _| Ok(()));
+        let _ = self.with_blocks(None, |_| Vec::new(), wanted, |_, _| Ok(()));
+    }
+
+    /// Evicts the durable blocks of a file, so that the next read goes to the volume.
+    #[cfg(test)]
+    pub(crate) fn evict(&self, id: PageId) {
+        let mut state = self.lock();
+        let _ = self.flush(&mut state);
+        state.cache.settle(self.journal.durable());
+        let size = state.tree.show(id).map_or(0, |shown| shown.attributes.size);
+        let pages = state.tree.pages_of(id, 0, size.div_ceil(BLOCK_BYTES as u64));
+        pages.into_iter().flatten().flatten().for_each(|page| state.cache.evict(page));
     }
 }

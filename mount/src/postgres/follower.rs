@@ -5,36 +5,31 @@
 //! server sends. Nothing is copied before somebody reads it.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdin, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
 use quorate_node::clock::{Clock, Moment};
 
+use super::control::ControlFile;
+use super::guard::NoPromotion;
+use super::overrides::{self, Role};
+use super::server::{self, Spawn};
+use super::shutdown::Stall;
+use super::sql::Session;
+use super::storage::Storage;
+use super::wal::{self, Position};
 use super::{
-    DATA, LOOK, PROCESS, Places, PostgresError, Programs, READY, STANDBY, Server, State, chown,
-    doing, end_earlier, orphans, own, prefetch, progress, put, ties,
+    DATA, LOOK, PORT, PROCESS, Places, PostgresError, Programs, READY, STANDBY, Server, datadir,
+    doing, orphans, own, prefetch, progress, put, state, ties,
 };
 use crate::files::Files;
 use crate::pages::Pages;
 
-/// How long it may take until it can be read from.
-const START_MAX: Duration = Duration::from_secs(60);
-
-/// What it is told beside what every server is. What it writes is of no use to anybody after it, so
-/// nothing has to be durable.
-const SETTINGS: [&str; 6] = [
-    "archive_mode=off",
-    "fsync=off",
-    "hot_standby=on",
-    "primary_slot_name=",
-    "recovery_target_timeline=latest",
-    // As soon as there is a server that writes again.
-    "wal_retrieve_retry_interval=100ms",
-];
+/// How long a starting replica may neither read, wait for storage, nor replay anything.
+const STALL_MAX: Duration = Duration::from_secs(60);
 
 /// More of the log than this is not worth recovering: a checkpoint of the other server takes less.
 const RECOVERY_BYTES_MAX: u64 = 8 << 20;
@@ -63,8 +58,7 @@ const QUESTION: &str = "select \
 /// What a server has from its configuration, of which a follower has a copy, but for what only one
 /// of the two is told.
 fn configured() -> String {
-    let told = SETTINGS.iter().chain(&super::SETTINGS).filter_map(|it| it.split_once('='));
-    let told: Vec<&str> = told.map(|(name, _)| name).collect();
+    let told: Vec<&str> = overrides::names().collect();
     format!(
         "select md5(string_agg(name || '=' || setting, ' ' order by name)), \
          md5(pg_read_binary_file(current_setting('hba_file'))) from pg_settings where \
@@ -101,7 +95,7 @@ impl Lag {
         fs::rename(new, directory.with_file_name("lag"))
     }
 
-    /// Reads a row of `psql`.
+    /// Parses a row of the answer to [`QUESTION`].
     fn parse(row: &str) -> Option<Self> {
         let mut columns = row.trim().split('|');
         let is_following = columns.next()? == "1";
@@ -130,21 +124,42 @@ pub struct Follower {
     /// `None` while it takes no connections.
     watch: Option<Watch>,
     server: Server,
-    programs: Programs,
+    _no_promotion: Arc<NoPromotion>,
     leader: Leader,
     /// What was last said of how far it is.
     told: Option<Lag>,
 }
 
-/// `psql`, which asks the server how far it is.
+/// A thread that polls the replica's lag.
 #[derive(Debug)]
 struct Watch {
-    psql: Child,
-    input: ChildStdin,
-    asked: Moment,
+    is_over: Arc<AtomicBool>,
     clock: Clock,
-    /// What it said last, and when.
+    /// The last answer, and when it came.
     said: Arc<Mutex<Option<(Lag, Moment)>>>,
+}
+
+/// How a replica is started.
+#[derive(Clone, Debug)]
+pub struct ReplicaOptions {
+    name: String,
+    port: u16,
+    /// Additional settings, for tests.
+    pub(super) settings: Vec<String>,
+}
+
+impl ReplicaOptions {
+    /// Returns the options of a replica that the primary knows by `name`, and that clients reach at
+    /// the TCP port `port`.
+    #[must_use]
+    pub fn new(name: &str, port: u16) -> Self {
+        Self { name: name.to_string(), port, settings: Vec::new() }
+    }
+}
+
+/// Returns `value` as a quoted value of a libpq connection string.
+fn quoted(value: &str) -> String {
+    format!("'{}'", value.replace('\\', "\\\\").replace('\'', "\\'"))
 }
 
 /// The server that a follower follows.
@@ -178,7 +193,7 @@ impl Leader {
 /// # Errors
 /// [`PostgresError`] when the server can't be asked.
 pub fn prepare(
-    programs: &Programs,
+    _programs: &Programs,
     sockets: &Path,
     is_over: &dyn Fn() -> bool,
 ) -> Result<(), PostgresError> {
@@ -188,8 +203,8 @@ pub fn prepare(
         "select min_recovery_end_lsn = '0/0' and pg_wal_lsn_diff(pg_current_wal_lsn(), redo_lsn) \
          < {RECOVERY_BYTES_MAX} from pg_control_checkpoint(), pg_control_recovery()"
     );
-    if own::ask_while(programs, sockets, &is_ready, Some(is_over))? != "t" {
-        own::ask_while(programs, sockets, "checkpoint", Some(is_over))?;
+    if own::query_while(sockets, &is_ready, is_over)? != "t" {
+        own::query_while(sockets, "checkpoint", is_over)?;
     }
     Ok(())
 }
@@ -209,34 +224,51 @@ impl Follower {
         name: &str,
         is_over: &dyn Fn() -> bool,
     ) -> Result<Self, PostgresError> {
-        fs::create_dir_all(&places.sockets).map_err(doing("making the socket's directory"))?;
-        chown(&places.sockets, programs.owner())?;
-        end_earlier(&places.sockets);
+        Self::launch(programs, places, files, leader, &ReplicaOptions::new(name, PORT), is_over)
+    }
+
+    /// Starts a replica as [`Self::start`] does, with options.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub fn launch<P: Pages>(
+        programs: &Programs,
+        places: &Places,
+        files: &Arc<Files<P>>,
+        leader: Leader,
+        options: &ReplicaOptions,
+        is_over: &dyn Fn() -> bool,
+    ) -> Result<Self, PostgresError> {
         let epoch = leader.epoch;
-        State { epoch, is_open: false }.save(&places.sockets)?;
-        // What an earlier one had may have been of another history.
+        server::claim(programs, &places.sockets, epoch)?;
+        // An earlier replica's may belong to another history.
         let _ = fs::remove_file(places.sockets.with_file_name("lag"));
-        let data = places.files.join(DATA);
-        if !is_whole(programs, &data)? {
+        let programs = &datadir::programs_for(programs, &**files)?;
+        state::save_major_version(&places.sockets, programs.major());
+        if !has_checkpoint(&**files)? {
             return Err(PostgresError::Early);
         }
+        let data = places.files.join(DATA);
         let _ = fs::remove_file(data.join(PROCESS));
         ties::remove_slots(programs, &data)?;
-        prefetch::start(programs, &data, Arc::downgrade(files));
+        prefetch::start(programs.major(), Arc::downgrade(files));
         put(programs, &data.join(STANDBY), "")?;
-        let mut settings = SETTINGS.map(str::to_string).to_vec();
+        let mut settings = options.settings.clone();
         settings.push(format!(
-            "primary_conninfo=host='{}' port={} user={} application_name={name}",
-            leader.point(&places.sockets)?.display(),
-            super::PORT,
+            "primary_conninfo=host={} port={PORT} user={} application_name={} options={}",
+            quoted(&leader.point(&places.sockets)?.to_string_lossy()),
             own::ROLE,
+            quoted(&options.name),
+            quoted(if programs.major() >= 14 { "-c idle_session_timeout=0" } else { "" }),
         ));
-        let mut server = Server::spawn(programs, places.clone(), &data, epoch, &settings)?;
-        wait(&mut server, is_over, &|server| Ok(progress(&data, server.child.id()) == READY))?;
-        let programs = programs.clone();
-        let mut follower = Self { watch: None, server, programs, leader, told: None };
-        // Most of it before anybody waits.
-        follower.catch_up(is_over)?;
+        let _no_promotion = files.install(NoPromotion);
+        let spawn = Spawn { role: Role::Replica, epoch, port: options.port, settings };
+        let mut server = Server::spawn(programs, places, files, spawn)?;
+        let pid = server.pid();
+        wait(&mut server, files, is_over, &|| Ok((progress(&data, pid) == READY, 0)))?;
+        let mut follower = Self { watch: None, server, _no_promotion, leader, told: None };
+        // Most of it before any client waits.
+        follower.catch_up(files, is_over)?;
         Ok(follower)
     }
 
@@ -250,22 +282,29 @@ impl Follower {
         files: &Arc<Files<P>>,
         is_over: &dyn Fn() -> bool,
     ) -> Result<(), PostgresError> {
-        self.catch_up(is_over)?;
-        self.watch = Some(Watch::start(&self.programs, &self.server.places.sockets)?);
+        self.catch_up(files, is_over)?;
+        self.watch = Some(Watch::start(&self.server.places.sockets)?);
         self.server.open()?;
         // Only now: it has others wait.
         prefetch::warm(&self.server.places.files.join(DATA), Arc::downgrade(files));
         Ok(())
     }
 
-    fn catch_up(&mut self, is_over: &dyn Fn() -> bool) -> Result<(), PostgresError> {
-        let Self { server, programs, leader, .. } = self;
-        // A message in the log comes after all that was committed, and is sent at once.
+    fn catch_up<P: Pages>(
+        &mut self,
+        files: &Files<P>,
+        is_over: &dyn Fn() -> bool,
+    ) -> Result<(), PostgresError> {
+        let Self { server, leader, .. } = self;
+        // A WAL message follows everything committed so far, and is sent at once.
         let end = "select pg_logical_emit_message(true, 'quorate', '')";
-        let end = own::ask_while(programs, &leader.sockets, end, Some(is_over))?;
-        let has_all = format!("select pg_last_wal_replay_lsn() >= '{end}'");
-        let sockets = server.places.sockets.clone();
-        wait(server, is_over, &|_| Ok(own::ask(programs, &sockets, &has_all)? == "t"))
+        let end = Position::parse(&own::query_while(&leader.sockets, end, is_over)?);
+        let session = Session::connect(&server.places.sockets, is_over)?;
+        wait(server, files, is_over, &|| {
+            let replayed =
+                Position::parse(&session.ask("select pg_last_wal_replay_lsn()", is_over)?);
+            Ok((end.is_some() && replayed >= end, replayed.unwrap_or_default().0))
+        })
     }
 
     /// Returns the server that it follows.
@@ -294,7 +333,7 @@ impl Follower {
         leader.point(&self.server.places.sockets)?;
         self.leader = leader;
         // One that is stopped, or cut off, would keep it for a minute.
-        orphans::end_receiver(self.server.child.id());
+        orphans::terminate(self.server.pid(), orphans::WAL_RECEIVER);
         Ok(())
     }
 
@@ -302,7 +341,7 @@ impl Follower {
     /// with its start. Waits for neither once `is_over`.
     pub fn is_configured_alike(&self, is_over: &dyn Fn() -> bool) -> bool {
         let question = configured();
-        let ask = |sockets| own::ask_while(&self.programs, sockets, &question, Some(is_over)).ok();
+        let ask = |sockets| own::query_while(sockets, &question, is_over).ok();
         let (own, other) = (ask(&self.server.places.sockets), ask(&self.leader.sockets));
         // Who doesn't answer is noticed elsewhere.
         own.is_none() || other.is_none() || own == other
@@ -314,12 +353,12 @@ impl Follower {
     /// [`PostgresError::Io`] when the system doesn't tell.
     pub fn failed(&mut self) -> Result<Option<String>, PostgresError> {
         let ended = self.server.ended()?;
-        Ok(ended.map(|status| format!("PostgreSQL has ended ({status}): {}", self.server.words())))
+        Ok(ended.map(|status| format!("PostgreSQL exited ({status}): {}", self.server.words())))
     }
 
     /// Returns how far it is behind; one that hasn't said so lately doesn't follow.
     pub fn lag(&mut self) -> Lag {
-        let said = self.watch.as_mut().map(Watch::look);
+        let said = self.watch.as_ref().map(Watch::look);
         let (mut lag, since) = said.unwrap_or((Lag::default(), Duration::MAX));
         lag.is_following &= since < SAID_MAX;
         if self.told != Some(lag) {
@@ -340,91 +379,79 @@ impl Follower {
     /// changed, as if that were of use: others should not wait for anything meanwhile.
     pub fn retire(&mut self) {
         self.close();
-        super::signal(&self.server.child, rustix::process::Signal::TERM);
+        self.server.signal(rustix::process::Signal::TERM);
     }
 }
 
-/// Returns whether the log in `data` says by itself how far a recovery has to go: that of a server
-/// which is still recovering, or has made no checkpoint since, doesn't, and a follower would be
-/// read from too early.
-fn is_whole(programs: &Programs, data: &Path) -> Result<bool, PostgresError> {
-    let output = programs.client("pg_controldata").arg(data).output();
-    let output = output.map_err(doing("reading the database's state"))?;
-    let words = String::from_utf8_lossy(&output.stdout);
-    let value = |name| words.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
-    Ok(value("Minimum recovery ending location:") == Some("0/0"))
+/// Returns whether the primary has made a checkpoint since its last recovery. Before that, the
+/// control file names a consistency point that the data files have passed, and a replica would
+/// accept queries too early.
+fn has_checkpoint(storage: &dyn Storage) -> Result<bool, PostgresError> {
+    let control = ControlFile::read(storage)?;
+    Ok(!control.is_recovering() && control.timeline >= wal::newest_timeline(storage))
 }
 
-/// Waits until it `is_so` of a server that starts.
-fn wait(
+/// Waits for a starting replica, for as long as it makes progress. `poll` returns whether the wait
+/// is over, and the replayed WAL position if that is known.
+fn wait<P: Pages>(
     server: &mut Server,
+    files: &Files<P>,
     is_over: &dyn Fn() -> bool,
-    is_so: &dyn Fn(&Server) -> Result<bool, PostgresError>,
+    poll: &dyn Fn() -> Result<(bool, u64), PostgresError>,
 ) -> Result<(), PostgresError> {
-    let clock = Clock::start();
+    let mut stall = Stall::new(STALL_MAX);
     loop {
-        if let Some(status) = server.ended()? {
-            let words = server.words();
-            return Err(PostgresError::Failed { program: "postgres", status, words });
-        }
+        server.check_running()?;
         if is_over() {
             return Err(PostgresError::Ended);
         }
-        if is_so(server)? {
+        let (is_done, replayed) = poll()?;
+        if is_done {
             return Ok(());
         }
-        if clock.now() > Moment::new(START_MAX) {
-            return Err(PostgresError::Late(START_MAX));
-        }
+        let progress = files.read_count().wrapping_add(replayed);
+        stall.check(progress).map_err(|_| PostgresError::Late(STALL_MAX))?;
         thread::sleep(LOOK);
     }
 }
 
 impl Watch {
-    fn start(programs: &Programs, sockets: &Path) -> Result<Self, PostgresError> {
-        let mut command = programs.client("psql");
-        own::connect(&mut command, sockets);
-        command.arg("-qAtX");
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
-        let mut psql = command.spawn().map_err(doing("starting psql"))?;
-        let pipes = psql.stdin.take().zip(psql.stdout.take());
-        let (input, output) = pipes.ok_or(PostgresError::Ended)?;
-        // Questions to a server that hangs would fill the pipe, and hold up this process.
-        rustix::io::ioctl_fionbio(&input, true).map_err(|it| doing("starting psql")(it.into()))?;
-        let (clock, said) = (Clock::start(), Arc::new(Mutex::new(None)));
-        let heard = Arc::clone(&said);
-        thread::spawn(move || {
-            let mut level = None;
-            for line in BufReader::new(output).lines().map_while(Result::ok) {
-                if let Some(lag) = Lag::parse(&line) {
+    fn start(sockets: &Path) -> Result<Self, PostgresError> {
+        let watch = Self { is_over: Arc::default(), clock: Clock::start(), said: Arc::default() };
+        let (sockets, clock) = (sockets.to_path_buf(), watch.clock);
+        let (is_over, said) = (Arc::clone(&watch.is_over), Arc::clone(&watch.said));
+        let poll = move || {
+            let is_over = || is_over.load(Ordering::Relaxed);
+            let (mut session, mut level) = (None, None);
+            while !is_over() {
+                // A user may have terminated the session.
+                session = session.or_else(|| Session::connect(&sockets, &is_over).ok());
+                let row = session.as_ref().and_then(|it| it.ask(QUESTION, &is_over).ok());
+                session = session.filter(|_| row.is_some());
+                if let Some(lag) = row.as_deref().and_then(Lag::parse) {
                     let now = clock.now();
-                    let said = Some((lag.since_level(&mut level, now), now));
-                    *heard.lock().unwrap_or_else(PoisonError::into_inner) = said;
+                    let answer = Some((lag.since_level(&mut level, now), now));
+                    *said.lock().unwrap_or_else(PoisonError::into_inner) = answer;
                 }
+                thread::sleep(ASK);
             }
-        });
-        Ok(Self { psql, input, asked: Moment::default(), clock, said })
+        };
+        let spawned = thread::Builder::new().name("lag".into()).spawn(poll);
+        spawned.map_err(doing("starting the lag monitor"))?;
+        Ok(watch)
     }
 
-    /// Returns what the server said last, and how long ago, and asks it again now and then.
-    fn look(&mut self) -> (Lag, Duration) {
-        let now = self.clock.now();
-        if now.since(self.asked) >= ASK {
-            self.asked = now;
-            // A server that has ended is noticed elsewhere.
-            let _ = self.input.write_all(format!("{QUESTION};\n").as_bytes());
-        }
+    /// Returns the last answer and its age.
+    fn look(&self) -> (Lag, Duration) {
         let said = *self.said.lock().unwrap_or_else(PoisonError::into_inner);
-        said.map_or((Lag::default(), now.since(Moment::default())), |(lag, at)| {
-            (lag, now.since(at))
-        })
+        let (lag, at) = said.unwrap_or_default();
+        (lag, self.clock.now().since(at))
     }
 }
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        let _ = self.psql.kill();
-        let _ = self.psql.wait();
+        self.is_over.store(true, Ordering::Relaxed);
     }
 }
 

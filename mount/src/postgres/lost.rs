@@ -1,28 +1,82 @@
-//! The end of a server that has lost its files.
+//! Stops a server before it sees an I/O error.
 //!
-//! One that is told so passes it on: its clients hear that a file can't be read, and take a
-//! database that has gone to another writer, or back, for a damaged one. So whichever of its
-//! processes would hear of it is ended before, and the server with it. Its clients lose their
-//! connections, which is what has happened.
+//! PostgreSQL reports such an error to clients as a damaged database, and during recovery takes it
+//! for the end of the WAL. A process that is killed while its request is unanswered never sees the
+//! answer, and its client sees a lost connection.
 
 use std::fs;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+use std::thread;
 
+use quorate_node::clock::Clock;
 use rustix::process::{self, Pid, Signal};
+
+use super::{LOOK, orphans};
 
 /// What the kernel calls each process of a server.
 const NAME: &str = "postgres";
 
-/// Ends `process` and its server, if it belongs to one.
-pub(crate) fn end(process: u32) {
-    let Some(process) = server_process(process) else { return };
-    // The server first: it would take the end of a process for a crash, and begin again.
-    match parent(process).and_then(server_process) {
-        Some(server) => {
-            signal(server, Signal::QUIT);
+/// Stops the server that `thread` belongs to, if any. It may be a kernel thread of `io_uring`.
+///
+/// When `are_files_lost` a postmaster is not killed: its shutdown touches its pid file, and it has
+/// to release its shared memory afterwards. It has no clients, and can no longer change anything.
+pub(crate) fn end(thread: u32, are_files_lost: bool) {
+    let Some(process) = status(thread, "Tgid:").and_then(server_process) else { return };
+    match status(process, "PPid:").and_then(server_process) {
+        Some(postmaster) => {
+            // The postmaster first, so that it does not log a crash.
+            signal(postmaster, Signal::QUIT);
             signal(process, Signal::KILL);
         }
-        None => signal(process, Signal::QUIT),
+        None if are_files_lost && is_postmaster(process) => signal(process, Signal::QUIT),
+        None => signal(process, Signal::KILL),
     }
+}
+
+/// Returns whether a server process without a parent in the server is its postmaster, and neither
+/// an orphaned backend, which leads a session, nor a server in single-user mode.
+fn is_postmaster(process: u32) -> bool {
+    let is_single = command_line(process).split(|byte| *byte == 0).any(|it| it == b"--single");
+    !is_single && status(process, "NSsid:") != Some(process)
+}
+
+/// Stops the server whose sockets are in `sockets`, without waiting for it.
+pub(super) fn stop(sockets: &Path) {
+    if let Some(postmaster) = postmaster(sockets) {
+        signal(postmaster, Signal::QUIT);
+        // It signals its children only after writing to its pid file, which may block.
+        orphans::kill_children(postmaster);
+    }
+}
+
+/// Stops a server that an earlier process left in `sockets`, and waits for it.
+pub(super) fn end_earlier(sockets: &Path) {
+    let pid = postmaster(sockets).and_then(|it| Pid::from_raw(it.cast_signed()));
+    let Some(pid) = pid else { return };
+    let clock = Clock::start();
+    for signal in [Signal::QUIT, Signal::KILL] {
+        let until = clock.now().after(LOOK * 100);
+        while process::kill_process(pid, signal).is_ok() && clock.now() < until {
+            thread::sleep(LOOK);
+        }
+    }
+}
+
+/// Returns the live postmaster that has locked a socket in `sockets`.
+fn postmaster(sockets: &Path) -> Option<u32> {
+    let entries = fs::read_dir(sockets).ok()?.flatten();
+    let mut locks = entries.filter(|entry| entry.file_name().as_bytes().ends_with(b".lock"));
+    locks.find_map(|lock| {
+        let process = fs::read_to_string(lock.path()).ok()?.lines().next()?.trim().parse().ok()?;
+        let own = sockets.as_os_str().as_bytes();
+        let is_own = command_line(process).windows(own.len()).any(|part| part == own);
+        server_process(process).filter(|_| is_own)
+    })
+}
+
+fn command_line(process: u32) -> Vec<u8> {
+    fs::read(format!("/proc/{process}/cmdline")).unwrap_or_default()
 }
 
 fn signal(process: u32, signal: Signal) {
@@ -38,10 +92,16 @@ fn server_process(process: u32) -> Option<u32> {
     (name.trim_end() == NAME).then_some(process)
 }
 
-/// Returns the process that has started `process`.
-fn parent(process: u32) -> Option<u32> {
+/// Returns the first number in a field of the status of `process`.
+fn status(process: u32, field: &str) -> Option<u32> {
     let status = fs::read_to_string(format!("/proc/{process}/status")).ok()?;
-    status.lines().find_map(|line| line.strip_prefix("PPid:"))?.trim().parse().ok()
+    status
+        .lines()
+        .find_map(|line| line.strip_prefix(field))?
+        .split_whitespace()
+        .next()?
+        .parse()
+        .ok()
 }
 
 #[cfg(test)]
@@ -75,8 +135,8 @@ mod tests {
     #[test]
     fn only_servers_end_with_their_files() {
         let (mut other, mut server) = (start("other"), start(NAME));
-        end(other.id());
-        end(server.id());
+        end(other.id(), true);
+        end(server.id(), true);
         assert_eq!(server.wait().unwrap().signal(), Some(Signal::QUIT.as_raw()));
         assert!(other.try_wait().unwrap().is_none(), "a program that is no server was ended");
         other.kill().unwrap();

@@ -6,11 +6,15 @@
 
 use std::fs;
 use std::thread;
+use std::time::Duration;
 
 use quorate_node::clock::{Clock, Moment};
 use rustix::process::{self, Pid, Signal, WaitOptions};
 
-use super::{END_MAX, LOOK, PostgresError, doing};
+use super::{LOOK, PostgresError, doing};
+
+/// How long killed processes may take to exit.
+const END_MAX: Duration = Duration::from_secs(10);
 
 /// Sees to it that this process gets what a server leaves.
 pub(super) fn adopt() -> Result<(), PostgresError> {
@@ -47,20 +51,38 @@ fn left() -> Vec<Pid> {
     children(process::getpid().as_raw_pid())
 }
 
-/// Ends the process of `server` that gets the log of another one. It starts the next one itself.
-pub(super) fn end_receiver(server: u32) {
-    let own = i32::try_from(server).map_or_else(|_| Vec::new(), children);
-    let is_receiver = |process: &Pid| {
-        let title = fs::read(format!("/proc/{}/cmdline", process.as_raw_pid())).unwrap_or_default();
-        title.windows(RECEIVER.len()).any(|part| part == RECEIVER)
+/// Waits up to `most` for the orphans to exit on their own.
+pub(super) fn await_exit(most: Duration) {
+    let clock = Clock::start();
+    let is_running =
+        |it: &Pid| matches!(process::waitpid(Some(*it), WaitOptions::NOHANG), Ok(None));
+    while left().iter().any(is_running) && clock.now() < Moment::new(most) {
+        thread::sleep(LOOK / 2);
+    }
+}
+
+/// Kills the children of a postmaster.
+pub(super) fn kill_children(postmaster: u32) {
+    for child in children(postmaster.cast_signed()) {
+        let _ = process::kill_process(child, Signal::KILL);
+    }
+}
+
+/// Sends SIGTERM to the children of a postmaster whose process titles contain `title`. SQL cannot
+/// do this during a shutdown, and titles are not translated.
+pub(super) fn terminate(postmaster: u32, title: &[u8]) {
+    let matches = |process: &Pid| {
+        let own = fs::read(format!("/proc/{}/cmdline", process.as_raw_pid())).unwrap_or_default();
+        own.windows(title.len()).any(|part| part == title)
     };
-    for process in own.into_iter().filter(is_receiver) {
+    for process in children(postmaster.cast_signed()).into_iter().filter(matches) {
         let _ = process::kill_process(process, Signal::TERM);
     }
 }
 
-/// What the title says of a process that gets the log of another server.
-const RECEIVER: &[u8] = b": walreceiver";
+pub(super) const WAL_RECEIVER: &[u8] = b": walreceiver";
+
+pub(super) const WAL_SENDER: &[u8] = b": walsender ";
 
 /// Returns the children of `parent` that a server may have started. Each of a server's leads a
 /// session of its own, which nothing does that this process starts.

@@ -3,13 +3,14 @@
 use std::collections::HashSet;
 use std::ffi::OsString;
 use std::fs;
-use std::io::{BufRead, BufReader};
 use std::path::Path;
-use std::process::Stdio;
 use std::sync::{Mutex, PoisonError, Weak, mpsc};
 use std::thread;
 
-use super::{DATA, Programs};
+use super::DATA;
+use super::control::ControlFile;
+use super::storage::field;
+use super::wal::WalReader;
 use crate::files::Files;
 use crate::layout::BLOCK_BYTES;
 use crate::pages::Pages;
@@ -23,13 +24,10 @@ const BLOCKS_AT_ONCE: usize = 128;
 /// How many times that is under way at once.
 const FETCHERS: usize = 4;
 
-/// Fetches, beside everything else, what the log of the database in `data` names since its last
-/// checkpoint. That it can't is no reason not to start: then recovery takes longer.
-pub(super) fn start<P: Pages>(programs: &Programs, data: &Path, files: Weak<Files<P>>) {
-    let (programs, data) = (programs.clone(), data.to_path_buf());
-    let _ = thread::Builder::new().name("prefetch".into()).spawn(move || {
-        let _ = fetch(&programs, &data, &files);
-    });
+/// Fetches in the background the blocks that the WAL changes after the last checkpoint. `major` is
+/// PostgreSQL's version. A failure only makes recovery slower.
+pub(super) fn start<P: Pages>(major: u32, files: Weak<Files<P>>) {
+    let _ = thread::Builder::new().name("prefetch".into()).spawn(move || fetch(major, &files));
 }
 
 /// Fetches, beside everything else, as much of the database in `data` as three quarters of the
@@ -69,31 +67,22 @@ fn relations(data: &Path) -> Vec<(String, u64)> {
     found
 }
 
-fn fetch<P: Pages>(programs: &Programs, data: &Path, files: &Weak<Files<P>>) -> Option<()> {
-    let control = programs.client("pg_controldata").arg(data).output().ok()?;
-    let control = String::from_utf8(control.stdout).ok()?;
-    let of = |name| control.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
-    let log = programs
-        .client("pg_waldump")
-        .arg("--path")
-        .arg(data.join("pg_wal"))
-        .args(["--timeline", of("Latest checkpoint's TimeLineID:")?])
-        .args(["--start", of("Latest checkpoint's REDO location:")?])
-        // Without one it looks for the system's time zone anew at each commit.
-        .env("TZ", "UTC0")
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::null())
-        .spawn();
-    let mut log = log.ok()?;
-    let lines = BufReader::new(log.stdout.take()?).lines().map_while(Result::ok);
-    fetch_all(lines, files);
-    let _ = log.kill();
-    log.wait().ok().map(drop)
+fn fetch<P: Pages>(major: u32, files: &Weak<Files<P>>) -> Option<()> {
+    let storage = files.upgrade()?;
+    let mut position = ControlFile::read(&*storage).ok()?.redo;
+    // Under a write load the WAL has no end, and the reader must not keep the volume open.
+    let end = super::wal::files(&*storage).last()?.end();
+    let mut reader = WalReader::new(&*storage);
+    let records = std::iter::from_fn(|| {
+        let is_wanted = position.0 < end && storage.failed().is_none();
+        is_wanted.then(|| reader.next(&mut position).ok()?)?
+    });
+    fetch_all(records.flat_map(|it| blocks(it.body(), it.length(), major)), files);
+    Some(())
 }
 
-/// Fetches the blocks that the records in `lines` change, each once, in that order.
-fn fetch_all<P: Pages>(lines: impl Iterator<Item = String>, files: &Weak<Files<P>>) {
+/// Fetches `blocks`, each once, in their order.
+fn fetch_all<P: Pages>(blocks: impl Iterator<Item = (String, u64)>, files: &Weak<Files<P>>) {
     let (wanted, of_all) = mpsc::channel::<Vec<(String, u64)>>();
     let of_all = Mutex::new(of_all);
     let fetch = || {
@@ -110,11 +99,8 @@ fn fetch_all<P: Pages>(lines: impl Iterator<Item = String>, files: &Weak<Files<P
         }
         let mut known = HashSet::new();
         let mut next = Vec::new();
-        for line in lines {
-            if files.strong_count() == 0 {
-                break;
-            }
-            next.extend(blocks(&line).filter(|found| known.insert(found.clone())));
+        for block in blocks.filter(|found| known.insert(found.clone())) {
+            next.push(block);
             if next.len() >= BLOCKS_AT_ONCE {
                 let _ = wanted.send(std::mem::take(&mut next));
             }
@@ -124,50 +110,80 @@ fn fetch_all<P: Pages>(lines: impl Iterator<Item = String>, files: &Weak<Files<P
     });
 }
 
-/// Returns the blocks that a record changes: the path of a file in the volume, and which of its
-/// blocks. Those of other tablespaces than the standard ones are left out.
-fn blocks(line: &str) -> impl Iterator<Item = (String, u64)> {
-    line.split("blkref #").skip(1).filter_map(|reference| {
-        let (_, reference) = reference.split_once(" rel ")?;
-        let mut words = reference.split([' ', ',']);
-        let mut numbers = words.next()?.split('/');
-        let (space, database, relation) = (numbers.next()?, numbers.next()?, numbers.next()?);
-        let (fork, block) = match (words.next()?, words.next()?) {
-            ("fork", fork) if words.next()? == "blk" => (format!("_{fork}"), words.next()?),
-            ("blk", block) => (String::new(), block),
-            _ => return None,
-        };
-        let directory = match space {
-            "1663" => format!("{DATA}/base/{database}"),
-            "1664" => format!("{DATA}/global"),
-            _ => return None,
-        };
-        let block: u64 = block.parse().ok()?;
-        let file = match block / FILE_BLOCKS {
-            0 => String::new(),
-            file => format!(".{file}"),
-        };
-        Some((format!("{directory}/{relation}{fork}{file}"), block % FILE_BLOCKS))
-    })
+/// Returns the blocks that a record of `length` bytes changes, from the headers at the start of its
+/// `body` (`xlogrecord.h`): the path of a file in the volume, and a block number in that file. Only
+/// the standard tablespaces are included.
+fn blocks(body: &[u8], length: usize, major: u32) -> Vec<(String, u64)> {
+    const BLOCK_ID_MAX: u8 = 32;
+    const HAS_IMAGE: u8 = 0x10;
+    const SAME_RELATION: u8 = 0x80;
+    const IMAGE_HAS_HOLE: u8 = 0x01;
+    let is_compressed = if major >= 15 { 0x1c } else { 0x02 };
+    let short = |at| field(body, at).map(u16::from_ne_bytes).map(usize::from);
+    let long = |at| field(body, at).map(u32::from_ne_bytes);
+    // The record's header and the data of the blocks so far. What remains is more headers.
+    let (mut at, mut other_bytes, mut relation) = (0, 24, None);
+    let next = || {
+        let [id, flags] = field(body, at).filter(|_| at + other_bytes < length)?;
+        (id <= BLOCK_ID_MAX).then_some(())?;
+        other_bytes += short(at + 2)?;
+        at += 4;
+        if flags & HAS_IMAGE != 0 {
+            let [image] = field(body, at + 4)?;
+            other_bytes += short(at)?;
+            at += if image & IMAGE_HAS_HOLE != 0 && image & is_compressed != 0 { 7 } else { 5 };
+        }
+        if flags & SAME_RELATION == 0 {
+            relation = Some([long(at)?, long(at + 4)?, long(at + 8)?]);
+            at += 12;
+        }
+        at += 4;
+        Some(locate(relation?, flags & 0x0f, long(at - 4)?.into()))
+    };
+    std::iter::from_fn(next).flatten().collect()
+}
+
+fn locate([space, database, relation]: [u32; 3], fork: u8, block: u64) -> Option<(String, u64)> {
+    let directory = match space {
+        1663 => format!("{DATA}/base/{database}"),
+        1664 => format!("{DATA}/global"),
+        _ => return None,
+    };
+    let fork = ["", "_fsm", "_vm", "_init"].get(usize::from(fork))?;
+    let file = match block / FILE_BLOCKS {
+        0 => String::new(),
+        file => format!(".{file}"),
+    };
+    Some((format!("{directory}/{relation}{fork}{file}"), block % FILE_BLOCKS))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// What is fetched from a wrong place doesn't help, and nobody notices.
+    /// Prefetching the wrong blocks would go unnoticed, and make every recovery slow.
     #[test]
     fn the_blocks_of_a_record_are_found() {
-        let of = |line| blocks(line).collect::<Vec<_>>();
-        let line = "rmgr: Heap2 len (rec/tot): 59/59, desc: VISIBLE cutoff xid 1 flags 0x01, \
-                    blkref #0: rel 1663/5/16397 fork vm blk 0, blkref #1: rel 1663/5/16397 blk \
-                    131073, blkref #2: rel 1664/0/1262 blk 1 FPW";
+        let longs = |values: &[u32]| values.iter().flat_map(|it| it.to_ne_bytes()).collect();
+        let headers: [Vec<u8>; 7] = [
+            // The visibility map, with a compressed image of 0 bytes that has a hole.
+            vec![0, 0x12, 0, 0, 0, 0, 0, 0, 0x05, 0, 0],
+            longs(&[1663, 5, 16397, 0]),
+            // The main fork of the same relation.
+            vec![1, 0x80, 0, 0],
+            longs(&[131_073]),
+            vec![2, 0, 0, 0],
+            longs(&[1664, 0, 1262, 1]),
+            // Main data.
+            vec![255, 1, 7],
+        ];
+        let body = headers.concat();
         let expected = [
             ("data/base/5/16397_vm".to_string(), 0),
             ("data/base/5/16397.1".to_string(), 1),
             ("data/global/1262".to_string(), 1),
         ];
-        assert_eq!(of(line), expected);
-        assert_eq!(of("rmgr: Transaction desc: COMMIT 2026-12-18"), []);
+        assert_eq!(blocks(&body, 24 + body.len(), 15), expected);
+        assert_eq!(blocks(&[255, 1, 7], 27, 15), []);
     }
 }

@@ -1,12 +1,23 @@
 //! PostgreSQL's programs: where they are, of which version, and who runs them.
 
+use std::env;
+use std::ffi::OsString;
 use std::fs;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use super::{PostgresError, USER, doing};
+use super::{PostgresError, USER, doing, state};
 use crate::tree::Ownership;
+
+/// The environment variable that names the directory of the programs for a new database.
+const BIN: &str = "QUORATE_POSTGRES_BIN";
+
+/// The environment variable that lists others, separated by commas, to pass on to a server.
+const PASSED_ON: &str = "QUORATE_POSTGRES_ENV";
+
+/// Where system tools are looked for before the caller's `PATH`.
+const SYSTEM_PATH: &str = "/usr/bin:/bin";
 
 /// PostgreSQL's programs, and who runs them.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -23,8 +34,12 @@ pub struct Programs {
     setpriv: Option<PathBuf>,
 }
 
-/// Returns where PostgreSQL's programs may be: where Debian puts those of a version, the newest
-/// first, and on PATH.
+fn chosen_directory() -> Option<PathBuf> {
+    std::path::absolute(env::var_os(BIN)?).ok()
+}
+
+/// Returns where PostgreSQL's programs may be: the chosen directory, Debian's directories from the
+/// newest version down, and `PATH`.
 fn directories() -> impl Iterator<Item = PathBuf> {
     let mut installed: Vec<(u32, PathBuf)> = fs::read_dir("/usr/lib/postgresql")
         .into_iter()
@@ -36,9 +51,10 @@ fn directories() -> impl Iterator<Item = PathBuf> {
         })
         .collect();
     installed.sort();
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let on_path: Vec<PathBuf> = std::env::split_paths(&path).collect();
-    installed.into_iter().rev().map(|(_, directory)| directory).chain(on_path)
+    let path = env::var_os("PATH").unwrap_or_default();
+    let on_path: Vec<PathBuf> = env::split_paths(&path).collect();
+    let installed = installed.into_iter().rev().map(|(_, directory)| directory);
+    chosen_directory().into_iter().chain(installed).chain(on_path)
 }
 
 /// Returns the first of `directories` that has the programs of a server, of version `wanted` if
@@ -49,7 +65,8 @@ fn find_in(
 ) -> Option<(PathBuf, String)> {
     directories.find_map(|directory| {
         let words = ask(&directory.join("postgres"), &["--version"])?;
-        let version = words.split(' ').nth(2)?.split('.').next()?.to_string();
+        let version = words.split(' ').nth(2)?.split(|it: char| !it.is_ascii_digit()).next()?;
+        let version = version.to_string();
         let is_wanted = wanted.is_none_or(|wanted| wanted == version);
         (is_wanted && directory.join("initdb").exists()).then_some((directory, version))
     })
@@ -57,7 +74,7 @@ fn find_in(
 
 /// Returns what a program says.
 fn ask(program: &Path, arguments: &[&str]) -> Option<String> {
-    let output = Command::new(program).args(arguments).output().ok()?;
+    let output = plain(program).args(arguments).output().ok()?;
     let words = String::from_utf8(output.stdout).ok()?;
     output.status.success().then(|| words.trim().to_string())
 }
@@ -69,20 +86,36 @@ fn setpriv() -> Option<PathBuf> {
     ["/usr/bin/setpriv", "/bin/setpriv"].map(PathBuf::from).into_iter().find(is_known)
 }
 
+/// Returns a command with an explicit environment. The caller's could redirect it: libpq and the
+/// server read dozens of `PG*` variables.
 fn plain(program: &Path) -> Command {
+    let mut path = OsString::from(SYSTEM_PATH);
+    if let Some(own) = env::var_os("PATH") {
+        path.extend([":".into(), own]);
+    }
     let mut command = Command::new(program);
-    // A directory that its user can't enter would be one more thing to fail.
-    command.current_dir("/").env("LC_ALL", "C.UTF-8");
+    // The server's user may not be able to enter the current directory.
+    command.current_dir("/").env_clear().env("LC_ALL", "C.UTF-8").env("PATH", path);
+    pass_on(&mut command, ["LD_LIBRARY_PATH", "TZ"]);
     command
 }
 
+fn pass_on<'a>(command: &mut Command, names: impl IntoIterator<Item = &'a str>) {
+    command.envs(names.into_iter().filter_map(|name| Some((name, env::var_os(name)?))));
+}
+
 impl Programs {
-    /// Finds them: on PATH, or where Debian puts those of a version, the newest first.
+    /// Finds them: in `QUORATE_POSTGRES_BIN` if that is set, or else the newest that Debian's
+    /// packages have installed, or else those on `PATH`.
     ///
     /// # Errors
     /// [`PostgresError`] says what is missing.
     pub fn find() -> Result<Self, PostgresError> {
         let (directory, version) = find_in(directories(), None).ok_or(PostgresError::Missing)?;
+        if let Some(chosen) = chosen_directory().filter(|chosen| *chosen != directory) {
+            let cause = format!("{BIN}={} has no working postgres and initdb", chosen.display());
+            return Err(doing("finding PostgreSQL")(std::io::Error::other(cause)));
+        }
         let number = |flag| ask(Path::new("id"), &[flag, USER])?.parse().ok();
         let is_root = rustix::process::geteuid().is_root();
         let user = match (is_root, number("-u"), number("-g")) {
@@ -93,6 +126,18 @@ impl Programs {
         let own = ask(Path::new("id"), &["-un"]).into_iter();
         let names = own.chain(user.map(|_| USER.to_string())).collect();
         Ok(Self { directory, version, user, names, setpriv: setpriv() })
+    }
+
+    /// Finds those of the version of the server whose sockets are in `sockets`, if that is known.
+    ///
+    /// # Errors
+    /// [`PostgresError`] says what is missing.
+    pub fn of_server(sockets: &Path) -> Result<Self, PostgresError> {
+        let programs = Self::find()?;
+        match state::major_version(sockets) {
+            Some(major) => programs.of_version(&major.to_string()),
+            None => Ok(programs),
+        }
     }
 
     /// Returns those for a database of version `database`.
@@ -142,8 +187,17 @@ impl Programs {
 
     /// Returns a program, to be run as the server's user, that is told to end when the process ends
     /// that starts it, where the system can do that.
-    pub(super) fn leashed(&self, program: &str) -> Command {
+    fn leashed(&self, program: &str) -> Command {
         self.command_with(&self.directory.join(program), &["--pdeathsig", "QUIT"])
+    }
+
+    /// Returns `postgres`, with the environment that the user's commands and extensions need.
+    pub(super) fn server(&self) -> Command {
+        let mut command = self.leashed("postgres");
+        let listed = env::var(PASSED_ON).unwrap_or_default();
+        let listed = listed.split([',', ' ']).filter(|name| !name.is_empty());
+        pass_on(&mut command, listed.chain(["HOME", "PATH"]));
+        command
     }
 
     fn command_with(&self, program: &Path, options: &[&str]) -> Command {
@@ -166,25 +220,39 @@ impl Programs {
         command
     }
 
-    /// Returns whether they are of this version of PostgreSQL, or a later one.
-    pub(super) fn are_since(&self, version: u32) -> bool {
-        self.version.parse::<u32>().is_ok_and(|own| own >= version)
+    /// Returns their major version.
+    pub(super) fn major(&self) -> u32 {
+        self.version.parse().unwrap_or_default()
     }
 
-    /// Runs a program to its end.
+    /// Runs one of them to completion.
     pub(super) fn run(
         &self,
         program: &'static str,
         arguments: &[&Path],
     ) -> Result<(), PostgresError> {
-        let output = self.command(program).args(arguments).stdin(Stdio::null()).output();
-        let output = output.map_err(doing("starting one of PostgreSQL's programs"))?;
-        if output.status.success() {
-            return Ok(());
-        }
-        let words = String::from_utf8_lossy(&output.stderr).trim().to_string();
-        Err(PostgresError::Failed { program, status: output.status, words })
+        complete(program, self.command(program).args(arguments))
     }
+
+    /// Runs a system tool to completion, as the server's user.
+    pub(super) fn run_tool(
+        &self,
+        tool: &'static str,
+        arguments: &[&Path],
+    ) -> Result<(), PostgresError> {
+        complete(tool, self.command_at(Path::new(tool)).args(arguments))
+    }
+}
+
+fn complete(program: &'static str, command: &mut Command) -> Result<(), PostgresError> {
+    let output = command.stdin(Stdio::null()).output().map_err(|error| {
+        doing("starting a program")(std::io::Error::other(format!("{program}: {error}")))
+    })?;
+    if output.status.success() {
+        return Ok(());
+    }
+    let words = String::from_utf8_lossy(&output.stderr).trim().to_string();
+    Err(PostgresError::Failed { program, status: output.status, words })
 }
 
 #[cfg(test)]
@@ -219,7 +287,7 @@ mod tests {
     /// Who installs the next version beside the one that his database is of must not lose it.
     #[test]
     fn a_database_gets_programs_of_its_version() {
-        let home = std::env::temp_dir().join(format!("quorate-programs-{}", std::process::id()));
+        let home = env::temp_dir().join(format!("quorate-programs-{}", std::process::id()));
         let directories = ["17", "15", "14"].map(|version| {
             let directory = home.join(version);
             fs::create_dir_all(&directory).unwrap();

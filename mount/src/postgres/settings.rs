@@ -44,10 +44,17 @@ fn named(settings: &str, words: &str) -> (bool, Vec<(String, String)>) {
     let is_named = |(name, value): &&(String, String)| {
         // Of a list one item can be wrong.
         let mut items = value.split(',').map(|item| item.trim().trim_matches('"'));
-        words.contains(name) || items.any(|item| words.contains(&format!("\"{item}\"")))
+        words.contains(name) || items.any(|item| is_quoted(item, words))
     };
     let named: Vec<(String, String)> = all.iter().filter(is_named).cloned().collect();
     if named.is_empty() { (false, all) } else { (true, named) }
+}
+
+/// Returns whether `text` has `item` in the quotation marks of any of PostgreSQL's languages.
+fn is_quoted(item: &str, text: &str) -> bool {
+    let marks = [("\"", "\""), ("»", "«"), ("«", "»"), ("« ", " »"), ("„", "“"), ("“", "”")];
+    !item.is_empty()
+        && marks.iter().any(|(open, close)| text.contains(&[open, item, close].concat()))
 }
 
 /// Makes comments of the lines in which the database in `files` sets what is `unwanted`, and adds

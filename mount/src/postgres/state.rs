@@ -57,6 +57,19 @@ pub(super) fn kept_since(directory: &Path) -> u64 {
     words.parse().unwrap_or_default()
 }
 
+/// The file next to a server's sockets that holds its major version.
+pub(super) const VERSION: &str = "version";
+
+pub(super) fn save_major_version(directory: &Path, major: u32) {
+    // Without it, sessions use only the settings that all versions have.
+    let _ = fs::write(directory.with_file_name(VERSION), major.to_string());
+}
+
+/// Returns the major version of the server whose sockets are in `directory`.
+pub(super) fn major_version(directory: &Path) -> Option<u32> {
+    fs::read_to_string(directory.with_file_name(VERSION)).ok()?.parse().ok()
+}
+
 /// Says why the server whose sockets are in `directory` doesn't run, or that nothing is wrong with
 /// it, for whoever asks [`explanation`].
 pub fn explain(directory: &Path, problem: Option<&str>) {

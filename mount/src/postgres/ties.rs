@@ -1,52 +1,86 @@
-//! What ties a database to others outside, and is cut in a copy of it.
+//! Isolates a copy of a database from the systems that its original is connected to.
 
 use std::fs;
 use std::path::Path;
-use std::process::Stdio;
 
 use quorate_node::config::VolumeId;
 
-use super::{DATA, PostgresError, Programs, doing, put, settings};
+use super::{DATA, Places, PostgresError, Programs, doing, overrides, own, put, settings};
 
-/// What a clone is told. It would write into its original's archive, take the rows that are
-/// published for that, and wait for its standbys.
-const SETTINGS: &str = "
-archive_mode = 'off'
-max_logical_replication_workers = '0'
-synchronous_standby_names = ''
-";
+/// A file in the root of a clone whose subscriptions are not detached yet.
+const DETACH: &str = "detach-subscriptions";
 
-/// Cuts the ties of the database in `files`, which is a clone on `volume`, before its first server
-/// starts. Only once: its user may want some of its own.
+/// The contents of a clone's marker. Clones made by 0.1.0 have an empty one.
+const ISOLATED: &str = "isolated\n";
+
+/// Isolates the database in `files`, a clone on `volume`, before its first server starts. This
+/// happens once, so that the user can then configure archiving and replication for the clone.
 ///
 /// # Errors
-/// [`PostgresError`] when its files can't be written.
+/// [`PostgresError`] when its files cannot be written.
 pub fn cut(programs: &Programs, files: &Path, volume: VolumeId) -> Result<(), PostgresError> {
-    // By its volume's name, as a clone of a clone has that one's mark.
-    let (mark, data) = (files.join(format!("clone-{volume}")), files.join(DATA));
-    if mark.exists() || !data.exists() {
-        return Ok(());
+    let (marker, data) = (marker(files, volume), files.join(DATA));
+    let exists = |path: &Path| path.try_exists().map_err(doing("isolating a clone"));
+    if exists(&marker)? || !exists(&data)? {
+        return upgrade(programs, files, volume);
     }
+    let version = fs::read_to_string(data.join("PG_VERSION"));
+    let major = version.map_err(doing("isolating a clone"))?.trim().parse().unwrap_or(0);
+    let newer = if major >= 17 { overrides::CLONE_SINCE_17 } else { "" };
     remove_slots(programs, &data)?;
-    put(programs, &data.join(settings::OWN), SETTINGS)?;
-    fs::File::create_new(mark).map(drop).map_err(doing("marking a clone"))
+    let lines = [overrides::CLONE, newer, overrides::CLONE_CRON].concat();
+    put(programs, &data.join(settings::OWN), &lines)?;
+    put(programs, &files.join(DETACH), "")?;
+    put(programs, &marker, ISOLATED)
 }
 
-/// Removes the slots of the database in `data`: they are of those who read from its original, and
-/// would keep its log here for ever.
+/// Keeps the pg_cron jobs of a clone made by 0.1.0 away from its original. Does nothing to any
+/// other database.
+///
+/// # Errors
+/// [`PostgresError`] when its files cannot be written.
+pub fn upgrade(programs: &Programs, files: &Path, volume: VolumeId) -> Result<(), PostgresError> {
+    let marker = marker(files, volume);
+    if !fs::symlink_metadata(&marker).is_ok_and(|found| found.len() == 0) {
+        return Ok(());
+    }
+    let local_jobs = "\ncron.use_background_workers = 'on'\n";
+    put(programs, &files.join(DATA).join(settings::OWN), local_jobs)?;
+    // The old marker may belong to root.
+    let new = marker.with_extension("new");
+    put(programs, &new, ISOLATED)?;
+    fs::rename(new, marker).map_err(doing("isolating a clone"))
+}
+
+/// The marker is named after the volume, because a clone of a clone has its original's too.
+fn marker(files: &Path, volume: VolumeId) -> std::path::PathBuf {
+    files.join(format!("clone-{volume}"))
+}
+
+/// Detaches a new clone's subscriptions from their slots, which belong to the original. Otherwise
+/// `drop subscription` in the clone would drop the slot on the publisher.
+pub(super) fn detach_subscriptions(
+    places: &Places,
+    is_over: &dyn Fn() -> bool,
+) -> Result<(), PostgresError> {
+    let pending = places.files.join(DETACH);
+    if !pending.try_exists().map_err(doing("isolating a clone"))? {
+        return Ok(());
+    }
+    let detach = "update pg_subscription set subenabled = false, subslotname = null";
+    own::query_while(&places.sockets, detach, is_over)?;
+    fs::remove_file(pending).map_err(doing("isolating a clone"))
+}
+
+/// Removes the replication slots of the database in `data`.
 pub(super) fn remove_slots(programs: &Programs, data: &Path) -> Result<(), PostgresError> {
     let slots = fs::read_dir(data.join("pg_replslot")).into_iter().flatten().flatten();
     let slots: Vec<_> = slots.map(|slot| slot.path()).collect();
     if slots.is_empty() {
         return Ok(());
     }
-    // As the server's user, who could turn that directory to any other by a link.
-    let mut command = programs.command_at(Path::new("rm"));
-    let output = command.arg("-rf").args(slots).stdin(Stdio::null()).output();
-    let output = output.map_err(doing("starting rm, which removes slots"))?;
-    if output.status.success() {
-        return Ok(());
-    }
-    let words = String::from_utf8_lossy(&output.stderr).trim().to_string();
-    Err(PostgresError::Failed { program: "rm", status: output.status, words })
+    // As the server's user, who could redirect that directory with a link. A slot is removed in
+    // several steps, and the server refuses to start with a partial one, so callers repeat this.
+    let arguments = [Path::new("-rf")].into_iter().chain(slots.iter().map(AsRef::as_ref));
+    programs.run_tool("rm", &arguments.collect::<Vec<_>>())
 }

@@ -66,6 +66,25 @@ impl Tree {
         home.is_some_and(|inode| self.is_named(inode.home, name))
     }
 
+    /// Returns the inode at `path`, which starts at the root and has no leading slash.
+    pub(crate) fn resolve(&self, path: &str) -> Result<PageId, Errno> {
+        path.split('/').try_fold(ROOT, |id, name| self.find(id, name.as_bytes()))
+    }
+
+    /// Returns the path of an inode, as [`Self::resolve`] takes it. This scans each directory on
+    /// the way.
+    pub(crate) fn path(&self, mut id: PageId) -> Option<String> {
+        let mut names = Vec::new();
+        while id != ROOT {
+            let parent = self.parent(id).or_else(|_| self.get(id).map(|inode| inode.home)).ok()?;
+            let (_, name, _) = self.list(parent, 0).ok()?.find(|(.., inode)| *inode == id)?;
+            names.push(String::from_utf8_lossy(name));
+            id = parent;
+        }
+        names.reverse();
+        Some(names.join("/"))
+    }
+
     /// Returns whether a directory has this name.
     #[must_use]
     pub fn is_named(&self, id: PageId, name: &[u8]) -> bool {
