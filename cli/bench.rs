@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
+use quorate_checks::provenance::Stamped;
 use quorate_core::rules::Bug;
 use quorate_node::bench::repair::Foreground;
 use quorate_node::bench::{
@@ -451,7 +452,7 @@ impl Bench {
         }
         etcd::run(&self.options()?, program, |row| {
             if self.json {
-                writeln!(out, "{}", serde_json::to_string(row)?)
+                writeln!(out, "{}", serde_json::to_string(&Stamped::new(row))?)
             } else {
                 report::line(&mut out, row)
             }
@@ -478,7 +479,7 @@ impl Bench {
         }
         let tell = |row: &report::Row| {
             if self.json {
-                writeln!(out, "{}", serde_json::to_string(row)?)
+                writeln!(out, "{}", serde_json::to_string(&Stamped::new(row))?)
             } else {
                 report::line(&mut out, row)
             }

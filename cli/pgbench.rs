@@ -7,6 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use clap::Args;
+use quorate_checks::provenance::Stamped;
 use quorate_core::id::SEGMENTS_MAX;
 use quorate_mount::postgres::Programs;
 use quorate_mount::postgres::stock::Stock;
@@ -212,7 +213,7 @@ impl PgBench {
                     log_bytes,
                     stock_log_bytes,
                 };
-                print_json(&row)?;
+                print_json(&Stamped::new(&row))?;
             } else {
                 writeln!(
                     out,
@@ -258,7 +259,7 @@ impl PgBench {
 
     fn tell_lag(&self, row: &LagRow) -> Outcome {
         if self.json {
-            return print_json(row);
+            return print_json(&Stamped::new(row));
         }
         let LagRow { volume_rate, volume, standbys, .. } = row;
         let load = if volume_rate.is_some() { "half the load" } else { "all the load" };

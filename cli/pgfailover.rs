@@ -7,6 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use clap::Args;
+use quorate_checks::provenance::Stamped;
 use quorate_mount::postgres::Programs;
 use quorate_node::cluster::ClusterFile;
 use serde::Serialize;
@@ -129,7 +130,13 @@ impl Failover {
         let (p50, most) = (at(pauses.len() / 2), at(pauses.len().saturating_sub(1)));
         if self.json {
             let acknowledged = rows.count();
-            return print_json(&Row { system, trials: pauses.len(), p50, most, acknowledged });
+            return print_json(&Stamped::new(Row {
+                system,
+                trials: pauses.len(),
+                p50,
+                most,
+                acknowledged,
+            }));
         }
         Ok(writeln!(io::stdout(), "{system:<27} {p50:>5.2} {most:>6.2}")?)
     }

@@ -8,6 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use clap::Args;
+use quorate_checks::provenance::Stamped;
 use quorate_mount::postgres::Programs;
 use quorate_mount::postgres::stock::Stock;
 use quorate_node::clock::{Clock, Moment};
@@ -103,7 +104,7 @@ impl FirstQuery {
         for _ in 0..self.trials {
             let row = self.measure(&programs, &password, [&database, &alone], &mut stock)?;
             if self.json {
-                print_json(&row)?;
+                print_json(&Stamped::new(&row))?;
                 continue;
             }
             let Row { database_bytes, reader, clone, backtrack, crash } = row;

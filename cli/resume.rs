@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::path::PathBuf;
 
+use quorate_checks::provenance::{Provenance, Stamped};
 use quorate_checks::source::CORE;
 use quorate_node::ledger::{self, Row};
 use quorate_node::source::NODE;
@@ -11,7 +12,8 @@ use serde::de::DeserializeOwned;
 
 use crate::Outcome;
 
-/// What was found so far on these sources, and where to add to it.
+/// A ledger, and its results that a new run is summed with: those with this build's source hashes.
+/// Other rows stay in the file.
 pub(crate) struct Resumed<T> {
     path: Option<PathBuf>,
     found: Vec<T>,
@@ -22,6 +24,8 @@ impl<T: DeserializeOwned + Serialize> Resumed<T> {
     pub(crate) fn read(path: Option<PathBuf>) -> Result<Self, Box<dyn Error>> {
         let rows: Vec<Row<T>> = match &path {
             Some(path) => {
+                // Read the commit now: the first result may take an hour.
+                let _ = Provenance::current();
                 ledger::read(path).map_err(|error| format!("{}: {error}", path.display()))?
             }
             None => Vec::new(),
@@ -37,11 +41,11 @@ impl<T: DeserializeOwned + Serialize> Resumed<T> {
 
     /// Adds what was found now, durably if a ledger was named.
     pub(crate) fn add(&mut self, found: T) -> Outcome {
-        let row = Row { core: CORE.to_owned(), node: NODE.to_owned(), found };
         if let Some(path) = &self.path {
+            let row = Row { core: CORE.into(), node: NODE.into(), found: Stamped::new(&found) };
             ledger::append(path, &row).map_err(|error| format!("{}: {error}", path.display()))?;
         }
-        self.found.push(row.found);
+        self.found.push(found);
         Ok(())
     }
 }

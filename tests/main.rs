@@ -8,6 +8,7 @@ mod checkpoints;
 mod clones;
 mod cluster;
 mod commands;
+mod evidence;
 mod fuzz;
 mod growth;
 mod healing;

@@ -15,7 +15,8 @@ use serde::Serialize;
 use crate::fleet::{self, News};
 use crate::nearest::{parse_bug, parse_configuration, parse_jobs, parse_specification};
 use crate::page::{self, Colour};
-use crate::resumed::Resumed;
+use crate::provenance::{Provenance, Stamped};
+use crate::resumed::{Entry, Resumed};
 use crate::run::{Outcome, Search, Verdict, run};
 use crate::screen::Screen;
 use crate::trace::{Replay as Replayed, Trace, Under, replay};
@@ -37,8 +38,8 @@ enum Command {
     /// Say of every known way to get the protocol wrong what would notice. Exits with 1 if nothing
     /// would.
     Edges(EdgesArguments),
-    /// Write EVIDENCE.md from the ledgers in evidence/, in the folder at hand. Exits with 1 if any
-    /// was measured on other sources, or one that every change needs is missing.
+    /// Write EVIDENCE.md from the results in evidence/, in the current directory. Exits with 1 if a
+    /// results file of the quick tier is missing.
     Evidence,
     /// Walk through a configuration's states in a browser, on this machine only.
     Explore(Explore),
@@ -230,11 +231,10 @@ fn run_evidence() -> Result<bool, Failure> {
         return Err("there is no folder evidence here: run this in a clone".into());
     }
     std::fs::write("EVIDENCE.md", evidence::render(folder)?)?;
-    let complaints = evidence::complaints(folder, evidence::When::Release)?;
-    for complaint in &complaints {
-        tell(complaint);
+    for complaint in evidence::complaints(folder, evidence::When::Release)? {
+        tell(&complaint);
     }
-    Ok(complaints.is_empty())
+    Ok(evidence::has_required_ledgers(folder))
 }
 
 fn run_list(list: &List) -> Result<bool, Failure> {
@@ -283,17 +283,20 @@ fn run_sound(arguments: &Run) -> Result<bool, Failure> {
     } else {
         without_repeats(&arguments.names, |c| c.name)
     };
+    // Read the commit now: the first result may take an hour.
+    let _ = Provenance::current();
     let screen = Screen::new(arguments.json);
     screen.head()?;
     let (mut is_good, mut seen) = (true, Vec::<String>::new());
     let resumed = Resumed::read(arguments.resume.as_deref(), arguments.seed)?;
-    for row in resumed.found() {
+    for entry in resumed.found() {
+        let row = &entry.row;
         let before = configurations.len();
         configurations.retain(|c| c.name != row.name);
         if configurations.len() < before {
             is_good &= row.is_good();
             seen.extend(row.witnesses.iter().cloned());
-            screen.row(row)?;
+            screen.row(entry)?;
         }
     }
     expected::sort(&mut configurations);
@@ -301,8 +304,9 @@ fn run_sound(arguments: &Run) -> Result<bool, Failure> {
         News::Done(row) => {
             is_good &= row.is_good();
             seen.extend(row.witnesses.iter().cloned());
-            resumed.add(&row)?;
-            screen.row(&row)
+            let entry = Entry::new(*row)?;
+            resumed.add(&entry)?;
+            screen.row(&entry)
         }
         News::Failed { name, reason } => {
             is_good = false;
@@ -451,15 +455,20 @@ fn run_kill(arguments: &Kill) -> Result<bool, Failure> {
     }
     kill::matrix(bugs, arguments.all, jobs(arguments.jobs), |row| {
         is_good &= row.is_good();
+        rows.push(row.clone());
         let mut out = io::stdout().lock();
         if arguments.json {
-            return writeln!(out, "{}", serde_json::to_string(&row)?);
+            return writeln!(out, "{}", serde_json::to_string(&Stamped::new(&row))?);
         }
         let depth = row.depth.map_or_else(|| "-".to_owned(), |depth| depth.to_string());
-        writeln!(out, "{:<22} {depth:>5} {:>8.1}  {}", row.bug, row.seconds, row.by())?;
-        rows.push(row);
-        Ok(())
+        writeln!(out, "{:<22} {depth:>5} {:>8.1}  {}", row.bug, row.seconds, row.by())
     })?;
+    if arguments.bugs.is_empty() {
+        for problem in kill::property_problems(&rows) {
+            tell(&problem);
+            is_good = false;
+        }
+    }
     // Who is the only one shows only where every configuration has looked for every bug.
     let killed = rows.iter().filter(|row| !row.killed_by.is_empty()).count();
     if !arguments.json {
@@ -517,7 +526,7 @@ fn run_tla(arguments: &Tla) -> Result<bool, Failure> {
         is_good &= row.is_good;
         let mut out = io::stdout().lock();
         if arguments.json {
-            return writeln!(out, "{}", serde_json::to_string(&row)?);
+            return writeln!(out, "{}", serde_json::to_string(&Stamped::new(&row))?);
         }
         writeln!(
             out,

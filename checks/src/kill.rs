@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use quorate_core::rules::{Bug, Seeded};
 use quorate_models::configuration::{self, Configuration, Tier};
+use quorate_models::invariant::Property;
 use serde::{Deserialize, Serialize};
 
 use crate::run::{Outcome, Search, Verdict, run};
@@ -106,6 +107,22 @@ pub fn matrix(
     }
     drop(to);
     rows.iter().try_for_each(tell)
+}
+
+/// Checks, given the `rows` of all bugs, that each property is either broken by a bug or listed in
+/// [`expected::UNBROKEN`]. A property that nothing breaks may be unable to fail.
+pub(crate) fn property_problems(rows: &[Row]) -> Vec<String> {
+    let problem = |property: Property| {
+        let name = property.name();
+        let is_broken = rows.iter().flat_map(|row| &row.kills).any(|kill| kill.property == name);
+        let is_listed = expected::UNBROKEN.iter().any(|listed| listed.property == property);
+        match (is_broken, is_listed) {
+            (false, false) => Some(format!("no seeded bug breaks {name}")),
+            (true, true) => Some(format!("a seeded bug breaks {name}: remove it from UNBROKEN")),
+            (true, false) | (false, true) => None,
+        }
+    };
+    Property::ALL.into_iter().filter_map(problem).collect()
 }
 
 /// What a quick configuration is worth: the bugs that no other quick configuration kills.
@@ -232,7 +249,6 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::evidence;
 
     /// A bug that two configurations kill makes neither of them necessary; counted for both, every
     /// configuration would look indispensable.
@@ -262,18 +278,34 @@ mod tests {
         Ok(())
     }
 
-    /// A configuration that finds nothing by itself costs seconds on every change, for nothing or
-    /// for a reason that should be written down.
     #[test]
-    fn every_quick_configuration_is_worth_its_seconds() -> Result<(), String> {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../evidence");
-        let rows = evidence::ledger::<Row>(&folder.join("kill-all.jsonl"))?;
-        // Measured before a release; until then there is nothing to judge.
-        let Some(rows) = rows else { return Ok(()) };
-        assert!(Bug::ALL.iter().all(|bug| rows.iter().any(|row| row.bug == bug.name())));
-        let wrong: Vec<Unique> = unique(&rows)?.into_iter().filter(|row| !row.is_good()).collect();
-        assert!(wrong.is_empty(), "REDUNDANT in checks/src/expected.rs doesn't fit: {wrong:?}");
-        Ok(())
+    fn each_property_is_either_broken_by_a_bug_or_listed() {
+        let breaking = |property: Property| {
+            let property = property.name().to_owned();
+            let kill = Kill { configuration: String::new(), property, steps: 1 };
+            Row { kills: vec![kill], ..row(Bug::NoFence, &[]) }
+        };
+        let is_listed =
+            |property: &Property| expected::UNBROKEN.iter().any(|it| it.property == *property);
+        let unlisted = Property::ALL.into_iter().filter(|property| !is_listed(property));
+        let mut rows: Vec<Row> = unlisted.map(breaking).collect();
+        assert_eq!(property_problems(&rows), [""; 0]);
+        rows.pop();
+        assert_eq!(property_problems(&rows).len(), 1);
+        assert_eq!(property_problems(&Property::ALL.map(breaking)).len(), expected::UNBROKEN.len());
+    }
+
+    /// A property that no seeded bug breaks relies on the test that its entry names.
+    #[test]
+    fn unbroken_properties_name_an_existing_test() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+        for listed in expected::UNBROKEN {
+            assert!(!listed.reason.is_empty(), "{}", listed.property.name());
+            let (file, test) = listed.test.split_once(": ").unwrap_or_default();
+            let code = std::fs::read_to_string(root.join(file)).unwrap_or_default();
+            let exists = code.contains(&format!("    #[test]\n    fn {test}("));
+            assert!(exists, "there is no test {}", listed.test);
+        }
     }
 
     /// A bug that one configuration alone finds is found by none after a change of that one.

@@ -14,6 +14,7 @@ pub mod label;
 pub mod live;
 mod nearest;
 pub mod page;
+pub mod provenance;
 mod resumed;
 pub mod run;
 mod screen;

@@ -5,16 +5,55 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use quorate_models::configuration;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
 use crate::command::Failure;
 use crate::evidence;
 use crate::fleet::Row;
+use crate::provenance::Stamped;
 use crate::source::{CORE, MODELS};
+
+/// The bounds of a configuration that [`Row`] lacks. They are stored with each result, because the
+/// configuration may change later.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct Budgets {
+    pub(crate) write_quorum: usize,
+    pub(crate) read_quorum: usize,
+    pub(crate) writes: u8,
+    pub(crate) crashes: u8,
+}
+
+/// The result of an exploration as it is stored, and printed as JSON.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct Entry {
+    #[serde(flatten)]
+    pub(crate) row: Row,
+    /// Budgets and provenance. A resumed run leaves them as they are.
+    #[serde(flatten)]
+    context: Map<String, Value>,
+}
+
+impl Entry {
+    /// Returns the entry for a result that this process measured.
+    pub(crate) fn new(row: Row) -> io::Result<Self> {
+        let budgets = configuration::named(&row.name).map(|known| Budgets {
+            write_quorum: known.quorums.write(),
+            read_quorum: known.quorums.read(),
+            writes: known.writes,
+            crashes: known.crashes,
+        });
+        let context = serde_json::from_value(serde_json::to_value(Stamped::new(budgets))?)?;
+        Ok(Self { row, context })
+    }
+}
 
 /// What was found before, and where to add to it.
 #[derive(Debug, Default)]
 pub(crate) struct Resumed {
     path: Option<PathBuf>,
-    found: Vec<Row>,
+    found: Vec<Entry>,
 }
 
 impl Resumed {
@@ -23,18 +62,20 @@ impl Resumed {
     /// size than was pinned stay, and are compared with what is pinned now: some took an hour.
     pub(crate) fn read(path: Option<&Path>, seed: u64) -> Result<Self, Failure> {
         let Some(path) = path else { return Ok(Self::default()) };
-        let rows: Vec<Row> = evidence::ledger(path)?.unwrap_or_default();
-        let count = rows.len();
+        let entries: Vec<Entry> = evidence::ledger(path)?.unwrap_or_default();
+        let count = entries.len();
         let is_of_today = |row: &Row| (row.core.as_str(), row.models.as_str()) == (CORE, MODELS);
-        let keep = |row: &Row| is_of_today(row) && row.seed == seed && row.is_sound();
-        let verdicts: Vec<String> = rows.iter().map(|row| row.verdict.clone()).collect();
-        let found: Vec<Row> = rows.into_iter().filter(keep).map(Row::compared).collect();
-        let is_same = found.iter().map(|row| &row.verdict).eq(&verdicts);
+        let keep =
+            |Entry { row, .. }: &Entry| is_of_today(row) && row.seed == seed && row.is_sound();
+        let compare = |Entry { row, context }| Entry { row: row.compared(), context };
+        let verdicts: Vec<String> = entries.iter().map(|entry| entry.row.verdict.clone()).collect();
+        let found: Vec<Entry> = entries.into_iter().filter(keep).map(compare).collect();
+        let is_same = found.iter().map(|entry| &entry.row.verdict).eq(&verdicts);
         let resumed = Self { path: Some(path.to_path_buf()), found };
         if resumed.found.len() < count || !is_same {
             let draft = path.with_extension("new");
             let mut file = File::create(&draft)?;
-            resumed.found.iter().try_for_each(|row| write(&mut file, row))?;
+            resumed.found.iter().try_for_each(|entry| write(&mut file, entry))?;
             file.sync_all()?;
             fs::rename(&draft, path)?;
         }
@@ -42,21 +83,21 @@ impl Resumed {
     }
 
     /// Returns what was found before.
-    pub(crate) fn found(&self) -> &[Row] {
+    pub(crate) fn found(&self) -> &[Entry] {
         &self.found
     }
 
     /// Keeps what was found now, durably, if there is a ledger and nothing was broken.
-    pub(crate) fn add(&self, row: &Row) -> io::Result<()> {
-        let Some(path) = self.path.as_ref().filter(|_| row.is_sound()) else { return Ok(()) };
+    pub(crate) fn add(&self, entry: &Entry) -> io::Result<()> {
+        let Some(path) = self.path.as_ref().filter(|_| entry.row.is_sound()) else { return Ok(()) };
         let mut file = OpenOptions::new().create(true).append(true).open(path)?;
-        write(&mut file, row)?;
+        write(&mut file, entry)?;
         file.sync_all()
     }
 }
 
-fn write(file: &mut File, row: &Row) -> io::Result<()> {
-    writeln!(file, "{}", serde_json::to_string(row)?)
+fn write(file: &mut File, entry: &Entry) -> io::Result<()> {
+    writeln!(file, "{}", serde_json::to_string(entry)?)
 }
 
 #[cfg(test)]
@@ -94,16 +135,17 @@ mod tests {
         let _ = fs::remove_file(&path);
         let empty = Resumed::read(Some(&path), 0).unwrap();
         assert!(empty.found().is_empty());
-        empty.add(&row("one", CORE, "holds")).unwrap();
-        empty.add(&row("two", "another", "holds")).unwrap();
-        empty.add(&row("three", CORE, "broken: P1 durability")).unwrap();
+        let add = |row| empty.add(&Entry::new(row).unwrap()).unwrap();
+        add(row("one", CORE, "holds"));
+        add(row("two", "another", "holds"));
+        add(row("three", CORE, "broken: P1 durability"));
         let pin = expected::of("clone-mtr").unwrap();
         let (unique_states, transitions, depth) = (pin.unique_states, pin.transitions, pin.depth);
         let other = row("clone-mtr", CORE, "differs: no size is pinned");
-        empty.add(&Row { unique_states, transitions, depth, ..other }).unwrap();
+        add(Row { unique_states, transitions, depth, ..other });
         for _ in 0..2 {
             let resumed = Resumed::read(Some(&path), 0).unwrap();
-            let found = resumed.found().iter();
+            let found = resumed.found().iter().map(|entry| &entry.row);
             let found: Vec<_> = found.map(|row| (row.name.as_str(), row.is_good())).collect();
             assert_eq!(found, [("one", false), ("clone-mtr", true)], "as is pinned now");
         }

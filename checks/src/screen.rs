@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal, Write};
 
 use quorate_models::configuration;
 
-use crate::fleet::Row;
+use crate::resumed::Entry;
 use crate::run::Progress;
 
 pub(crate) struct Screen {
@@ -39,13 +39,13 @@ impl Screen {
         )
     }
 
-    pub(crate) fn row(&self, row: &Row) -> io::Result<()> {
+    pub(crate) fn row(&self, entry: &Entry) -> io::Result<()> {
         self.clear();
         let mut out = io::stdout().lock();
         if self.json {
-            return writeln!(out, "{}", serde_json::to_string(row)?);
+            return writeln!(out, "{}", serde_json::to_string(entry)?);
         }
-        let width = self.width;
+        let (row, width) = (&entry.row, self.width);
         writeln!(
             out,
             "{:<width$} {:<6} {:>12} {:>13} {:>5} {:>8.1} {:>9.1} {:>8.0e}  {}",

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use quorate_checks::provenance::Stamped;
 use quorate_checks::source::CORE;
 use quorate_node::bench::{
     Options, backtrack, full, groups, memory, reader, repair, slow, start, takeover,
@@ -45,7 +46,7 @@ pub(super) fn go_back(options: &backtrack::Options, is_json: bool) -> Result<(),
     let report = backtrack::run(options)?;
     let mut out = io::stdout().lock();
     if is_json {
-        return Ok(writeln!(out, "{}", serde_json::to_string(&report)?)?);
+        return Ok(writeln!(out, "{}", serde_json::to_string(&Stamped::new(&report))?)?);
     }
     let backtrack::Report { pages, by_pages, trials, verified, .. } = report;
     let backtrack::Report { back_p50_ms, back_max_ms, forward_p50_ms, forward_max_ms, .. } = report;
@@ -67,7 +68,7 @@ pub(super) fn blip(options: &blips::Options, is_json: bool) -> Result<(), Box<dy
     let report = outcome?;
     let mut out = io::stdout().lock();
     if is_json {
-        return Ok(writeln!(out, "{}", serde_json::to_string(&report)?)?);
+        return Ok(writeln!(out, "{}", serde_json::to_string(&Stamped::new(&report))?)?);
     }
     let blips::Report { seconds, cuts, freezes, verified, last_takeover_ms } = report;
     writeln!(
@@ -97,9 +98,9 @@ pub(super) fn fill(options: &full::Options, is_json: bool) -> Result<(), Box<dyn
     let rows = full::run(options)?;
     let mut out = io::stdout().lock();
     if is_json {
-        return rows
-            .iter()
-            .try_for_each(|row| Ok(writeln!(out, "{}", serde_json::to_string(row)?)?));
+        return rows.iter().try_for_each(|row| {
+            Ok(writeln!(out, "{}", serde_json::to_string(&Stamped::new(row))?)?)
+        });
     }
     writeln!(out, "ms from the first write without space until nodes have said so, and a read is")?;
     writeln!(
@@ -124,7 +125,7 @@ pub(super) fn enlarge(all: &[u32], seed: u64, is_json: bool) -> Result<(), Box<d
     for groups in all {
         let row = groups::run(*groups, seed)?;
         if is_json {
-            writeln!(out, "{}", serde_json::to_string(&row)?)?;
+            writeln!(out, "{}", serde_json::to_string(&Stamped::new(&row))?)?;
             continue;
         }
         let groups::Row { groups, messages, writer_ms, all_ms } = row;
@@ -138,7 +139,7 @@ pub(super) fn flood(options: &memory::Options, is_json: bool) -> Result<(), Box<
     let memory::Report { memory_mib, writes, flood_peak_mib, records, full_peak_mib } = report;
     let mut out = io::stdout().lock();
     if is_json {
-        writeln!(out, "{}", serde_json::to_string(&report)?)?;
+        writeln!(out, "{}", serde_json::to_string(&Stamped::new(&report))?)?;
     } else {
         writeln!(out, "the most that a node had resident, of {memory_mib} MiB that it was given")?;
         writeln!(out, "{flood_peak_mib:>6} MiB after {writes} writes with a dead peer")?;
@@ -162,7 +163,7 @@ pub(super) fn slow_down(options: &Options, is_json: bool) -> Result<(), Box<dyn 
     }
     let zones = slow::run(options, |row| {
         if is_json {
-            return writeln!(out, "{}", serde_json::to_string(row)?);
+            return writeln!(out, "{}", serde_json::to_string(&Stamped::new(row))?);
         }
         let slow::Row { slow, delay_ms, in_flight, quorate, fourth, p99_ratio, .. } = row;
         writeln!(
@@ -173,7 +174,7 @@ pub(super) fn slow_down(options: &Options, is_json: bool) -> Result<(), Box<dyn 
         )
     })?;
     if is_json {
-        return Ok(writeln!(out, "{}", serde_json::to_string(&zones)?)?);
+        return Ok(writeln!(out, "{}", serde_json::to_string(&Stamped::new(&zones))?)?);
     }
     let slow::ZoneKilled { zones_killed, pause_p50_ms, pause_max_ms, calm_p50_ms, calm_max_ms } =
         zones;
@@ -201,7 +202,7 @@ pub(super) fn start(
     let report = outcome?;
     let mut out = io::stdout().lock();
     if is_json {
-        return Ok(writeln!(out, "{}", serde_json::to_string(&report)?)?);
+        return Ok(writeln!(out, "{}", serde_json::to_string(&Stamped::new(&report))?)?);
     }
     writeln!(out, "seconds until `quorate up` is ready")?;
     writeln!(out, "{:<18} {:>7} {:>9} {:>9}", "", "starts", "p50", "max")?;
@@ -242,7 +243,7 @@ pub(super) fn follow(
             all: reader::Report,
         }
         let row = Runs { core: CORE, node: NODE, runs: runs.found().len(), all };
-        return Ok(writeln!(out, "{}", serde_json::to_string(&row)?)?);
+        return Ok(writeln!(out, "{}", serde_json::to_string(&Stamped::new(&row))?)?);
     }
     if runs.found().len() > 1 {
         writeln!(out, "the sum of {} runs, and the worst of them:", runs.found().len())?;
@@ -278,7 +279,7 @@ pub(super) fn repair(options: &repair::Options, is_json: bool) -> Result<(), Box
     }
     repair::run(options, |row| {
         if is_json {
-            return writeln!(out, "{}", serde_json::to_string(row)?);
+            return writeln!(out, "{}", serde_json::to_string(&Stamped::new(row))?);
         }
         let fault = format!("{:?}", row.fault).to_lowercase();
         let copy = row.copy_seconds.map_or("-".into(), |seconds| format!("{seconds:.2}"));
@@ -323,13 +324,13 @@ pub(super) fn take_over(
     let mut out = io::stdout().lock();
     if is_json {
         for row in &rows {
-            writeln!(out, "{}", serde_json::to_string(row)?)?;
+            writeln!(out, "{}", serde_json::to_string(&Stamped::new(row))?)?;
         }
         let sum = serde_json::json!({
             "acknowledged": findings.acknowledged, "verified": findings.verified,
             "refused_to_overtaken": findings.refused,
         });
-        return Ok(writeln!(out, "{sum}")?);
+        return Ok(writeln!(out, "{}", serde_json::to_string(&Stamped::new(sum))?)?);
     }
     writeln!(out, "first durable write of the next writer, ms after the signal")?;
     writeln!(out, "{:<18} {:>7} {:>9} {:>9} {:>9}", "", "trials", "p50", "p99", "max")?;

@@ -28,6 +28,9 @@ use quorate_core::segment::Segment;
 use quorate_core::writer::Writer;
 use serde_json::{Value, json};
 
+#[allow(unreachable_pub, reason = "public in quorate-checks")]
+#[path = "../../checks/src/provenance.rs"]
+mod provenance;
 #[path = "../../checks/sources.rs"]
 mod sources;
 
@@ -56,7 +59,7 @@ fn main() -> ExitCode {
     let core = sources::hash(Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/src")), &[]);
     for run in &runs {
         if has("--json") {
-            println!("{}", run.to_json(&core));
+            println!("{}", json!(provenance::Stamped::new(run.to_json(&core))));
         } else {
             println!("{run}");
         }

@@ -3,7 +3,7 @@
 use std::fmt::Write;
 use std::path::Path;
 
-use super::ACKS;
+use super::{ACKS, origin};
 
 /// A row of `evidence/acks.jsonl`, as the benchmark prints it.
 #[derive(Debug, serde::Deserialize)]
@@ -11,8 +11,6 @@ struct Acks {
     groups: u32,
     acks_per_second: f64,
     allocations: u64,
-    #[serde(default)]
-    core: String,
 }
 
 pub(super) fn render(text: &mut String, folder: &Path) -> Result<(), String> {
@@ -24,9 +22,7 @@ pub(super) fn render(text: &mut String, folder: &Path) -> Result<(), String> {
          on that path.\n",
         ACKS.remedy()
     );
-    let mut cores: Vec<&str> = acks.iter().map(|row| row.core.as_str()).collect();
-    cores.dedup();
-    let _ = writeln!(text, "Sources: core `{}`.\n", cores.join("`, `"));
+    origin::render(text, &ACKS, folder)?;
     let _ = writeln!(text, "| groups | acknowledgements/s | allocations |\n|---|---|---|");
     for row in acks {
         let rate = row.acks_per_second / 1e6;

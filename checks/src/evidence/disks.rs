@@ -7,13 +7,15 @@ use std::path::Path;
 
 use serde::Deserialize;
 
+use super::origin::{self, Origin};
 use super::processes::by_sources;
 use super::{FAULTS, FUZZ, SIMULATION};
-use crate::source::{CORE, Tree};
 
 /// A row of `evidence/simulation.jsonl`, as far as it is shown.
 #[derive(Deserialize)]
 struct Simulation {
+    #[serde(flatten)]
+    origin: Origin,
     core: String,
     node: String,
     runs: u64,
@@ -29,6 +31,8 @@ struct Simulation {
 /// A row of `evidence/faults.jsonl`, as far as it is shown.
 #[derive(Deserialize)]
 struct Faults {
+    #[serde(flatten)]
+    origin: Origin,
     core: String,
     node: String,
     stories: u64,
@@ -42,8 +46,9 @@ struct Faults {
 /// A row of `evidence/fuzz.jsonl`.
 #[derive(Deserialize)]
 struct Fuzz {
+    #[serde(flatten)]
+    origin: Origin,
     core: String,
-    files: Vec<String>,
     sources: String,
     decoder: String,
     executions: u64,
@@ -65,18 +70,20 @@ pub(super) fn render_simulation(text: &mut String, folder: &Path) -> Result<(), 
          isn't added, so this table shows no failure: seeds that still fail are among the known \
          limits in ARCHITECTURE.md. In calm hours, of `--calm`, faults last for seconds and \
          minutes, and users write as seldom.\n\n\
-         | core | node | runs | hours simulated | calm ones | commits | reads \
+         | commit | date | machine | core and node hashes \
+         | runs | hours simulated | calm ones | commits | reads \
          | writers that opened | faults |\n\
-         |---|---|---|---|---|---|---|---|---|",
+         |---|---|---|---|---|---|---|---|---|---|---|",
         SIMULATION.remedy()
     );
     for ((core, node), rows) in by_sources(&rows, |row| (&row.core, &row.node)) {
+        let origin = origin::cells(rows.iter().map(|row| &row.origin));
         let sum = |of: fn(&Simulation) -> u64| rows.iter().map(|row| of(row)).sum::<u64>();
         let seconds: f64 = rows.iter().map(|row| row.seconds).sum();
         let calm: f64 = rows.iter().map(|row| row.calm_seconds).sum();
         let _ = writeln!(
             text,
-            "| `{core}` | `{node}` | {} | {:.1} | {:.1} | {} | {} | {} | {} |",
+            "| {origin} | `{core}` `{node}` | {} | {:.1} | {:.1} | {} | {} | {} | {} |",
             sum(|row| row.runs),
             seconds / 3600.0,
             calm / 3600.0,
@@ -99,18 +106,20 @@ pub(super) fn render_faults(text: &mut String, folder: &Path) -> Result<(), Stri
          log makes to its disk, bits are flipped, and every kind of fault happens at every place \
          in the sources that asks something of the disk. Each state left is started. A run that \
          finds something acknowledged lost, or a wrong byte served, fails and adds no row.\n\n\
-         | core | node | stories | changes | states left by a loss of power | flipped bits \
+         | commit | date | machine | core and node hashes \
+         | stories | changes | states left by a loss of power | flipped bits \
          | faults | kinds | places |\n\
-         |---|---|---|---|---|---|---|---|---|",
+         |---|---|---|---|---|---|---|---|---|---|---|",
         FAULTS.remedy()
     );
     for ((core, node), rows) in by_sources(&rows, |row| (&row.core, &row.node)) {
+        let origin = origin::cells(rows.iter().map(|row| &row.origin));
         let sum = |of: fn(&Faults) -> u64| rows.iter().map(|row| of(row)).sum::<u64>();
         let kinds: BTreeSet<&String> = rows.iter().flat_map(|row| row.faults.keys()).collect();
         let places: BTreeSet<&String> = rows.iter().flat_map(|row| &row.sites).collect();
         let _ = writeln!(
             text,
-            "| `{core}` | `{node}` | {} | {} | {} | {} | {} | {} | {} |",
+            "| {origin} | `{core}` `{node}` | {} | {} | {} | {} | {} | {} | {} |",
             sum(|row| row.stories),
             sum(|row| row.changes),
             sum(|row| row.crashes),
@@ -131,25 +140,26 @@ pub(super) fn render_fuzz(text: &mut String, folder: &Path) -> Result<(), String
         text,
         "Made by {}: each decoder is given what libFuzzer thinks of, guided by coverage. One that \
          panics, or says something else when it is encoded again, ends the run, which adds no \
-         row. Only rows count that are of core `{CORE}`, and of the other files that \
-         the decoder is compiled from as they are now. Edges are those between basic blocks that \
-         were taken; the rate is of one core.\n\n\
-         | decoder | files | executions | a second | edges |\n|---|---|---|---|---|",
+         row. Each decoder is shown with the runs on its most recently fuzzed sources. Edges are \
+         those between basic blocks that were taken; the rate is of one core.\n\n\
+         | decoder | commit | date | machine | source hash | executions | a second | edges |\n\
+         |---|---|---|---|---|---|---|---|",
         FUZZ.remedy()
     );
-    let tree = Tree::around(folder);
-    let is_current = |row: &&Fuzz| row.core == CORE && row.sources == tree.hash(&row.files);
-    for decoder in rows.iter().map(|row| &row.decoder).collect::<BTreeSet<_>>() {
-        let own: Vec<&Fuzz> =
-            rows.iter().filter(|row| row.decoder == *decoder).filter(is_current).collect();
-        let Some(last) = own.last() else {
-            let _ = writeln!(text, "| {decoder} | STALE | 0 | - | - |");
-            continue;
+    let newest: BTreeMap<&String, &Fuzz> = rows.iter().map(|row| (&row.decoder, row)).collect();
+    for (decoder, last) in newest {
+        let is_same = |row: &&Fuzz| {
+            (&row.decoder, &row.core, &row.sources) == (decoder, &last.core, &last.sources)
         };
+        let own: Vec<&Fuzz> = rows.iter().filter(is_same).collect();
+        let origin = origin::cells(own.iter().map(|row| &row.origin));
         let executions: u64 = own.iter().map(|row| row.executions).sum();
         let rate = executions as f64 / own.iter().map(|row| row.seconds).sum::<f64>();
         let (sources, edges) = (&last.sources, own.iter().fold(0, |most, row| row.edges.max(most)));
-        let _ = writeln!(text, "| {decoder} | `{sources}` | {executions} | {rate:.0} | {edges} |");
+        let _ = writeln!(
+            text,
+            "| {decoder} | {origin} | `{sources}` | {executions} | {rate:.0} | {edges} |"
+        );
     }
     Ok(())
 }

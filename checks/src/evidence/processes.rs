@@ -6,11 +6,14 @@ use std::path::Path;
 
 use serde::Deserialize;
 
+use super::origin::{self, Origin};
 use super::{POSTGRES, READER, TORTURE};
 
 /// A row of `evidence/torture.jsonl`, as far as it is shown.
 #[derive(Deserialize)]
 struct Torture {
+    #[serde(flatten)]
+    origin: Origin,
     core: String,
     node: String,
     cycles: u64,
@@ -26,6 +29,8 @@ struct Torture {
 /// A row of `evidence/reader.jsonl`.
 #[derive(Deserialize)]
 struct Reader {
+    #[serde(flatten)]
+    origin: Origin,
     core: String,
     node: String,
     rate_max: f64,
@@ -41,6 +46,8 @@ struct Reader {
 /// A row of `evidence/postgres.jsonl`.
 #[derive(Deserialize)]
 struct Postgres {
+    #[serde(flatten)]
+    origin: Origin,
     node: String,
     mount: String,
     kills_ms: Vec<u64>,
@@ -54,13 +61,18 @@ struct Postgres {
     acknowledged: u64,
 }
 
-/// Returns the rows by their sources, core and node.
+/// Groups rows by a pair of source hashes, oldest group first.
 pub(super) fn by_sources<T>(
     rows: &[T],
     sources: impl Fn(&T) -> (&str, &str),
-) -> BTreeMap<(&str, &str), Vec<&T>> {
-    let mut groups: BTreeMap<_, Vec<&T>> = BTreeMap::new();
-    rows.iter().for_each(|row| groups.entry(sources(row)).or_default().push(row));
+) -> Vec<((&str, &str), Vec<&T>)> {
+    let mut groups: Vec<(_, Vec<&T>)> = Vec::new();
+    for row in rows {
+        match groups.iter_mut().find(|(hashes, _)| *hashes == sources(row)) {
+            Some((_, group)) => group.push(row),
+            None => groups.push((sources(row), vec![row])),
+        }
+    }
     groups
 }
 
@@ -76,12 +88,14 @@ pub(super) fn render_torture(text: &mut String, folder: &Path) -> Result<(), Str
          the kinds. With `--standby` the next writer has to find out by itself, which takes 150 ms \
          after a kill and 600 ms otherwise; in brackets are the milliseconds from the fault to its \
          first durable write, in the median and at p99.\n\n\
-         | core | node | cycles | with kill -9 | writes acknowledged | read back | of overtaken \
+         | commit | date | machine | core and node hashes \
+         | cycles | with kill -9 | writes acknowledged | read back | of overtaken \
          writers, refused | takeovers with `--standby` |\n\
-         |---|---|---|---|---|---|---|---|",
+         |---|---|---|---|---|---|---|---|---|---|",
         TORTURE.remedy()
     );
     for ((core, node), rows) in by_sources(&rows, |row| (&row.core, &row.node)) {
+        let origin = origin::cells(rows.iter().map(|row| &row.origin));
         let sum = |of: fn(&Torture) -> u64| rows.iter().map(|row| of(row)).sum::<u64>();
         let faults = rows.iter().flat_map(|row| &row.faults);
         let kills: u64 = faults.filter(|(kind, _)| kind.starts_with("kill")).map(|it| it.1).sum();
@@ -92,7 +106,7 @@ pub(super) fn render_torture(text: &mut String, folder: &Path) -> Result<(), Str
         let shown = takeovers.into_iter().map(|(kind, times)| format!("{kind} {}", spread(times)));
         let _ = writeln!(
             text,
-            "| `{core}` | `{node}` | {} | {kills} | {} | {} | {} | {} |",
+            "| {origin} | `{core}` `{node}` | {} | {kills} | {} | {} | {} | {} |",
             sum(|row| row.cycles),
             sum(|row| row.acknowledged),
             sum(|row| row.verified),
@@ -122,19 +136,22 @@ pub(super) fn render_reader(text: &mut String, folder: &Path) -> Result<(), Stri
          to the reader's answer. Of several runs: their trials together, the lowest rates, the \
          longest times. A run with a stale read, or in which the reader's stream began anew, fails \
          and adds no row.\n\n\
-         | core | node | runs | reads that name a commit | stale | streams begun anew | greatest \
+         | commit | date | machine | core and node hashes \
+         | runs | reads that name a commit | stale | streams begun anew | greatest \
          rate, writes/s | rate then | p50 ms | p99 ms | max ms |\n\
-         |---|---|---|---|---|---|---|---|---|---|---|",
+         |---|---|---|---|---|---|---|---|---|---|---|---|---|",
         READER.remedy()
     );
     for ((core, node), rows) in by_sources(&rows, |row| (&row.core, &row.node)) {
+        let origin = origin::cells(rows.iter().map(|row| &row.origin));
         let sum = |of: fn(&Reader) -> u64| rows.iter().map(|row| of(row)).sum::<u64>();
         let worst = |of: fn(&Reader) -> f64| rows.iter().map(|row| of(row)).fold(0.0, f64::max);
         let least =
             |of: fn(&Reader) -> f64| rows.iter().map(|row| of(row)).fold(f64::INFINITY, f64::min);
         let _ = writeln!(
             text,
-            "| `{core}` | `{node}` | {} | {} | {} | {} | {:.0} | {:.0} | {:.2} | {:.2} | {:.2} |",
+            "| {origin} | `{core}` `{node}` | {} | {} | {} | {} | {:.0} | {:.0} \
+             | {:.2} | {:.2} | {:.2} |",
             rows.len(),
             sum(|row| row.trials),
             sum(|row| row.stale),
@@ -164,19 +181,21 @@ pub(super) fn render_postgres(text: &mut String, folder: &Path) -> Result<(), St
          then shows the same. A reader that was to have a commit has shown it. A run that finds \
          anything fails and adds no more rows. In brackets: for how many \
          milliseconds there were no commits, in the median and at p99.\n\n\
-         | node | mount | kills | freezes | switches | moments gone back to | moments started at | \
+         | commit | date | machine | node and mount hashes \
+         | kills | freezes | switches | moments gone back to | moments started at | \
          connections kept by readers | reads from readers | rows acknowledged |\n\
-         |---|---|---|---|---|---|---|---|---|---|",
+         |---|---|---|---|---|---|---|---|---|---|---|---|",
         POSTGRES.remedy()
     );
     for ((node, mount), rows) in by_sources(&rows, |row| (&row.node, &row.mount)) {
+        let origin = origin::cells(rows.iter().map(|row| &row.origin));
         let sum = |of: fn(&Postgres) -> u64| rows.iter().map(|row| of(row)).sum::<u64>();
         let pauses = |of: fn(&Postgres) -> &Vec<u64>| {
             spread(rows.iter().flat_map(|row| of(row)).map(|ms| *ms as f64).collect())
         };
         let _ = writeln!(
             text,
-            "| `{node}` | `{mount}` | {} | {} | {} | {} | {} | {} | {} | {} |",
+            "| {origin} | `{node}` `{mount}` | {} | {} | {} | {} | {} | {} | {} | {} |",
             pauses(|row| &row.kills_ms),
             pauses(|row| &row.freezes_ms),
             pauses(|row| &row.switches_ms),

@@ -10,6 +10,7 @@ use quorate_models::configuration::{self, Configuration};
 use crate::command::{Failure, TierName, jobs, without_repeats};
 use crate::expected;
 use crate::nearest::{parse_bug, parse_configuration, parse_jobs};
+use crate::provenance::Stamped;
 
 #[derive(Args, Debug)]
 pub(crate) struct Live {
@@ -58,7 +59,7 @@ pub(crate) fn run(arguments: &Live) -> Result<bool, Failure> {
         is_good &= row.is_good();
         let mut out = io::stdout().lock();
         if arguments.json {
-            return writeln!(out, "{}", serde_json::to_string(&row)?);
+            return writeln!(out, "{}", serde_json::to_string(&Stamped::new(&row))?);
         }
         let [l1, l2, l3, l4] = row.worst;
         writeln!(
@@ -84,7 +85,7 @@ fn show_stuck(arguments: &Live, bug: Bug) -> Result<bool, Failure> {
     for configuration in if named.is_empty() { known } else { named } {
         let (row, survey) = super::look(configuration, Some(bug));
         if arguments.json {
-            writeln!(out, "{}", serde_json::to_string(&row)?)?;
+            writeln!(out, "{}", serde_json::to_string(&Stamped::new(&row))?)?;
         } else {
             writeln!(out, "{}: {}", row.name, row.verdict)?;
         }
