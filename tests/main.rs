@@ -23,6 +23,7 @@ mod page;
 mod permissions;
 mod postgres;
 mod readers;
+mod released;
 mod remote;
 mod repair;
 mod replay;
