@@ -1,4 +1,4 @@
-# Adds a machine to .ci/run, and no rule of its own.
+# Runs .ci/run for every change, and .ci/long on request. It adds no checks of its own.
 name: ci
 
 on:
@@ -29,3 +29,13 @@ jobs:
       - run: rustup toolchain install
       - run: rustup target add thumbv7em-none-eabi
       - run: .ci/run
+  long:
+    if: github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: rustup toolchain install
+      - run: .ci/long
