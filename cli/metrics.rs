@@ -3,12 +3,14 @@
 use std::fmt;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, text};
+use prometheus_client::encoding::{DescriptorEncoder, EncodeGaugeValue, NoLabelSet, text};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 
+use crate::health::{BacktrackWindow, DatabaseHealth, ReplicaHealth, ServerState};
 use crate::picture::{Epoch, NodeRow, Picture, WriterRow};
 
 /// What the text is, for whoever asks over HTTP.
@@ -33,6 +35,7 @@ impl Collector for Scrape {
     fn encode(&self, mut out: DescriptorEncoder<'_>) -> fmt::Result {
         self.nodes(&mut out)?;
         self.groups(&mut out)?;
+        self.database(&mut out)?;
         self.writer(&mut out)
     }
 }
@@ -135,6 +138,39 @@ const COUNTED: &[Metric<WriterRow>] = &[
     ),
 ];
 
+const OF_DATABASES: &[Metric<DatabaseHealth>] = &[
+    ("postgres_primary_up", "Whether the primary serves clients", |database| {
+        Some(database.outage().is_none().into())
+    }),
+    ("postgres_primary_start_time_seconds", "Unix time at which the primary started", |database| {
+        database.primary.vitals.map(|vitals| vitals.start_time)
+    }),
+];
+
+const OF_REPLICAS: &[Metric<ReplicaHealth>] = &[
+    ("postgres_replica_up", "Whether the read replica serves clients", |replica| {
+        Some(replica.server.up.into())
+    }),
+    (
+        "postgres_replica_streaming",
+        "Whether it receives and replays the primary's WAL",
+        |replica| Some(replica.streaming.into()),
+    ),
+    ("postgres_replica_lag_bytes", "WAL that it has yet to replay", |replica| replica.lag_bytes),
+];
+
+const OF_WINDOWS: &[Metric<BacktrackWindow>] = &[
+    ("backtrack_window_lsns", "Configured size of the backtrack window", |window| {
+        Some(window.window_lsns)
+    }),
+    ("backtrack_available_lsns", "Distance from the VDL to the oldest retained point", |window| {
+        Some(window.available_lsns)
+    }),
+    ("backtrack_available_seconds", "Age of the oldest restore point", |window| {
+        window.available_seconds
+    }),
+];
+
 fn counter(epoch: Option<&Epoch>) -> Option<u64> {
     epoch.map(|epoch| epoch.counter)
 }
@@ -175,6 +211,33 @@ impl Scrape {
         gauges(out, "repair_target", "LSN up to which it has to before it counts", values)
     }
 
+    /// A volume without a database has no samples of the `postgres_` metrics.
+    fn database(&self, out: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let unlabelled = |value: Option<u64>| value.map(|value| (Labels::new(), value)).into_iter();
+        let database = self.0.postgres.as_ref();
+        for (name, help, value) in OF_DATABASES {
+            gauges(out, name, help, unlabelled(database.and_then(value)))?;
+        }
+        let states = database.into_iter().flat_map(|database| {
+            ServerState::ALL.map(|state| {
+                (vec![("state", state.name().into())], u64::from(database.primary.state == state))
+            })
+        });
+        gauges(out, "postgres_primary_state", "1 for the current state of the primary", states)?;
+        let replicas = || database.into_iter().flat_map(|database| &database.replicas);
+        let labels = |replica: &ReplicaHealth| vec![("replica", replica.name.clone())];
+        for (name, help, value) in OF_REPLICAS {
+            gauges(out, name, help, replicas().filter_map(|it| Some((labels(it), value(it)?))))?;
+        }
+        let seconds = |ms| Duration::from_millis(ms).as_secs_f64();
+        let lags = replicas().filter_map(|it| Some((labels(it), seconds(it.lag_ms?))));
+        gauges(out, "postgres_replica_lag_seconds", "For how long it has had WAL to replay", lags)?;
+        for (name, help, value) in OF_WINDOWS {
+            gauges(out, name, help, unlabelled(self.0.backtrack.as_ref().and_then(value)))?;
+        }
+        Ok(())
+    }
+
     fn writer(&self, out: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let writer = &self.0.writer;
         let only = |value: Option<u64>| value.map(|value| (Labels::new(), value)).into_iter();
@@ -211,11 +274,11 @@ impl Scrape {
     }
 }
 
-fn gauges(
+fn gauges<V: EncodeGaugeValue>(
     out: &mut DescriptorEncoder<'_>,
     name: &str,
     help: &str,
-    values: impl Iterator<Item = (Labels, u64)>,
+    values: impl Iterator<Item = (Labels, V)>,
 ) -> fmt::Result {
     let mut out = out.encode_descriptor(name, help, None, MetricType::Gauge)?;
     for (labels, value) in values {

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpStream};
-use std::os::unix::fs::MetadataExt;
+use std::io::{self, Write};
+use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::thread;
@@ -15,30 +14,25 @@ use quorate_mount::postgres::{State, USER, explanation, own, watchdog};
 use quorate_node::client::{Client, ClientError};
 use quorate_node::cluster::{ClusterFile, Member};
 use quorate_node::wire::HelloRefusal;
-use serde::Serialize;
 
 use crate::down::Down;
-use crate::failure::Failure;
 use crate::followers::Followers;
 use crate::log::Log;
 use crate::mount::PASSWORD;
-use crate::pgbacktrack::{self, PgBacktrack, Point};
-use crate::pgclone::{self, PgClone};
+use crate::pgbacktrack::PgBacktrack;
+use crate::pgclone::PgClone;
 use crate::pginit::PgInit;
-use crate::pgreader::{self, PgReader, ReadersShown};
+use crate::pgreader::PgReader;
 use crate::pgreset::PgReset;
+use crate::pgstatus::PgStatus;
 use crate::pgswitch::Switch;
 use crate::pgtorture::PgTorture;
-use crate::picture::examine;
-use crate::place::{Place, print_json};
+use crate::place::Place;
 use crate::up::Up;
 use crate::{Outcome, endpoint};
 
 /// How long a new database may take.
 pub(crate) const OPEN_MAX: Duration = Duration::from_secs(60);
-
-/// How long a server may take to answer.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
 
 /// What a client asks who wants TLS. Any server answers, with one byte, before it asks anything.
 pub(crate) const WHETHER_TLS: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
@@ -119,44 +113,6 @@ struct Psql {
     /// What psql is told; after the options above
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "ARGUMENTS")]
     arguments: Vec<String>,
-}
-
-/// Show where PostgreSQL takes connections, and which writer process runs its server.
-///
-/// It fails, after it has shown that, while no server takes connections, or fewer than four of six
-/// nodes take what it writes.
-#[derive(Args, Debug)]
-#[command(after_help = "Example: quorate pg status")]
-struct PgStatus {
-    #[command(flatten)]
-    place: Place,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
-}
-
-#[derive(Serialize)]
-struct Shown {
-    /// Where clients connect.
-    address: SocketAddr,
-    /// The file with the password.
-    password: PathBuf,
-    /// The writer process whose server takes connections, if any does.
-    server: Option<String>,
-    /// Whether that server answers who connects.
-    answers: bool,
-    /// Whether four of six nodes answer: otherwise commits wait.
-    takes_writes: bool,
-    /// Why those don't run that don't, by writer process, if something is wrong with them.
-    problems: BTreeMap<String, String>,
-    /// How much of a clone is copied, in hundredths, if it lacks something.
-    copied: Option<u64>,
-    /// How far the database can go back.
-    oldest: Option<Point>,
-    /// How much of the disk the cluster's directory takes.
-    disk_bytes: u64,
-    /// Those that only read.
-    readers: Option<ReadersShown>,
 }
 
 impl Pg {
@@ -287,109 +243,6 @@ fn psql(address: SocketAddr, password: &str) -> std::process::Command {
     psql.env("PGHOST", address.ip().to_string()).env("PGPORT", address.port().to_string());
     psql.env("PGUSER", USER).env("PGPASSWORD", password.trim());
     psql
-}
-
-impl PgStatus {
-    fn execute(self) -> Outcome {
-        let (file, address) = running(&self.place)?;
-        let directory = &self.place.directory;
-        let picture = examine(&file);
-        let server = server(&file);
-        let shown = Shown {
-            address,
-            password: directory.join(PASSWORD),
-            copied: server.as_ref().and_then(|it| pgclone::progress(&sockets(&file, it))),
-            // A process that was killed has said that it has one, and the next one may answer.
-            answers: server.is_some() && picture.writer.up && answers(address),
-            server,
-            takes_writes: picture.writer.takes_writes,
-            problems: problems(&file),
-            oldest: pgbacktrack::oldest(&picture, directory),
-            disk_bytes: disk_bytes(directory),
-            readers: pgreader::show(&file, directory),
-        };
-        let problem = match &shown.server {
-            None => Some("no server takes connections now".to_string()),
-            Some(_) if !shown.takes_writes => Some(picture.verdict.words),
-            Some(_) if shown.copied.is_some() && !has_origin(directory)? => Some(
-                "the cluster that this clone was made of doesn't run: who asks for what isn't \
-                 copied yet waits for it"
-                    .into(),
-            ),
-            Some(server) if !shown.answers => Some(format!(
-                "the server of `{server}` has not answered for {} s: it may be stopped (`kill \
-                 -CONT` has it go on), or the machine has too much to do",
-                ANSWER_MAX.as_secs()
-            )),
-            Some(_) => None,
-        };
-        if !self.json {
-            self.tell(&shown)?;
-        }
-        match problem {
-            None if self.json => print_json(&shown),
-            None => Ok(()),
-            Some(problem) => Err(Failure::about(problem, serde_json::to_value(&shown)?).into()),
-        }
-    }
-
-    fn tell(&self, shown: &Shown) -> io::Result<()> {
-        let mut out = io::stdout().lock();
-        let state = match &shown.server {
-            None => "no server takes connections now; new ones wait".into(),
-            Some(server) if !shown.answers => format!("the server of `{server}` does not answer"),
-            Some(server) => format!("its server runs beside the volume's writer, `{server}`"),
-        };
-        writeln!(out, "PostgreSQL at {}: {state}", shown.address)?;
-        for (writer, problem) in &shown.problems {
-            writeln!(out, "`{writer}` could not run it: {problem}")?;
-        }
-        if let Some(copied) = shown.copied {
-            writeln!(
-                out,
-                "it is a clone with {copied} % of its pages; the cluster that it was made of has \
-                 to run until it has all"
-            )?;
-        }
-        if let Some(oldest) = &shown.oldest {
-            writeln!(out, "the oldest moment to go back to: {oldest}")?;
-        }
-        if let Some(readers) = &shown.readers {
-            pgreader::tell(readers, &mut out)?;
-        }
-        let (directory, gigabytes) = (&self.place.directory, shown.disk_bytes as f64 / 1e9);
-        writeln!(out, "{} takes {gigabytes:.1} GB of the disk", directory.display())?;
-        writeln!(out, "user {USER}, password in {}", shown.password.display())?;
-        writeln!(out, "connect with `{}`", self.place.command("pg psql"))
-    }
-}
-
-/// Returns whether the cluster runs that the clone in `directory` was made of.
-fn has_origin(directory: &Path) -> Result<bool, Box<dyn std::error::Error>> {
-    let Some(origin) = pgclone::origin(directory)? else { return Ok(true) };
-    Ok(Place { directory: origin.directory }.running().is_ok())
-}
-
-/// Returns whether the server at `address` answers.
-fn answers(address: SocketAddr) -> bool {
-    let ask = || {
-        let mut server = TcpStream::connect_timeout(&address, ANSWER_MAX)?;
-        server.set_read_timeout(Some(ANSWER_MAX))?;
-        server.write_all(&WHETHER_TLS)?;
-        server.read_exact(&mut [0])
-    };
-    ask().is_ok()
-}
-
-/// Returns how much of the disk what is in `directory` takes.
-fn disk_bytes(directory: &Path) -> u64 {
-    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    let bytes = entries.filter_map(|entry| {
-        let found = entry.metadata().ok()?;
-        let below = if found.is_dir() { disk_bytes(&entry.path()) } else { 0 };
-        Some(below.saturating_add(found.blocks().saturating_mul(512)))
-    });
-    bytes.fold(0, u64::saturating_add)
 }
 
 /// Returns why the servers don't run that don't, by writer process, if something is wrong.

@@ -1,10 +1,8 @@
 //! `quorate pg reader`.
 
 use std::error::Error;
-use std::io::{self, Read, Write};
-use std::net::SocketAddr;
-use std::os::unix::net::UnixStream;
-use std::path::{Path, PathBuf};
+use std::io::{self, Write};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -24,13 +22,13 @@ use quorate_node::clock::{Clock, Moment};
 use quorate_node::cluster::{self, ClusterFile};
 use quorate_node::config::file::CACHE_MIB;
 use quorate_node::env::Waker;
-use serde::Serialize;
 
 use crate::ending::Ending;
 use crate::followers::{self, Followers};
 use crate::log::Log;
 use crate::mount::{self, PASSWORD};
 use crate::pg;
+use crate::pgstatus::ReplicaList;
 use crate::place::{Place, print_json};
 use crate::priority;
 use crate::{Outcome, ending};
@@ -122,31 +120,6 @@ struct Run {
     log: Log,
 }
 
-/// The readers, as `--json` has them.
-#[derive(Debug, Serialize)]
-pub(crate) struct ReadersShown {
-    /// Where clients connect that only read.
-    address: SocketAddr,
-    servers: Vec<ReaderShown>,
-}
-
-#[derive(Debug, Serialize)]
-struct ReaderShown {
-    name: String,
-    /// Whether it takes connections.
-    is_open: bool,
-    /// Whether it answers who connects.
-    answers: bool,
-    /// Whether it gets the writer's log.
-    is_following: bool,
-    /// How much of that it has yet to apply.
-    lag_bytes: u64,
-    /// For how long there has been something that it hadn't applied.
-    lag_ms: u64,
-    /// Why it doesn't start, if something is wrong.
-    problem: Option<String>,
-}
-
 impl PgReader {
     pub(crate) fn execute(self) -> Outcome {
         match self.command {
@@ -176,57 +149,9 @@ fn list(place: &Place) -> Result<(ClusterFile, Followers), Box<dyn Error>> {
 }
 
 /// Returns why a reader doesn't start, if something is wrong.
-fn problem(file: &ClusterFile, name: &str) -> Option<String> {
+pub(crate) fn problem(file: &ClusterFile, name: &str) -> Option<String> {
     let places = followers::places(&followers::home(file), name);
     places.iter().find_map(|place| explanation(&place.join(SOCKETS)))
-}
-
-/// Connects to the server at `sockets` until it asks for a password: by then it has opened files.
-fn greet(sockets: &Path) -> io::Result<()> {
-    let mut server = UnixStream::connect(quorate_mount::postgres::socket(sockets))?;
-    server.set_read_timeout(Some(PATIENCE))?;
-    server.write_all(b"\0\0\0\x17\0\x03\0\0user\0postgres\0\0")?;
-    // All of it: a server notes in its log who leaves something unread.
-    let is_gone = server.read(&mut [0; 1024])? == 0;
-    if is_gone { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(()) }
-}
-
-/// Returns how the readers of a cluster are, if it can have any.
-pub(crate) fn show(file: &ClusterFile, directory: &Path) -> Option<ReadersShown> {
-    let Followers { address, names } = Followers::load(directory)?;
-    let servers = names.into_iter().map(|name| {
-        let open = followers::open(file, &name);
-        let is_open = open.is_some();
-        // What one that is frozen has said of itself stays.
-        let answering = open.filter(|sockets| greet(sockets).is_ok());
-        let (answers, lag) = (answering.is_some(), answering.and_then(|it| Lag::load(&it)));
-        let Lag { is_following, bytes: lag_bytes, milliseconds: lag_ms, .. } =
-            lag.unwrap_or_default();
-        let problem = problem(file, &name);
-        ReaderShown { name, is_open, answers, is_following, lag_bytes, lag_ms, problem }
-    });
-    Some(ReadersShown { address, servers: servers.collect() })
-}
-
-/// Says how the readers are.
-pub(crate) fn tell(shown: &ReadersShown, out: &mut impl Write) -> io::Result<()> {
-    let ReadersShown { address, servers } = shown;
-    let state = if servers.is_empty() { ": none, the server that writes answers" } else { "" };
-    writeln!(out, "readers at {address}{state}")?;
-    for ReaderShown { name, is_open, answers, is_following, lag_bytes, lag_ms, problem } in servers
-    {
-        let state = match (is_open, is_following) {
-            (false, _) => match problem {
-                Some(problem) => format!("does not start: {problem}"),
-                None => "starts".into(),
-            },
-            (true, _) if !answers => "does not answer: new clients go to others".into(),
-            (true, false) => "answers, and waits for the log of the server that writes".into(),
-            (true, true) => format!("{lag_ms} ms behind, {lag_bytes} bytes of log"),
-        };
-        writeln!(out, "  {name}: {state}")?;
-    }
-    Ok(())
 }
 
 impl Add {
@@ -260,11 +185,12 @@ impl Add {
 impl List {
     fn execute(self) -> Outcome {
         let (file, _) = list(&self.place)?;
-        let shown = show(&file, &self.place.directory).ok_or("the readers have just gone")?;
+        let shown = ReplicaList::collect(&file, &self.place.directory)
+            .ok_or("the readers have just gone")?;
         if self.json {
             return print_json(&shown);
         }
-        Ok(tell(&shown, &mut io::stdout().lock())?)
+        Ok(shown.print(&mut io::stdout().lock())?)
     }
 }
 

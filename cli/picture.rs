@@ -19,6 +19,8 @@ use quorate_node::wire::scrub::ScrubStatus;
 use quorate_node::wire::{HelloRefusal, Status};
 use serde::Serialize;
 
+use crate::health::{BacktrackWindow, DatabaseHealth};
+use crate::pgbacktrack::Point;
 use crate::place::outdated;
 
 /// How long one process may take to answer before it counts as down.
@@ -45,6 +47,12 @@ pub(crate) struct Picture {
     pub(crate) repairs_paused: bool,
     /// Which members are missing among the nodes here, since no writer tells where they are.
     pub(crate) outdated: Option<String>,
+    /// The database on the volume. [`crate::health::Monitor`] fills in this field and the next two.
+    pub(crate) postgres: Option<DatabaseHealth>,
+    pub(crate) backtrack: Option<BacktrackWindow>,
+    /// The oldest restore point of the database.
+    #[serde(skip)]
+    pub(crate) oldest: Option<Point>,
 }
 
 /// How the cluster is, in a sentence.
@@ -61,7 +69,7 @@ pub(crate) enum Mood {
     Good,
     /// Writes go on, with less to spare.
     Warn,
-    /// Writes don't go on.
+    /// Writes have stopped, or the database is down.
     Bad,
 }
 
@@ -184,7 +192,8 @@ impl From<VolumeEpoch> for Epoch {
     }
 }
 
-/// Asks everybody at once: one that doesn't answer delays nobody else.
+/// Returns the status of the volume alone, without its database. All processes are asked in
+/// parallel.
 pub(crate) fn examine(file: &ClusterFile) -> Picture {
     let access = &file.access();
     let (writers, nodes) = thread::scope(|scope| {
@@ -275,6 +284,9 @@ pub(crate) fn examine(file: &ClusterFile) -> Picture {
         repairs,
         repairs_paused: file.repairs_paused,
         outdated,
+        postgres: None,
+        backtrack: None,
+        oldest: None,
     }
 }
 

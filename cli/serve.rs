@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
+use std::path::Path;
 use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
@@ -18,8 +19,9 @@ use mio::{Events, Interest, Poll, Token};
 use quorate_node::clock::{Clock, Moment};
 use quorate_node::cluster::ClusterFile;
 
+use crate::health::Monitor;
 use crate::metrics;
-use crate::picture::{Picture, examine};
+use crate::picture::Picture;
 
 const PAGE: &str = include_str!("page.html");
 
@@ -53,15 +55,28 @@ type Find = Box<dyn Fn() -> Result<ClusterFile, Box<dyn Error>> + Send>;
 /// An answer: its status, what it is, and its text.
 type Answer = (u16, &'static str, String);
 
+/// Calls [`start`] for the cluster that `quorate up` runs in `directory`.
+pub(crate) fn local(
+    address: SocketAddr,
+    find: Find,
+    directory: &Path,
+) -> Result<SocketAddr, Box<dyn Error>> {
+    start(address, find, Monitor::local(directory))
+}
+
 /// Serves how the cluster is that `find` finds, at `address`, as long as this process lives.
 /// Returns where, if any port will do.
-pub(crate) fn start(address: SocketAddr, find: Find) -> Result<SocketAddr, Box<dyn Error>> {
+pub(crate) fn start(
+    address: SocketAddr,
+    find: Find,
+    monitor: Monitor,
+) -> Result<SocketAddr, Box<dyn Error>> {
     let refused = |error: io::Error| {
         format!("no page can be served at {address}: {error}; another port may be free")
     };
     let listener = TcpListener::bind(address).map_err(refused)?;
     let address = listener.local_addr()?;
-    let look = Arc::new(Mutex::new(Look { clock: Clock::start(), find, last: None }));
+    let look = Arc::new(Mutex::new(Look { clock: Clock::start(), find, monitor, last: None }));
     let (asked, requests) = mpsc::sync_channel(ANSWERS);
     let (gate, requests) = (Gate::new(listener, asked)?, Arc::new(Mutex::new(requests)));
     let spawn =
@@ -265,6 +280,7 @@ fn is_this_machine(host: &str) -> bool {
 struct Look {
     clock: Clock,
     find: Find,
+    monitor: Monitor,
     last: Option<(Moment, Arc<Picture>)>,
 }
 
@@ -287,17 +303,22 @@ impl Look {
         {
             return Ok(Arc::clone(picture));
         }
-        let picture = Arc::new(examine(&(self.find)()?));
+        let picture = Arc::new(self.monitor.observe(&(self.find)()?));
         self.last = Some((self.clock.now(), Arc::clone(&picture)));
         Ok(picture)
     }
 }
 
-/// Tells whether writes go on.
+/// Returns 200 if the volume takes writes and its database, if it has one, serves clients.
+/// Replicas do not count: the primary serves reads in their place.
 fn health(picture: &Picture) -> Answer {
     let writer = &picture.writer;
     match &writer.problem {
-        None if writer.takes_writes => (200, TEXT, "The volume takes writes.\n".into()),
+        None if writer.takes_writes => match picture.postgres.as_ref().map(|it| it.outage()) {
+            None => (200, TEXT, "The volume takes writes.\n".into()),
+            Some(None) => (200, TEXT, "The volume takes writes. PostgreSQL is up.\n".into()),
+            Some(Some(outage)) => (503, TEXT, format!("{outage}.\n")),
+        },
         None => (503, TEXT, format!("{}.\n", picture.verdict.words)),
         Some(problem) => (503, TEXT, format!("No writer has the volume: {problem}.\n")),
     }
@@ -318,7 +339,8 @@ mod tests {
             let _ = is_over.recv();
             Err("there is no cluster".into())
         };
-        let address = start(SocketAddr::from(([127, 0, 0, 1], 0)), Box::new(find)).unwrap();
+        let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
+        let address = local(any_port, Box::new(find), Path::new("")).unwrap();
         let files = || std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
         let before = files();
         let ask = |_| {

@@ -10,14 +10,15 @@ use clap::Args;
 use quorate_node::memory::Memory;
 
 use crate::Outcome;
-use crate::picture::{Epoch, GroupRow, OtherRow, Picture, RepairRow, examine};
-use crate::place::{Reach, print_json};
+use crate::health::MonitorOptions;
+use crate::picture::{Epoch, GroupRow, OtherRow, Picture, RepairRow};
+use crate::place::print_json;
 use crate::serve;
 
 /// How often --watch looks again.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Show how the nodes and the writer are.
+/// Show the status of the nodes, the writer and PostgreSQL.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Example: quorate status --watch
@@ -34,7 +35,7 @@ pub(crate) struct StatusArguments {
     #[arg(long, value_name = "ADDRESS", conflicts_with = "watch")]
     serve: Option<SocketAddr>,
     #[command(flatten)]
-    reach: Reach,
+    options: MonitorOptions,
     /// Print JSON; with --watch a line every second
     #[arg(long)]
     json: bool,
@@ -45,15 +46,16 @@ impl StatusArguments {
         if let Some(address) = self.serve {
             return self.serve_at(address);
         }
+        let mut monitor = self.options.monitor()?;
         let is_drawn = self.watch && !self.json && io::stdout().is_terminal();
         if is_drawn {
             write!(io::stdout().lock(), "\x1b[2J")?;
         }
         loop {
-            let file = self.reach.cluster()?;
+            let file = self.options.reach.cluster()?;
             // Without a certificate everybody would look dead.
             file.transport.check()?;
-            let report = examine(&file);
+            let report = monitor.observe(&file);
             if self.json {
                 print_json(&report)?;
             } else {
@@ -77,16 +79,16 @@ impl StatusArguments {
 
     fn serve_at(&self, address: SocketAddr) -> Outcome {
         // A cluster that isn't there is an error now, and not a page that says so for ever.
-        self.reach.cluster()?.transport.check()?;
-        let reach = self.reach.clone();
-        let address = serve::start(address, Box::new(move || reach.cluster()))?;
+        let monitor = self.options.monitor()?;
+        let reach = self.options.reach.clone();
+        let address = serve::start(address, Box::new(move || reach.cluster()), monitor)?;
         if self.json {
             print_json(&serde_json::json!({ "event": "ready", "address": address }))?;
         } else {
             writeln!(
                 io::stdout().lock(),
                 "http://{address}/ shows the cluster; http://{address}/metrics is for Prometheus, \
-                 /health for whoever asks whether writes go on. Ctrl-C ends it"
+                 /health for health checks. Ctrl-C ends it"
             )?;
         }
         loop {
@@ -150,6 +152,7 @@ fn render(report: &Picture) -> String {
         let state = problem.as_deref().unwrap_or("stands by");
         let _ = writeln!(text, "  {name} at {address}: {state}");
     }
+    render_database(report, &mut text);
     for node in report.nodes.iter().filter(|node| !node.up) {
         let problem = node.problem.as_deref().unwrap_or_default();
         let _ = writeln!(text, "\n  {} at {}: {problem}", node.name, node.address);
@@ -180,6 +183,21 @@ fn render(report: &Picture) -> String {
         );
     }
     text
+}
+
+fn render_database(report: &Picture, text: &mut String) {
+    if let Some(database) = &report.postgres {
+        let _ = writeln!(text, "\n  PostgreSQL at {} {}", database.address, database.primary);
+        if let Some(outage) = database.outage().filter(|_| database.waits_for_origin) {
+            let _ = writeln!(text, "  {outage}");
+        }
+        for replica in &database.replicas {
+            let _ = writeln!(text, "  {replica}");
+        }
+    }
+    if let Some(window) = &report.backtrack {
+        let _ = writeln!(text, "  {window}");
+    }
 }
 
 fn render_writer(report: &Picture, text: &mut String) {

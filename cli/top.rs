@@ -16,8 +16,7 @@ use signal_hook::iterator::Signals;
 use signal_hook::low_level::emulate_default_handler;
 
 use crate::Outcome;
-use crate::picture::examine;
-use crate::place::Reach;
+use crate::health::{Monitor, MonitorOptions};
 
 mod view;
 
@@ -29,7 +28,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// How long a signal, or what the processes have said, may wait to be seen.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Watch the cluster in this terminal: nodes by LSN, commits, repairs.
+/// Watch the cluster in this terminal: PostgreSQL, nodes by LSN, commits, repairs.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Example: quorate top
@@ -38,7 +37,7 @@ Up and down choose a node, of which there is more to read below the table; q end
 mean, `quorate status --help` says.")]
 pub(crate) struct Top {
     #[command(flatten)]
-    reach: Reach,
+    options: MonitorOptions,
 }
 
 /// What a key or a signal asks for.
@@ -59,19 +58,24 @@ impl Top {
                 .into());
         }
         // A cluster that isn't there is an error now, and not a screen that says so for ever.
-        self.reach.cluster()?.transport.check()?;
+        let monitor = self.options.monitor()?;
         end_at_signals()?;
         let pauses = Signals::new([SIGTSTP])?;
         let mut terminal = ratatui::try_init()?;
-        let outcome = self.watch(&mut terminal, pauses);
+        let outcome = self.watch(monitor, &mut terminal, pauses);
         let restored = give_back();
         outcome?;
         Ok(restored?)
     }
 
-    fn watch(self, terminal: &mut DefaultTerminal, mut pauses: Signals) -> Outcome {
+    fn watch(
+        self,
+        monitor: Monitor,
+        terminal: &mut DefaultTerminal,
+        mut pauses: Signals,
+    ) -> Outcome {
         let (looked, looks) = mpsc::channel();
-        thread::spawn(move || self.look(&looked));
+        thread::spawn(move || self.look(monitor, &looked));
         let mut view = View::default();
         let mut is_drawn = false;
         loop {
@@ -110,10 +114,10 @@ impl Top {
     }
 
     /// Asks the processes again and again, until nobody wants to know.
-    fn look(self, looked: &Sender<Look>) {
+    fn look(self, mut monitor: Monitor, looked: &Sender<Look>) {
         let clock = Clock::start();
         loop {
-            let picture = self.reach.cluster().map(|file| examine(&file));
+            let picture = self.options.reach.cluster().map(|file| monitor.observe(&file));
             let picture = picture.map_err(|error| error.to_string());
             if looked.send(Look { at: clock.now(), picture }).is_err() {
                 return;

@@ -258,7 +258,7 @@ impl Up {
         };
         let of_page = directory.clone();
         let find = move || ClusterFile::load(&of_page)?.ok_or("no cluster is here yet".into());
-        let page = format!("http://{}/", serve::start(self.page, Box::new(find))?);
+        let page = format!("http://{}/", serve::local(self.page, Box::new(find), directory)?);
         // `quorate repair` may ask for something as soon as the directory is locked.
         let mut signals = Signals::new([SIGCHLD, SIGUSR1])?;
         let mut cluster = Cluster::start_under(&executable, directory, terms)?;

@@ -22,6 +22,7 @@ mod outages;
 mod page;
 mod permissions;
 mod postgres;
+mod postgres_health;
 mod readers;
 mod released;
 mod remote;

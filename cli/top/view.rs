@@ -10,6 +10,7 @@ use ratatui::style::{Color, Style, Stylize};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{Block, Borders, Paragraph, Row, Sparkline, Table, Wrap};
 
+use crate::health::DatabaseHealth;
 use crate::picture::{Epoch, Mood, NodeRow, Picture, RepairRow, WriterRow};
 
 /// How many rates are kept: as many as the widest terminal shows.
@@ -21,6 +22,9 @@ const WINDOW_MIN: u64 = 1000;
 
 /// From so many lines on there is room for a higher curve.
 const HIGH: u16 = 32;
+
+/// The rows of the title, the writer, the chosen node and the key help.
+const FIXED_ROWS: u16 = 8;
 
 /// What the columns of nodes take beside the bar, the spaces between them included.
 const COLUMNS: u16 = 60;
@@ -95,8 +99,14 @@ impl View {
         };
         let nodes = u16::try_from(picture.nodes.len()).unwrap_or(u16::MAX).saturating_add(2);
         let rate = if frame.area().height < HIGH { 3 } else { 7 };
-        let [title, rate, writer, table, node, rest, keys] = Layout::vertical([
+        let lines = picture.postgres.as_ref().map(|database| of_database(database, picture));
+        let height = lines.as_ref().map_or(0, |lines| lines.len() + 1);
+        // Healthy replicas come last, and are cut off where the terminal is too small.
+        let room = frame.area().height.saturating_sub(nodes.saturating_add(rate + FIXED_ROWS));
+        let height = u16::try_from(height).unwrap_or(u16::MAX).min(room.max(2));
+        let [title, postgres, rate, writer, table, node, rest, keys] = Layout::vertical([
             Constraint::Length(1),
+            Constraint::Length(height),
             Constraint::Length(rate),
             Constraint::Length(2),
             Constraint::Length(nodes),
@@ -106,6 +116,10 @@ impl View {
         ])
         .areas(frame.area());
         self.draw_title(picture, frame, title);
+        if let Some((database, lines)) = picture.postgres.as_ref().zip(lines) {
+            let name = format!(" PostgreSQL at {} ", database.address);
+            frame.render_widget(Paragraph::new(lines).block(headed(name)), postgres);
+        }
         self.draw_rate(&picture.writer, frame, rate);
         frame.render_widget(Paragraph::new(self.of_writer(&picture.writer)), writer);
         self.draw_nodes(&picture.nodes, frame, table);
@@ -243,6 +257,17 @@ fn difference(now: &Totals, before: &Totals) -> Totals {
         waited_us: now.waited_us.saturating_sub(before.waited_us),
         waits,
     }
+}
+
+fn of_database(database: &DatabaseHealth, picture: &Picture) -> Vec<Line<'static>> {
+    let color = if database.outage().is_some() { Color::Red } else { Color::Green };
+    let mut lines = vec![Line::from(format!(" primary {}", database.primary)).fg(color)];
+    lines.extend(picture.backtrack.iter().map(|window| Line::from(format!(" {window}"))));
+    for (healthy, color) in [(false, Color::Yellow), (true, Color::Green)] {
+        let replicas = database.replicas.iter().filter(|replica| replica.healthy == healthy);
+        lines.extend(replicas.map(|replica| Line::from(format!(" {replica}")).fg(color)));
+    }
+    lines
 }
 
 fn of_node(node: &NodeRow) -> Vec<Line<'static>> {

@@ -31,6 +31,8 @@ struct Stage {
     /// The network in which the machines have their addresses.
     network: String,
     processes: Vec<(String, Child)>,
+    /// Further options of `quorate status`.
+    status_options: Vec<String>,
 }
 
 impl Drop for Stage {
@@ -63,7 +65,7 @@ impl Stage {
             fs::create_dir_all(directory.join(folder)).unwrap();
         }
         let run = std::env::temp_dir().join(format!("quorate-{network}run"));
-        Some(Self { directory, run, network, processes: Vec::new() })
+        Some(Self { directory, run, network, processes: Vec::new(), status_options: Vec::new() })
     }
 
     /// Returns what the runbook says, for these machines.
@@ -233,7 +235,8 @@ impl Stage {
 
     fn status(&self) -> Value {
         let command = ["status", "--json", "--config", "/etc/quorate/operator.toml"];
-        serde_json::from_str(&self.run(&command.map(ToString::to_string))).unwrap()
+        let command = [&command.map(ToString::to_string)[..], &self.status_options].concat();
+        serde_json::from_str(&self.run(&command)).unwrap()
     }
 
     fn wait_until_well(&self) {
@@ -312,6 +315,7 @@ fn postgresql_runs_as_the_runbook_says() {
     let command = unit.lines().find_map(|line| line.strip_prefix("ExecStart=")).unwrap();
     // Both machines are this one, where others may have that port.
     let port = free_port().port().to_string();
+    stage.status_options = vec![format!("--postgres=10.0.1.1:{port},10.0.2.1:{port}")];
     for (config, address) in WRITERS.into_iter().zip(["10.0.1.1", "10.0.2.1"]) {
         let command = command.replace(WRITERS[0], config).replace("0.0.0.0", address);
         let command = command.replace("5432", &port);

@@ -1,0 +1,395 @@
+//! A liveness probe for PostgreSQL servers, with a bounded wait and a bounded cost to the server.
+//!
+//! The probe speaks the start of the frontend protocol itself. A client library cannot stop at the
+//! password challenge, which is as far as a probe from another machine gets.
+
+use std::collections::HashMap;
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::thread;
+use std::time::Duration;
+
+use quorate_mount::postgres::{USER, own};
+use quorate_node::clock::{Clock, Moment};
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{self, WebPkiSupportedAlgorithms, aws_lc_rs};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::version::TLS13;
+use rustls::{ClientConfig, ClientConnection, DigitallySignedStruct, SignatureScheme, StreamOwned};
+
+use crate::pg::WHETHER_TLS;
+
+/// A server that has not replied after this time is reported as unresponsive.
+pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long an unanswered connection stays open. No second probe starts meanwhile, so a stalled
+/// server does not lose a connection slot to every scrape. Longer than the minute for which the
+/// proxy retries on behalf of a client.
+const ABANDON_AFTER: Duration = Duration::from_secs(70);
+
+/// How long a TCP connection may take to be established.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// How long a reply is reused, however often callers ask.
+const REUSE: Duration = Duration::from_secs(1);
+
+/// How long an error reply is reused: the server logs each error that it sends.
+const REUSE_ERROR: Duration = Duration::from_secs(5);
+
+/// The largest message that is read. The expected ones have less than a kilobyte.
+const MESSAGE_BYTES_MAX: usize = 64 << 10;
+
+/// Version 3.0 of the frontend protocol.
+const PROTOCOL: [u8; 4] = [0, 3, 0, 0];
+
+/// Session settings that keep the query out of the server log and independent of user settings.
+const SETTINGS: [(&str, &str); 10] = [
+    ("default_transaction_isolation", "read committed"),
+    ("lock_timeout", "0"),
+    ("log_disconnections", "off"),
+    ("log_duration", "off"),
+    ("log_min_duration_sample", "-1"),
+    ("log_min_duration_statement", "-1"),
+    ("log_statement", "none"),
+    ("log_transaction_sample_rate", "0"),
+    ("search_path", "pg_catalog"),
+    ("statement_timeout", "0"),
+];
+
+/// Returns the fields of [`Vitals`], in one column.
+const QUERY: &str = "select pg_wal_lsn_diff(case when pg_is_in_recovery() then \
+    pg_last_wal_replay_lsn() else pg_current_wal_flush_lsn() end, '0/0') || ' ' || \
+    extract(epoch from pg_postmaster_start_time())::bigint";
+
+/// A server to probe.
+#[derive(Clone, Debug, Eq, Hash, PartialEq)]
+pub(crate) enum Target {
+    /// A server on this machine, which runs a query for Quorate's own role.
+    Local {
+        socket: PathBuf,
+        /// The address at which clients reach the server, if that is to be checked too.
+        proxy: Option<SocketAddr>,
+    },
+    /// The TLS listener of `quorate writer --postgres`. The probe has no password.
+    Remote(SocketAddr),
+}
+
+/// What a server reports about itself.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct Vitals {
+    /// The WAL position that a primary has flushed, or that a replica has replayed.
+    pub(crate) wal_position: u64,
+    /// When the server started, in seconds since the Unix epoch.
+    pub(crate) start_time: u64,
+}
+
+/// The outcome of a probe.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) enum Reply {
+    /// The server ran the query.
+    Vitals(Vitals),
+    /// The server asked for a password.
+    Challenge,
+    /// The server sent an error with this SQLSTATE.
+    Error(String),
+    /// The connection failed, for this reason.
+    Unreachable(String),
+    /// Nothing came within [`REPLY_TIMEOUT`].
+    Timeout,
+}
+
+/// Probes servers, with at most one connection in flight for each.
+#[derive(Debug)]
+pub(crate) struct Prober {
+    clock: Clock,
+    epoch: u64,
+    probes: HashMap<Target, Probe>,
+}
+
+#[derive(Debug)]
+struct Probe {
+    started: Moment,
+    receiver: Receiver<(Reply, Moment)>,
+    /// The reply and its arrival time.
+    finished: Option<(Reply, Moment)>,
+}
+
+impl Prober {
+    pub(crate) fn new() -> Self {
+        Self { clock: Clock::start(), epoch: 0, probes: HashMap::new() }
+    }
+
+    /// Probes all `targets` in parallel, and returns within [`REPLY_TIMEOUT`]. Probes of an earlier
+    /// `epoch` of the volume are discarded: another server may be behind the same address now.
+    pub(crate) fn probe(&mut self, targets: &[Target], epoch: u64) -> HashMap<Target, Reply> {
+        let clock = self.clock;
+        let is_same_epoch = std::mem::replace(&mut self.epoch, epoch) == epoch;
+        self.probes.retain(|target, probe| {
+            is_same_epoch && targets.contains(target) && !probe.is_stale(clock.now())
+        });
+        for target in targets {
+            self.probes.entry(target.clone()).or_insert_with(|| Probe::start(target, clock));
+        }
+        let probes = self.probes.iter_mut();
+        probes.map(|(target, probe)| (target.clone(), probe.wait(clock))).collect()
+    }
+}
+
+impl Probe {
+    fn start(target: &Target, clock: Clock) -> Self {
+        let (sender, receiver) = mpsc::channel();
+        let target = target.clone();
+        // If no thread starts, the channel disconnects, which `receive` reports.
+        let _ = thread::Builder::new().name("probe".into()).spawn(move || {
+            let reply = match &target {
+                Target::Local { socket, proxy } => local(socket, *proxy),
+                Target::Remote(address) => remote(*address),
+            };
+            let reply = reply.unwrap_or_else(|error| {
+                if matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::WouldBlock) {
+                    Reply::Timeout
+                } else {
+                    Reply::Unreachable(error.to_string())
+                }
+            });
+            // The caller may have discarded this probe.
+            let _ = sender.send((reply, clock.now()));
+        });
+        Self { started: clock.now(), receiver, finished: None }
+    }
+
+    fn receive(&mut self, timeout: Duration) -> Option<&(Reply, Moment)> {
+        if self.finished.is_none() {
+            self.finished = match self.receiver.recv_timeout(timeout) {
+                Ok(finished) => Some(finished),
+                Err(RecvTimeoutError::Timeout) => None,
+                Err(RecvTimeoutError::Disconnected) => {
+                    Some((Reply::Unreachable("the probe could not run".into()), self.started))
+                }
+            };
+        }
+        self.finished.as_ref()
+    }
+
+    fn is_stale(&mut self, now: Moment) -> bool {
+        self.receive(Duration::ZERO).is_some_and(|(reply, arrived)| {
+            let reuse = if matches!(reply, Reply::Error(_)) { REUSE_ERROR } else { REUSE };
+            now.since(*arrived) >= reuse
+        })
+    }
+
+    fn wait(&mut self, clock: Clock) -> Reply {
+        let left = REPLY_TIMEOUT.saturating_sub(clock.now().since(self.started));
+        self.receive(left).map_or(Reply::Timeout, |(reply, _)| reply.clone())
+    }
+}
+
+fn local(socket: &Path, proxy: Option<SocketAddr>) -> io::Result<Reply> {
+    let mut stream = UnixStream::connect(socket)?;
+    stream.set_read_timeout(Some(ABANDON_AFTER))?;
+    let reply = session(&mut stream, own::ROLE, &SETTINGS)?;
+    let Some(proxy) = proxy.filter(|_| matches!(reply, Reply::Vitals(_))) else { return Ok(reply) };
+    // The proxy passes this request on, and the server neither authenticates nor logs it.
+    match request_tls(proxy)? {
+        (b'E', mut stream) => Ok(error_reply(&read_body(&mut stream)?)),
+        _ => Ok(reply),
+    }
+}
+
+fn remote(address: SocketAddr) -> io::Result<Reply> {
+    let (b'S', stream) = request_tls(address)? else {
+        return Err(io::Error::other("the listener does not offer TLS"));
+    };
+    let provider = Arc::new(aws_lc_rs::default_provider());
+    let verifier = Arc::new(AnyCertificate(provider.signature_verification_algorithms));
+    let config = ClientConfig::builder_with_provider(provider)
+        .with_protocol_versions(&[&TLS13])
+        .map_err(io::Error::other)?
+        .dangerous()
+        .with_custom_certificate_verifier(verifier)
+        .with_no_client_auth();
+    let name = ServerName::IpAddress(address.ip().into());
+    let tls = ClientConnection::new(Arc::new(config), name).map_err(io::Error::other)?;
+    session(&mut StreamOwned::new(tls, stream), USER, &[])
+}
+
+/// Sends an `SSLRequest`, and returns the first byte of the response.
+fn request_tls(address: SocketAddr) -> io::Result<(u8, TcpStream)> {
+    let mut stream = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT)?;
+    stream.set_nodelay(true)?;
+    stream.set_read_timeout(Some(ABANDON_AFTER))?;
+    stream.write_all(&WHETHER_TLS)?;
+    Ok((read_byte(&mut stream)?, stream))
+}
+
+/// Starts a session as `user`, and runs [`QUERY`] if the server asks for no password. The server
+/// does not log a client that disconnects at the password challenge.
+fn session(
+    stream: &mut (impl Read + Write),
+    user: &str,
+    settings: &[(&str, &str)],
+) -> io::Result<Reply> {
+    let identity =
+        [("user", user), ("database", "postgres"), ("application_name", "quorate probe")];
+    let mut startup = PROTOCOL.to_vec();
+    for (name, value) in identity.iter().chain(settings) {
+        startup.extend_from_slice(format!("{name}\0{value}\0").as_bytes());
+    }
+    startup.push(0);
+    send(stream, b"", &startup)?;
+    let (mut is_asked, mut vitals) = (false, None);
+    loop {
+        let (kind, body) = (read_byte(stream)?, read_body(stream)?);
+        match kind {
+            b'E' => return Ok(error_reply(&body)),
+            // Zero is `AuthenticationOk`.
+            b'R' if body != [0; 4] => return Ok(Reply::Challenge),
+            b'D' => vitals = parse_row(&body),
+            b'Z' if !is_asked => {
+                is_asked = true;
+                send(stream, b"Q", format!("{QUERY}\0").as_bytes())?;
+            }
+            b'Z' => {
+                send(stream, b"X", &[])?;
+                return vitals.map(Reply::Vitals).ok_or_else(|| ErrorKind::InvalidData.into());
+            }
+            _ => {}
+        }
+    }
+}
+
+fn send(stream: &mut impl Write, kind: &[u8], body: &[u8]) -> io::Result<()> {
+    let length = u32::try_from(body.len() + 4).map_err(io::Error::other)?;
+    stream.write_all(&[kind, &length.to_be_bytes(), body].concat())?;
+    stream.flush()
+}
+
+fn read_byte(stream: &mut impl Read) -> io::Result<u8> {
+    let mut byte = 0;
+    stream.read_exact(std::slice::from_mut(&mut byte)).map_err(|error| {
+        let is_closed = error.kind() == ErrorKind::UnexpectedEof;
+        if is_closed { io::Error::other("the server closed the connection") } else { error }
+    })?;
+    Ok(byte)
+}
+
+/// Reads the rest of a message after its type byte.
+fn read_body(stream: &mut impl Read) -> io::Result<Vec<u8>> {
+    let mut length = [0; 4];
+    stream.read_exact(&mut length)?;
+    let length = usize::try_from(u32::from_be_bytes(length)).ok();
+    let length = length.and_then(|it| it.checked_sub(4)).filter(|it| *it <= MESSAGE_BYTES_MAX);
+    let mut body = vec![0; length.ok_or(ErrorKind::InvalidData)?];
+    stream.read_exact(&mut body)?;
+    Ok(body)
+}
+
+/// Keeps only the SQLSTATE of an `ErrorResponse`: its text is translated, and may name user data.
+fn error_reply(body: &[u8]) -> Reply {
+    let code = body.split(|byte| *byte == 0).find_map(|field| field.strip_prefix(b"C"));
+    Reply::Error(String::from_utf8_lossy(code.unwrap_or_default()).into_owned())
+}
+
+/// Parses the `DataRow` of [`QUERY`]: a column count, the length of the one column, and its text.
+fn parse_row(body: &[u8]) -> Option<Vitals> {
+    let (wal_position, start_time) = str::from_utf8(body.get(6..)?).ok()?.split_once(' ')?;
+    Some(Vitals { wal_position: wal_position.parse().ok()?, start_time: start_time.parse().ok()? })
+}
+
+/// Accepts any certificate. The operator may have it from any authority and for any name, and the
+/// probe sends no secret.
+#[derive(Debug)]
+struct AnyCertificate(WebPkiSupportedAlgorithms);
+
+impl ServerCertVerifier for AnyCertificate {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        crypto::verify_tls12_signature(message, certificate, signature, &self.0)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        crypto::verify_tls13_signature(message, certificate, signature, &self.0)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, clippy::indexing_slicing)]
+
+    use std::os::unix::net::UnixListener;
+
+    use quorate_mount::postgres::endpoint::rejection;
+
+    use super::*;
+
+    fn mock(name: &str) -> (UnixListener, PathBuf, [Target; 1]) {
+        let socket = std::env::temp_dir().join(format!("quorate-{name}-{}", std::process::id()));
+        let _ = std::fs::remove_file(&socket);
+        let target = Target::Local { socket: socket.clone(), proxy: None };
+        (UnixListener::bind(&socket).unwrap(), socket, [target])
+    }
+
+    /// A connection per scrape would use up the slots of a stalled server.
+    #[test]
+    fn a_silent_server_gets_one_connection_and_delays_one_caller() {
+        let (listener, socket, targets) = mock("silent");
+        let (mut prober, clock) = (Prober::new(), Clock::start());
+        for _ in 0..20 {
+            assert_eq!(prober.probe(&targets, 1)[&targets[0]], Reply::Timeout);
+        }
+        assert!(clock.now() < Moment::new(REPLY_TIMEOUT * 2));
+        listener.set_nonblocking(true).unwrap();
+        assert_eq!(listener.incoming().map_while(Result::ok).count(), 1);
+        std::fs::remove_file(socket).unwrap();
+    }
+
+    /// The server logs every error that it sends.
+    #[test]
+    fn an_error_is_reused_until_the_epoch_changes() {
+        let (listener, socket, targets) = mock("refusing");
+        let responses = [rejection(("57P03", "shutting down")), b"R\xff\xff\xff\xff".to_vec()];
+        let server = thread::spawn(move || {
+            for response in responses {
+                let (mut stream, _) = listener.accept().unwrap();
+                read_body(&mut stream).unwrap();
+                stream.write_all(&response).unwrap();
+            }
+        });
+        let mut prober = Prober::new();
+        for _ in 0..20 {
+            assert_eq!(prober.probe(&targets, 1)[&targets[0]], Reply::Error("57P03".into()));
+        }
+        let oversized = prober.probe(&targets, 2);
+        assert!(matches!(oversized[&targets[0]], Reply::Unreachable(_)), "{oversized:?}");
+        server.join().unwrap();
+        std::fs::remove_file(socket).unwrap();
+    }
+}
