@@ -1,4 +1,4 @@
-# A page that shows the volume, /metrics for Prometheus, and /health, which tells whether writes go on.
+# A page that shows the volume, /metrics for Prometheus, and /health for external health checks.
 apiVersion: v1
 kind: Service
 metadata:
@@ -29,7 +29,8 @@ spec:
           image: quorate
           args: [status, --serve, "0.0.0.0:7400", --config, /etc/quorate/configuration/operator.toml]
           ports: [{ name: http, containerPort: 7400 }]
-          # Not /health: whoever shows that writes wait is well.
+          # Not /health: it fails when the volume or PostgreSQL does, and this pod must stay up to
+          # report that.
           readinessProbe: { httpGet: { path: /, port: http } }
           livenessProbe: { httpGet: { path: /, port: http }, periodSeconds: 20 }
           securityContext:

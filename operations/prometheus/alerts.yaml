@@ -26,6 +26,66 @@ groups:
         annotations:
           summary: The writer reaches no write quorum, so writes wait
 
+      # QuorateNoWriter and QuorateWritesWait report an outage that the volume causes.
+      - alert: QuoratePrimaryDown
+        expr: quorate_postgres_primary_up == 0 and quorate_writer_takes_writes == 1
+        for: 30s
+        labels: { severity: page }
+        annotations:
+          summary: The PostgreSQL primary does not serve clients
+
+      # A primary that is up between crashes never stays down long enough for QuoratePrimaryDown.
+      # Only `quorate up` reports the start time.
+      - alert: QuoratePrimaryCrashLooping
+        expr: >-
+          changes(quorate_postgres_primary_start_time_seconds[15m]) >= 3
+          or changes(quorate_postgres_primary_up[15m]) >= 6
+        labels: { severity: page }
+        annotations:
+          summary: The PostgreSQL primary has restarted or failed three times in 15 minutes
+
+      - alert: QuoratePrimarySaturated
+        expr: quorate_postgres_primary_state{state="saturated"} == 1
+        for: 2m
+        labels: { severity: page }
+        annotations:
+          summary: The PostgreSQL primary has no free connection slot
+
+      - alert: QuorateReplicaDown
+        expr: quorate_postgres_replica_up == 0 and ignoring (replica) quorate_postgres_primary_up == 1
+        for: 2m
+        labels: { severity: ticket }
+        annotations:
+          summary: Read replica {{ $labels.replica }} does not serve clients
+
+      - alert: QuorateReplicaNotStreaming
+        expr: >-
+          quorate_postgres_replica_streaming == 0 and quorate_postgres_replica_up == 1
+          and ignoring (replica) quorate_postgres_primary_up == 1
+        for: 2m
+        labels: { severity: ticket }
+        annotations:
+          summary: Read replica {{ $labels.replica }} serves stale data, and replays no WAL
+
+      - alert: QuorateReplicaLagging
+        expr: quorate_postgres_replica_lag_seconds > 30 or quorate_postgres_replica_lag_bytes > 128 * 1024 * 1024
+        for: 2m
+        labels: { severity: ticket }
+        annotations:
+          summary: Read replica {{ $labels.replica }} is more than 30 seconds or 128 MiB behind
+
+      # Without restore points, the duration is estimated from the write rate. The last condition
+      # excludes a new database, whose window is not full yet.
+      - alert: QuorateBacktrackWindowShort
+        expr: >-
+          (quorate_backtrack_available_seconds
+          or quorate_backtrack_available_lsns / (deriv(quorate_writer_vdl[10m]) > 0)) < 600
+          and quorate_backtrack_available_lsns > 0.9 * quorate_backtrack_window_lsns
+        for: 15m
+        labels: { severity: ticket }
+        annotations:
+          summary: The volume can be backtracked by less than ten minutes
+
       - alert: QuorateNoMargin
         expr: sum(quorate_node_up) <= 4
         for: 2m

@@ -50,6 +50,123 @@ tests:
           - exp_labels: { severity: page }
             exp_annotations: { summary: "No writer has the volume, so nobody writes" }
 
+  - name: a short failover, a primary that stays down, then a volume without a quorum
+    interval: 15s
+    input_series:
+      - { series: 'quorate_postgres_primary_up', values: "1x7 0 1x10 0x40" }
+      - { series: 'quorate_writer_takes_writes', values: "1x39 0x20" }
+    alert_rule_test:
+      - { eval_time: 2m15s, alertname: QuoratePrimaryDown, exp_alerts: [] }
+      - eval_time: 6m
+        alertname: QuoratePrimaryDown
+        exp_alerts:
+          - exp_labels: { severity: page }
+            exp_annotations:
+              summary: The PostgreSQL primary does not serve clients
+      - { eval_time: 11m, alertname: QuoratePrimaryDown, exp_alerts: [] }
+      - { eval_time: 11m, alertname: QuoratePrimaryCrashLooping, exp_alerts: [] }
+
+  - name: crash loops, between scrapes and with visible outages
+    interval: 1m
+    input_series:
+      - { series: 'quorate_postgres_primary_up{job="up"}', values: "1x30" }
+      - { series: 'quorate_postgres_primary_start_time_seconds{job="up"}', values: "100 100 200 200 300 300 400x24" }
+      - { series: 'quorate_postgres_primary_up{job="remote"}', values: "1 0 1 0 1 0 1x24" }
+    alert_rule_test:
+      - { eval_time: 5m, alertname: QuoratePrimaryCrashLooping, exp_alerts: [] }
+      - eval_time: 7m
+        alertname: QuoratePrimaryCrashLooping
+        exp_alerts:
+          - exp_labels: { severity: page, job: up }
+            exp_annotations:
+              summary: The PostgreSQL primary has restarted or failed three times in 15 minutes
+          - exp_labels: { severity: page, job: remote }
+            exp_annotations:
+              summary: The PostgreSQL primary has restarted or failed three times in 15 minutes
+      - { eval_time: 25m, alertname: QuoratePrimaryCrashLooping, exp_alerts: [] }
+
+  - name: the primary runs out of connection slots
+    interval: 1m
+    input_series:
+      - { series: 'quorate_postgres_primary_state{state="saturated"}', values: "0 0 1x5" }
+      - { series: 'quorate_postgres_primary_state{state="up"}', values: "1 1 0x5" }
+    alert_rule_test:
+      - { eval_time: 3m, alertname: QuoratePrimarySaturated, exp_alerts: [] }
+      - eval_time: 5m
+        alertname: QuoratePrimarySaturated
+        exp_alerts:
+          - exp_labels: { severity: page, state: saturated }
+            exp_annotations:
+              summary: The PostgreSQL primary has no free connection slot
+
+  - name: replicas are down, disconnected and behind, then the primary is down
+    interval: 1m
+    input_series:
+      - { series: 'quorate_postgres_primary_up', values: "1x5 0x5" }
+      - { series: 'quorate_postgres_replica_up{replica="reader1"}', values: "0x10" }
+      - { series: 'quorate_postgres_replica_streaming{replica="reader1"}', values: "0x10" }
+      - { series: 'quorate_postgres_replica_up{replica="reader2"}', values: "1x10" }
+      - { series: 'quorate_postgres_replica_streaming{replica="reader2"}', values: "0x10" }
+      - { series: 'quorate_postgres_replica_lag_seconds{replica="reader3"}', values: "0+60x10" }
+      - { series: 'quorate_postgres_replica_lag_bytes{replica="reader4"}', values: "200000000x10" }
+      - { series: 'quorate_postgres_replica_lag_seconds{replica="reader5"}', values: "0 45 0x8" }
+    alert_rule_test:
+      - { eval_time: 1m, alertname: QuorateReplicaDown, exp_alerts: [] }
+      - eval_time: 4m
+        alertname: QuorateReplicaDown
+        exp_alerts:
+          - exp_labels: { severity: ticket, replica: reader1 }
+            exp_annotations:
+              summary: Read replica reader1 does not serve clients
+      - eval_time: 4m
+        alertname: QuorateReplicaNotStreaming
+        exp_alerts:
+          - exp_labels: { severity: ticket, replica: reader2 }
+            exp_annotations:
+              summary: Read replica reader2 serves stale data, and replays no WAL
+      - eval_time: 4m
+        alertname: QuorateReplicaLagging
+        exp_alerts:
+          - exp_labels: { severity: ticket, replica: reader3 }
+            exp_annotations:
+              summary: Read replica reader3 is more than 30 seconds or 128 MiB behind
+          - exp_labels: { severity: ticket, replica: reader4 }
+            exp_annotations:
+              summary: Read replica reader4 is more than 30 seconds or 128 MiB behind
+      - { eval_time: 9m, alertname: QuorateReplicaDown, exp_alerts: [] }
+      - { eval_time: 9m, alertname: QuorateReplicaNotStreaming, exp_alerts: [] }
+
+  - name: only a full backtrack window can be too short
+    interval: 1m
+    input_series:
+      - { series: 'quorate_backtrack_window_lsns{job="busy"}', values: "262144x30" }
+      - { series: 'quorate_backtrack_available_lsns{job="busy"}', values: "262144x30" }
+      - { series: 'quorate_backtrack_available_seconds{job="busy"}', values: "240x30" }
+      - { series: 'quorate_backtrack_window_lsns{job="new"}', values: "262144x30" }
+      - { series: 'quorate_backtrack_available_lsns{job="new"}', values: "5000x30" }
+      - { series: 'quorate_backtrack_available_seconds{job="new"}', values: "240x30" }
+      - { series: 'quorate_backtrack_window_lsns{job="long"}', values: "262144x30" }
+      - { series: 'quorate_backtrack_available_lsns{job="long"}', values: "262144x30" }
+      - { series: 'quorate_backtrack_available_seconds{job="long"}', values: "7200x30" }
+      - { series: 'quorate_writer_vdl{job="long"}', values: "0+60000x30" }
+      - { series: 'quorate_backtrack_window_lsns{job="remote-busy"}', values: "262144x30" }
+      - { series: 'quorate_backtrack_available_lsns{job="remote-busy"}', values: "262144x30" }
+      - { series: 'quorate_writer_vdl{job="remote-busy"}', values: "0+60000x30" }
+      - { series: 'quorate_backtrack_window_lsns{job="remote-idle"}', values: "262144x30" }
+      - { series: 'quorate_backtrack_available_lsns{job="remote-idle"}', values: "262144x30" }
+      - { series: 'quorate_writer_vdl{job="remote-idle"}', values: "500000x30" }
+    alert_rule_test:
+      - { eval_time: 10m, alertname: QuorateBacktrackWindowShort, exp_alerts: [] }
+      - eval_time: 20m
+        alertname: QuorateBacktrackWindowShort
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: busy }
+            exp_annotations:
+              summary: The volume can be backtracked by less than ten minutes
+          - exp_labels: { severity: ticket, job: remote-busy }
+            exp_annotations:
+              summary: The volume can be backtracked by less than ten minutes
+
   - name: a disk is full for a minute
     interval: 15s
     input_series:
