@@ -34,7 +34,7 @@ const PROBE_EVERY: Duration = Duration::from_secs(2);
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 
 /// The most bytes that are queued for the other side, of all kinds of messages together.
-pub(crate) const BACKLOG_BYTES_MAX: usize = 48 << 20;
+pub(crate) const BACKLOG_BYTES_MAX: usize = 49 << 20;
 
 /// A connection to one segment, up or not.
 #[derive(Debug)]

@@ -155,9 +155,11 @@ impl Deltas {
             return Err(PayloadError::Length { announced, found });
         }
         for (record, parcel) in self.cut(records, bytes) {
-            let Record { lsn, payload, .. } = *record;
-            if length(record) > PAGE_BYTES_MAX {
-                return Err(PayloadError::Oversized { lsn, length: payload.length });
+            let lsn = record.lsn;
+            let length = length(record).max(parcel.bytes().len());
+            if length > PAGE_BYTES_MAX {
+                let length = u32::try_from(length).unwrap_or(u32::MAX);
+                return Err(PayloadError::Oversized { lsn, length });
             }
             if !parcel.belongs(record) {
                 return Err(PayloadError::Checksum { lsn });

@@ -53,7 +53,7 @@ use scrub::{Scrub, ScrubStatus};
 pub const PROTOCOL_VERSION: u16 = 13;
 
 /// The longest envelope: above a seal answer of a volume with the default limits.
-pub const ENVELOPE_BYTES_MAX: usize = 4 << 20;
+pub const ENVELOPE_BYTES_MAX: usize = 8 << 20;
 
 /// The longest payload: above a full batch of the default limits.
 pub const PAYLOAD_BYTES_MAX: usize = 8 << 20;
@@ -69,19 +69,20 @@ const VALUE_BYTES: usize = 512;
 /// An encoded record, with every field at its full width.
 const RECORD_BYTES: usize = 8 + 16 + 8 + 8 + 4 + 8 + 1 + 8;
 
-/// An encoded truncation range.
-const RANGE_BYTES: usize = 16 + 8 + 8;
+/// An encoded truncation range: its epoch, `after`, `through` and `tip`.
+const RANGE_BYTES: usize = 16 + 8 + 8 + 8;
 
 const _: () = assert!(carries(&Limits::DEFAULT));
 
 /// Returns whether every message of a volume with these limits fits into a frame.
 ///
-/// The longest are a seal answer, whose records lie within two allocation limits of the VDL that
-/// its segment knows, and a batch with its payloads.
+/// The longest are a batch with its payloads, and a seal answer. A seal answer has the history and
+/// two lists of records: the segment's own, and those as if the last backtrack had not happened.
+/// Each list lies within two allocation limits of a VDL that the segment knows.
 #[must_use]
 pub const fn carries(limits: &Limits) -> bool {
     let ranges = (limits.history_ranges_max as usize).saturating_mul(RANGE_BYTES);
-    let records = limits.allocation_max.saturating_add(1).saturating_mul(2);
+    let records = limits.allocation_max.saturating_add(1).saturating_mul(2 * 2);
     let answer = records.saturating_mul(RECORD_BYTES as u64).saturating_add(ranges as u64);
     let batch = limits.batch_records_max as usize;
     let fixed = 1024;
@@ -554,5 +555,7 @@ fn codec() -> impl bincode::config::Config {
     bincode::config::standard().with_fixed_int_encoding().with_limit::<ENVELOPE_BYTES_MAX>()
 }
 
+#[cfg(test)]
+mod bounds_tests;
 #[cfg(test)]
 mod tests;

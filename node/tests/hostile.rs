@@ -382,7 +382,7 @@ fn a_long_log_costs_less_than_two_frames() {
     let payloads = vec![page.as_slice(); pages];
     let mut bytes = format::encode_header(&identity).unwrap();
     let mut lsns = 1..;
-    for number in 0..5 {
+    for number in 0..7 {
         let records = lsns.by_ref().take(pages).map(|lsn| record(lsn, &page)).collect();
         let (promised, vdl) = (EPOCH, Vdl::ZERO);
         let write = SegmentWrite { promised, vdl, records, ..SegmentWrite::default() };
@@ -397,7 +397,7 @@ fn a_long_log_costs_less_than_two_frames() {
     let stored = Stored(bytes);
     let cost = cost_of(|| {
         let (_, _, replay) = SegmentLog::open(stored, &identity).unwrap();
-        assert_eq!(replay.frames, 5);
+        assert_eq!(replay.frames, 7);
     });
     assert!(cost > wire::PAYLOAD_BYTES_MAX && cost <= 2 * FRAME_BYTES_MAX, "{cost}");
 }

@@ -22,8 +22,10 @@ const PAUSE: Duration = Duration::from_millis(50);
 const BACKLOG_BYTES_MAX: usize = 32 << 20;
 
 /// Records alone never make a link end: the last frame of them still has room.
-const _: () = assert!(BACKLOG_BYTES_MAX + (16 << 20) <= link::BACKLOG_BYTES_MAX);
-const _: () = assert!(wire::ENVELOPE_BYTES_MAX + wire::PAYLOAD_BYTES_MAX < 16 << 20);
+const _: () = assert!(
+    BACKLOG_BYTES_MAX + wire::HEADER_BYTES + wire::ENVELOPE_BYTES_MAX + wire::PAYLOAD_BYTES_MAX
+        <= link::BACKLOG_BYTES_MAX
+);
 
 /// One segment.
 #[derive(Debug)]
