@@ -55,7 +55,6 @@ mod read;
 mod reader;
 mod remote;
 mod repair;
-mod replacing;
 mod replay;
 mod resume;
 mod scratch;

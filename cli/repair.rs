@@ -15,14 +15,14 @@ use quorate_node::cluster::{ClusterError, ClusterFile, LocalHands, pause_repairs
 use quorate_node::config::FIRST;
 use quorate_node::config::file::WriterFile;
 use quorate_node::status::{self, StatusError};
-use quorate_node::steward::{Goal, Hands, Progress, StewardError, Task, under_way};
+use quorate_node::steward::{self, Goal, Hands, Progress, StewardError, Task, under_way};
 use quorate_node::tls::Access;
 use quorate_node::wire::members::GroupMembers;
 use quorate_node::wire::{HelloRefusal, Status};
 use serde::Serialize;
 
 use crate::place::{Place, Reach, print_json};
-use crate::{Outcome, ending, lost, pg, replacing};
+use crate::{Outcome, ending, lost, pg};
 
 /// How long one answer may take.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
@@ -174,7 +174,7 @@ impl Repair {
         let task = Task { group, goal, patience: Duration::from_secs(self.patience) };
         let is_drawn = io::stderr().is_terminal() && !self.json;
         let mut last = None;
-        let outcomes = replacing::run(&mut *hands, task, &mut |group, progress| {
+        let outcomes = steward::run_all(&mut *hands, task, &mut |group, progress| {
             if last.replace((group, progress)) != Some((group, progress)) {
                 self.tell(group, progress, is_drawn);
             }

@@ -181,6 +181,7 @@ impl Watch {
         self.away.get(&position).is_some_and(|since| self.clock.now().since(*since) >= self.after)
     }
 
+    /// Returns whether a repair is needed, and of which node. [`steward::run_all`] orders the work.
     fn goal(&self, first: &GroupMembers, further: &[GroupMembers]) -> Option<Goal> {
         if let Some((_, change)) = under_way(&first.membership) {
             if self.is_gone(change.new.position) {
@@ -206,8 +207,8 @@ impl Watch {
         if let Some(gone) = owed.or_else(|| gone.min_by_key(|it| self.away.get(it))) {
             return Some(Goal::Replace(Some(gone)));
         }
-        let mut segments = further.iter().flat_map(|group| &group.members);
-        let is_half_done = segments.any(|it| node(it).is_none() && (self.has_begun || !it.is_up));
+        let is_half_done =
+            steward::left_behind(first, further).any(|it| self.has_begun || !it.is_up);
         (is_half_done && self.away.is_empty()).then_some(Goal::Replace(None))
     }
 

@@ -4,6 +4,7 @@
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::thread;
@@ -16,6 +17,8 @@ use quorate_node::cluster::{Cluster, ClusterFile};
 use quorate_node::volume::{Consistency, PageImage};
 use quorate_node::wire::client::ClientRefusal;
 use serde_json::Value;
+
+use crate::commands::{Process, text};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_quorate");
 
@@ -433,6 +436,30 @@ fn what_was_left_of_a_repair_comes_before_the_next() {
     assert_eq!(process(&directory, "a1"), None);
     quorate(&directory, &["repair", "--patience", "60"]);
     end_whole(&directory, up);
+}
+
+/// The steward uses the planner of `quorate repair`: it finishes a partial replacement before it
+/// asks for another node.
+#[test]
+fn the_steward_finishes_a_partial_replacement_before_the_next() {
+    let directory = directory("steward");
+    let up = up_with_three_groups(&directory);
+    replace_by_half(&directory, "a1");
+    lose(&directory, "b1");
+    // This provisioner only records that it was called.
+    let (provide, called) = (directory.join("provide"), directory.join("provide.called"));
+    fs::write(&provide, "#!/bin/sh\ntouch \"$0.called\"\nexit 1\n").unwrap();
+    fs::set_permissions(&provide, fs::Permissions::from_mode(0o700)).unwrap();
+    let config = directory.join("writer").join("writer.toml");
+    let (config, provide) = (text(&config), text(&provide));
+    let steward =
+        Process::start(&["steward", "--after", "2", "--config", config, "--provide", provide]);
+    wait_until("the steward asks for a node", || called.exists());
+    drop(steward);
+    let groups = members_up(&directory);
+    quorate(&directory, &["repair", "--patience", "60"]);
+    end_whole(&directory, up);
+    assert_eq!(groups, [["a2", "a3", "b2", "c1", "c2"]; 3]);
 }
 
 /// Further groups may have lost three disks where the first one has lost two. A repair of the first

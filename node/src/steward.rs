@@ -22,9 +22,10 @@ use crate::tls::Distrust;
 use crate::wire::members::{GroupMembers, Stepped};
 
 mod groups;
+mod planner;
 mod rebuilding;
 
-pub use groups::run_all;
+pub use planner::{left_behind, run_all};
 pub use rebuilding::is_short;
 
 /// The time between two looks at something that is waited for.

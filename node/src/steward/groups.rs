@@ -18,12 +18,8 @@ use crate::config::FIRST;
 use crate::wire::members::{GroupMembers, VolumeMembers};
 
 /// Carries out `task` in its group and, if that is the first one, in all groups by which the volume
-/// has grown. `tell` hears what happens in which group. Returns what it came to in each group in
-/// which there was something to do.
-///
-/// # Errors
-/// [`StewardError`] says why it isn't done. It can be run again at any time.
-pub fn run_all(
+/// has grown. This is one step of [`super::run_all`], and has the same arguments and result.
+pub(super) fn run_in_groups(
     hands: &mut dyn Hands,
     task: Task,
     tell: &mut dyn FnMut(PgId, Progress),

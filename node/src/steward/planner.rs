@@ -1,32 +1,38 @@
-//! A replacement in a volume that has grown, where earlier ones may have been left half done.
+//! The order of repairs, for `quorate repair`, `quorate up` and `quorate steward` alike.
 //!
-//! A node is replaced in the first group, and then in the others. If that is interrupted or taken
-//! back in between, the old node and the new one both run, and each has a position of the first
-//! group, of which there are only two to spare. So what is left comes before what is asked.
+//! A node is replaced in the first group, and then in the others. If that is interrupted or
+//! reverted in between, the old node and the new one both run. Each occupies a position of the
+//! first group, which has only two to spare. So partial replacements are finished first.
 
 use quorate_core::geometry::Added;
 use quorate_core::id::{PgId, Position, SegmentId};
-use quorate_node::addresses::Place;
-use quorate_node::client::{Client, ClientError};
-use quorate_node::config::FIRST;
-use quorate_node::steward::{self, Goal, Hands, Outcome, Progress, StewardError, Task, is_short};
-use quorate_node::wire::members::GroupMembers;
 
-/// Carries out `task`, and what earlier ones have left; `tell` hears what happens in which group.
-/// Returns what it came to in each group in which there was something to do.
-pub(crate) fn run(
+use super::groups::run_in_groups;
+use super::{Goal, Hands, Outcome, Progress, StewardError, Task, is_short};
+use crate::addresses::Place;
+use crate::client::{Client, ClientError};
+use crate::config::FIRST;
+use crate::wire::members::{GroupMembers, MemberView};
+
+/// Finishes partial replacements, then carries out `task` in its group and, if that is the first
+/// one, in all groups by which the volume has grown. `tell` receives the progress of each group.
+/// Returns the outcome for each group that needed a change.
+///
+/// # Errors
+/// [`StewardError`] says why it isn't done. It can be run again at any time.
+pub fn run_all(
     hands: &mut dyn Hands,
     task: Task,
     tell: &mut dyn FnMut(PgId, Progress),
 ) -> Result<Vec<(PgId, Outcome)>, StewardError> {
     if task.goal == Goal::Revert || task.group != FIRST {
-        return steward::run_all(hands, task, tell);
+        return run_in_groups(hands, task, tell);
     }
     let rest = Task { goal: Goal::Replace(None), ..task };
     let mut outcomes = finish(hands, rest, tell)?;
     let mut next = task;
     loop {
-        match steward::run_all(hands, next, tell) {
+        match run_in_groups(hands, next, tell) {
             Ok(more) => outcomes.extend(more),
             // That was all that was left of it.
             Err(StewardError::NoMember { .. } | StewardError::NobodyDead)
@@ -34,7 +40,7 @@ pub(crate) fn run(
             // Another group has given them up, and waits for new nodes.
             Err(StewardError::SeveralDead { positions }) if has_short_group(hands)? => {
                 let goal = Goal::Replace(positions.first().copied());
-                outcomes.extend(steward::run_all(hands, Task { goal, ..task }, tell)?);
+                outcomes.extend(run_in_groups(hands, Task { goal, ..task }, tell)?);
                 next = rest;
                 continue;
             }
@@ -55,7 +61,7 @@ fn finish(
     let mut outcomes = Vec::new();
     // Each time one member of each group is replaced.
     while is_left(hands) {
-        match steward::run_all(&mut NoNewNodes(hands), task, tell) {
+        match run_in_groups(&mut NoNewNodes(hands), task, tell) {
             Ok(more) => outcomes.extend(more),
             Err(
                 StewardError::NobodyDead
@@ -78,8 +84,17 @@ fn is_left(hands: &mut dyn Hands) -> bool {
         of.membership.quorums().as_single().is_some() && !is_short(&of.membership)
     };
     let Some(first) = groups.first().filter(is_at_rest) else { return false };
-    let mut further = groups.iter().filter(|of| !created.has(of.group)).flat_map(|of| &of.members);
-    further.any(|segment| first.members.iter().all(|node| node.address != segment.address))
+    left_behind(first, groups.iter().filter(|of| !created.has(of.group))).next().is_some()
+}
+
+/// Returns the segments of the `further` groups whose nodes are no longer in the `first` group:
+/// what partial replacements have left behind.
+pub fn left_behind<'a>(
+    first: &'a GroupMembers,
+    further: impl IntoIterator<Item = &'a GroupMembers>,
+) -> impl Iterator<Item = &'a MemberView> {
+    let segments = further.into_iter().flat_map(|group| &group.members);
+    segments.filter(|segment| first.members.iter().all(|node| node.address != segment.address))
 }
 
 fn has_short_group(hands: &mut dyn Hands) -> Result<bool, StewardError> {
