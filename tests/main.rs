@@ -9,6 +9,7 @@ mod clones;
 mod cluster;
 mod commands;
 mod evidence;
+mod full_disk;
 mod fuzz;
 mod growth;
 mod healing;

@@ -68,8 +68,9 @@ pub enum Event {
         /// What the operating system said.
         error: io::ErrorKind,
     },
-    /// A write or a sync of the log failed. What is durable is unknown from now on: the segment
-    /// has to stop, and must not try again (a second sync may succeed without the bytes).
+    /// A write or a sync of the log failed, for another reason than a full disk. What is durable is
+    /// unknown from now on: the segment has to stop, and must not try again (a second sync may
+    /// succeed without the bytes).
     LogFailed {
         /// What the operating system said.
         error: io::ErrorKind,

@@ -143,4 +143,6 @@ pub fn run(options: &Options) -> Result<Findings, Failure> {
 }
 
 #[cfg(test)]
+mod full_disk_tests;
+#[cfg(test)]
 mod tests;

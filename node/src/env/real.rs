@@ -20,6 +20,7 @@ use crate::tls::Transport;
 use crate::tls::session::Session;
 
 mod log;
+mod overlay;
 mod pages;
 mod panics;
 

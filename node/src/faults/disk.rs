@@ -9,7 +9,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::kind::{Call, Kind, Mutant, Site};
-use super::model::{Change, Model, Told};
+use super::model::{Change, Model, SECTOR, Told};
 use crate::env::real::{Directory, DirectoryFile};
 
 /// How long a slow disk takes: more than the loop waits for one before it leaves writes to a
@@ -35,6 +35,9 @@ pub(super) struct Options {
     pub(super) is_recorded: bool,
     /// Whether the file system can't take space without writing it.
     pub(super) is_plain: bool,
+    /// Whether every change needs new space. After [`Kind::NoSpace`], all writes and syncs then
+    /// fail until [`Disk::free_space`], and a failed sync drops the dirty pages.
+    pub(super) is_copy_on_write: bool,
     pub(super) injection: Option<Injection>,
     pub(super) mutant: Option<Mutant>,
 }
@@ -84,6 +87,19 @@ fn failed() -> io::Error {
     io::Error::from_raw_os_error(rustix::io::Errno::IO.raw_os_error())
 }
 
+/// Fails a call on a full disk: at once, or after it has had a partial effect.
+fn no_space(
+    state: MutexGuard<'_, State>,
+    call: Call,
+) -> io::Result<(MutexGuard<'_, State>, Option<Kind>)> {
+    let has_effect = matches!(call, Call::Sync | Call::Write | Call::WriteThrough);
+    if state.options.is_copy_on_write && has_effect {
+        Ok((state, Some(Kind::NoSpace)))
+    } else {
+        Err(ErrorKind::StorageFull.into())
+    }
+}
+
 impl Disk {
     pub(super) fn new(model: Model, options: Options) -> Self {
         let state = State { model, options, ..State::default() };
@@ -111,6 +127,15 @@ impl Disk {
 
     pub(super) fn has_fired(&self) -> bool {
         self.state().has_fired
+    }
+
+    pub(super) fn is_copy_on_write(&self) -> bool {
+        self.state().options.is_copy_on_write
+    }
+
+    /// Ends the effect of [`Kind::NoSpace`].
+    pub(super) fn free_space(&self) {
+        self.state().is_full = false;
     }
 
     /// Remembers what the log on this disk has told.
@@ -168,8 +193,10 @@ impl Disk {
         if state.is_read_only && Kind::ReadOnly.concerns(call) {
             return Err(ErrorKind::ReadOnlyFilesystem.into());
         }
-        if state.is_full && matches!(call, Call::Create | Call::Resize) {
-            return Err(ErrorKind::StorageFull.into());
+        let needs_space = matches!(call, Call::Create | Call::Resize)
+            || (state.options.is_copy_on_write && call.is_change());
+        if state.is_full && needs_space {
+            return no_space(state, call);
         }
         let injection = state.options.injection;
         let Some(Injection { kind, .. }) =
@@ -188,7 +215,7 @@ impl Disk {
             }
             Kind::NoSpace => {
                 state.is_full = true;
-                Err(ErrorKind::StorageFull.into())
+                no_space(state, call)
             }
             Kind::OpenError => {
                 Err(io::Error::from_raw_os_error(rustix::io::Errno::MFILE.raw_os_error()))
@@ -365,6 +392,10 @@ impl DiskFile {
     fn sync_with(&self, state: &mut State, wrong: Option<Kind>) -> io::Result<()> {
         let is_ignored = state.options.mutant == Some(Mutant::IgnoredSyncError);
         match wrong {
+            Some(Kind::NoSpace) => {
+                state.apply(Change::Forget { file: self.file });
+                Err(ErrorKind::StorageFull.into())
+            }
             Some(Kind::SyncError) if !is_ignored => {
                 state.apply(Change::Forget { file: self.file });
                 Err(failed())
@@ -415,6 +446,11 @@ impl DirectoryFile for DiskFile {
     #[track_caller]
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let (mut state, wrong) = self.disk.enter(Call::Write, Location::caller())?;
+        if wrong == Some(Kind::NoSpace) {
+            let (written, _) = bytes.split_at(bytes.len() / 2 / SECTOR * SECTOR);
+            self.write_with(&mut state, None, offset, written)?;
+            return Err(ErrorKind::StorageFull.into());
+        }
         self.write_with(&mut state, wrong, offset, bytes)
     }
 

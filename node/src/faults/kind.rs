@@ -36,6 +36,13 @@ pub enum Call {
     WriteThrough,
 }
 
+impl Call {
+    /// Returns whether the call changes the disk or makes a change durable.
+    pub(super) const fn is_change(self) -> bool {
+        !matches!(self, Self::Length | Self::Lock | Self::Names | Self::Open | Self::Read)
+    }
+}
+
 /// A place in the sources that asks something of a disk. The disk itself finds out which there are.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub struct Site {

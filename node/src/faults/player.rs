@@ -267,11 +267,25 @@ impl<'a> Player<'a> {
                 }
                 Event::Checkpointed(made) => self.log()?.checkpointed(made),
                 Event::CheckpointFailed { error } => return Err(typed(&error)),
+                Event::LogCramped { .. } | Event::LogFull { .. }
+                    if self.disk.is_copy_on_write() =>
+                {
+                    self.check_full_disk()?;
+                    self.disk.free_space();
+                }
                 // It would wait for space.
                 Event::LogFailed { error } | Event::LogFull { error } => return Err(typed(&error)),
                 Event::LogCramped { .. } | Event::Ready { .. } | Event::Woken => {}
             }
         }
+        Ok(())
+    }
+
+    /// Checks that everything acknowledged is readable and would survive a power loss.
+    fn check_full_disk(&self) -> Result<(), Halt> {
+        self.read(self.script.image_after(self.told.durable)?)?;
+        let env = RealEnvironment::new().map_err(|error| error.to_string())?;
+        judge::restart(&env, self.disk.model().durable(), &self.script, self.trust)?;
         Ok(())
     }
 
@@ -292,7 +306,7 @@ impl<'a> Player<'a> {
             let is_cramped = |event: &Event| matches!(event, Event::LogCramped { .. });
             let is_full = events.iter().any(is_cramped);
             self.take(events)?;
-            if is_full {
+            if is_full && !self.disk.is_copy_on_write() {
                 // The log goes on without it.
                 return Ok(());
             }
@@ -301,9 +315,13 @@ impl<'a> Player<'a> {
     }
 
     /// Reads every record back.
-    fn read_all(&mut self) -> Result<(), Halt> {
+    fn read_all(&self) -> Result<(), Halt> {
+        self.read(self.script.image()?)
+    }
+
+    fn read(&self, image: &SegmentImage) -> Result<(), Halt> {
         let Some(log) = &self.log else { return Ok(()) };
-        for record in self.script.image()?.records() {
+        for record in image.records() {
             match log.read(record) {
                 Ok(bytes) if self.script.payload(record.lsn) == Some(&bytes) => {}
                 Ok(_) => return Err(Halt::Wrong(format!("{} reads wrong", record.lsn))),

@@ -55,6 +55,9 @@ const OWN_BYTES_MAX: usize = 1536 << 10;
 /// How long after a checkpoint found the disk full it is tried again.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
+/// How long after an append found the disk full it is tried again.
+const APPEND_RETRY_AFTER: Duration = Duration::from_millis(250);
+
 /// How many groups are left to the thread before the loop tries again.
 const OTHERS_WRITES: u32 = 64;
 
@@ -111,7 +114,7 @@ struct Appender<D: Home> {
     clock: Clock,
     /// When a note was last kept far from its frames.
     noted: Option<Moment>,
-    /// Nothing is tried again after an error: what is durable is unknown.
+    /// Set by any error but a full disk. Nothing is tried again then: what is durable is unknown.
     has_failed: bool,
 }
 
@@ -126,13 +129,18 @@ impl<D: Home> Appender<D> {
             KeepNote::NowAndThen if is_recent => Keep::Near,
             KeepNote::Always | KeepNote::NowAndThen => Keep::NearAndFar,
         };
-        self.writer.append(group, &last.note, keep)?;
+        let appended = self.writer.append(group, &last.note, keep);
+        self.has_failed = appended.is_err() && !lacks_space(&appended);
+        appended?;
         if keep == Keep::NearAndFar {
             self.noted = Some(now);
         }
-        self.has_failed = false;
         Ok(())
     }
+}
+
+fn lacks_space(outcome: &io::Result<()>) -> bool {
+    outcome.as_ref().is_err_and(|error| is_full(error.kind()))
 }
 
 /// What is said of the last frame that was submitted.
@@ -223,6 +231,7 @@ impl<D: Home> RealLog<D> {
             }
         };
         let job = move || {
+            let mut is_reported = false;
             loop {
                 match pages.write(salt, Arc::clone(&snapshot), open_log.clone()) {
                     Ok(made) => {
@@ -231,7 +240,9 @@ impl<D: Home> RealLog<D> {
                     Err(_) if ends.load(Ordering::Relaxed) => {}
                     Err(StoreError::Failed(error)) if is_full(error) && pages.reopen().is_ok() => {
                         // The log goes on without it as long as it has space.
-                        reports.send(Event::LogCramped { error });
+                        if !std::mem::replace(&mut is_reported, true) {
+                            reports.send(Event::LogCramped { error });
+                        }
                         thread::park_timeout(RETRY_AFTER);
                         continue;
                     }
@@ -276,7 +287,7 @@ impl<D: Home> RealLog<D> {
         let (theirs, handed) = (Arc::clone(&appender), Arc::clone(&submissions));
         let closes = Arc::clone(&is_closing);
         let thread = thread::Builder::new().name("log".into()).spawn(move || {
-            if let Err(error) = write_all(&theirs, &handed, &reports)
+            if let Err(error) = write_all(&theirs, &handed, &reports, &closes)
                 && !closes.load(Ordering::Relaxed)
             {
                 reports.fail(&error);
@@ -320,6 +331,14 @@ impl<D: Home> Writing<D> {
         let appended = appender.append(&self.group, &last);
         if self.clock.now().since(begun) > OWN_WRITE_MAX {
             self.others = OTHERS_WRITES;
+        }
+        if lacks_space(&appended) {
+            // The thread waits for space. Only this loop adds frames, so they stay in order.
+            self.group.drain(..).for_each(|frame| self.submissions.add(frame, last));
+            drop(appender);
+            self.submissions.release();
+            self.submissions.offer();
+            return None;
         }
         self.group.clear();
         self.submissions.release();
@@ -440,6 +459,7 @@ impl<D: Home> Drop for RealLog<D> {
             writing.submissions.close();
             writing.trims = None;
             if let Some(thread) = writing.thread.take() {
+                thread.thread().unpark();
                 let _ = thread.join();
             }
         }
@@ -451,10 +471,13 @@ fn write_all<D: Home>(
     appender: &Mutex<Appender<D>>,
     submissions: &Handover<Last>,
     reports: &Reports,
+    is_closing: &AtomicBool,
 ) -> io::Result<()> {
     let mut group = Vec::new();
     while let Some(last) = submissions.exchange(&mut group) {
-        appender.lock().unwrap_or_else(PoisonError::into_inner).append(&group, &last)?;
+        let append =
+            || appender.lock().unwrap_or_else(PoisonError::into_inner).append(&group, &last);
+        retry_while_full(append, reports, is_closing)?;
         group.clear();
         submissions.release();
         if !reports.send(Event::Durable { through: last.number }) {
@@ -462,6 +485,27 @@ fn write_all<D: Home>(
         }
     }
     Ok(())
+}
+
+/// Repeats `append` while the disk is full. On a copy-on-write file system that can happen to any
+/// write or sync, also within a preallocated file.
+fn retry_while_full(
+    append: impl Fn() -> io::Result<()>,
+    reports: &Reports,
+    is_closing: &AtomicBool,
+) -> io::Result<()> {
+    let mut is_reported = false;
+    loop {
+        match append() {
+            Err(error) if is_full(error.kind()) && !is_closing.load(Ordering::Relaxed) => {
+                if !std::mem::replace(&mut is_reported, true) {
+                    reports.send(Event::LogFull { error: error.kind() });
+                }
+                thread::park_timeout(APPEND_RETRY_AFTER);
+            }
+            outcome => return outcome,
+        }
+    }
 }
 
 #[cfg(test)]

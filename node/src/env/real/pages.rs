@@ -18,7 +18,9 @@ use quorate_core::lsn::Lsn;
 use redb::{Builder, Database, ReadTransaction, ReadableDatabase, ReadableTable, TableDefinition};
 
 use super::log::Home;
+use super::overlay::Overlay;
 use super::panics::{self, Panicked};
+use crate::env::is_full;
 use crate::payload::PAGE_BYTES_MAX;
 use crate::store::{self, Checkpointed, Snapshot, StoreError, Stored, Table, Tables, Visitor};
 
@@ -45,10 +47,19 @@ const RECORDS: Definition = TableDefinition::new("records");
 pub(super) struct Pages<D> {
     directory: D,
     /// `None` only while it is being opened again.
-    database: RwLock<Option<Arc<Database>>>,
+    database: RwLock<Option<Opened>>,
     /// Whether damage was met elsewhere than in a payload. Nothing is asked of redb afterwards: no
     /// copy mends that, and to meet it again may take gigabytes, or never end.
     is_damaged: AtomicBool,
+}
+
+/// An open database.
+#[derive(Debug)]
+struct Opened {
+    database: Arc<Database>,
+    /// Set if the disk was too full to open the file for writing. The database is on an
+    /// [`Overlay`] then, and must only be read.
+    full: Option<io::ErrorKind>,
 }
 
 impl<D: Home> Pages<D> {
@@ -57,17 +68,24 @@ impl<D: Home> Pages<D> {
         if !directory.names()?.iter().any(|name| name == PAGES_NAME) {
             return Ok(None);
         }
-        let database = RwLock::new(Some(open(directory.clone())?));
+        let database = RwLock::new(Some(Opened { database: open(directory.clone())?, full: None }));
         Ok(Some(Self { directory, database, is_damaged: AtomicBool::new(false) }))
     }
 
-    /// Opens the database again: after an error it refuses everything.
+    /// Opens the database again: after an error it refuses everything. On a full disk it may be
+    /// opened for reading only.
     pub(super) fn reopen(&self) -> Result<(), StoreError> {
         self.check()?;
         let mut database = self.database.write().unwrap_or_else(PoisonError::into_inner);
         let closed = close(database.take());
+        let opened = match open(self.directory.clone()) {
+            Err(StoreError::Failed(error)) if is_full(error) => {
+                open_overlay(&self.directory).map(|database| Opened { database, full: Some(error) })
+            }
+            opened => opened.map(|database| Opened { database, full: None }),
+        };
         // Where closing has failed, that is the reason why it can't be opened.
-        *database = Some(open(self.directory.clone()).or_else(|error| closed.and(Err(error)))?);
+        *database = Some(opened.or_else(|error| closed.and(Err(error)))?);
         Ok(())
     }
 
@@ -76,10 +94,7 @@ impl<D: Home> Pages<D> {
     }
 
     /// Does `job` with the database, which isn't opened again meanwhile.
-    fn with<T>(
-        &self,
-        job: impl FnOnce(&Arc<Database>) -> Result<T, StoreError>,
-    ) -> Result<T, StoreError> {
+    fn with<T>(&self, job: impl FnOnce(&Opened) -> Result<T, StoreError>) -> Result<T, StoreError> {
         self.check()?;
         let database = self.database.read().unwrap_or_else(PoisonError::into_inner);
         let done = job(database.as_ref().ok_or(StoreError::Failed(io::ErrorKind::BrokenPipe))?);
@@ -95,7 +110,7 @@ impl<D: Home> Pages<D> {
         &self,
         job: impl FnOnce(&ReadTransaction) -> Result<T, Trouble>,
     ) -> Result<T, StoreError> {
-        self.with(|database| guard(|| job(&database.begin_read()?)))
+        self.with(|opened| guard(|| job(&opened.database.begin_read()?)))
     }
 
     /// Makes an empty store in `directory`: whole, or not at all.
@@ -152,7 +167,13 @@ impl<D: Home> Pages<D> {
         snapshot: Arc<Snapshot>,
         open_log: impl FnOnce() -> L + Send + 'static,
     ) -> Result<Checkpointed, StoreError> {
-        self.with(|database| {
+        if self.with(|opened| Ok(opened.full.is_some()))? {
+            self.reopen()?;
+        }
+        self.with(|Opened { database, full }| {
+            if let Some(error) = full {
+                return Err(StoreError::Failed(*error));
+            }
             let database = Arc::clone(database);
             guard_writing(move || {
                 let log = open_log();
@@ -181,7 +202,12 @@ fn open(directory: impl Home) -> Result<Arc<Database>, StoreError> {
     guard_writing(move || Ok(Arc::new(directory.database(&builder(), PAGES_NAME, false)?)))
 }
 
-fn close(database: Option<Arc<Database>>) -> Result<(), StoreError> {
+fn open_overlay(directory: &impl Home) -> Result<Arc<Database>, StoreError> {
+    let overlay = Overlay::new(directory.open(PAGES_NAME)?.ok_or(StoreError::Gone)?)?;
+    guard_writing(move || Ok(Arc::new(builder().create_with_backend(overlay)?)))
+}
+
+fn close(database: Option<Opened>) -> Result<(), StoreError> {
     guard_writing(move || {
         drop(database);
         Ok(())

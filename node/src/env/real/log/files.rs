@@ -344,6 +344,7 @@ impl<D: Directory> Reader<D> {
             recycled: None,
             tail: self.length,
             partial,
+            partial_before: Vec::new(),
             blocks: Blocks::default(),
             written: u32::MAX,
             end: 0,
@@ -351,6 +352,7 @@ impl<D: Directory> Reader<D> {
             looked: self.length,
             sequence: self.sequence,
             told: 0,
+            failed_slot: None,
         })
     }
 }
@@ -407,7 +409,7 @@ impl Pieces<'_> {
     }
 }
 
-/// What appends to a log. After an error it must not be used again.
+/// What appends to a log.
 #[derive(Debug)]
 pub(super) struct Writer<D: Directory, S> {
     layout: Layout,
@@ -420,6 +422,8 @@ pub(super) struct Writer<D: Directory, S> {
     tail: u64,
     /// The bytes of the last block up to the tail: they are written again with what follows.
     partial: Vec<u8>,
+    /// `partial` as it was before the current append, which restores it on failure.
+    partial_before: Vec<u8>,
     blocks: Blocks,
     /// The file that was written last, and where that write ended.
     written: u32,
@@ -431,11 +435,30 @@ pub(super) struct Writer<D: Directory, S> {
     sequence: u64,
     /// A slot of the file before this one says that this one holds durable bytes.
     told: u32,
+    /// The file and the note of a slot write that failed, and may have torn that slot.
+    failed_slot: Option<(u32, Note)>,
 }
 
 impl<D: Directory, S: Supply<D::File>> Writer<D, S> {
     /// Appends `frames`, keeps `note`, and makes both durable.
+    ///
+    /// After an error, the only valid call is one whose frames begin with the same ones. It writes
+    /// every block again from memory: a failed sync may have dropped the dirty pages, so a second
+    /// sync alone would prove nothing.
     pub(super) fn append(&mut self, frames: &[Vec<u8>], note: &Note, keep: Keep) -> io::Result<()> {
+        // One slot of each file must stay intact while the other one is written.
+        if let Some((index, note)) = self.failed_slot {
+            self.write_slot(index, &note)?;
+        }
+        let tail = self.tail;
+        self.partial_before.clone_from(&self.partial);
+        self.try_append(frames, note, keep).inspect_err(|_| {
+            self.tail = tail;
+            std::mem::swap(&mut self.partial, &mut self.partial_before);
+        })
+    }
+
+    fn try_append(&mut self, frames: &[Vec<u8>], note: &Note, keep: Keep) -> io::Result<()> {
         let length: usize = frames.iter().map(Vec::len).sum();
         let mut left = length;
         let mut at = self.tail;
@@ -554,8 +577,10 @@ impl<D: Directory, S: Supply<D::File>> Writer<D, S> {
         blocks.add_zeros(self.layout.block.saturating_sub(slot.len()));
         let written = self.file(index).and_then(|file| file.write_through(at, blocks.bytes()));
         self.blocks = blocks;
+        self.failed_slot = written.is_err().then_some((index, *note));
+        written?;
         self.sequence = self.sequence.saturating_add(1);
-        written
+        Ok(())
     }
 
     fn file(&mut self, index: u32) -> io::Result<&D::File> {

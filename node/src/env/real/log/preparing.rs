@@ -265,7 +265,11 @@ impl<D: Directory> Preparer<D> {
 
     /// Returns `None` when nothing can be done any more.
     fn trim(&mut self, first: u32) -> Option<()> {
-        self.stock.trim(first).map_err(|error| self.fail(error)).ok()
+        match self.stock.trim(first) {
+            // Removing a file needs space on a copy-on-write file system. The next trim retries.
+            Err(error) if is_full(error.kind()) => Some(()),
+            trimmed => trimmed.map_err(|error| self.fail(error)).ok(),
+        }
     }
 
     /// A sync that fails says that something is wrong with the disk, whatever it was to sync.

@@ -1,0 +1,73 @@
+//! A redb backend that reads a file and keeps all writes in memory.
+//!
+//! After a failed write redb refuses reads until it is reopened, and opening it writes the file's
+//! header. On a full copy-on-write file system that write fails too, so the page store is opened
+//! on this backend and stays readable.
+
+use std::io;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use redb::StorageBackend;
+
+use super::log::DirectoryFile;
+
+/// A file with changes that never reach it.
+#[derive(Debug)]
+pub(super) struct Overlay<F>(Mutex<Layers<F>>);
+
+#[derive(Debug)]
+struct Layers<F> {
+    file: F,
+    length: u64,
+    /// Offsets and bytes, oldest first. There are few: only opening and closing write.
+    writes: Vec<(u64, Vec<u8>)>,
+}
+
+impl<F: DirectoryFile> Overlay<F> {
+    pub(super) fn new(file: F) -> io::Result<Self> {
+        let length = file.length()?;
+        Ok(Self(Mutex::new(Layers { file, length, writes: Vec::new() })))
+    }
+
+    fn layers(&self) -> MutexGuard<'_, Layers<F>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<F: DirectoryFile> StorageBackend for Overlay<F> {
+    fn len(&self) -> io::Result<u64> {
+        Ok(self.layers().length)
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        let layers = self.layers();
+        if offset.saturating_add(out.len() as u64) > layers.length {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        out.fill(0);
+        layers.file.read_at(offset, out)?;
+        let gap = |from: u64, to: u64| usize::try_from(to.saturating_sub(from)).ok();
+        for (at, bytes) in &layers.writes {
+            let target = gap(offset, *at).and_then(|skip| out.get_mut(skip..));
+            let source = gap(*at, offset).and_then(|skip| bytes.get(skip..));
+            if let (Some(target), Some(source)) = (target, source) {
+                target.iter_mut().zip(source).for_each(|(to, from)| *to = *from);
+            }
+        }
+        Ok(())
+    }
+
+    fn set_len(&self, length: u64) -> io::Result<()> {
+        self.layers().length = length;
+        Ok(())
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.layers().writes.push((offset, data.to_vec()));
+        Ok(())
+    }
+}
