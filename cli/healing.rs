@@ -14,7 +14,9 @@ use std::time::Duration;
 
 use quorate_core::quorum::QuorumSet;
 use quorate_node::clock::{Clock, Moment};
-use quorate_node::cluster::{Cluster, ClusterError, ClusterFile, is_being_repaired};
+use quorate_node::cluster::{
+    Cluster, ClusterError, ClusterFile, STANDBY, WRITER, is_being_repaired,
+};
 use quorate_node::steward::is_short;
 use quorate_node::wire::members::GroupMembers;
 
@@ -34,7 +36,7 @@ const WELL_AFTER: Duration = Duration::from_secs(60);
 /// A node that has ended so often in a row is replaced, if enough others are well.
 const STARTS_MAX: u32 = 6;
 
-/// The longest pause while too many processes have ended for writes to go on.
+/// The longest restart delay of a node while too few nodes run for a write quorum.
 const PAUSE_MAX_WITHOUT_QUORUM: Duration = Duration::from_secs(1);
 
 /// How often to look whether a node that another process runs has ended, or one has lost its log.
@@ -193,19 +195,21 @@ impl Healing {
         let pause = if patient.has_no_disk { Duration::ZERO } else { patient.pause() };
         patient.due = Some(now.after(pause));
         self.patients.push(patient);
-        let mut due: Vec<&mut Moment> =
-            self.patients.iter_mut().filter_map(|patient| patient.due.as_mut()).collect();
+        // A writer is no part of the quorum, and restarting it early does not restore one.
+        let nodes = self.patients.iter_mut().filter(|it| ![STANDBY, WRITER].contains(&&*it.name));
+        let mut due: Vec<&mut Moment> = nodes.filter_map(|patient| patient.due.as_mut()).collect();
         let quorums = QuorumSet::AURORA;
         if quorums.members().saturating_sub(due.len()) < quorums.write() {
             let latest = now.after(PAUSE_MAX_WITHOUT_QUORUM);
             due.iter_mut().for_each(|due| **due = latest.min(**due));
         }
-        let own = due.last().map_or(pause, |due| due.since(now));
+        let own = self.patients.last().and_then(|it| it.due).map_or(pause, |due| due.since(now));
         (!self.is_paused).then_some(own)
     }
 
     /// Takes that the writer `name` has ended for the one that stands by to take its place, which
-    /// is no failure, however often; returns when it is started again.
+    /// is no failure, however often; returns when it is started again. If this repeats in a loop,
+    /// the writers' own back-off limits how often they open the volume.
     pub(crate) fn stepped_down(&mut self, name: &str) -> Option<Duration> {
         let now = self.clock.now();
         self.patients.retain(|patient| patient.name != name);
@@ -418,5 +422,22 @@ mod tests {
         let left: Vec<&str> =
             healing.patients.iter().map(|patient| patient.name.as_str()).collect();
         assert_eq!(left, ["a2"]);
+    }
+
+    /// Returns the restart delay of a process that has just crashed for the tenth time in a row.
+    fn crash_repeatedly(healing: &mut Healing, name: &str) -> Option<Duration> {
+        healing.ended(name, false);
+        healing.patients.iter_mut().filter(|it| it.name == name).for_each(|it| it.starts = 9);
+        healing.ended(name, false)
+    }
+
+    #[test]
+    fn only_nodes_count_towards_a_lost_quorum_and_restart_early() {
+        let mut healing = Healing::new(false);
+        for name in [WRITER, STANDBY, "a1", "a2"] {
+            assert_eq!(crash_repeatedly(&mut healing, name), Some(PAUSE_MAX), "{name}");
+        }
+        assert_eq!(crash_repeatedly(&mut healing, "b1"), Some(PAUSE_MAX_WITHOUT_QUORUM));
+        assert_eq!(crash_repeatedly(&mut healing, WRITER), Some(PAUSE_MAX));
     }
 }

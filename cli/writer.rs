@@ -23,6 +23,8 @@ use crate::{Outcome, mount, mutant, priority, remote, up};
 /// A writer that another one overtakes answers every request with that, and ends with exit code 1.
 /// With `standby = true` in its configuration it stands by instead, from its start on, while
 /// another writer has the volume, and takes that one's place when it is gone.
+///
+/// After 32 openings in quick succession, a writer delays the next ones by up to five minutes.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Example: quorate writer --config quorate-data/writer/writer.toml
@@ -48,7 +50,8 @@ pub(crate) struct WriterArguments {
     postgres: Option<SocketAddr>,
     #[command(flatten)]
     pub(crate) log: Log,
-    /// Take the volume over at the start, also with `standby = true`
+    /// Take the volume over at the start, also with `standby = true`, or when only the reserve of
+    /// its history is left
     #[arg(long)]
     take_over: bool,
     /// Run with this seeded bug
@@ -58,6 +61,16 @@ pub(crate) struct WriterArguments {
 
 impl WriterArguments {
     pub(crate) fn execute(self) -> Outcome {
+        let takes_over = self.take_over;
+        self.run().map_err(|error| {
+            if takes_over || !is_history_full(&*error) {
+                return error;
+            }
+            format!("{error}. Hint: `--take-over` opens the volume from that reserve").into()
+        })
+    }
+
+    fn run(self) -> Outcome {
         let mounted = WriterFile::mount(&self.config)?;
         if self.postgres.is_some() && !mounted.as_ref().is_some_and(|it| it.postgres) {
             return Err(format!(
@@ -130,6 +143,11 @@ impl WriterArguments {
             }
         }
     }
+}
+
+fn is_history_full(error: &(dyn Error + 'static)) -> bool {
+    matches!(error.downcast_ref(), Some(VolumeError::HistoryFull))
+        || matches!(error.downcast_ref(), Some(WriterError::Volume(VolumeError::HistoryFull)))
 }
 
 /// Stands by if it is to, opens the volume, and serves clients until that is over.

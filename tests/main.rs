@@ -2,6 +2,7 @@
 #![forbid(unsafe_code)]
 
 mod administration;
+mod backoff;
 mod backtrack;
 mod bad_input;
 mod checkpoints;

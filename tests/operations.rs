@@ -159,7 +159,7 @@ fn the_runbook_has_a_section_for_every_alert() {
     // What fills up has the bounds that the protocol has.
     let text = read("prometheus/alerts.yaml");
     let Limits { history_ranges_max, log_records_max, .. } = Limits::DEFAULT;
-    assert!(text.contains(&format!("0.8 * {history_ranges_max}\n")));
+    assert!(text.contains(&format!("0.5 * {history_ranges_max}\n")));
     assert!(text.contains(&format!("0.8 * {log_records_max}\n")));
 }
 

@@ -68,6 +68,12 @@ impl Clock {
     }
 }
 
+/// Returns the machine's monotonic time. Unlike a [`Clock`], it is the same in all processes.
+pub(crate) fn since_boot() -> Moment {
+    let now = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
+    Moment::new(Duration::try_from(now).unwrap_or_default())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

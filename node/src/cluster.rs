@@ -19,6 +19,7 @@ use crate::status::{self, StatusError};
 use crate::tls::Access;
 use crate::volume::BACKTRACK_WINDOW_LSNS;
 use crate::wire::Status;
+use crate::writer::backoff;
 
 mod address;
 mod configuring;
@@ -433,6 +434,11 @@ impl Cluster {
     }
 
     fn spawn(&mut self, who: Who) -> Result<(), ClusterError> {
+        if matches!(who, Who::Standby | Who::Writer) {
+            // A deliberate start is not part of a crash loop, unlike those of `revive`.
+            let home = self.directory.join(self.name(who));
+            backoff::reset(&home).map_err(doing("resetting a writer's back-off"))?;
+        }
         // A writer that somebody started by hand, and forgot, may have the volume.
         self.spawn_as(who, who == Who::Writer && !self.is_mounted())
     }

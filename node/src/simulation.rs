@@ -27,6 +27,8 @@ mod faults;
 #[cfg(test)]
 mod hedging;
 #[cfg(test)]
+mod history_limit;
+#[cfg(test)]
 mod links;
 #[cfg(test)]
 mod memory;

@@ -149,11 +149,12 @@ pub enum VolumeError {
     /// A mini-transaction without changes.
     #[error("a write needs at least one page")]
     Empty,
-    /// The volume's history has as many ranges as its limits allow. Who has the volume open keeps
-    /// it.
+    /// The volume's history has as many ranges as its limits allow, or only the reserve for
+    /// explicit takeovers is left. The active writer is not affected.
     #[error(
-        "the volume has been opened as often as its limits allow and cannot be opened again; a \
-         writer that has it open goes on. Copy it into a new volume through that one"
+        "cannot open the volume: its history of openings is full, or only the reserve for \
+         explicit takeovers is left. No data is lost, and an active writer continues. Copy the \
+         data to a new volume"
     )]
     HistoryFull,
     /// The segments' logs hold as many records as the volume's limits allow.

@@ -1,4 +1,7 @@
 //! A writer process: it opens a volume, takes it over, and serves clients until it is overtaken.
+//!
+//! Supervisors restart writer processes without limit, so these back off when they open a volume
+//! too often, and leave the end of its history to explicit takeovers.
 
 use std::io;
 use std::net::SocketAddr;
@@ -14,6 +17,7 @@ use crate::mailbox::Mailbox;
 use crate::volume::driver::VolumeDriver;
 use crate::volume::{Command, Opened, Volume, VolumeConfig, VolumeError};
 
+pub(crate) mod backoff;
 mod diary;
 
 use diary::Diary;
@@ -53,6 +57,7 @@ pub enum WriterError {
 /// [`WriterError`] says why it can't.
 pub fn open(config: VolumeConfig, listen: SocketAddr) -> Result<Volume, WriterError> {
     let prepare = |driver: &mut VolumeDriver<_>| {
+        driver.limit_openings();
         driver.listen(listen).map_err(|error| WriterError::Listen { address: listen, error })
     };
     Volume::open_prepared(config, prepare, |mut driver| {
@@ -97,6 +102,7 @@ impl<E: Environment, R: Rules> WriterProcess<E, R> {
         let (opening, opened) = answer();
         let mut driver =
             VolumeDriver::start_under(rules, env, config, Arc::clone(&commands), opening)?;
+        driver.limit_openings();
         driver.listen(listen).map_err(|error| WriterError::Listen { address: listen, error })?;
         Ok(Self { driver, _commands: commands, opened })
     }

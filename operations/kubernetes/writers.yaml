@@ -56,7 +56,8 @@ spec:
             capabilities: { drop: [ALL] }
           volumeMounts:
             # Beside its configuration it keeps where segments are that have joined since. If that is
-            # lost, the others tell it.
+            # lost, the others tell it. It also counts its recent openings of the volume there, so its
+            # back-off holds across container restarts.
             - { name: learnt, mountPath: /var/lib/quorate }
             - { name: configuration, mountPath: /var/lib/quorate/writer.toml, subPath: writer.toml }
             - { name: certificates, mountPath: /etc/quorate/certificates }

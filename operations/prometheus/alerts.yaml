@@ -180,7 +180,7 @@ groups:
 
       # A history has room for 65536 openings of the volume, and a segment for 16777216 records.
       - alert: QuorateHistoryFillsUp
-        expr: max(quorate_node_history_ranges) > 0.8 * 65536
+        expr: max(quorate_node_history_ranges) >= 0.5 * 65536
         labels: { severity: ticket }
         annotations:
           summary: The volume has been opened {{ $value }} times, of 65536

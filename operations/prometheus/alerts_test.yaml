@@ -224,7 +224,7 @@ tests:
     interval: 1m
     input_series:
       - { series: quorate_writer_epoch, values: "1+1x20" }
-      - { series: 'quorate_node_history_ranges{node="a1"}', values: "60000x20" }
+      - { series: 'quorate_node_history_ranges{node="a1"}', values: "32753+1x20" }
       - { series: quorate_writers_standing_by, values: "0x20" }
     alert_rule_test:
       - eval_time: 15m
@@ -232,11 +232,12 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket }
             exp_annotations: { summary: The volume was opened 15 times within an hour }
+      - { eval_time: 14m, alertname: QuorateHistoryFillsUp, exp_alerts: [] }
       - eval_time: 15m
         alertname: QuorateHistoryFillsUp
         exp_alerts:
           - exp_labels: { severity: ticket }
-            exp_annotations: { summary: "The volume has been opened 60000 times, of 65536" }
+            exp_annotations: { summary: "The volume has been opened 32768 times, of 65536" }
       - eval_time: 15m
         alertname: QuorateNoStandby
         exp_alerts:

@@ -59,6 +59,7 @@ pub(super) struct Steady {
     /// Held open: a writer process ends when this side is gone.
     others: Vec<Arc<Mailbox<Command>>>,
     alarms: u64,
+    limits: Limits,
     /// What nodes are given that start from now on.
     pub(super) memory_bytes: Option<u64>,
     /// The sums in which they have a share, if not their own.
@@ -71,6 +72,7 @@ pub(super) type Pending<T> = Answer<Result<T, VolumeError>>;
 fn start_node(
     world: &World,
     node: usize,
+    limits: Limits,
     memory_bytes: Option<u64>,
     total: Option<Total>,
 ) -> (ProcessId, Node<SimulatedEnvironment>) {
@@ -84,7 +86,7 @@ fn start_node(
         position: Position::new(node).unwrap(),
         joined: Vec::new(),
         incarnation: Incarnation::new(0),
-        geometry: VolumeGeometry::new(1, QuorumSet::AURORA, Limits::DEFAULT).unwrap(),
+        geometry: VolumeGeometry::new(1, QuorumSet::AURORA, limits).unwrap(),
         checkpoint_bytes: CHECKPOINT_BYTES,
         memory_bytes,
         scrub_period: SCRUB_PERIOD,
@@ -103,9 +105,15 @@ impl Steady {
 
     /// [`Steady::start`] with a volume that can go back so many records.
     pub(super) fn start_with(seed: u64, backtrack_window: u64) -> Self {
+        Self::start_under(seed, backtrack_window, Limits::DEFAULT)
+    }
+
+    /// [`Steady::start_with`] for a volume with these limits.
+    pub(super) fn start_under(seed: u64, backtrack_window: u64, limits: Limits) -> Self {
         let world = World::new(seed, &[0, 0, 1, 1, 2, 2, 0]);
         let segments: Vec<SocketAddr> = (0..NODES).map(address).collect();
-        let nodes = (0..NODES).map(|node| (node, start_node(&world, node, None, None))).collect();
+        let nodes =
+            (0..NODES).map(|node| (node, start_node(&world, node, limits, None, None))).collect();
         let (writer, environment) = world.spawn(WRITER);
         let commands = Arc::new(Mailbox::new(1 << 12));
         let (reply, opening) = answer();
@@ -125,6 +133,7 @@ impl Steady {
             commands,
             others: Vec::new(),
             alarms: 0,
+            limits,
             memory_bytes: None,
             total: None,
         };
@@ -206,8 +215,10 @@ impl Steady {
     /// Starts the node on a machine without power again, on what its disk holds.
     pub(super) fn power_on(&mut self, node: usize) {
         self.world.with(|state| state.power_on(node));
-        self.nodes
-            .insert(node, start_node(&self.world, node, self.memory_bytes, self.total.clone()));
+        self.nodes.insert(
+            node,
+            start_node(&self.world, node, self.limits, self.memory_bytes, self.total.clone()),
+        );
     }
 
     /// Begins or ends a partition between machines, in both directions.
@@ -225,28 +236,38 @@ impl Steady {
 
     /// Starts another writer process.
     pub(super) fn begin_to_take_over(&mut self) -> Pending<Opened> {
-        self.start_other(WRITER, false, &[])
+        self.start_other(WRITER, |config| config)
+    }
+
+    /// Starts another writer process with the limits on openings that a real one has.
+    pub(super) fn start_limited(&mut self, takes_over: bool) -> Pending<Opened> {
+        let opening = self.start_other(WRITER, |config| VolumeConfig { takes_over, ..config });
+        self.other.as_mut().unwrap().1.limit_openings();
+        opening
     }
 
     /// Starts one more, which opens the volume without these nodes.
     pub(super) fn force(&mut self, lost: &[usize]) -> Pending<Opened> {
         self.third = self.other.take();
-        self.start_other(WRITER, false, lost)
+        let lost = lost.iter().map(|node| address(*node)).collect();
+        self.start_other(WRITER, |config| VolumeConfig { lost, ..config })
     }
 
     /// Starts another writer process, on the machine of a node in another zone, which waits until
     /// the volume's writer is gone.
     pub(super) fn stand_by(&mut self) -> Pending<Opened> {
-        self.start_other(NODES - 1, true, &[])
+        self.start_other(NODES - 1, |config| VolumeConfig { is_standby: true, ..config })
     }
 
-    fn start_other(&mut self, machine: usize, is_standby: bool, lost: &[usize]) -> Pending<Opened> {
+    fn start_other(
+        &mut self,
+        machine: usize,
+        configure: impl FnOnce(VolumeConfig) -> VolumeConfig,
+    ) -> Pending<Opened> {
         let (process, environment) = self.world.spawn(machine);
         let (reply, opening) = answer();
         let segments = (0..NODES).map(address).collect();
-        let config = VolumeConfig::new(Access::plain(VOLUME), vec![segments], BOUND);
-        let lost = lost.iter().map(|node| address(*node)).collect();
-        let config = VolumeConfig { is_standby, lost, ..config };
+        let config = configure(VolumeConfig::new(Access::plain(VOLUME), vec![segments], BOUND));
         // Nobody has commands for it.
         let commands = Arc::new(Mailbox::new(1));
         self.others.push(Arc::clone(&commands));

@@ -26,6 +26,7 @@ use crate::permission::CertifiedRole;
 use crate::status;
 use crate::tls::{Access, Credentials, FOLDER, Transport, provide};
 use crate::wire::HelloRefusal;
+use crate::writer::backoff;
 
 /// How long a process may take to answer.
 const READY_MAX: Duration = Duration::from_secs(60);
@@ -234,7 +235,13 @@ impl Field {
     pub(super) fn connect(&mut self, slot: Slot) -> Result<Client, TortureError> {
         let access = self.access.clone();
         let listen = self.seat(End::Writer(slot))?.listen;
-        self.wait(End::Writer(slot), || Client::connect(listen, &access, PATIENCE).ok())
+        let client =
+            self.wait(End::Writer(slot), || Client::connect(listen, &access, PATIENCE).ok())?;
+        // Each takeover stands for a single failure, although the run is a crash loop.
+        if let Some(home) = self.seat(End::Writer(slot))?.config.parent() {
+            backoff::reset(home)?;
+        }
+        Ok(client)
     }
 
     /// Starts a writer, unless it runs, and waits until it stands by.

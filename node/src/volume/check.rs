@@ -7,6 +7,7 @@ use quorate_core::geometry::VolumeGeometry;
 use super::flow::Peer;
 use super::images::Flying;
 use super::{PageImage, VolumeConfig, VolumeError};
+use crate::env::Stream;
 use crate::payload::{PAGE_BYTES_MAX, Parcel};
 use crate::wire::{self, Envelope};
 
@@ -51,6 +52,14 @@ pub(super) fn is_history_full<S>(peers: &[Peer<S>], geometry: &VolumeGeometry) -
         let away = quorums.members().saturating_sub(told().count());
         full > 0 && full.saturating_add(away) >= quorums.write()
     })
+}
+
+/// Returns whether only the reserve of the volume's history is left: its last 64th, which is 1,024
+/// openings with the default limits. A full history would lock the data in for good.
+pub(super) fn is_history_reserved<S: Stream>(peers: &[Peer<S>], geometry: &VolumeGeometry) -> bool {
+    let ranges_max = u64::from(geometry.limits().history_ranges_max);
+    let mut statuses = peers.iter().filter_map(|peer| peer.link.status());
+    statuses.any(|(_, status)| status.history_ranges >= ranges_max - ranges_max / 64)
 }
 
 /// Returns the frame of a message with the bytes of its records, as deltas where the receiver

@@ -36,6 +36,7 @@ use crate::link::LinkEvent;
 use crate::mailbox::Mailbox;
 use crate::wire::client::{ClientWelcome, Totals};
 use crate::wire::{Envelope, Frame};
+use crate::writer::backoff::Backoff;
 
 mod backtracking;
 mod growing;
@@ -88,6 +89,8 @@ pub struct VolumeDriver<E: Environment, R: Rules = Sound> {
     waiting: VecDeque<Command>,
     frontier: Arc<Frontier>,
     instance: InstanceId,
+    /// Set in a writer process: see [`VolumeDriver::limit_openings`].
+    backoff: Option<Backoff>,
     /// By group: where its segments are.
     books: Vec<AddressBook>,
     /// Segments that are asked whether they are there, before they join.
@@ -207,6 +210,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
             waiting: VecDeque::new(),
             frontier: Arc::new(Frontier::new()),
             instance,
+            backoff: None,
             books,
             candidates: None,
             step_refused: None,

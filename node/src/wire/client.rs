@@ -228,8 +228,10 @@ pub enum ClientRefusal {
         /// The nearest one under it.
         nearest: Lsn,
     },
-    /// The number space is used up.
-    #[error("the volume's log has no positions left: copy it into a new volume")]
+    /// The number space is used up, or the history has no room for the opening of a backtrack.
+    #[error(
+        "the volume has used up its LSNs or its history of openings: copy the data to a new volume"
+    )]
     OutOfLsns,
     /// A newer writer has the volume. A write under way may or may not be part of it.
     #[error(
@@ -321,12 +323,11 @@ impl From<VolumeError> for ClientRefusal {
             VolumeError::PointAhead => Self::PointAhead,
             VolumeError::PointDiscarded { floor } => Self::PointDiscarded { floor },
             VolumeError::WentElsewhere => Self::WentElsewhere,
-            VolumeError::OutOfLsns => Self::OutOfLsns,
+            VolumeError::HistoryFull | VolumeError::OutOfLsns => Self::OutOfLsns,
             VolumeError::Overtaken { by } => Self::Overtaken { by },
             VolumeError::Oversized => Self::Oversized,
             VolumeError::Point(point) => Self::Point(point),
             VolumeError::Closed
-            | VolumeError::HistoryFull
             | VolumeError::OtherGeometry { .. }
             | VolumeError::System(_)
             | VolumeError::TimedOut

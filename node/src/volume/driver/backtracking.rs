@@ -87,10 +87,20 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
             self.end_going(Err(VolumeError::WentElsewhere));
         }
         let refusal = self.over().or(self.going.is_some().then_some(VolumeError::WentElsewhere));
-        match refusal {
+        // A backtrack closes the volume and opens it again. With a full history it would stay
+        // closed for good.
+        match refusal.or(self.has_filled_history().then_some(VolumeError::HistoryFull)) {
             Some(error) => reply.send(Err(error), &mut self.outbox),
             None => self.locate(target, Purpose::Go(reply)),
         }
+    }
+
+    /// Returns whether this writer's opening took the last range of the history.
+    fn has_filled_history(&self) -> bool {
+        self.writer.as_ref().is_some_and(|writer| {
+            let ranges_max = writer.geometry().limits().history_ranges_max as usize;
+            writer.history().is_some_and(|history| history.ranges().len() >= ranges_max)
+        })
     }
 
     /// Takes a command to keep `target` for a client.

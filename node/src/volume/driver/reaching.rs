@@ -9,12 +9,13 @@ use quorate_core::membership::Membership;
 use quorate_core::rules::Rules;
 use quorate_core::writer::Writer;
 
-use super::super::check::{Shape, is_history_full, shape};
+use super::super::check::{Shape, is_history_full, is_history_reserved, shape};
 use super::super::flow::Peer;
 use super::super::{Unavailable, VolumeError};
 use super::{Phase, STALL, VolumeDriver};
 use crate::clock::Moment;
 use crate::env::Environment;
+use crate::writer::backoff::Backoff;
 
 /// How long an epoch is tried although somebody has heard of a higher one.
 const TRY_MAX: Duration = Duration::from_secs(1);
@@ -22,7 +23,16 @@ const TRY_MAX: Duration = Duration::from_secs(1);
 /// How long after an attempt to open a volume by force, or after the start, the next one begins.
 pub(super) const FORCE_AGAIN: Duration = Duration::from_secs(2);
 
+/// How often a delayed opening checks whether its back-off is over.
+const BACKOFF_POLL: Duration = Duration::from_millis(100);
+
 impl<E: Environment, R: Rules> VolumeDriver<E, R> {
+    /// Makes this driver back off when it opens the volume too often, and leave the reserve of the
+    /// history to explicit takeovers. Neither applies to a backtrack.
+    pub(crate) fn limit_openings(&mut self) {
+        self.backoff = Some(Backoff::new(self.config.home.as_deref()));
+    }
+
     pub(super) fn tick_recovery(&mut self, now: Moment) {
         let Phase::Recovering(recovery) = &self.phase else { return };
         if recovery.until <= now {
@@ -53,10 +63,25 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
             }
             Shape::Unknown => return,
         };
-        if is_history_full(&self.peers, &geometry) {
+        let backoff = self.backoff.as_mut().filter(|_| self.going.is_none());
+        let spares_reserve = backoff.is_some() && !self.config.takes_over;
+        if is_history_full(&self.peers, &geometry)
+            || (spares_reserve && is_history_reserved(&self.peers, &geometry))
+        {
             return self.give_up(VolumeError::HistoryFull);
         }
         let Phase::Recovering(recovery) = &mut self.phase else { return };
+        if let Some(backoff) = backoff {
+            if backoff.is_delaying() {
+                recovery.next = Some(now.after(BACKOFF_POLL));
+                if attempts == 0 {
+                    // The timeout is for the recovery, which has not begun.
+                    recovery.until = now.after(BACKOFF_POLL).after(self.config.patience);
+                }
+                return;
+            }
+            backoff.record();
+        }
         let Some(epoch) = recovery.attempt(now) else {
             return self.give_up(VolumeError::OutOfLsns);
         };

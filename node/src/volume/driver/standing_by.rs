@@ -11,6 +11,7 @@ use super::{Phase, VolumeDriver};
 use crate::clock::Moment;
 use crate::config::FIRST;
 use crate::env::Environment;
+use crate::writer::backoff::Backoff;
 
 impl<E: Environment, R: Rules> VolumeDriver<E, R> {
     /// Opens the volume if its writer is gone; lets this one find out early if it is overtaken.
@@ -41,6 +42,10 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
                 };
                 self.peers.iter_mut().filter(is_old).for_each(|peer| peer.link.ask(now));
             }
+            return;
+        }
+        // It stays a standby meanwhile: another writer may open the volume first.
+        if self.backoff.as_mut().is_some_and(Backoff::is_delaying) {
             return;
         }
         let Phase::StandingBy(vigil) = std::mem::replace(&mut self.phase, Phase::Open) else {
