@@ -14,7 +14,7 @@ use clap::Args;
 use quorate_core::lsn::Lsn;
 use quorate_mount::postgres::follower::Lag;
 use quorate_mount::postgres::moments::{self, Moments};
-use quorate_mount::postgres::{State, explanation, socket};
+use quorate_mount::postgres::{State, explanation};
 use quorate_node::clock::{Clock, Moment};
 use quorate_node::cluster::ClusterFile;
 use quorate_node::config::file::WriterFile;
@@ -397,10 +397,10 @@ impl Monitor {
         let current = State::last(&sockets).filter(|(it, _)| epoch.is_some_and(|e| it.epoch >= e));
         let primary = current
             .filter(|(state, _)| state.is_open)
-            .map(|(_, sockets)| Target::Local { socket: socket(sockets), proxy: Some(address) });
+            .map(|(_, sockets)| Target::Local { sockets: sockets.clone(), proxy: Some(address) });
         let names = Followers::load(directory).map_or_else(Vec::new, |it| it.names);
         let open: Vec<_> = names.iter().map(|name| followers::open(file, name)).collect();
-        let replica = |sockets: &PathBuf| Target::Local { socket: socket(sockets), proxy: None };
+        let replica = |sockets: &PathBuf| Target::Local { sockets: sockets.clone(), proxy: None };
         let targets: Vec<_> = open.iter().flatten().map(replica).chain(primary.clone()).collect();
         let replies = self.prober.probe(&targets, epoch.unwrap_or_default());
         let probed = |target: Option<Target>| replies.get(&target?).map(ServerHealth::probed);

@@ -1,19 +1,18 @@
 //! A liveness probe for PostgreSQL servers, with a bounded wait and a bounded cost to the server.
 //!
-//! The probe speaks the start of the frontend protocol itself. A client library cannot stop at the
-//! password challenge, which is as far as a probe from another machine gets.
+//! A local server runs a query. A probe from another machine has no password, so it sends a startup
+//! message and stops at the challenge, which a client library cannot do.
 
 use std::collections::HashMap;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
-use quorate_mount::postgres::{USER, own};
+use quorate_mount::postgres::{PostgresError, USER, own};
 use quorate_node::clock::{Clock, Moment};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{self, WebPkiSupportedAlgorithms, aws_lc_rs};
@@ -46,20 +45,6 @@ const MESSAGE_BYTES_MAX: usize = 64 << 10;
 /// Version 3.0 of the frontend protocol.
 const PROTOCOL: [u8; 4] = [0, 3, 0, 0];
 
-/// Session settings that keep the query out of the server log and independent of user settings.
-const SETTINGS: [(&str, &str); 10] = [
-    ("default_transaction_isolation", "read committed"),
-    ("lock_timeout", "0"),
-    ("log_disconnections", "off"),
-    ("log_duration", "off"),
-    ("log_min_duration_sample", "-1"),
-    ("log_min_duration_statement", "-1"),
-    ("log_statement", "none"),
-    ("log_transaction_sample_rate", "0"),
-    ("search_path", "pg_catalog"),
-    ("statement_timeout", "0"),
-];
-
 /// Returns the fields of [`Vitals`], in one column.
 const QUERY: &str = "select pg_wal_lsn_diff(case when pg_is_in_recovery() then \
     pg_last_wal_replay_lsn() else pg_current_wal_flush_lsn() end, '0/0') || ' ' || \
@@ -70,7 +55,7 @@ const QUERY: &str = "select pg_wal_lsn_diff(case when pg_is_in_recovery() then \
 pub(crate) enum Target {
     /// A server on this machine, which runs a query for Quorate's own role.
     Local {
-        socket: PathBuf,
+        sockets: PathBuf,
         /// The address at which clients reach the server, if that is to be checked too.
         proxy: Option<SocketAddr>,
     },
@@ -146,7 +131,7 @@ impl Probe {
         // If no thread starts, the channel disconnects, which `receive` reports.
         let _ = thread::Builder::new().name("probe".into()).spawn(move || {
             let reply = match &target {
-                Target::Local { socket, proxy } => local(socket, *proxy),
+                Target::Local { sockets, proxy } => local(sockets, *proxy),
                 Target::Remote(address) => remote(*address),
             };
             let reply = reply.unwrap_or_else(|error| {
@@ -188,10 +173,17 @@ impl Probe {
     }
 }
 
-fn local(socket: &Path, proxy: Option<SocketAddr>) -> io::Result<Reply> {
-    let mut stream = UnixStream::connect(socket)?;
-    stream.set_read_timeout(Some(ABANDON_AFTER))?;
-    let reply = session(&mut stream, own::ROLE, &SETTINGS)?;
+fn local(sockets: &Path, proxy: Option<SocketAddr>) -> io::Result<Reply> {
+    let clock = Clock::start();
+    let reply = match own::query_while(sockets, QUERY, &|| clock.now() > Moment::new(ABANDON_AFTER))
+    {
+        Ok(row) => Reply::Vitals(parse_row(&row).ok_or(ErrorKind::InvalidData)?),
+        Err(PostgresError::Ended) => Reply::Timeout,
+        Err(error) => match error.sqlstate() {
+            Some(code) => Reply::Error(code.into()),
+            None => Reply::Unreachable(error.to_string()),
+        },
+    };
     let Some(proxy) = proxy.filter(|_| matches!(reply, Reply::Vitals(_))) else { return Ok(reply) };
     // The proxy passes this request on, and the server neither authenticates nor logs it.
     match request_tls(proxy)? {
@@ -214,7 +206,7 @@ fn remote(address: SocketAddr) -> io::Result<Reply> {
         .with_no_client_auth();
     let name = ServerName::IpAddress(address.ip().into());
     let tls = ClientConnection::new(Arc::new(config), name).map_err(io::Error::other)?;
-    session(&mut StreamOwned::new(tls, stream), USER, &[])
+    start_session(&mut StreamOwned::new(tls, stream))
 }
 
 /// Sends an `SSLRequest`, and returns the first byte of the response.
@@ -226,46 +218,18 @@ fn request_tls(address: SocketAddr) -> io::Result<(u8, TcpStream)> {
     Ok((read_byte(&mut stream)?, stream))
 }
 
-/// Starts a session as `user`, and runs [`QUERY`] if the server asks for no password. The server
-/// does not log a client that disconnects at the password challenge.
-fn session(
-    stream: &mut (impl Read + Write),
-    user: &str,
-    settings: &[(&str, &str)],
-) -> io::Result<Reply> {
-    let identity =
-        [("user", user), ("database", "postgres"), ("application_name", "quorate probe")];
-    let mut startup = PROTOCOL.to_vec();
-    for (name, value) in identity.iter().chain(settings) {
-        startup.extend_from_slice(format!("{name}\0{value}\0").as_bytes());
+/// Sends a startup message, and returns the first response. The server does not log a client that
+/// disconnects at the password challenge.
+fn start_session(stream: &mut (impl Read + Write)) -> io::Result<Reply> {
+    let identity = format!("user\0{USER}\0database\0postgres\0application_name\0quorate probe\0\0");
+    let length = u32::try_from(identity.len() + 8).map_err(io::Error::other)?;
+    stream.write_all(&[&length.to_be_bytes(), &PROTOCOL, identity.as_bytes()].concat())?;
+    stream.flush()?;
+    match (read_byte(stream)?, read_body(stream)?) {
+        (b'E', body) => Ok(error_reply(&body)),
+        (b'R', _) => Ok(Reply::Challenge),
+        _ => Err(ErrorKind::InvalidData.into()),
     }
-    startup.push(0);
-    send(stream, b"", &startup)?;
-    let (mut is_asked, mut vitals) = (false, None);
-    loop {
-        let (kind, body) = (read_byte(stream)?, read_body(stream)?);
-        match kind {
-            b'E' => return Ok(error_reply(&body)),
-            // Zero is `AuthenticationOk`.
-            b'R' if body != [0; 4] => return Ok(Reply::Challenge),
-            b'D' => vitals = parse_row(&body),
-            b'Z' if !is_asked => {
-                is_asked = true;
-                send(stream, b"Q", format!("{QUERY}\0").as_bytes())?;
-            }
-            b'Z' => {
-                send(stream, b"X", &[])?;
-                return vitals.map(Reply::Vitals).ok_or_else(|| ErrorKind::InvalidData.into());
-            }
-            _ => {}
-        }
-    }
-}
-
-fn send(stream: &mut impl Write, kind: &[u8], body: &[u8]) -> io::Result<()> {
-    let length = u32::try_from(body.len() + 4).map_err(io::Error::other)?;
-    stream.write_all(&[kind, &length.to_be_bytes(), body].concat())?;
-    stream.flush()
 }
 
 fn read_byte(stream: &mut impl Read) -> io::Result<u8> {
@@ -294,9 +258,9 @@ fn error_reply(body: &[u8]) -> Reply {
     Reply::Error(String::from_utf8_lossy(code.unwrap_or_default()).into_owned())
 }
 
-/// Parses the `DataRow` of [`QUERY`]: a column count, the length of the one column, and its text.
-fn parse_row(body: &[u8]) -> Option<Vitals> {
-    let (wal_position, start_time) = str::from_utf8(body.get(6..)?).ok()?.split_once(' ')?;
+/// Parses the answer to [`QUERY`].
+fn parse_row(row: &str) -> Option<Vitals> {
+    let (wal_position, start_time) = row.split_once(' ')?;
     Some(Vitals { wal_position: wal_position.parse().ok()?, start_time: start_time.parse().ok()? })
 }
 
@@ -351,16 +315,16 @@ mod tests {
     use super::*;
 
     fn mock(name: &str) -> (UnixListener, PathBuf, [Target; 1]) {
-        let socket = std::env::temp_dir().join(format!("quorate-{name}-{}", std::process::id()));
-        let _ = std::fs::remove_file(&socket);
-        let target = Target::Local { socket: socket.clone(), proxy: None };
-        (UnixListener::bind(&socket).unwrap(), socket, [target])
+        let sockets = std::env::temp_dir().join(format!("quorate-{name}-{}", std::process::id()));
+        std::fs::create_dir_all(&sockets).unwrap();
+        let listener = UnixListener::bind(quorate_mount::postgres::socket(&sockets)).unwrap();
+        (listener, sockets.clone(), [Target::Local { sockets, proxy: None }])
     }
 
     /// A connection per scrape would use up the slots of a stalled server.
     #[test]
     fn a_silent_server_gets_one_connection_and_delays_one_caller() {
-        let (listener, socket, targets) = mock("silent");
+        let (listener, sockets, targets) = mock("silent");
         let (mut prober, clock) = (Prober::new(), Clock::start());
         for _ in 0..20 {
             assert_eq!(prober.probe(&targets, 1)[&targets[0]], Reply::Timeout);
@@ -368,14 +332,14 @@ mod tests {
         assert!(clock.now() < Moment::new(REPLY_TIMEOUT * 2));
         listener.set_nonblocking(true).unwrap();
         assert_eq!(listener.incoming().map_while(Result::ok).count(), 1);
-        std::fs::remove_file(socket).unwrap();
+        std::fs::remove_dir_all(sockets).unwrap();
     }
 
     /// The server logs every error that it sends.
     #[test]
     fn an_error_is_reused_until_the_epoch_changes() {
-        let (listener, socket, targets) = mock("refusing");
-        let responses = [rejection(("57P03", "shutting down")), b"R\xff\xff\xff\xff".to_vec()];
+        let (listener, sockets, targets) = mock("refusing");
+        let responses = [rejection(("57P03", "shutting down")), b"R\0\0\0\0".to_vec()];
         let server = thread::spawn(move || {
             for response in responses {
                 let (mut stream, _) = listener.accept().unwrap();
@@ -387,9 +351,9 @@ mod tests {
         for _ in 0..20 {
             assert_eq!(prober.probe(&targets, 1)[&targets[0]], Reply::Error("57P03".into()));
         }
-        let oversized = prober.probe(&targets, 2);
-        assert!(matches!(oversized[&targets[0]], Reply::Unreachable(_)), "{oversized:?}");
+        let malformed = prober.probe(&targets, 2);
+        assert!(matches!(malformed[&targets[0]], Reply::Unreachable(_)), "{malformed:?}");
         server.join().unwrap();
-        std::fs::remove_file(socket).unwrap();
+        std::fs::remove_dir_all(sockets).unwrap();
     }
 }

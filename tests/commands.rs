@@ -98,7 +98,15 @@ impl Up {
 
     /// Starts a command that runs the cluster in `directory`.
     pub(crate) fn run(directory: &Path, arguments: &[&str]) -> Self {
-        let mut process = Process::start(arguments);
+        let mut command = Command::new(PROGRAM);
+        command.args(arguments);
+        Self::spawn(directory, command)
+    }
+
+    /// Starts `command`, which runs the cluster in `directory` and prints JSON.
+    pub(crate) fn spawn(directory: &Path, mut command: Command) -> Self {
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut process = Process(command.spawn().unwrap());
         let (sender, events) = mpsc::channel();
         let out = BufReader::new(process.0.stdout.take().unwrap());
         thread::spawn(move || {

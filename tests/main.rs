@@ -30,6 +30,7 @@ mod released;
 mod remote;
 mod repair;
 mod replay;
+mod safety;
 mod scrub;
 mod simulation;
 mod standby;

@@ -92,7 +92,10 @@ pub fn ask(_: &Programs, sockets: &Path, question: &str) -> Result<String, Postg
 }
 
 /// Runs SQL as [`query`] does, but returns [`PostgresError::Ended`] once `is_over`.
-pub(super) fn query_while(
+///
+/// # Errors
+/// As [`query`].
+pub fn query_while(
     sockets: &Path,
     statement: &str,
     is_over: &dyn Fn() -> bool,

@@ -13,7 +13,7 @@ use super::own::{MAKE, ROLE};
 use super::{LOOK, PORT, PostgresError, doing, state};
 
 /// What a session sets, whatever users have configured, with the first version that has it.
-const SETTINGS: [(&str, u32); 19] = [
+const SETTINGS: [(&str, u32); 21] = [
     ("statement_timeout=0", 0),
     ("lock_timeout=0", 0),
     ("idle_in_transaction_session_timeout=0", 0),
@@ -31,6 +31,8 @@ const SETTINGS: [(&str, u32); 19] = [
     ("session_preload_libraries=", 0),
     // Its statements, which may hold a password verifier, are not logged.
     ("log_statement=none", 0),
+    ("log_duration=off", 0),
+    ("log_disconnections=off", 0),
     ("log_min_duration_statement=-1", 0),
     ("log_min_duration_sample=-1", 13),
     ("log_min_error_statement=panic", 0),
@@ -41,6 +43,24 @@ const SETTINGS: [(&str, u32); 19] = [
 /// Returns the settings of a session with a server of version `major`, each as `name=value`.
 pub(super) fn settings(major: u32) -> impl Iterator<Item = String> {
     SETTINGS.into_iter().filter(move |(_, since)| *since <= major).map(|(it, _)| it.to_string())
+}
+
+/// An error that a server sent.
+#[derive(Debug, thiserror::Error)]
+#[error("{message} (SQLSTATE {code}){hint}")]
+struct ServerError {
+    message: String,
+    code: String,
+    hint: String,
+}
+
+impl PostgresError {
+    /// Returns the SQLSTATE, if this is an error that a server sent to one of Quorate's sessions.
+    #[must_use]
+    pub fn sqlstate(&self) -> Option<&str> {
+        let Self::Io { error, .. } = self else { return None };
+        Some(&error.get_ref()?.downcast_ref::<ServerError>()?.code)
+    }
 }
 
 /// A connection to a server.
@@ -115,7 +135,7 @@ fn failed(operation: &'static str) -> impl FnOnce(tokio_postgres::Error) -> Post
         } else {
             String::new()
         };
-        let (message, code) = (refusal.message(), code.code());
-        doing(operation)(io::Error::other(format!("{message} (SQLSTATE {code}){hint}")))
+        let (message, code) = (refusal.message().to_string(), code.code().to_string());
+        doing(operation)(io::Error::other(ServerError { message, code, hint }))
     }
 }
