@@ -262,7 +262,7 @@ fn unmount_with(at: &Path, flags: UnmountFlags, arguments: &[&str]) -> io::Resul
     if rustix::process::geteuid().is_root() {
         return Ok(rustix::mount::unmount(at, flags)?);
     }
-    let output = Command::new(HELPER).args(arguments).arg(at).output()?;
+    let output = Command::new(HELPER).env("LC_ALL", "C").args(arguments).arg(at).output()?;
     if output.status.success() {
         return Ok(());
     }

@@ -206,13 +206,15 @@ const READY: &str = "ready";
 /// user could turn to any file of the system by a link.
 fn put(programs: &Programs, path: &Path, text: &str) -> Result<(), PostgresError> {
     let mut command = programs.command_at(Path::new("tee"));
-    command.arg("-a").arg(path).stdin(Stdio::piped()).stdout(Stdio::null());
+    command.arg("-a").arg(path).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
     let done = command.spawn().and_then(|mut child| {
-        let input = child.stdin.take();
-        input.map_or(Ok(()), |mut input| input.write_all(text.as_bytes()))?;
-        if child.wait()?.success() { Ok(()) } else { Err(io::ErrorKind::PermissionDenied.into()) }
+        // If it has already exited, its status says why.
+        let _ = child.stdin.take().map(|mut input| input.write_all(text.as_bytes()));
+        let output = child.wait_with_output()?;
+        let error = || io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_string());
+        if output.status.success() { Ok(()) } else { Err(error()) }
     });
-    done.map_err(doing("writing a file of the server's"))
+    done.map_err(doing("writing a file of the server"))
 }
 
 /// Inserts `lines`, which hold no backslash, at the top of a file of the server's, as its user.

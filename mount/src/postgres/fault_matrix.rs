@@ -214,7 +214,7 @@ fn the_guard_alone_prevents_that_loss() {
 /// Inverts one byte of the WAL.
 fn invert(primary: &Primary, position: u64) {
     let files = primary.files();
-    let file = wal::files(&**files).into_iter().rfind(|file| file.start <= position).unwrap();
+    let file = wal::files(&**files).into_iter().find(|file| position < file.end()).unwrap();
     let id = files.look(|tree| tree.resolve(&format!("{}/{}", wal::DIRECTORY, file.name())));
     let (id, offset) = (id.unwrap(), position - file.start);
     files.write(id, offset, &[!files.read(id, offset, 1).unwrap()[0]]).unwrap();

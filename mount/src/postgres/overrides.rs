@@ -176,9 +176,11 @@ mod tests {
         let described = String::from_utf8(described.stdout).unwrap();
         let settings: Vec<&str> =
             described.lines().filter_map(|it| it.split('\t').next()).collect();
-        let words = ["archive", "command", "conninfo", "librar", "recovery", "standby", "_dir"];
-        let reaches_outside =
-            |name: &&str| name.ends_with("_file") || words.iter().any(|word| name.contains(word));
+        let words = ["archive", "command", "conninfo", "librar", "recovery", "standby"];
+        let reaches_outside = |name: &&str| {
+            ["_file", "_dir", "_directory", "_directories"].iter().any(|end| name.ends_with(end))
+                || words.iter().any(|word| name.contains(word))
+        };
         let is_decided = |name: &&str| {
             let in_clone = |text: &str| text.lines().any(|it| it.split(' ').next() == Some(*name));
             names().any(|it| it == *name)

@@ -171,7 +171,8 @@ pub(super) struct WalReader<'a> {
 impl<'a> WalReader<'a> {
     /// Returns a reader of the newest timeline.
     pub(super) fn new(storage: &'a dyn Storage) -> Self {
-        Self { storage, files: files(storage), timeline: u32::MAX, chunk: None }
+        // An interrupted promotion leaves a segment of a timeline that has no history file.
+        Self { storage, files: files(storage), timeline: newest_timeline(storage), chunk: None }
     }
 
     /// Returns the record at `position` and advances that, or returns `None` at the end.
