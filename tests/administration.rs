@@ -107,17 +107,17 @@ fn a_clone_leaves_alone_what_its_original_is_connected_to() {
     let first = Up::start_as(&directory("pg-connected"), &["--postgres"]);
     let (home, into) = (first.directory.clone(), directory("pg-unconnected"));
     ask(&home, "alter system set archive_mode = on");
-    ask(&home, "select pg_create_physical_replication_slot('standby')");
     succeed(&["pg", "switch", "--dir", text(&home)]);
     let moment = note(&home, "create table noted(); drop table noted");
     let said = succeed(&["pg", "backtrack", "--to", &moment, "--dir", text(&home)]);
+    ask(&home, "select pg_create_physical_replication_slot('standby')");
     let arguments = ["pg", "clone", text(&into), "--port=6551", "--json", "--dir", text(&home)];
     let clone = Up::run(&into, &arguments);
     assert_eq!(clone.file().postgres.unwrap().port(), 6551);
     let ties = "select current_setting('archive_mode'), \
         current_setting('max_logical_replication_workers'), count(*) from pg_replication_slots";
     assert_eq!([ask(&home, ties), ask(&into, ties)], ["on|4|1", "off|0|0"]);
-    assert!(String::from_utf8_lossy(&said.stderr).contains("new archive"), "{said:?}");
+    assert!(String::from_utf8_lossy(&said.stderr).contains("new base backup"), "{said:?}");
     // Once: from then on they are its user's.
     ask(&into, "alter system reset max_logical_replication_workers");
     kill(&clone);

@@ -27,8 +27,8 @@ pub(super) fn admit(offline: &Offline<'_>) -> Result<(), PostgresError> {
     let access = datadir::read(*storage, "data/pg_hba.conf")?;
     let lines = access.lines().filter(|line| !line.trim().is_empty() && !line.starts_with('#'));
     if !lines.take(ACCESS.len()).eq(ACCESS) {
-        let make = format!("begin {MAKE}; exception when duplicate_object then null; end");
-        offline.execute(&format!("do '{make}'"))?;
+        let make = format!("if to_regrole('{ROLE}') is null then {MAKE}; end if");
+        offline.execute(&format!("do $$ begin {make}; end $$"))?;
         prepend(programs, &data.join("pg_hba.conf"), &ACCESS)?;
     }
     let known = datadir::read(*storage, "data/pg_ident.conf")?;
