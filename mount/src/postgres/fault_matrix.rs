@@ -115,6 +115,8 @@ impl Cell {
             // Past the checkpoint record, in the middle of the replay.
             (Recovery | Clone | Backtrack, Operation::Read, Class::Wal) => 10 + self.random(150),
             (Promotion | Running | Clone, _, Class::Wal) => self.random(4),
+            // The replay creates most of its pages.
+            (Recovery, Operation::Read, Class::Relation) => self.random(2),
             (_, Operation::Read | Operation::Write, Class::Relation) => self.random(8),
             _ => 0,
         }
