@@ -84,23 +84,3 @@ fn a_forced_shutdown_is_reported_as_a_failure() {
         assert!(stderr(&stopped).contains("empties unlogged tables"), "{}", stderr(&stopped));
     }
 }
-
-/// A server that is stopped just after a clean start has crashed, unless it is shut down too.
-#[test]
-fn stopping_a_cluster_during_its_start_keeps_unlogged_tables() {
-    if !can_run() {
-        return;
-    }
-    let home = directory("safety-early");
-    let db = Database::start_in(&home, &[]);
-    db.ask(UNLOGGED);
-    db.up.down();
-    let logs = ["writer", "standby"].map(|writer| home.join(writer).join("postgres.log"));
-    logs.iter().for_each(|log| drop(fs::remove_file(log)));
-    let up = crate::commands::Up::start_as(&home, &["--postgres=0", "--readers-port=0"]);
-    wait_until("a server is starting", || logs.iter().any(|log| log.exists()));
-    up.down();
-    let db = Database::start_in(&home, &[]);
-    assert_eq!(db.ask(COUNT), "1000");
-    db.up.down();
-}

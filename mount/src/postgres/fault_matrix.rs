@@ -268,3 +268,17 @@ fn the_durable_end_of_the_wal_is_where_postgres_flushed_to() {
     assert!(durable.0 < before.0 + 8192 || durable >= end, "{before} {durable} {end}");
     rig.start(&mut primary).unwrap();
 }
+
+/// Abandoning a start after a clean shutdown would be a crash, which empties unlogged tables.
+#[test]
+fn a_stop_request_during_a_clean_start_is_a_clean_shutdown() {
+    if !can_run() {
+        return;
+    }
+    let rig = Rig::new();
+    let (primary, places) = (rig.mount(CLEAN.clone()), rig.places("primary"));
+    let server = super::Server::start(rig.programs, places, primary.files(), 1, &|| true);
+    server.unwrap().end().unwrap();
+    let _primary = rig.restart(primary);
+    assert_eq!(rig.session().unwrap().ask("table public.scratch", &|| false).unwrap(), "1");
+}
