@@ -252,6 +252,14 @@ pub(crate) fn problems(file: &ClusterFile) -> BTreeMap<String, String> {
     file.writers().filter_map(problem).collect()
 }
 
+/// Returns a writer and why its server does not run, unless that is among the `earlier` problems.
+pub(crate) fn new_problem(
+    file: &ClusterFile,
+    earlier: &BTreeMap<String, String>,
+) -> Option<(String, String)> {
+    problems(file).into_iter().find(|(writer, why)| earlier.get(writer) != Some(why))
+}
+
 /// Looks again and again whether `is_done`, and returns whether it was within `most`. What counts
 /// is how long this process has slept: one that was stopped, with its cluster, has not waited.
 pub(crate) fn look_until(most: Duration, mut is_done: impl FnMut() -> bool) -> bool {

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args};
 use quorate_core::lsn::Lsn;
-use quorate_mount::postgres::State;
 use quorate_mount::postgres::moments::{Left, Moments, now};
+use quorate_mount::postgres::{State, is_run_by_first_release};
 use quorate_node::clock::{Clock, Moment};
 use quorate_node::cluster::{self, ClusterFile};
 use quorate_node::config::file::WriterFile;
@@ -40,6 +40,11 @@ const CONSEQUENCES: &str = "\
 Unlogged tables are empty, replication slots are dropped and subscriptions are disabled.
 The WAL continues on a new timeline: take a new base backup, and resynchronize subscribers, CDC \
 consumers and external standbys.";
+
+/// The same while the writers of an earlier release are running.
+const UNPROTECTED: &str = "\
+This cluster still runs Quorate 0.1.0, which reuses WAL positions and file names. Drop all \
+replication slots, disable subscriptions, rebuild external standbys and start a new WAL archive.";
 
 /// Take the whole database back to what it was some time ago, in place.
 ///
@@ -216,6 +221,9 @@ impl PgBacktrack {
             states.flatten().max()
         };
         let before = epoch(&file).map_or(0, |state| state.epoch);
+        let is_old =
+            file.writers().any(|it| is_run_by_first_release(&pg::sockets(&file, &it.name)));
+        let earlier = pg::problems(&file);
         // This process is a writer for as long as it takes; those of the cluster stand by.
         let config = directory.join(&file.writer.name).join("writer.toml");
         let (config, _) = WriterFile::load(&config)?;
@@ -240,10 +248,11 @@ impl PgBacktrack {
         let there = named(&moments, target);
         Moments::leave(&moments, target, end)?;
         drop(volume);
-        writeln!(io::stderr(), "{CONSEQUENCES}")?;
+        writeln!(io::stderr(), "{}", if is_old { UNPROTECTED } else { CONSEQUENCES })?;
         let is_open = || epoch(&file).is_some_and(|state| state.epoch > before && state.is_open);
         let is_ended = || cluster::running(directory).is_ok_and(|running| running.is_none());
-        pg::look_until(OPEN_MAX, || is_open() || is_ended());
+        let problem = || pg::new_problem(&file, &earlier);
+        pg::look_until(OPEN_MAX, || is_open() || is_ended() || problem().is_some());
         if is_ended() {
             let up = self.place.command("up");
             return Err(format!(
@@ -251,6 +260,11 @@ impl PgBacktrack {
                  `{up}` starts it"
             )
             .into());
+        }
+        if let Some((_, why)) = problem().filter(|_| !is_open()) {
+            return Err(
+                format!("backtracked to {there}, but PostgreSQL does not start: {why}").into()
+            );
         }
         if !is_open() {
             return Err("the database is there, and its server has not started yet: look at \

@@ -1,5 +1,6 @@
 //! `quorate pg switch`.
 
+use std::cell::Cell;
 use std::io::{self, Write};
 use std::path::Path;
 use std::thread;
@@ -8,6 +9,7 @@ use std::time::Duration;
 use clap::Args;
 use quorate_mount::postgres::shutdown::ShutdownWatch;
 use quorate_mount::postgres::{PostgresError, own};
+use quorate_mount::timeouts;
 use quorate_node::clock::{Clock, Moment};
 use quorate_node::cluster::{self, ClusterFile};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
@@ -58,8 +60,28 @@ fn drain(sockets: &Path, most: Duration) -> Result<bool, PostgresError> {
     Ok(true)
 }
 
+/// Runs a checkpoint, and gives up if nothing is written to the volume for the shutdown timeout.
+fn checkpoint(file: &ClusterFile, sockets: &Path) -> Result<(), PostgresError> {
+    let (clock, timeout) = (Clock::start(), timeouts::shutdown());
+    let last = Cell::new((examine(file).writer.vdl, clock.now()));
+    let is_stalled = || {
+        let (before, since) = last.get();
+        if clock.now().since(since) < timeout {
+            return false;
+        }
+        let vdl = examine(file).writer.vdl;
+        last.set((vdl, clock.now()));
+        vdl == before
+    };
+    match own::query_while(sockets, "checkpoint", &is_stalled) {
+        Err(PostgresError::Ended) => Err(PostgresError::Late(timeout)),
+        outcome => outcome.map(drop),
+    }
+}
+
 impl Switch {
     pub(crate) fn execute(self) -> Outcome {
+        timeouts::check()?;
         let (file, _) = pg::running(&self.place)?;
         let name = pg::server(&file).ok_or("no primary is running: see `pg status`")?;
         let from = file.writers().find(|writer| writer.name == name);
@@ -84,8 +106,7 @@ impl Switch {
         });
         shutdown.verdict()?;
         let next = || pg::serving(&file).filter(|(next, _)| *next > epoch);
-        let problem =
-            || pg::problems(&file).into_iter().find(|it| earlier.get(&it.0) != Some(&it.1));
+        let problem = || pg::new_problem(&file, &earlier);
         let is_stopped = || matches!(cluster::running(&self.place.directory), Ok(None));
         pg::look_until(OPEN_MAX, || next().is_some() || problem().is_some() || is_stopped());
         let Some((_, to)) = next() else {
@@ -117,7 +138,7 @@ impl Switch {
         // This keeps the shutdown checkpoint short.
         let sockets = pg::sockets(file, name);
         let why = "writing a checkpoint while clients continue";
-        explained(why.into(), || own::query(&sockets, "checkpoint")).map_err(|error| {
+        explained(why.into(), || checkpoint(file, &sockets)).map_err(|error| {
             if test_kill_process(process).is_err() {
                 return FAILED_OVER.to_string();
             }

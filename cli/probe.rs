@@ -175,8 +175,7 @@ impl Probe {
 
 fn local(sockets: &Path, proxy: Option<SocketAddr>) -> io::Result<Reply> {
     let clock = Clock::start();
-    let reply = match own::query_while(sockets, QUERY, &|| clock.now() > Moment::new(ABANDON_AFTER))
-    {
+    let reply = match own::probe(sockets, QUERY, &|| clock.now() > Moment::new(ABANDON_AFTER)) {
         Ok(row) => Reply::Vitals(parse_row(&row).ok_or(ErrorKind::InvalidData)?),
         Err(PostgresError::Ended) => Reply::Timeout,
         Err(error) => match error.sqlstate() {

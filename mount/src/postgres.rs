@@ -48,7 +48,7 @@ pub use history::WalHistory;
 pub use primary::Launch;
 pub use programs::Programs;
 pub use server::Server;
-pub use state::{State, expect, explain, explanation};
+pub use state::{State, expect, explain, explanation, is_run_by_first_release};
 
 /// The data directory in the mounted volume.
 pub const DATA: &str = "data";
@@ -82,7 +82,8 @@ pub enum PostgresError {
     /// There are programs of another version.
     #[error(
         "the database is of PostgreSQL {database}, and the programs in {} are of version \
-         {programs}: install version {database}", directory.display()
+         {programs}: install version {database}, or name its programs' directory in \
+         QUORATE_POSTGRES_BIN", directory.display()
     )]
     Version {
         /// Of the database.

@@ -96,6 +96,27 @@ fn no_archived_file_name_is_used_twice() {
     db.up.down();
 }
 
+/// No client can end a prepared transaction before the server is up.
+#[test]
+fn a_locked_subscription_does_not_keep_the_database_down() {
+    if !can_run() {
+        return;
+    }
+    let db = Database::start("locked");
+    db.configure(&["max_prepared_transactions = 1"]);
+    db.ask("alter database template1 rename to renamed");
+    db.ask("create subscription own connection '' publication p with (connect = false)");
+    db.ask("begin; alter subscription own set (binary = true); prepare transaction 'held'");
+    let target = note(&db.home, TOUCH);
+    let clone = super::copies::clone(&db, "locked-clone", &[]);
+    clone.ask("rollback prepared 'held'");
+    clone.up.down();
+    db.succeed(&["pg", "backtrack", "--to", &target]);
+    assert_eq!(db.ask("show max_logical_replication_workers"), "0");
+    db.ask("rollback prepared 'held'");
+    db.up.down();
+}
+
 #[test]
 fn the_server_log_survives_a_backtrack() {
     if !can_run() {

@@ -8,7 +8,7 @@ use crate::commands::{PROGRAM, Up, directory, signal, skip, text, wait_until};
 use crate::postgres::{ask_reader, can_run};
 
 /// Starts a clone of `db` with these environment variables.
-fn clone(db: &Database, name: &str, variables: &[(&str, &str)]) -> Database {
+pub(super) fn clone(db: &Database, name: &str, variables: &[(&str, &str)]) -> Database {
     let home = directory(&format!("safety-{name}"));
     let mut command = Command::new(PROGRAM);
     command.envs(variables.iter().copied()).args(["pg", "clone", text(&home), "--json"]);

@@ -74,13 +74,27 @@ fn the_users_timeouts_do_not_apply_to_internal_sessions() {
     for name in db.ask(timeouts).lines() {
         db.ask(&format!("alter role quorate set {name} = 1"));
     }
-    db.ask("alter role quorate set session_preload_libraries = 'missing'");
     db.succeed(&["pg", "reader", "add"]);
     db.succeed(&["pg", "switch"]);
     db.succeed(&["pg", "status"]);
     wait_until("the replica streams", || {
         crate::postgres::status(&db.home)["readers"]["servers"][0]["is_following"] == true
     });
+    db.up.down();
+}
+
+/// The health probe has to fail as clients do, and the commands that repair it must not.
+#[test]
+fn a_missing_session_library_is_reported_and_can_be_reset() {
+    if !can_run() {
+        return;
+    }
+    let db = Database::start("library");
+    db.configure(&["session_preload_libraries = 'missing'"]);
+    assert_eq!(db.run(&["pg", "status"]).status.code(), Some(1));
+    db.succeed(&["pg", "reset", "session_preload_libraries"]);
+    db.succeed(&["pg", "switch"]);
+    db.succeed(&["pg", "status"]);
     db.up.down();
 }
 

@@ -84,3 +84,19 @@ fn a_forced_shutdown_is_reported_as_a_failure() {
         assert!(stderr(&stopped).contains("empties unlogged tables"), "{}", stderr(&stopped));
     }
 }
+
+#[test]
+fn a_switchover_gives_up_on_a_stuck_checkpoint() {
+    if !can_run() {
+        return;
+    }
+    let db = Database::start("checkpoint");
+    let checkpointer = "select pid from pg_stat_activity where backend_type = 'checkpointer'";
+    let frozen = Frozen::new([db.ask(checkpointer).parse().unwrap()]);
+    let mut switch = Command::new(crate::commands::PROGRAM);
+    switch.env("QUORATE_SHUTDOWN_TIMEOUT", "1").args(["pg", "switch", "--dir"]).arg(&db.home);
+    let error = stderr(&switch.output().unwrap());
+    assert!(error.contains("the primary is unchanged"), "{error}");
+    drop(frozen);
+    db.up.down();
+}

@@ -29,10 +29,12 @@ pub(super) struct RecoveryGuard {
 impl RecoveryGuard {
     pub(super) fn new<P: Pages>(files: &Files<P>) -> Result<Self, PostgresError> {
         let durable = wal::durable_end(files).map_err(doing("finding the end of the WAL"))?;
-        if std::env::var(ACCEPT_LOSS).is_ok_and(|end| Position::parse(&end) == Some(durable)) {
+        let Ok(accepted) = std::env::var(ACCEPT_LOSS) else { return Ok(Self { durable }) };
+        if Position::parse(&accepted) == Some(durable) {
             tracing::warn!(%durable, "recovery may end early and lose commits: {ACCEPT_LOSS}");
             return Ok(Self { durable: Position::default() });
         }
+        tracing::warn!(accepted, %durable, "ignoring {ACCEPT_LOSS}: it is not the end of the WAL");
         Ok(Self { durable })
     }
 

@@ -26,15 +26,16 @@ use super::control::ControlFile;
 use super::offline::Offline;
 use super::storage::Storage;
 use super::wal::{self, WalFile};
-use super::{PROCESS, PostgresError, doing, put, ties};
+use super::{PROCESS, PostgresError, doing, put, settings, ties};
 
 const HIGH_WATER: &str = "wal-high-water";
 
 /// The least that the recorded limit is ahead of the WAL: more than is written between two updates.
 const RESERVE: u64 = 32 << 30;
 
-/// The publisher has advanced its slot past changes that the backtrack undid.
-const DISABLE_SUBSCRIPTIONS: &str = "update pg_subscription set subenabled = false";
+/// A prepared transaction may hold a lock that nothing can release while the server is offline.
+const DISABLE_SUBSCRIPTIONS: &str =
+    "set lock_timeout = '1s'; update pg_subscription set subenabled = false";
 
 /// Upper bounds on what the database has used.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -165,7 +166,7 @@ fn restart_wal(offline: &Offline<'_>, used: HighWater) -> Result<(), PostgresErr
     // that there was one, but no server can start before it has run again.
     let was_shut_down = ControlFile::read(*storage)?.is_shut_down();
     if !was_shut_down {
-        offline.execute(DISABLE_SUBSCRIPTIONS)?;
+        disable_subscriptions(offline)?;
     }
     let _ = fs::remove_file(data.join(PROCESS));
     let size = wal::files(*storage).last().map_or(super::datadir::WAL_FILE_BYTES, |file| file.size);
@@ -177,8 +178,24 @@ fn restart_wal(offline: &Offline<'_>, used: HighWater) -> Result<(), PostgresErr
     put(programs, &wal.join(&history), "# Started by a Quorate backtrack, without a parent.\n")?;
     put(programs, &wal.join("archive_status").join(format!("{history}.ready")), "")?;
     if was_shut_down {
-        offline.execute(DISABLE_SUBSCRIPTIONS)?;
+        disable_subscriptions(offline)?;
     }
     tracing::info!(first_wal_file = name, dropped_slots = ?slots, "WAL restarted after backtrack");
     Ok(())
+}
+
+/// Recovers the database if necessary, and keeps its subscriptions from running: each publisher has
+/// advanced its slot past changes that the backtrack undid.
+fn disable_subscriptions(offline: &Offline<'_>) -> Result<(), PostgresError> {
+    match offline.execute(DISABLE_SUBSCRIPTIONS) {
+        // Only the statement failed, which must not keep the database down.
+        Err(error @ PostgresError::Failed { .. })
+            if ControlFile::read(offline.storage)?.is_shut_down() =>
+        {
+            tracing::warn!(%error, "cannot disable subscriptions, so no logical workers will run");
+            let no_workers = "\nmax_logical_replication_workers = '0'\n";
+            put(offline.programs, &offline.data.join(settings::OWN), no_workers)
+        }
+        outcome => outcome,
+    }
 }

@@ -75,15 +75,10 @@ impl ServerLog {
         }
         if collector.as_deref() == Some("on") {
             let configured = answer(ask(programs, data, "log_directory")).map(PathBuf::from);
-            let directory = match configured.filter(|it| role == Role::Primary && it.is_absolute())
-            {
-                Some(directory) => directory,
-                None => {
-                    let directory = make_directory(programs, path)?;
-                    settings.push(format!("log_directory={}", directory.display()));
-                    directory
-                }
-            };
+            let kept = configured.filter(|it| role == Role::Primary && it.is_absolute());
+            let directory = kept.map_or_else(|| make_directory(programs, path), Ok)?;
+            // Also if it is kept, so that a reload cannot move the logs onto the volume.
+            settings.push(format!("log_directory={}", directory.display()));
             let starts = lengths(&directory).collect();
             log.collector = Some(Collector { directory, user: programs.owner().user, starts });
         }

@@ -42,15 +42,15 @@ impl Offline<'_> {
     fn run(&self, statement: &str, is_over: &dyn Fn() -> bool) -> Result<(), PostgresError> {
         let _ = fs::remove_file(self.data.join(STANDBY));
         let log = ServerLog::open(&self.places.log)?;
-        let mut command = self.programs.server();
-        command.args(["--single", "-D"]).arg(self.data);
+        let mut command = self.programs.single_user();
+        command.arg("-D").arg(self.data);
         let major = self.programs.major();
         let own = ["exit_on_error=on", "archive_mode=off", "log_destination=stderr"];
         let settings = overrides::forced(Role::Primary, major, self.data);
         for setting in settings.into_iter().chain(sql::settings(major)).chain(own.map(Into::into)) {
             command.arg("-c").arg(setting);
         }
-        command.arg("template1").stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log.file()?);
+        command.arg("postgres").stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log.file()?);
         let mut child = command.spawn().map_err(doing("starting postgres in single-user mode"))?;
         // If it has already exited, its status says why.
         let _ = child.stdin.take().map(|mut input| writeln!(input, "{statement}"));

@@ -103,6 +103,18 @@ pub fn query_while(
     Session::connect(sockets, is_over)?.ask(statement, is_over)
 }
 
+/// Runs SQL as [`query_while`] does, in a session that fails to start if those of clients do.
+///
+/// # Errors
+/// As [`query`].
+pub fn probe(
+    sockets: &Path,
+    statement: &str,
+    is_over: &dyn Fn() -> bool,
+) -> Result<String, PostgresError> {
+    Session::probe(sockets, is_over)?.ask(statement, is_over)
+}
+
 /// Sets the password of the database's first user. Only its SCRAM verifier is sent to the server.
 ///
 /// # Errors

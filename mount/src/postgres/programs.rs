@@ -116,6 +116,10 @@ impl Programs {
             let cause = format!("{BIN}={} has no working postgres and initdb", chosen.display());
             return Err(doing("finding PostgreSQL")(std::io::Error::other(cause)));
         }
+        if env::var(PASSED_ON).is_ok_and(|names| names.contains('=')) {
+            let cause = format!("{PASSED_ON} takes names only, such as AWS_REGION,AWS_PROFILE");
+            return Err(doing("reading the environment")(std::io::Error::other(cause)));
+        }
         let number = |flag| ask(Path::new("id"), &[flag, USER])?.parse().ok();
         let is_root = rustix::process::geteuid().is_root();
         let user = match (is_root, number("-u"), number("-g")) {
@@ -193,7 +197,19 @@ impl Programs {
 
     /// Returns `postgres`, with the environment that the user's commands and extensions need.
     pub(super) fn server(&self) -> Command {
-        let mut command = self.leashed("postgres");
+        Self::with_environment(self.leashed("postgres"))
+    }
+
+    /// Returns `postgres` in single-user mode. It dies with this process, as it would handle
+    /// SIGQUIT only after seeing that its files are gone.
+    pub(super) fn single_user(&self) -> Command {
+        let postgres = self.directory.join("postgres");
+        let mut command = self.command_with(&postgres, &["--pdeathsig", "KILL"]);
+        command.arg("--single");
+        Self::with_environment(command)
+    }
+
+    fn with_environment(mut command: Command) -> Command {
         let listed = env::var(PASSED_ON).unwrap_or_default();
         let listed = listed.split([',', ' ']).filter(|name| !name.is_empty());
         pass_on(&mut command, listed.chain(["HOME", "PATH"]));

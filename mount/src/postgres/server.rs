@@ -157,7 +157,7 @@ impl Server {
     }
 
     pub(super) fn shut_down(mut self, timeout: Duration) -> Result<(), PostgresError> {
-        let unclean = |cause: String| doing("shutting down PostgreSQL")(io::Error::other(cause));
+        let unclean = |cause: String| doing("no shutdown checkpoint")(io::Error::other(cause));
         let storage = self.storage.upgrade().ok_or(PostgresError::Ended)?;
         self.close();
         if self.ended()?.is_none() {

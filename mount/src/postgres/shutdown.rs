@@ -102,7 +102,7 @@ pub fn supervise<P: Pages>(files: &Weak<Files<P>>, report: Option<&ShutdownRepor
 /// PostgreSQL stopped without a shutdown checkpoint.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error(
-    "PostgreSQL did not shut down cleanly: {reason}. Committed transactions are safe, but its \
+    "the shutdown of PostgreSQL was forced: {reason}. Committed transactions are safe, but its \
      next start is a crash recovery, which empties unlogged tables"
 )]
 pub struct ForcedShutdown {
@@ -131,7 +131,7 @@ impl ShutdownWatch {
         let last = State::last(&sockets);
         let epoch = last.map_or(u64::MAX, |(state, _)| state.epoch);
         let expects_outcome =
-            last.is_some_and(|(state, it)| state.is_open && state::major_version(it).is_some());
+            last.is_some_and(|(state, it)| state.is_open && !state::is_run_by_first_release(it));
         let writers = homes.into_iter().zip(sockets).collect();
         let mut watch = Self { writers, epoch, expects_outcome, heartbeats: Vec::new() };
         watch.is_progressing();

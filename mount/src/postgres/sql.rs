@@ -13,7 +13,7 @@ use super::own::{MAKE, ROLE};
 use super::{LOOK, PORT, PostgresError, doing, state};
 
 /// What a session sets, whatever users have configured, with the first version that has it.
-const SETTINGS: [(&str, u32); 21] = [
+const SETTINGS: [(&str, u32); 19] = [
     ("statement_timeout=0", 0),
     ("lock_timeout=0", 0),
     ("idle_in_transaction_session_timeout=0", 0),
@@ -27,8 +27,6 @@ const SETTINGS: [(&str, u32); 21] = [
     ("role=none", 0),
     ("search_path=pg_catalog", 0),
     ("event_triggers=off", 17),
-    ("local_preload_libraries=", 0),
-    ("session_preload_libraries=", 0),
     // Its statements, which may hold a password verifier, are not logged.
     ("log_statement=none", 0),
     ("log_duration=off", 0),
@@ -40,8 +38,15 @@ const SETTINGS: [(&str, u32); 21] = [
     ("debug_print_parse=off", 0),
 ];
 
+/// A missing library keeps every client out, but must not keep Quorate from repairing that.
+const NO_LIBRARIES: [&str; 2] = ["local_preload_libraries=", "session_preload_libraries="];
+
 /// Returns the settings of a session with a server of version `major`, each as `name=value`.
 pub(super) fn settings(major: u32) -> impl Iterator<Item = String> {
+    probe_settings(major).chain(NO_LIBRARIES.map(String::from))
+}
+
+fn probe_settings(major: u32) -> impl Iterator<Item = String> {
     SETTINGS.into_iter().filter(move |(_, since)| *since <= major).map(|(it, _)| it.to_string())
 }
 
@@ -76,9 +81,22 @@ impl Session {
         sockets: &Path,
         is_over: &dyn Fn() -> bool,
     ) -> Result<Self, PostgresError> {
+        Self::open(sockets, settings(state::major_version(sockets).unwrap_or_default()), is_over)
+    }
+
+    /// Connects as [`Self::connect`] does, but loads the libraries that clients' sessions load.
+    pub(super) fn probe(sockets: &Path, is_over: &dyn Fn() -> bool) -> Result<Self, PostgresError> {
+        let major = state::major_version(sockets).unwrap_or_default();
+        Self::open(sockets, probe_settings(major), is_over)
+    }
+
+    fn open(
+        sockets: &Path,
+        options: impl Iterator<Item = String>,
+        is_over: &dyn Fn() -> bool,
+    ) -> Result<Self, PostgresError> {
         let runtime = Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(doing("connecting to PostgreSQL"))?;
-        let options = settings(state::major_version(sockets).unwrap_or_default());
         let options: Vec<_> = options.map(|it| format!("-c {}", it.replace(' ', "\\ "))).collect();
         let mut config = Config::new();
         config.host_path(sockets).port(PORT).user(ROLE).dbname("postgres");

@@ -70,6 +70,13 @@ pub(super) fn major_version(directory: &Path) -> Option<u32> {
     fs::read_to_string(directory.with_file_name(VERSION)).ok()?.parse().ok()
 }
 
+/// Returns whether a writer of Quorate 0.1.0 runs an open server with its sockets in `directory`.
+/// Such a writer neither reports how it shut down nor restarts the WAL after a backtrack.
+#[must_use]
+pub fn is_run_by_first_release(directory: &Path) -> bool {
+    State::load(directory).is_some_and(|state| state.is_open) && major_version(directory).is_none()
+}
+
 /// Says why the server whose sockets are in `directory` doesn't run, or that nothing is wrong with
 /// it, for whoever asks [`explanation`].
 pub fn explain(directory: &Path, problem: Option<&str>) {

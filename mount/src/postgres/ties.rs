@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use quorate_node::config::VolumeId;
+use tokio_postgres::error::SqlState;
 
 use super::{DATA, Places, PostgresError, Programs, doing, overrides, own, put, settings};
 
@@ -67,8 +68,15 @@ pub(super) fn detach_subscriptions(
     if !pending.try_exists().map_err(doing("isolating a clone"))? {
         return Ok(());
     }
-    let detach = "update pg_subscription set subenabled = false, subslotname = null";
-    own::query_while(&places.sockets, detach, is_over)?;
+    let detach = "set lock_timeout = '1s'; \
+                  update pg_subscription set subenabled = false, subslotname = null";
+    match own::query_while(&places.sockets, detach, is_over) {
+        // A prepared transaction holds the lock, and only a client can end that.
+        Err(error) if error.sqlstate() == Some(SqlState::LOCK_NOT_AVAILABLE.code()) => {
+            tracing::warn!(%error, "the clone's subscriptions still name its original's slots");
+        }
+        outcome => drop(outcome?),
+    }
     fs::remove_file(pending).map_err(doing("isolating a clone"))
 }
 
