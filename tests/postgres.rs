@@ -542,7 +542,9 @@ fn a_setting_with_which_no_server_starts_is_taken_back() {
     succeed(&["pg", "switch", "--dir", text(&home)]);
     ask(&home, "select pg_create_logical_replication_slot('slot', 'test_decoding')");
     ask(&home, "alter system reset wal_level");
-    assert!(refusal(&["pg", "switch", "--dir", text(&home)]).contains("wal_level < logical"));
+    // PostgreSQL 17 and later quote both words.
+    let said = refusal(&["pg", "switch", "--dir", text(&home)]).replace('"', "");
+    assert!(said.contains("wal_level < logical"), "{said}");
     let reset = ["pg", "reset", "wal_level", "--to", "logical", "--dir", text(&home)];
     succeed(&reset);
     assert_eq!(ask(&home, "show wal_level"), "logical");

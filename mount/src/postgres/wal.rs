@@ -191,7 +191,7 @@ impl<'a> WalReader<'a> {
         };
         let Some(file) = self.files.iter().rfind(holds).copied() else { return Ok(None) };
         let offset = (address - file.start) / CHUNK * CHUNK;
-        if !self.chunk.as_ref().is_some_and(|chunk| (chunk.0, chunk.1) == (file, offset)) {
+        if self.chunk.as_ref().is_none_or(|chunk| (chunk.0, chunk.1) != (file, offset)) {
             let path = format!("{DIRECTORY}/{}", file.name());
             self.chunk = Some((file, offset, self.storage.read_at(&path, offset, index(CHUNK))?));
         }
