@@ -38,7 +38,7 @@ impl Writer {
         Process::start(&["writer", "--leashed", "--log", "error", "--config", text(&self.config)])
     }
 
-    /// Waits until the writer has the volume open in an epoch above `before`, and returns it.
+    /// Waits until a writer opens the volume in an epoch above `before`, and returns it.
     fn wait_open(&self, cluster: &Cluster, before: u64) -> u64 {
         let mut epoch = 0;
         wait_until("the writer opens the volume", || {
