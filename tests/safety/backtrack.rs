@@ -131,15 +131,14 @@ fn the_server_log_survives_a_backtrack() {
                   like '%drop table precious%') from pg_ls_logdir()";
     wait_until("the statement is logged", || db.ask(logged) == "t");
     db.succeed(&["pg", "backtrack", "--to", &target]);
-    let files =
-        ["writer", "standby"].into_iter().flat_map(|it| fs::read_dir(db.home.join(it).join("log")));
-    let logs: String =
-        files.flatten().flat_map(|file| fs::read_to_string(file.unwrap().path())).collect();
-    assert!(logs.contains("drop table precious"));
-    let directories = ["writer", "standby"].map(|it| db.home.join(it).join("log").canonicalize());
+    // Either writer may run the primary after a backtrack.
+    assert_eq!(db.ask(logged), "t");
+    db.succeed(&["pg", "switch"]);
+    assert_eq!(db.ask(logged), "t");
+    let directory = db.ask("show log_directory");
     db.up.down();
-    // They are outside the cluster's directory if the server's user cannot reach that.
-    directories.into_iter().flatten().for_each(|it| fs::remove_dir_all(it).unwrap());
+    // It is outside the cluster's directory if the server's user cannot reach that.
+    fs::remove_dir_all(directory).unwrap();
 }
 
 /// These errors are raised after the server has left standard error for its own destination.

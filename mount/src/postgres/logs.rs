@@ -76,7 +76,7 @@ impl ServerLog {
         if collector.as_deref() == Some("on") {
             let configured = answer(ask(programs, data, "log_directory")).map(PathBuf::from);
             let kept = configured.filter(|it| role == Role::Primary && it.is_absolute());
-            let directory = kept.map_or_else(|| make_directory(programs, path), Ok)?;
+            let directory = kept.map_or_else(|| make_directory(programs, path, role), Ok)?;
             // Also if it is kept, so that a reload cannot move the logs onto the volume.
             settings.push(format!("log_directory={}", directory.display()));
             let starts = lengths(&directory).collect();
@@ -131,11 +131,19 @@ fn answer(child: io::Result<Child>) -> Option<String> {
     output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_string())
 }
 
-/// Makes the collector's directory, `log` next to the file `stderr`, and returns its real path.
-fn make_directory(programs: &Programs, stderr: &Path) -> Result<PathBuf, PostgresError> {
+/// Makes the collector's directory, and returns its real path. It is `log` next to the file
+/// `stderr`. The writers of one cluster share one, so that each primary can list all logs.
+fn make_directory(
+    programs: &Programs,
+    stderr: &Path,
+    role: Role,
+) -> Result<PathBuf, PostgresError> {
     let make = || {
-        let link = stderr.canonicalize()?.with_file_name("log");
-        let home = link.parent().unwrap_or(&link);
+        let stderr = stderr.canonicalize()?;
+        let own = stderr.parent().unwrap_or(&stderr);
+        let is_shared = |it: &&Path| role == Role::Primary && it.join("cluster.toml").exists();
+        let home = own.parent().filter(is_shared).unwrap_or(own);
+        let link = home.join("log");
         let is_reachable = programs.command_at(Path::new("test")).arg("-x").arg(home).status()?;
         if is_reachable.success() {
             DirBuilder::new().recursive(true).mode(0o700).create(&link)?;
