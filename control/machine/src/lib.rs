@@ -1,0 +1,2 @@
+//! One machine's share of a Quorate cluster.
+#![forbid(unsafe_code)]
