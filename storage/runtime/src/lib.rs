@@ -14,6 +14,7 @@ pub mod disk;
 pub mod env;
 pub mod frontier;
 pub mod group_commit;
+pub mod hosts;
 #[cfg(test)]
 #[allow(clippy::duplicate_mod, reason = "once with loom's types")]
 mod interleavings;

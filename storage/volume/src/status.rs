@@ -133,7 +133,7 @@ impl Blocking {
             Transport::Plain => None,
             Transport::Tls(own) => Some(Box::new(Session::calling(&own.current()?)?)),
         };
-        let socket = TcpStream::connect_timeout(&address, patience)?;
+        let socket = quorate_runtime::hosts::connect(address, patience)?;
         socket.set_nodelay(true)?;
         socket.set_read_timeout(Some(patience))?;
         socket.set_write_timeout(Some(patience))?;

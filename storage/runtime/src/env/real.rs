@@ -14,6 +14,7 @@ use rustix::net::sockopt;
 
 use super::{Environment, Event, LogFileError, Stream, Token, Waker};
 use crate::clock::{Clock, Timestamp};
+use crate::hosts::{self, Attempt};
 use crate::mailbox::Mailbox;
 use crate::recording::{self, Line};
 use crate::tls::Transport;
@@ -159,7 +160,7 @@ impl Environment for RealEnvironment {
     }
 
     fn listen(&mut self, address: SocketAddr) -> io::Result<(Token, RealListener)> {
-        let mut listener = TcpListener::bind(address)?;
+        let mut listener = TcpListener::bind(hosts::bind_address(address))?;
         let token = self.token();
         self.poll.registry().register(&mut listener, token, mio::Interest::READABLE)?;
         Ok((Token::new(token.0), RealListener::Network(listener)))
@@ -195,7 +196,9 @@ impl Environment for RealEnvironment {
             Transport::Plain => None,
             Transport::Tls(own) => Some(Session::calling(&own.current()?)?),
         };
-        self.register(RealStream::new(TcpStream::connect(address)?, session))
+        let attempt = Attempt::start(address)?;
+        let socket = TcpStream::connect(attempt.as_ref().map_or(address, |it| it.target))?;
+        self.register(RealStream { attempt, ..RealStream::new(socket, session) })
     }
 
     fn open_log(&mut self, directory: &Path, header: &[u8]) -> Result<RealLog, LogFileError> {
@@ -314,11 +317,13 @@ pub struct RealStream {
     /// Whether `TCP_NODELAY` is set. It is set at the first write, because the socket may not be
     /// connected earlier.
     is_prompt: bool,
+    /// Set on an outbound connection to a host name.
+    attempt: Option<Attempt>,
 }
 
 impl RealStream {
     fn new(socket: TcpStream, session: Option<Session>) -> Self {
-        Self { socket, session: session.map(Box::new), is_prompt: false }
+        Self { socket, session: session.map(Box::new), is_prompt: false, attempt: None }
     }
 
     /// Copies available bytes to the start of `into` without consuming them.
@@ -339,10 +344,14 @@ impl Stream for RealStream {
         if into.is_empty() {
             return Err(io::ErrorKind::InvalidInput.into());
         }
-        match &mut self.session {
+        let count = match &mut self.session {
             Some(session) => session.read(&mut self.socket, into),
             None => retry(|| self.socket.read(into)),
+        }?;
+        if let Some(attempt) = &mut self.attempt {
+            attempt.has_responded |= count > 0;
         }
+        Ok(count)
     }
 
     fn write(&mut self, from: &[&[u8]]) -> io::Result<usize> {
