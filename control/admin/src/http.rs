@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use std::{io, thread};
+use std::{future, io, thread};
 
 use axum::Router;
 use axum::extract::State;
@@ -33,6 +33,10 @@ use tokio::{runtime, time};
 use crate::cluster_status::ClusterStatus;
 use crate::metrics;
 use crate::monitor::Monitor;
+
+mod machine;
+
+pub use machine::{MachineSummary, MachineView};
 
 const PAGE: &str = include_str!("http/page.html");
 
@@ -94,8 +98,25 @@ impl StatusCache {
 /// # Errors
 /// See [`serve`].
 pub fn serve_local(address: SocketAddr, directory: &Path) -> Result<SocketAddr> {
-    let (monitor, directory) = (Monitor::local(directory), directory.to_path_buf());
-    serve(address, monitor, move || ClusterFile::load(&directory)?.ok_or("no cluster yet".into()))
+    serve(address, Monitor::local(directory), locate_in(directory))
+}
+
+/// Calls [`serve_local`] on a machine of `quorate serve`, and adds the route `/ready`. `machine`
+/// runs on the server's only thread, so it must not block.
+///
+/// # Errors
+/// See [`serve`].
+pub fn serve_machine(
+    address: SocketAddr,
+    directory: &Path,
+    machine: impl Fn() -> MachineView + Send + Sync + 'static,
+) -> Result<SocketAddr> {
+    listen(address, Monitor::local(directory), locate_in(directory), Some(Arc::new(machine)))
+}
+
+fn locate_in(directory: &Path) -> impl Fn() -> Result<ClusterFile> + Send + 'static {
+    let directory = directory.to_path_buf();
+    move || ClusterFile::load(&directory)?.ok_or("no cluster yet".into())
 }
 
 /// Serves the status of the cluster that `locate` returns, on a background thread that runs until
@@ -108,6 +129,15 @@ pub fn serve(
     monitor: Monitor,
     locate: impl Fn() -> Result<ClusterFile> + Send + 'static,
 ) -> Result<SocketAddr> {
+    listen(address, monitor, locate, None)
+}
+
+fn listen(
+    address: SocketAddr,
+    monitor: Monitor,
+    locate: impl Fn() -> Result<ClusterFile> + Send + 'static,
+    machine: Option<Arc<dyn Fn() -> MachineView + Send + Sync>>,
+) -> Result<SocketAddr> {
     let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
     let listener = runtime.block_on(TcpListener::bind(address)).map_err(|error| {
         format!("cannot serve the status page at {address}: {error}. Try another port")
@@ -116,7 +146,11 @@ pub fn serve(
     let cache =
         StatusCache { clock: Clock::start(), locate: Box::new(locate), monitor, last: None };
     let not_found = "Not found. The paths are /, /health, /metrics and /status.json.\n";
-    let router = Router::new()
+    let mut router = Router::new();
+    if let Some(machine) = machine {
+        router = router.route("/ready", get(move || future::ready(ready(&machine()))));
+    }
+    let router = router
         .route("/", get(Html(PAGE)))
         .route("/health", get(|cache| respond(cache, health)))
         .route("/metrics", get(|cache| respond(cache, metrics)))
@@ -208,6 +242,13 @@ async fn respond(
 
 fn unavailable(text: String) -> Response {
     (StatusCode::SERVICE_UNAVAILABLE, text).into_response()
+}
+
+fn ready(machine: &MachineView) -> Response {
+    match &machine.problem {
+        Some(problem) => unavailable(format!("{problem}\n")),
+        None => "This machine is ready.\n".into_response(),
+    }
 }
 
 fn json(status: Arc<ClusterStatus>) -> io::Result<Response> {

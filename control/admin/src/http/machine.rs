@@ -1,0 +1,33 @@
+//! What a machine of `quorate serve` knows about itself and the other machines.
+
+use serde::{Deserialize, Serialize};
+
+/// The state of the machine that serves the page, and its view of the cluster's machines.
+///
+/// All of it is served without authentication.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct MachineView {
+    /// The name of this machine.
+    pub name: String,
+    /// Why this machine is not ready, if it is not.
+    pub problem: Option<String>,
+    /// All machines of the cluster, including this one.
+    pub machines: Vec<MachineSummary>,
+}
+
+/// A machine of the cluster.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct MachineSummary {
+    /// Its name, which is also that of its writer.
+    pub name: String,
+    /// Its host name or address.
+    pub host: String,
+    /// Its availability zone.
+    pub zone: String,
+    /// Whether the serving machine reaches it.
+    pub is_reachable: bool,
+    /// The version of Quorate that it runs, if known.
+    pub version: Option<String>,
+    /// The names of its read replicas.
+    pub replicas: Vec<String>,
+}
