@@ -4,6 +4,7 @@ use std::io::{self, Write};
 
 use clap::Args;
 use quorate_admin::members::{self, GroupReport, MemberReport};
+use quorate_runtime::hosts;
 use quorate_wire::wire::members::MemberRole;
 
 use super::args::TargetArgs;
@@ -63,7 +64,7 @@ fn row(member: &MemberReport) -> [String; 7] {
         format!("{}#{}", member.position, member.incarnation),
         cell(member.name.as_ref()),
         cell(member.zone.as_ref()),
-        cell(member.address),
+        cell(member.address.map(hosts::display)),
         role.into(),
         member.state.into(),
         member.scl.to_string(),

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use clap::Args;
 use quorate_core::id::PageId;
 use quorate_core::lsn::Lsn;
+use quorate_runtime::hosts;
 use quorate_volume::volume::PageVersion;
 use quorate_wire::consistency::Consistency;
 use serde::Serialize;
@@ -39,7 +40,8 @@ pub(crate) struct Read {
     #[arg(long)]
     strict: bool,
     /// Read from the reader at this address instead of the writer
-    #[arg(long, value_name = "ADDRESS", conflicts_with_all = ["at", "strict"])]
+    #[arg(long, value_name = "ADDRESS", value_parser = hosts::parse)]
+    #[arg(conflicts_with_all = ["at", "strict"])]
     reader: Option<SocketAddr>,
     #[command(flatten)]
     target: TargetArgs,

@@ -13,6 +13,7 @@ use quorate_admin::repair::Progress;
 use quorate_cluster::cluster::pause_repairs;
 use quorate_cluster::locate::Target;
 use quorate_core::id::PgId;
+use quorate_runtime::hosts;
 use quorate_wire::config::FIRST;
 use serde::Serialize;
 
@@ -56,7 +57,7 @@ pub(crate) struct Repair {
     #[arg(conflicts_with_all = ["position", "revert", "pause", "resume", "group"])]
     lost: Vec<String>,
     /// The address of the running replacement node. With --lost, repeat it for each replacement
-    #[arg(long, value_name = "ADDRESS", requires = "config")]
+    #[arg(long, value_name = "ADDRESS", value_parser = hosts::parse, requires = "config")]
     by: Vec<SocketAddr>,
     /// Use this writer configuration file instead of a local cluster
     #[arg(long, value_name = "FILE")]

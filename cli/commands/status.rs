@@ -11,6 +11,7 @@ use quorate_admin::cluster_status::{
 };
 use quorate_admin::http;
 use quorate_admin::monitor::Monitor;
+use quorate_runtime::hosts;
 use quorate_wire::memory::Memory;
 
 use super::args::TargetArgs;
@@ -29,6 +30,7 @@ pub(super) struct MonitorArgs {
     /// With --config: probe PostgreSQL at these addresses of `quorate writer --postgres`. The
     /// default is port 5432 of the active writer if the file has `postgres = true` under `[mount]`
     #[arg(long, value_name = "ADDRESS,...", value_delimiter = ',', requires = "config")]
+    #[arg(value_parser = hosts::parse)]
     pub(super) postgres: Vec<SocketAddr>,
 }
 
@@ -116,19 +118,25 @@ fn render(status: &ClusterStatus) -> String {
         None => missing_writer(status, &mut lines),
     }
     for OtherWriter { name, address, problem, .. } in &status.others {
+        let address = hosts::display(*address);
         lines.push(format!(
             "  {name} at {address}: {}",
             problem.as_deref().unwrap_or("ready to take over")
         ));
     }
     if let Some(database) = &status.postgres {
-        lines.push(format!("\n  PostgreSQL at {} {}", database.address, database.primary));
+        lines.push(format!(
+            "\n  PostgreSQL at {} {}",
+            hosts::display(database.address),
+            database.primary
+        ));
         let outage = database.outage().filter(|_| database.waits_for_origin);
         lines.extend(outage.map(|outage| format!("  {outage}")));
         lines.extend(database.replicas.iter().map(|replica| format!("  {replica}")));
     }
     lines.extend(status.backtrack.iter().map(|window| format!("  {window}")));
     for NodeStatus { name, address, problem, memory, scrub, .. } in &status.nodes {
+        let address = hosts::display(*address);
         lines.extend(problem.iter().map(|problem| format!("\n  {name} at {address}: {problem}")));
         if memory.is_some_and(Memory::is_full) {
             lines.push(format!("\n  {name} rejects writes: raise its `memory_mib`"));
@@ -228,7 +236,7 @@ fn active_writer(status: &ClusterStatus, epoch: &Epoch, lines: &mut Vec<String>)
          in flight: {} writes, {} reads  queued writes: {}  hedged reads: {}  connections: {}",
         writer.name,
         writer.pid.map_or_else(String::new, |pid| format!(" (process {pid})")),
-        writer.address,
+        hosts::display(writer.address),
         epoch.counter,
         cell(writer.recovery_point),
         cell(writer.vdl),

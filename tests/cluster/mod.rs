@@ -5,6 +5,7 @@ mod backtrack;
 mod bad_input;
 mod full_disk;
 mod growth;
+mod host_names;
 mod large_file;
 mod linearizability;
 mod log_recycling;

@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use clap::Args;
 use quorate_admin::postgres_status::{PostgresStatus, ReplicaList};
 use quorate_postgres::USER;
+use quorate_runtime::hosts;
 
 use crate::Outcome;
 use crate::commands::args::DirArgs;
@@ -45,7 +46,7 @@ impl PgStatus {
             Some(server) if !status.answers => format!("the primary on `{server}` does not answer"),
             Some(server) => format!("the primary runs on the active writer, `{server}`"),
         };
-        writeln!(out, "PostgreSQL at {}: {state}", status.address)?;
+        writeln!(out, "PostgreSQL at {}: {state}", hosts::display(status.address))?;
         for (writer, problem) in &status.problems {
             writeln!(out, "start-up error on `{writer}`: {problem}")?;
         }

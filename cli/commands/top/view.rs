@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use quorate_admin::cluster_status::{ActiveWriter, ClusterStatus, Epoch, NodeStatus, RepairStatus};
 use quorate_admin::health::{DatabaseHealth, Severity};
 use quorate_runtime::clock::Timestamp;
+use quorate_runtime::hosts;
 use quorate_wire::wire::client::Totals;
 use ratatui::Frame;
 use ratatui::layout::{Alignment, Constraint, Layout, Rect};
@@ -115,14 +116,14 @@ impl View {
         .areas(frame.area());
         self.draw_title(status, frame, title);
         if let Some((database, lines)) = status.postgres.as_ref().zip(lines) {
-            let name = format!(" PostgreSQL at {} ", database.address);
+            let name = format!(" PostgreSQL at {} ", hosts::display(database.address));
             frame.render_widget(Paragraph::new(lines).block(headed(name)), postgres);
         }
         self.draw_rate(&status.writer, frame, rate);
         frame.render_widget(Paragraph::new(self.writer_lines(&status.writer)), writer);
         self.draw_nodes(&status.nodes, frame, table);
         if let Some(selected) = status.nodes.get(self.selected) {
-            let name = format!(" {} at {} ", selected.name, selected.address);
+            let name = format!(" {} at {} ", selected.name, hosts::display(selected.address));
             let text = Paragraph::new(node_lines(selected)).wrap(Wrap { trim: false });
             frame.render_widget(text.block(headed(name)), node);
         }
@@ -147,8 +148,10 @@ impl View {
 
     fn draw_rate(&self, writer: &ActiveWriter, frame: &mut Frame<'_>, area: Rect) {
         let name = match writer.pid {
-            Some(pid) => format!(" {} (pid {pid}) at {} ", writer.name, writer.address),
-            None => format!(" {} at {} ", writer.name, writer.address),
+            Some(pid) => {
+                format!(" {} (pid {pid}) at {} ", writer.name, hosts::display(writer.address))
+            }
+            None => format!(" {} at {} ", writer.name, hosts::display(writer.address)),
         };
         // The newest on the right.
         let width = usize::from(area.width);
@@ -316,7 +319,11 @@ fn remarks(status: &ClusterStatus) -> Vec<Line<'static>> {
     }
     for other in &status.others {
         let state = other.problem.as_deref().unwrap_or("ready to take over");
-        lines.push(Line::from(format!(" {} at {}: {state}", other.name, other.address)));
+        lines.push(Line::from(format!(
+            " {} at {}: {state}",
+            other.name,
+            hosts::display(other.address)
+        )));
     }
     lines
 }

@@ -9,6 +9,7 @@ use quorate_cluster::restore::RestorePoint;
 use quorate_core::epoch::VolumeEpoch;
 use quorate_core::id::{PgId, Position, SegmentSet};
 use quorate_core::membership::Membership;
+use quorate_runtime::hosts;
 use quorate_runtime::tls::Access;
 use quorate_volume::client::{Client, ClientError};
 use quorate_volume::cluster_file::{ClusterFile, Member};
@@ -82,6 +83,7 @@ pub struct OtherWriter {
     /// Its name in the cluster.
     pub name: String,
     /// Its listen address.
+    #[serde(with = "hosts::text")]
     pub address: SocketAddr,
     /// Whether it is a standby that can take over.
     pub stands_by: bool,
@@ -97,6 +99,7 @@ pub struct NodeStatus {
     /// Its availability zone, if known.
     pub zone: Option<String>,
     /// Its listen address.
+    #[serde(with = "hosts::text")]
     pub address: SocketAddr,
     /// Whether it responded.
     pub up: bool,
@@ -170,6 +173,7 @@ pub struct ActiveWriter {
     /// Its process ID, in a local cluster.
     pub pid: Option<u32>,
     /// Its listen address.
+    #[serde(with = "hosts::text")]
     pub address: SocketAddr,
     /// Whether it responded and has the volume open.
     pub up: bool,

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::net::SocketAddr;
 
+use quorate_runtime::hosts;
 use serde::{Serialize, Serializer};
 
 use crate::probe::{REPLY_TIMEOUT, Reply, Vitals};
@@ -205,6 +206,7 @@ impl fmt::Display for ReplicaHealth {
 #[derive(Debug, Serialize)]
 pub struct DatabaseHealth {
     /// Where clients connect.
+    #[serde(with = "hosts::text")]
     pub address: SocketAddr,
     /// The primary.
     pub primary: ServerHealth,

@@ -9,6 +9,7 @@ use quorate_core::id::{Incarnation, Position, SegmentId, SegmentSet};
 use quorate_core::membership::Membership;
 use quorate_core::rules::Sound;
 use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_runtime::hosts;
 use quorate_volume::cluster_file::{ClusterFile, Member};
 use quorate_volume::config_file::WriterFile;
 use quorate_volume::status;
@@ -192,7 +193,9 @@ fn check(
 
 /// Returns the node with this name, position or address.
 fn find<'a>(file: &'a ClusterFile, text: &str) -> Result<&'a Member, String> {
-    if let Some(node) = file.nodes.iter().find(|node| node.address.to_string() == text) {
+    if let Some(node) =
+        file.nodes.iter().find(|node| hosts::display(node.address).eq_ignore_ascii_case(text))
+    {
         return Ok(node);
     }
     let position = parse_position(text, Some(file))?;

@@ -6,6 +6,7 @@ use quorate_cluster::Result;
 use quorate_cluster::locate::Target;
 use quorate_core::formula::Term;
 use quorate_core::id::{Position, SEGMENTS_MAX};
+use quorate_runtime::hosts;
 use quorate_volume::cluster_file::{ClusterFile, Member};
 use quorate_volume::membership::in_flight;
 use quorate_wire::config::FIRST;
@@ -45,6 +46,7 @@ pub struct MemberReport {
     /// The zone of its node, in a local cluster.
     pub zone: Option<String>,
     /// Its address, if the writer knows it.
+    #[serde(with = "hosts::text")]
     pub address: Option<SocketAddr>,
     /// Its role in the current membership.
     pub role: MemberRole,

@@ -11,6 +11,7 @@ use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::replicas::{self, ReplicaSet};
 use quorate_cluster::restore::RestorePoint;
 use quorate_cluster::{Result, clones};
+use quorate_runtime::hosts;
 use quorate_volume::cluster_file::ClusterFile;
 use serde::Serialize;
 
@@ -22,6 +23,7 @@ use crate::monitor::Monitor;
 #[derive(Debug, Serialize)]
 pub struct PostgresStatus {
     /// Where clients connect.
+    #[serde(with = "hosts::text")]
     pub address: SocketAddr,
     /// The file with the password.
     pub password: PathBuf,
@@ -52,6 +54,7 @@ pub struct PostgresStatus {
 #[derive(Debug, Serialize)]
 pub struct ReplicaList {
     /// Where read-only clients connect.
+    #[serde(with = "hosts::text")]
     pub address: SocketAddr,
     /// The replicas.
     pub servers: Vec<ReplicaReport>,

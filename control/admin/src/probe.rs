@@ -15,6 +15,7 @@ use std::time::Duration;
 use quorate_postgres::{PostgresError, USER, internal_role};
 use quorate_proxy::remote::SSL_REQUEST;
 use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_runtime::hosts;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{self, WebPkiSupportedAlgorithms, aws_lc_rs};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -217,7 +218,7 @@ fn remote(address: SocketAddr) -> io::Result<Reply> {
 
 /// Sends an `SSLRequest`, and returns the first byte of the response.
 fn request_tls(address: SocketAddr) -> io::Result<(u8, TcpStream)> {
-    let mut stream = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT)?;
+    let mut stream = hosts::connect(address, CONNECT_TIMEOUT)?;
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(ABANDON_AFTER))?;
     stream.write_all(&SSL_REQUEST)?;

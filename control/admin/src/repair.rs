@@ -15,6 +15,7 @@ use quorate_core::id::{Incarnation, PgId, Position, SEGMENTS_MAX, SegmentId};
 use quorate_core::lsn::Lsn;
 use quorate_core::membership::{Membership, Step, StepRefusal};
 use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_runtime::hosts;
 use quorate_runtime::tls::TlsError;
 use quorate_volume::client::{Client, ClientError};
 use quorate_volume::membership::{Change, in_flight};
@@ -53,7 +54,7 @@ pub enum ReplacementError {
     #[error(transparent)]
     Cluster(#[from] ClusterError),
     /// The process at the replacement node's address is not a suitable segment.
-    #[error("cannot use {address} as a new segment of this group: {problem}")]
+    #[error("cannot use {} as a new segment of this group: {problem}", hosts::display(*.address))]
     Newcomer {
         /// The address.
         address: SocketAddr,

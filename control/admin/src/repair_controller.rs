@@ -19,6 +19,7 @@ use quorate_cluster::poll::poll_until;
 use quorate_core::geometry::Added;
 use quorate_core::id::{Position, SegmentId};
 use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_runtime::hosts;
 use quorate_runtime::tls::{Access, Transport};
 use quorate_volume::client::{Client, ClientError};
 use quorate_volume::config_file::WriterFile;
@@ -196,7 +197,7 @@ impl Controller {
         let geometry = self.connect()?.welcome().geometry.grown(Added::NONE);
         let (position, incarnation) = (new.position.index(), new.incarnation.get());
         let known = group.members.iter().filter_map(|it| {
-            Some((it.position.index(), it.incarnation.get(), it.address?.to_string()))
+            Some((it.position.index(), it.incarnation.get(), hosts::display(it.address?)))
         });
         let members = known.chain([(position, incarnation, "@ADDRESS@".into())]);
         let members = members.map(|(position, disk, address)| {
@@ -233,7 +234,7 @@ impl Controller {
             None => {
                 let name = format!("{}{}", new.position, new.incarnation.get());
                 let file = self.template(group, new)?;
-                tracing::warn!(old = %gone, new = %name, "provisioning a replacement node");
+                tracing::warn!(old = %hosts::display(gone), new = %name, "provisioning a replacement node");
                 match provision(&self.program, gone, &name, &file) {
                     Ok(address) => {
                         self.started = Some(Started { old, new, address, at: self.clock.now() });
@@ -277,7 +278,7 @@ impl NodeProvisioner for Controller {
 /// Runs the provisioning program and returns the address that it prints.
 fn provision(program: &Path, old: SocketAddr, name: &str, file: &str) -> Result<SocketAddr> {
     let mut command = Command::new(program);
-    command.args([&old.to_string(), name]).stdin(Stdio::piped()).stdout(Stdio::piped());
+    command.args([&hosts::display(old), name]).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut child = command.spawn()?;
     // The program may not read its input.
     let _ = child.stdin.take().map(|mut input| input.write_all(file.as_bytes()));

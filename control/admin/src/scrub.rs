@@ -8,6 +8,7 @@ use std::{panic, thread};
 use quorate_cluster::Result;
 use quorate_cluster::locate::Target;
 use quorate_core::id::{PgId, Position};
+use quorate_runtime::hosts;
 use quorate_runtime::tls::Access;
 use quorate_volume::status::{Observer, StatusError};
 use serde::Serialize;
@@ -51,7 +52,7 @@ pub fn run(target: &Target) -> Result<Vec<ScrubReport>> {
     let (access, known) = (file.access(), &file.nodes);
     let scrub = |(address, segments): (SocketAddr, Vec<_>)| {
         let node = known.iter().find(|node| node.address == address);
-        let node = node.map_or_else(|| address.to_string(), |node| node.name.clone());
+        let node = node.map_or_else(|| hosts::display(address), |node| node.name.clone());
         let mut report = ScrubReport { node, ..ScrubReport::default() };
         // Sequentially, because a node's segments share a disk.
         let done = segments.iter().try_for_each(|it| report.scrub(address, &access, *it));

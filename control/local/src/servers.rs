@@ -6,6 +6,7 @@ use quorate_cluster::Result;
 use quorate_core::rules::{Bug, Rules};
 use quorate_runtime::env::Environment;
 use quorate_runtime::env::real::RealEnvironment;
+use quorate_runtime::hosts;
 use quorate_server::config_file::NodeFile;
 use quorate_server::node::{NodeProcess, Started};
 use quorate_volume::config_file::ReaderFile;
@@ -40,7 +41,7 @@ fn serve_node<R: Rules + Send + 'static>(
             %volume,
             group = status.group.get(),
             %position,
-            address = %listen,
+            address = %hosts::display(listen),
             frames_replayed = replay.frames,
             torn_bytes_cut_off = replay.cut_bytes,
             records = status.records,
@@ -75,7 +76,7 @@ fn serve_reader<R: Rules>(rules: R, path: &Path, exits_with_parent: bool) -> Res
                 %volume,
                 epoch = %attached.epoch,
                 vdl = attached.vdl.lsn().get(),
-                address = %listen,
+                address = %hosts::display(listen),
                 "reader attached to a writer"
             );
         },

@@ -13,6 +13,7 @@ use quorate_postgres::SOCKETS;
 use quorate_proxy::remote;
 use quorate_runtime::env::Environment;
 use quorate_runtime::env::real::RealEnvironment;
+use quorate_runtime::hosts;
 use quorate_runtime::tls::FOLDER;
 use quorate_volume::config_file::WriterFile;
 use quorate_volume::volume::{Opened, VolumeConfig, VolumeError};
@@ -108,9 +109,9 @@ fn serve<R: Rules>(
         let started = WriterProcess::start_under(rules, environment, config.clone(), address);
         let served = started.and_then(|mut writer| {
             if config.is_standby && !config.takes_over {
-                tracing::info!(%volume, %address, "running as the standby writer");
+                tracing::info!(%volume, address = %hosts::display(address), "running as the standby writer");
             } else {
-                tracing::info!(%volume, %address, "opening the volume");
+                tracing::info!(%volume, address = %hosts::display(address), "opening the volume");
             }
             writer.run(|| stop.is_over(), |opened| log_opened(&config, address, opened))
         });
@@ -132,7 +133,7 @@ fn log_opened(config: &VolumeConfig, address: SocketAddr, opened: &Opened) {
         epoch = %opened.epoch,
         recovery_point = opened.recovery_point.lsn().get(),
         attempts = opened.attempts,
-        %address,
+        address = %hosts::display(address),
         "volume opened; this is the active writer"
     );
 }

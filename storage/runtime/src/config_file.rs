@@ -12,6 +12,7 @@ use quorate_wire::placement::{Place, SegmentAddress};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::hosts;
 use crate::tls::{Credentials, FOLDER, Transport};
 
 /// Why a configuration file is unusable. The message names the file, the key and the remedy.
@@ -105,6 +106,7 @@ pub struct JoinedMember {
     #[serde(default)]
     pub revision: u32,
     /// The address that it listens on.
+    #[serde(with = "hosts::text")]
     pub address: SocketAddr,
 }
 
@@ -184,6 +186,7 @@ pub fn distinct(
     match addresses.iter().find(|address| !seen.insert(**address)) {
         None => Ok(()),
         Some(twice) => {
+            let twice = hosts::display(*twice);
             let problem = format!("lists {twice} twice: each address must be unique");
             Err(key_error(path, key, problem))
         }

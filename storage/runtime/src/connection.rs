@@ -271,6 +271,11 @@ impl<S: Stream> Connection<S> {
         self.readable
     }
 
+    /// See [`Stream::is_outdated`].
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.stream.is_outdated()
+    }
+
     /// Returns the total number of bytes received.
     #[must_use]
     pub const fn received(&self) -> u64 {

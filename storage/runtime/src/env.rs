@@ -114,6 +114,12 @@ pub trait Stream {
         0
     }
 
+    /// Returns whether this is a connection to a host name, and one of the two machines has changed
+    /// its address since.
+    fn is_outdated(&self) -> bool {
+        false
+    }
+
     /// Writes the buffered bytes.
     ///
     /// # Errors

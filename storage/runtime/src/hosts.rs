@@ -9,7 +9,7 @@
 //! stays in use until a lookup returns another one, so a DNS outage changes nothing.
 
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs, UdpSocket};
 use std::path::Path;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -22,6 +22,8 @@ use self::resolver::Resolver;
 mod file;
 mod name;
 mod resolver;
+#[cfg(test)]
+mod tests;
 pub mod text;
 
 pub use name::Host;
@@ -129,13 +131,28 @@ fn is_dual_stack() -> bool {
         .is_ok_and(|is_v6_only| !is_v6_only)
 }
 
+/// Returns whether a connection to the name `address`, from `local` to `peer`, uses an address that
+/// one of the two machines has given up. It starts a lookup, and never blocks.
+///
+/// Such a connection goes silent without an error. Check only a silent connection: an old address
+/// may keep working for a while.
+#[must_use]
+pub fn is_outdated(address: SocketAddr, mut local: SocketAddr, peer: SocketAddr) -> bool {
+    if !is_alias(address) {
+        return false;
+    }
+    local.set_port(0);
+    RESOLVER.resolve(address, Duration::ZERO).is_ok_and(|targets| !targets.contains(&peer))
+        || UdpSocket::bind(local).is_err_and(|it| it.kind() == io::ErrorKind::AddrNotAvailable)
+}
+
 /// An event loop's connection to one real address of a name.
 ///
 /// Dropping it starts a lookup. If the peer never responded, the next attempt goes to the name's
 /// next address.
 #[derive(Debug)]
 pub(crate) struct Attempt {
-    address: SocketAddr,
+    pub(crate) address: SocketAddr,
     pub(crate) target: SocketAddr,
     pub(crate) has_responded: bool,
 }

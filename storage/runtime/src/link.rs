@@ -4,6 +4,8 @@
 //! machine may have failed or its process may hang. And it closes if the peer reads so slowly that
 //! the send queue overflows. Queued frames are then dropped, and the link's user resends what is
 //! missing after the reconnect.
+//!
+//! A silent link to a host name closes early if either machine has changed its address.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,6 +18,7 @@ use quorate_wire::wire::{self, Envelope, Frame, Hello, HelloRefusal, Status, Wel
 use crate::clock::Timestamp;
 use crate::connection::Connection;
 use crate::env::{Environment, Token};
+use crate::hosts;
 use crate::tls::TlsError;
 
 /// The first reconnect delay. It doubles with every failure.
@@ -33,6 +36,10 @@ pub const PROBE_EVERY: Duration = Duration::from_secs(2);
 /// The timeout for any data from the peer after a heartbeat.
 pub const ANSWER_MAX: Duration = Duration::from_secs(3);
 
+/// How often a silent link to a host name checks for a change of address. A writer whose machine
+/// gets a new address must reconnect before a standby suspects it.
+const ADDRESS_CHECK_EVERY: Duration = Duration::from_millis(100);
+
 /// The maximum size of the send queue, for all kinds of messages together.
 pub const BACKLOG_BYTES_MAX: usize = 49 << 20;
 
@@ -49,6 +56,8 @@ pub struct Link<S> {
     times: HeartbeatSchedule,
     /// The peer segment's last status, and when it arrived.
     status: Option<(Timestamp, Box<Status>)>,
+    /// When to check for a change of address, if the peer is still silent then.
+    address_check: Timestamp,
 }
 
 #[derive(Debug)]
@@ -143,7 +152,17 @@ impl<S: crate::env::Stream> Link<S> {
         let state = State::Down { retry: now };
         let times = HeartbeatSchedule::new(PROBE_EVERY, hello.group);
         let (refusal, distrust, status) = (None, None, None);
-        Self { address, hello, state, failures: 0, refusal, distrust, times, status }
+        Self {
+            address,
+            hello,
+            state,
+            failures: 0,
+            refusal,
+            distrust,
+            times,
+            status,
+            address_check: now,
+        }
     }
 
     /// Sets the heartbeat interval.
@@ -157,6 +176,16 @@ impl<S: crate::env::Stream> Link<S> {
     /// Runs the timers: reconnect, handshake timeout and heartbeat. Returns whether an established
     /// link has closed.
     pub fn tick<E: Environment<Stream = S>>(&mut self, env: &mut E, now: Timestamp) -> bool {
+        if self.address_check().is_some_and(|due| due <= now) {
+            self.address_check = now.after(ADDRESS_CHECK_EVERY);
+            if let State::Greeting { connection, .. } | State::Up { connection, .. } = &self.state
+                && connection.is_outdated()
+            {
+                let was_up = self.is_up();
+                self.fail(env, now);
+                return was_up;
+            }
+        }
         match &mut self.state {
             State::Down { retry } if *retry <= now => self.dial(env, now),
             State::Greeting { until, .. } if *until <= now => self.fail(env, now),
@@ -170,6 +199,16 @@ impl<S: crate::env::Stream> Link<S> {
         false
     }
 
+    /// Returns when the addresses are checked next, if this link waits for a named peer.
+    fn address_check(&self) -> Option<Timestamp> {
+        let is_waiting = match &self.state {
+            State::Down { .. } => false,
+            State::Greeting { .. } => true,
+            State::Up { life, .. } => life.is_silent,
+        };
+        (is_waiting && hosts::is_alias(self.address)).then_some(self.address_check)
+    }
+
     /// Sends a heartbeat, unless the last one is unanswered.
     pub fn ask(&mut self, now: Timestamp) {
         if let State::Up { connection, life, .. } = &mut self.state
@@ -178,6 +217,7 @@ impl<S: crate::env::Stream> Link<S> {
         {
             (life.asked, life.next_probe, life.is_silent) = (now, self.times.after(now), true);
             connection.send(Arc::new(frame));
+            self.address_check = now.after(ADDRESS_CHECK_EVERY);
         }
     }
 
@@ -187,6 +227,7 @@ impl<S: crate::env::Stream> Link<S> {
             (Ok((token, stream)), Ok(greeting)) => {
                 let mut connection = Connection::new(stream);
                 connection.send(Arc::new(greeting));
+                self.address_check = now.after(ADDRESS_CHECK_EVERY);
                 self.state =
                     State::Greeting { token, connection, until: now.after(HANDSHAKE_TIMEOUT) };
             }
@@ -355,11 +396,12 @@ impl<S: crate::env::Stream> Link<S> {
 
     /// Returns the next timer deadline, if any.
     pub fn deadline(&self) -> Option<Timestamp> {
-        match &self.state {
-            State::Down { retry } => Some(*retry),
-            State::Greeting { until, .. } => Some(*until),
-            State::Up { life, .. } => Some(life.deadline()),
-        }
+        let deadline = match &self.state {
+            State::Down { retry } => *retry,
+            State::Greeting { until, .. } => *until,
+            State::Up { life, .. } => life.deadline(),
+        };
+        Some(self.address_check().map_or(deadline, |check| check.min(deadline)))
     }
 }
 

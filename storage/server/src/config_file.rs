@@ -10,6 +10,7 @@ use quorate_runtime::config_file::{
     ConfigFileError, JoinedMember, beside, distinct, key_error, key_of, read, said, transport,
     volume,
 };
+use quorate_runtime::hosts;
 use quorate_wire::config::{ConfigError, growing, position};
 use quorate_wire::identity::CertifiedRole;
 use quorate_wire::memory::LIMIT_MIB_MIN;
@@ -38,6 +39,7 @@ pub struct NodeFile {
     /// The directory of the segment's log, relative to this file.
     pub directory: PathBuf,
     /// The address to listen at.
+    #[serde(with = "hosts::text")]
     pub listen: SocketAddr,
     /// Whether to disable TLS, and with it all authentication.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -53,7 +55,7 @@ pub struct NodeFile {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_mib: Option<u32>,
     /// The addresses of the group's first six segments by position; none if all are in `members`.
-    #[serde(default)]
+    #[serde(default, with = "hosts::text")]
     pub peers: Vec<SocketAddr>,
     /// The group's segments that have joined since, this one included, or have moved.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -107,12 +109,17 @@ impl NodeFile {
         distinct(path, "peers", &config.peers)?;
         let own = config.book().place(config.position).map(|place| place.address);
         let is_own = |own: &SocketAddr| {
+            // A name may resolve to any address, now or later.
+            let is_mixed = hosts::is_alias(*own) != hosts::is_alias(config.listen);
             own.port() == config.listen.port()
-                && (config.listen.ip().is_unspecified() || own.ip() == config.listen.ip())
+                && (is_mixed
+                    || config.listen.ip().is_unspecified()
+                    || own.ip() == config.listen.ip())
         };
         match own {
             Some(own) if !is_own(&own) => {
-                let (listen, position) = (config.listen, config.position.index());
+                let (listen, own) = (hosts::display(config.listen), hosts::display(own));
+                let position = config.position.index();
                 let problem = format!(
                     "is {listen}, but `peers` has {own} at `position` {position}, which is \
                      where other nodes connect to this one: make the two addresses match"
@@ -128,6 +135,8 @@ impl NodeFile {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
+    use quorate_runtime::config_file::write;
+    use quorate_runtime::testing::Folder;
     use quorate_wire::config::VolumeId;
 
     use super::*;
@@ -157,6 +166,30 @@ mod tests {
         let loaded = NodeFile::load(&path).map_err(|error| error.to_string());
         std::fs::remove_file(path).unwrap();
         loaded
+    }
+
+    #[test]
+    fn a_named_node_may_listen_at_any_address_with_its_port() {
+        let folder = Folder::new();
+        let path = folder.path().join("node.toml");
+        let named = NODE.replace("127.0.0.1", "db1.example");
+        let config = |listen: &str| {
+            std::fs::write(&path, named.replacen("db1.example:2", listen, 1)).unwrap();
+            write(&path, "", &read::<NodeFile>(&path).unwrap()).unwrap();
+            let text = std::fs::read_to_string(&path).unwrap();
+            assert!(text.contains(listen) && text.contains("\"db1.example:6\""), "{text}");
+            NodeFile::load(&path).map_err(|error| error.to_string())
+        };
+        for listen in ["db1.example:2", "0.0.0.0:2", "[::]:2", "10.0.0.1:2", "[fd00::1]:2"] {
+            assert_eq!(
+                config(listen).unwrap().own_address(),
+                hosts::parse("db1.example:2").unwrap()
+            );
+        }
+        for listen in ["db2.example:2", "db1.example:3", "0.0.0.0:3"] {
+            let expected = format!("`listen` is {listen}, but `peers` has db1.example:2");
+            assert!(config(listen).unwrap_err().contains(&expected), "{listen}");
+        }
     }
 
     /// The error must name the key, so that the user can find it.

@@ -17,6 +17,7 @@ use quorate_core::lsn::Lsn;
 use quorate_core::membership::Step;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::connection::{Connection, ConnectionError};
+use quorate_runtime::hosts;
 use quorate_runtime::tls::{Access, CredentialsError, TlsError};
 use quorate_wire::consistency::{Committed, Consistency};
 use quorate_wire::error::WireError;
@@ -44,7 +45,7 @@ const RETRY: Duration = Duration::from_millis(20);
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
     /// The connection to the writer process cannot be established.
-    #[error("cannot connect to a writer at {address}: {error}")]
+    #[error("cannot connect to a writer at {}: {error}", hosts::display(*.address))]
     Connect {
         /// The writer's address.
         address: SocketAddr,

@@ -37,6 +37,7 @@ pub struct Member {
     /// Its name, which is also the name of its directory.
     pub name: String,
     /// Where it listens.
+    #[serde(with = "quorate_runtime::hosts::text")]
     pub address: SocketAddr,
     /// Its availability zone. A writer has none.
     #[serde(skip_serializing_if = "Option::is_none")]

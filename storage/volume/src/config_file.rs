@@ -8,6 +8,7 @@ use quorate_core::id::PgId;
 use quorate_runtime::config_file::{
     ConfigFileError, JoinedMember, beside, distinct, key_error, read, said, transport, volume,
 };
+use quorate_runtime::hosts;
 use quorate_wire::config::{VolumeId, geometry};
 use quorate_wire::identity::CertifiedRole;
 use quorate_wire::payload::PAGE_BYTES_MAX;
@@ -32,6 +33,7 @@ pub struct WriterFile {
     /// The volume, up to sixteen hexadecimal digits.
     pub volume: String,
     /// The address to listen at for clients.
+    #[serde(with = "hosts::text")]
     pub listen: SocketAddr,
     /// The recovery timeout, in seconds.
     #[serde(default = "default_patience")]
@@ -40,7 +42,7 @@ pub struct WriterFile {
     #[serde(default = "default_window")]
     pub backtrack_window_lsns: u64,
     /// The addresses of the volume's other writer processes. Commands use the active one.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty", with = "hosts::text")]
     pub writers: Vec<SocketAddr>,
     /// Whether to wait as a standby while another writer is active, and to take over when it fails.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -53,6 +55,7 @@ pub struct WriterFile {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificates: Option<PathBuf>,
     /// The addresses of the volume's initial segments, by group and position.
+    #[serde(with = "hosts::text")]
     pub segments: Vec<Vec<SocketAddr>>,
     /// The segments that have joined since, or have moved.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -192,6 +195,7 @@ pub struct ReaderFile {
     /// The volume, up to sixteen hexadecimal digits.
     pub volume: String,
     /// The address to listen at for clients.
+    #[serde(with = "hosts::text")]
     pub listen: SocketAddr,
     /// Whether to disable TLS, and with it all authentication.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -201,8 +205,10 @@ pub struct ReaderFile {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificates: Option<PathBuf>,
     /// The addresses of all the volume's writer processes, including any that may start later.
+    #[serde(with = "hosts::text")]
     pub writers: Vec<SocketAddr>,
     /// The addresses of the volume's segments: by group, by position.
+    #[serde(with = "hosts::text")]
     pub segments: Vec<Vec<SocketAddr>>,
 }
 
@@ -227,6 +233,7 @@ impl ReaderFile {
             return Err(key_error(path, "writers", problem));
         }
         if writers.contains(&listen) {
+            let listen = hosts::display(listen);
             let problem =
                 format!("is {listen}, which `writers` also lists: give the reader its own address");
             return Err(key_error(path, "listen", problem));
@@ -263,6 +270,7 @@ fn check_segments(
     let all: Vec<SocketAddr> = segments.iter().flatten().copied().collect();
     distinct(path, "segments", &all)?;
     if all.contains(&listen) {
+        let listen = hosts::display(listen);
         let problem =
             format!("is {listen}, which `segments` also lists: give this process its own address");
         return Err(wrong("listen", problem));

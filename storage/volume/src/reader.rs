@@ -12,6 +12,7 @@ use quorate_core::consistency::Vdl;
 use quorate_core::epoch::VolumeEpoch;
 use quorate_core::rules::{Rules, Sound};
 use quorate_runtime::env::Environment;
+use quorate_runtime::hosts;
 use quorate_runtime::tls::Transport;
 use quorate_wire::config::VolumeId;
 
@@ -50,8 +51,9 @@ pub struct Attached {
 pub enum ReaderError {
     /// The reader cannot listen on its address.
     #[error(
-        "cannot listen at {address}: {error}. Stop the process that uses this address, or \
-         change `listen` in the configuration"
+        "cannot listen at {}: {error}. Stop the process that uses this address, or \
+         change `listen` in the configuration",
+        hosts::display(*.address)
     )]
     Listen {
         /// The address.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use quorate_core::id::{PgId, Position};
 use quorate_runtime::connection::{Connection, ConnectionError};
 use quorate_runtime::env::Stream;
+use quorate_runtime::hosts;
 use quorate_runtime::tls::session::Session;
 use quorate_runtime::tls::{Access, Transport};
 use quorate_wire::error::WireError;
@@ -111,11 +112,17 @@ impl Observer {
     }
 }
 
+/// How long a connection to a host name is silent before each check for a change of address.
+const ADDRESS_CHECK_EVERY: Duration = Duration::from_secs(1);
+
 /// A blocking stream that reports a timeout as [`io::ErrorKind::WouldBlock`].
 #[derive(Debug)]
 pub struct Blocking {
     socket: TcpStream,
     session: Option<Box<Session>>,
+    address: SocketAddr,
+    /// The number of consecutive socket timeouts that make up the caller's timeout.
+    waits: u32,
 }
 
 impl Blocking {
@@ -133,11 +140,32 @@ impl Blocking {
             Transport::Plain => None,
             Transport::Tls(own) => Some(Box::new(Session::calling(&own.current()?)?)),
         };
-        let socket = quorate_runtime::hosts::connect(address, patience)?;
+        let socket = hosts::connect(address, patience)?;
         socket.set_nodelay(true)?;
-        socket.set_read_timeout(Some(patience))?;
-        socket.set_write_timeout(Some(patience))?;
-        Ok(Self { socket, session })
+        let checks = patience.as_millis() / ADDRESS_CHECK_EVERY.as_millis();
+        let checks = u32::try_from(checks).unwrap_or(u32::MAX);
+        let waits = if hosts::is_alias(address) { checks.max(1) } else { 1 };
+        socket.set_read_timeout(Some(patience / waits))?;
+        socket.set_write_timeout(Some(patience / waits))?;
+        Ok(Self { socket, session, address, waits })
+    }
+
+    /// Repeats `operation` until the timeout, unless a change of address has broken the connection.
+    fn wait_for<T>(
+        &mut self,
+        mut operation: impl FnMut(&mut Self) -> io::Result<T>,
+    ) -> io::Result<T> {
+        for _ in 1..self.waits {
+            match operation(self) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                result => return result.map_err(would_block),
+            }
+            if self.is_outdated() {
+                let cause = "this machine or its peer has changed its address";
+                return Err(io::Error::new(io::ErrorKind::ConnectionAborted, cause));
+            }
+        }
+        operation(self).map_err(would_block)
     }
 }
 
@@ -147,30 +175,34 @@ impl Stream for Blocking {
     }
 
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        match &mut self.session {
-            Some(session) => session.read(&mut self.socket, into),
-            None => self.socket.read(into),
-        }
-        .map_err(would_block)
+        self.wait_for(|own| match &mut own.session {
+            Some(session) => session.read(&mut own.socket, into),
+            None => own.socket.read(into),
+        })
     }
 
     fn write(&mut self, from: &[&[u8]]) -> io::Result<usize> {
-        if let Some(session) = &mut self.session {
-            return session.write(&mut self.socket, from).map_err(would_block);
-        }
         let first = from.iter().find(|bytes| !bytes.is_empty()).copied().unwrap_or(&[]);
-        self.socket.write(first).map_err(would_block)
+        self.wait_for(|own| match &mut own.session {
+            Some(session) => session.write(&mut own.socket, from),
+            None => own.socket.write(first),
+        })
     }
 
     fn held(&self) -> usize {
         self.session.as_ref().map_or(0, |session| session.held())
     }
 
+    fn is_outdated(&self) -> bool {
+        let ends = self.socket.local_addr().ok().zip(self.socket.peer_addr().ok());
+        ends.is_some_and(|(local, peer)| hosts::is_outdated(self.address, local, peer))
+    }
+
     fn flush(&mut self) -> io::Result<()> {
-        match &mut self.session {
-            Some(session) => session.flush(&mut self.socket).map_err(would_block),
+        self.wait_for(|own| match &mut own.session {
+            Some(session) => session.flush(&mut own.socket),
             None => Ok(()),
-        }
+        })
     }
 }
 

@@ -21,6 +21,7 @@ use quorate_runtime::answer::{Answer, Outcome, answer};
 use quorate_runtime::env::real::{RealEnvironment, RealWaker};
 use quorate_runtime::env::{Environment, Waker};
 use quorate_runtime::frontier::Frontier;
+use quorate_runtime::hosts;
 use quorate_runtime::mailbox::Mailbox;
 use quorate_runtime::tls::TlsError;
 use quorate_wire::consistency::{Committed, Consistency, PointError};
@@ -302,11 +303,14 @@ impl fmt::Display for Unavailable {
         }
         match (refusal, distrust) {
             (None, None) => write!(out, ". Start the missing nodes"),
-            (None, Some((address, why))) => write!(out, ". Cannot connect to {address}: {why}"),
+            (None, Some((address, why))) => {
+                write!(out, ". Cannot connect to {}: {why}", hosts::display(*address))
+            }
             (Some((_, refusal @ (HelloRefusal::Denied(_) | HelloRefusal::NeedsTls))), _) => {
                 write!(out, ". The nodes refused the connection: {refusal}")
             }
             (Some((address, refusal)), _) => {
+                let address = hosts::display(*address);
                 write!(out, ". {address} refused the connection: {refusal}. Correct its address")
             }
         }

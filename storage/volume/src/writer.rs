@@ -9,6 +9,7 @@ use quorate_core::rules::{Rules, Sound};
 use quorate_runtime::answer::{Answer, Outcome, answer};
 use quorate_runtime::clock::Timestamp;
 use quorate_runtime::env::Environment;
+use quorate_runtime::hosts;
 use quorate_runtime::mailbox::Mailbox;
 
 use crate::volume::driver::VolumeDriver;
@@ -30,8 +31,9 @@ const LINGER: Duration = Duration::from_millis(200);
 pub enum WriterError {
     /// The writer cannot listen on its address.
     #[error(
-        "cannot listen at {address}: {error}. Stop the process that uses this address, or \
-         change `listen` in the configuration"
+        "cannot listen at {}: {error}. Stop the process that uses this address, or \
+         change `listen` in the configuration",
+        hosts::display(*.address)
     )]
     Listen {
         /// The address.

@@ -377,6 +377,13 @@ impl Stream for RealStream {
         self.session.as_ref().map_or(0, |session| session.held())
     }
 
+    fn is_outdated(&self) -> bool {
+        self.attempt.as_ref().is_some_and(|attempt| {
+            let is_outdated = |local| hosts::is_outdated(attempt.address, local, attempt.target);
+            self.socket.local_addr().is_ok_and(is_outdated)
+        })
+    }
+
     fn flush(&mut self) -> io::Result<()> {
         match &mut self.session {
             Some(session) => session.flush(&mut self.socket),

@@ -1,12 +1,17 @@
 //! The file of known names. Each line has a name and its last addresses, separated by spaces.
 
 use std::collections::BTreeMap;
-use std::fs::File;
+use std::fs::{File, TryLockError};
 use std::io::{self, Write};
 use std::net::IpAddr;
 use std::path::Path;
+use std::time::Duration;
 
 use super::name::check_name;
+
+/// How often, and how many times, the lock is tried. A frozen process may hold it.
+const LOCK_RETRY: Duration = Duration::from_millis(5);
+const LOCK_ATTEMPTS_MAX: u32 = 400;
 
 /// Names with their last addresses. A name that has never resolved has none.
 pub(super) type Answers = BTreeMap<String, Vec<IpAddr>>;
@@ -29,8 +34,7 @@ pub(super) fn merge(path: &Path, answers: Answers) -> io::Result<()> {
         std::fs::create_dir_all(directory)?;
     }
     // Without the lock, concurrent updates would drop each other's names.
-    let lock = File::create(path.with_added_extension("lock"))?;
-    lock.lock()?;
+    let _lock = lock(&path.with_added_extension("lock"))?;
     let before = read(path);
     let mut after = before.clone();
     for (name, addresses) in answers {
@@ -53,4 +57,16 @@ pub(super) fn merge(path: &Path, answers: Answers) -> io::Result<()> {
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
     std::fs::rename(&draft, path)
+}
+
+fn lock(path: &Path) -> io::Result<File> {
+    let file = File::create(path)?;
+    for _ in 0..LOCK_ATTEMPTS_MAX {
+        match file.try_lock() {
+            Ok(()) => return Ok(file),
+            Err(TryLockError::WouldBlock) => std::thread::sleep(LOCK_RETRY),
+            Err(TryLockError::Error(error)) => return Err(error),
+        }
+    }
+    Err(io::Error::other(format!("another process holds {}", path.display())))
 }

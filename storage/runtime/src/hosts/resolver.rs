@@ -46,7 +46,7 @@ struct Entry {
     name: Option<String>,
     /// The last answer, sorted: IPv4 first, and independent of the DNS server's rotation.
     addresses: Vec<IpAddr>,
-    /// The answer that the file had when it was last read or written.
+    /// The answer that this process last took from the file, or wrote to it.
     in_file: Vec<IpAddr>,
     /// The address to try first, by port: one stopped process says nothing about the others.
     preferred: BTreeMap<u16, IpAddr>,
@@ -65,6 +65,11 @@ impl Entry {
         let first = self.addresses.iter().position(|ip| Some(ip) == self.preferred.get(&port));
         targets.rotate_left(first.unwrap_or(0));
         targets
+    }
+
+    /// Returns whether the last lookup failed or hangs.
+    fn is_failing(&self) -> bool {
+        self.failure.is_some() || self.running > 1
     }
 
     fn is_lookup_due(&self, now: Timestamp) -> bool {
@@ -143,9 +148,7 @@ impl Resolver {
             let until = match entry.started {
                 Some(_) if entry.started == entry.finished => Timestamp::default(),
                 Some(_) if entry.addresses.is_empty() => deadline,
-                Some(at) if entry.failure.is_none() && entry.running == 1 => {
-                    deadline.min(at.after(FRESH_ANSWER_WAIT))
-                }
+                Some(at) if !entry.is_failing() => deadline.min(at.after(FRESH_ANSWER_WAIT)),
                 Some(_) | None => Timestamp::default(),
             };
             let wait = until.since(self.clock.now());
@@ -244,8 +247,15 @@ impl Resolver {
         if entry.finished > Some(started) {
             return None;
         }
-        entry.finished = Some(started);
-        let name = entry.name.clone()?;
+        let is_first_lookup = entry.finished.replace(started).is_none();
+        let Some(name) = entry.name.clone() else {
+            if is_first_lookup {
+                drop(cache);
+                let alias = alias.address(0).ip();
+                tracing::warn!(%alias, "unknown host name: add it to this process's configuration");
+            }
+            return None;
+        };
         match result {
             Ok(addresses) => {
                 let had_failed = entry.failure.take().is_some();
@@ -269,7 +279,7 @@ impl Resolver {
         }
     }
 
-    /// Adopts the names in the file, and the answers that have changed there.
+    /// Adopts the names in the file, and its answers for names that do not resolve here.
     fn load(&self) {
         let Some(path) = self.cache().file.clone() else { return };
         let answers = file::read(&path);
@@ -277,10 +287,11 @@ impl Resolver {
         for (name, addresses) in answers {
             let entry = cache.entries.entry(Alias::of(&name)).or_default();
             entry.name = Some(name);
-            if !addresses.is_empty() && addresses != entry.in_file {
+            let needs_answer = entry.addresses.is_empty() || entry.is_failing();
+            if needs_answer && !addresses.is_empty() && addresses != entry.in_file {
                 entry.addresses.clone_from(&addresses);
+                entry.in_file = addresses;
             }
-            entry.in_file = addresses;
         }
         self.lookup_finished.notify_all();
     }
@@ -292,7 +303,7 @@ impl Resolver {
             return;
         }
         let mut cache = self.cache();
-        for (name, addresses) in answers {
+        for (name, addresses) in answers.into_iter().filter(|(_, it)| !it.is_empty()) {
             cache.entries.entry(Alias::of(&name)).or_default().in_file = addresses;
         }
     }

@@ -8,6 +8,7 @@ use quorate_core::id::{PgId, SegmentId};
 use quorate_core::record::Record;
 use quorate_runtime::disk::{OpenError, ReadError, Replaced};
 use quorate_runtime::env::{LogFileError, is_full};
+use quorate_runtime::hosts;
 use quorate_store::format;
 use quorate_store::store::StoreError;
 use quorate_wire::config::{ConfigError, FIRST};
@@ -61,9 +62,10 @@ pub enum NodeError {
     },
     /// The node cannot listen on its address.
     #[error(
-        "cannot listen at {address}: {error}. Stop the process that uses this address, or \
+        "cannot listen at {}: {error}. Stop the process that uses this address, or \
          change `listen` in this node's configuration and `peers` in that of the other \
-         nodes"
+         nodes",
+        hosts::display(*.address)
     )]
     Listen {
         /// The address.

@@ -9,6 +9,7 @@ use quorate_core::membership::Membership;
 use quorate_core::rules::Rules;
 use quorate_runtime::clock::Timestamp;
 use quorate_runtime::env::Environment;
+use quorate_runtime::hosts;
 
 use crate::membership::{Change, in_flight};
 use crate::volume::driver::VolumeDriver;
@@ -42,11 +43,13 @@ impl WriterStateLog {
         let connected: BTreeMap<_, _> = driver.connected().collect();
         for ((group, position), address) in &self.connected {
             if connected.get(&(*group, *position)) != Some(address) {
+                let address = hosts::display(*address);
                 tracing::warn!(group = group.get(), %position, %address, "segment disconnected");
             }
         }
         for ((group, position), address) in &connected {
             if self.connected.get(&(*group, *position)) != Some(address) {
+                let address = hosts::display(*address);
                 tracing::info!(group = group.get(), %position, %address, "segment connected");
             }
         }

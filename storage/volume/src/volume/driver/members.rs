@@ -13,6 +13,7 @@ use quorate_core::rules::Rules;
 use quorate_core::writer::Writer;
 use quorate_runtime::addresses::AddressMap;
 use quorate_runtime::env::{Environment, Token};
+use quorate_runtime::hosts;
 use quorate_runtime::link::Link;
 use quorate_wire::config::{FIRST, GROUPS_MAX};
 use quorate_wire::placement::{GroupAddresses, LogTag, Place, SegmentAddress};
@@ -217,6 +218,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         }
         let (group, position, address) = (peer.group, peer.position, peer.link.address());
         self.reads.lost((group, position), now);
+        let address = hosts::display(address);
         self.env.warn(&format!(
             "ignoring segment {position} of {group} at {address}: its peers know a different \
              log for it, so it has lost its promises and records. If its directory is wrong \
