@@ -1,5 +1,8 @@
-//! Opens the stopped clusters that released builds recorded in `tests/golden/`.
+//! Upgrades from a release: opens the stopped clusters that released builds recorded in
+//! `tests/golden/`, and replaces the processes of a running deployment.
 #![allow(clippy::unwrap_used, clippy::panic)]
+
+mod rolling;
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;

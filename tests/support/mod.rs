@@ -4,11 +4,13 @@
 pub(crate) mod cluster;
 pub(crate) mod help;
 pub(crate) mod http;
+pub(crate) mod machines;
 pub(crate) mod markdown;
 pub(crate) mod mount;
 pub(crate) mod postgres;
 mod scratch;
 pub(crate) mod shell;
+pub(crate) mod workload;
 
 use std::io::{self, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -45,12 +47,30 @@ pub(crate) fn skip(what: &str, why: &str) {
     writeln!(io::stderr(), "\n!!! SKIPPED {what}: {why}").unwrap();
 }
 
+/// Returns whether long tests are to run, and reports a skip of `what` if not.
+pub(crate) fn runs_long_tests(what: &str) -> bool {
+    let runs = std::env::var_os("QUORATE_TEST_LONG").is_some_and(|value| value == "1");
+    if !runs {
+        skip(what, "it runs only with QUORATE_TEST_LONG=1");
+    }
+    runs
+}
+
 /// Polls `condition` until it holds, and panics after [`TIMEOUT`].
-pub(crate) fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+pub(crate) fn wait_until(what: &str, condition: impl FnMut() -> bool) {
+    poll(what, TIMEOUT, Duration::from_millis(10), condition);
+}
+
+/// Like [`wait_until`], for a step that takes seconds and a condition that starts processes.
+pub(crate) fn wait_long_until(what: &str, condition: impl FnMut() -> bool) {
+    poll(what, 4 * TIMEOUT, Duration::from_millis(200), condition);
+}
+
+fn poll(what: &str, timeout: Duration, interval: Duration, mut condition: impl FnMut() -> bool) {
     let clock = Clock::start();
     while !condition() {
-        assert!(clock.now() < Timestamp::new(TIMEOUT), "timed out waiting until {what}");
-        thread::sleep(Duration::from_millis(10));
+        assert!(clock.now() < Timestamp::new(timeout), "timed out waiting until {what}");
+        thread::sleep(interval);
     }
 }
 
