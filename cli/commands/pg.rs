@@ -11,6 +11,7 @@ use crate::log::Log;
 
 mod backtrack;
 mod clone;
+mod import;
 mod init;
 mod psql;
 mod reader;
@@ -19,6 +20,7 @@ mod status;
 mod switch;
 #[cfg(feature = "trials")]
 mod torture;
+mod upgrade;
 
 /// Run and manage PostgreSQL on a volume.
 #[derive(Args, Debug)]
@@ -31,6 +33,7 @@ pub(crate) struct Pg {
 enum Command {
     Backtrack(backtrack::PgBacktrack),
     Clone(clone::PgClone),
+    Import(import::PgImport),
     Init(init::PgInit),
     Password(psql::Password),
     Psql(psql::Psql),
@@ -48,6 +51,7 @@ enum Command {
     Switch(switch::Switch),
     #[cfg(feature = "trials")]
     Torture(torture::PgTorture),
+    Upgrade(upgrade::PgUpgrade),
     /// Stop a server when its lease or stdin ends. Writers and read replicas start this process.
     #[command(hide = true)]
     Watchdog {
@@ -68,6 +72,7 @@ impl Pg {
         match self.command {
             Command::Backtrack(backtrack) => backtrack.execute(),
             Command::Clone(clone) => clone.execute(),
+            Command::Import(import) => import.execute(),
             Command::Init(init) => init.execute(),
             Command::Password(password) => password.execute(),
             Command::Psql(psql) => psql.execute(),
@@ -79,6 +84,7 @@ impl Pg {
             Command::Switch(switch) => switch.execute(),
             #[cfg(feature = "trials")]
             Command::Torture(torture) => torture.execute(),
+            Command::Upgrade(upgrade) => upgrade.execute(),
             Command::Watchdog { sockets, writers } => {
                 quorate_postgres::watchdog::run(&sockets, &writers);
                 Ok(())

@@ -71,6 +71,7 @@ pub fn run(dir: &ClusterDir, target: RestoreTarget, notify: Notify<'_>) -> Resul
         }
         status = examine(&file);
     }
+    crate::import::check_backtrack(&file, lsn)?;
     let sockets = database::all_sockets(&file);
     let state = || State::last(&sockets).map(|(state, _)| state);
     let before = state().map_or(0, |state| state.epoch);

@@ -69,6 +69,7 @@ pub fn create(
         replica::prepare(&Programs::find()?, &sockets, &|| false)?;
         Pinned::new(file.connect(SOURCE_TIMEOUT)?, &file.access(), SOURCE_TIMEOUT)?
     };
+    crate::import::check_clone(&pinned)?;
     let (volume, at) = (file.volume(), pinned.point());
     let origin = Origin { directory: source.directory.canonicalize()?, volume, at };
     fs::create_dir_all(&directory)?;

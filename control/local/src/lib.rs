@@ -3,8 +3,8 @@
 //! - Long-running processes: [`supervisor`] runs the cluster, [`writer`] a writer with its
 //!   PostgreSQL primary, [`replica`] a read replica, [`mount`] a mounted volume, and [`servers`] a
 //!   storage node or a reader.
-//! - Operations on a cluster: [`init`], [`shutdown`], [`switchover`], [`backtrack`], [`clone`] and
-//!   [`settings`].
+//! - Operations on a cluster: [`init`], [`shutdown`], [`switchover`], [`backtrack`], [`clone`],
+//!   [`settings`], [`import`] and [`upgrade`].
 //! - Support for server processes: [`signals`], [`priority`] and [`exit`].
 #![forbid(unsafe_code)]
 
@@ -12,8 +12,10 @@ use quorate_runtime::tls::Transport;
 
 pub mod backtrack;
 pub mod clone;
+mod control_socket;
 mod direct;
 pub mod exit;
+pub mod import;
 pub mod init;
 pub mod mount;
 pub mod priority;
@@ -26,6 +28,7 @@ pub mod shutdown;
 pub mod signals;
 pub mod supervisor;
 pub mod switchover;
+pub mod upgrade;
 pub mod writer;
 
 /// Logs a warning if a process runs without TLS.

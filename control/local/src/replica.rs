@@ -227,6 +227,7 @@ impl ReplicaProcess<'_> {
         let (file, _) = database::running(self.dir)?;
         let (writers, slot) = (database::all_sockets(&file), self.slot(&file, index));
         let primary = || match State::last(&writers)? {
+            (_, sockets) if quorate_postgres::state::is_importing(sockets) => None,
             (State { epoch, is_open: true }, sockets) => {
                 Some(Upstream { sockets: sockets.clone(), epoch })
             }

@@ -23,7 +23,9 @@ use crate::rules::with_rules;
 use crate::{priority, signals, warn_if_plain};
 
 mod mounted;
+mod operations;
 mod primary;
+mod server_control;
 
 /// How to run a writer.
 #[derive(Clone, Debug)]

@@ -190,6 +190,16 @@ impl Tree {
         Ok(Some(tree))
     }
 
+    /// Returns whether the root directory of a volume has an entry `name`, and reads nothing else.
+    ///
+    /// # Errors
+    /// Returns [`LoadError`] if that directory cannot be read.
+    pub fn has_root_entry(pages: u64, read: Reading<'_>, name: &str) -> Result<bool, LoadError> {
+        let mut tree = Self { inodes: HashMap::new(), space: Space::new(pages) };
+        tree.load_level(&BTreeMap::from([(ROOT, ROOT)]), read)?;
+        Ok(tree.find(ROOT, name.as_bytes()).is_ok())
+    }
+
     /// Checks each inode's link count against the directory entries, and counts subdirectories.
     fn count_names(&mut self) -> Result<(), LoadError> {
         let mut names: HashMap<PageId, u32> = HashMap::new();

@@ -5,7 +5,7 @@ use std::{fs, io};
 
 use quorate_fs::mounting;
 
-use crate::{datadir, direct, replica, shutdown, state, temporary};
+use crate::{CONTROL_SOCKET, datadir, direct, replica, shutdown, state, temporary};
 
 /// Removes the runtime files next to the mount point `files` after the server's process has exited.
 /// Leaves alone anything that is on a volume or in use.
@@ -22,7 +22,9 @@ pub fn tidy(files: &Path) {
         let progress = ["copying", "copying.new", "kept", "lag", "lag.new", "leader", "leader.new"];
         let others = ["password", "problem", "state", "state.new", datadir::MEMORY_FILE];
         let newer = [shutdown::HEARTBEAT, state::VERSION, replica::WAITING_FILE, "waiting.new"];
-        for name in progress.into_iter().chain(others).chain(newer).chain(direct::FILES) {
+        let writer = [state::PROGRAMS, "version.new", CONTROL_SOCKET];
+        let names = progress.into_iter().chain(others).chain(newer).chain(writer);
+        for name in names.chain(direct::FILES) {
             let _ = fs::remove_file(home.join(name));
         }
         // The last server also removes the volume's runtime directory.

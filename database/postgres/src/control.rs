@@ -9,10 +9,13 @@ use std::io;
 
 use crate::storage::{Storage, field};
 use crate::wal::Position;
-use crate::{PostgresError, doing};
+use crate::{DATA, PostgresError, doing};
 
 /// `DB_SHUTDOWNED`.
 const SHUT_DOWN: u32 = 1;
+
+/// `DB_SHUTDOWNED_IN_RECOVERY`.
+const SHUT_DOWN_AS_STANDBY: u32 = 2;
 
 /// `DB_SHUTDOWNED_IN_RECOVERY`, `DB_IN_CRASH_RECOVERY` and `DB_IN_ARCHIVE_RECOVERY`.
 const RECOVERING: [u32; 3] = [2, 4, 5];
@@ -20,6 +23,8 @@ const RECOVERING: [u32; 3] = [2, 4, 5];
 /// The fields of the control file that Quorate uses.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ControlFile {
+    /// The system identifier, which all physical copies of a database share.
+    pub(super) system: u64,
     state: u32,
     /// Where recovery starts.
     pub(super) redo: Position,
@@ -29,15 +34,21 @@ pub(super) struct ControlFile {
 
 impl ControlFile {
     pub(super) fn read(storage: &dyn Storage) -> Result<Self, PostgresError> {
+        Self::read_in(storage, DATA)
+    }
+
+    /// Reads the control file of the data directory `directory`.
+    pub(super) fn read_in(storage: &dyn Storage, directory: &str) -> Result<Self, PostgresError> {
         let parse = |bytes: &[u8]| {
             Some(Self {
+                system: u64::from_ne_bytes(field(bytes, 0)?),
                 state: u32::from_ne_bytes(field(bytes, 16)?),
                 redo: Position(u64::from_ne_bytes(field(bytes, 40)?)),
                 timeline: u32::from_ne_bytes(field(bytes, 48)?),
             })
         };
         storage
-            .read_at("data/global/pg_control", 0, 52)
+            .read_at(&format!("{directory}/global/pg_control"), 0, 52)
             .and_then(|bytes| parse(&bytes).ok_or_else(|| io::ErrorKind::UnexpectedEof.into()))
             .map_err(doing("reading pg_control"))
     }
@@ -45,6 +56,11 @@ impl ControlFile {
     /// Returns whether the server completed its shutdown checkpoint.
     pub(super) const fn is_shut_down(self) -> bool {
         self.state == SHUT_DOWN
+    }
+
+    /// Returns whether the server stopped cleanly, as a primary or as a standby.
+    pub(super) const fn has_stopped(self) -> bool {
+        matches!(self.state, SHUT_DOWN | SHUT_DOWN_AS_STANDBY)
     }
 
     pub(super) fn is_recovering(self) -> bool {

@@ -69,7 +69,15 @@ pub(super) fn programs_for(
     programs: &Programs,
     storage: &dyn Storage,
 ) -> Result<Programs, PostgresError> {
-    programs.of_version(read(storage, "data/PG_VERSION")?.trim())
+    let version = read(storage, "data/PG_VERSION")?;
+    let recorded = read(storage, &programs_record(version.trim()))?;
+    programs.of_version(version.trim(), Path::new(&recorded))
+}
+
+/// Returns the file in the volume that names the directory of the programs with which the database
+/// was upgraded to `version`.
+pub(super) fn programs_record(version: &str) -> String {
+    format!("programs-{version}")
 }
 
 /// Returns the contents of a configuration file.

@@ -13,7 +13,7 @@ use crate::{SERVER_POLL, orphans};
 
 /// Stops the server whose sockets are in `sockets`, without waiting for it.
 pub(super) fn stop(sockets: &Path) {
-    if let Some(postmaster) = postmaster(sockets) {
+    for postmaster in postmasters(sockets) {
         signal(postmaster, Signal::QUIT);
         // It signals its children only after writing to its pid file, which may block.
         orphans::signal_children(postmaster, Signal::KILL);
@@ -27,7 +27,7 @@ pub(super) fn stop(sockets: &Path) {
 pub(super) fn kill(sockets: &Path) {
     stop(sockets);
     let clock = Clock::start();
-    while let Some(postmaster) = postmaster(sockets) {
+    while let Some(postmaster) = postmasters(sockets).next() {
         if clock.now() > Timestamp::new(EXIT_MAX) {
             return signal(postmaster, Signal::KILL);
         }
@@ -37,7 +37,7 @@ pub(super) fn kill(sockets: &Path) {
 
 /// Suspends the processes of the server. A child that is being forked needs another call.
 pub(super) fn suspend(sockets: &Path) {
-    if let Some(postmaster) = postmaster(sockets) {
+    for postmaster in postmasters(sockets) {
         signal(postmaster, Signal::STOP);
         orphans::signal_children(postmaster, Signal::STOP);
     }
@@ -45,7 +45,7 @@ pub(super) fn suspend(sockets: &Path) {
 
 /// Undoes [`suspend`].
 pub(super) fn resume(sockets: &Path) {
-    if let Some(postmaster) = postmaster(sockets) {
+    for postmaster in postmasters(sockets) {
         orphans::signal_children(postmaster, Signal::CONT);
         signal(postmaster, Signal::CONT);
     }
@@ -53,23 +53,26 @@ pub(super) fn resume(sockets: &Path) {
 
 /// Stops a server that an earlier process left in `sockets`, and waits for it.
 pub(super) fn end_earlier(sockets: &Path) {
-    let pid = postmaster(sockets).and_then(|it| Pid::from_raw(it.cast_signed()));
-    let Some(pid) = pid else { return };
+    let pids: Vec<Pid> =
+        postmasters(sockets).filter_map(|it| Pid::from_raw(it.cast_signed())).collect();
     stop(sockets);
     let clock = Clock::start();
-    for signal in [Signal::QUIT, Signal::KILL] {
-        let until = clock.now().after(SERVER_POLL * 100);
-        while process::kill_process(pid, signal).is_ok() && clock.now() < until {
-            thread::sleep(SERVER_POLL);
+    for pid in pids {
+        for signal in [Signal::QUIT, Signal::KILL] {
+            let until = clock.now().after(SERVER_POLL * 100);
+            while process::kill_process(pid, signal).is_ok() && clock.now() < until {
+                thread::sleep(SERVER_POLL);
+            }
         }
     }
 }
 
-/// Returns the live postmaster that has locked a socket in `sockets`.
-fn postmaster(sockets: &Path) -> Option<u32> {
-    let entries = fs::read_dir(sockets).ok()?.flatten();
-    let mut locks = entries.filter(|entry| entry.file_name().as_bytes().ends_with(b".lock"));
-    locks.find_map(|lock| {
+/// Returns the live postmasters that have locked a socket in `sockets`. While an upgrade is
+/// checked, there are two.
+fn postmasters(sockets: &Path) -> impl Iterator<Item = u32> {
+    let entries = fs::read_dir(sockets).into_iter().flatten().flatten();
+    let locks = entries.filter(|entry| entry.file_name().as_bytes().ends_with(b".lock"));
+    locks.filter_map(|lock| {
         let process = fs::read_to_string(lock.path()).ok()?.lines().next()?.trim().parse().ok()?;
         let own = sockets.as_os_str().as_bytes();
         let is_own = command_line(process).windows(own.len()).any(|part| part == own);

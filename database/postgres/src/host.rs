@@ -4,7 +4,7 @@ use std::fs;
 use std::io::{self, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use quorate_fs::tree::Ownership;
@@ -33,7 +33,22 @@ pub const READY: &str = "ready";
 /// directly, that user could redirect the write to any file with a symlink.
 pub(crate) fn put(programs: &Programs, path: &Path, text: &str) -> Result<(), PostgresError> {
     let mut command = programs.command_at(Path::new("tee"));
-    command.arg("-a").arg(path).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
+    command.arg("-a").arg(path);
+    feed(command, text)
+}
+
+/// Atomically replaces one of the server's files, as the server's user, who alone can read it.
+pub(crate) fn store(programs: &Programs, path: &Path, text: &str) -> Result<(), PostgresError> {
+    // If this process is killed, the input ends early.
+    let script =
+        r#"umask 077; cat >"$0.new" && [ $(wc -c <"$0.new") = $1 ] && mv -f "$0.new" "$0""#;
+    let mut command = programs.command_at(Path::new("sh"));
+    command.args(["-c", script]).arg(path).arg(text.len().to_string());
+    feed(command, text)
+}
+
+fn feed(mut command: Command, text: &str) -> Result<(), PostgresError> {
+    command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
     let done = command.spawn().and_then(|mut child| {
         // If it has already exited, its status says why.
         let _ = child.stdin.take().map(|mut input| input.write_all(text.as_bytes()));

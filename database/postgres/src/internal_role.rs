@@ -15,7 +15,7 @@ use crate::{PORT, PostgresError, Programs, USER, datadir, prepend, put, socket};
 pub use crate::sql::ROLE;
 
 /// The first lines of `pg_hba.conf`. The first matching line applies.
-const ACCESS: [&str; 2] =
+pub(super) const ACCESS: [&str; 2] =
     ["local all quorate peer map=quorate", "local replication quorate peer map=quorate"];
 
 /// The first lines of `pg_hba.conf` that apply to TCP connections, on a server that accepts them.

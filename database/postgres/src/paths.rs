@@ -8,6 +8,9 @@ pub const DATA: &str = "data";
 /// The name of the directory of a server's socket.
 pub const SOCKETS: &str = "sockets";
 
+/// The socket next to that directory, at which the active writer accepts imports and upgrades.
+pub const CONTROL_SOCKET: &str = "control";
+
 /// The file in which a server records its pid and status.
 pub(crate) const PROCESS: &str = "postmaster.pid";
 

@@ -12,13 +12,15 @@ use crate::control::ControlFile;
 use crate::direct::DirectListener;
 use crate::guard::RecoveryGuard;
 use crate::history::WalHistory;
+use crate::import::{ImportRecord, NoEarlyPromotion};
 use crate::memory::MemoryShare;
 use crate::offline::Offline;
 use crate::overrides::Role;
 use crate::server::{self, Spawn};
 use crate::{
-    PORT, PostgresError, Programs, READY, SERVER_POLL, STANDBY, Server, ServerPaths, datadir,
-    doing, internal_role, orphans, prefetch, progress, put, replication_settings,
+    MountedDatabase, PORT, PostgresError, Programs, READY, SERVER_POLL, STANDBY, Server,
+    ServerPaths, datadir, doing, internal_role, orphans, prefetch, progress, put,
+    replication_settings, state,
 };
 
 /// How a primary is started.
@@ -127,8 +129,17 @@ impl Server {
         orphans::end()?;
         drop_kernel_cache(files)?;
         files.take_fault();
+        let database = MountedDatabase::new(programs, places, files);
+        database.settle()?;
         let (data, programs) = &datadir::prepare(programs, places, &**files)?;
-        crate::state::save_major_version(&places.sockets, programs.major());
+        let import = ImportRecord::load(&database)?;
+        let (import_role, standby) =
+            import.as_ref().map_or(Ok((None, None)), |import| import.prepare(&database))?;
+        let system = ControlFile::read(&**files)?.system;
+        state::save_database(&places.sockets, programs.major(), system, import_role);
+        // Only commands read it, and they also look in the usual places.
+        let used = programs.directory().as_os_str().as_encoded_bytes();
+        let _ = fs::write(places.sockets.with_file_name(state::PROGRAMS), used);
         if datadir::has_standard_pages(&**files) {
             files.cache_relations();
         }
@@ -142,6 +153,11 @@ impl Server {
         };
         let (storage, begin_recovery) = (&**files, &begin_recovery);
         let offline = Offline { programs, places, data, storage, begin_recovery, is_over };
+        let startup = Startup { offline: &offline, files, launch };
+        if let Some(settings) = standby {
+            internal_role::admit(&offline)?;
+            return startup.follow(settings);
+        }
         if let Some(history) = &launch.history {
             history.prepare(&offline)?;
         }
@@ -149,7 +165,7 @@ impl Server {
         let _ = launch.record_history(files);
         datadir::include_defaults(programs, &places.files, storage)?;
         internal_role::admit(&offline)?;
-        let server = Startup { offline: &offline, files, launch }.recover()?;
+        let server = startup.recover()?;
         // One that did not stop the server was a prefetch's.
         files.take_fault();
         let _ = launch.record_history(files);
@@ -192,6 +208,27 @@ impl<P: Pages> Startup<'_, P> {
             outcome => outcome,
         }
         .map_err(|(error, _)| error)
+    }
+
+    /// Starts the standby of an import with `settings`, and waits until it accepts reads.
+    fn follow(&self, settings: Vec<String>) -> Result<Server, PostgresError> {
+        let Offline { programs, places, data, is_over, .. } = self.offline;
+        let Launch { epoch, port, .. } = *self.launch;
+        put(programs, &data.join(STANDBY), "")?;
+        let gate = self.files.install(NoEarlyPromotion);
+        let direct = self.launch.direct.as_ref();
+        let spawn = Spawn { role: Role::Primary, epoch, port, direct, settings };
+        let mut server = Server::spawn(programs, places, self.files, spawn)?;
+        server.no_early_promotion = Some(gate);
+        self.files.keep_temporary_in(&server.temporary_tables());
+        while progress(data, server.pid()) != READY {
+            server.check_running()?;
+            if is_over() {
+                return Err(PostgresError::Ended);
+            }
+            thread::sleep(SERVER_POLL);
+        }
+        Ok(server)
     }
 
     /// Starts the server, and waits until it accepts writes.

@@ -32,6 +32,9 @@ pub struct Programs {
     /// The path of `setpriv`, if installed. It starts a program as another user, and can make it
     /// exit with its parent.
     setpriv: Option<PathBuf>,
+    /// Whether the directory was named by a request or by a file that the server's user can write.
+    /// Its programs then never run with this process's privileges.
+    is_untrusted: bool,
 }
 
 fn chosen_directory() -> Option<PathBuf> {
@@ -64,17 +67,25 @@ fn find_in(
     wanted: Option<&str>,
 ) -> Option<(PathBuf, String)> {
     directories.find_map(|directory| {
-        let words = ask(&directory.join("postgres"), &["--version"])?;
-        let version = words.split(' ').nth(2)?.split(|it: char| !it.is_ascii_digit()).next()?;
-        let version = version.to_string();
-        let is_wanted = wanted.is_none_or(|wanted| wanted == version);
-        (is_wanted && directory.join("initdb").exists()).then_some((directory, version))
+        let version = version_in(&directory, plain)?;
+        wanted.is_none_or(|wanted| wanted == version).then_some((directory, version))
     })
+}
+
+/// Returns the major version of the server in `directory`, which is run by `command`.
+fn version_in(directory: &Path, command: impl Fn(&Path) -> Command) -> Option<String> {
+    let words = answer(command(&directory.join("postgres")).arg("--version"))?;
+    let version = words.split(' ').nth(2)?.split(|it: char| !it.is_ascii_digit()).next()?;
+    directory.join("initdb").exists().then(|| version.to_string())
 }
 
 /// Runs a program and returns its output.
 fn ask(program: &Path, arguments: &[&str]) -> Option<String> {
-    let output = plain(program).args(arguments).output().ok()?;
+    answer(plain(program).args(arguments))
+}
+
+fn answer(command: &mut Command) -> Option<String> {
+    let output = command.output().ok()?;
     let words = String::from_utf8(output.stdout).ok()?;
     output.status.success().then(|| words.trim().to_string())
 }
@@ -129,7 +140,7 @@ impl Programs {
         };
         let own = ask(Path::new("id"), &["-un"]).into_iter();
         let names = own.chain(user.map(|_| USER.to_string())).collect();
-        Ok(Self { directory, version, user, names, setpriv: setpriv() })
+        Ok(Self { directory, version, user, names, setpriv: setpriv(), is_untrusted: false })
     }
 
     /// Finds the binaries that match the version of the server whose sockets are in `sockets`, if
@@ -139,24 +150,56 @@ impl Programs {
     /// [`PostgresError`] says what is missing.
     pub fn of_server(sockets: &Path) -> Result<Self, PostgresError> {
         let programs = Self::find()?;
+        let used = fs::read_to_string(sockets.with_file_name(state::PROGRAMS)).unwrap_or_default();
         match state::major_version(sockets) {
-            Some(major) => programs.of_version(&major.to_string()),
+            Some(major) => programs.of_version(&major.to_string(), Path::new(&used)),
             None => Ok(programs),
         }
     }
 
-    /// Returns the binaries for a database of major version `database`.
-    pub(super) fn of_version(&self, database: &str) -> Result<Self, PostgresError> {
+    /// Returns the binaries for a database of major version `database`. They are looked for in the
+    /// chosen directory, in `recorded`, and in the usual places.
+    pub(super) fn of_version(
+        &self,
+        database: &str,
+        recorded: &Path,
+    ) -> Result<Self, PostgresError> {
         if self.version == database {
             return Ok(self.clone());
         }
-        let found = find_in(directories(), Some(database));
-        let (directory, version) = found.ok_or_else(|| PostgresError::Version {
-            database: database.into(),
-            programs: self.version.clone(),
-            directory: self.directory.clone(),
-        })?;
-        Ok(Self { directory, version, ..self.clone() })
+        let recorded = self.at(recorded).filter(|it| it.version == database);
+        recorded.or_else(|| self.newest(Some(database.parse().ok()?))).ok_or_else(|| {
+            PostgresError::Version {
+                database: database.into(),
+                programs: self.version.clone(),
+                directory: self.directory.clone(),
+            }
+        })
+    }
+
+    /// Returns the binaries in `directory`, which must be absolute.
+    pub(super) fn at(&self, directory: &Path) -> Option<Self> {
+        let directory = Some(directory).filter(|it| it.is_absolute())?.to_path_buf();
+        let version = version_in(&directory, |program| self.command_at(program))?;
+        Some(Self { directory, version, is_untrusted: true, ..self.clone() })
+    }
+
+    /// Returns the binaries of version `wanted`, or else the newest, among these and those in the
+    /// usual places.
+    pub(super) fn newest(&self, wanted: Option<u32>) -> Option<Self> {
+        let installed = directories().filter_map(|directory| {
+            let version = version_in(&directory, plain)?;
+            Some(Self { directory, version, is_untrusted: false, ..self.clone() })
+        });
+        let mut all = std::iter::once(self.clone()).chain(installed);
+        match wanted {
+            Some(wanted) => all.find(|it| it.major() == wanted),
+            None => all.min_by_key(|it| std::cmp::Reverse(it.major())),
+        }
+    }
+
+    pub(super) fn directory(&self) -> &Path {
+        &self.directory
     }
 
     /// Returns the owner of a database's files.
@@ -184,7 +227,7 @@ impl Programs {
     /// tables.
     #[must_use]
     pub fn client(&self, program: &str) -> Command {
-        plain(&self.directory.join(program))
+        if self.is_untrusted { self.command(program) } else { plain(&self.directory.join(program)) }
     }
 
     pub(super) fn command_at(&self, program: &Path) -> Command {
@@ -205,10 +248,15 @@ impl Programs {
     /// Returns `postgres` in single-user mode. It dies with this process, as it would handle
     /// SIGQUIT only after seeing that its files are gone.
     pub(super) fn single_user(&self) -> Command {
-        let postgres = self.directory.join("postgres");
-        let mut command = self.command_with(&postgres, &["--pdeathsig", "KILL"]);
+        let mut command = self.job("postgres");
         command.arg("--single");
-        Self::with_environment(command)
+        command
+    }
+
+    /// Returns a command that runs as the server does, and dies with the thread that starts it.
+    pub(super) fn job(&self, program: &str) -> Command {
+        let program = self.directory.join(program);
+        Self::with_environment(self.command_with(&program, &["--pdeathsig", "KILL"]))
     }
 
     fn with_environment(mut command: Command) -> Command {
@@ -292,7 +340,8 @@ mod tests {
         for setpriv in [setpriv(), None] {
             let user = Some(Ownership { user: 65_533, group: 65_534 });
             let (directory, version) = (PathBuf::from("/usr/bin"), "15".into());
-            let programs = Programs { directory, version, user, names: Vec::new(), setpriv };
+            let (names, is_untrusted) = (Vec::new(), false);
+            let programs = Programs { directory, version, user, names, setpriv, is_untrusted };
             assert_eq!(run(programs.command_at(Path::new("sh"))), "65533\n65534\n");
             assert_eq!(run(programs.leashed("sh")), "65533\n65534\n");
         }

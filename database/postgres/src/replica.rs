@@ -251,7 +251,10 @@ impl ReadReplica {
         // An earlier replica's may belong to another history.
         let _ = fs::remove_file(places.sockets.with_file_name("lag"));
         let programs = &datadir::programs_for(programs, &**files)?;
-        state::save_major_version(&places.sockets, programs.major());
+        let system = ControlFile::read(&**files)?.system;
+        state::save_database(&places.sockets, programs.major(), system, None);
+        let upstream = leader.sockets.clone();
+        let is_over = &|| is_over() || state::is_replaced(&places.sockets, &upstream);
         if !has_checkpoint(&**files)? {
             return Err(PostgresError::Early);
         }

@@ -7,7 +7,8 @@ use quorate_wire::config::VolumeId;
 use tokio_postgres::error::SqlState;
 
 use crate::{
-    DATA, PostgresError, Programs, ServerPaths, doing, internal_role, overrides, put, settings,
+    DATA, PostgresError, Programs, ServerPaths, doing, internal_role, mounted, overrides, put,
+    settings,
 };
 
 /// A file in the root of a clone whose subscriptions are not detached yet.
@@ -22,7 +23,7 @@ const ISOLATED: &str = "isolated\n";
 /// # Errors
 /// [`PostgresError`] when its files cannot be written.
 pub fn cut(programs: &Programs, files: &Path, volume: VolumeId) -> Result<(), PostgresError> {
-    let (marker, data) = (marker(files, volume), files.join(DATA));
+    let (marker, data) = (marker(files, volume), mounted::next_data_directory(files));
     let exists = |path: &Path| path.try_exists().map_err(doing("isolating a clone"));
     if exists(&marker)? || !exists(&data)? {
         return upgrade(programs, files, volume);

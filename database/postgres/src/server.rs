@@ -14,6 +14,7 @@ use rustix::process::Signal;
 
 use crate::control::ControlFile;
 use crate::direct::{self, DirectListener};
+use crate::import::NoEarlyPromotion;
 use crate::logs::ServerLog;
 use crate::overrides::{self, Role};
 use crate::shutdown::Stall;
@@ -50,6 +51,8 @@ pub struct Server {
     is_listening: bool,
     /// The contents of `pg_hba.conf` at the last check, if it lacked Quorate's lines.
     exposed_access: Option<String>,
+    /// Held by the standby of an import.
+    pub(super) no_early_promotion: Option<Arc<NoEarlyPromotion>>,
 }
 
 // `dyn Storage` would remove these auto traits from the public API. Its state is behind mutexes.
@@ -112,6 +115,7 @@ impl Server {
             fault: None,
             is_listening: direct.is_some(),
             exposed_access: None,
+            no_early_promotion: None,
         })
     }
 
@@ -220,7 +224,7 @@ impl Server {
             }
             if has_exited || clock.now().since(checked) > FAREWELL_MAX {
                 checked = clock.now();
-                if ControlFile::read(&*storage)?.is_shut_down() {
+                if ControlFile::read(&*storage)?.has_stopped() {
                     return Ok(());
                 }
                 if has_exited {

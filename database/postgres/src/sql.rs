@@ -58,7 +58,7 @@ pub fn session_options(sockets: &Path) -> String {
     command_line(settings(state::major_version(sockets).unwrap_or_default()))
 }
 
-fn command_line(settings: impl Iterator<Item = String>) -> String {
+pub(super) fn command_line(settings: impl Iterator<Item = String>) -> String {
     settings.map(|it| format!("-c {}", it.replace(' ', "\\ "))).collect::<Vec<_>>().join(" ")
 }
 
@@ -97,24 +97,40 @@ impl Session {
         sockets: &Path,
         is_over: &dyn Fn() -> bool,
     ) -> Result<Self, PostgresError> {
-        Self::open(sockets, settings(state::major_version(sockets).unwrap_or_default()), is_over)
+        let major = state::major_version(sockets).unwrap_or_default();
+        Self::open(sockets, None, settings(major), is_over)
+    }
+
+    /// Connects as [`Self::connect`] does, to another database than `postgres`.
+    pub(super) fn connect_to(
+        sockets: &Path,
+        database: &str,
+        is_over: &dyn Fn() -> bool,
+    ) -> Result<Self, PostgresError> {
+        let major = state::major_version(sockets).unwrap_or_default();
+        Self::open(sockets, Some(database), settings(major), is_over)
     }
 
     /// Connects as [`Self::connect`] does, but loads the libraries that clients' sessions load.
     pub(super) fn probe(sockets: &Path, is_over: &dyn Fn() -> bool) -> Result<Self, PostgresError> {
         let major = state::major_version(sockets).unwrap_or_default();
-        Self::open(sockets, probe_settings(major), is_over)
+        Self::open(sockets, None, probe_settings(major), is_over)
     }
 
     fn open(
         sockets: &Path,
+        database: Option<&str>,
         options: impl Iterator<Item = String>,
         is_over: &dyn Fn() -> bool,
     ) -> Result<Self, PostgresError> {
         let runtime = Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(doing("connecting to PostgreSQL"))?;
         let mut config = Config::new();
-        config.host_path(sockets).port(PORT).user(ROLE).dbname("postgres");
+        // An imported database lacks Quorate's role until the cut-over.
+        let stand_in = state::import_role(sockets).filter(|role| role != ROLE);
+        let usual = if stand_in.is_some() { "template1" } else { "postgres" };
+        config.host_path(sockets).port(PORT).user(stand_in.as_deref().unwrap_or(ROLE));
+        config.dbname(database.unwrap_or(usual));
         config.application_name("quorate").options(command_line(options));
         let connected = wait(&runtime, config.connect(NoTls), is_over)?;
         let (client, connection) = connected.map_err(failed("connecting to PostgreSQL"))?;

@@ -66,17 +66,47 @@ pub fn is_backtracked_since(writers: &[PathBuf], epoch: u64) -> bool {
     State::last(writers).is_some_and(|(_, sockets)| kept_since(sockets) > epoch)
 }
 
-/// The file next to a server's sockets that holds its major version.
+/// The file next to a server's sockets that describes its database. The lines are the major
+/// version, the system identifier and, during an import, the role of Quorate's sessions.
 pub(super) const VERSION: &str = "version";
 
-pub(super) fn save_major_version(directory: &Path, major: u32) {
+/// The file next to a server's sockets that names the directory of its programs.
+pub(super) const PROGRAMS: &str = "programs";
+
+pub(super) fn save_database(directory: &Path, major: u32, system: u64, import_role: Option<&str>) {
+    let new = directory.with_file_name("version.new");
     // Without it, sessions use only the settings that all versions have.
-    let _ = fs::write(directory.with_file_name(VERSION), major.to_string());
+    let _ = fs::write(&new, format!("{major}\n{system}\n{}", import_role.unwrap_or_default()))
+        .and_then(|()| fs::rename(new, directory.with_file_name(VERSION)));
+}
+
+fn database_line(directory: &Path, index: usize) -> Option<String> {
+    let text = fs::read_to_string(directory.with_file_name(VERSION)).ok()?;
+    text.lines().nth(index).map(str::to_string)
 }
 
 /// Returns the major version of the server whose sockets are in `directory`.
-pub(super) fn major_version(directory: &Path) -> Option<u32> {
-    fs::read_to_string(directory.with_file_name(VERSION)).ok()?.parse().ok()
+#[must_use]
+pub fn major_version(directory: &Path) -> Option<u32> {
+    database_line(directory, 0)?.parse().ok()
+}
+
+pub(super) fn import_role(directory: &Path) -> Option<String> {
+    database_line(directory, 2)
+}
+
+/// Returns whether the server whose sockets are in `directory` belongs to an unfinished import.
+#[must_use]
+pub fn is_importing(directory: &Path) -> bool {
+    import_role(directory).is_some()
+}
+
+/// Returns whether an import or an upgrade has replaced the database of a read replica. The
+/// arguments are the socket directories of the replica and of the primary.
+#[must_use]
+pub fn is_replaced(replica: &Path, primary: &Path) -> bool {
+    let systems = database_line(replica, 1).zip(database_line(primary, 1));
+    is_importing(primary) || systems.is_some_and(|(own, other)| own != other)
 }
 
 /// Returns whether a writer of Quorate 0.1.0 runs an open server with its sockets in `directory`.

@@ -18,6 +18,12 @@ pub(super) trait Storage: Debug + Send + Sync {
     /// Reads `length` bytes, or fewer at the end of the file.
     fn read_at(&self, path: &str, offset: u64, length: usize) -> io::Result<Vec<u8>>;
 
+    /// Returns whether there is a file or a directory at `path`.
+    fn exists(&self, path: &str) -> bool;
+
+    /// Waits until all changes are durable.
+    fn sync(&self) -> io::Result<()>;
+
     /// Returns the number of durable writes.
     fn durable_writes(&self) -> u64;
 
@@ -45,6 +51,14 @@ impl<P: Pages> Storage for Files<P> {
             let reason = self.failed().map(|error| error.to_string()).or_else(|| self.fault());
             reason.map_or_else(|| errno.into(), io::Error::other)
         })
+    }
+
+    fn exists(&self, path: &str) -> bool {
+        self.look(|tree| tree.resolve(path)).is_ok()
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        Ok(self.sync_all()?)
     }
 
     fn durable_writes(&self) -> u64 {

@@ -125,6 +125,27 @@ pub(super) fn durable_end(storage: &dyn Storage) -> io::Result<Position> {
     Ok(Position(end))
 }
 
+/// Returns the start of the record that ends at `end`, if that is a shutdown checkpoint.
+pub(super) fn shutdown_checkpoint_before(
+    storage: &dyn Storage,
+    end: Position,
+) -> io::Result<Option<Position>> {
+    let mut reader = WalReader::new(storage);
+    reader.timeline = u32::MAX;
+    // Such a record is much shorter than a page.
+    let last = end.0.saturating_sub(1) / PAGE * PAGE;
+    for address in [last, last.saturating_sub(PAGE)] {
+        let Some(mut position) = reader.first_record(address)? else { continue };
+        while let Some(record) = reader.record(position)?.filter(|record| record.end <= end.0) {
+            if record.end == end.0 {
+                return Ok(record.is_shutdown_checkpoint().then_some(Position(position)));
+            }
+            position = record.end;
+        }
+    }
+    Ok(None)
+}
+
 /// A complete record with a valid CRC.
 #[derive(Debug)]
 pub(super) struct Record {
@@ -141,6 +162,11 @@ impl Record {
     /// Returns the start of the body.
     pub(super) fn body(&self) -> &[u8] {
         self.bytes.get(RECORD_HEADER..).unwrap_or_default()
+    }
+
+    /// Returns whether this is `XLOG_CHECKPOINT_SHUTDOWN`.
+    fn is_shutdown_checkpoint(&self) -> bool {
+        matches!(field(&self.bytes, 16), Some([info, 0]) if info & 0xf0 == 0)
     }
 
     /// Returns whether this is `XLOG_SWITCH`, after which the rest of the segment is unused.

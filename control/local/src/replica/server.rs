@@ -8,7 +8,7 @@ use quorate_fs::mounting::Mounting;
 use quorate_fs::overlay::Overlay;
 use quorate_fs::source::{Source, SourceError};
 use quorate_postgres::replica::{ReadReplica, Upstream};
-use quorate_postgres::state::is_backtracked_since;
+use quorate_postgres::state::{is_backtracked_since, is_replaced};
 use quorate_postgres::watchdog::Watchdog;
 use quorate_postgres::{PostgresError, Programs, SOCKETS, State};
 use quorate_runtime::clock::{Clock, Timestamp};
@@ -122,6 +122,9 @@ impl ReplicaServer {
         }
         if is_backtracked_since(&self.writers, self.source().epoch().counter()) {
             return Some(SourceError::Left.to_string());
+        }
+        if State::last(&self.writers).is_some_and(|(_, it)| is_replaced(&self.sockets(), it)) {
+            return Some("an import or an upgrade has replaced the database".into());
         }
         let problem = self.source().problem().filter(|problem| problem.is_final())?;
         Some(if matches!(*problem, SourceError::Discarded(_)) {

@@ -21,8 +21,8 @@ use quorate_postgres::restore_points::RestorePoints;
 use quorate_postgres::shutdown::{self, ShutdownReport};
 use quorate_postgres::watchdog::{LEASE, Watchdog};
 use quorate_postgres::{
-    Launch, PORT, Programs, SOCKETS, ServerPaths, WalHistory, explain, replication_settings,
-    temporary,
+    Launch, MountedDatabase, PORT, Programs, SOCKETS, ServerPaths, WalHistory, explain,
+    replication_settings, temporary,
 };
 use quorate_volume::cluster_file::ClusterFile;
 use quorate_volume::config_file::MountFile;
@@ -31,6 +31,7 @@ use quorate_volume::writer::WriterError;
 use quorate_wire::config::VolumeId;
 use quorate_wire::consistency::Consistency;
 
+use super::operations::Operations;
 use super::primary::Primary;
 use super::{WriterOptions, log_opened, return_to_standby};
 use crate::clone::CopyMonitor;
@@ -190,7 +191,8 @@ fn serve_epoch(
     let (settings, _) = find_settings(writer)?;
     let mut primary = programs.map(|programs| {
         let launch = launch.with_memory(database_settings::memory_share(&settings, id));
-        Primary::new(programs, &places, &cluster, launch)
+        let database = MountedDatabase::new(programs, &places, mounting.files());
+        Primary::new(programs, &places, &cluster, launch, Operations::start(database, id, &places))
     });
     let mut copy = CopyMonitor::new(&cluster, origin.is_some());
     copy.poll(&mounting, &places.sockets)?;

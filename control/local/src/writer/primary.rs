@@ -11,6 +11,7 @@ use quorate_postgres::settings::{self, SettingReset};
 use quorate_postgres::{Launch, PostgresError, Programs, Server, ServerPaths, explain};
 use quorate_runtime::clock::{Clock, Timestamp};
 
+use super::operations::Operations;
 use crate::restart_delay::RestartDelay;
 use crate::settings::take_pending;
 
@@ -48,6 +49,8 @@ pub(super) struct Primary<'a> {
     /// When the next start is due.
     due: Timestamp,
     delay: RestartDelay,
+    // Declared last, so that the server is killed before they are waited for.
+    operations: Operations,
 }
 
 impl<'a> Primary<'a> {
@@ -56,6 +59,7 @@ impl<'a> Primary<'a> {
         places: &'a ServerPaths,
         cluster: &'a Path,
         launch: Launch,
+        operations: Operations,
     ) -> Self {
         let (clock, due, delay) = (Clock::start(), Timestamp::default(), RestartDelay::default());
         explain(&places.sockets, None);
@@ -70,6 +74,7 @@ impl<'a> Primary<'a> {
             server: None,
             due,
             delay,
+            operations,
         }
     }
 
@@ -80,6 +85,12 @@ impl<'a> Primary<'a> {
         files: &Arc<Files<P>>,
         is_over: &dyn Fn() -> bool,
     ) -> Result<(), PostgresError> {
+        if self.operations.server().wants_stop() {
+            let stopped = self.server.take().map_or(Ok(()), |(server, _)| server.end());
+            explain(&self.places.sockets, None);
+            (self.due, self.delay) = (self.clock.now(), RestartDelay::default());
+            self.operations.server().report_stop(stopped.map_err(|error| error.to_string()));
+        }
         if let Some((server, _)) = &mut self.server
             && self.clock.now() >= self.access_due
         {
@@ -114,20 +125,27 @@ impl<'a> Primary<'a> {
                 self.back_off(delay, &PostgresError::Failed { program: "postgres", status, words });
             }
         }
+        if !self.operations.server().may_start() {
+            return Ok(());
+        }
         let resets = take_pending(self.cluster, || explain(&self.places.sockets, None));
         if resets.is_empty() && self.clock.now() < self.due {
             return Ok(());
         }
-        match self.start(&resets, files, is_over) {
+        let control = self.operations.server();
+        match self.start(&resets, files, &|| is_over() || control.wants_stop()) {
             Ok(server) => {
+                control.report_start(None);
                 tracing::info!("PostgreSQL accepts connections");
                 explain(&self.places.sockets, None);
                 self.due = self.clock.now();
                 self.server = Some((server, self.due));
             }
+            Err(_) if control.wants_stop() => {}
             Err(PostgresError::Ended) => return Err(PostgresError::Ended),
             Err(_) if is_over() => return Err(PostgresError::Ended),
             Err(error) => {
+                control.report_start(Some(error.to_string()));
                 let delay = self.delay.after_failure();
                 self.back_off(delay, &error);
             }
@@ -175,6 +193,7 @@ impl<'a> Primary<'a> {
 
     /// Shuts the server down with a checkpoint. Fails if the shutdown had to be forced.
     pub(super) fn stop(self) -> Result<(), PostgresError> {
+        drop(self.operations);
         self.server.map_or(Ok(()), |(server, _)| server.end())
     }
 }

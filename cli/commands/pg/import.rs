@@ -1,0 +1,112 @@
+//! `quorate pg import`.
+
+use std::env::{self, VarError};
+use std::io::{self, Write};
+
+use clap::{Args, Subcommand};
+use quorate_local::import::{
+    self, CancelRequest, FinishRequest, ImportPhase, StartRequest, StatusRequest,
+};
+
+use crate::Outcome;
+use crate::commands::args::DirArgs;
+use crate::ui::{notice, on_interrupt, print_json};
+
+/// Copy a running PostgreSQL server into this cluster, follow it, and cut over.
+///
+/// The source keeps serving clients until you stop it for the cut-over. It must have the same major
+/// version as this cluster, whose database must be empty. Until the cut-over, this cluster refuses
+/// writes.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Example: quorate pg import start 'host=old.example.com user=postgres'
+Then: quorate pg import finish")]
+pub(super) struct PgImport {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Check and copy the source, and keep following it.
+    ///
+    /// The password is read from PGPASSWORD. The import continues in the cluster if this command
+    /// is interrupted.
+    #[command(after_help = "Example: quorate pg import start postgresql://admin@old.example.com")]
+    Start {
+        /// A connection string or URI of the source, for a superuser that may replicate
+        source: String,
+        /// Import although the contents of unlogged tables are lost
+        #[arg(long)]
+        skip_unlogged: bool,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
+    /// Wait for the source to stop, and make the copy accept writes.
+    ///
+    /// Run this first, and stop the source with a fast shutdown when it asks you to. The copy is
+    /// promoted only after it has replayed the source's last WAL record.
+    #[command(after_help = "Example: quorate pg import finish")]
+    Finish {
+        /// How long to wait for the source to stop
+        #[arg(long, value_name = "SECONDS", default_value_t = FinishRequest::TIMEOUT_SECONDS)]
+        timeout: u32,
+        /// The latest checkpoint location that `pg_controldata` prints for the stopped source
+        ///
+        /// It is needed only if Quorate did not observe the shutdown, or can no longer reach the
+        /// source's machine.
+        #[arg(long, value_name = "LSN")]
+        last_checkpoint: Option<String>,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
+    /// Discard the copy, restore the previous database, and drop the slot on the source.
+    #[command(after_help = "Example: quorate pg import cancel")]
+    Cancel(CommonArgs),
+    /// Show the progress of the import.
+    #[command(after_help = "Example: quorate pg import status")]
+    Status(CommonArgs),
+}
+
+#[derive(Args, Debug)]
+struct CommonArgs {
+    #[command(flatten)]
+    dir: DirArgs,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+impl PgImport {
+    pub(super) fn execute(self) -> Outcome {
+        let (status, CommonArgs { dir, json }) = match self.command {
+            Command::Start { source, skip_unlogged, common } => {
+                let password = match env::var("PGPASSWORD") {
+                    Err(VarError::NotUnicode(_)) => return Err("PGPASSWORD is not UTF-8".into()),
+                    found => found.ok(),
+                };
+                let status = common.dir.command("pg import status");
+                on_interrupt(format!("The import continues: see `{status}`"))?;
+                let request = StartRequest { source, password, skip_unlogged };
+                (import::start(&common.dir, &request, &notice)?, common)
+            }
+            Command::Finish { timeout, last_checkpoint, common } => {
+                let request = FinishRequest { timeout_seconds: timeout, last_checkpoint };
+                (import::finish(&common.dir, &request, &notice)?, common)
+            }
+            Command::Cancel(it) => (import::cancel(&it.dir, &CancelRequest {}, &notice)?, it),
+            Command::Status(it) => (import::status(&it.dir, &StatusRequest {}, &notice)?, it),
+        };
+        if json {
+            return print_json(&status);
+        }
+        let mut out = io::stdout().lock();
+        writeln!(out, "{status}")?;
+        status.problem.iter().try_for_each(|problem| writeln!(out, "problem: {problem}"))?;
+        status.notes.iter().try_for_each(|note| writeln!(out, "note: {note}"))?;
+        if status.phase == ImportPhase::Following {
+            writeln!(out, "cut over with `{}`", dir.command("pg import finish"))?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,379 @@
+//! Imports a running PostgreSQL server into a cluster whose database is empty.
+//!
+//! The active writer does the work, and the next one resumes it after a failover. These functions
+//! ask it and wait, so they must run on its machine. Each can be repeated.
+
+use std::time::Duration;
+use std::{fmt, thread};
+
+use quorate_cluster::locate::ClusterDir;
+use quorate_cluster::poll::{Notify, POLL_INTERVAL};
+use quorate_cluster::{Result, database};
+use quorate_core::lsn::Lsn;
+use quorate_fs::pinned::Pinned;
+use quorate_postgres::import::{ReplayReport, is_in_progress_at};
+use quorate_postgres::{State, state};
+use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_volume::cluster_file::ClusterFile;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::control_socket::{self, Request};
+
+/// How often a request is repeated because its writer was lost.
+const ATTEMPTS_MAX: u32 = 5;
+
+/// The time between two queries of a copy's progress.
+const COPY_POLL: Duration = Duration::from_millis(100);
+
+/// For how many of those a started copy is expected to begin streaming.
+const STREAM_POLLS: u32 = 100;
+
+/// The least time between two progress messages.
+const NOTICE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The lag below which the user is asked to stop the source.
+const CAUGHT_UP_BYTES: u64 = 1 << 20;
+
+/// The timeout of the reads that look for an import at a past point.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Starts an import.
+#[derive(Clone, Deserialize, JsonSchema, Serialize)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "ImportStartRequest")]
+pub struct StartRequest {
+    /// The source, as a libpq connection string or URI. The role must be a superuser.
+    pub source: String,
+    /// The role's password, unless `source` has one.
+    #[serde(default)]
+    pub password: Option<String>,
+    /// Import although the contents of unlogged tables are lost.
+    #[serde(default)]
+    pub skip_unlogged: bool,
+}
+
+impl fmt::Debug for StartRequest {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // Both strings may hold the password.
+        out.debug_struct("StartRequest").finish_non_exhaustive()
+    }
+}
+
+/// Cuts over to the copy once the source has been stopped.
+#[derive(Clone, Debug, Deserialize, JsonSchema, Serialize)]
+#[serde(default, deny_unknown_fields)]
+#[schemars(rename = "ImportFinishRequest")]
+pub struct FinishRequest {
+    /// How long to wait for the source to stop.
+    pub timeout_seconds: u32,
+    /// The "Latest checkpoint location" that `pg_controldata` prints for the stopped source. It is
+    /// needed only if Quorate did not observe the shutdown.
+    pub last_checkpoint: Option<String>,
+}
+
+impl FinishRequest {
+    /// The default of `timeout_seconds`.
+    pub const TIMEOUT_SECONDS: u32 = 600;
+}
+
+impl Default for FinishRequest {
+    fn default() -> Self {
+        Self { timeout_seconds: Self::TIMEOUT_SECONDS, last_checkpoint: None }
+    }
+}
+
+/// Cancels an import.
+#[derive(Clone, Debug, Default, Deserialize, JsonSchema, Serialize)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "ImportCancelRequest")]
+pub struct CancelRequest {}
+
+/// Asks for the state of an import.
+#[derive(Clone, Debug, Default, Deserialize, JsonSchema, Serialize)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "ImportStatusRequest")]
+pub struct StatusRequest {}
+
+/// How far an import is.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, JsonSchema, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ImportPhase {
+    /// There is no import.
+    #[default]
+    Idle,
+    /// The source's files are being copied.
+    Copying,
+    /// The copy replays the source's WAL, and serves reads.
+    Following,
+    /// The copy is being promoted.
+    Finishing,
+    /// The copy is the database.
+    Finished,
+    /// The previous database is being restored.
+    Cancelling,
+}
+
+/// What is known of the source while the copy follows it.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, JsonSchema, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SourceStatus {
+    /// It sends its WAL.
+    Streaming,
+    /// It accepts connections, but sends no WAL.
+    NotStreaming,
+    /// It is shutting down or starting.
+    Rejecting,
+    /// It does not answer, and may be running.
+    Unreachable,
+    /// It is down, and its shutdown checkpoint has not been replayed.
+    Down,
+    /// Its last known record is a shutdown checkpoint, but it may have run since.
+    Unconfirmed,
+    /// It was shut down cleanly, and all of its WAL is replayed.
+    Stopped,
+}
+
+/// The state of an import.
+#[derive(Clone, Debug, Default, Deserialize, JsonSchema, Serialize)]
+pub struct ImportStatus {
+    /// How far it is.
+    pub phase: ImportPhase,
+    /// The source, as `user@host:port`.
+    pub source: Option<String>,
+    /// The replication slot on the source.
+    pub slot: Option<String>,
+    /// How much is copied, while copying.
+    pub copied_bytes: Option<u64>,
+    /// The source's size, while copying.
+    pub total_bytes: Option<u64>,
+    /// What is known of the source, while following.
+    pub source_status: Option<SourceStatus>,
+    /// The WAL position up to which the copy has replayed, while following.
+    pub replayed_lsn: Option<String>,
+    /// The WAL that the copy has yet to replay, while following.
+    pub lag_bytes: Option<u64>,
+    /// The position of the last record, if it is a shutdown checkpoint.
+    pub last_checkpoint: Option<String>,
+    /// Why the import makes no progress, or why the last one failed.
+    pub problem: Option<String>,
+    /// What does not carry over from the source, and what is left to do.
+    pub notes: Vec<String>,
+}
+
+impl fmt::Display for ImportStatus {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let source = self.source.as_deref().unwrap_or_default();
+        match self.phase {
+            ImportPhase::Idle => write!(out, "no import is in progress"),
+            ImportPhase::Copying => {
+                let [copied, total] = [self.copied_bytes, self.total_bytes];
+                let [copied, total] = [copied, total].map(|it| it.unwrap_or_default() / 1_000_000);
+                write!(out, "copying {source}: {copied} of {total} MB")
+            }
+            ImportPhase::Following => write!(out, "following {source}: {}", self.following()),
+            ImportPhase::Finishing => write!(out, "promoting the copy of {source}"),
+            ImportPhase::Finished => write!(out, "imported {source}; the database accepts writes"),
+            ImportPhase::Cancelling => write!(out, "cancelling the import of {source}"),
+        }
+    }
+}
+
+impl ImportStatus {
+    fn following(&self) -> String {
+        let Some(status) = self.source_status else { return "the copy is starting".into() };
+        match status {
+            SourceStatus::Streaming => format!("{} bytes behind", self.lag_bytes.unwrap_or(0)),
+            SourceStatus::NotStreaming => "it is running, but sends no WAL. Hint: if this lasts, \
+                see postgres.log in the active writer's directory"
+                .into(),
+            SourceStatus::Rejecting => "it is shutting down or starting".into(),
+            SourceStatus::Unreachable => "it does not answer, and may still be running".into(),
+            SourceStatus::Down => "it is down, and its shutdown checkpoint has not been replayed. \
+                Hint: if this lasts, start it, and stop it with `pg_ctl stop -m fast`"
+                .into(),
+            SourceStatus::Unconfirmed => format!(
+                "it was shut down at {}, but may have run since. Hint: start and stop it again, \
+                 or finish with the latest checkpoint location that pg_controldata prints for it",
+                self.last_checkpoint.as_deref().unwrap_or_default()
+            ),
+            SourceStatus::Stopped => "it has stopped, and all of its WAL is replayed".into(),
+        }
+    }
+}
+
+/// Passes on progress messages that are new, and not too frequent.
+struct Notices<'a> {
+    notify: Notify<'a>,
+    clock: Clock,
+    due: Timestamp,
+    last: String,
+}
+
+impl<'a> Notices<'a> {
+    fn new(notify: Notify<'a>) -> Self {
+        let clock = Clock::start();
+        Self { notify, clock, due: clock.now().after(NOTICE_INTERVAL), last: String::new() }
+    }
+
+    fn show(&mut self, status: &ImportStatus) {
+        let problem = status.problem.as_ref().map(|it| format!(" ({it})")).unwrap_or_default();
+        let message = format!("{status}{problem}");
+        if self.clock.now() >= self.due && message != self.last {
+            (self.notify)(&message);
+            (self.due, self.last) = (self.clock.now().after(NOTICE_INTERVAL), message);
+        }
+    }
+}
+
+fn call(dir: &ClusterDir, request: &Request, notify: Notify<'_>) -> Result<ImportStatus> {
+    for _ in 0..ATTEMPTS_MAX {
+        if let Some(status) = control_socket::call(dir, request, notify)? {
+            return Ok(status);
+        }
+        thread::sleep(COPY_POLL);
+    }
+    Err(format!("the active writer does not answer. Hint: see `{}`", dir.command("status")).into())
+}
+
+/// Returns the state of the import.
+pub fn status(dir: &ClusterDir, _: &StatusRequest, notify: Notify<'_>) -> Result<ImportStatus> {
+    call(dir, &Request::ImportStatus, notify)
+}
+
+/// Checks and copies the source, and returns when the copy follows it. If the copy fails, the
+/// import is cancelled. An import of the same source that is in progress is waited for.
+pub fn start(dir: &ClusterDir, request: &StartRequest, notify: Notify<'_>) -> Result<ImportStatus> {
+    let mut status = call(dir, &Request::StartImport(request.clone()), notify)?;
+    let (mut notices, (file, _)) = (Notices::new(notify), database::running(dir)?);
+    let mut polls_left = STREAM_POLLS;
+    loop {
+        match status.phase {
+            ImportPhase::Idle => {
+                let problem = status.problem.unwrap_or_else(|| "the import was cancelled".into());
+                let notes: String = status.notes.iter().map(|note| format!("\n{note}")).collect();
+                return Err(format!("{problem}\nThe previous database is restored{notes}").into());
+            }
+            ImportPhase::Following if status.source_status.is_none() => {
+                if let Some(problem) = database::problems(&file).into_values().next() {
+                    let hint = format!("`{}` gives up", dir.command("pg import cancel"));
+                    return Err(format!("the copy does not start: {problem}\nHint: {hint}").into());
+                }
+            }
+            ImportPhase::Following
+                if status.source_status == Some(SourceStatus::NotStreaming) && polls_left > 0 =>
+            {
+                polls_left -= 1;
+            }
+            ImportPhase::Following | ImportPhase::Finishing | ImportPhase::Finished => {
+                return Ok(status);
+            }
+            ImportPhase::Copying | ImportPhase::Cancelling => {}
+        }
+        notices.show(&status);
+        thread::sleep(COPY_POLL);
+        status = call(dir, &Request::ImportStatus, notify)?;
+    }
+}
+
+/// Waits until the user has stopped the source and its last WAL record is replayed. Then promotes
+/// the copy, and returns when it accepts writes.
+pub fn finish(
+    dir: &ClusterDir,
+    request: &FinishRequest,
+    notify: Notify<'_>,
+) -> Result<ImportStatus> {
+    let FinishRequest { timeout_seconds, last_checkpoint } = request.clone();
+    if let Some(given) = last_checkpoint.as_ref().filter(|it| !ReplayReport::is_position(it)) {
+        return Err(format!("`{given}` is not a WAL position, such as 0/3000028").into());
+    }
+    let (clock, mut notices) = (Clock::start(), Notices::new(notify));
+    let deadline = Timestamp::new(Duration::from_secs(timeout_seconds.into()));
+    let (mut has_checkpointed, mut has_prompted) = (false, false);
+    let mut request = Request::FinishImport { last_checkpoint };
+    loop {
+        let is_late = clock.now() > deadline;
+        if is_late {
+            // This withdraws the permission, so the answer is final.
+            request = Request::HoldImport;
+        }
+        let status = call(dir, &request, notify)?;
+        let is_streaming = status.source_status == Some(SourceStatus::Streaming);
+        match status.phase {
+            ImportPhase::Finished => return Ok(status),
+            ImportPhase::Idle | ImportPhase::Cancelling => {
+                return Err(format!("cannot finish the import: {status}").into());
+            }
+            ImportPhase::Finishing if is_late && status.problem.is_some() => {
+                let problem = status.problem.unwrap_or_default();
+                return Err(format!("the cut-over fails, and is being retried: {problem}").into());
+            }
+            ImportPhase::Copying | ImportPhase::Following if is_late => {
+                let cause =
+                    format!("the source is not known to have stopped after {timeout_seconds} s");
+                return Err(format!("{cause}. The import continues, {status}").into());
+            }
+            ImportPhase::Following if is_streaming && !has_checkpointed => {
+                has_checkpointed = true;
+                notify("writing a checkpoint on the source, so that its shutdown is short");
+                call(dir, &Request::CheckpointSource, notify)?;
+            }
+            ImportPhase::Following if is_streaming && has_prompted => {}
+            ImportPhase::Following if is_streaming && status.lag_bytes < Some(CAUGHT_UP_BYTES) => {
+                has_prompted = true;
+                notify("the copy has caught up. Stop the source now: `pg_ctl stop -m fast`");
+            }
+            ImportPhase::Copying | ImportPhase::Following | ImportPhase::Finishing => {
+                notices.show(&status);
+            }
+        }
+        thread::sleep(POLL_INTERVAL);
+    }
+}
+
+/// Restores the previous database, and drops the replication slot on the source.
+pub fn cancel(dir: &ClusterDir, _: &CancelRequest, notify: Notify<'_>) -> Result<ImportStatus> {
+    let mut notices = Notices::new(notify);
+    loop {
+        let status = call(dir, &Request::CancelImport, notify)?;
+        match status.phase {
+            ImportPhase::Idle => {
+                database::wait_open(&database::running(dir)?.0)?;
+                return Ok(status);
+            }
+            ImportPhase::Finishing | ImportPhase::Finished => {
+                return Err(format!("it is too late to cancel: {status}").into());
+            }
+            ImportPhase::Copying | ImportPhase::Following | ImportPhase::Cancelling => {
+                notices.show(&status);
+            }
+        }
+        thread::sleep(COPY_POLL);
+    }
+}
+
+/// Fails if an import is in progress, or was at `target`. A backtrack does not rewind the source.
+pub fn check_backtrack(file: &ClusterFile, target: Lsn) -> Result<()> {
+    if State::last(&database::all_sockets(file)).is_some_and(|(_, it)| state::is_importing(it)) {
+        return Err("cannot backtrack during an import. Hint: finish or cancel it".into());
+    }
+    // A point that cannot be pinned or read is for the backtrack to report.
+    let pin = |client| Pinned::near(client, target, &file.access(), READ_TIMEOUT);
+    let pinned = file.connect(READ_TIMEOUT).and_then(pin);
+    if pinned.is_ok_and(|pinned| is_in_progress_at(&pinned).unwrap_or(false)) {
+        return Err(inside_import(target).into());
+    }
+    Ok(())
+}
+
+/// Fails if `snapshot` is of a point inside an import. A clone of it would follow the source too.
+pub fn check_clone(snapshot: &Pinned) -> Result<()> {
+    if is_in_progress_at(snapshot)? { Err(inside_import(snapshot.point()).into()) } else { Ok(()) }
+}
+
+fn inside_import(point: Lsn) -> String {
+    format!(
+        "cannot use LSN {point}: an import was in progress at that point. Hint: choose a point \
+         before its start or after its end"
+    )
+}

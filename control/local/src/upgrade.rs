@@ -1,0 +1,81 @@
+//! Upgrades the database to a new major version of PostgreSQL.
+//!
+//! The active writer does the work, so [`run`] must be called on its machine.
+
+use std::path::PathBuf;
+
+use quorate_cluster::Result;
+use quorate_cluster::database::{self, START_TIMEOUT};
+use quorate_cluster::locate::ClusterDir;
+use quorate_cluster::poll::{Notify, poll_until};
+use quorate_postgres::state::major_version;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::control_socket::{self, Request};
+
+/// Upgrades the database, or checks whether it can be upgraded.
+#[derive(Clone, Debug, Default, Deserialize, JsonSchema, Serialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct UpgradeRequest {
+    /// The new major version. The default is that of `bin`, or else the newest installed.
+    pub to: Option<u32>,
+    /// The absolute directory of the new version's programs, which must be the same on every
+    /// machine. It is needed only if they are not in a place where Quorate looks.
+    pub bin: Option<PathBuf>,
+    /// Only check, while the database keeps running.
+    pub check: bool,
+}
+
+/// A completed upgrade or check.
+#[derive(Clone, Debug, Deserialize, JsonSchema, Serialize)]
+pub struct UpgradeOutcome {
+    /// The major version before.
+    pub from: u32,
+    /// The requested version. It equals `from` if there was nothing to do.
+    pub to: u32,
+    /// Whether the version has changed.
+    pub upgraded: bool,
+    /// How long no server accepted connections, if that is known.
+    pub downtime_ms: Option<u64>,
+    /// What is left to do after the upgrade.
+    pub notes: Vec<String>,
+}
+
+/// Upgrades the database, and returns when the new version accepts connections. After a failure,
+/// the old version runs again.
+pub fn run(
+    dir: &ClusterDir,
+    request: &UpgradeRequest,
+    notify: Notify<'_>,
+) -> Result<UpgradeOutcome> {
+    let (file, _) = database::running(dir)?;
+    let running = || {
+        let (epoch, writer) = database::primary_with_epoch(&file)?;
+        Some((epoch, major_version(&database::sockets(&file, &writer))?))
+    };
+    database::require_primary(&file)?;
+    let before = running();
+    if let Some(outcome) = control_socket::call(dir, &Request::Upgrade(request.clone()), notify)? {
+        return Ok(outcome);
+    }
+    notify("the active writer was lost; waiting for the next one");
+    let (epoch, from) = before.unwrap_or_default();
+    let next = || running().filter(|(next, _)| *next > epoch).map(|(_, version)| version);
+    poll_until(START_TIMEOUT, || next().is_some() || dir.is_stopped());
+    match next() {
+        Some(to) if to != from => {
+            Ok(UpgradeOutcome { from, to, upgraded: true, downtime_ms: None, notes: Vec::new() })
+        }
+        Some(_) => Err(format!(
+            "the upgrade was interrupted, and PostgreSQL {from} runs again. Hint: repeat it"
+        )
+        .into()),
+        None => Err(format!(
+            "the upgrade was interrupted. The next start completes it or rolls it back. Hint: see \
+             `{}`",
+            dir.command("pg status")
+        )
+        .into()),
+    }
+}

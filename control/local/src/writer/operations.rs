@@ -1,0 +1,208 @@
+//! Serves the active writer's control socket, and runs the operations that replace the database.
+
+use std::io::{self, BufRead, BufReader, Read};
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+use std::{fs, sync};
+
+use quorate_cluster::Result;
+use quorate_cluster::poll::{POLL_INTERVAL, poll_until};
+use quorate_postgres::import::ImportRecord;
+use quorate_postgres::{CONTROL_SOCKET, MountedDatabase, ServerPaths};
+use quorate_wire::config::VolumeId;
+use rustix::net::Shutdown;
+use serde::Serialize;
+
+use self::importer::Importer;
+use super::server_control::ServerControl;
+use crate::control_socket::{Reply, Request, send};
+
+mod importer;
+mod upgrader;
+
+/// The longest request. A connection string is far shorter.
+const REQUEST_BYTES_MAX: u64 = 64 << 10;
+
+/// How long a client may take to send its request, or to accept a reply.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long an operation waits for the previous one to remove its files.
+const TURN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The operations of one epoch. Dropping this interrupts them, and waits for their threads.
+#[derive(Debug)]
+pub(super) struct Operations {
+    context: Arc<Context>,
+    socket: PathBuf,
+    listener: Option<Arc<UnixListener>>,
+    thread: Option<JoinHandle<()>>,
+}
+
+/// What the threads of the operations share.
+#[derive(Debug)]
+struct Context {
+    database: MountedDatabase,
+    volume: VolumeId,
+    server: ServerControl,
+    importer: Importer,
+    /// Held by the import or upgrade in progress.
+    turn: Mutex<()>,
+    is_closed: AtomicBool,
+}
+
+impl Operations {
+    /// Resumes what an earlier writer has left in `database`, and accepts requests.
+    pub(super) fn start(database: MountedDatabase, volume: VolumeId, places: &ServerPaths) -> Self {
+        let (server, importer, turn, is_closed) = Default::default();
+        let context = Arc::new(Context { database, volume, server, importer, turn, is_closed });
+        let socket = places.sockets.with_file_name(CONTROL_SOCKET);
+        let _ = fs::remove_file(&socket);
+        let listener = UnixListener::bind(&socket).map(Arc::new);
+        let listener = listener
+            .inspect_err(|error| tracing::warn!(%error, "cannot open the control socket"))
+            .ok();
+        let (shared, accepting) = (Arc::clone(&context), listener.clone());
+        let thread = Some(thread::spawn(move || shared.run(accepting.as_deref())));
+        Self { context, socket, listener, thread }
+    }
+
+    pub(super) fn server(&self) -> &ServerControl {
+        &self.context.server
+    }
+}
+
+impl Drop for Operations {
+    fn drop(&mut self) {
+        self.context.is_closed.store(true, Ordering::SeqCst);
+        let _ = fs::remove_file(&self.socket);
+        // This makes a waiting `accept` fail.
+        let _ = self.listener.as_deref().map(|it| rustix::net::shutdown(it, Shutdown::Both));
+        let _ = self.thread.take().map(JoinHandle::join);
+    }
+}
+
+impl Context {
+    fn is_over(&self) -> bool {
+        self.is_closed.load(Ordering::SeqCst) || self.database.is_lost()
+    }
+
+    fn run(&self, listener: Option<&UnixListener>) {
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                let _turn = self.turn.lock();
+                self.importer.drive(self);
+                // The first start completes a replacement that was interrupted.
+                if self.server.started(&|| self.is_over()).is_ok() {
+                    self.sweep();
+                }
+            });
+            while let Some(listener) = listener.filter(|_| !self.is_closed.load(Ordering::SeqCst)) {
+                match listener.accept() {
+                    Ok((stream, _)) => drop(scope.spawn(move || self.serve(&stream))),
+                    Err(_) => thread::sleep(POLL_INTERVAL),
+                }
+            }
+        });
+    }
+
+    fn serve(&self, stream: &UnixStream) {
+        let request = match receive(stream) {
+            Ok(request) => request,
+            Err(error) => return self.reply::<()>(stream, Err(error.into())),
+        };
+        let notify = |message: &str| {
+            tracing::info!(step = message, "operation in progress");
+            // The operation continues without its client.
+            let _ = send(stream, &Reply::<()>::Progress(message.into()));
+        };
+        let importer = &self.importer;
+        let answer =
+            |done: Result<()>| self.reply(stream, done.and_then(|()| importer.status(self)));
+        match request {
+            Request::StartImport(request) => match importer.begin(self, &request, &notify) {
+                Ok(Some(_turn)) => {
+                    answer(Ok(()));
+                    importer.drive(self);
+                    self.sweep();
+                }
+                outcome => answer(outcome.map(drop)),
+            },
+            Request::ImportStatus => answer(Ok(())),
+            Request::CheckpointSource => answer(importer::checkpoint_source(self)),
+            Request::FinishImport { last_checkpoint } => {
+                importer.allow_finish(last_checkpoint);
+                answer(Ok(()));
+            }
+            Request::HoldImport => {
+                importer.forbid_finish();
+                answer(Ok(()));
+            }
+            Request::CancelImport => answer(importer.cancel(self)),
+            Request::Upgrade(request) => match self.take_turn() {
+                Ok(_turn) => {
+                    let outcome = upgrader::run(self, &request, &notify);
+                    self.sweep();
+                    self.reply(stream, outcome);
+                }
+                Err(error) => self.reply::<()>(stream, Err(error)),
+            },
+        }
+    }
+
+    fn reply<T: Serialize>(&self, stream: &UnixStream, outcome: Result<T>) {
+        // A client that gets no answer turns to the next writer.
+        if outcome.is_ok() || !self.is_over() {
+            let _ =
+                send(stream, &outcome.map_or_else(|it| Reply::Failed(it.to_string()), Reply::Done));
+        }
+    }
+
+    /// Waits until no other operation runs, and removes what earlier ones have left.
+    fn take_turn(&self) -> Result<MutexGuard<'_, ()>> {
+        let mut turn = None;
+        poll_until(TURN_TIMEOUT, || {
+            turn = match self.turn.try_lock() {
+                Err(sync::TryLockError::WouldBlock) => None,
+                Err(sync::TryLockError::Poisoned(error)) => Some(error.into_inner()),
+                Ok(turn) => Some(turn),
+            };
+            turn.is_some() || self.is_over() || ImportRecord::exists(&self.database)
+        });
+        if ImportRecord::exists(&self.database) {
+            return Err("an import is in progress. Hint: finish or cancel it first".into());
+        }
+        let turn = turn.ok_or("another upgrade or import is in progress. Hint: wait for it")?;
+        if !self.server.is_running() {
+            return Err("no primary accepts connections. Hint: see `quorate pg status`".into());
+        }
+        self.database.sweep()?;
+        Ok(turn)
+    }
+
+    fn sweep(&self) {
+        if !self.is_over()
+            && let Err(error) = self.database.sweep()
+        {
+            tracing::warn!(%error, "cannot remove the files of an import or upgrade");
+        }
+    }
+}
+
+/// Reads the request of a client, which must be this process's user or root.
+fn receive(stream: &UnixStream) -> io::Result<Request> {
+    let user = rustix::net::sockopt::socket_peercred(stream)?.uid;
+    if !user.is_root() && user != rustix::process::geteuid() {
+        return Err(io::Error::other("run this command as the user that runs the cluster"));
+    }
+    stream.set_read_timeout(Some(CLIENT_TIMEOUT))?;
+    stream.set_write_timeout(Some(CLIENT_TIMEOUT))?;
+    let mut line = String::new();
+    BufReader::new(stream.take(REQUEST_BYTES_MAX)).read_line(&mut line)?;
+    // The parser's message may quote a password.
+    serde_json::from_str(&line)
+        .map_err(|_| io::Error::other("the request is malformed or too long"))
+}

@@ -1,0 +1,272 @@
+//! Advances an import from whatever state the volume records, and reports its progress.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::Duration;
+
+use quorate_cluster::Result;
+use quorate_cluster::poll::POLL_INTERVAL;
+use quorate_postgres::import::{
+    ConnectionString, ImportDecision, ImportRecord, ReplayReport, SourceState, SourceWatch,
+};
+use quorate_runtime::clock::{Clock, Timestamp};
+
+use super::Context;
+use crate::import::{ImportPhase, ImportStatus, SourceStatus, StartRequest};
+
+/// How long one request allows the cut-over. No cut-over happens long after its client has gone.
+const FINISH_LEASE: Duration = Duration::from_secs(2);
+
+/// The time between two observations of the source while no client waits for the cut-over, and
+/// the pause after a failed step.
+const IDLE_POLL: Duration = Duration::from_millis(200);
+
+const PAUSED: &str = "replay is paused, by a client or because the source has raised a limit such \
+    as max_connections. Hint: call pg_wal_replay_resume(), after `quorate pg reset NAME --to VALUE` \
+    for a limit";
+
+/// What clients have asked of the import, and what it has done in this epoch.
+#[derive(Debug, Default)]
+pub(super) struct Importer {
+    is_cancelled: AtomicBool,
+    /// It is locked until a decision to finish is durable.
+    finish: Mutex<Option<Permission>>,
+    progress: Mutex<Progress>,
+}
+
+/// Since when the cut-over is allowed, and the last checkpoint that the user has supplied.
+type Permission = (Clock, Option<String>);
+
+#[derive(Clone, Debug, Default)]
+struct Progress {
+    /// The bytes copied, and their expected total.
+    copied: Option<(u64, u64)>,
+    replay: Option<ReplayReport>,
+    /// Why the last step failed.
+    problem: Option<String>,
+    /// Why the import was cancelled without a request.
+    failure: Option<String>,
+    /// What a cancelled import has left on the source.
+    leftover: Option<String>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Writes a checkpoint on the source. It only shortens the pause, and the source may be stopping.
+pub(super) fn checkpoint_source(context: &Context) -> Result<()> {
+    if let Some(record) = ImportRecord::load(&context.database)?
+        && let Err(error) = record.checkpoint_source(&context.database, &|| context.is_over())
+    {
+        tracing::warn!(%error, "no checkpoint on the source");
+    }
+    Ok(())
+}
+
+impl Importer {
+    /// Checks the source, and makes the database read-only. Returns the turn under which to
+    /// [drive](Self::drive) the import, or `None` if the same one is in progress.
+    pub(super) fn begin<'a>(
+        &self,
+        context: &'a Context,
+        request: &StartRequest,
+        notify: &dyn Fn(&str),
+    ) -> Result<Option<MutexGuard<'a, ()>>> {
+        let (Context { database, server, volume, .. }, is_over) = (context, &|| context.is_over());
+        let source = ConnectionString::parse(&request.source, request.password.as_deref())
+            .map_err(|cause| format!("the source's connection string is invalid: {cause}"))?;
+        let is_same = |it: &ImportRecord| it.source.to_string() == source.to_string();
+        if ImportRecord::load(database)?.is_some_and(|it| it.decision.is_none() && is_same(&it)) {
+            return Ok(None);
+        }
+        let turn = context.take_turn()?;
+        notify(&format!("checking {source}"));
+        let record = ImportRecord::plan(database, *volume, source, request.skip_unlogged, is_over)?;
+        let (_hold, stopped) = server.stop(is_over)?;
+        stopped?;
+        self.is_cancelled.store(false, Ordering::SeqCst);
+        (*lock(&self.progress), *lock(&self.finish)) = Default::default();
+        record.begin(database)?;
+        tracing::info!(source = %record.source, "import started");
+        Ok(Some(turn))
+    }
+
+    pub(super) fn allow_finish(&self, last_checkpoint: Option<String>) {
+        *lock(&self.finish) = Some((Clock::start(), last_checkpoint));
+    }
+
+    pub(super) fn forbid_finish(&self) {
+        *lock(&self.finish) = None;
+    }
+
+    pub(super) fn cancel(&self, context: &Context) -> Result<()> {
+        if ImportRecord::load(&context.database)?.is_some() {
+            self.is_cancelled.store(true, Ordering::SeqCst);
+        }
+        Ok(())
+    }
+
+    pub(super) fn status(&self, Context { database, .. }: &Context) -> Result<ImportStatus> {
+        let record = ImportRecord::load(database)?;
+        let Progress { copied, replay, problem, failure, leftover } = lock(&self.progress).clone();
+        let describe = |phase, record: ImportRecord| ImportStatus {
+            phase,
+            source: Some(record.source.to_string()),
+            slot: Some(record.slot),
+            notes: record.notes,
+            ..ImportStatus::default()
+        };
+        let Some(record) = record else {
+            let Some(mut record) = ImportRecord::finished(database)? else {
+                let notes = leftover.into_iter().collect();
+                return Ok(ImportStatus { problem: failure, notes, ..ImportStatus::default() });
+            };
+            let slot = &record.slot;
+            record.notes.push(format!("if you start the source again, drop its slot {slot}"));
+            return Ok(describe(ImportPhase::Finished, record));
+        };
+        let phase = match record.decision {
+            Some(ImportDecision::Finish) => ImportPhase::Finishing,
+            Some(ImportDecision::Cancel) => ImportPhase::Cancelling,
+            // There is no data directory for a moment while the copy takes its place.
+            None if record.is_copied(database).unwrap_or(false) => ImportPhase::Following,
+            None => ImportPhase::Copying,
+        };
+        let (copied_bytes, total_bytes) = copied.filter(|_| phase == ImportPhase::Copying).unzip();
+        let replay = replay.filter(|_| phase == ImportPhase::Following);
+        let replay = replay.as_ref();
+        Ok(ImportStatus {
+            copied_bytes,
+            total_bytes,
+            source_status: replay.map(source_status),
+            replayed_lsn: replay.map(|it| it.replayed.clone()),
+            lag_bytes: replay.map(|it| it.lag_bytes),
+            last_checkpoint: replay.and_then(|it| it.shutdown_checkpoint.clone()),
+            problem: problem.or_else(|| replay.filter(|it| it.is_paused).map(|_| PAUSED.into())),
+            ..describe(phase, record)
+        })
+    }
+
+    /// Runs the import until it has ended, or this writer stops.
+    pub(super) fn drive(&self, context: &Context) {
+        while !context.is_over() && ImportRecord::exists(&context.database) {
+            let problem = self.step(context).err().map(|error| error.to_string());
+            let is_interrupted = context.is_over() || self.is_cancelled.load(Ordering::SeqCst);
+            let earlier = std::mem::replace(&mut lock(&self.progress).problem, problem.clone());
+            if let Some(problem) = problem {
+                if !is_interrupted && earlier.as_ref() != Some(&problem) {
+                    tracing::warn!(%problem, "the import is stalled");
+                }
+                thread::sleep(IDLE_POLL);
+            }
+        }
+    }
+
+    fn step(&self, context: &Context) -> Result<()> {
+        let Context { database, server, .. } = context;
+        let Some(mut record) = ImportRecord::load(database)? else { return Ok(()) };
+        let is_over = &|| context.is_over();
+        let is_interrupted = &|| is_over() || self.is_cancelled.load(Ordering::SeqCst);
+        match record.decision {
+            Some(ImportDecision::Cancel) => return self.roll_back(context, &record),
+            Some(ImportDecision::Finish) => {
+                server.started(is_over)??;
+                record.finish(database, is_over)?;
+                tracing::info!("import finished");
+                return Ok(());
+            }
+            None if self.is_cancelled.load(Ordering::SeqCst) => {
+                return Ok(record.decide(database, ImportDecision::Cancel)?);
+            }
+            None => {}
+        }
+        let started = server.started(is_interrupted)?;
+        if record.is_copied(database)? {
+            started?;
+            if let Some(_permission) = self.follow(context, &record, is_interrupted)? {
+                record.decide(database, ImportDecision::Finish)?;
+            }
+            return Ok(());
+        }
+        let on_progress = |copied, total| lock(&self.progress).copied = Some((copied, total));
+        let copy =
+            || record.copy(database, is_interrupted, &on_progress).map_err(|it| it.to_string());
+        match started.and_then(|()| copy()) {
+            Ok(()) => {
+                let _hold = server.stop(is_over)?;
+                database.settle()?;
+            }
+            Err(_) if is_interrupted() => {}
+            Err(failure) => {
+                tracing::warn!(%failure, "cancelling the import");
+                lock(&self.progress).failure = Some(failure);
+                record.decide(database, ImportDecision::Cancel)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Observes the source until the cut-over is both safe and allowed, or until `is_interrupted`.
+    /// In the first case it returns the locked permission.
+    fn follow(
+        &self,
+        context: &Context,
+        record: &ImportRecord,
+        is_interrupted: &dyn Fn() -> bool,
+    ) -> Result<Option<MutexGuard<'_, Option<Permission>>>> {
+        let mut watch = SourceWatch::new(&context.database, record)?;
+        while !is_interrupted() {
+            let polled = watch.poll(is_interrupted);
+            let mut progress = lock(&self.progress);
+            progress.problem = polled.as_ref().err().map(ToString::to_string);
+            progress.replay = polled.as_ref().ok().cloned();
+            drop(progress);
+            let finish = lock(&self.finish);
+            let allowed = finish.as_ref().filter(|(it, _)| it.now() < Timestamp::new(FINISH_LEASE));
+            let pause = if allowed.is_some() { POLL_INTERVAL } else { IDLE_POLL };
+            if let (Some((_, given)), Ok(report)) = (allowed, polled)
+                && report.is_complete(given.as_deref())
+            {
+                return Ok(Some(finish));
+            }
+            drop(finish);
+            thread::sleep(pause);
+        }
+        Ok(None)
+    }
+
+    fn roll_back(&self, context: &Context, record: &ImportRecord) -> Result<()> {
+        let (Context { database, server, .. }, is_over) = (context, &|| context.is_over());
+        // The standby is discarded or recovered, so its shutdown need not be clean.
+        let stopped = server.stop(is_over)?;
+        database.settle()?;
+        drop(stopped);
+        if let Err(error) = record.drop_slot(database, is_over) {
+            if is_over() {
+                return Ok(());
+            }
+            lock(&self.progress).leftover = Some(format!(
+                "the source may still have a replication slot, which keeps its WAL from being \
+                 removed ({error}). Run `SELECT pg_drop_replication_slot('{}')` there",
+                record.slot
+            ));
+        }
+        record.forget(database)?;
+        tracing::info!("import cancelled");
+        Ok(())
+    }
+}
+
+const fn source_status(report: &ReplayReport) -> SourceStatus {
+    match (report.source, report.shutdown_checkpoint.is_some()) {
+        (SourceState::Streaming, _) => SourceStatus::Streaming,
+        (SourceState::Running, _) => SourceStatus::NotStreaming,
+        (SourceState::Rejecting, _) => SourceStatus::Rejecting,
+        (SourceState::Unreachable, false) => SourceStatus::Unreachable,
+        (SourceState::Stopped, false) => SourceStatus::Down,
+        (SourceState::Stopped, true) if report.is_confirmed => SourceStatus::Stopped,
+        (SourceState::Stopped | SourceState::Unreachable, true) => SourceStatus::Unconfirmed,
+    }
+}

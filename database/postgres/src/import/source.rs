@@ -1,0 +1,135 @@
+//! The server that is imported. It is reached through PostgreSQL's own clients, so that every
+//! connection to it authenticates as the WAL receiver's does.
+
+use std::io::{self, ErrorKind};
+use std::net::{TcpStream, ToSocketAddrs};
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+
+use super::ConnectionString;
+use crate::mounted::refusal;
+use crate::{PostgresError, Programs, job, sql};
+
+/// How long a probe waits for the source's machine.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The exit code of `pg_isready` for a server that is starting or shutting down.
+const REJECTING: i32 = 1;
+
+/// What is known of the source.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum SourceState {
+    /// It sends its WAL.
+    Streaming,
+    /// It accepts connections, but sends no WAL.
+    Running,
+    /// It is shutting down or starting.
+    Rejecting,
+    /// It does not answer, and may be running.
+    Unreachable,
+    /// Its machine answers that nothing listens at its address.
+    Stopped,
+}
+
+pub(super) struct Source<'a> {
+    pub(super) programs: &'a Programs,
+    pub(super) connection: &'a ConnectionString,
+    pub(super) is_over: &'a dyn Fn() -> bool,
+}
+
+impl Source<'_> {
+    /// Returns a client that connects to `database`, or to that of the connection string.
+    pub(super) fn command(&self, program: &str, database: Option<&str>) -> Command {
+        let mut command = self.programs.job(program);
+        let database = database.map(|name| ("dbname", name));
+        command.arg("--no-password").arg("--dbname").arg(self.connection.with(database.as_slice()));
+        let own = ["lc_messages=C", "client_min_messages=warning"].map(String::from);
+        command.env("PGOPTIONS", sql::command_line(sql::settings(0).chain(own)));
+        command.env("PGCLIENTENCODING", "UTF8");
+        command.envs(self.connection.password().map(|password| ("PGPASSWORD", password)));
+        command
+    }
+
+    fn run(&self, database: Option<&str>, statements: &[&str]) -> Result<String, PostgresError> {
+        let mut command = self.command("psql", database);
+        command.args(["-qAtX", "--set=ON_ERROR_STOP=1"]);
+        command.args(statements.iter().flat_map(|statement| ["--command", statement]));
+        job::run("psql", command, self.is_over, &mut |_| {}).map_err(|error| {
+            let PostgresError::Failed { words, .. } = &error else { return error };
+            refusal("querying the source", format!("{}: {words}", self.connection))
+        })
+    }
+
+    pub(super) fn execute(&self, statement: &str) -> Result<(), PostgresError> {
+        self.run(None, &[statement]).map(drop)
+    }
+
+    /// Runs `statements`, of which one returns a JSON value.
+    pub(super) fn query<T: DeserializeOwned>(
+        &self,
+        database: Option<&str>,
+        statements: &[&str],
+    ) -> Result<T, PostgresError> {
+        serde_json::from_str(&self.run(database, statements)?)
+            .map_err(|error| refusal("reading the source's answer", error.to_string()))
+    }
+
+    /// Drops `slot` if it exists. A WAL sender of a killed or fenced writer may still hold it.
+    pub(super) fn drop_slot(&self, slot: &str) -> Result<(), PostgresError> {
+        let found = format!("from pg_replication_slots where slot_name = '{slot}'");
+        let release = format!("select pg_terminate_backend(active_pid, 5000) {found}");
+        let remove = format!("select pg_drop_replication_slot(slot_name) {found}");
+        self.run(None, &[&release, &remove]).map(drop)
+    }
+
+    /// Finds out whether the source is running.
+    pub(super) fn probe(&self) -> SourceState {
+        if let Some(state) = self.absence() {
+            return state;
+        }
+        let mut command = self.programs.job("pg_isready");
+        command.arg(format!("--timeout={}", PROBE_TIMEOUT.as_secs()));
+        command.arg("--dbname").arg(self.connection.with(&[]));
+        match job::run("pg_isready", command, self.is_over, &mut |_| {}) {
+            Ok(_) => SourceState::Running,
+            Err(PostgresError::Failed { status, .. }) if status.code() == Some(REJECTING) => {
+                SourceState::Rejecting
+            }
+            // It may have exited just now.
+            Err(_) => self.absence().unwrap_or(SourceState::Unreachable),
+        }
+    }
+
+    /// Returns why no connection can be made to the source's address, if none can.
+    fn absence(&self) -> Option<SourceState> {
+        let (host, port) = (self.connection.host(), self.connection.port());
+        let attempts: Vec<io::Result<()>> = if host.starts_with('/') {
+            // A directory that does not exist says nothing: the source may be on another machine.
+            let socket = Path::new(host).join(format!(".s.PGSQL.{port}"));
+            let attempt = UnixStream::connect(socket).map(drop).map_err(|error| {
+                let is_removed = error.kind() == ErrorKind::NotFound && Path::new(host).is_dir();
+                if is_removed { ErrorKind::ConnectionRefused.into() } else { error }
+            });
+            vec![attempt]
+        } else {
+            let addresses = (host, port).to_socket_addrs().into_iter().flatten();
+            addresses.map(|it| TcpStream::connect_timeout(&it, PROBE_TIMEOUT).map(drop)).collect()
+        };
+        let kinds = attempts.into_iter().map(|it| it.err().map(|error| error.kind()));
+        let mut kinds: Vec<ErrorKind> = kinds.collect::<Option<_>>()?;
+        // This machine may lack IPv6.
+        kinds.retain(|it| {
+            ![ErrorKind::AddrNotAvailable, ErrorKind::NetworkUnreachable].contains(it)
+        });
+        let is_refused = kinds.iter().all(|kind| *kind == ErrorKind::ConnectionRefused);
+        Some(if is_refused && !kinds.is_empty() {
+            SourceState::Stopped
+        } else {
+            SourceState::Unreachable
+        })
+    }
+}
