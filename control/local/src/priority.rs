@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::{fs, panic, thread};
 
-use procfs::process::Process;
+use procfs::process::{Process, Stat};
 use quorate_postgres::{Programs, internal_role};
-use rustix::process::{self, Pid, Signal, getsid, setpriority_process};
+use rustix::process::{self, Pid, Signal, setpriority_process};
 
 /// The nice value of threads that other processes wait for.
 const HIGH: i32 = -10;
@@ -19,11 +19,13 @@ pub fn raise() {
 /// Moves this process into its own session with a high priority, for the reason that [`set`] gives.
 /// It loses its terminal, so it must be a process that exits with its parent.
 pub(crate) fn start_session() {
-    let own = process::getpgrp();
+    let group = |process| Pid::from_raw(stat(process)?.pgrp);
+    let join = |group: Option<Pid>| group.map(|it| process::setpgid(None, Some(it)));
+    let own = group(process::getpid());
     // A process group leader cannot create a session.
-    let _ = process::setpgid(None, process::getpgid(process::getppid()).ok());
+    let _ = join(process::getppid().and_then(group));
     if process::setsid().is_err() {
-        let _ = process::setpgid(None, Some(own));
+        let _ = join(own);
         return;
     }
     let _ = fs::write("/proc/self/autogroup", HIGH.to_string());
@@ -48,9 +50,15 @@ pub(crate) fn raised<T: Send>(work: impl FnOnce() -> T + Send) -> T {
 /// PostgreSQL process is its own session, so its nice value alone has no effect.
 pub fn set(process: Pid, priority: i32) {
     let _ = setpriority_process(Some(process), priority);
-    if getsid(Some(process)) == Ok(process) {
+    if stat(process).is_some_and(|it| it.session == process.as_raw_pid()) {
         let _ = fs::write(format!("/proc/{process}/autogroup"), priority.to_string());
     }
+}
+
+/// Returns the status of `process`. Its group and session are 0 if their leaders are outside this
+/// PID namespace, which the results of `getpgid` and `getsid` cannot represent.
+fn stat(process: Pid) -> Option<Stat> {
+    Process::new(process.as_raw_pid()).and_then(|it| it.stat()).ok()
 }
 
 /// Raises, in the background, the priority of the processes that send, receive and replay WAL in
