@@ -11,7 +11,7 @@ use crate::testing::Folder;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A DNS server. A name without a record fails.
+/// A DNS server. A lookup of a name without a record fails.
 #[derive(Default)]
 struct Dns {
     records: Mutex<BTreeMap<String, Record>>,
@@ -101,6 +101,13 @@ fn invalid_addresses_are_refused_with_the_cause() {
         assert!(error.contains(cause), "{text}: {error}");
     }
     assert!("db1:7001".parse::<Host>().unwrap_err().contains("without a port"));
+}
+
+#[test]
+fn an_error_in_a_list_points_at_the_invalid_address() {
+    let file = "peers = [\"db1:1\",\n\"nowhere\"]";
+    let error = toml::from_str::<BTreeMap<String, Vec<text::HostPort>>>(file).unwrap_err();
+    assert_eq!(file.get(error.span().unwrap()), Some("\"nowhere\""));
 }
 
 /// Aliases are stored on disk. This is a published test vector of FNV-1a.

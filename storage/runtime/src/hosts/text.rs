@@ -3,9 +3,10 @@
 //! Use `#[serde(with = "quorate_runtime::hosts::text")]` on a [`SocketAddr`], or on an `Option` or
 //! a `Vec` of them. An `Option` also needs `#[serde(default)]`.
 
+use std::fmt;
 use std::net::SocketAddr;
 
-use serde::de::{DeserializeOwned, Error};
+use serde::de::{DeserializeOwned, Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// A value that consists of addresses.
@@ -42,7 +43,22 @@ impl Serialize for HostPort {
 
 impl<'de> Deserialize<'de> for HostPort {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        super::parse(&String::deserialize(from)?).map(Self).map_err(D::Error::custom)
+        from.deserialize_str(HostPortVisitor)
+    }
+}
+
+/// An error from a visitor points at the invalid element. Any other points at its whole list.
+struct HostPortVisitor;
+
+impl Visitor<'_> for HostPortVisitor {
+    type Value = HostPort;
+
+    fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str("a socket address such as \"db1.example.com:7001\"")
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<HostPort, E> {
+        super::parse(text).map(HostPort).map_err(E::custom)
     }
 }
 
