@@ -244,3 +244,195 @@ tests:
           - exp_labels: { severity: ticket }
             exp_annotations:
               summary: "There is no standby writer, so failover is not possible"
+
+  - name: a partition isolates one of three machines, next to a healthy cluster
+    interval: 1m
+    input_series:
+      - { series: 'quorate_node_up{job="split", instance="a", node="a1"}', values: "1x10" }
+      - { series: 'quorate_node_up{job="split", instance="a", node="a2"}', values: "1x10" }
+      - { series: 'quorate_node_up{job="split", instance="a", node="b1"}', values: "1x10" }
+      - { series: 'quorate_node_up{job="split", instance="a", node="b2"}', values: "1x10" }
+      - { series: 'quorate_node_up{job="split", instance="a", node="c1"}', values: "0x10" }
+      - { series: 'quorate_node_up{job="split", instance="a", node="c2"}', values: "0x10" }
+      - { series: 'quorate_node_up{job="split", instance="b", node="a1"}', values: "1x10" }
+      - { series: 'quorate_node_up{job="split", instance="b", node="a2"}', values: "1x10" }
+      - { series: 'quorate_node_up{job="split", instance="b", node="b1"}', values: "1x10" }
+      - { series: 'quorate_node_up{job="split", instance="b", node="b2"}', values: "1x10" }
+      - { series: 'quorate_node_up{job="split", instance="b", node="c1"}', values: "0x10" }
+      - { series: 'quorate_node_up{job="split", instance="b", node="c2"}', values: "0x10" }
+      - { series: 'quorate_node_up{job="split", instance="c", node="a1"}', values: "0x10" }
+      - { series: 'quorate_node_up{job="split", instance="c", node="a2"}', values: "0x10" }
+      - { series: 'quorate_node_up{job="split", instance="c", node="b1"}', values: "0x10" }
+      - { series: 'quorate_node_up{job="split", instance="c", node="b2"}', values: "0x10" }
+      - { series: 'quorate_node_up{job="split", instance="c", node="c1"}', values: "1x10" }
+      - { series: 'quorate_node_up{job="split", instance="c", node="c2"}', values: "1x10" }
+      - { series: 'quorate_node_up{job="healthy", instance="d", node="a1"}', values: "1x10" }
+      - { series: 'quorate_node_up{job="healthy", instance="d", node="a2"}', values: "1x10" }
+      - { series: 'quorate_node_up{job="healthy", instance="d", node="b1"}', values: "1x10" }
+      - { series: 'quorate_node_up{job="healthy", instance="d", node="b2"}', values: "1x10" }
+      - { series: 'quorate_node_up{job="healthy", instance="d", node="c1"}', values: "1x10" }
+      - { series: 'quorate_node_up{job="healthy", instance="d", node="c2"}', values: "1x10" }
+      - { series: 'quorate_writer_up{job="split", instance="a"}', values: "1x15" }
+      - { series: 'quorate_writer_up{job="split", instance="b"}', values: "1x15" }
+      - { series: 'quorate_writer_up{job="split", instance="c"}', values: "0x15" }
+      - { series: 'quorate_writer_takes_writes{job="split", instance="a"}', values: "1x15" }
+      - { series: 'quorate_writer_takes_writes{job="split", instance="b"}', values: "1x15" }
+      - { series: 'quorate_writer_takes_writes{job="split", instance="c"}', values: "0x15" }
+      - { series: 'quorate_postgres_primary_up{job="split", instance="a"}', values: "1x15" }
+      - { series: 'quorate_postgres_primary_up{job="split", instance="b"}', values: "1x15" }
+      - { series: 'quorate_postgres_primary_up{job="split", instance="c"}', values: "0x15" }
+      - { series: 'quorate_writers_standing_by{job="split", instance="a"}', values: "1x15" }
+      - { series: 'quorate_writers_standing_by{job="split", instance="b"}', values: "1x15" }
+      - { series: 'quorate_writers_standing_by{job="split", instance="c"}', values: "0x15" }
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 11m
+        exp_samples:
+          - { labels: '{alertname="QuorateNoMargin", job="split"}', value: 1 }
+          - { labels: '{alertname="QuorateNodeDown", job="split"}', value: 2 }
+
+  - name: one of two clusters stops reporting, first on one machine and then on all
+    interval: 1m
+    input_series:
+      - { series: 'quorate_writer_up{job="gone", instance="a"}', values: "1x2 stale" }
+      - { series: 'quorate_writer_up{job="gone", instance="b"}', values: "1x10 stale" }
+      - { series: 'quorate_writer_up{job="healthy", instance="c"}', values: "1x20" }
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples: []
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="QuorateUnwatched", job="gone"}', value: 1 }
+
+  - name: two clusters have the same labels
+    interval: 1m
+    input_series:
+      - { series: 'quorate_writer_up{job="both", instance="a"}', values: "1x20" }
+      - { series: 'quorate_volume_info{job="both", instance="a", volume="1"}', values: "1x20" }
+      - { series: 'quorate_volume_info{job="both", instance="b", volume="2"}', values: "1x20" }
+      - { series: 'quorate_volume_info{job="own", instance="c", volume="3"}', values: "1x20" }
+      - { series: 'quorate_volume_info{job="own", instance="d", volume="3"}', values: "1x20" }
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{alertname="QuorateClustersMixed", job="both"}', value: 1 }
+
+  - name: certificates expire in 14 days and ten minutes
+    interval: 1m
+    input_series:
+      - { series: 'quorate_writer_up{job="q", instance="a"}', values: "1x30" }
+      - { series: 'quorate_certificate_expiry_time_seconds{job="q", instance="a", file="ca.pem"}', values: "315360000x30" }
+      - { series: 'quorate_certificate_expiry_time_seconds{job="q", instance="a", file="node.pem"}', values: "1210200x30" }
+      - { series: 'quorate_certificate_expiry_time_seconds{job="q", instance="b", file="writer.pem"}', values: "1210200x30" }
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples: []
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - { labels: '{alertname="QuorateCertificateExpiring", job="q"}', value: 1 }
+
+  - name: two machines report every other fault
+    interval: 1m
+    input_series:
+      - { series: 'quorate_writer_up{job="x", instance="a"}', values: "1x60" }
+      - { series: 'quorate_writer_up{job="x", instance="b"}', values: "1x60" }
+      - { series: 'quorate_writer_takes_writes{job="x", instance="a"}', values: "1x60" }
+      - { series: 'quorate_writer_takes_writes{job="x", instance="b"}', values: "1x60" }
+      - { series: 'quorate_postgres_primary_up{job="x", instance="a"}', values: "1x60" }
+      - { series: 'quorate_postgres_primary_up{job="x", instance="b"}', values: "1x60" }
+      - { series: 'quorate_postgres_primary_start_time_seconds{job="x", instance="a"}', values: "0+60x60" }
+      - { series: 'quorate_postgres_primary_start_time_seconds{job="x", instance="b"}', values: "0+60x60" }
+      - { series: 'quorate_postgres_primary_state{job="x", instance="a", state="saturated"}', values: "1x60" }
+      - { series: 'quorate_postgres_primary_state{job="x", instance="b", state="saturated"}', values: "1x60" }
+      - { series: 'quorate_postgres_replica_up{job="x", instance="a", replica="reader1"}', values: "0x60" }
+      - { series: 'quorate_postgres_replica_up{job="x", instance="b", replica="reader1"}', values: "0x60" }
+      - { series: 'quorate_postgres_replica_up{job="x", instance="a", replica="reader2"}', values: "1x60" }
+      - { series: 'quorate_postgres_replica_up{job="x", instance="b", replica="reader2"}', values: "1x60" }
+      - { series: 'quorate_postgres_replica_streaming{job="x", instance="a", replica="reader2"}', values: "0x60" }
+      - { series: 'quorate_postgres_replica_streaming{job="x", instance="b", replica="reader2"}', values: "0x60" }
+      - { series: 'quorate_postgres_replica_lag_seconds{job="x", instance="a", replica="reader1"}', values: "60x60" }
+      - { series: 'quorate_postgres_replica_lag_seconds{job="x", instance="b", replica="reader1"}', values: "60x60" }
+      - { series: 'quorate_postgres_replica_lag_bytes{job="x", instance="a", replica="reader1"}', values: "200000000x60" }
+      - { series: 'quorate_postgres_replica_lag_bytes{job="x", instance="b", replica="reader1"}', values: "200000000x60" }
+      - { series: 'quorate_backtrack_available_seconds{job="x", instance="a"}', values: "60x60" }
+      - { series: 'quorate_backtrack_available_seconds{job="x", instance="b"}', values: "60x60" }
+      - { series: 'quorate_backtrack_available_lsns{job="x", instance="a"}', values: "100x60" }
+      - { series: 'quorate_backtrack_available_lsns{job="x", instance="b"}', values: "100x60" }
+      - { series: 'quorate_backtrack_window_lsns{job="x", instance="a"}', values: "100x60" }
+      - { series: 'quorate_backtrack_window_lsns{job="x", instance="b"}', values: "100x60" }
+      - { series: 'quorate_node_impaired{job="x", instance="a", node="a1"}', values: "1x60" }
+      - { series: 'quorate_node_impaired{job="x", instance="b", node="a1"}', values: "1x60" }
+      - { series: 'quorate_node_mended_records_total{job="x", instance="a", node="a1"}', values: "0+1x60" }
+      - { series: 'quorate_node_mended_records_total{job="x", instance="b", node="a1"}', values: "0+1x60" }
+      - { series: 'quorate_node_damaged_records{job="x", instance="a", node="a1"}', values: "1x60" }
+      - { series: 'quorate_node_damaged_records{job="x", instance="b", node="a1"}', values: "1x60" }
+      - { series: 'quorate_node_unsound{job="x", instance="a", node="a1"}', values: "1x60" }
+      - { series: 'quorate_node_unsound{job="x", instance="b", node="a1"}', values: "1x60" }
+      - { series: 'quorate_node_behind_lsns{job="x", instance="a", node="a1"}', values: "20000x60" }
+      - { series: 'quorate_node_behind_lsns{job="x", instance="b", node="a1"}', values: "20000x60" }
+      - { series: 'quorate_node_disk_full{job="x", instance="a", node="a1"}', values: "1x60" }
+      - { series: 'quorate_node_disk_full{job="x", instance="b", node="a1"}', values: "1x60" }
+      - { series: 'quorate_node_memory_needed_bytes{job="x", instance="a", node="a1"}', values: "9x60" }
+      - { series: 'quorate_node_memory_needed_bytes{job="x", instance="b", node="a1"}', values: "9x60" }
+      - { series: 'quorate_node_memory_limit_bytes{job="x", instance="a", node="a1"}', values: "10x60" }
+      - { series: 'quorate_node_memory_limit_bytes{job="x", instance="b", node="a1"}', values: "10x60" }
+      - { series: 'quorate_node_waiting_bytes{job="x", instance="a", node="a1"}', values: "9000000x60" }
+      - { series: 'quorate_node_waiting_bytes{job="x", instance="b", node="a1"}', values: "9000000x60" }
+      - { series: 'quorate_node_history_ranges{job="x", instance="a", node="a1"}', values: "40000x60" }
+      - { series: 'quorate_node_history_ranges{job="x", instance="b", node="a1"}', values: "40000x60" }
+      - { series: 'quorate_node_records{job="x", instance="a", node="a1"}', values: "16000000x60" }
+      - { series: 'quorate_node_records{job="x", instance="b", node="a1"}', values: "16000000x60" }
+      - { series: 'quorate_writer_commit_seconds_bucket{job="x", instance="a", le="1"}', values: "0+1x60" }
+      - { series: 'quorate_writer_commit_seconds_bucket{job="x", instance="b", le="1"}', values: "0+1x60" }
+      - { series: 'quorate_writer_commit_seconds_bucket{job="x", instance="a", le="+Inf"}', values: "0+1x60" }
+      - { series: 'quorate_writer_commit_seconds_bucket{job="x", instance="b", le="+Inf"}', values: "0+1x60" }
+      - { series: 'quorate_repair_scl{job="x", instance="a", group="0", old="F#0", new="G#1"}', values: "1x60" }
+      - { series: 'quorate_repair_scl{job="x", instance="b", group="0", old="F#0", new="G#1"}', values: "1x60" }
+      - { series: 'quorate_repair_target{job="x", instance="a", group="0", old="F#0", new="G#1"}', values: "2x60" }
+      - { series: 'quorate_repair_target{job="x", instance="b", group="0", old="F#0", new="G#1"}', values: "2x60" }
+      - { series: 'quorate_writers_standing_by{job="x", instance="a"}', values: "0x60" }
+      - { series: 'quorate_writers_standing_by{job="x", instance="b"}', values: "0x60" }
+      - { series: 'quorate_writer_epoch{job="x", instance="a"}', values: "1+1x60" }
+      - { series: 'quorate_writer_epoch{job="x", instance="b"}', values: "1+1x60" }
+      - { series: 'quorate_writer_up{job="y", instance="a"}', values: "0x60" }
+      - { series: 'quorate_writer_up{job="y", instance="b"}', values: "0x60" }
+      - { series: 'quorate_writer_up{job="z", instance="a"}', values: "1x60" }
+      - { series: 'quorate_writer_up{job="z", instance="b"}', values: "1x60" }
+      - { series: 'quorate_writer_takes_writes{job="z", instance="a"}', values: "0x60" }
+      - { series: 'quorate_writer_takes_writes{job="z", instance="b"}', values: "0x60" }
+      - { series: 'quorate_writer_takes_writes{job="w", instance="a"}', values: "1x60" }
+      - { series: 'quorate_writer_takes_writes{job="w", instance="b"}', values: "1x60" }
+      - { series: 'quorate_postgres_primary_up{job="w", instance="a"}', values: "0x60" }
+      - { series: 'quorate_postgres_primary_up{job="w", instance="b"}', values: "0x60" }
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 40m
+        exp_samples:
+          - { labels: '{alertname="QuoratePrimaryCrashLooping", job="x"}', value: 1 }
+          - { labels: '{alertname="QuoratePrimarySaturated", job="x"}', value: 1 }
+          - { labels: '{alertname="QuorateReplicaDown", job="x"}', value: 1 }
+          - { labels: '{alertname="QuorateReplicaNotStreaming", job="x"}', value: 1 }
+          - { labels: '{alertname="QuorateReplicaLagging", job="x"}', value: 1 }
+          - { labels: '{alertname="QuorateBacktrackWindowShort", job="x"}', value: 1 }
+          - { labels: '{alertname="QuorateNodeImpaired", job="x"}', value: 1 }
+          - { labels: '{alertname="QuorateDiskDecays", job="x"}', value: 1 }
+          - { labels: '{alertname="QuorateRecordsDamaged", job="x"}', value: 1 }
+          - { labels: '{alertname="QuorateNodeUnsound", job="x"}', value: 1 }
+          - { labels: '{alertname="QuorateNodeBehind", job="x"}', value: 1 }
+          - { labels: '{alertname="QuorateDiskFull", job="x"}', value: 1 }
+          - { labels: '{alertname="QuorateMemoryFillsUp", job="x"}', value: 1 }
+          - { labels: '{alertname="QuorateDiskSlow", job="x"}', value: 1 }
+          - { labels: '{alertname="QuorateCommitsSlow", job="x"}', value: 1 }
+          - { labels: '{alertname="QuorateRepairStands", job="x"}', value: 1 }
+          - { labels: '{alertname="QuorateNoStandby", job="x"}', value: 1 }
+          - { labels: '{alertname="QuorateWritersCompete", job="x"}', value: 1 }
+          - { labels: '{alertname="QuorateHistoryFillsUp", job="x"}', value: 1 }
+          - { labels: '{alertname="QuorateRecordsFillUp", job="x"}', value: 1 }
+          - { labels: '{alertname="QuorateNoWriter", job="y"}', value: 1 }
+          - { labels: '{alertname="QuorateWritesWait", job="z"}', value: 1 }
+          - { labels: '{alertname="QuoratePrimaryDown", job="w"}', value: 1 }
