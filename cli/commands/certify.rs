@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use quorate_admin::certificates;
 use quorate_proxy::certificate::parse_name;
-use quorate_runtime::tls::FOLDER;
+use quorate_runtime::tls::{AUTHORITY_FILE, FOLDER};
 use quorate_volume::cluster_file::ClusterFile;
 use quorate_wire::config::VolumeId;
 use quorate_wire::identity::CertifiedRole;
@@ -95,6 +95,13 @@ impl Certify {
         writeln!(out, "certificates of volume {volume}, valid for {} days:\n", self.days)?;
         for file in &files {
             writeln!(out, "  {}", file.display())?;
+        }
+        if files.contains(&folder.join(AUTHORITY_FILE)) {
+            writeln!(
+                out,
+                "\n{AUTHORITY_FILE} was renewed with the same key, because it would have expired \
+                 first.\nCopy it to the PostgreSQL clients before their copy expires."
+            )?;
         }
         Ok(writeln!(out, "\nRunning processes use them for their next connections.")?)
     }

@@ -10,7 +10,7 @@ use std::process::Command;
 use quorate_core::geometry::Limits;
 use quorate_server::config_file::NodeFile;
 use quorate_volume::config_file::WriterFile;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::repo::workspace_members;
 use crate::support::cluster::Up;
@@ -19,6 +19,7 @@ use crate::support::markdown::code_blocks;
 use crate::support::shell::quorate_commands;
 use crate::support::{PROGRAM, directory, read_file, repository, skip, text};
 
+mod certificates;
 mod http;
 mod rehearsal;
 
@@ -120,6 +121,48 @@ fn every_series_in_alerts_and_dashboards_is_served() {
         }
     }
     assert!(watched >= expressions.len(), "an expression watches nothing: {expressions:?}");
+}
+
+/// Every machine reports the whole cluster, and one Prometheus may hold several clusters.
+#[test]
+fn every_panel_shows_one_volume_once() {
+    let dashboard: Value = serde_json::from_str(&read("grafana/quorate.json")).unwrap();
+    let (mut series, mut checks) = (Vec::new(), Vec::new());
+    for (instance, volume, up) in [("one", "f00d", 0), ("two", "f00d", 0), ("other", "beef", 1)] {
+        let mut add = |name: &str, label: &str, value: u8| {
+            let name = format!("quorate_{name}{{instance=\"{instance}\",{label}}}");
+            series.push(json!({ "series": name, "values": value.to_string() }));
+        };
+        add("volume_info", &format!("volume=\"{volume}\""), 1);
+        add("postgres_primary_up", "", up);
+        for (node, up) in [("a1", 1), ("a2", 1), ("b1", 1), ("b2", 1), ("c1", up), ("c2", up)] {
+            add("node_up", &format!("node=\"{node}\""), up);
+        }
+    }
+    for panel in dashboard["panels"].as_array().unwrap() {
+        for target in panel["targets"].as_array().unwrap() {
+            let query = target["expr"].as_str().unwrap();
+            assert!(query.contains("{volume=\"$volume\"}"), "{query}");
+            let query = query.replace("$volume", "f00d").replace("$__rate_interval", "1m");
+            let (query, value) = match panel["title"].as_str().unwrap() {
+                "Nodes up" => (query, 4),
+                "PostgreSQL primary" => (query, 0),
+                "Nodes" => (format!("count({query})"), 6),
+                _ => (format!("count({query}) > 1 or vector(0)"), 0),
+            };
+            checks.push(
+                json!({ "expr": query, "exp_samples": [{ "labels": "{}", "value": value }] }),
+            );
+        }
+    }
+    let test = json!({ "interval": "1m", "input_series": series, "promql_expr_test": checks });
+    let path = directory("operations-dashboard").join("test.yaml");
+    fs::write(&path, json!({ "tests": [test] }).to_string()).unwrap();
+    let Ok(output) = Command::new("promtool").args(["test", "rules"]).arg(path).output() else {
+        return skip("the dashboard's queries", "there is no promtool");
+    };
+    let printed = [output.stdout, output.stderr].concat();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&printed));
 }
 
 fn alerts() -> Vec<Value> {

@@ -9,7 +9,8 @@ use quorate_wire::config::VolumeId;
 use quorate_wire::identity::CertifiedRole;
 
 /// Issues certificates into `folder` for `roles`, and one for the PostgreSQL listener if it has
-/// `postgres_names`. With neither, issues one for every role. Returns the files written.
+/// `postgres_names`. With neither, issues one for every role. Returns the files written,
+/// which include the authority's certificate if it had to be renewed.
 ///
 /// # Errors
 /// The folder holds a certificate of another volume, or cannot be written.

@@ -155,11 +155,13 @@ fn generate(
 }
 
 /// Writes [`CERTIFICATE_FILE`] for `names`, signed by the CA in `folder`, and returns its path.
+/// Renews the CA if the certificate would outlive it.
 pub fn issue(
     folder: &Path,
     names: Vec<String>,
     valid_for: Duration,
 ) -> Result<PathBuf, Box<dyn Error>> {
+    tls::renew_authority(folder, valid_for)?;
     let (certificate, key) = generate(folder, names, valid_for)?;
     let path = folder.join(CERTIFICATE_FILE);
     let draft = path.with_extension("new");

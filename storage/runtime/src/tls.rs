@@ -28,11 +28,13 @@ use rustls::{
 };
 
 mod error;
+mod expiry;
 mod issue;
 pub mod session;
 
 pub use error::TlsError;
-pub use issue::{IssueError, VALID_FOR, issue};
+pub use expiry::expiry;
+pub use issue::{IssueError, VALID_FOR, issue, renew_authority};
 
 /// The name of the file that holds the trusted authorities.
 pub const AUTHORITY_FILE: &str = "ca.pem";
@@ -60,6 +62,15 @@ impl Transport {
                 let (folder, volume) = (own.folder.clone(), own.identity.volume);
                 Self::Tls(Credentials::new(folder, volume, role))
             }
+        }
+    }
+
+    /// Returns the certificate directory, if there is one.
+    #[must_use]
+    pub fn folder(&self) -> Option<&Path> {
+        match self {
+            Self::Plain => None,
+            Self::Tls(own) => Some(&own.folder),
         }
     }
 

@@ -3,7 +3,7 @@
 
 use std::fs;
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -15,18 +15,23 @@ use rcgen::{
 };
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use x509_parser::parse_x509_certificate;
 
 use super::AUTHORITY_FILE;
 
 /// The name of the authority's key file. It is needed only to issue certificates.
 const KEY_FILE: &str = "ca.key";
 
-/// The default validity of the authority and its certificates. It is long, so that a forgotten
-/// renewal does not stop a cluster.
+/// The default validity of certificates. It is long, so that a forgotten renewal does not stop a
+/// cluster. An authority lasts this much longer than the certificates that it was made for, so that
+/// later ones rarely need it renewed.
 pub const VALID_FOR: Duration = Duration::from_secs(10 * 365 * 24 * 60 * 60);
 
 /// Certificates are backdated by this much, to allow for clock skew.
 const BACKDATED: Duration = Duration::from_secs(60 * 60);
+
+/// The last line of a certificate in a PEM file.
+const PEM_END: &str = "-----END CERTIFICATE-----";
 
 /// Why certificates cannot be issued.
 #[derive(Debug, thiserror::Error)]
@@ -75,7 +80,9 @@ pub enum IssueError {
 }
 
 /// Issues certificates of `volume` for `roles` in `folder`, each valid for `valid_for`, and
-/// replaces existing ones. Creates an authority first if the directory has none.
+/// replaces existing ones. Creates an authority first if the directory has none, and
+/// [renews](renew_authority) it if they would outlive it. Returns the certificates of `roles`,
+/// followed by the authority's if it was renewed.
 ///
 /// # Errors
 /// [`IssueError`] if they cannot be issued.
@@ -89,7 +96,7 @@ pub fn issue(
     fs::DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(at)?;
     let (certificate, key) = (folder.join(AUTHORITY_FILE), folder.join(KEY_FILE));
     if !certificate.exists() {
-        let (own, own_key) = found().map_err(|error| at(io::Error::other(error)))?;
+        let (own, own_key) = found(valid_for).map_err(|error| at(io::Error::other(error)))?;
         // A key without its certificate is left from an interrupted attempt, and can be replaced.
         keep(&key, &own_key).and_then(|()| keep(&certificate, &own)).map_err(at)?;
     }
@@ -102,7 +109,15 @@ pub fn issue(
     if !is_trusted(&own_key, &read(&certificate)?) {
         return Err(IssueError::OtherKey { folder: folder.to_path_buf() });
     }
-    let issuer = Issuer::new(authority(), own_key);
+    let renewed = match renew_authority(folder, valid_for) {
+        // A server must start even if its certificate directory is read-only.
+        Err(error) if roles.is_empty() => {
+            tracing::warn!(%error, "cannot renew the certificate authority");
+            None
+        }
+        outcome => outcome?,
+    };
+    let issuer = Issuer::new(authority(valid_for), own_key);
     let mut made = Vec::new();
     for role in roles {
         let path = folder.join(format!("{role}.pem"));
@@ -111,7 +126,62 @@ pub fn issue(
         keep(&path, &own).map_err(at)?;
         made.push(path);
     }
+    made.extend(renewed);
     Ok(made)
+}
+
+/// Renews the authority in `folder` if it expires within `valid_for`, and then returns its path.
+///
+/// OpenSSL, and so libpq, rejects a certificate whose authority has expired. The renewed authority
+/// has the same name and key, so old and new certificates verify with either copy until that copy
+/// expires. Other authorities in the file are kept.
+///
+/// # Errors
+/// [`IssueError`] if the authority's files cannot be read or replaced.
+pub fn renew_authority(folder: &Path, valid_for: Duration) -> Result<Option<PathBuf>, IssueError> {
+    let at = |error| IssueError::Io { folder: folder.to_path_buf(), error };
+    let (path, key_path) = (folder.join(AUTHORITY_FILE), folder.join(KEY_FILE));
+    if !path.exists() {
+        return Ok(None);
+    }
+    let wrong = |error| IssueError::Authority { path: key_path.clone(), error };
+    let key = KeyPair::from_pem(&fs::read_to_string(&key_path).map_err(at)?).map_err(wrong)?;
+    let before = fs::read_to_string(&path).map_err(at)?;
+    let mut after = String::new();
+    for block in before.split_inclusive(PEM_END) {
+        match renewal(block, &key, valid_for) {
+            Some(params) => {
+                let preamble = block.rfind("-----BEGIN").and_then(|start| block.get(..start));
+                after.push_str(preamble.unwrap_or_default());
+                after.push_str(params.self_signed(&key).map_err(wrong)?.pem().trim_end());
+            }
+            None => after.push_str(block),
+        }
+    }
+    if after == before {
+        return Ok(None);
+    }
+    // Clients may read the file as another user, or through a link.
+    let target = fs::canonicalize(&path).map_err(at)?;
+    let like = fs::metadata(&target).map_err(at)?;
+    replace(&target, &after, Some(&like)).map_err(at)?;
+    Ok(Some(path))
+}
+
+/// Returns the parameters of the successor of the certificate in `pem`, if that is self-signed with
+/// `key` and expires within `valid_for`.
+fn renewal(pem: &str, key: &KeyPair, valid_for: Duration) -> Option<CertificateParams> {
+    let der = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
+    let (_, old) = parse_x509_certificate(&der).ok()?;
+    let is_own = old.subject() == old.issuer() && is_trusted(key, pem);
+    if !is_own || old.validity().not_after.to_datetime() >= SystemTime::now() + valid_for {
+        return None;
+    }
+    let mut params = authority(valid_for);
+    params.not_before = params.not_before.min(old.validity().not_before.to_datetime());
+    // The default serial number is derived from the key, and must not be used twice.
+    params.serial_number = Some(params.not_after.unix_timestamp().unsigned_abs().into());
+    Some(params)
 }
 
 /// Returns whether `key` is that of one of the `authorities`, which are given as PEM.
@@ -122,10 +192,10 @@ fn is_trusted(key: &KeyPair, authorities: &str) -> bool {
     })
 }
 
-/// Returns the parameters of an authority's certificate. They are always the same, so its key alone
-/// is enough to issue more certificates.
-fn authority() -> CertificateParams {
-    let mut params = named("Quorate authority".into(), VALID_FOR);
+/// Returns the parameters of an authority for certificates that last `valid_for`. Its name is always
+/// the same, so its key alone is enough to issue more certificates.
+fn authority(valid_for: Duration) -> CertificateParams {
+    let mut params = named("Quorate authority".into(), valid_for + VALID_FOR);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params
@@ -138,9 +208,9 @@ fn new_key() -> Result<KeyPair, rcgen::Error> {
 }
 
 /// Returns a new authority's certificate and its key.
-fn found() -> Result<(String, String), rcgen::Error> {
+fn found(valid_for: Duration) -> Result<(String, String), rcgen::Error> {
     let key = new_key()?;
-    Ok((authority().self_signed(&key)?.pem(), key.serialize_pem()))
+    Ok((authority(valid_for).self_signed(&key)?.pem(), key.serialize_pem()))
 }
 
 /// Returns a certificate with its key.
@@ -172,6 +242,11 @@ fn named(name: String, valid_for: Duration) -> CertificateParams {
 
 /// Atomically writes a file that only its owner can read.
 fn keep(path: &Path, text: &str) -> io::Result<()> {
+    replace(path, text, None)
+}
+
+/// Atomically writes a file, which is private unless it gets the owner and mode of `like`.
+fn replace(path: &Path, text: &str, like: Option<&fs::Metadata>) -> io::Result<()> {
     let draft = path.with_extension("new");
     // What an earlier attempt has left may be readable by others.
     match fs::remove_file(&draft) {
@@ -179,6 +254,11 @@ fn keep(path: &Path, text: &str) -> io::Result<()> {
         Ok(()) | Err(_) => {}
     }
     let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&draft)?;
+    if let Some(like) = like {
+        // Only root may give a file away.
+        let _ = fchown(&file, Some(like.uid()), Some(like.gid()));
+        file.set_permissions(like.permissions())?;
+    }
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
     fs::rename(&draft, path)
