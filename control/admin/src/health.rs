@@ -108,6 +108,8 @@ pub struct ServerHealth {
     pub up: bool,
     /// What the probe found, if the server is not simply up.
     pub problem: Option<String>,
+    /// Its client sessions, if the probe could count them.
+    pub connections: Option<u64>,
     /// Why the last start failed. It quotes the server log and settings, so it is not served over
     /// HTTP, which has no authentication.
     #[serde(skip)]
@@ -119,7 +121,7 @@ pub struct ServerHealth {
 impl ServerHealth {
     fn new(state: ServerState, problem: Option<String>) -> Self {
         let up = matches!(state, ServerState::Up | ServerState::Saturated);
-        Self { state, up, problem, start_error: None, vitals: None }
+        Self { state, up, problem, connections: None, start_error: None, vitals: None }
     }
 
     pub(crate) fn without_writer() -> Self {
@@ -137,9 +139,11 @@ impl ServerHealth {
 
     pub(crate) fn probed(reply: &Reply) -> Self {
         match reply {
-            Reply::Vitals(vitals) => {
-                Self { vitals: Some(*vitals), ..Self::new(ServerState::Up, None) }
-            }
+            Reply::Vitals(vitals) => Self {
+                vitals: Some(*vitals),
+                connections: Some(vitals.connections),
+                ..Self::new(ServerState::Up, None)
+            },
             Reply::Challenge => Self::new(ServerState::Up, None),
             Reply::Error(code) => {
                 let state = match code.as_bytes() {
@@ -215,6 +219,9 @@ pub struct DatabaseHealth {
     pub waits_for_origin: bool,
     /// The read replicas.
     pub replicas: Vec<ReplicaHealth>,
+    /// The epoch of the last backtrack, or zero, if the primary's state files are readable.
+    #[serde(skip)]
+    pub(crate) backtrack_epoch: Option<u64>,
 }
 
 impl DatabaseHealth {
@@ -289,6 +296,7 @@ mod tests {
                 primary: ServerHealth::new(state, None),
                 waits_for_origin,
                 replicas: Vec::new(),
+                backtrack_epoch: None,
             };
             database.verdict(Verdict::new(volume, String::new())).severity
         };

@@ -1,4 +1,4 @@
-//! The HTTP interface: the web page, `/status.json`, `/metrics` and `/health`.
+//! The HTTP interface: the console, its JSON, `/metrics` and the health checks.
 //!
 //! It is read-only, serves no volume data and has no authentication. The serving process may also
 //! supervise a cluster, so the number of connections, and with it of file descriptors, is bounded.
@@ -9,12 +9,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use std::{future, io, thread};
+use std::{future, thread};
 
 use axum::Router;
 use axum::extract::State;
 use axum::http::header::{CONTENT_TYPE, HOST};
-use axum::http::{Request, StatusCode};
+use axum::http::{Request, StatusCode, Uri};
 use axum::response::{Html, IntoResponse, Response};
 use axum::routing::get;
 use hyper::body::Incoming;
@@ -23,22 +23,29 @@ use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use quorate_cluster::Result;
-use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_volume::cluster_file::ClusterFile;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Mutex;
 use tokio::task::{self, JoinHandle};
 use tokio::{runtime, time};
 
-use crate::cluster_status::ClusterStatus;
+use crate::history::RETENTION;
 use crate::metrics;
 use crate::monitor::Monitor;
 
 mod machine;
+mod sampler;
 
+use machine::MachineSource;
 pub use machine::{MachineSummary, MachineView};
+use sampler::{IDLE_INTERVAL, Sampler};
 
 const PAGE: &str = include_str!("http/page.html");
+const SCRIPT: &str = include_str!("http/console.js");
+const STYLE: &str = include_str!("http/console.css");
+
+/// The history in `/console.json` if the request names no window.
+const WINDOW: Duration = Duration::from_secs(5 * 60);
 
 /// The most open connections. Further ones wait in the listen queue.
 const CONNECTIONS_MAX: usize = 80;
@@ -59,11 +66,8 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(20);
 /// The largest request, including its headers.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 
-/// How long a status is reused. This limits the load on the cluster, however many clients poll.
-const CACHE_TIME: Duration = Duration::from_millis(400);
-
-/// The page may run its inline code and fetch from its own origin, and nothing else.
-const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; \
+/// The page may load its script, style and data from its own origin, and nothing else.
+const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; \
     connect-src 'self'; img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 /// The headers of every response.
@@ -73,25 +77,7 @@ const HEADERS: [(&str, &str); 3] = [
     ("x-content-type-options", "nosniff"),
 ];
 
-struct StatusCache {
-    clock: Clock,
-    locate: Box<dyn Fn() -> Result<ClusterFile> + Send>,
-    monitor: Monitor,
-    last: Option<(Timestamp, Arc<ClusterStatus>)>,
-}
-
-impl StatusCache {
-    fn get(&mut self) -> Result<Arc<ClusterStatus>> {
-        if let Some((at, status)) = &self.last
-            && self.clock.now().since(*at) < CACHE_TIME
-        {
-            return Ok(Arc::clone(status));
-        }
-        let status = Arc::new(self.monitor.observe(&(self.locate)()?));
-        self.last = Some((self.clock.now(), Arc::clone(&status)));
-        Ok(status)
-    }
-}
+type SharedSampler = Arc<Mutex<Sampler>>;
 
 /// Calls [`serve`] for the cluster that this process supervises in `directory`.
 ///
@@ -136,31 +122,46 @@ fn listen(
     address: SocketAddr,
     monitor: Monitor,
     locate: impl Fn() -> Result<ClusterFile> + Send + 'static,
-    machine: Option<Arc<dyn Fn() -> MachineView + Send + Sync>>,
+    machine: Option<MachineSource>,
 ) -> Result<SocketAddr> {
     let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
     let listener = runtime.block_on(TcpListener::bind(address)).map_err(|error| {
         format!("cannot serve the status page at {address}: {error}. Try another port")
     })?;
     let address = listener.local_addr()?;
-    let cache =
-        StatusCache { clock: Clock::start(), locate: Box::new(locate), monitor, last: None };
-    let not_found = "Not found. The paths are /, /health, /metrics and /status.json.\n";
+    let sampler = Arc::new(Mutex::new(Sampler::new(monitor, locate, machine.clone())));
+    runtime.spawn(sample(Arc::clone(&sampler)));
     let mut router = Router::new();
+    let mut paths = String::from("/, /console.json, /health, /metrics");
     if let Some(machine) = machine {
         router = router.route("/ready", get(move || future::ready(ready(&machine()))));
+        paths.push_str(", /ready");
     }
+    let not_found = format!("Not found. The paths are {paths} and /status.json.\n");
     let router = router
         .route("/", get(Html(PAGE)))
-        .route("/health", get(|cache| respond(cache, health)))
-        .route("/metrics", get(|cache| respond(cache, metrics)))
-        .route("/status.json", get(|cache| respond(cache, json)))
+        .route("/console.css", get(([(CONTENT_TYPE, "text/css; charset=utf-8")], STYLE)))
+        .route("/console.js", get(([(CONTENT_TYPE, "text/javascript; charset=utf-8")], SCRIPT)))
+        .route("/console.json", get(console))
+        .route("/health", get(|sampler| respond(sampler, health)))
+        .route("/metrics", get(|sampler| respond(sampler, metrics)))
+        .route("/status.json", get(|sampler| respond(sampler, status)))
         .fallback((StatusCode::NOT_FOUND, not_found))
-        .with_state(Arc::new(Mutex::new(cache)));
+        .with_state(sampler);
     thread::Builder::new().name("http".into()).spawn(move || {
         runtime.block_on(accept(listener, router));
     })?;
     Ok(address)
+}
+
+/// Keeps the history and the events complete while no client asks.
+async fn sample(sampler: SharedSampler) {
+    loop {
+        time::sleep(IDLE_INTERVAL).await;
+        let mut sampler = Arc::clone(&sampler).lock_owned().await;
+        // The panic hook has reported a poll that failed to finish.
+        let _ = task::spawn_blocking(move || sampler.sample()).await;
+    }
 }
 
 /// Accepts connections within the limits, which `axum::serve` does not have.
@@ -229,13 +230,12 @@ fn is_loopback_host(host: &str) -> bool {
 /// Renders the current status, or returns 503 if there is none. Polling blocks, so it runs on
 /// another thread.
 async fn respond(
-    State(cache): State<Arc<Mutex<StatusCache>>>,
-    render: fn(Arc<ClusterStatus>) -> io::Result<Response>,
+    State(sampler): State<SharedSampler>,
+    render: impl FnOnce(&mut Sampler) -> Result<Response> + Send + 'static,
 ) -> Response {
-    let mut cache = cache.lock_owned().await;
+    let mut sampler = sampler.lock_owned().await;
     let task = task::spawn_blocking(move || {
-        let response = cache.get().and_then(|status| Ok(render(status)?));
-        response.unwrap_or_else(|error| unavailable(format!("{error}\n")))
+        render(&mut sampler).unwrap_or_else(|error| unavailable(format!("{error}\n")))
     });
     task.await.unwrap_or_else(|error| unavailable(format!("{error}\n")))
 }
@@ -251,17 +251,34 @@ fn ready(machine: &MachineView) -> Response {
     }
 }
 
-fn json(status: Arc<ClusterStatus>) -> io::Result<Response> {
-    Ok(([(CONTENT_TYPE, "application/json")], serde_json::to_string(&*status)?).into_response())
+fn json(text: String) -> Response {
+    ([(CONTENT_TYPE, "application/json")], text).into_response()
 }
 
-fn metrics(status: Arc<ClusterStatus>) -> io::Result<Response> {
-    Ok(([(CONTENT_TYPE, metrics::CONTENT_TYPE)], metrics::text(status)?).into_response())
+fn status(sampler: &mut Sampler) -> Result<Response> {
+    Ok(json(serde_json::to_string(&*sampler.status()?)?))
+}
+
+async fn console(sampler: State<SharedSampler>, uri: Uri) -> Response {
+    let mut parameters = uri.query().unwrap_or_default().split('&');
+    let seconds = parameters.find_map(|it| it.strip_prefix("seconds="));
+    let window = seconds.map_or(Some(WINDOW), |it| it.parse().ok().map(Duration::from_secs));
+    let Some(window) = window.filter(|it| !it.is_zero() && *it <= RETENTION) else {
+        let problem = format!("`seconds` must be a number from 1 to {}.\n", RETENTION.as_secs());
+        return (StatusCode::BAD_REQUEST, problem).into_response();
+    };
+    respond(sampler, move |sampler| sampler.console(window).map(json)).await
+}
+
+fn metrics(sampler: &mut Sampler) -> Result<Response> {
+    let text = metrics::text(sampler.status()?, sampler.certificates.clone())?;
+    Ok(([(CONTENT_TYPE, metrics::CONTENT_TYPE)], text).into_response())
 }
 
 /// Returns 200 if the volume accepts writes and its database, if it has one, serves clients.
 /// Replicas do not count: the primary serves reads in their place.
-fn health(status: Arc<ClusterStatus>) -> io::Result<Response> {
+fn health(sampler: &mut Sampler) -> Result<Response> {
+    let status = sampler.status()?;
     let writer = &status.writer;
     Ok(match (&writer.problem, status.postgres.as_ref().map(|it| it.outage())) {
         (Some(problem), _) => unavailable(format!("No active writer: {problem}.\n")),
@@ -309,6 +326,12 @@ mod tests {
             ("GET /elsewhere", "localhost", 404),
             ("POST /health", "localhost", 405),
             ("GET /health", "localhost", 503),
+            ("GET /ready", "localhost", 404),
+            ("GET /console.js", "localhost", 200),
+            ("GET /console.json?seconds=3600", "localhost", 503),
+            ("GET /console.json?seconds=3601", "localhost", 400),
+            ("GET /console.json?seconds=soon", "localhost", 400),
+            ("DELETE /console.json", "localhost", 405),
         ] {
             let text =
                 response(send(address, &format!("{request} HTTP/1.1\r\nHost: {host}\r\n\r\n")));
@@ -342,6 +365,30 @@ mod tests {
         page.set_read_timeout(Some(CONNECTION_TIMEOUT / 2)).unwrap();
         assert!(response(page).starts_with("HTTP/1.1 200 "));
         assert!(busy.into_iter().all(|it| response(it).starts_with("HTTP/1.1 503 ")));
+    }
+
+    /// A readiness probe must not time out because another machine is slow.
+    #[test]
+    fn readiness_is_reported_while_a_poll_is_blocked() {
+        let ((entered, polling), (_unblock, blocked)) = (mpsc::channel(), mpsc::channel::<()>());
+        let locate = move || {
+            let _ = (entered.send(()), blocked.recv());
+            Err("no cluster".into())
+        };
+        let is_first = AtomicBool::new(true);
+        let machine = move || MachineView {
+            name: "db1".into(),
+            problem: is_first.swap(false, Ordering::Relaxed).then(|| "starting".into()),
+            machines: Vec::new(),
+        };
+        let (address, monitor) = (([127, 0, 0, 1], 0).into(), Monitor::local(Path::new("")));
+        let address = listen(address, monitor, locate, Some(Arc::new(machine))).unwrap();
+        let get = |path| send(address, &format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n"));
+        let _health = get("/health");
+        polling.recv().unwrap();
+        let text = response(get("/ready"));
+        assert!(text.starts_with("HTTP/1.1 503 ") && text.ends_with("\r\nstarting\n"), "{text}");
+        assert!(response(get("/ready")).starts_with("HTTP/1.1 200 "));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Administration of a running cluster.
 //!
 //! - Monitoring: a [`monitor::Monitor`] collects a [`cluster_status`] with the database's
-//!   [`health`], which [`http`] serves as a web page, JSON and metrics.
+//!   [`health`], which [`http`] serves as a console, JSON and metrics.
 //! - Repair: [`repair`] plans and executes the replacement of a node, on request
 //!   ([`manual_repair`]) or unattended ([`repair_controller`]).
 //! - Maintenance: [`members`], [`scrub`] and [`certificates`].
@@ -10,7 +10,9 @@
 pub mod certificates;
 pub mod cluster_status;
 pub mod direct_status;
+mod events;
 pub mod health;
+mod history;
 pub mod http;
 mod lost_quorum;
 pub mod manual_repair;

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +10,9 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeGaugeValue, NoLabelSet, text};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
+use quorate_proxy::certificate::CERTIFICATE_FILE;
+use quorate_runtime::tls::{self, AUTHORITY_FILE};
+use quorate_wire::identity::CertifiedRole;
 
 use crate::cluster_status::{ActiveWriter, ClusterStatus, Epoch, NodeStatus};
 use crate::health::{BacktrackWindow, DatabaseHealth, ReplicaHealth, ServerState};
@@ -20,9 +24,13 @@ type Labels = Vec<(&'static str, String)>;
 
 /// Returns the metrics of a cluster, as OpenMetrics text. A process that is down has no samples,
 /// so that stale values are never taken for current ones.
-pub(crate) fn text(status: Arc<ClusterStatus>) -> io::Result<String> {
+pub(crate) fn text(
+    status: Arc<ClusterStatus>,
+    certificates: Option<PathBuf>,
+) -> io::Result<String> {
     let mut registry = Registry::with_prefix("quorate");
     registry.register_collector(Box::new(Scrape(status)));
+    registry.register_collector(Box::new(Certificates(certificates)));
     let mut out = String::new();
     text::encode(&mut out, &registry).map_err(io::Error::other)?;
     Ok(out)
@@ -33,10 +41,29 @@ struct Scrape(Arc<ClusterStatus>);
 
 impl Collector for Scrape {
     fn encode(&self, mut out: DescriptorEncoder<'_>) -> fmt::Result {
+        let volume = [(vec![("volume", self.0.volume.clone())], 1_u64)].into_iter();
+        gauges(&mut out, "volume_info", "The volume that this target reports on", volume)?;
         self.nodes(&mut out)?;
         self.groups(&mut out)?;
         self.database(&mut out)?;
         self.writer(&mut out)
+    }
+}
+
+/// The certificate directory of this process, if it uses TLS.
+#[derive(Debug)]
+struct Certificates(Option<PathBuf>);
+
+impl Collector for Certificates {
+    fn encode(&self, mut out: DescriptorEncoder<'_>) -> fmt::Result {
+        let roles = CertifiedRole::ALL.map(|role| format!("{role}.pem"));
+        let files = [AUTHORITY_FILE, CERTIFICATE_FILE].map(String::from).into_iter().chain(roles);
+        let expiries = files.filter_map(|file| {
+            let expiry = tls::expiry(&self.0.as_ref()?.join(&file))?;
+            Some((vec![("file", file)], expiry))
+        });
+        let help = "Unix time at which the first certificate in the file expires";
+        gauges(&mut out, "certificate_expiry_time_seconds", help, expiries)
     }
 }
 

@@ -13,6 +13,7 @@ use quorate_cluster::{Result, clones, database};
 use quorate_core::lsn::Lsn;
 use quorate_postgres::replica::Lag;
 use quorate_postgres::restore_points::{self, RestorePoints};
+use quorate_postgres::state::kept_since;
 use quorate_postgres::{State, explanation};
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_volume::cluster_file::ClusterFile;
@@ -192,7 +193,8 @@ impl Monitor {
         let is_incomplete = current.is_some_and(|(_, it)| clones::progress(it).is_some());
         // A clone that is blocked during its start has not reported any progress yet.
         let waits_for_origin = (is_incomplete || !primary.up) && is_origin_down(directory);
-        DatabaseHealth { address, primary, waits_for_origin, replicas }
+        let backtrack_epoch = current.map(|(_, sockets)| kept_since(sockets));
+        DatabaseHealth { address, primary, waits_for_origin, replicas, backtrack_epoch }
     }
 
     fn replica(
@@ -244,7 +246,13 @@ fn remote_database(
             probed.min_by_key(|(_, it)| (!it.up, it.state == ServerState::Down))?
         }
     };
-    Some(DatabaseHealth { address, primary, waits_for_origin: false, replicas: Vec::new() })
+    Some(DatabaseHealth {
+        address,
+        primary,
+        waits_for_origin: false,
+        replicas: Vec::new(),
+        backtrack_epoch: None,
+    })
 }
 
 /// Returns whether `directory` holds an incomplete clone whose origin is not running.

@@ -45,10 +45,15 @@ const MESSAGE_BYTES_MAX: usize = 64 << 10;
 /// Version 3.0 of the frontend protocol.
 const PROTOCOL: [u8; 4] = [0, 3, 0, 0];
 
-/// Returns the fields of [`Vitals`], in one column.
+/// Returns the fields of [`Vitals`]. Quorate's own sessions do not count as connections.
 const QUERY: &str = "select pg_wal_lsn_diff(case when pg_is_in_recovery() then \
-    pg_last_wal_replay_lsn() else pg_current_wal_flush_lsn() end, '0/0') || ' ' || \
-    extract(epoch from pg_postmaster_start_time())::bigint";
+    pg_last_wal_replay_lsn() else pg_current_wal_flush_lsn() end, '0/0'), \
+    extract(epoch from pg_postmaster_start_time())::bigint, \
+    (extract(epoch from clock_timestamp()) * 1000)::bigint, \
+    (select sum(pg_stat_get_db_xact_commit(oid) + pg_stat_get_db_xact_rollback(oid)) \
+    from pg_database), count(*), count(*) filter (where state = 'active') \
+    from pg_stat_get_activity(null) \
+    where backend_type = 'client backend' and pg_get_userbyid(usesysid) <> current_user";
 
 /// A server to probe.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
@@ -64,12 +69,20 @@ pub(crate) enum Target {
 }
 
 /// What a server reports about itself.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Vitals {
     /// The WAL position that a primary has flushed, or that a replica has replayed.
     pub(crate) wal_position: u64,
     /// When the server started, in seconds since the Unix epoch.
     pub(crate) start_time: u64,
+    /// The server's clock, in Unix milliseconds.
+    pub(crate) time_ms: u64,
+    /// Commits and rollbacks in all databases, since the statistics were last reset.
+    pub(crate) transactions: u64,
+    /// Client sessions.
+    pub(crate) connections: u64,
+    /// Client sessions that are running a statement.
+    pub(crate) active_connections: u64,
 }
 
 /// The outcome of a probe.
@@ -267,8 +280,16 @@ fn error_reply(body: &[u8]) -> Reply {
 
 /// Parses the answer to [`QUERY`].
 fn parse_row(row: &str) -> Option<Vitals> {
-    let (wal_position, start_time) = row.split_once(' ')?;
-    Some(Vitals { wal_position: wal_position.parse().ok()?, start_time: start_time.parse().ok()? })
+    let mut columns = row.split('|');
+    let mut next = || columns.next()?.parse().ok();
+    Some(Vitals {
+        wal_position: next()?,
+        start_time: next()?,
+        time_ms: next()?,
+        transactions: next()?,
+        connections: next()?,
+        active_connections: next()?,
+    })
 }
 
 /// Accepts any certificate. The operator may have it from any authority and for any name, and the

@@ -1,6 +1,11 @@
 //! What a machine of `quorate serve` knows about itself and the other machines.
 
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
+
+/// Returns the current view without blocking.
+pub(super) type MachineSource = Arc<dyn Fn() -> MachineView + Send + Sync>;
 
 /// The state of the machine that serves the page, and its view of the cluster's machines.
 ///
