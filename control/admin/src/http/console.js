@@ -106,7 +106,7 @@ function drawSummary({ status, machine, time_ms }) {
 
 const DATABASE_CHARTS = [
   ["Transactions per second", number, { transactions: "primary", replica_transactions: "replicas" }],
-  ["Connections", number, { connections: "primary", active_connections: "active", replica_connections: "replicas" }],
+  ["Connections", number, { connections: "primary", replica_connections: "replicas", active_connections: "active" }],
   ["Replica lag", milliseconds, { replica_lag_ms: "highest" }],
 ];
 const VOLUME_CHARTS = [
@@ -124,6 +124,7 @@ function scaleTop(value, format) {
 
 function chart([title, format, labels], { history, events, time_ms }, windowMs) {
   const keys = Object.keys(labels).filter((key, i) => i === 0 || history.some(it => it[key] != null));
+  const color = key => "series" + Object.keys(labels).indexOf(key);
   const top = scaleTop(Math.max(0, ...history.flatMap(point => keys.map(key => point[key]))), format);
   const x = time => (100 - (time_ms - time) / windowMs * 100).toFixed(2);
   const line = key => history.map((point, i) => {
@@ -136,9 +137,9 @@ function chart([title, format, labels], { history, events, time_ms }, windowMs) 
   const svg = shape("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none", role: "img", "aria-label": title });
   svg.append(shape("path", { class: "rule", d: "M0 0H100M0 50H100M0 100H100" }),
     shape("path", { class: "marker", d: failovers.map(it => `M${x(it.time_ms)} 0V100`).join("") }),
-    ...keys.map((key, i) => shape("path", { class: "series" + i, d: line(key) })).reverse());
+    ...keys.map(key => shape("path", { class: color(key), d: line(key) })).reverse());
   const latest = key => history.at(-1)?.[key] == null ? "–" : format(history.at(-1)[key]);
-  const legend = keys.map((key, i) => element("span", "series" + i, labels[key] + " ", strong(latest(key))));
+  const legend = keys.map(key => element("span", color(key), labels[key] + " ", strong(latest(key))));
   const spans = texts => texts.map(text => element("span", "", text));
   return element("div", "card", element("h3", "", title), element("div", "legend", ...legend),
     element("div", "plot", element("div", "scale", ...spans([top, top / 2, 0].map(format))), svg,
@@ -149,7 +150,7 @@ function chart([title, format, labels], { history, events, time_ms }, windowMs) 
 
 function drawServers({ status, machine }) {
   const { writer, others, postgres } = status;
-  const named = (name, role) => [strong(name), " ", element("span", "soft", role)];
+  const named = (name, role) => [strong(name), " ", name === role ? null : element("span", "soft", role)];
   const connections = server => server?.connections == null ? null : number(server.connections);
   const rows = [[named(writer.name, !writer.up ? "writer" : postgres ? "primary" : "active writer"),
     [primaryState(status), soft(writer.problem ?? postgres?.primary.problem)], connections(postgres?.primary), null]];

@@ -192,8 +192,8 @@ fn is_trusted(key: &KeyPair, authorities: &str) -> bool {
     })
 }
 
-/// Returns the parameters of an authority for certificates that last `valid_for`. Its name is always
-/// the same, so its key alone is enough to issue more certificates.
+/// Returns the parameters of an authority for certificates that last `valid_for`. Its name is
+/// constant, so its key alone is enough to issue more certificates.
 fn authority(valid_for: Duration) -> CertificateParams {
     let mut params = named("Quorate authority".into(), valid_for + VALID_FOR);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
