@@ -135,6 +135,7 @@ fn render(page: &str) -> Option<String> {
     let output = ["chromium", "chromium-browser", "google-chrome"].into_iter().find_map(|name| {
         let mut command = Command::new(name);
         command.args(options.split(' ')).args(is_root.then_some("--no-sandbox"));
+        command.arg("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1");
         command.args([&profile, page]).output().ok()
     });
     Some(String::from_utf8(output?.stdout).unwrap())

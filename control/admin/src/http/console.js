@@ -247,7 +247,10 @@ function setStale(problem) {
 
 async function load() {
   try {
-    const response = await fetch(`console.json?seconds=${windowSeconds}`, { signal: AbortSignal.timeout(TIMEOUT_MS) });
+    const signal = AbortSignal.timeout(TIMEOUT_MS);
+    const request = () => fetch(`console.json?seconds=${windowSeconds}`, { signal });
+    // The server closes a connection whose request is late, so one failure is not yet an outage.
+    const response = await request().catch(request);
     if (response.ok) return { data: await response.json() };
     return { problem: `The status server responded with ${response.status}: ${(await response.text()).trim().slice(0, 500)}` };
   } catch (error) {
