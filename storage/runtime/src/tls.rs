@@ -232,6 +232,18 @@ impl Credentials {
         }
     }
 
+    /// Returns the certificate directory.
+    #[must_use]
+    pub fn folder(&self) -> &Path {
+        &self.folder
+    }
+
+    /// Returns the volume of the certificate.
+    #[must_use]
+    pub const fn volume(&self) -> VolumeId {
+        self.identity.volume
+    }
+
     fn path(&self) -> PathBuf {
         self.folder.join(format!("{}.pem", self.identity.role))
     }

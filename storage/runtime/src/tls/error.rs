@@ -64,7 +64,7 @@ impl TlsError {
 
     /// Classifies a TLS error.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the enums of rustls are non-exhaustive")]
-    pub(super) const fn of(error: &Error) -> Self {
+    pub const fn of(error: &Error) -> Self {
         match error {
             Error::AlertReceived(alert) => match alert {
                 AlertDescription::CertificateExpired => Self::OursExpired,

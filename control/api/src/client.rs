@@ -1,0 +1,196 @@
+//! A blocking client of one machine's API.
+
+use std::error::Error;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::{Bytes, Incoming};
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper::header::{CONNECTION, CONTENT_TYPE, HOST, UPGRADE};
+use hyper::upgrade::Upgraded;
+use hyper::{Request, Response};
+use hyper_util::rt::TokioIo;
+use quorate_runtime::hosts;
+use quorate_runtime::tls::{Credentials, TlsError};
+use quorate_wire::identity::{CertifiedRole, Identity};
+use rustls::pki_types::ServerName;
+use serde::de::DeserializeOwned;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+
+use crate::route::{Call, Route};
+use crate::{ApiError, ErrorCode, transport, tunnel};
+
+/// How long connecting and the TLS handshake may each take.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The largest response. The restore points of a machine are below it.
+const RESPONSE_BYTES_MAX: usize = 32 << 20;
+
+/// The most connections that are kept for further requests.
+const IDLE_MAX: usize = 4;
+
+type Failure = Box<dyn Error + Send + Sync>;
+
+/// The local and the remote IP address of a connection. It cannot outlive a change of either.
+pub type Path = (IpAddr, IpAddr);
+
+/// A client of the API at one address. It keeps its connections for further requests.
+#[derive(Debug)]
+pub struct Client {
+    address: SocketAddr,
+    credentials: Credentials,
+    idle: Mutex<Vec<Connection>>,
+}
+
+#[derive(Debug)]
+struct Connection {
+    sender: SendRequest<Full<Bytes>>,
+    path: Path,
+}
+
+impl Client {
+    /// Returns a client of the server at `address`, which may stand for a host name.
+    #[must_use]
+    pub fn new(address: SocketAddr, credentials: Credentials) -> Self {
+        Self { address, credentials, idle: Mutex::default() }
+    }
+
+    /// Sends a request, and waits up to `limit` for the response.
+    pub fn call<T: DeserializeOwned>(
+        &self,
+        route: Route,
+        call: &Call,
+        limit: Duration,
+    ) -> Result<T, ApiError> {
+        self.call_with_path(route, call, limit).map(|(response, _)| response)
+    }
+
+    /// Like [`Self::call`], but also returns the addresses that the request used.
+    pub fn call_with_path<T: DeserializeOwned>(
+        &self,
+        route: Route,
+        call: &Call,
+        limit: Duration,
+    ) -> Result<(T, Path), ApiError> {
+        let exchange = || -> Result<_, Failure> {
+            loop {
+                let kept = self.idle().pop();
+                let is_new = kept.is_none();
+                let mut connection = kept.map_or_else(|| self.connect(limit), Ok)?;
+                let receive = async { read(connection.send(route, call).await?).await };
+                match within(limit, receive)? {
+                    Ok(response) => return Ok((response, connection)),
+                    Err(error) if is_new => return Err(error),
+                    // The server closes idle connections, and every request may be repeated.
+                    Err(_) => {}
+                }
+            }
+        };
+        let (response, connection) = exchange().map_err(|error| {
+            self.idle().clear();
+            self.unreachable(&*error)
+        })?;
+        let (path, mut idle) = (connection.path, self.idle());
+        idle.truncate(IDLE_MAX - 1);
+        idle.push(connection);
+        drop(idle);
+        let parsed = serde_json::from_slice(&response?).map_err(|error| {
+            let hint = "use the same version of Quorate as the cluster";
+            ErrorCode::Failed.error(format!("unexpected response: {error}. Hint: {hint}"))
+        });
+        Ok((parsed?, path))
+    }
+
+    /// Opens a stream to the PostgreSQL server that `call` selects.
+    pub(crate) fn tunnel(&self, call: &Call) -> Result<(Upgraded, Path), Failure> {
+        let mut connection = self.connect(CONNECT_TIMEOUT)?;
+        let upgrade = async {
+            let response = connection.send(Route::PeerTunnel, call).await?;
+            Ok::<_, Failure>(hyper::upgrade::on(response).await?)
+        };
+        Ok((within(CONNECT_TIMEOUT, upgrade)??, connection.path))
+    }
+
+    fn idle(&self) -> MutexGuard<'_, Vec<Connection>> {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn connect(&self, limit: Duration) -> Result<Connection, Failure> {
+        let limit = limit.min(CONNECT_TIMEOUT);
+        let connector = TlsConnector::from(transport::client_config(&self.credentials)?);
+        let stream = hosts::connect(self.address, limit)?;
+        stream.set_nonblocking(true)?;
+        let path = (stream.local_addr()?.ip(), stream.peer_addr()?.ip());
+        within(limit, async {
+            let stream = TcpStream::from_std(stream)?;
+            transport::configure(&stream)?;
+            let stream = connector.connect(ServerName::from(path.1), stream).await?;
+            let volume = self.credentials.volume();
+            if transport::peer(stream.get_ref().1)
+                != Some(Identity { volume, role: CertifiedRole::Writer })
+            {
+                let problem = format!("the server has no writer certificate of volume {volume}");
+                return Err(ErrorCode::Denied.error(problem).into());
+            }
+            let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+            tokio::spawn(connection.with_upgrades());
+            Ok(Connection { sender, path })
+        })?
+    }
+
+    /// Describes a failed connection. A refused certificate is permanent, unlike other causes.
+    fn unreachable(&self, error: &(dyn Error + 'static)) -> ApiError {
+        let causes = || std::iter::successors(Some(error), |error| (*error).source());
+        let distrust = causes().find_map(|cause| {
+            cause.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref().map(TlsError::of)
+        });
+        let cause = causes().last().unwrap_or(error).to_string();
+        let (code, cause) = match (distrust, error.downcast_ref::<ApiError>()) {
+            (Some(distrust), _) => (ErrorCode::Denied, distrust.to_string()),
+            (None, Some(own)) => (own.code, cause),
+            (None, None) => (ErrorCode::Unavailable, cause),
+        };
+        code.error(format!("{}: {cause}", hosts::display(self.address)))
+    }
+}
+
+impl Connection {
+    async fn send(&mut self, route: Route, call: &Call) -> Result<Response<Incoming>, Failure> {
+        let query = call.after.map(|step| format!("?after={step}")).unwrap_or_default();
+        let mut request = Request::builder()
+            .method(route.method())
+            .uri(route.path().replace("{id}", &call.id) + &query)
+            .header(HOST, "quorate")
+            .header(CONTENT_TYPE, "application/json");
+        if call.is_forwarded {
+            request = request.header(transport::FORWARDED, "1");
+        }
+        if route == Route::PeerTunnel {
+            request = request.header(CONNECTION, "upgrade").header(UPGRADE, tunnel::PROTOCOL);
+        }
+        self.sender.ready().await?;
+        Ok(self.sender.send_request(request.body(call.body.clone().into())?).await?)
+    }
+}
+
+/// Returns the body of a successful response, or the server's error.
+async fn read(response: Response<Incoming>) -> Result<Result<Bytes, ApiError>, Failure> {
+    let status = response.status();
+    let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await?.to_bytes();
+    if status.is_success() {
+        return Ok(Ok(body));
+    }
+    let other = |_| ErrorCode::Failed.error(format!("the server responded with {status}"));
+    Ok(Err(serde_json::from_slice(&body).unwrap_or_else(other)))
+}
+
+/// Runs `work` on this thread, for up to `limit`.
+fn within<T>(limit: Duration, work: impl Future<Output = T>) -> Result<T, Failure> {
+    let outcome = transport::runtime()?.block_on(async { timeout(limit, work).await });
+    outcome.map_err(|_| format!("no response within {limit:?}").into())
+}

@@ -1,0 +1,80 @@
+//! The OpenAPI description, generated from the routes and the Rust types.
+
+use quorate_wire::identity::CertifiedRole;
+use schemars::JsonSchema;
+use schemars::generate::SchemaSettings;
+use serde_json::{Map, Value, json};
+
+use crate::ApiError;
+use crate::operation::Operation;
+use crate::route::Route;
+
+/// Returns the description of the operator's routes. `Request` is the body that starts an
+/// operation.
+#[must_use]
+pub fn document<Request: JsonSchema>() -> Value {
+    let settings = SchemaSettings::draft2020_12().with(|settings| {
+        settings.definitions_path = "/components/schemas".into();
+    });
+    let mut schemas = settings.into_generator();
+    let content = |schema: Value| json!({"application/json": {"schema": schema}});
+    let mut paths = Map::new();
+    for &route in Route::ALL.iter().filter(|route| route.role() == CertifiedRole::Operator) {
+        let has_id = route.path().contains("{id}");
+        let response = if has_id {
+            schemas.subschema_for::<Operation>().into()
+        } else if route == Route::Operations {
+            schemas.subschema_for::<Vec<Operation>>().into()
+        } else {
+            json!({"type": if route == Route::Members { "array" } else { "object" }})
+        };
+        let error = schemas.subschema_for::<ApiError>().into();
+        let parameters = [(has_id, id()), (route == Route::Operation, after())];
+        let parameters = parameters.into_iter().filter(|(applies, _)| *applies).map(|(_, it)| it);
+        let mut entry = json!({
+            "operationId": format!("{route:?}"),
+            "summary": route.summary(),
+            "parameters": parameters.collect::<Value>(),
+            "responses": {
+                "200": {"description": "Success", "content": content(response)},
+                "default": {"description": "An error", "content": content(error)},
+            },
+        });
+        if let Some(entry) = entry.as_object_mut().filter(|_| route == Route::StartOperation) {
+            let body = content(schemas.subschema_for::<Request>().into());
+            entry.insert("requestBody".into(), json!({"required": true, "content": body}));
+        }
+        if let Value::Object(methods) = paths.entry(route.path()).or_insert_with(|| json!({})) {
+            methods.insert(route.method().as_str().to_lowercase(), entry);
+        }
+    }
+    json!({
+        "openapi": "3.1.0",
+        "info": {"title": "Quorate admin API", "version": "1"},
+        "security": [{"operator": []}],
+        "paths": paths,
+        "components": {
+            "securitySchemes": {"operator": {"type": "mutualTLS", "description": "operator.pem"}},
+            "schemas": schemas.take_definitions(true),
+        },
+    })
+}
+
+fn id() -> Value {
+    json!({
+        "name": "id",
+        "in": "path",
+        "required": true,
+        "description": "Chosen by the client, and unique to one attempt",
+        "schema": {"type": "string", "pattern": "^[A-Za-z0-9_-]{1,64}$"},
+    })
+}
+
+fn after() -> Value {
+    json!({
+        "name": "after",
+        "in": "query",
+        "description": "Omit the steps up to this number, and wait up to a second for a later one",
+        "schema": {"type": "integer", "minimum": 0},
+    })
+}

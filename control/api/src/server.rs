@@ -1,0 +1,219 @@
+//! The HTTPS server: it authenticates, authorizes and bounds each request, and passes it to a
+//! [`Service`].
+
+use std::collections::VecDeque;
+use std::io;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::{FromRequestParts, RawPathParams, Request};
+use axum::http::header::{CONNECTION, CONTENT_TYPE, UPGRADE};
+use axum::http::{StatusCode, request};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{MethodFilter, on};
+use axum::{Extension, Router};
+use http_body_util::{BodyExt, LengthLimitError, Limited};
+use hyper::body::{Body as _, Incoming};
+use hyper::server::conn::http1;
+use hyper::service::{Service as _, service_fn};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
+use quorate_runtime::tls::Credentials;
+use quorate_wire::config::VolumeId;
+use quorate_wire::identity::Identity;
+use serde_json::Value;
+use tokio::net::{TcpListener, TcpStream, UnixStream};
+use tokio::task::{self, JoinHandle};
+use tokio::time::{sleep, timeout};
+use tokio_rustls::TlsAcceptor;
+
+use crate::route::{Call, Route};
+use crate::{ApiError, ErrorCode, transport, tunnel};
+
+/// How long a TLS handshake, the headers or the body of a request may each take.
+const RECEIVE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The most connections that have not authenticated. The oldest is closed for a new one.
+const HANDSHAKES_MAX: usize = 256;
+
+/// The largest request line with its headers.
+const HEADER_BYTES_MAX: usize = 16 << 10;
+
+/// The longest ID of an operation.
+const ID_BYTES_MAX: usize = 64;
+
+/// The pause after a failed accept: the process may be out of file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
+
+/// The listen backlog, which the kernel reduces to `net.core.somaxconn`.
+const BACKLOG: i32 = 4096;
+
+/// The implementation of the routes.
+pub trait Service: Send + Sync {
+    /// Handles an authorized request. It may block. For [`Route::PeerTunnel`], the result is the
+    /// path of the Unix socket to connect to.
+    fn call(&self, route: Route, call: &Call) -> Result<Value, ApiError>;
+}
+
+/// Serves the API on `listener` in the background, until the process exits. `credentials` are the
+/// writer's, and are reloaded when their files change.
+pub fn serve(
+    listener: std::net::TcpListener,
+    credentials: Credentials,
+    service: Arc<dyn Service>,
+) -> io::Result<SocketAddr> {
+    transport::server_config(&credentials)?;
+    let (address, runtime) = (listener.local_addr()?, transport::runtime()?);
+    rustix::net::listen(&listener, BACKLOG)?;
+    listener.set_nonblocking(true)?;
+    let _entered = runtime.enter();
+    let router = router(credentials.volume(), &service)?;
+    runtime.spawn(accept(TcpListener::from_std(listener)?, credentials, router));
+    Ok(address)
+}
+
+fn router(volume: VolumeId, service: &Arc<dyn Service>) -> io::Result<Router> {
+    let mut router = Router::new();
+    for &route in Route::ALL {
+        let service = Arc::clone(service);
+        let handler = move |Extension(peer): Extension<Option<Identity>>, request: Request| async move {
+            authorize(route, volume, peer)?;
+            handle(route, service, request).await
+        };
+        let method = MethodFilter::try_from(route.method()).map_err(io::Error::other)?;
+        router = router.route(route.path(), on(method, handler));
+    }
+    let hint = "Hint: /v1/openapi.json lists the routes";
+    let no_route = ErrorCode::NotFound.error(format!("there is no such route. {hint}"));
+    let no_method = ErrorCode::MethodNotAllowed.error(format!("unsupported method. {hint}"));
+    Ok(router.fallback(no_route).method_not_allowed_fallback(no_method))
+}
+
+async fn accept(listener: TcpListener, credentials: Credentials, router: Router) {
+    let mut handshakes: VecDeque<JoinHandle<_>> = VecDeque::new();
+    loop {
+        let Ok((stream, _)) = listener.accept().await else {
+            sleep(ACCEPT_PAUSE).await;
+            continue;
+        };
+        handshakes.retain(|task| !task.is_finished());
+        if handshakes.len() >= HANDSHAKES_MAX
+            && let Some(oldest) = handshakes.pop_front()
+        {
+            oldest.abort();
+        }
+        handshakes.push_back(task::spawn(authenticate(stream, credentials.clone(), router.clone())));
+        // Lets the handshakes advance, so that a burst does not reach the limit.
+        task::yield_now().await;
+    }
+}
+
+/// Completes the TLS handshake, and then serves the connection on a task of its own.
+async fn authenticate(stream: TcpStream, own: Credentials, router: Router) -> io::Result<()> {
+    transport::configure(&stream)?;
+    let acceptor = TlsAcceptor::from(transport::server_config(&own)?);
+    let stream = timeout(RECEIVE_TIMEOUT, acceptor.accept(stream)).await??;
+    let (peer, router) = (transport::peer(stream.get_ref().1), TowerToHyperService::new(router));
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        request.extensions_mut().insert(peer);
+        router.call(request)
+    });
+    let connection = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(RECEIVE_TIMEOUT)
+        .max_buf_size(HEADER_BYTES_MAX)
+        .serve_connection(TokioIo::new(stream), service);
+    task::spawn(connection.with_upgrades());
+    Ok(())
+}
+
+fn authorize(route: Route, volume: VolumeId, peer: Option<Identity>) -> Result<(), ApiError> {
+    let role = route.role();
+    if peer == Some(Identity { volume, role }) {
+        return Ok(());
+    }
+    let found = peer.map_or_else(
+        || "names no volume and role".into(),
+        |peer| format!("is for the role {} of volume {}", peer.role, peer.volume),
+    );
+    Err(ErrorCode::Denied.error(format!(
+        "permission denied: the certificate {found}. Hint: use {role}.pem of volume {volume}"
+    )))
+}
+
+async fn handle(
+    route: Route,
+    service: Arc<dyn Service>,
+    mut request: Request,
+) -> Result<Response, ApiError> {
+    let upgrade = hyper::upgrade::on(&mut request);
+    let (mut parts, body) = request.into_parts();
+    let call = Call {
+        id: id(&mut parts).await?,
+        after: after(&parts)?,
+        is_forwarded: parts.headers.contains_key(transport::FORWARDED),
+        body: read(body, route.body_bytes_max()).await?,
+    };
+    let result = task::spawn_blocking(move || service.call(route, &call)).await;
+    let result = result.map_err(|error| ErrorCode::Failed.error(error))??;
+    if route != Route::PeerTunnel {
+        return Ok(json(StatusCode::OK, &result));
+    }
+    let socket = PathBuf::from(result.as_str().unwrap_or_default());
+    let server = UnixStream::connect(socket).await.map_err(|error| {
+        ErrorCode::Unavailable.error(format!("cannot connect to the server: {error}"))
+    })?;
+    task::spawn(async move { tunnel::relay(upgrade.await.ok()?, server).await.ok() });
+    let headers = [(CONNECTION, "upgrade"), (UPGRADE, tunnel::PROTOCOL)];
+    Ok((StatusCode::SWITCHING_PROTOCOLS, headers).into_response())
+}
+
+async fn id(parts: &mut request::Parts) -> Result<String, ApiError> {
+    let invalid = || {
+        let rule = format!("1 to {ID_BYTES_MAX} letters, digits, `-` and `_`");
+        ErrorCode::Invalid.error(format!("invalid operation ID: it must consist of {rule}"))
+    };
+    let parameters = RawPathParams::from_request_parts(parts, &()).await.map_err(|_| invalid())?;
+    let Some((_, id)) = parameters.iter().next() else { return Ok(String::new()) };
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
+    let is_valid = (1..=ID_BYTES_MAX).contains(&id.len()) && id.bytes().all(is_allowed);
+    if is_valid { Ok(id.into()) } else { Err(invalid()) }
+}
+
+fn after(parts: &request::Parts) -> Result<Option<u64>, ApiError> {
+    let parse = |query: &str| {
+        let step = query.strip_prefix("after=").and_then(|step| step.parse().ok());
+        let rule = "invalid query: the only parameter is `after`, a number";
+        step.ok_or_else(|| ErrorCode::Invalid.error(rule))
+    };
+    parts.uri.query().map(parse).transpose()
+}
+
+async fn read(body: Body, limit: usize) -> Result<Vec<u8>, ApiError> {
+    let too_large =
+        || ErrorCode::TooLarge.error(format!("the request body exceeds the limit of {limit} bytes"));
+    if body.size_hint().lower() > limit as u64 {
+        return Err(too_large());
+    }
+    match timeout(RECEIVE_TIMEOUT, Limited::new(body, limit).collect()).await {
+        Ok(Ok(body)) => Ok(body.to_bytes().into()),
+        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large()),
+        Ok(Err(error)) => Err(ErrorCode::Invalid.error(format!("invalid request body: {error}"))),
+        Err(_) => Err(ErrorCode::Timeout
+            .error(format!("the request body did not arrive within {RECEIVE_TIMEOUT:?}"))),
+    }
+}
+
+fn json(status: StatusCode, value: &Value) -> Response {
+    (status, [(CONTENT_TYPE, "application/json")], format!("{value}\n")).into_response()
+}
+
+impl IntoResponse for ApiError {
+    fn into_response(self) -> Response {
+        let status = StatusCode::from_u16(self.code.status()).unwrap_or(StatusCode::BAD_REQUEST);
+        json(status, &serde_json::json!(self))
+    }
+}

@@ -1,0 +1,96 @@
+//! What the server and the client share: the runtime, TLS and socket options.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use quorate_runtime::tls::{self, Credentials};
+use quorate_wire::identity::Identity;
+use rustix::net::sockopt;
+use rustls::crypto::aws_lc_rs;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+use rustls::{ClientConfig, CommonState, ServerConfig};
+use tokio::net::TcpStream;
+use tokio::runtime::{Builder, Runtime};
+
+/// The ALPN protocol of Quorate's own clients, which verify the server by its role.
+const OWN_PROTOCOL: &[u8] = b"quorate";
+
+/// The certificate with the machines' host names, for clients that verify those.
+const HOST_CERTIFICATE: &str = "postgres.pem";
+
+/// The header that marks a request from another machine on an operator's behalf.
+pub(crate) const FORWARDED: &str = "quorate-forwarded";
+
+/// The most threads that carry connections.
+const THREADS_MAX: usize = 4;
+
+/// The silence before each keepalive probe.
+const KEEPALIVE: Duration = Duration::from_secs(5);
+
+/// How many unanswered probes close a connection.
+const KEEPALIVE_PROBES: u32 = 4;
+
+/// Returns the runtime that carries all API connections of this process.
+pub(crate) fn runtime() -> io::Result<&'static Runtime> {
+    static RUNTIME: OnceLock<io::Result<Runtime>> = OnceLock::new();
+    let build = || {
+        let threads = std::thread::available_parallelism()?.get().min(THREADS_MAX);
+        Builder::new_multi_thread().worker_threads(threads).thread_name("api").enable_all().build()
+    };
+    RUNTIME.get_or_init(build).as_ref().map_err(|error| io::Error::other(error.to_string()))
+}
+
+pub(crate) fn configure(stream: &TcpStream) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    sockopt::set_socket_keepalive(stream, true)?;
+    sockopt::set_tcp_keepidle(stream, KEEPALIVE)?;
+    sockopt::set_tcp_keepintvl(stream, KEEPALIVE)?;
+    Ok(sockopt::set_tcp_keepcnt(stream, KEEPALIVE_PROBES)?)
+}
+
+/// Returns the identity in the certificate of a connection's other side.
+pub(crate) fn peer(connection: &CommonState) -> Option<Identity> {
+    tls::named_in(connection.peer_certificates()?.first()?)
+}
+
+pub(crate) fn client_config(credentials: &Credentials) -> io::Result<Arc<ClientConfig>> {
+    let mut config = ClientConfig::clone(&credentials.current()?.client());
+    config.alpn_protocols = vec![OWN_PROTOCOL.to_vec()];
+    Ok(Arc::new(config))
+}
+
+pub(crate) fn server_config(credentials: &Credentials) -> io::Result<Arc<ServerConfig>> {
+    let mut config = ServerConfig::clone(&credentials.current()?.server());
+    config.alpn_protocols = vec![OWN_PROTOCOL.to_vec(), b"http/1.1".to_vec()];
+    let by_host = credentials.folder().join(HOST_CERTIFICATE);
+    config.cert_resolver = Arc::new(Certificates { by_role: config.cert_resolver, by_host });
+    Ok(Arc::new(config))
+}
+
+/// Chooses the certificate that a client can verify.
+#[derive(Debug)]
+struct Certificates {
+    by_role: Arc<dyn ResolvesServerCert>,
+    by_host: PathBuf,
+}
+
+impl Certificates {
+    fn load_by_host(&self) -> Option<Arc<CertifiedKey>> {
+        let chain = CertificateDer::pem_file_iter(&self.by_host).ok()?.flatten().collect();
+        let key = PrivateKeyDer::from_pem_file(&self.by_host).ok()?;
+        CertifiedKey::from_der(chain, key, &aws_lc_rs::default_provider()).ok().map(Arc::new)
+    }
+}
+
+impl ResolvesServerCert for Certificates {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let is_own = hello.alpn().is_some_and(|mut offered| offered.any(|it| it == OWN_PROTOCOL));
+        let by_host = if is_own { None } else { self.load_by_host() };
+        by_host.or_else(|| self.by_role.resolve(hello))
+    }
+}
