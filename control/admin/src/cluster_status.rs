@@ -20,7 +20,7 @@ use quorate_wire::wire::client::{GroupStatus, Totals, WriterStatus};
 use quorate_wire::wire::members::{GroupMembers, MemberView, VolumeMembers};
 use quorate_wire::wire::scrub::ScrubStatus;
 use quorate_wire::wire::{HelloRefusal, Status};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::health::{BacktrackWindow, DatabaseHealth, Severity, Verdict};
 use crate::members::positions;
@@ -35,7 +35,7 @@ const BEHIND_MAX: u64 = 10_000;
 const QUORUM: usize = 4;
 
 /// The status of a cluster: the output of `quorate status --json` and `/status.json`.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Deserialize, Serialize)]
 pub struct ClusterStatus {
     /// The volume ID.
     pub volume: String,
@@ -63,7 +63,7 @@ pub struct ClusterStatus {
 }
 
 /// A replacement in progress.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Deserialize, Serialize)]
 pub struct RepairStatus {
     /// The protection group.
     pub group: u32,
@@ -78,7 +78,7 @@ pub struct RepairStatus {
 }
 
 /// A writer process other than the active writer.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Deserialize, Serialize)]
 pub struct OtherWriter {
     /// Its name in the cluster.
     pub name: String,
@@ -92,7 +92,7 @@ pub struct OtherWriter {
 }
 
 /// The status of a storage node. The fields after `problem` are `None` while it is down.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Deserialize, Serialize)]
 pub struct NodeStatus {
     /// Its name in the cluster.
     pub name: String,
@@ -142,7 +142,7 @@ pub struct NodeStatus {
 }
 
 /// A protection group as the active writer sees it.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Deserialize, Serialize)]
 pub struct GroupSummary {
     /// Its number.
     pub group: u32,
@@ -157,7 +157,7 @@ pub struct GroupSummary {
 }
 
 /// A volume epoch.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Epoch {
     /// Its counter.
     pub counter: u64,
@@ -166,7 +166,7 @@ pub struct Epoch {
 }
 
 /// The status of the active writer. The fields from `epoch` on are empty if there is none.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Deserialize, Serialize)]
 pub struct ActiveWriter {
     /// Its name in the cluster.
     pub name: String,
@@ -231,10 +231,10 @@ impl From<VolumeEpoch> for Epoch {
 /// parallel.
 #[must_use]
 pub fn examine(file: &ClusterFile) -> ClusterStatus {
-    let access = &file.access();
+    let (access, running) = (&file.access(), file.running_writers());
     let (writers, nodes) = thread::scope(|scope| {
-        let writers: Vec<_> = file
-            .writers()
+        let writers: Vec<_> = running
+            .iter()
             .map(|writer| (writer, scope.spawn(|| query_writer(writer.address, access))))
             .collect();
         let nodes: Vec<_> = positions(file)
@@ -267,7 +267,7 @@ pub fn examine(file: &ClusterFile) -> ClusterStatus {
     }
     let (member, writer) = match writer {
         Some((member, response)) => (member, response.map_err(describe)),
-        None => (&file.writer, Err("no writer is configured".into())),
+        None => (&file.writer, Err("no writer is running".into())),
     };
     let others = others.into_iter().map(|(member, response)| OtherWriter {
         name: member.name.clone(),

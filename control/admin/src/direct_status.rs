@@ -11,10 +11,10 @@ use quorate_postgres::USER;
 use quorate_postgres::direct::problem;
 use quorate_proxy::certificate::host_name;
 use quorate_volume::cluster_file::ClusterFile;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 /// The `direct` part of `quorate pg status`.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Deserialize, Serialize)]
 pub struct DirectStatus {
     /// A libpq connection string that finds the primary.
     pub read_write: String,

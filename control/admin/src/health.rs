@@ -4,12 +4,12 @@ use std::fmt;
 use std::net::SocketAddr;
 
 use quorate_runtime::hosts;
-use serde::{Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 use crate::probe::{REPLY_TIMEOUT, Reply, Vitals};
 
 /// A one-line summary of a cluster's health.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Deserialize, Serialize)]
 pub struct Verdict {
     /// Whether an operator has to act.
     #[serde(rename = "mood")]
@@ -26,7 +26,7 @@ impl Verdict {
 }
 
 /// The severity of a [`Verdict`].
-#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
     /// Everything is up.
@@ -38,7 +38,8 @@ pub enum Severity {
 }
 
 /// The state of a PostgreSQL server.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "lowercase")]
 pub enum ServerState {
     /// It serves clients.
     Up,
@@ -93,14 +94,8 @@ impl ServerState {
     }
 }
 
-impl Serialize for ServerState {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(self.name())
-    }
-}
-
 /// The health of one PostgreSQL server.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Deserialize, Serialize)]
 pub struct ServerHealth {
     /// Its state.
     pub state: ServerState,
@@ -178,7 +173,7 @@ impl fmt::Display for ServerHealth {
 }
 
 /// The health of a read replica.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Deserialize, Serialize)]
 pub struct ReplicaHealth {
     /// Its name in the cluster.
     pub name: String,
@@ -207,7 +202,7 @@ impl fmt::Display for ReplicaHealth {
 }
 
 /// The health of a database.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Deserialize, Serialize)]
 pub struct DatabaseHealth {
     /// Where clients connect.
     #[serde(with = "hosts::text")]
@@ -257,7 +252,7 @@ impl DatabaseHealth {
 }
 
 /// How far a volume can be backtracked.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Deserialize, Serialize)]
 pub struct BacktrackWindow {
     /// The configured size of the window.
     pub window_lsns: u64,

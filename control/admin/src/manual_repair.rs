@@ -1,10 +1,11 @@
 //! A repair that an operator or the local supervisor requests: `quorate repair`.
 
+use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use quorate_cluster::Result;
-use quorate_cluster::cluster::{ClusterError, pause_repairs};
+use quorate_cluster::cluster::ClusterError;
 use quorate_cluster::locate::Target;
 use quorate_cluster::poll::retry;
 use quorate_core::id::{PgId, Position, SegmentId};
@@ -13,15 +14,17 @@ use quorate_volume::client::{Client, ClientError};
 use quorate_volume::config_file::WriterFile;
 use quorate_volume::membership::in_flight;
 use quorate_volume::status::{self, StatusError};
+use quorate_wire::config::FIRST;
 use quorate_wire::placement::Place;
 use quorate_wire::wire::members::{GroupMembers, MemberView};
 use quorate_wire::wire::{HelloRefusal, Status};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::lost_quorum;
 use crate::members::parse_position;
 use crate::repair::{
-    self, Goal, LocalProvisioner, NodeProvisioner, Outcome, Progress, ReplacementError, Task,
+    self, Goal, LocalProvisioner, NodeProvisioner, Outcome, Progress, RepairControl,
+    ReplacementError, Task,
 };
 
 /// How long a writer or a node may take to respond.
@@ -63,8 +66,44 @@ pub enum RepairEvent {
     Progress(PgId, Progress),
 }
 
+/// Returns the prefix of messages about a group other than the first.
+#[must_use]
+pub fn group_prefix(group: PgId) -> String {
+    if group == FIRST { String::new() } else { format!("{group}: ") }
+}
+
+impl fmt::Display for RepairEvent {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (group, progress) = match *self {
+            Self::AutomaticRepairPaused => return out.write_str("automatic repair paused"),
+            Self::Reopened => return out.write_str("volume reopened without the lost nodes"),
+            Self::AlreadyReopened => {
+                return out.write_str("the volume is already open with fewer nodes");
+            }
+            Self::Progress(group, progress) => (group_prefix(group), progress),
+        };
+        out.write_str(&match progress {
+            Progress::Begun(it) => format!("{group}replacing {} with {}", it.old, it.new),
+            Progress::Found(it) => format!("{group}resuming: replacing {} with {}", it.old, it.new),
+            Progress::Hydrating { scl, target } => format!("{group}copying: LSN {scl} of {target}"),
+            Progress::Rebuilding { joining } => {
+                format!("{group}adding {joining} replacement nodes")
+            }
+            Progress::Finishing => "the replacement has caught up; finishing".into(),
+            Progress::Reverting => "reverting the replacement".into(),
+            Progress::NoWriter => "waiting for an active writer".into(),
+            Progress::Unreachable => {
+                "waiting for the writer to reach all nodes of the group".into()
+            }
+            Progress::Unsettled => "waiting for four of six nodes to store the membership change. \
+                If disks are permanently lost, name all of them in `quorate repair --lost NODE...`"
+                .into(),
+        })
+    }
+}
+
 /// How the repair of a group ended.
-#[derive(Clone, Copy, Debug, Default, Serialize)]
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RepairResult {
     /// An earlier run has completed the replacement.
@@ -81,7 +120,7 @@ pub enum RepairResult {
 }
 
 /// The report on the repair of a group.
-#[derive(Debug, Default, Serialize)]
+#[derive(Debug, Default, Deserialize, Serialize)]
 pub struct RepairReport {
     /// How it ended.
     pub event: RepairResult,
@@ -109,6 +148,7 @@ pub struct RepairReport {
 pub fn run(
     target: &Target,
     request: &RepairRequest,
+    control: &RepairControl,
     notify: &mut dyn FnMut(RepairEvent),
 ) -> Result<Vec<RepairReport>> {
     let group = request.group;
@@ -121,7 +161,7 @@ pub fn run(
             (Box::new(nodes), config.access(), None)
         } else {
             let file = target.dir.running()?;
-            (Box::new(local_hands(target, request, notify)?), file.access(), Some(file))
+            (Box::new(local_hands(target, request, control, notify)?), file.access(), Some(file))
         };
     let named = request.member.as_ref().map(|it| parse_position(it, file.as_ref())).transpose()?;
     if !request.lost.is_empty() {
@@ -151,18 +191,21 @@ pub fn run(
 fn local_hands(
     target: &Target,
     request: &RepairRequest,
+    control: &RepairControl,
     notify: &mut dyn FnMut(RepairEvent),
 ) -> Result<LocalProvisioner> {
     let directory = &target.dir.directory;
     let is_changing = |it: &GroupMembers| in_flight(&it.membership).is_some() || !it.is_settled;
     if request.revert && target.connect()?.members()?.groups.iter().any(is_changing) {
-        pause_repairs(directory, true)?;
+        control.supervisor.pause_repairs(true)?;
         notify(RepairEvent::AutomaticRepairPaused);
     }
-    // Without a write quorum the automatic repair cannot succeed, and soon releases the lock.
-    let timeout = if request.lost.is_empty() { Duration::ZERO } else { YIELD_TIMEOUT };
+    // An automatic repair that is paused, or has no write quorum, soon releases the lock.
+    let may_yield = request.revert || !request.lost.is_empty();
+    let timeout = if may_yield { YIELD_TIMEOUT } else { Duration::ZERO };
     let is_locked = |error: &ClusterError| matches!(error, ClusterError::OtherSteward { .. });
-    Ok(retry(timeout, is_locked, || LocalProvisioner::new(directory, RESPONSE_TIMEOUT))?)
+    let lock = || LocalProvisioner::with_control(directory, RESPONSE_TIMEOUT, control.clone());
+    Ok(retry(timeout, is_locked, lock)?)
 }
 
 fn members(hands: &mut dyn NodeProvisioner, group: PgId) -> Result<Vec<MemberView>, ClientError> {

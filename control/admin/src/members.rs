@@ -11,10 +11,10 @@ use quorate_volume::cluster_file::{ClusterFile, Member};
 use quorate_volume::membership::in_flight;
 use quorate_wire::config::FIRST;
 use quorate_wire::wire::members::{GroupMembers, MemberRole, MemberView, role};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 /// The membership of a protection group.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Deserialize, Serialize)]
 pub struct GroupReport {
     /// The group's number.
     pub group: u32,
@@ -35,7 +35,7 @@ pub struct GroupReport {
 }
 
 /// A member of a protection group.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Deserialize, Serialize)]
 pub struct MemberReport {
     /// Its position, A to H.
     pub position: String,
@@ -51,7 +51,7 @@ pub struct MemberReport {
     /// Its role in the current membership.
     pub role: MemberRole,
     /// `up` or `down`.
-    pub state: &'static str,
+    pub state: String,
     /// The LSN up to which it has every record.
     pub scl: u64,
     /// The distance from its SCL to the PGCL.
@@ -107,7 +107,7 @@ fn member_report(
         zone: node.and_then(|(_, node)| node.zone.clone()),
         address,
         role: role(&group.membership, position),
-        state: if is_up { "up" } else { "down" },
+        state: if is_up { "up" } else { "down" }.into(),
         scl: scl.get(),
         behind: group.pgcl.get().saturating_sub(scl.get()),
     }

@@ -26,6 +26,9 @@ use crate::probe::{Prober, Target, Vitals};
 /// The port of `quorate writer --postgres` in the systemd unit.
 const DEFAULT_PORT: u16 = 5432;
 
+/// How long the writer of a clone's origin on other machines may take to respond.
+const ORIGIN_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// A replica that is further behind degrades the cluster's status.
 const LAG_MAX: Duration = Duration::from_secs(30);
 
@@ -257,7 +260,12 @@ fn remote_database(
 
 /// Returns whether `directory` holds an incomplete clone whose origin is not running.
 fn is_origin_down(directory: &Path) -> bool {
-    let is_down = |directory| ClusterDir { directory }.running().is_err();
+    let is_down = |directory| {
+        let dir = ClusterDir { directory };
+        let responds = |file: ClusterFile| file.connect(ORIGIN_TIMEOUT).is_ok();
+        let file = || ClusterFile::load(&dir.directory).ok().flatten();
+        if dir.is_machine() { !file().is_some_and(responds) } else { dir.running().is_err() }
+    };
     clones::origin(directory).is_ok_and(|origin| origin.is_some_and(|it| is_down(it.directory)))
 }
 

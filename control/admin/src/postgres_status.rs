@@ -13,14 +13,14 @@ use quorate_cluster::restore::RestorePoint;
 use quorate_cluster::{Result, clones};
 use quorate_runtime::hosts;
 use quorate_volume::cluster_file::ClusterFile;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::direct_status::DirectStatus;
 use crate::health::{DatabaseHealth, ReplicaHealth, ServerState};
 use crate::monitor::Monitor;
 
 /// The output of `quorate pg status`.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Deserialize, Serialize)]
 pub struct PostgresStatus {
     /// Where clients connect.
     #[serde(with = "hosts::text")]
@@ -46,12 +46,11 @@ pub struct PostgresStatus {
     /// How clients reach the servers without an endpoint, if they can.
     pub direct: Option<DirectStatus>,
     /// Why the database does not serve clients, if it does not.
-    #[serde(skip)]
     pub outage: Option<String>,
 }
 
 /// The output of `quorate pg reader list`.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Deserialize, Serialize)]
 pub struct ReplicaList {
     /// Where read-only clients connect.
     #[serde(with = "hosts::text")]
@@ -61,10 +60,13 @@ pub struct ReplicaList {
 }
 
 /// The status of a read replica.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Deserialize, Serialize)]
 pub struct ReplicaReport {
     /// Its name in the cluster.
     pub name: String,
+    /// The machine that runs it, in a cluster of several.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub machine: Option<String>,
     /// Whether it has been opened to clients.
     pub is_open: bool,
     /// Whether it answers.
@@ -82,10 +84,10 @@ pub struct ReplicaReport {
 }
 
 /// What a starting replica is waiting for.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Deserialize, Serialize)]
 pub struct WaitReport {
     /// `primary`, `checkpoint`, `replay` or `transactions`.
-    pub reason: &'static str,
+    pub reason: String,
     /// The sessions on the primary whose transactions may be the cause.
     pub pids: Vec<u32>,
     /// A description, with the remedy.
@@ -148,6 +150,7 @@ impl ReplicaList {
     fn new(file: &ClusterFile, directory: &Path, database: &DatabaseHealth) -> Option<Self> {
         let report = |replica: &ReplicaHealth| ReplicaReport {
             name: replica.name.clone(),
+            machine: None,
             is_open: replica.server.up || replicas::open(file, &replica.name).is_some(),
             answers: replica.server.up,
             is_following: replica.streaming,
@@ -155,7 +158,7 @@ impl ReplicaList {
             lag_ms: replica.lag_ms.unwrap_or_default(),
             problem: replicas::problem(file, &replica.name),
             waiting: replicas::waiting(file, &replica.name).map(|waiting| WaitReport {
-                reason: waiting.reason(),
+                reason: waiting.reason().into(),
                 pids: waiting.pids().to_vec(),
                 message: waiting.to_string(),
             }),

@@ -28,7 +28,7 @@ mod local;
 mod planner;
 mod rebuilding;
 
-pub use local::LocalProvisioner;
+pub use local::{LocalProvisioner, RepairControl};
 pub use planner::{left_behind, run_all};
 pub use rebuilding::is_short;
 
@@ -147,6 +147,11 @@ pub trait NodeProvisioner {
     /// # Errors
     /// [`ReplacementError`] when that fails.
     fn retire(&mut self, keep: &[SegmentId]) -> Result<(), ReplacementError>;
+
+    /// Returns whether the repair must stop before its next step.
+    fn is_cancelled(&self) -> bool {
+        false
+    }
 }
 
 /// A repair task.
@@ -252,6 +257,9 @@ pub fn run(
         unsettled: None,
     };
     loop {
+        if steward.hands.is_cancelled() {
+            return Err(ClusterError::Said { words: "the repair was cancelled".into() }.into());
+        }
         match steward.go_on() {
             Ok(Some(outcome)) => return Ok(outcome),
             Ok(None) => {}

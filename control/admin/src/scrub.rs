@@ -11,7 +11,7 @@ use quorate_core::id::{PgId, Position};
 use quorate_runtime::hosts;
 use quorate_runtime::tls::Access;
 use quorate_volume::status::{Observer, StatusError};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 /// How long a node may take to respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -19,7 +19,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The result of scrubbing one node.
-#[derive(Debug, Default, Serialize)]
+#[derive(Debug, Default, Deserialize, Serialize)]
 pub struct ScrubReport {
     /// The node's name, or its address.
     pub node: String,

@@ -215,14 +215,16 @@ impl Operations {
         let records = journal.update(&|records| enter(records, &new))?;
         let record = records.into_iter().find(|it| it.operation.id == id).unwrap_or(new);
         check(&record)?;
-        if record.process != self.process {
+        if record.process != self.process || record.operation.state != State::Running {
             return Ok(self.of_record(record));
         }
         let (operation, record) = (record.operation.clone(), Mutex::new(record));
         let task = Arc::new(Task { record, changed: Condvar::new(), is_cancelled: Arc::default() });
         let own = Arc::clone(&task);
         let thread = thread::Builder::new().name("operation".into());
-        thread.spawn(move || run(&own, &*journal, work)).map_err(|it| ErrorCode::Failed.error(it))?;
+        thread
+            .spawn(move || run(&own, &*journal, work))
+            .map_err(|it| ErrorCode::Failed.error(it))?;
         let mut tasks = lock(&self.tasks);
         tasks.push_back(task);
         if tasks.len() > FINISHED_MAX
@@ -239,11 +241,11 @@ impl Operations {
         self.task(id).map(|task| task.watch(after))
     }
 
-    /// Asks the operation `id` to stop, if this process runs it.
+    /// Asks the operation `id` to stop, and briefly waits for that, if this process runs it.
     pub fn cancel(&self, id: &str) -> Option<Operation> {
         let task = self.task(id)?;
         task.is_cancelled.store(true, Ordering::Relaxed);
-        Some(task.watch(None))
+        Some(task.watch(Some(u64::MAX)))
     }
 
     /// Returns whether this process is running an operation of this `kind`.

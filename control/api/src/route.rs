@@ -66,7 +66,7 @@ routes! {
     StartOperation: Operator PUT "/v1/operations/{id}",
     /// The progress and the result of an operation.
     Operation: Operator GET "/v1/operations/{id}",
-    /// Interrupt a repair. Other operations run to their end.
+    /// Stop a repair, or a backtrack or switchover that has not taken effect yet.
     CancelOperation: Operator DELETE "/v1/operations/{id}",
     /// Between machines: wait for a change of a machine's state.
     PeerState: Writer POST "/v1/peer/state",

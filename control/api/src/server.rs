@@ -105,7 +105,11 @@ async fn accept(listener: TcpListener, credentials: Credentials, router: Router)
         {
             oldest.abort();
         }
-        handshakes.push_back(task::spawn(authenticate(stream, credentials.clone(), router.clone())));
+        handshakes.push_back(task::spawn(authenticate(
+            stream,
+            credentials.clone(),
+            router.clone(),
+        )));
         // Lets the handshakes advance, so that a burst does not reach the limit.
         task::yield_now().await;
     }
@@ -193,8 +197,9 @@ fn after(parts: &request::Parts) -> Result<Option<u64>, ApiError> {
 }
 
 async fn read(body: Body, limit: usize) -> Result<Vec<u8>, ApiError> {
-    let too_large =
-        || ErrorCode::TooLarge.error(format!("the request body exceeds the limit of {limit} bytes"));
+    let too_large = || {
+        ErrorCode::TooLarge.error(format!("the request body exceeds the limit of {limit} bytes"))
+    };
     if body.size_hint().lower() > limit as u64 {
         return Err(too_large());
     }

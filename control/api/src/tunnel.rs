@@ -90,9 +90,8 @@ async fn carry(
     let Ok(Ok((remote, path))) = task::spawn_blocking(move || client.tunnel(&call)).await else {
         return;
     };
-    let is_lost = async {
-        while current.changed().await.is_ok() && *current.borrow() == Some(path) {}
-    };
+    let is_lost =
+        async { while current.changed().await.is_ok() && *current.borrow() == Some(path) {} };
     tokio::select! {
         _ = relay(remote, local) => {}
         () = is_lost => {}

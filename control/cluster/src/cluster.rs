@@ -42,6 +42,7 @@ use lock::{ClusterLock, VolumeLock};
 pub use lock::{Stopped, is_being_repaired, running, stop};
 use member::LocalNode;
 use process::{Running, last_words};
+pub use repair::has_no_log;
 pub use request::{Answered, pause_repairs};
 pub use starting::StartOptions;
 

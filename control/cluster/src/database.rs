@@ -84,7 +84,7 @@ pub fn sockets(file: &ClusterFile, name: &str) -> PathBuf {
 /// Returns the socket directories of all writers.
 #[must_use]
 pub fn all_sockets(file: &ClusterFile) -> Vec<PathBuf> {
-    file.writers().map(|writer| sockets(file, &writer.name)).collect()
+    file.all_writers().iter().map(|writer| sockets(file, &writer.name)).collect()
 }
 
 /// Returns, by writer name, why PostgreSQL failed to run there.
@@ -92,7 +92,7 @@ pub fn all_sockets(file: &ClusterFile) -> Vec<PathBuf> {
 pub fn problems(file: &ClusterFile) -> BTreeMap<String, String> {
     let problem =
         |writer: &Member| Some((writer.name.clone(), explanation(&sockets(file, &writer.name))?));
-    file.writers().filter_map(problem).collect()
+    file.all_writers().iter().filter_map(problem).collect()
 }
 
 /// Returns an entry of [`problems`] that is not among the `earlier` ones.
@@ -120,9 +120,10 @@ const NO_PRIMARY: &str = "no primary accepts connections. Hint: see `quorate pg 
 /// Returns the epoch counter and the name of the writer that [`primary`] returns.
 #[must_use]
 pub fn primary_with_epoch(file: &ClusterFile) -> Option<(u64, String)> {
-    let states = file.writers().filter_map(|writer| {
-        Some((State::load(&sockets(file, &writer.name))?, writer.name.clone()))
-    });
+    let states = file
+        .all_writers()
+        .into_iter()
+        .filter_map(|writer| Some((State::load(&sockets(file, &writer.name))?, writer.name)));
     states.max().filter(|(state, _)| state.is_open).map(|(state, writer)| (state.epoch, writer))
 }
 
@@ -143,5 +144,5 @@ pub fn wait_standby(file: &ClusterFile) -> Result<()> {
         let connected = Client::connect(writer.address, &file.access(), STANDBY_TIMEOUT);
         matches!(connected, Err(ClientError::Hello(HelloRefusal::Standby)))
     };
-    wait(|| file.writers().any(is_standby), "timed out waiting for a standby writer")
+    wait(|| file.running_writers().iter().any(is_standby), "timed out waiting for a standby writer")
 }

@@ -12,7 +12,7 @@ use quorate_fs::layout::{self, LayoutError, SUPERBLOCK};
 use quorate_runtime::addresses::AddressMap;
 use quorate_runtime::tls::{Access, Transport};
 use quorate_volume::client::{Client, ClientError};
-use quorate_volume::cluster_file::{ClusterFile, Member};
+use quorate_volume::cluster_file::{ClusterFile, Member, WRITERS_FILE};
 use quorate_volume::config_file::WriterFile;
 use quorate_volume::volume::PageVersion;
 use quorate_wire::consistency::Consistency;
@@ -25,6 +25,9 @@ use crate::cluster::{self, STANDBY, WRITER};
 
 /// The default cluster directory.
 pub const DEFAULT_DIRECTORY: &str = "./quorate-data";
+
+/// The file in a machine's directory with the last known addresses of host names.
+pub const HOSTS_FILE: &str = "hosts";
 
 /// The timeout of one request to the writer. It is longer than the stalls of a busy disk.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -52,6 +55,15 @@ fn quoted(path: &Path) -> String {
     if path.chars().all(is_plain) { path } else { format!("'{}'", path.replace('\'', r"'\''")) }
 }
 
+/// Returns the command line of the subcommand `words`, with an `option` that takes a path.
+fn with_option(words: &str, option: &str, path: &Path) -> String {
+    // The option follows the subcommand, which has two words if it starts with `pg`.
+    let length = words.strip_prefix("pg ").map_or(0, |_| 3);
+    let end = words.get(length..).and_then(|rest| rest.find(' '));
+    let (command, rest) = words.split_at(end.map_or(words.len(), |end| end + length));
+    format!("{} {command} {option} {}{rest}", program(), quoted(path))
+}
+
 /// Explains a failed connection to the writer. `hint` says how to start the one at an address.
 fn connect_error(error: ClientError, hint: impl FnOnce(SocketAddr) -> String) -> Box<dyn Error> {
     if let ClientError::Connect { address, .. } = error {
@@ -76,17 +88,29 @@ impl ClusterDir {
         Self { directory: directory.into() }
     }
 
+    /// Returns whether this is the default cluster directory.
+    #[must_use]
+    pub fn is_default(&self) -> bool {
+        self.directory.as_os_str() == DEFAULT_DIRECTORY
+    }
+
+    /// Returns whether the directory belongs to a cluster of several machines.
+    #[must_use]
+    pub fn is_machine(&self) -> bool {
+        self.directory.join(WRITERS_FILE).exists()
+    }
+
     /// Returns the command line that runs the subcommand `words` on this cluster, for hints.
     #[must_use]
     pub fn command(&self, words: &str) -> String {
-        if self.directory.as_os_str() == DEFAULT_DIRECTORY {
+        if self.is_machine() {
+            // The operator may be on another machine.
+            return format!("quorate {words}");
+        }
+        if self.is_default() {
             return format!("{} {words}", program());
         }
-        // `--dir` follows the subcommand, which has two words if it starts with `pg`.
-        let length = words.strip_prefix("pg ").map_or(0, |_| 3);
-        let end = words.get(length..).and_then(|rest| rest.find(' '));
-        let (command, rest) = words.split_at(end.map_or(words.len(), |end| end + length));
-        format!("{} {command} --dir {}{rest}", program(), quoted(&self.directory))
+        with_option(words, "--dir", &self.directory)
     }
 
     /// Returns the cluster file. Fails if there is none, or if the cluster is not running.
@@ -105,7 +129,8 @@ impl ClusterDir {
             )
         })?;
         if cluster::running(&self.directory)?.is_none() {
-            let hint = format!("start it with `{}`", self.command("up"));
+            let start = if self.is_machine() { "serve" } else { "up" };
+            let hint = format!("start it with `{}`", self.command(start));
             return Err(format!("the cluster in {directory} is not running. Hint: {hint}").into());
         }
         Ok(file)
@@ -162,7 +187,11 @@ impl Target {
     /// Returns the path of a writer's configuration file.
     #[must_use]
     pub fn writer_file(&self) -> PathBuf {
-        let own = || self.dir.directory.join(WRITER).join("writer.toml");
+        let own = || {
+            let file = ClusterFile::load(&self.dir.directory).ok().flatten();
+            let name = file.as_ref().map_or(WRITER, |file| &file.writer.name);
+            self.dir.directory.join(name).join("writer.toml")
+        };
         self.config.clone().unwrap_or_else(own)
     }
 
@@ -170,8 +199,7 @@ impl Target {
     #[must_use]
     pub fn command(&self, words: &str) -> String {
         let Some(config) = &self.config else { return self.dir.command(words) };
-        let (command, rest) = words.split_once(' ').unwrap_or((words, ""));
-        format!("{} {command} --config {} {rest}", program(), quoted(config)).trim_end().to_string()
+        with_option(words, "--config", config)
     }
 
     /// Returns the processes of the running local cluster, or those that the configuration lists.

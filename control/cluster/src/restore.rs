@@ -6,7 +6,7 @@ use std::str::FromStr;
 use jiff::{Span, SpanRelativeTo, Timestamp};
 use quorate_core::lsn::Lsn;
 use quorate_postgres::restore_points::now;
-use serde::{Serialize, Serializer};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 /// The file in a cluster directory that maps times to volume LSNs.
 pub const RESTORE_POINTS_FILE: &str = "moments.txt";
@@ -24,6 +24,13 @@ impl fmt::Display for WallTime {
 impl Serialize for WallTime {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for WallTime {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let time: Timestamp = String::deserialize(from)?.parse().map_err(de::Error::custom)?;
+        Ok(Self(time.as_millisecond()))
     }
 }
 
@@ -94,7 +101,7 @@ fn is_digits(text: &str) -> bool {
 }
 
 /// A recorded state that a database can be backtracked to or cloned at.
-#[derive(Clone, Copy, Debug, Serialize)]
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub struct RestorePoint {
     lsn: u64,
     time: WallTime,

@@ -55,6 +55,10 @@ impl HighWater {
         })
     }
 
+    fn line(self) -> String {
+        format!("{} {} {}", self.backtrack_epoch, self.timeline, self.wal_limit)
+    }
+
     fn merge(self, other: Self) -> Self {
         Self {
             backtrack_epoch: self.backtrack_epoch.max(other.backtrack_epoch),
@@ -80,6 +84,36 @@ pub struct WalHistory {
 }
 
 impl WalHistory {
+    /// The directory beside a writer's that holds the marks of the writers on other machines.
+    pub const SHARED: &'static str = "other.writers";
+
+    /// Returns the marks in the directory `home`, as text.
+    #[must_use]
+    pub fn marks(home: &Path) -> String {
+        fs::read_to_string(home.join(HIGH_WATER)).unwrap_or_default().trim().into()
+    }
+
+    /// Returns the marks that cover both `one` and `other`.
+    #[must_use]
+    pub fn merged(one: &str, other: &str) -> String {
+        let highest =
+            [one, other].into_iter().filter_map(HighWater::parse).reduce(HighWater::merge);
+        highest.map(HighWater::line).unwrap_or_default()
+    }
+
+    /// Stores the marks of other machines for the writer of the cluster in `directory`.
+    ///
+    /// # Errors
+    /// When the file can't be written.
+    pub fn share(directory: &Path, marks: &str) -> io::Result<()> {
+        let home = directory.join(Self::SHARED);
+        if Self::marks(&home) == marks || marks.is_empty() {
+            return Ok(());
+        }
+        fs::create_dir_all(&home)?;
+        replace(&home.join(HIGH_WATER), marks)
+    }
+
     /// Returns the record of the writer whose directory is `home`, next to those of the other
     /// writers. `backtrack_epoch` is the epoch of the last backtrack of `volume`, or zero.
     #[must_use]
@@ -118,7 +152,7 @@ impl WalHistory {
         if before == Some(now) {
             return Ok(());
         }
-        replace(&path, &format!("{} {} {}", now.backtrack_epoch, now.timeline, now.wal_limit))
+        replace(&path, &now.line())
     }
 
     /// Returns the highest marks of all writers.
@@ -126,7 +160,7 @@ impl WalHistory {
         let mut highest = read(&self.home.join(HIGH_WATER))?;
         for entry in fs::read_dir(self.home.join("..")).into_iter().flatten().flatten() {
             let path = entry.path().join(HIGH_WATER);
-            if entry.path().join("writer.toml").exists()
+            if (entry.path().join("writer.toml").exists() || entry.file_name() == Self::SHARED)
                 && let Some(found) = read(&path)?
             {
                 highest = Some(found.merge(highest.unwrap_or_default()));

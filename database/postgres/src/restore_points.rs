@@ -52,7 +52,9 @@ impl DiscardedRange {
         is_one.then_some(Self { from, until, above, end })
     }
 
-    fn line(&self) -> String {
+    /// Returns its line in the file.
+    #[must_use]
+    pub fn line(&self) -> String {
         let Self { from, until, above, end } = self;
         format!("{} {from} {until} {above} {end}\n", Self::MARK)
     }
@@ -97,8 +99,17 @@ fn milliseconds(text: &str, of_second: i64) -> Option<i64> {
     Some(if time < SECONDS_MAX { time * 1000 + of_second } else { time })
 }
 
+/// Locks the file at `path` against other changes. A failure only risks losing a restore point.
+fn lock(path: &Path) -> Option<fs::File> {
+    let file = fs::File::create(path.with_extension("lock")).ok()?;
+    file.lock().ok().map(|()| file)
+}
+
 fn read(path: &Path) -> Vec<(i64, Lsn)> {
-    let words = fs::read_to_string(path).unwrap_or_default();
+    parse(&fs::read_to_string(path).unwrap_or_default())
+}
+
+fn parse(words: &str) -> Vec<(i64, Lsn)> {
     let moment = |line: &str| {
         let (time, lsn) = line.split_once(' ')?;
         Some((milliseconds(time, 999)?, Lsn::new(lsn.parse().ok()?)))
@@ -142,6 +153,7 @@ impl RestorePoints {
         if time.abs_diff(self.last.0) < APART.unsigned_abs() || vdl == self.last.1 {
             return Ok(());
         }
+        let _lock = lock(&self.path);
         if self.count >= RESTORE_POINTS_MAX {
             let kept = thinned(&read(&self.path));
             self.count = kept.len();
@@ -158,6 +170,7 @@ impl RestorePoints {
     /// # Errors
     /// When the file can't be written.
     pub fn leave(path: &Path, target: Lsn, end: Lsn) -> io::Result<()> {
+        let _lock = lock(path);
         let (kept, gone): (Vec<_>, Vec<_>) =
             read(path).into_iter().partition(|(_, lsn)| *lsn <= target);
         let until = now();
@@ -165,6 +178,36 @@ impl RestorePoints {
         let mut left = Self::left(path);
         left.push(DiscardedRange { from, until, above: target, end });
         write(path, &left, kept.into_iter())
+    }
+
+    /// Adds the restore points and discarded ranges in `lines`, which are from the file of another
+    /// machine. LSNs are never reused, so they order the points of all machines.
+    ///
+    /// # Errors
+    /// When the file can't be written.
+    pub fn merge(path: &Path, lines: &str) -> io::Result<()> {
+        let _lock = lock(path);
+        let all = fs::read_to_string(path).unwrap_or_default() + "\n" + lines;
+        let mut left: Vec<_> = all.lines().filter_map(DiscardedRange::parse).collect();
+        left.sort_by_key(|range| (range.end, range.above));
+        left.dedup_by_key(|range| (range.end, range.above));
+        let mut points = parse(&all);
+        points.retain(|(_, lsn)| !left.iter().any(|range| range.has_lsn(*lsn)));
+        points.sort_by_key(|(time, lsn)| (*lsn, *time));
+        points.dedup();
+        while points.len() > RESTORE_POINTS_MAX {
+            points = thinned(&points);
+        }
+        write(path, &left, points.into_iter())
+    }
+
+    /// Appends `lines`, which continue the lines that were last merged or appended.
+    ///
+    /// # Errors
+    /// When the file can't be written.
+    pub fn append(path: &Path, lines: &str) -> io::Result<()> {
+        let _lock = lock(path);
+        fs::OpenOptions::new().create(true).append(true).open(path)?.write_all(lines.as_bytes())
     }
 
     /// Returns the ranges that backtracks have discarded, oldest first.

@@ -23,6 +23,12 @@ pub const MOUNT: &str = "mount";
 /// The file's name in the cluster's directory.
 pub const CLUSTER_FILE: &str = "cluster.toml";
 
+/// The name of the [`WritersFile`] in the directory of one machine of a cluster.
+pub const WRITERS_FILE: &str = "writers.toml";
+
+/// The environment variable that overrides where mounts and sockets are created.
+const RUNTIME_VARIABLE: &str = "QUORATE_RUNTIME_DIR";
+
 /// The name and zone of each node, by position.
 pub const NAMES: [(&str, &str); 6] =
     [("a1", "a"), ("a2", "a"), ("b1", "b"), ("b2", "b"), ("c1", "c"), ("c2", "c")];
@@ -72,6 +78,15 @@ const fn is_default_window(value: &u64) -> bool {
 /// A placeholder, until the file's location and so the certificates' are known.
 const fn nobody() -> Transport {
     Transport::Plain
+}
+
+/// The writers of a cluster of several machines, whose `cluster.toml` has only the local one.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct WritersFile {
+    /// The names of the writers that are not needed as a standby, and so do not run.
+    pub idle: Vec<String>,
+    /// One writer for each machine that may run the primary, with that machine's name.
+    pub writers: Vec<Member>,
 }
 
 /// The contents of `cluster.toml`.
@@ -156,7 +171,8 @@ fn mounts(volume: VolumeId) -> PathBuf {
     let system = Path::new("/run");
     let is_root = rustix::process::geteuid().is_root() && system.is_dir();
     let place = if is_root { system.to_path_buf() } else { std::env::temp_dir() };
-    place.join(format!("quorate-{volume}"))
+    let chosen = std::env::var_os(RUNTIME_VARIABLE).and_then(|it| std::path::absolute(it).ok());
+    chosen.unwrap_or(place).join(format!("quorate-{volume}"))
 }
 
 /// Returns where the process called `name` mounts `volume`.
@@ -242,6 +258,28 @@ impl ClusterFile {
         [&self.writer].into_iter().chain(&self.standby).chain(&self.mount)
     }
 
+    /// Returns the writers of all machines. In a local cluster, those are [`Self::writers`].
+    #[must_use]
+    pub fn all_writers(&self) -> Vec<Member> {
+        self.machines().map_or_else(|| self.writers().cloned().collect(), |it| it.writers)
+    }
+
+    /// Returns [`Self::all_writers`] without those that are deliberately not running.
+    #[must_use]
+    pub fn running_writers(&self) -> Vec<Member> {
+        let Some(WritersFile { mut writers, idle }) = self.machines() else {
+            return self.writers().cloned().collect();
+        };
+        writers.retain(|writer| !idle.contains(&writer.name));
+        writers
+    }
+
+    /// Reads the file beside the certificates, which a cluster of several machines always has.
+    fn machines(&self) -> Option<WritersFile> {
+        let Transport::Tls(credentials) = &self.transport else { return None };
+        config_file::read(&credentials.folder().with_file_name(WRITERS_FILE)).ok()
+    }
+
     /// Returns where its processes mount the volume, each in a directory of its own.
     #[must_use]
     pub fn mounts(&self) -> PathBuf {
@@ -259,7 +297,7 @@ impl ClusterFile {
     /// # Errors
     /// Returns [`ClientError`] if no writer is active, or if one fails authentication.
     pub fn connect(&self, patience: Duration) -> Result<Client, ClientError> {
-        let writers: Vec<SocketAddr> = self.writers().map(|writer| writer.address).collect();
+        let writers: Vec<SocketAddr> = self.all_writers().iter().map(|it| it.address).collect();
         Client::connect_any(&writers, &self.access(), patience)
     }
 

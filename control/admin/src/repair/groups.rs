@@ -138,6 +138,10 @@ fn address_of(hands: &mut dyn NodeProvisioner, position: Position) -> Option<Soc
 struct First<'a>(&'a mut dyn NodeProvisioner);
 
 impl NodeProvisioner for First<'_> {
+    fn is_cancelled(&self) -> bool {
+        self.0.is_cancelled()
+    }
+
     fn connect(&mut self) -> Result<Client, ClientError> {
         self.0.connect()
     }
@@ -170,6 +174,10 @@ struct Further<'a> {
 }
 
 impl NodeProvisioner for Further<'_> {
+    fn is_cancelled(&self) -> bool {
+        self.hands.is_cancelled()
+    }
+
     fn connect(&mut self) -> Result<Client, ClientError> {
         self.hands.connect()
     }

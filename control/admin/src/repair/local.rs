@@ -1,10 +1,12 @@
 //! Provisions replacement nodes in a local cluster, through its supervisor.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quorate_cluster::cluster::lock::RepairLock;
-use quorate_cluster::cluster::request::{Answer, Disk, Request, ask, request};
+use quorate_cluster::cluster::request::{Answer, Disk, Request, Signalled, Supervisor, request};
 use quorate_cluster::cluster::{ClusterError, doing};
 use quorate_core::id::{Incarnation, Position, SEGMENTS_MAX, SegmentId};
 use quorate_volume::client::{Client, ClientError};
@@ -26,7 +28,25 @@ pub struct LocalProvisioner {
     patience: Duration,
     /// The replacement disk, if this provisioner chose it.
     chosen: Option<SegmentId>,
+    control: RepairControl,
     _lock: RepairLock,
+}
+
+/// How a repair reaches the supervisor, and learns that it is cancelled.
+#[derive(Clone, Debug)]
+pub struct RepairControl {
+    /// The supervisor, which starts and stops nodes.
+    pub supervisor: Arc<dyn Supervisor>,
+    /// Set to stop the repair.
+    pub is_cancelled: Arc<AtomicBool>,
+}
+
+impl RepairControl {
+    /// Returns the control of a repair outside the supervisor of the cluster in `directory`.
+    #[must_use]
+    pub fn signalled(directory: &Path) -> Self {
+        Self { supervisor: Arc::new(Signalled(directory.into())), is_cancelled: Arc::default() }
+    }
 }
 
 impl LocalProvisioner {
@@ -37,15 +57,29 @@ impl LocalProvisioner {
     /// Returns [`ClusterError::OtherSteward`] if another process is repairing the cluster: each
     /// would act on state that the other has changed.
     pub fn new(directory: &Path, patience: Duration) -> Result<Self, ClusterError> {
+        Self::with_control(directory, patience, RepairControl::signalled(directory))
+    }
+
+    pub(crate) fn with_control(
+        directory: &Path,
+        patience: Duration,
+        control: RepairControl,
+    ) -> Result<Self, ClusterError> {
         let lock = RepairLock::take(directory).map_err(doing("taking the repair lock"))?;
         let Some(lock) = lock else {
             return Err(ClusterError::OtherSteward { directory: directory.to_path_buf() });
         };
-        Ok(Self { directory: directory.to_path_buf(), patience, chosen: None, _lock: lock })
+        Ok(Self {
+            directory: directory.to_path_buf(),
+            patience,
+            chosen: None,
+            control,
+            _lock: lock,
+        })
     }
 
     fn ask(&self, request: &Request) -> Result<Answer, ClusterError> {
-        ask(&self.directory, request)
+        self.control.supervisor.request(request)
     }
 
     fn file(&self) -> Result<ClusterFile, ClientError> {
@@ -72,6 +106,10 @@ fn counted(file: &ClusterFile, members: &VolumeMembers) -> impl Iterator<Item = 
 }
 
 impl NodeProvisioner for LocalProvisioner {
+    fn is_cancelled(&self) -> bool {
+        self.control.is_cancelled.load(Ordering::Relaxed)
+    }
+
     fn connect(&mut self) -> Result<Client, ClientError> {
         self.file()?.connect(self.patience)
     }

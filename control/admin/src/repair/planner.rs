@@ -106,6 +106,10 @@ fn has_short_group(hands: &mut dyn NodeProvisioner) -> Result<bool, ReplacementE
 struct NoNewNodes<'a>(&'a mut dyn NodeProvisioner);
 
 impl NodeProvisioner for NoNewNodes<'_> {
+    fn is_cancelled(&self) -> bool {
+        self.0.is_cancelled()
+    }
+
     fn connect(&mut self) -> Result<Client, ClientError> {
         self.0.connect()
     }

@@ -3,8 +3,10 @@
 //! These are operating system locks, which also report their holder. A dead process holds none, so
 //! a process that reuses its pid is never mistaken for it.
 
-use std::fs::{File, OpenOptions};
+use std::fs::{self, File, OpenOptions};
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{io, thread};
 
@@ -30,8 +32,8 @@ const POLL: Duration = Duration::from_millis(10);
 
 /// The exclusive right to supervise the cluster in a directory. Released on drop or process exit.
 #[derive(Debug)]
-pub(super) struct ClusterLock {
-    _file: File,
+pub struct ClusterLock {
+    _file: LockedFile,
 }
 
 impl ClusterLock {
@@ -39,7 +41,7 @@ impl ClusterLock {
     ///
     /// # Errors
     /// [`ClusterError::Live`] when another process has it.
-    pub(super) fn take(directory: &Path) -> Result<Self, ClusterError> {
+    pub fn take(directory: &Path) -> Result<Self, ClusterError> {
         let file = locked(directory, LOCK_NAME).map_err(doing("locking the cluster directory"))?;
         let file = file.ok_or_else(|| ClusterError::Live { directory: directory.to_path_buf() })?;
         Ok(Self { _file: file })
@@ -96,7 +98,7 @@ impl VolumeLock {
 /// The exclusive right to replace nodes of a cluster. Released on drop or process exit.
 #[derive(Debug)]
 pub struct RepairLock {
-    _file: File,
+    _file: LockedFile,
 }
 
 impl RepairLock {
@@ -110,7 +112,7 @@ impl RepairLock {
 /// answer file.
 #[derive(Debug)]
 pub(super) struct RequestLock {
-    _file: File,
+    _file: LockedFile,
 }
 
 impl RequestLock {
@@ -127,18 +129,51 @@ impl RequestLock {
     }
 }
 
-/// Returns the file `name` of `directory`, locked, or `None` when another process has locked it.
-fn locked(directory: &Path, name: &str) -> io::Result<Option<File>> {
-    let mut options = OpenOptions::new();
-    let file = options.create(true).truncate(false).write(true).open(directory.join(name))?;
+/// A file that this process has locked.
+#[derive(Debug)]
+struct LockedFile(Option<File>, Inode);
+
+/// A device and an inode number.
+type Inode = (u64, u64);
+
+/// Returns the files that this process has locked. The kernel does not report a process's own
+/// locks to it, and releases them when it closes any descriptor of the file.
+fn own_locks() -> MutexGuard<'static, Vec<Inode>> {
+    static OWN: Mutex<Vec<Inode>> = Mutex::new(Vec::new());
+    OWN.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn is_among(inodes: &[Inode], path: &Path) -> bool {
+    fs::metadata(path).is_ok_and(|file| inodes.contains(&(file.dev(), file.ino())))
+}
+
+impl Drop for LockedFile {
+    fn drop(&mut self) {
+        let mut own = own_locks();
+        self.0 = None;
+        own.retain(|inode| *inode != self.1);
+    }
+}
+
+/// Returns the file `name` of `directory`, locked, or `None` when it is locked already.
+fn locked(directory: &Path, name: &str) -> io::Result<Option<LockedFile>> {
+    let (path, mut own) = (directory.join(name), own_locks());
+    if is_among(&own, &path) {
+        return Ok(None);
+    }
+    let file = OpenOptions::new().create(true).truncate(false).write(true).open(path)?;
+    let inode = file.metadata().map(|file| (file.dev(), file.ino()))?;
     match fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive) {
-        Ok(()) => Ok(Some(file)),
+        Ok(()) => {
+            own.push(inode);
+            Ok(Some(LockedFile(Some(file), inode)))
+        }
         Err(rustix::io::Errno::AGAIN | rustix::io::Errno::ACCESS) => Ok(None),
         Err(error) => Err(error.into()),
     }
 }
 
-/// Returns whether another process is replacing nodes of the cluster in `directory`.
+/// Returns whether a process is replacing nodes of the cluster in `directory`.
 ///
 /// # Errors
 /// Fails if the lock cannot be queried.
@@ -152,7 +187,11 @@ fn holder(directory: &Path) -> io::Result<Option<Pid>> {
 }
 
 fn holder_of(directory: &Path, name: &str) -> io::Result<Option<Pid>> {
-    let file = match File::open(directory.join(name)) {
+    let (path, own) = (directory.join(name), own_locks());
+    if is_among(&own, &path) {
+        return Ok(Some(rustix::process::getpid()));
+    }
+    let file = match File::open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         other => other?,
     };
@@ -187,14 +226,22 @@ pub enum Stopped {
 pub fn stop(directory: &Path, patience: Duration) -> io::Result<Stopped> {
     let Some(pid) = holder(directory)? else { return Ok(Stopped::NotRunning) };
     signal_holder(directory, pid, Signal::TERM)?;
+    wait_until_stopped(directory, pid.as_raw_pid(), patience)
+}
+
+/// Waits up to `timeout` for the supervisor `pid` of the cluster in `directory` to exit.
+///
+/// # Errors
+/// Fails if the lock cannot be queried.
+pub fn wait_until_stopped(directory: &Path, pid: i32, timeout: Duration) -> io::Result<Stopped> {
     let clock = Clock::start();
-    while holder(directory)? == Some(pid) {
-        if clock.now() > Timestamp::new(patience) {
-            return Ok(Stopped::StillRunning(pid.as_raw_pid()));
+    while running(directory)? == Some(pid) {
+        if clock.now() > Timestamp::new(timeout) {
+            return Ok(Stopped::StillRunning(pid));
         }
         thread::sleep(POLL);
     }
-    Ok(Stopped::Ended(pid.as_raw_pid()))
+    Ok(Stopped::Ended(pid))
 }
 
 /// Notifies the supervisor of the cluster in `directory` of a request, with SIGUSR1. Returns

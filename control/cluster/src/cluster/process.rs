@@ -45,18 +45,23 @@ impl Running {
         if takes_over {
             command.arg("--take-over");
         }
+        Self::spawn(command.stderr(File::create(words)?))
+    }
+
+    /// Starts `command`, which must have the flag `--leashed`.
+    pub fn spawn(command: &mut Command) -> io::Result<Self> {
         let mut child = command
             .stdin(Stdio::piped())
             .env(exit::REQUEST_VARIABLE, "1")
             .stdout(Stdio::piped())
-            .stderr(File::create(words)?)
             .process_group(0)
             .spawn()?;
         let leash = child.stdin.take();
         Ok(Self { child, leash, exit_reason: None })
     }
 
-    pub(crate) fn id(&self) -> u32 {
+    /// Returns the process ID.
+    pub fn id(&self) -> u32 {
         self.child.id()
     }
 
@@ -76,7 +81,7 @@ impl Running {
 
     /// Requests an orderly shutdown. Closing the pipe without a message would mean that the parent
     /// has died.
-    pub(crate) fn ask_to_end(&mut self) {
+    pub fn ask_to_end(&mut self) {
         if let Some(mut leash) = self.leash.take() {
             // The write fails if the process has already exited.
             let _ = leash.write_all(b"end\n");

@@ -223,7 +223,7 @@ impl Cluster {
 
 /// Returns whether `home` has no log, not even one that its node has moved aside while replacing
 /// it. An unreadable entry counts as a log.
-fn has_no_log(home: &Path) -> bool {
+pub fn has_no_log(home: &Path) -> bool {
     let is_log = |entry: io::Result<DirEntry>| {
         entry.map_or(true, |entry| entry.file_name().to_string_lossy().ends_with(LOG_NAME))
     };

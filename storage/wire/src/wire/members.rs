@@ -77,7 +77,7 @@ pub enum Stepped {
 }
 
 /// A segment's role in its group.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MemberRole {
     /// It is joining: it receives writes, but counts in no read quorum.
