@@ -16,6 +16,7 @@ use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_volume::cluster_file::ClusterFile;
 use quorate_volume::config_file::WriterFile;
 use quorate_volume::volume::{Volume, VolumeConfig, VolumeError};
+use serde::{Deserialize, Serialize};
 
 /// The timeout of the backtrack of the volume.
 const BACKTRACK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -40,7 +41,7 @@ This cluster still runs Quorate 0.1.0, which reuses WAL positions and file names
 replication slots, disable subscriptions, rebuild external standbys and start a new WAL archive.";
 
 /// A completed backtrack.
-#[derive(Debug)]
+#[derive(Debug, Deserialize, Serialize)]
 pub struct Backtracked {
     /// The LSN that the database was backtracked to, with its time if that is known.
     pub point: String,
@@ -49,7 +50,12 @@ pub struct Backtracked {
 }
 
 /// Backtracks the database to `target`, and waits until the primary accepts connections again.
-pub fn run(dir: &ClusterDir, target: RestoreTarget, notify: Notify<'_>) -> Result<Backtracked> {
+pub fn run(
+    dir: &ClusterDir,
+    target: RestoreTarget,
+    is_cancelled: &dyn Fn() -> bool,
+    notify: Notify<'_>,
+) -> Result<Backtracked> {
     let (file, _) = database::running(dir)?;
     let points = dir.directory.join(RESTORE_POINTS_FILE);
     // Opening the volume disconnects all clients, so everything possible is checked first.
@@ -79,9 +85,13 @@ pub fn run(dir: &ClusterDir, target: RestoreTarget, notify: Notify<'_>) -> Resul
     let earlier = database::problems(&file);
     // This process is the active writer during the backtrack, and fences the cluster's writers.
     let (config, _) = WriterFile::load(&dir.directory.join(&file.writer.name).join("writer.toml"))?;
+    let has_standby = config.is_standby;
     let config = VolumeConfig { is_standby: false, home: None, ..config };
     let step = "waiting for four of six nodes to respond; Ctrl-C leaves the database unchanged";
     let volume = notify_if_slow(notify, step, || Volume::open(config))?;
+    if is_cancelled() {
+        return Err(format!("the backtrack was cancelled. {UNCHANGED}").into());
+    }
     let end = volume.opened().recovery_point.lsn();
     let lsn = match volume.backtrack(lsn, BACKTRACK_TIMEOUT) {
         // No MTR ends at that LSN, so the preceding consistency point has the same contents.
@@ -100,7 +110,7 @@ pub fn run(dir: &ClusterDir, target: RestoreTarget, notify: Notify<'_>) -> Resul
     RestorePoints::leave(&points, lsn, end)?;
     drop(volume);
     notify(if is_old { UNPROTECTED } else { CONSEQUENCES });
-    if file.standby.is_none() {
+    if !has_standby {
         let (down, up) = (dir.command("down"), dir.command("up"));
         return Err(format!(
             "backtracked to {point}, but that fenced the writer, and the cluster has no standby. \

@@ -10,12 +10,14 @@ use quorate_cluster::database::{self, PASSWORD_FILE};
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::POLL_INTERVAL;
 use quorate_cluster::restore::RestoreTarget;
+use quorate_core::lsn::Lsn;
 use quorate_fs::layout::Origin;
 use quorate_fs::mounting::Mounting;
 use quorate_fs::pinned::Pinned;
 use quorate_postgres::{Programs, explain, replica};
 use quorate_runtime::clock::{Clock, Timestamp};
-use quorate_volume::cluster_file::ClusterFile;
+use quorate_volume::cluster_file::{ClusterFile, Member};
+use serde::{Deserialize, Serialize};
 
 use crate::backtrack;
 
@@ -34,29 +36,22 @@ pub enum CloneEvent {
     Copied,
 }
 
-/// Prepares `into` as a clone of `source` at `target`, or of its current state.
-///
-/// The caller then runs the new cluster, with the number of pages per group that this returns. A
-/// background thread passes the clone's milestones to `observe`.
-pub fn create(
-    source: &ClusterDir,
-    into: &ClusterDir,
-    target: Option<RestoreTarget>,
-    observe: impl Fn(CloneEvent, &ClusterFile) + Send + 'static,
-) -> Result<u64> {
+/// What a new clone needs to know about its source.
+#[derive(Debug, Deserialize, Serialize)]
+pub struct CloneSource {
+    /// The LSN to clone, or `None` for the current state.
+    pub lsn: Option<u64>,
+    /// The source's processes.
+    pub cluster: ClusterFile,
+    /// The writers of all its machines.
+    pub writers: Vec<Member>,
+}
+
+/// Prepares the source for a clone at `target`, or of its current state.
+pub(crate) fn prepare(source: &ClusterDir, target: Option<RestoreTarget>) -> Result<CloneSource> {
     let (file, _) = database::running(source)?;
-    let directory = into.directory.clone();
-    if directory.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
-        let mut hint = "choose another directory".to_string();
-        if ClusterFile::load(&directory).is_ok_and(|found| found.is_some()) {
-            hint += &format!(", or start the cluster there with `{}`", into.command("up"));
-        }
-        return Err(format!("{} is not empty. Hint: {hint}", directory.display()).into());
-    }
-    let pinned = if let Some(target) = target {
-        let lsn = backtrack::resolve(target, &file, &source.directory)?;
-        Pinned::near(file.connect(SOURCE_TIMEOUT)?, lsn, &file.access(), SOURCE_TIMEOUT)?
-    } else {
+    let lsn = target.map(|it| backtrack::resolve(it, &file, &source.directory)).transpose()?;
+    if lsn.is_none() {
         let sockets = database::sockets(&file, &database::require_primary(&file)?);
         if let Some(copied) = clones::progress(&sockets) {
             return Err(format!(
@@ -67,14 +62,46 @@ pub fn create(
         }
         // The clone starts with crash recovery, which a recent checkpoint keeps short.
         replica::prepare(&Programs::find()?, &sockets, &|| false)?;
-        Pinned::new(file.connect(SOURCE_TIMEOUT)?, &file.access(), SOURCE_TIMEOUT)?
+    }
+    Ok(CloneSource { lsn: lsn.map(Lsn::get), writers: file.all_writers(), cluster: file })
+}
+
+/// Fails unless `into` is empty or does not exist.
+pub fn check_empty(into: &ClusterDir) -> Result<()> {
+    let directory = &into.directory;
+    if !directory.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
+        return Ok(());
+    }
+    let mut hint = "choose another directory".to_string();
+    if ClusterFile::load(directory).is_ok_and(|found| found.is_some()) {
+        hint += &format!(", or start the cluster there with `{}`", into.command("up"));
+    }
+    Err(format!("{} is not empty. Hint: {hint}", directory.display()).into())
+}
+
+/// Sets up `into` as a clone of the cluster that the directory `source` describes, at the `lsn` of
+/// its [`CloneSource`].
+///
+/// The caller then runs the new cluster, with the number of pages per group that this returns. A
+/// background thread passes the clone's milestones to `observe`.
+pub fn create(
+    source: &Path,
+    into: &ClusterDir,
+    lsn: Option<u64>,
+    observe: impl Fn(CloneEvent, &ClusterFile) + Send + 'static,
+) -> Result<u64> {
+    let file = ClusterFile::load(source)?.ok_or("the source has no cluster.toml")?;
+    let (directory, client) = (into.directory.clone(), file.connect(SOURCE_TIMEOUT)?);
+    let pinned = match lsn {
+        Some(lsn) => Pinned::near(client, Lsn::new(lsn), &file.access(), SOURCE_TIMEOUT)?,
+        None => Pinned::new(client, &file.access(), SOURCE_TIMEOUT)?,
     };
     crate::import::check_clone(&pinned)?;
     let (volume, at) = (file.volume(), pinned.point());
-    let origin = Origin { directory: source.directory.canonicalize()?, volume, at };
+    let origin = Origin { directory: source.canonicalize()?, volume, at };
     fs::create_dir_all(&directory)?;
     // The clone has the same roles and passwords.
-    fs::copy(source.directory.join(PASSWORD_FILE), directory.join(PASSWORD_FILE))?;
+    fs::copy(source.join(PASSWORD_FILE), directory.join(PASSWORD_FILE))?;
     clones::register(&directory, &origin)?;
     thread::spawn(move || {
         let file = loop {

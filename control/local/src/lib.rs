@@ -5,11 +5,13 @@
 //!   storage node or a reader.
 //! - Operations on a cluster: [`init`], [`shutdown`], [`switchover`], [`backtrack`], [`clone`],
 //!   [`settings`], [`import`] and [`upgrade`].
+//! - [`api`] offers those operations through the admin API.
 //! - Support for server processes: [`signals`], [`priority`] and [`exit`].
 #![forbid(unsafe_code)]
 
 use quorate_runtime::tls::Transport;
 
+pub mod api;
 pub mod backtrack;
 pub mod clone;
 mod control_socket;

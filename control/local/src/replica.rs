@@ -68,10 +68,31 @@ pub fn configured(dir: &ClusterDir) -> Result<(ClusterFile, ReplicaSet)> {
 /// Adds a replica and waits until it accepts connections. Returns its name and the read-only
 /// endpoint. `notify` receives what a slow start is waiting for.
 pub fn add(dir: &ClusterDir, notify: Notify<'_>) -> Result<(String, SocketAddr)> {
-    let (file, mut set) = configured(dir)?;
     // A replica that is being removed still occupies its slots.
-    let name = set.add(|name| has_no_slots(&file, name));
+    let name = change(dir, |file, set| Ok(set.add(|name| has_no_slots(file, name))))?;
+    wait_until_open(dir, name, notify)
+}
+
+/// Changes the list of replicas, one operation at a time.
+fn change<T>(
+    dir: &ClusterDir,
+    change: impl FnOnce(&ClusterFile, &mut ReplicaSet) -> Result<T>,
+) -> Result<T> {
+    static TURN: Mutex<()> = Mutex::new(());
+    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let (file, mut set) = configured(dir)?;
+    let changed = change(&file, &mut set)?;
     set.save(&dir.directory)?;
+    Ok(changed)
+}
+
+/// Waits for the replica `name`, which has just been added, as [`add`] does.
+pub fn wait_until_open(
+    dir: &ClusterDir,
+    name: String,
+    notify: Notify<'_>,
+) -> Result<(String, SocketAddr)> {
+    let (file, set) = configured(dir)?;
     let is_open = || replicas::open(&file, &name).is_some();
     let (clock, mut reported) = (Clock::start(), None);
     poll_until(START_TIMEOUT, || {
@@ -103,16 +124,28 @@ pub fn add(dir: &ClusterDir, notify: Notify<'_>) -> Result<(String, SocketAddr)>
 
 /// Removes a replica and waits until it has stopped.
 pub fn remove(dir: &ClusterDir, name: &str) -> Result<()> {
-    let (file, mut set) = configured(dir)?;
-    if set.names.extract_if(.., |other| other == name).count() == 0 {
-        let status = dir.command("pg status");
-        return Err(format!("there is no replica `{name}`. Hint: `{status}` lists them").into());
-    }
-    set.save(&dir.directory)?;
+    change(dir, |_, set| {
+        let removed = set.names.extract_if(.., |other| other == name).next();
+        removed.ok_or_else(|| unknown(dir, name).into())
+    })?;
+    wait_until_stopped(dir, name)
+}
+
+/// Returns the error for a replica `name` that does not exist.
+#[must_use]
+pub fn unknown(dir: &ClusterDir, name: &str) -> String {
+    format!("there is no replica `{name}`. Hint: `{}` lists them", dir.command("pg status"))
+}
+
+/// Waits until the replica `name`, which has just been removed, has stopped.
+pub fn wait_until_stopped(dir: &ClusterDir, name: &str) -> Result<()> {
+    let (file, _) = configured(dir)?;
     database::wait(|| has_no_slots(&file, name), "the replica has not stopped. Hint: see its log")
 }
 
-fn has_no_slots(file: &ClusterFile, name: &str) -> bool {
+/// Returns whether no server of a replica called `name` is running or stopping.
+#[must_use]
+pub fn has_no_slots(file: &ClusterFile, name: &str) -> bool {
     replicas::slots(&replicas::home(file), name).iter().all(|slot| !slot.exists())
 }
 

@@ -15,9 +15,10 @@ use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::poll_until;
 use quorate_postgres::settings::SettingReset;
 use quorate_postgres::{Programs, State, internal_role};
+use serde::{Deserialize, Serialize};
 
 /// The file of pending resets. A line has a name, optionally followed by a space and a value.
-const PENDING_FILE: &str = "postgres.reset";
+pub const PENDING_FILE: &str = "postgres.reset";
 
 /// Validates the name of a setting, and converts it to lower case.
 pub fn parse_name(text: &str) -> Result<String, String> {
@@ -79,8 +80,17 @@ fn check(programs: &Programs, setting: &str, value: Option<&str>) -> Result<()> 
     Err(format!("PostgreSQL rejects the setting: {}", message.trim()).into())
 }
 
+/// Appends `lines` to the pending resets of the cluster in `directory`.
+pub fn append(directory: &Path, lines: &str) -> Result<()> {
+    let path = directory.join(PENDING_FILE);
+    // A value may hold a password.
+    let mut list = fs::OpenOptions::new().create(true).append(true).mode(0o600).open(path)?;
+    Ok(list.write_all(lines.as_bytes())?)
+}
+
 /// The result of [`reset`].
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
 pub enum ResetOutcome {
     /// The primary is running, and the change takes effect at its next start.
     Pending,
@@ -89,8 +99,13 @@ pub enum ResetOutcome {
 }
 
 /// Resets `setting` to `value`, or to PostgreSQL's default. If the primary is down, waits for the
-/// result of the next start.
-pub fn reset(dir: &ClusterDir, setting: &str, value: Option<&str>) -> Result<ResetOutcome> {
+/// result of the next start. `submit` must add its argument to [`PENDING_FILE`].
+pub fn reset(
+    dir: &ClusterDir,
+    setting: &str,
+    value: Option<&str>,
+    submit: &dyn Fn(&str) -> Result<()>,
+) -> Result<ResetOutcome> {
     let (setting, value) = (parse_name(setting)?, value.map(parse_value).transpose()?);
     let (file, _) = database::running(dir)?;
     let sockets = database::all_sockets(&file);
@@ -106,11 +121,8 @@ pub fn reset(dir: &ClusterDir, setting: &str, value: Option<&str>) -> Result<Res
     {
         return Err(format!("`{setting}` is not set, so there is nothing to reset").into());
     }
-    let path = dir.directory.join(PENDING_FILE);
-    // A value may hold a password.
-    let mut list = fs::OpenOptions::new().create(true).append(true).mode(0o600).open(path)?;
     let value = value.map(|value| format!(" {value}")).unwrap_or_default();
-    list.write_all(format!("{setting}{value}\n").as_bytes())?;
+    submit(&format!("{setting}{value}\n"))?;
     if primary.is_some() {
         return Ok(ResetOutcome::Pending);
     }

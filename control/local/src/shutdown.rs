@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use quorate_cluster::clones::{self, IncompleteClone};
 use quorate_cluster::cluster::{self, Stopped};
+use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::{Notify, poll_until};
 use quorate_cluster::{Result, database};
 use quorate_postgres::shutdown::ShutdownWatch;
 use quorate_volume::cluster_file::ClusterFile;
 use serde::Serialize;
 
+use crate::api::{OperationRequest, Session};
 use crate::mount;
 
 /// How long the supervisor may show no progress in stopping its processes.
@@ -46,8 +48,13 @@ pub fn stop(directory: &Path, now: bool, notify: Notify<'_>) -> Result<StoppedCl
     }
     let mut shutdown = file.as_ref().map(|it| ShutdownWatch::new(it, directory));
     let failed = |cause| format!("cannot stop the cluster in {}: {cause}", directory.display());
+    let supervisor = cluster::running(directory).ok().flatten();
+    let requested = supervisor.filter(|_| request_stop(&ClusterDir::new(directory)));
     let pid = loop {
-        let stopped = cluster::stop(directory, STOP_TIMEOUT);
+        let stopped = match requested {
+            Some(pid) => cluster::lock::wait_until_stopped(directory, pid, STOP_TIMEOUT),
+            None => cluster::stop(directory, STOP_TIMEOUT),
+        };
         let is_progressing = shutdown.as_mut().is_some_and(ShutdownWatch::is_progressing);
         let cause = match stopped {
             Ok(Stopped::Ended(pid)) => break Some(pid),
@@ -74,6 +81,13 @@ pub fn stop(directory: &Path, now: bool, notify: Notify<'_>) -> Result<StoppedCl
         shutdown.as_ref().map_or(Ok(()), ShutdownWatch::verdict)?;
     }
     Ok(StoppedCluster { was_running: pid.is_some(), pid, clones })
+}
+
+/// Asks the supervisor to stop, through the admin API. Returns whether that worked. On one machine
+/// of several, the API would stop the database instead.
+fn request_stop(dir: &ClusterDir) -> bool {
+    let stop = |session: Session| session.start(&Session::new_id()?, &OperationRequest::Stop {});
+    !dir.is_machine() && Session::with_supervisor(dir).is_some_and(|it| stop(it).is_ok())
 }
 
 /// Waits until the cluster, if it is a running clone, has copied all pages.

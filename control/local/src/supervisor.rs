@@ -3,8 +3,8 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
 use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use std::{io, thread};
 
@@ -12,7 +12,7 @@ use quorate_cluster::Result;
 use quorate_cluster::cluster::{Answered, Cluster, Ended, StartOptions};
 use quorate_cluster::database_settings::{DatabaseSettings, RuleChanges};
 use quorate_cluster::exit::{ExitReason, may_be_fenced};
-use quorate_cluster::locate::{self, REQUEST_TIMEOUT};
+use quorate_cluster::locate::{self, ClusterDir, REQUEST_TIMEOUT};
 use quorate_fs::layout::LayoutError;
 use quorate_postgres::memory::MemorySize;
 use quorate_postgres::shutdown::ShutdownWatch;
@@ -23,13 +23,18 @@ use quorate_volume::cluster_file::ClusterFile;
 use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGTERM, SIGUSR1};
 use signal_hook::iterator::Signals;
 
+use crate::api::LocalApi;
 use crate::{mount, warn_if_plain};
 
 mod endpoints;
+mod inbox;
 mod replicas;
 mod restarts;
 
 use endpoints::Endpoints;
+pub use endpoints::watch_stuck_mounts;
+use inbox::{Inbox, Message};
+pub use replicas::ReplicaSupervisor;
 pub use restarts::RestartEvent;
 use restarts::RestartScheduler;
 
@@ -152,6 +157,10 @@ pub type Observer<'a> = &'a dyn Fn(SupervisorEvent<'_>) -> Result<()>;
 /// Runs the cluster in `directory`, creating it if necessary, until SIGINT, SIGTERM or SIGHUP.
 /// Fails if the cluster does not start, or if its shutdown is not clean.
 pub fn run(directory: &Path, options: &SupervisorOptions, observe: Observer<'_>) -> Result<()> {
+    if ClusterDir::new(directory).is_machine() {
+        let (shown, hint) = (directory.display(), "`quorate serve` runs it");
+        return Err(format!("{shown} belongs to one machine of a cluster. Hint: {hint}").into());
+    }
     let earlier = ClusterFile::load(directory)?;
     let is_new = earlier.is_none();
     let clock = Clock::start();
@@ -197,6 +206,9 @@ pub fn run(directory: &Path, options: &SupervisorOptions, observe: Observer<'_>)
     }
     let file = load(directory)?;
     let replicas = endpoints.map(|endpoints| endpoints.serve(&file, directory)).transpose()?;
+    let (sender, received) = mpsc::channel();
+    let _api = LocalApi::start(directory, &file, Arc::new(Inbox(sender.clone())))
+        .inspect_err(|error| tracing::warn!(%error, "the admin API is unavailable"));
     let startup = Startup { file: &file, cluster: &cluster, is_new, elapsed, page };
     observe(SupervisorEvent::Started(startup))?;
     let mut restarts = RestartScheduler::new(options.no_repair);
@@ -206,24 +218,43 @@ pub fn run(directory: &Path, options: &SupervisorOptions, observe: Observer<'_>)
     }
     // A process may have exited before signals were handled.
     handle_exits(&mut cluster, &mut restarts, options, observe)?;
-    let (sender, received) = mpsc::channel();
     if options.exit_with_parent {
         let sender = sender.clone();
         thread::spawn(move || {
             let _ = io::copy(&mut io::stdin().lock(), &mut io::sink());
-            sender.send(SIGTERM)
+            sender.send(Message::Signal(SIGTERM)).is_ok()
         });
     }
-    thread::spawn(move || signals.forever().try_for_each(|signal| sender.send(signal)));
+    thread::spawn(move || {
+        signals.forever().all(|signal| sender.send(Message::Signal(signal)).is_ok())
+    });
     loop {
-        let signal = match restarts.next_wakeup() {
+        let message = match restarts.next_wakeup() {
             Some(delay) => received.recv_timeout(delay),
             None => received.recv().map_err(Into::into),
         };
-        let handled = match signal {
-            Ok(SIGCHLD) => handle_exits(&mut cluster, &mut restarts, options, observe),
-            Ok(SIGUSR1) => handle_request(&mut cluster, &mut restarts, observe),
-            Ok(_) | Err(RecvTimeoutError::Disconnected) => break,
+        let outcome = match message {
+            Ok(Message::Signal(SIGCHLD)) => {
+                handle_exits(&mut cluster, &mut restarts, options, observe)
+            }
+            Ok(Message::Signal(SIGUSR1)) => {
+                let answered = cluster.answer(&mut |is_paused| restarts.pause(is_paused));
+                answered
+                    .map_err(Into::into)
+                    .and_then(|it| report_request(it, &mut restarts, observe))
+            }
+            Ok(Message::Request(request, reply)) => {
+                let (answer, answered) =
+                    cluster.respond(&request, &mut |is_paused| restarts.pause(is_paused));
+                // The operation waits for the reply.
+                let _ = reply.send(answer);
+                report_request(answered, &mut restarts, observe)
+            }
+            Ok(Message::StopWriter(name, reply)) => {
+                let _ = reply.send(cluster.stop_writer(&name));
+                Ok(())
+            }
+            Ok(Message::Signal(_) | Message::Stop) | Err(RecvTimeoutError::Disconnected) => break,
             Err(RecvTimeoutError::Timeout) => Ok(()),
         };
         let restarted = restarts.run_due(&mut cluster, directory, options.json);
@@ -231,10 +262,11 @@ pub fn run(directory: &Path, options: &SupervisorOptions, observe: Observer<'_>)
             events.into_iter().map(SupervisorEvent::Restart).try_for_each(observe)
         });
         // A full disk, a descriptor limit or a closed output is no reason to stop healthy nodes.
-        for error in [handled, restarted].into_iter().filter_map(Result::err) {
+        for error in [outcome, restarted].into_iter().filter_map(Result::err) {
             tracing::warn!(%error, "supervision step failed; the cluster keeps running");
         }
     }
+    drop(received);
     restarts.pause(true);
     // A closed output must not cut the shutdown short: dropping the cluster kills its processes.
     let is_synced = unmount_all(&file, observe);
@@ -262,7 +294,7 @@ pub fn run(directory: &Path, options: &SupervisorOptions, observe: Observer<'_>)
 
 /// Returns the path that this process was started from. It is looked up once, because the kernel
 /// reports another path after the file has been replaced.
-fn own_executable() -> io::Result<PathBuf> {
+pub fn own_executable() -> io::Result<PathBuf> {
     static PATH: OnceLock<PathBuf> = OnceLock::new();
     let current = std::env::current_exe()?;
     Ok(PATH.get_or_init(|| current).clone())
@@ -320,12 +352,11 @@ fn handle_exits(
     observed
 }
 
-fn handle_request(
-    cluster: &mut Cluster,
+fn report_request(
+    answered: Answered,
     restarts: &mut RestartScheduler,
     observe: Observer<'_>,
 ) -> Result<()> {
-    let answered = cluster.answer(&mut |is_paused| restarts.pause(is_paused))?;
     if let Answered::Provided(name) = &answered {
         restarts.forget(name);
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use quorate_admin::cluster_status::{ClusterStatus, examine};
 use quorate_cluster::Result;
+use quorate_cluster::cluster::request::Supervisor;
 use quorate_cluster::database::{self, START_TIMEOUT};
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::{Notify, notify_if_slow, poll_until};
@@ -15,7 +16,8 @@ use quorate_postgres::shutdown::ShutdownWatch;
 use quorate_postgres::{PostgresError, internal_role};
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_volume::cluster_file::ClusterFile;
-use rustix::process::{Pid, Signal, kill_process, test_kill_process};
+use rustix::process::{Pid, test_kill_process};
+use serde::{Deserialize, Serialize};
 
 /// How often open transactions are counted.
 const DRAIN_POLL: Duration = Duration::from_millis(100);
@@ -26,19 +28,25 @@ const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(10);
 const FAILED_OVER: &str = "the primary exited before the switchover, and a failover replaces it";
 
 /// A completed switchover.
-#[derive(Debug)]
+#[derive(Debug, Deserialize, Serialize)]
 pub struct Switchover {
     /// The writer that ran the primary.
     pub from: String,
     /// The writer that runs it now: `from` again, if that restarted before the standby took over.
     pub to: String,
     /// The time from the stop request until the new primary accepted connections.
-    pub downtime: Duration,
+    pub downtime_seconds: f64,
 }
 
 /// Switches the primary over, after waiting up to `drain` for open transactions. Fails if the
 /// shutdown had to be forced, or if the new primary does not start.
-pub fn run(dir: &ClusterDir, drain: Duration, notify: Notify<'_>) -> Result<Switchover> {
+pub fn run(
+    dir: &ClusterDir,
+    drain: Duration,
+    supervisor: &dyn Supervisor,
+    is_cancelled: &dyn Fn() -> bool,
+    notify: Notify<'_>,
+) -> Result<Switchover> {
     timeouts::check()?;
     let (file, _) = database::running(dir)?;
     let from = database::require_primary(&file)?;
@@ -48,10 +56,13 @@ pub fn run(dir: &ClusterDir, drain: Duration, notify: Notify<'_>) -> Result<Swit
     prepare(&file, &from, pid, drain, notify)?;
     let current = database::primary_with_epoch(&file).filter(|(_, writer)| *writer == from);
     let (epoch, _) = current.ok_or(FAILED_OVER)?;
+    if is_cancelled() {
+        return Err("the switchover was cancelled, and the primary is unchanged".into());
+    }
     let earlier = database::problems(&file);
     let clock = Clock::start();
     let mut shutdown = ShutdownWatch::new(&file, &dir.directory);
-    kill_process(pid, Signal::TERM).map_err(|error| format!("cannot stop {from}: {error}"))?;
+    supervisor.stop_writer(&from).map_err(|error| format!("cannot stop {from}: {error}"))?;
     notify_if_slow(notify, "waiting for PostgreSQL to shut down", || {
         while !shutdown.is_finished()
             && test_kill_process(pid).is_ok()
@@ -68,7 +79,8 @@ pub fn run(dir: &ClusterDir, drain: Duration, notify: Notify<'_>) -> Result<Swit
         None if dir.is_stopped() => "the cluster was stopped: `quorate up` starts it".into(),
         None => "no new primary has started yet: see `quorate status`".into(),
     })?;
-    Ok(Switchover { from, to, downtime: clock.now().since(Timestamp::default()) })
+    let downtime_seconds = clock.now().since(Timestamp::default()).as_secs_f64();
+    Ok(Switchover { from, to, downtime_seconds })
 }
 
 /// Performs the steps during which the primary on the writer `name` keeps running.
@@ -79,7 +91,7 @@ fn prepare(
     drain: Duration,
     notify: Notify<'_>,
 ) -> Result<()> {
-    if file.standby.is_none() {
+    if file.all_writers().len() < 2 {
         return Err("there is no standby writer: `quorate up` starts one".into());
     }
     let ClusterStatus { verdict, writer, .. } = examine(file);

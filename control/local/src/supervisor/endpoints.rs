@@ -151,6 +151,17 @@ fn port_owner(port: u16) -> Option<String> {
     Some(format!(" (used by process {}, `{}`)", owner.pid, owner.comm))
 }
 
+/// Keeps releasing the mounts of `volume` on which a killed writer is stuck.
+pub fn watch_stuck_mounts(volume: VolumeId) -> io::Result<()> {
+    let watch = move || {
+        loop {
+            mount::release_stuck(volume);
+            thread::sleep(STUCK_INTERVAL);
+        }
+    };
+    thread::Builder::new().name("stuck".into()).spawn(watch).map(drop)
+}
+
 impl Endpoints {
     /// Checks the prerequisites of PostgreSQL and binds the endpoints, without changing any file.
     /// `earlier` is the read-write endpoint of the previous run.
@@ -239,13 +250,10 @@ impl Endpoints {
             endpoint.serve_owner(owner, &directory.join(database::PASSWORD_FILE))?;
             remote.next().map(|listener| endpoint.serve_remote(listener)).transpose()?;
         }
-        thread::Builder::new().name("stuck".into()).spawn(move || {
-            loop {
-                mount::release_stuck(volume);
-                thread::sleep(STUCK_INTERVAL);
-            }
-        })?;
-        Ok(ReplicaSupervisor::start(directory, home)?)
+        watch_stuck_mounts(volume)?;
+        let own = directory.to_path_buf();
+        let wanted = move || ReplicaSet::load(&own).map_or_else(Vec::new, |it| it.names);
+        Ok(ReplicaSupervisor::start(directory, home, wanted)?)
     }
 }
 

@@ -11,9 +11,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use quorate_cluster::locate::{ClusterDir, HOSTS_FILE};
 use quorate_cluster::poll::poll_until;
-use quorate_cluster::replicas::{self, MOUNT_POINT, ReplicaSet};
+use quorate_cluster::replicas::{self, MOUNT_POINT};
 use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_runtime::hosts;
 
 /// How often the running replicas are compared with the configured ones.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -26,21 +28,26 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The thread that supervises the read replicas.
 #[derive(Debug)]
-pub(super) struct ReplicaSupervisor {
+pub struct ReplicaSupervisor {
     is_stopping: Arc<AtomicBool>,
     thread: JoinHandle<()>,
 }
 
 impl ReplicaSupervisor {
-    /// Supervises the replicas of the cluster in `directory`, whose slots are in `home`.
-    pub(super) fn start(directory: &Path, home: PathBuf) -> io::Result<Self> {
+    /// Runs the replicas that `wanted` names, for the cluster in `directory`. Their slots are in
+    /// `home`.
+    pub fn start(
+        directory: &Path,
+        home: PathBuf,
+        wanted: impl Fn() -> Vec<String> + Send + 'static,
+    ) -> io::Result<Self> {
         let is_stopping = Arc::new(AtomicBool::new(false));
         let (stop, directory) = (Arc::clone(&is_stopping), directory.to_path_buf());
         let thread = thread::Builder::new().name("replicas".into()).spawn(move || {
             let (clock, running, stopping) = (Clock::start(), BTreeMap::new(), BTreeMap::new());
             let mut processes = Processes { directory, home, clock, running, stopping };
             while !stop.load(Ordering::Relaxed) {
-                if let Err(error) = processes.reconcile() {
+                if let Err(error) = processes.reconcile(wanted()) {
                     tracing::warn!(%error, "cannot start a read replica");
                     thread::sleep(RESTART_INTERVAL);
                 }
@@ -52,7 +59,7 @@ impl ReplicaSupervisor {
     }
 
     /// Stops all replicas and waits for them.
-    pub(super) fn stop(self) {
+    pub fn stop(self) {
         self.is_stopping.store(true, Ordering::Relaxed);
         let _ = self.thread.join();
     }
@@ -71,8 +78,7 @@ struct Processes {
 
 impl Processes {
     /// Starts the replicas that are missing, and stops those that are no longer configured.
-    fn reconcile(&mut self) -> io::Result<()> {
-        let wanted = ReplicaSet::load(&self.directory).map_or_else(Vec::new, |it| it.names);
+    fn reconcile(&mut self, wanted: Vec<String>) -> io::Result<()> {
         self.stop_except(&wanted);
         self.stopping.retain(|_, thread| !thread.is_finished());
         let now = self.clock.now();
@@ -102,6 +108,9 @@ impl Processes {
         fs::create_dir_all(&own)?;
         let mut command = Command::new(super::own_executable()?);
         command.args(["pg", "reader", "run", name, "--leashed", "--dir"]).arg(&self.directory);
+        if ClusterDir::new(&self.directory).is_machine() {
+            command.env(hosts::FILE_VARIABLE, self.directory.join(HOSTS_FILE));
+        }
         command.stdin(Stdio::piped()).stdout(Stdio::null());
         // In its own process group, it does not receive the terminal's signals.
         command.stderr(File::create(own.join("messages.txt"))?).process_group(0).spawn()

@@ -13,6 +13,7 @@ use std::time::Duration;
 use quorate_admin::repair::is_short;
 use quorate_cluster::Result;
 use quorate_cluster::cluster::{Cluster, ClusterError, STANDBY, WRITER, is_being_repaired};
+use quorate_cluster::poll::poll_until;
 use quorate_core::quorum::QuorumSet;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_volume::cluster_file::ClusterFile;
@@ -48,6 +49,9 @@ const MEMBERS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The timeout of that query, which blocks the supervisor.
 const MEMBERS_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// How long a repair process may take to cancel its repair.
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// An action that the supervisor took for a failed process.
 #[derive(Debug)]
@@ -153,6 +157,9 @@ impl RepairProcess {
 impl Drop for RepairProcess {
     /// A repair can be interrupted at any time: the next one resumes it.
     fn drop(&mut self) {
+        // When its input closes, the child cancels the operation that it has started.
+        drop(self.child.stdin.take());
+        poll_until(CANCEL_TIMEOUT, || !matches!(self.child.try_wait(), Ok(None)));
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

@@ -1,0 +1,13 @@
+//! The admin API of a cluster directory: its operations, the service that a supervisor runs, and
+//! the session through which commands use it.
+
+mod executor;
+mod request;
+mod service;
+mod session;
+
+pub use executor::{Executor, repair_step, to_json};
+pub use request::{AddedReplica, OperationRequest, RepairOptions, RestoreOptions};
+pub(crate) use service::LocalApi;
+pub use service::{ADDRESS_FILE, unknown_operation};
+pub use session::Session;

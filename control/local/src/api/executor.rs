@@ -1,0 +1,147 @@
+//! Carries out the API's requests on a cluster directory.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
+use std::time::Duration;
+
+use quorate_admin::manual_repair::{self, RepairEvent, RepairRequest};
+use quorate_admin::monitor::Monitor;
+use quorate_admin::postgres_status::{PostgresStatus, ReplicaList};
+use quorate_admin::repair::{Progress, RepairControl};
+use quorate_admin::{members, scrub};
+use quorate_api::operation::{Step, Task};
+use quorate_api::route::Route;
+use quorate_api::{ErrorCode, openapi};
+use quorate_cluster::cluster::request::Supervisor;
+use quorate_cluster::locate::{ClusterDir, Target};
+use quorate_cluster::{Result, database};
+use quorate_wire::config::FIRST;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::request::{AddedReplica, OperationRequest, RepairOptions};
+use crate::{backtrack, clone, replica, settings, switchover};
+
+/// Runs queries and operations on the cluster in one directory.
+#[derive(Debug)]
+pub struct Executor {
+    dir: ClusterDir,
+    supervisor: Arc<dyn Supervisor>,
+    /// Held by an operation that restarts the primary.
+    primary: Mutex<()>,
+}
+
+/// Converts a result for a response.
+pub fn to_json(value: impl Serialize) -> Result<Value> {
+    Ok(serde_json::to_value(value)?)
+}
+
+/// Returns the progress report for an event of a repair.
+#[must_use]
+pub fn repair_step(event: RepairEvent) -> Step {
+    let (data, is_transient) = match event {
+        RepairEvent::AutomaticRepairPaused => (Some(json!({"event": "paused"})), false),
+        RepairEvent::Reopened | RepairEvent::AlreadyReopened => (None, false),
+        RepairEvent::Progress(group, progress) => {
+            let mut data = json!(progress);
+            data.as_object_mut().map(|fields| fields.insert("group".into(), group.get().into()));
+            (Some(data), matches!(progress, Progress::Hydrating { .. }))
+        }
+    };
+    Step { number: 0, message: event.to_string(), is_transient, data }
+}
+
+impl Executor {
+    /// Returns the executor for the cluster that `supervisor` runs in `dir`.
+    #[must_use]
+    pub fn new(dir: ClusterDir, supervisor: Arc<dyn Supervisor>) -> Self {
+        Self { dir, supervisor, primary: Mutex::new(()) }
+    }
+
+    /// Answers a route that only reads the cluster's state.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the services handle the other routes")]
+    pub fn query(&self, route: Route) -> Result<Value> {
+        let directory = &self.dir.directory;
+        match route {
+            Route::Version => Ok(json!({"version": env!("CARGO_PKG_VERSION")})),
+            Route::Description => Ok(openapi::document::<OperationRequest>()),
+            Route::Status => {
+                let target = self.target();
+                to_json(Monitor::new(&target, &[])?.observe(&target.cluster()?))
+            }
+            Route::Members => to_json(members::list(&self.target())?),
+            Route::Postgres => to_json(PostgresStatus::collect(&self.dir)?),
+            Route::Replicas => {
+                let list = ReplicaList::collect(&replica::configured(&self.dir)?.0, directory);
+                to_json(list.ok_or("cannot read the list of replicas")?)
+            }
+            _ => Err(ErrorCode::NotFound.error("a local cluster has no other machines").into()),
+        }
+    }
+
+    /// Runs an operation to its end.
+    pub fn execute(&self, request: OperationRequest, task: &Task) -> Result<Value> {
+        let (dir, notify) = (&self.dir, &|message: &str| task.notify(message));
+        let is_cancelled = &|| task.cancellation().load(Ordering::Relaxed);
+        match request {
+            OperationRequest::Switchover { to: None, drain_seconds } => {
+                let (_turn, drain) = (self.turn()?, Duration::from_secs(drain_seconds.into()));
+                to_json(switchover::run(dir, drain, &*self.supervisor, is_cancelled, notify)?)
+            }
+            OperationRequest::Backtrack(options) => {
+                let _turn = self.turn()?;
+                to_json(backtrack::run(dir, options.required()?, is_cancelled, notify)?)
+            }
+            OperationRequest::PrepareClone(options) => {
+                to_json(clone::prepare(dir, options.target()?)?)
+            }
+            OperationRequest::AddReplica { machine: None } => {
+                let (name, address) = replica::add(dir, notify)?;
+                to_json(AddedReplica { name, address: address.to_string() })
+            }
+            OperationRequest::RemoveReplica { name } => to_json(replica::remove(dir, &name)?),
+            OperationRequest::ResetSetting { name, value } => {
+                let submit = |line: &str| settings::append(&dir.directory, line);
+                to_json(settings::reset(dir, &name, value.as_deref(), &submit)?)
+            }
+            OperationRequest::ApplyPassword {} => to_json(database::apply_password(dir)?),
+            OperationRequest::Repair(options) => self.repair(options, task),
+            OperationRequest::PauseRepairs { paused } => {
+                dir.running()?;
+                to_json(self.supervisor.pause_repairs(paused)?)
+            }
+            OperationRequest::Scrub {} => to_json(scrub::run(&self.target())?),
+            OperationRequest::Stop {} => to_json(self.supervisor.stop()?),
+            OperationRequest::Start {} => to_json(database::wait_open(&database::running(dir)?.0)?),
+            OperationRequest::Switchover { to: Some(name), .. }
+            | OperationRequest::AddReplica { machine: Some(name) } => {
+                Err(format!("there is no machine `{name}`: a local cluster has none").into())
+            }
+        }
+    }
+
+    /// Takes the right to restart the primary.
+    fn turn(&self) -> Result<MutexGuard<'_, ()>> {
+        match self.primary.try_lock() {
+            Ok(turn) => Ok(turn),
+            Err(TryLockError::Poisoned(turn)) => Ok(turn.into_inner()),
+            Err(TryLockError::WouldBlock) => {
+                Err("another operation is restarting the primary. Hint: wait for it".into())
+            }
+        }
+    }
+
+    fn repair(&self, options: RepairOptions, task: &Task) -> Result<Value> {
+        let RepairOptions { member, revert, lost, timeout_seconds } = options;
+        let (replacements, timeout) = (Vec::new(), Duration::from_secs(timeout_seconds));
+        let request = RepairRequest { group: FIRST, member, revert, lost, replacements, timeout };
+        let supervisor = Arc::clone(&self.supervisor);
+        let control = RepairControl { supervisor, is_cancelled: task.cancellation() };
+        let report = &mut |event| task.report(repair_step(event));
+        to_json(manual_repair::run(&self.target(), &request, &control, report)?)
+    }
+
+    fn target(&self) -> Target {
+        Target::new(self.dir.clone(), None)
+    }
+}

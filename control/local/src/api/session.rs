@@ -1,0 +1,204 @@
+//! How a command reaches a cluster's admin API, and follows an operation.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc;
+use std::time::Duration;
+use std::{fs, thread};
+
+use quorate_api::client::Client;
+use quorate_api::operation::{Operation, State, Step};
+use quorate_api::route::{Call, Route};
+use quorate_api::server::Service;
+use quorate_api::{ApiError, ErrorCode};
+use quorate_cluster::Result;
+use quorate_cluster::cluster::request::Signalled;
+use quorate_cluster::locate::ClusterDir;
+use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_runtime::env::real::random;
+use quorate_runtime::hosts;
+use quorate_runtime::tls::Transport;
+use quorate_volume::cluster_file::ClusterFile;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::request::OperationRequest;
+use super::service::{ADDRESS_FILE, LocalService};
+
+/// How long a supervisor may take to respond to a request that needs no work.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How long a query may take. It is longer than the timeouts of the server's own requests.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(45);
+
+/// How long a request concerning an operation may take, including a vote on the metadata.
+const OPERATION_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// For how long such a request is repeated while the cluster is unavailable.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The pause before it is repeated.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// A command's access to a cluster.
+#[derive(Debug)]
+pub struct Session(Servers);
+
+#[derive(Debug)]
+enum Servers {
+    /// The supervisor of a cluster directory on this machine.
+    Supervisor(Client, ClusterDir),
+    /// The machines of a cluster, and the index of the one in use.
+    Machines(Vec<Arc<Client>>, AtomicUsize),
+    /// The same routes in this process, for a supervisor whose API is not available.
+    InProcess(LocalService),
+}
+
+impl Session {
+    /// Returns a session with the cluster in `dir`, which need not be running.
+    #[must_use]
+    pub fn local(dir: &ClusterDir) -> Self {
+        Self::with_supervisor(dir).unwrap_or_else(|| {
+            let supervisor = Arc::new(Signalled(dir.directory.clone()));
+            Self(Servers::InProcess(LocalService::new(dir.clone(), supervisor)))
+        })
+    }
+
+    pub(crate) fn with_supervisor(dir: &ClusterDir) -> Option<Self> {
+        let address = fs::read_to_string(dir.directory.join(ADDRESS_FILE)).ok()?;
+        let ClusterFile { transport: Transport::Tls(credentials), .. } = dir.running().ok()? else {
+            return None;
+        };
+        let client = Client::new(hosts::parse(&address).ok()?, credentials);
+        probe(&client).ok().map(|()| Self(Servers::Supervisor(client, dir.clone())))
+    }
+
+    /// Returns a session with the first of a cluster's machines that responds.
+    pub fn machines(clients: Vec<Client>) -> Result<Self> {
+        let clients: Vec<_> = clients.into_iter().map(Arc::new).collect();
+        let first = first_to_respond(&clients)?;
+        Ok(Self(Servers::Machines(clients, first.into())))
+    }
+
+    /// Returns the index of the machine in use.
+    #[must_use]
+    pub fn machine(&self) -> usize {
+        match &self.0 {
+            Servers::Machines(_, current) => current.load(Ordering::Relaxed),
+            Servers::Supervisor(..) | Servers::InProcess(_) => 0,
+        }
+    }
+
+    /// Reads the cluster's state.
+    pub fn query<T: DeserializeOwned>(&self, route: Route) -> Result<T> {
+        let send = || self.send(route, &Call::default(), QUERY_TIMEOUT);
+        // After a failure, the next request goes to a machine that responds.
+        let response = send().or_else(|it| if may_retry(&it) { send() } else { Err(it) });
+        Ok(serde_json::from_value(response?)?)
+    }
+
+    /// Returns an ID for a new operation.
+    pub fn new_id() -> Result<String> {
+        Ok(format!("{:016x}{:016x}", random()?, random()?))
+    }
+
+    /// Starts an operation.
+    pub fn start(&self, id: &str, request: &OperationRequest) -> Result<()> {
+        self.persist(Route::StartOperation, &Call { id: id.into(), ..Call::with(request) })
+            .map(drop)
+    }
+
+    /// Passes the progress of the operation `id` to `observe`, and returns its result.
+    pub fn follow<T: DeserializeOwned>(&self, id: &str, observe: &dyn Fn(&Step)) -> Result<T> {
+        let mut call = Call { id: id.into(), after: Some(0), ..Call::default() };
+        loop {
+            let Operation { state, steps, .. } = self.persist(Route::Operation, &call)?;
+            steps.iter().for_each(observe);
+            call.after = steps.last().map(|step| step.number).or(call.after);
+            match state {
+                State::Running => {}
+                State::Succeeded { result } => return Ok(serde_json::from_value(result)?),
+                State::Failed { error } => return Err(error.into()),
+            }
+        }
+    }
+
+    /// Asks the operation `id` to stop. Returns whether it has.
+    pub fn cancel(&self, id: &str) -> bool {
+        let call = Call { id: id.into(), ..Call::default() };
+        let response = self.send(Route::CancelOperation, &call, PROBE_TIMEOUT).ok();
+        let operation = response.and_then(|it| serde_json::from_value::<Operation>(it).ok());
+        // An operation in this process ends with it.
+        matches!(self.0, Servers::InProcess(_))
+            || operation.is_some_and(|it| matches!(it.state, State::Failed { .. }))
+    }
+
+    /// Repeats a request while the cluster is unavailable.
+    fn persist(&self, route: Route, call: &Call) -> Result<Operation> {
+        let clock = Clock::start();
+        loop {
+            match self.send(route, call, OPERATION_TIMEOUT) {
+                Ok(operation) => return Ok(serde_json::from_value(operation)?),
+                Err(it) if may_retry(&it) && clock.now() < Timestamp::new(RETRY_TIMEOUT) => {
+                    thread::sleep(RETRY_DELAY);
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+
+    fn send(&self, route: Route, call: &Call, limit: Duration) -> Result<Value, ApiError> {
+        match &self.0 {
+            Servers::InProcess(service) => service.call(route, call),
+            Servers::Supervisor(client, dir) => client.call(route, call, limit).map_err(|error| {
+                let hint = format!("start it with `{}`", dir.command("up"));
+                let stopped = format!("the cluster was stopped. Hint: {hint}");
+                if dir.is_stopped() { ErrorCode::Failed.error(stopped) } else { error }
+            }),
+            Servers::Machines(clients, current) => {
+                let client = clients.get(self.machine());
+                let client =
+                    client.ok_or_else(|| ErrorCode::Invalid.error("no machine is listed"))?;
+                let response = client.call(route, call, limit);
+                if response.as_ref().is_err_and(may_retry) {
+                    current.store(first_to_respond(clients)?, Ordering::Relaxed);
+                }
+                response
+            }
+        }
+    }
+}
+
+fn may_retry(error: &ApiError) -> bool {
+    error.code == ErrorCode::Unavailable
+}
+
+fn probe(client: &Client) -> Result<(), ApiError> {
+    client.call::<Value>(Route::Version, &Call::default(), PROBE_TIMEOUT).map(drop)
+}
+
+fn first_to_respond(clients: &[Arc<Client>]) -> Result<usize, ApiError> {
+    let (sender, responses) = mpsc::channel();
+    for (index, client) in clients.iter().cloned().enumerate() {
+        let sender = sender.clone();
+        thread::spawn(move || sender.send(probe(&client).map(|()| index)));
+    }
+    drop(sender);
+    let mut errors = Vec::new();
+    for response in responses {
+        match response {
+            Ok(index) => return Ok(index),
+            Err(error) => errors.push(error),
+        }
+    }
+    if let Some(denied) = errors.iter().find(|error| error.code == ErrorCode::Denied) {
+        return Err(denied.clone());
+    }
+    let mut causes: Vec<String> = errors.iter().map(|error| format!("\n  {error}")).collect();
+    causes.sort();
+    Err(ErrorCode::Unavailable.error(format!(
+        "no machine of the cluster responds:{}\nHint: check that `quorate serve` runs there, and \
+         that its API port is reachable",
+        causes.concat()
+    )))
+}
