@@ -1,2 +1,38 @@
-//! One machine's share of a Quorate cluster.
+//! A cluster of several machines, and the supervisor that runs one machine's share of it.
+//!
+//! - [`config`] is the file that lists the machines, and [`configure`] generates it.
+//! - [`serve`] is the supervisor. It keeps an ordinary cluster directory, in which the servers of
+//!   other machines appear as mirrored socket directories. So the code of a local cluster runs on
+//!   it unchanged.
+//! - What changes at run time is in the cluster metadata, a register on the storage nodes' disks.
+//! - [`remote`] is what a command on any machine needs.
 #![forbid(unsafe_code)]
+
+pub mod config;
+pub mod configure;
+mod context;
+mod directory;
+mod disks;
+mod endpoints;
+mod maintenance;
+mod metadata;
+mod mirror;
+mod nodes;
+mod operations;
+mod peers;
+mod process;
+mod register;
+pub mod remote;
+mod replicas;
+mod restore_points;
+pub mod serve;
+mod service;
+mod standby;
+mod store;
+mod stored;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,211 @@
+//! `quorate.toml`: the machines of a cluster. Every machine and every operator has the same file.
+
+use std::fs;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use quorate_cluster::database::PASSWORD_FILE;
+use quorate_cluster::database_settings::DatabaseSettings;
+use quorate_runtime::hosts::{self, Host};
+use quorate_runtime::tls::Credentials;
+use quorate_wire::config::VolumeId;
+use quorate_wire::identity::CertifiedRole;
+use serde::Deserialize;
+
+pub(crate) mod parse;
+#[cfg(test)]
+mod tests;
+
+/// The usual name of the file.
+pub const FILE: &str = "quorate.toml";
+
+/// The most read replicas of a cluster.
+pub const REPLICAS_MAX: usize = 15;
+
+/// Why a file cannot be used. The message has the line, the cause and a remedy.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct ConfigError(String);
+
+/// A valid configuration.
+#[derive(Clone, Debug)]
+pub struct ClusterConfig {
+    /// The file that it was read from.
+    pub path: PathBuf,
+    /// The volume.
+    pub volume: VolumeId,
+    /// The certificate directory.
+    pub certificates: PathBuf,
+    /// Further names by which clients reach the machines.
+    pub client_names: Vec<String>,
+    /// The ports, which are the same on all machines.
+    pub ports: Ports,
+    /// The settings of the storage nodes.
+    pub storage: Storage,
+    /// The settings of the database. Its memory is not yet checked against a machine.
+    pub database: DatabaseSettings,
+    /// The machines, in the order of the file.
+    pub machines: Vec<Machine>,
+}
+
+/// The ports of each machine.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Ports {
+    /// The read-write endpoint.
+    pub postgres: u16,
+    /// The read-only endpoint.
+    pub read_only: u16,
+    /// The admin API.
+    pub api: u16,
+    /// The console and the metrics.
+    pub status: u16,
+    /// The writer.
+    pub writer: u16,
+    /// The storage node at the first position. The other seven positions follow.
+    pub nodes: u16,
+}
+
+/// The settings of the storage nodes.
+#[derive(Clone, Copy, Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Storage {
+    /// The backtrack window, in LSNs.
+    pub backtrack_window_lsns: Option<std::num::NonZeroU64>,
+    /// The memory limit of each node.
+    pub memory_mib: Option<u32>,
+    /// The interval between scrubs.
+    pub scrub_seconds: Option<std::num::NonZeroU32>,
+}
+
+/// A machine of the cluster.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Machine {
+    /// Its name, which is also that of its writer.
+    pub name: String,
+    /// Its host name or IP address.
+    pub host: Host,
+    /// Its zone.
+    pub zone: String,
+    /// The number of storage nodes that it has in a new cluster. With none, it never gets any.
+    pub nodes: usize,
+    /// Whether it may run the primary.
+    pub is_writer: bool,
+    /// Among writers, the lowest number is promoted first.
+    pub priority: u8,
+    /// The number of read replicas that it always runs.
+    pub replicas: usize,
+    /// The only address that it listens at, if any.
+    pub listen: Option<IpAddr>,
+}
+
+impl ClusterConfig {
+    /// Reads and validates the file at `path`.
+    pub fn load(path: &Path) -> Result<Self, ConfigError> {
+        let text = fs::read_to_string(path).map_err(|error| {
+            let hint = "`quorate configure` creates this file";
+            ConfigError(format!("cannot read {}: {error}. Hint: {hint}", path.display()))
+        })?;
+        Self::parse(path, &text)
+    }
+
+    /// Validates `text` as the contents of the file at `path`.
+    pub fn parse(path: &Path, text: &str) -> Result<Self, ConfigError> {
+        parse::config(path, text.trim_start_matches('\u{feff}'))
+    }
+
+    /// Returns whether the file at `path` is meant to be of this kind, and not a writer's.
+    #[must_use]
+    pub fn is_at(path: &Path) -> bool {
+        let text = fs::read_to_string(path).unwrap_or_default();
+        let has = |key: &str| {
+            text.lines().any(|line| line.trim_start_matches(['[', ' ', '\t']).starts_with(key))
+        };
+        has("machine") || (path.ends_with(FILE) && !has("segments"))
+    }
+
+    /// Returns the machine called `name`.
+    pub fn machine(&self, name: &str) -> Result<&Machine, String> {
+        self.machines.iter().find(|machine| machine.name == name).ok_or_else(|| {
+            let names: Vec<&str> = self.machines.iter().map(|it| &*it.name).collect();
+            format!("there is no machine `{name}`. Hint: the machines are {}", names.join(", "))
+        })
+    }
+
+    /// Returns the machine whose name or host is that of this system.
+    pub fn this_machine(&self) -> Result<&Machine, String> {
+        let own = rustix::system::uname().nodename().to_string_lossy().to_lowercase();
+        let label = |host: &str| host.split('.').next().unwrap_or_default().to_string();
+        let is_own = |it: &&Machine| it.name == label(&own) || it.host.to_string() == own;
+        // Only an address of this system can be bound.
+        let has_address = |it: &&Machine| {
+            let addresses = hosts::resolve(it.host.address(0)).unwrap_or_default();
+            addresses.iter().any(|address| std::net::UdpSocket::bind(address).is_ok())
+        };
+        let by_address = || match *self.machines.iter().filter(has_address).collect::<Vec<_>>() {
+            [only] => Some(only),
+            _ => None,
+        };
+        self.machines.iter().find(is_own).or_else(by_address).ok_or_else(|| {
+            let names: Vec<&str> = self.machines.iter().map(|it| &*it.name).collect();
+            format!(
+                "cannot tell which machine this is: its host name `{own}` and its addresses match \
+                 no single one in {}. Hint: set QUORATE_MACHINE to one of {}",
+                self.path.display(),
+                names.join(", ")
+            )
+        })
+    }
+
+    /// Returns the file with the superuser's password.
+    #[must_use]
+    pub fn password_file(&self) -> PathBuf {
+        self.path.with_file_name(PASSWORD_FILE)
+    }
+
+    /// Returns the credentials of `role`, once they are known to be usable.
+    pub fn credentials(&self, role: CertifiedRole) -> Result<Credentials, String> {
+        let credentials = Credentials::new(self.certificates.clone(), self.volume, role);
+        let file = self.certificates.join(format!("{role}.pem"));
+        if let Err(error) = fs::File::open(&file) {
+            let bundle = if role == CertifiedRole::Operator { "operator" } else { "server" };
+            return Err(format!(
+                "cannot read {}: {error}. Hint: use the `{bundle}` directory that `quorate \
+                 configure` created, as the user that owns it",
+                file.display()
+            ));
+        }
+        credentials.current().map(|_| credentials.clone()).map_err(|error| error.to_string())
+    }
+}
+
+impl Machine {
+    /// Returns the `listen` address of this machine's process at `port`.
+    pub(crate) fn listen_at(&self, port: u16) -> SocketAddr {
+        let address = self.host.address(port);
+        let ip = match self.listen {
+            Some(ip) => ip,
+            None if hosts::is_alias(address) => return address,
+            None if address.is_ipv4() => Ipv4Addr::UNSPECIFIED.into(),
+            None => Ipv6Addr::UNSPECIFIED.into(),
+        };
+        (ip, port).into()
+    }
+
+    /// Returns the address at which this machine reaches its own `port`, without DNS.
+    pub(crate) fn local(&self, port: u16) -> SocketAddr {
+        let bound = self.listen_at(port).ip();
+        let ip = if bound == Ipv6Addr::UNSPECIFIED {
+            Ipv6Addr::LOCALHOST.into()
+        } else if bound.is_unspecified() || self.listen.is_none() {
+            Ipv4Addr::LOCALHOST.into()
+        } else {
+            bound
+        };
+        (ip, port).into()
+    }
+
+    /// Returns whether this machine is meant to run PostgreSQL servers.
+    pub(crate) const fn runs_postgres(&self) -> bool {
+        self.is_writer || self.replicas > 0
+    }
+}

@@ -1,0 +1,340 @@
+//! Parses `quorate.toml`, and finds contradictions in it.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::ops::{Range, RangeInclusive};
+use std::path::{Path, PathBuf};
+
+use quorate_cluster::database_settings::{DatabaseSettings, direct_ports, parse_direct};
+use quorate_core::id::SEGMENTS_MAX;
+use quorate_proxy::certificate::parse_name;
+use quorate_runtime::config_file::beside;
+use quorate_runtime::hosts::Host;
+use quorate_runtime::tls::FOLDER;
+use quorate_wire::memory::LIMIT_MIB_MIN;
+use serde::Deserialize;
+use toml::Spanned;
+
+use super::{ClusterConfig, ConfigError, Machine, Ports, REPLICAS_MAX, Storage};
+
+const ZONES: usize = 3;
+const NODES_PER_ZONE: usize = 2;
+
+/// Every machine watches every other one, so the number is limited.
+const MACHINES_MAX: usize = 32;
+
+/// The longest name. It is part of the path of a Unix socket, which is limited.
+const NAME_BYTES_MAX: usize = 40;
+
+/// The names of other entries of a machine's directories.
+const RESERVED: [&str; 4] = [FOLDER, "mount", "readers", "hosts"];
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct FileText {
+    volume: Spanned<String>,
+    certificates: Option<PathBuf>,
+    #[serde(default)]
+    client_names: Vec<Spanned<String>>,
+    #[serde(default)]
+    ports: PortsText,
+    storage: Option<Spanned<Storage>>,
+    #[serde(default)]
+    database: DatabaseText,
+    #[serde(default)]
+    machine: Vec<Spanned<MachineText>>,
+}
+
+type Number = Option<Spanned<i64>>;
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct PortsText {
+    postgres: Number,
+    read_only: Number,
+    api: Number,
+    status: Number,
+    writer: Number,
+    nodes: Number,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct DatabaseText {
+    memory: Option<Spanned<String>>,
+    direct: Option<Spanned<String>>,
+    allow: Vec<Spanned<String>>,
+    deny: Vec<Spanned<String>>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct MachineText {
+    name: Spanned<String>,
+    host: Spanned<String>,
+    zone: Spanned<String>,
+    nodes: Number,
+    writer: Option<bool>,
+    priority: Number,
+    replicas: Number,
+    listen: Option<IpAddr>,
+}
+
+/// The text of a file, for errors that quote it.
+struct Source<'a> {
+    path: &'a Path,
+    text: &'a str,
+}
+
+type Result<T> = std::result::Result<T, ConfigError>;
+
+pub(super) fn config(path: &Path, text: &str) -> Result<ClusterConfig> {
+    let source = Source { path, text };
+    let file: FileText = toml::from_str(text).map_err(|error| {
+        let hint = "correct this line; docs/reference/configuration.md lists the keys";
+        source.error(error.span().unwrap_or_default(), error.message().trim_end(), hint)
+    })?;
+    let hint = "use the ID that `quorate configure` generated, the same on all machines";
+    let volume = source.value(&file.volume, "volume", str::parse, hint)?;
+    let names = file.client_names.iter();
+    let names = names.map(|it| source.value(it, "client_names", parse_name, "correct it"));
+    let database = source.database(&file.database)?;
+    let storage = file.storage.as_ref().map(|it| *it.get_ref()).unwrap_or_default();
+    if let Some(table) = &file.storage
+        && let Some(limit) = storage.memory_mib.filter(|limit| *limit < LIMIT_MIB_MIN)
+    {
+        let hint = format!("set at least {LIMIT_MIB_MIN}");
+        return Err(source.error(table.span(), &format!("`memory_mib` is {limit}"), &hint));
+    }
+    Ok(ClusterConfig {
+        path: path.into(),
+        volume,
+        certificates: beside(path, file.certificates.as_deref().unwrap_or(Path::new(FOLDER))),
+        client_names: names.collect::<Result<_>>()?,
+        ports: source.ports(&file.ports, &database, file.database.direct.as_ref())?,
+        storage,
+        database,
+        machines: source.machines(&file.machine)?,
+    })
+}
+
+/// Checks the name of a machine or a zone.
+pub(crate) fn name(text: &str) -> std::result::Result<String, String> {
+    let is_part = |it: u8| it.is_ascii_lowercase() || it.is_ascii_digit() || it == b'-';
+    let is_replica = text.strip_prefix("reader").is_some_and(|it| it.parse::<u64>().is_ok());
+    if !(1..=NAME_BYTES_MAX).contains(&text.len())
+        || !text.bytes().all(is_part)
+        || text.starts_with('-')
+    {
+        return Err(format!("expected 1 to {NAME_BYTES_MAX} lower-case letters, digits and `-`"));
+    }
+    if is_replica || RESERVED.contains(&text) {
+        Err("it is reserved".into())
+    } else {
+        Ok(text.into())
+    }
+}
+
+impl Source<'_> {
+    fn error(&self, span: Range<usize>, cause: &str, hint: &str) -> ConfigError {
+        let index = self.text.get(..span.start).unwrap_or_default().matches('\n').count();
+        let line = self.text.lines().nth(index).unwrap_or_default().trim();
+        let line: String = line.chars().filter(|it| !it.is_control()).take(100).collect();
+        let (path, number) = (self.path.display(), index + 1);
+        ConfigError(format!("{path}, line {number} (`{line}`): {cause}. Hint: {hint}"))
+    }
+
+    fn value<T, E: ToString>(
+        &self,
+        text: &Spanned<String>,
+        key: &str,
+        parse: impl Fn(&str) -> std::result::Result<T, E>,
+        hint: &str,
+    ) -> Result<T> {
+        let cause = |error: E| format!("invalid `{key}`: {}", error.to_string());
+        parse(text.get_ref()).map_err(|error| self.error(text.span(), &cause(error), hint))
+    }
+
+    fn number<T: TryFrom<i64> + PartialOrd + std::fmt::Display>(
+        &self,
+        number: &Number,
+        key: &str,
+        range: RangeInclusive<T>,
+    ) -> Result<Option<T>> {
+        let Some(number) = number else { return Ok(None) };
+        let value = T::try_from(*number.get_ref()).ok().filter(|value| range.contains(value));
+        value.map(Some).ok_or_else(|| {
+            let hint = format!("choose a number from {} to {}", range.start(), range.end());
+            self.error(number.span(), &format!("`{key}` is out of range"), &hint)
+        })
+    }
+
+    fn database(&self, text: &DatabaseText) -> Result<DatabaseSettings> {
+        let memory = |it: &str| if it == "auto" { Ok(None) } else { it.parse().map(Some) };
+        let memory =
+            |it| self.value(it, "memory", memory, "write a size such as \"4GB\", or \"auto\"");
+        let direct = |text: &str| match parse_direct(text)? {
+            Some(address) if address.ip().is_loopback() => {
+                Err("other machines cannot reach a loopback address".to_string())
+            }
+            other => Ok(other),
+        };
+        let direct = |it| self.value(it, "direct", direct, "write \"0.0.0.0:6432\", or \"off\"");
+        let ranges = |list: &[Spanned<String>], key| -> Result<Vec<_>> {
+            let hint = "write an address or a range such as \"10.0.0.0/8\"";
+            list.iter().map(|it| self.value(it, key, str::parse, hint)).collect()
+        };
+        Ok(DatabaseSettings {
+            memory: text.memory.as_ref().map(memory).transpose()?.flatten(),
+            direct: text.direct.as_ref().map(direct).transpose()?.flatten(),
+            allow: ranges(&text.allow, "allow")?,
+            deny: ranges(&text.deny, "deny")?,
+        })
+    }
+
+    fn ports(
+        &self,
+        text: &PortsText,
+        database: &DatabaseSettings,
+        direct: Option<&Spanned<String>>,
+    ) -> Result<Ports> {
+        let mut taken: Vec<(&str, _, Option<Range<usize>>)> = Vec::new();
+        let mut take = |key: &'static str,
+                        ports: RangeInclusive<u16>,
+                        span: Option<Range<usize>>| {
+            let overlaps =
+                |it: &RangeInclusive<u16>| it.start() <= ports.end() && ports.start() <= it.end();
+            if let Some((other, theirs, earlier)) = taken.iter().find(|(_, it, _)| overlaps(it)) {
+                let port = ports.start().max(theirs.start());
+                let cause = format!("`{key}` and `{other}` both use port {port}");
+                let span = span.or(earlier.clone()).unwrap_or_default();
+                return Err(self.error(span, &cause, "change one of them"));
+            }
+            taken.push((key, ports, span));
+            Ok(())
+        };
+        let mut port = |key, number: &Number, default: u16, count: usize| {
+            let further = u16::try_from(count - 1).unwrap_or_default();
+            let first = self.number(number, key, 1..=u16::MAX - further)?.unwrap_or(default);
+            take(key, first..=first + further, number.as_ref().map(Spanned::span)).map(|()| first)
+        };
+        let ports = Ports {
+            postgres: port("postgres", &text.postgres, 5432, 1)?,
+            read_only: port("read_only", &text.read_only, 5433, 1)?,
+            api: port("api", &text.api, 7443, 1)?,
+            status: port("status", &text.status, 7400, 1)?,
+            writer: port("writer", &text.writer, 7000, 1)?,
+            nodes: port("nodes", &text.nodes, 7001, SEGMENTS_MAX)?,
+        };
+        if let Some((first, text)) = database.direct.zip(direct) {
+            let range = |_: &str| direct_ports(first, REPLICAS_MAX);
+            take(
+                "direct",
+                self.value(text, "direct", range, "choose a lower port")?,
+                Some(text.span()),
+            )?;
+        }
+        Ok(ports)
+    }
+
+    fn machine(&self, text: &MachineText) -> Result<Machine> {
+        let is_writer = text.writer.unwrap_or(true);
+        if let Some(priority) = text.priority.as_ref().filter(|_| !is_writer) {
+            let cause =
+                "`priority` is set, but with `writer = false` the machine is never promoted";
+            return Err(self.error(priority.span(), cause, "remove one of them"));
+        }
+        let host = |text: &str| match text.parse::<Host>()? {
+            host if host.address(0).ip().is_unspecified()
+                || host.address(0).ip().is_multicast() =>
+            {
+                Err(format!("{text} is not the address of one machine"))
+            }
+            host => Ok(host),
+        };
+        let hint =
+            "write the name or IP address by which the other machines reach it, without a port";
+        Ok(Machine {
+            name: self.value(&text.name, "name", name, "choose another name")?,
+            host: self.value(&text.host, "host", host, hint)?,
+            zone: self.value(&text.zone, "zone", name, "choose another name")?,
+            nodes: self.number(&text.nodes, "nodes", 0..=NODES_PER_ZONE)?.unwrap_or(0),
+            is_writer,
+            priority: self.number(&text.priority, "priority", 0..=15)?.unwrap_or(1),
+            replicas: self.number(&text.replicas, "replicas", 0..=REPLICAS_MAX)?.unwrap_or(0),
+            listen: text.listen,
+        })
+    }
+
+    fn machines(&self, texts: &[Spanned<MachineText>]) -> Result<Vec<Machine>> {
+        let mut machines: Vec<Machine> = Vec::new();
+        for table in texts {
+            let (text, machine) = (table.get_ref(), self.machine(table.get_ref())?);
+            if machines.len() == MACHINES_MAX {
+                let cause = format!("there are more than {MACHINES_MAX} machines");
+                return Err(self.error(table.span(), &cause, "remove some"));
+            }
+            if machines.iter().any(|it| it.name == machine.name) {
+                let cause = "an earlier machine has this name";
+                return Err(self.error(text.name.span(), cause, "give each its own"));
+            }
+            if let Some(other) = machines.iter().find(|it| it.host == machine.host) {
+                let cause = format!("machine `{}` has the same host", other.name);
+                return Err(self.error(text.host.span(), &cause, "list each machine once"));
+            }
+            machines.push(machine);
+            let replicas: usize = machines.iter().map(|it| it.replicas).sum();
+            if let Some(number) = text.replicas.as_ref().filter(|_| replicas > REPLICAS_MAX) {
+                let hint = format!("configure at most {REPLICAS_MAX} in total");
+                return Err(self.error(
+                    number.span(),
+                    &format!("these are {replicas} replicas"),
+                    &hint,
+                ));
+            }
+        }
+        self.place_nodes(texts, &mut machines)?;
+        if !machines.iter().any(|machine| machine.is_writer) {
+            let span = texts.first().map(Spanned::span).unwrap_or_default();
+            let hint = "remove `writer = false` from at least one, and from two for failover";
+            return Err(self.error(span, "no machine may run the primary", hint));
+        }
+        Ok(machines)
+    }
+
+    /// Spreads each zone's nodes over those of its machines that do not set `nodes`.
+    fn place_nodes(&self, texts: &[Spanned<MachineText>], machines: &mut [Machine]) -> Result<()> {
+        let mut zones: BTreeMap<String, Vec<_>> = BTreeMap::new();
+        for (text, machine) in texts.iter().map(Spanned::get_ref).zip(machines) {
+            if text.nodes.is_none() || machine.nodes > 0 {
+                zones.entry(machine.zone.clone()).or_default().push((text, machine));
+            }
+        }
+        if zones.len() != ZONES {
+            let names: Vec<&str> = zones.keys().map(String::as_str).collect();
+            let smallest = zones.values().rev().min_by_key(|it| it.len()).and_then(|it| it.first());
+            let span = smallest.map(|(text, _)| text.zone.span()).unwrap_or_default();
+            let cause = format!("the zones with storage nodes are [{}]", names.join(", "));
+            let hint = "list machines in exactly three zones, and set `nodes = 0` in any other";
+            return Err(self.error(span, &cause, hint));
+        }
+        for (zone, members) in &mut zones {
+            let mut count: usize = members.iter().map(|(_, machine)| machine.nodes).sum();
+            while count < NODES_PER_ZONE
+                && let Some((_, emptiest)) = (members.iter_mut())
+                    .filter(|(text, _)| text.nodes.is_none())
+                    .min_by_key(|(_, machine)| machine.nodes)
+            {
+                emptiest.nodes += 1;
+                count += 1;
+            }
+            if count != NODES_PER_ZONE {
+                let last = members.iter().rev().find_map(|(text, _)| text.nodes.as_ref());
+                let span = last.map(Spanned::span).unwrap_or_default();
+                let cause = format!("the number of storage nodes in zone `{zone}` is {count}");
+                return Err(self.error(span, &cause, "make `nodes` add up to 2 in each zone"));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,72 @@
+#![allow(clippy::unwrap_used)]
+
+use super::*;
+
+const THREE: &str = r#"volume = "f00d"
+[[machine]]
+name = "db1"
+host = "db1.example.com"
+zone = "a"
+[[machine]]
+name = "db2"
+host = "10.0.2.1"
+zone = "b"
+[[machine]]
+name = "db3"
+host = "fd00::3"
+zone = "c"
+"#;
+
+fn parse(text: &str) -> Result<ClusterConfig, ConfigError> {
+    ClusterConfig::parse(Path::new("quorate.toml"), text)
+}
+
+fn machine(name: &str, zone: &str) -> String {
+    format!("[[machine]]\nname = \"{name}\"\nhost = \"{name}\"\nzone = \"{zone}\"\n")
+}
+
+#[test]
+fn nodes_are_spread_over_the_first_machines_of_each_zone() {
+    let nodes =
+        |text: &str| Vec::from_iter(parse(text).unwrap().machines.iter().map(|it| it.nodes));
+    assert_eq!(nodes(THREE), [2, 2, 2]);
+    assert_eq!(nodes(&format!("\u{feff}{}", THREE.replace('\n', "\r\n"))), [2, 2, 2]);
+    let more = [THREE, &machine("x", "a"), &machine("y", "a"), &machine("z", "d"), "nodes = 0"];
+    assert_eq!(nodes(&more.concat()), [1, 2, 2, 1, 0, 0]);
+    assert_eq!(nodes(&[THREE, &machine("x", "a"), "nodes = 2"].concat()), [0, 2, 2, 2]);
+}
+
+#[test]
+fn mistakes_are_refused_with_line_cause_and_remedy() {
+    let add = |lines: &str| format!("{THREE}{lines}\n");
+    for (text, line, cause) in [
+        (add("prority = 1"), 14, "unknown field `prority`"),
+        (add("priority = 16"), 14, "from 0 to 15"),
+        (add("writer = false\npriority = 2"), 15, "never promoted"),
+        (add("nodes = 1"), 14, "zone `c` is 1"),
+        (add("nodes = -1"), 14, "from 0 to 2"),
+        (add(&format!("replicas = 9\n{}replicas = 9", machine("x", "a"))), 19, "18 replicas"),
+        (add(&machine("db1", "a")), 15, "earlier machine has this name"),
+        (add(&machine("reader1", "a")), 15, "reserved"),
+        (add(&machine("x", "d")), 17, "[a, b, c, d]"),
+        (THREE.replace("\"c\"", "\"b\""), 5, "[a, b]"),
+        (THREE.replace("fd00::3", "DB1.example.com"), 12, "`db1` has the same host"),
+        (THREE.replace("fd00::3", "db3:7000"), 12, "without a port"),
+        (THREE.replace("fd00::3", "0.0.0.0"), 12, "one machine"),
+        (THREE.replace("db2", "../x"), 7, "lower-case"),
+        (THREE.replace("f00d", "xyz"), 1, "invalid `volume`"),
+        (THREE.replace("zone =", "writer = false\nzone ="), 2, "no machine may run the primary"),
+        (add("[ports]\napi = 7005"), 15, "`nodes` and `api` both use port 7005"),
+        (add("[ports]\nnodes = 65530"), 15, "from 1 to 65528"),
+        (add("[database]\ndirect = \"0.0.0.0:5420\""), 15, "`direct` and `postgres`"),
+        (add("[database]\ndirect = \"6432\""), 15, "loopback"),
+        (add("[database]\nmemory = \"lots\""), 15, "invalid `memory`"),
+        (add("[database]\nallow = [\n\"10.0.0.0/33\"]"), 16, "invalid `allow`"),
+        (add("[storage]\nmemory_mib = 1"), 14, "at least"),
+    ] {
+        let error = parse(&text).unwrap_err().to_string();
+        for part in [&format!("quorate.toml, line {line} "), cause, "Hint: "] {
+            assert!(error.contains(part), "no {part:?} in: {error}");
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! Generates a cluster's configuration, its certificates and the bundles to copy to machines.
+
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+
+use quorate_admin::certificates;
+use quorate_cluster::Result;
+use quorate_cluster::database::{self, PASSWORD_FILE};
+use quorate_proxy::certificate::CERTIFICATE_FILE;
+use quorate_runtime::env::real::random;
+use quorate_runtime::hosts::{self, Host};
+use quorate_runtime::tls::{AUTHORITY_FILE, FOLDER, VALID_FOR};
+use quorate_wire::config::VolumeId;
+use quorate_wire::identity::CertifiedRole;
+
+use crate::config::{ClusterConfig, FILE, parse};
+use crate::stored;
+
+/// The certificates of the machines. A supervisor uses the operator's for status and repair.
+const SERVER_FILES: &[&str] =
+    &[AUTHORITY_FILE, "node.pem", "writer.pem", "reader.pem", "operator.pem", CERTIFICATE_FILE];
+
+const OPERATOR_FILES: &[&str] = &[AUTHORITY_FILE, "operator.pem"];
+
+/// A machine as given on the command line: `HOST` or `HOST=ZONE`.
+#[derive(Clone, Debug)]
+pub struct NewMachine {
+    host: Host,
+    zone: Option<String>,
+}
+
+impl FromStr for NewMachine {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (host, zone) = text.split_once('=').map_or((text, None), |(it, at)| (it, Some(at)));
+        let zone = zone.map(parse::name).transpose().map_err(|it| format!("invalid zone: {it}"))?;
+        Ok(Self { host: host.parse()?, zone })
+    }
+}
+
+/// What [`run`] has written.
+#[derive(Debug)]
+pub struct Configured {
+    /// The configuration.
+    pub config: ClusterConfig,
+    /// The directory to install on every machine.
+    pub server: PathBuf,
+    /// The directory for those who run commands.
+    pub operator: PathBuf,
+}
+
+/// Writes the file for `machines` in `directory`, or with none reads the file there. Then issues
+/// the certificates, also for the `client_names`, and writes the bundles.
+pub fn run(
+    directory: &Path,
+    machines: &[NewMachine],
+    client_names: &[String],
+) -> Result<Configured> {
+    let path = directory.join(FILE);
+    let failed = |error| format!("cannot write to {}: {error}", directory.display());
+    if machines.is_empty() && !path.exists() {
+        let hint = "list the hosts of at least three machines";
+        return Err(format!("{} does not exist. Hint: {hint}", path.display()).into());
+    }
+    if !machines.is_empty() {
+        if path.exists() {
+            return Err(format!(
+                "{} exists, and was not changed. Hint: edit it and repeat this command without \
+                 hosts, or choose another directory for a new cluster",
+                path.display()
+            )
+            .into());
+        }
+        let text = generate(VolumeId::new(random()?), machines, client_names)?;
+        ClusterConfig::parse(&path, &text).map_err(|it| format!("nothing was written: {it}"))?;
+        DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(failed)?;
+        stored::replace(&path, text.as_bytes()).map_err(failed)?;
+    }
+    let config = ClusterConfig::load(&path)?;
+    let hosts = config.machines.iter().map(|machine| machine.host.to_string());
+    let further = config.client_names.iter().chain(client_names).cloned();
+    let names = hosts.chain(further).chain(["localhost".into()]);
+    let names = std::collections::BTreeSet::from_iter(names).into_iter().collect();
+    let folder = directory.join(FOLDER);
+    certificates::issue(&folder, config.volume, &CertifiedRole::ALL, names, VALID_FOR)?;
+    database::create_password(directory).map_err(failed)?;
+    let server = bundle(directory, "server", SERVER_FILES).map_err(failed)?;
+    let operator = bundle(directory, "operator", OPERATOR_FILES).map_err(failed)?;
+    Ok(Configured { config, server, operator })
+}
+
+fn generate(volume: VolumeId, machines: &[NewMachine], client_names: &[String]) -> Result<String> {
+    if machines.len() < 3 {
+        let hint = "list at least three hosts. For one machine, use `quorate up --postgres`";
+        return Err(format!("a cluster needs machines in three zones. Hint: {hint}").into());
+    }
+    if machines.iter().any(|it| it.zone.is_some()) && machines.iter().any(|it| it.zone.is_none()) {
+        return Err("only some hosts have a zone. Hint: write each as HOST=ZONE".into());
+    }
+    let label = |machine: &NewMachine| {
+        let host = machine.host.to_string();
+        let label = parse::name(host.split('.').next()?).ok();
+        label.filter(|_| hosts::is_alias(machine.host.address(0)))
+    };
+    let labels: std::collections::BTreeSet<_> = machines.iter().filter_map(label).collect();
+    let mut text = format!(
+        "# The machines of a Quorate cluster. After a change, run `quorate configure` without\n\
+         # hosts, copy the bundles again, and restart one machine at a time.\n\
+         volume = \"{volume}\"\n"
+    );
+    if !client_names.is_empty() {
+        text += &format!("client_names = {}\n", toml::Value::from(client_names.to_vec()));
+    }
+    for ((number, machine), zone) in (1..).zip(machines).zip(["a", "b", "c"].iter().cycle()) {
+        let name = label(machine).filter(|_| labels.len() == machines.len());
+        let name = name.unwrap_or_else(|| format!("machine{number}"));
+        let (host, zone) = (&machine.host, machine.zone.as_deref().unwrap_or(zone));
+        text +=
+            &format!("\n[[machine]]\nname = \"{name}\"\nhost = \"{host}\"\nzone = \"{zone}\"\n");
+    }
+    Ok(text)
+}
+
+/// Copies the configuration, the password and the `certificates` into the subdirectory `name`.
+fn bundle(directory: &Path, name: &str, certificates: &[&str]) -> std::io::Result<PathBuf> {
+    let bundle = directory.join(name);
+    DirBuilder::new().recursive(true).mode(0o700).create(bundle.join(FOLDER))?;
+    let certificates = certificates.iter().map(|name| Path::new(FOLDER).join(name));
+    for file in certificates.chain([FILE.into(), PASSWORD_FILE.into()]) {
+        stored::replace(&bundle.join(&file), &fs::read(directory.join(&file))?)?;
+    }
+    Ok(bundle)
+}

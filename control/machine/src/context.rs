@@ -1,0 +1,224 @@
+//! The state that the threads of a machine's supervisor share.
+
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::thread::{self, Thread};
+
+use quorate_admin::http::MachineSummary;
+use quorate_api::client::Client;
+use quorate_api::operation::{Journal, Operations, Record};
+use quorate_api::{ApiError, ErrorCode};
+use quorate_cluster::Result;
+use quorate_cluster::locate::ClusterDir;
+use quorate_postgres::{SOCKETS, State};
+use quorate_runtime::env::real::random;
+use quorate_volume::cluster_file;
+use quorate_wire::identity::CertifiedRole;
+
+use crate::config::{ClusterConfig, Machine};
+use crate::directory::Directory;
+use crate::disks::Disks;
+use crate::lock;
+use crate::metadata::{Metadata, Node};
+use crate::peers::{MachineState, Peer, Published};
+use crate::register::{Entry, Voters};
+use crate::store::{Store, Update};
+
+/// What other threads ask of the supervisor's loop.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Orders {
+    /// The machine that is to be the only standby, for a switchover.
+    pub(crate) successor: Option<String>,
+    /// Stop the writer, so that the standby takes over.
+    pub(crate) hand_over: bool,
+    /// Restart the writer so that it fences the active one.
+    pub(crate) take_over: bool,
+    /// Shut down.
+    pub(crate) leave: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct Context {
+    pub(crate) config: ClusterConfig,
+    pub(crate) own: Machine,
+    pub(crate) dir: ClusterDir,
+    /// The directory of all mounts and sockets.
+    pub(crate) runtime: PathBuf,
+    /// The random number of this process.
+    pub(crate) process: u64,
+    pub(crate) disks: Arc<Disks>,
+    pub(crate) store: Store,
+    pub(crate) peers: Vec<Peer>,
+    pub(crate) published: Published,
+    pub(crate) operations: Operations,
+    pub(crate) directory: Mutex<Directory>,
+    pub(crate) orders: Mutex<Orders>,
+    /// The disks that a running `repair --lost` has named, until the metadata is without them.
+    pub(crate) lost: Mutex<Voters>,
+    /// Whether the last attempt to write the directory failed.
+    is_stale: AtomicBool,
+    /// The thread of the supervisor's loop.
+    supervisor: Thread,
+}
+
+impl Context {
+    /// Opens the machine directory at the absolute path `directory`, on the supervisor's thread.
+    pub(crate) fn open(config: ClusterConfig, own: Machine, directory: &Path) -> Result<Self> {
+        let writer = config.credentials(CertifiedRole::Writer)?;
+        let operator = config.credentials(CertifiedRole::Operator)?;
+        let peer = |machine: &Machine| {
+            let address = machine.host.address(config.ports.api);
+            let [own, forwarded] = [&writer, &operator].map(|it| Client::new(address, it.clone()));
+            Peer::new(&machine.name, own, forwarded)
+        };
+        let peers: Vec<Peer> =
+            config.machines.iter().filter(|it| it.name != own.name).map(peer).collect();
+        let (disks, process) = (Arc::new(Disks::load(directory)?), random()?);
+        disks.check()?;
+        let clients = peers.iter().map(|peer| Arc::clone(&peer.client)).collect();
+        let store = Store::open(directory, Arc::clone(&disks), clients)?;
+        let mut runtime = cluster_file::files(config.volume, &own.name);
+        runtime.pop();
+        runtime.pop();
+        Ok(Self {
+            dir: ClusterDir::new(directory),
+            runtime,
+            process,
+            disks,
+            store,
+            peers,
+            published: Published::default(),
+            operations: Operations::new(&own.name, process),
+            directory: Mutex::new(Directory::create(directory, &config, &own)?),
+            orders: Mutex::default(),
+            lost: Mutex::default(),
+            is_stale: AtomicBool::new(false),
+            supervisor: thread::current(),
+            config,
+            own,
+        })
+    }
+
+    /// Returns the newest metadata that this machine knows.
+    pub(crate) fn metadata(&self) -> Result<Metadata, ApiError> {
+        let metadata = self.store.chosen().map(|entry| entry.value.clone());
+        metadata.ok_or_else(|| ErrorCode::Unavailable.error(self.waiting_for_machines()))
+    }
+
+    /// Explains why a machine without metadata has not started its processes.
+    pub(crate) fn waiting_for_machines(&self) -> String {
+        let storage = self.config.machines.iter().filter(|machine| machine.nodes > 0);
+        let missing = storage.filter(|machine| self.state_of(&machine.name).is_none());
+        let missing: Vec<&str> = missing.map(|machine| &*machine.name).collect();
+        if missing.is_empty() {
+            return "the cluster is being created".into();
+        }
+        format!(
+            "the first start needs all storage machines, and is waiting for {}. Hint: start \
+             `quorate serve` there, with the same configuration",
+            missing.join(", ")
+        )
+    }
+
+    /// Updates the metadata as [`Update`] describes, and then the directory.
+    pub(crate) fn update(&self, change: &dyn Fn(&mut Metadata)) -> Result<Metadata, ApiError> {
+        self.apply(&Update { change, initial: None, lost: Voters::new() })
+    }
+
+    pub(crate) fn apply(&self, update: &Update<'_>) -> Result<Metadata, ApiError> {
+        self.store.update(update).inspect(|_| self.write_directory())
+    }
+
+    pub(crate) fn learn(&self, entry: Entry<Metadata>) {
+        self.store.learn(entry);
+        self.write_directory();
+    }
+
+    pub(crate) fn write_directory(&self) {
+        let mut directory = lock(&self.directory);
+        let Some(entry) = self.store.chosen() else { return };
+        let written = directory.update(&entry.value, &self.usable_nodes(&entry.value));
+        if let (false, Err(error)) =
+            (self.is_stale.swap(written.is_err(), Ordering::Relaxed), written)
+        {
+            tracing::warn!(%error, "cannot update the machine's directory");
+        }
+        self.wake();
+    }
+
+    /// Returns the nodes that this machine can run: those whose disks it has.
+    pub(crate) fn usable_nodes<'a>(&self, metadata: &'a Metadata) -> Vec<&'a Node> {
+        let disks = self.disks.states();
+        let has_disk = |node: &&Node| disks.get(&node.name).is_some_and(|it| it.id == node.disk);
+        metadata.nodes.iter().filter(has_disk).collect()
+    }
+
+    /// Returns whether the machine of `node` is reachable, and does not have the node's disk.
+    pub(crate) fn is_lost(&self, node: &Node) -> bool {
+        let disk = |state: Arc<MachineState>| state.disks.get(&node.name).map(|disk| disk.id);
+        self.state_of(&node.machine).is_some_and(|state| disk(state) != Some(node.disk))
+    }
+
+    pub(crate) fn order(&self, change: impl FnOnce(&mut Orders)) {
+        change(&mut lock(&self.orders));
+        self.wake();
+    }
+
+    pub(crate) fn wake(&self) {
+        self.supervisor.unpark();
+    }
+
+    pub(crate) fn peer(&self, name: &str) -> Option<&Peer> {
+        self.peers.iter().find(|peer| peer.name == name)
+    }
+
+    /// Returns the state of a machine, if it is this one or is reachable.
+    pub(crate) fn state_of(&self, name: &str) -> Option<Arc<MachineState>> {
+        if name == self.own.name {
+            Some(Arc::new(self.published.get()))
+        } else {
+            self.peer(name)?.state()
+        }
+    }
+
+    /// Returns the machine whose writer has opened the volume last, and its server's state.
+    pub(crate) fn last_writer(&self) -> Option<(State, &str)> {
+        let writers = self.config.machines.iter().filter(|machine| machine.is_writer);
+        let state = |name: &str| State::load(&self.runtime.join(name).join(SOCKETS));
+        writers.filter_map(|machine| Some((state(&machine.name)?, &*machine.name))).max()
+    }
+
+    /// Returns the machine that runs operations: the primary's if it is reachable, or else this one.
+    pub(crate) fn coordinator(&self) -> &str {
+        let last = self.last_writer().map(|(_, machine)| machine);
+        last.filter(|machine| self.state_of(machine).is_some()).unwrap_or(&self.own.name)
+    }
+
+    pub(crate) fn summaries(&self) -> Vec<MachineSummary> {
+        let replicas = self.metadata().map(|metadata| metadata.replicas).unwrap_or_default();
+        let summary = |machine: &Machine| {
+            let state = self.state_of(&machine.name);
+            let own = replicas.iter().filter(|replica| replica.machine == machine.name);
+            MachineSummary {
+                name: machine.name.clone(),
+                host: machine.host.to_string(),
+                zone: machine.zone.clone(),
+                is_reachable: state.is_some(),
+                version: state.map(|state| state.version.clone()),
+                replicas: own.map(|replica| replica.name.clone()).collect(),
+            }
+        };
+        self.config.machines.iter().map(summary).collect()
+    }
+}
+
+impl Journal for Context {
+    fn records(&self) -> Vec<Record> {
+        self.metadata().map(|metadata| metadata.operations).unwrap_or_default()
+    }
+
+    fn update(&self, change: &dyn Fn(&mut Vec<Record>)) -> Result<Vec<Record>, ApiError> {
+        Ok(Self::update(self, &|metadata| change(&mut metadata.operations))?.operations)
+    }
+}

@@ -1,0 +1,136 @@
+//! The directories of this machine's storage nodes. Each also holds a copy of the cluster metadata,
+//! so that the copy and its vote are lost exactly when the node's data is.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+use std::{fs, io};
+
+use quorate_cluster::cluster::has_no_log;
+use quorate_runtime::env::real::random;
+use serde::{Deserialize, Serialize};
+
+use crate::metadata::Metadata;
+use crate::register::{Acceptor, Request, Version, Voter};
+use crate::{lock, stored};
+
+/// The file in a node's directory.
+const FILE: &str = "vote.json";
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct Disk {
+    id: Voter,
+    /// Whether the node has created its log. It must never create another (pitfall 27).
+    has_started: bool,
+    acceptor: Acceptor<Metadata>,
+}
+
+/// What other machines know about a disk.
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+pub(crate) struct DiskState {
+    pub(crate) id: Voter,
+    pub(crate) accepted: Option<Version>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Disks {
+    directory: PathBuf,
+    /// By node name. Held while a vote is written.
+    disks: Mutex<BTreeMap<String, Disk>>,
+    /// The same in brief, for readers that must not wait for a disk.
+    states: Mutex<BTreeMap<String, DiskState>>,
+}
+
+impl Disks {
+    /// Reads the node directories in `directory`. One with a damaged file counts as lost.
+    pub(crate) fn load(directory: &Path) -> io::Result<Self> {
+        let mut disks = BTreeMap::new();
+        for entry in fs::read_dir(directory)?.flatten().filter(|entry| entry.path().is_dir()) {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            match stored::read(&entry.path().join(FILE)) {
+                Ok(disk) => disks.extend(disk.map(|disk| (name, disk))),
+                Err(error) if error.kind() == io::ErrorKind::Unsupported => return Err(error),
+                Err(error) if name.contains('.') => tracing::error!(%error, "a node is unusable"),
+                // For example `lost+found`.
+                Err(_) => {}
+            }
+        }
+        let states = Mutex::new(summary(&disks));
+        Ok(Self { directory: directory.into(), disks: Mutex::new(disks), states })
+    }
+
+    pub(crate) fn states(&self) -> BTreeMap<String, DiskState> {
+        lock(&self.states).clone()
+    }
+
+    /// Returns the ID of the unused directory `name`, which is created if necessary.
+    pub(crate) fn create(&self, name: &str) -> io::Result<Voter> {
+        let (home, mut disks) = (self.directory.join(name), lock(&self.disks));
+        if !has_no_log(&home) || disks.get(name).is_some_and(|disk| disk.has_started) {
+            return Err(io::Error::other(format!("{} holds a node's data", home.display())));
+        }
+        if let Some(disk) = disks.get(name) {
+            return Ok(disk.id);
+        }
+        let disk = Disk { id: random()?, has_started: false, acceptor: Acceptor::new() };
+        fs::create_dir_all(&home)?;
+        stored::sync_parent(&home)?;
+        self.save(&mut disks, name, disk.clone()).map(|()| disk.id)
+    }
+
+    /// Returns the disks' replies to `request`. A disk that cannot store its vote gives none.
+    pub(crate) fn vote(&self, request: &Request<Metadata>) -> Vec<(Voter, Acceptor<Metadata>)> {
+        let (mut disks, mut replies) = (lock(&self.disks), Vec::new());
+        for (name, mut disk) in disks.clone() {
+            if let Some(acceptor) = disk.acceptor.after(request) {
+                disk.acceptor = acceptor;
+                if let Err(error) = self.save(&mut disks, &name, disk.clone()) {
+                    tracing::warn!(node = name, %error, "cannot store the cluster metadata");
+                    continue;
+                }
+            }
+            replies.push((disk.id, disk.acceptor));
+        }
+        replies
+    }
+
+    /// Records which nodes have created their logs, and forgets those whose files are gone.
+    pub(crate) fn check(&self) -> io::Result<()> {
+        let mut disks = lock(&self.disks);
+        let changed = disks.iter().filter_map(|(name, disk)| {
+            let home = self.directory.join(name);
+            let has_log = !has_no_log(&home);
+            let is_lost =
+                (disk.has_started && !has_log) || matches!(home.join(FILE).try_exists(), Ok(false));
+            (is_lost || has_log != disk.has_started).then(|| (name.clone(), disk.clone(), is_lost))
+        });
+        for (name, disk, is_lost) in changed.collect::<Vec<_>>() {
+            if is_lost {
+                disks.remove(&name);
+                *lock(&self.states) = summary(&disks);
+            } else {
+                self.save(&mut disks, &name, Disk { has_started: true, ..disk })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Stops using the disk `name` until this process is restarted.
+    pub(crate) fn forget(&self, name: &str) {
+        let mut disks = lock(&self.disks);
+        disks.remove(name);
+        *lock(&self.states) = summary(&disks);
+    }
+
+    fn save(&self, disks: &mut BTreeMap<String, Disk>, name: &str, disk: Disk) -> io::Result<()> {
+        stored::write(&self.directory.join(name).join(FILE), &disk)?;
+        disks.insert(name.into(), disk);
+        *lock(&self.states) = summary(disks);
+        Ok(())
+    }
+}
+
+fn summary(disks: &BTreeMap<String, Disk>) -> BTreeMap<String, DiskState> {
+    let state = |disk: &Disk| DiskState { id: disk.id, accepted: disk.acceptor.version() };
+    disks.iter().map(|(name, disk)| (name.clone(), state(disk))).collect()
+}

@@ -1,0 +1,224 @@
+//! A machine's periodic tasks. They may wait for other machines, so they have their own thread.
+
+use std::collections::BTreeMap;
+use std::thread;
+use std::time::Duration;
+
+use quorate_admin::cluster_status::examine;
+use quorate_cluster::Result;
+use quorate_local::api::{OperationRequest, RepairOptions};
+use quorate_postgres::WalHistory;
+use quorate_postgres::restore_points::RestorePoints;
+use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_runtime::env::real::random;
+
+use crate::context::Context;
+use crate::metadata::{Metadata, node_name, node_port};
+use crate::operations::{Operator, REPAIR};
+use crate::register::Voters;
+use crate::restore_points::{self, Cursor};
+use crate::store::Update;
+use crate::{lock, replicas};
+
+const INTERVAL: Duration = Duration::from_millis(500);
+
+/// How long an update may be accepted but not known to be chosen, before this machine finishes it.
+const UNFINISHED_MAX: Duration = Duration::from_secs(5);
+
+/// How long a disk must be lost before its node is replaced, and the time between attempts.
+const REPAIR_AFTER: Duration = Duration::from_secs(10);
+
+/// How long the active writer's supervisor may be unreachable before another writer takes over.
+const TAKE_OVER_AFTER: Duration = Duration::from_secs(10);
+
+/// How many discarded ranges the metadata keeps. The restore point files keep all.
+const DISCARDED_MAX: usize = 32;
+
+pub(crate) struct Maintenance {
+    operator: Operator,
+    clock: Clock,
+    /// Since when each condition has held, by name.
+    conditions: BTreeMap<&'static str, Timestamp>,
+    /// The machine whose restore points are followed.
+    followed: (String, Cursor),
+    /// The inode of the restore point file and the epoch when it was last searched for discarded ranges.
+    searched: Option<(u64, u64)>,
+}
+
+/// Adds what only this machine knows to the metadata, if there is any.
+pub(crate) fn share_local_state(context: &Context) -> Result<()> {
+    let marks = WalHistory::marks(&context.dir.directory.join(&context.own.name));
+    let taken = lock(&context.directory).taken_resets();
+    update_if_changed(context, &|metadata| {
+        metadata.wal_marks = WalHistory::merged(&metadata.wal_marks, &marks);
+        metadata.resets.retain(|reset| !taken.contains(reset));
+        replicas::apply_configuration(context, metadata);
+        let own = &context.own;
+        for node in metadata.nodes.iter_mut().filter(|node| node.machine == own.name) {
+            let port = node_port(&context.config, node.position);
+            if (&node.host, node.port) != (&own.host, port) {
+                (node.host, node.port) = (own.host.clone(), port);
+                node.revision += 1;
+            }
+        }
+    })
+}
+
+fn update_if_changed(context: &Context, change: &dyn Fn(&mut Metadata)) -> Result<()> {
+    let before = context.metadata()?;
+    let mut after = before.clone();
+    change(&mut after);
+    if after != before {
+        context.update(change)?;
+    }
+    Ok(())
+}
+
+impl Maintenance {
+    pub(crate) fn new(operator: Operator) -> Self {
+        let (conditions, followed) = (BTreeMap::new(), Default::default());
+        Self { operator, clock: Clock::start(), conditions, followed, searched: None }
+    }
+
+    pub(crate) fn run(mut self) {
+        let context = &*self.operator.context.clone();
+        let mut logged = Vec::new();
+        loop {
+            let mut results = vec![self.finish_update(context)];
+            if context.store.chosen().is_none() {
+                results.push(found_cluster(context));
+            } else {
+                results.push(context.disks.check().map_err(Into::into));
+                context.write_directory();
+                results.push(self.take_over(context));
+                results.push(share_local_state(context));
+                results.push(self.share_restore_points(context));
+                results.push(self.replace_lost_node(context));
+            }
+            let problems: Vec<_> =
+                results.iter().flat_map(|it| it.as_ref().err()).map(ToString::to_string).collect();
+            for problem in problems.iter().filter(|problem| !logged.contains(*problem)) {
+                tracing::warn!(problem, "waiting");
+            }
+            logged = problems;
+            thread::sleep(INTERVAL);
+        }
+    }
+
+    /// Returns whether a condition has held for `duration`, and then starts timing it again.
+    fn has_held(&mut self, name: &'static str, holds: bool, duration: Duration) -> bool {
+        let now = self.clock.now();
+        let has_held = holds && now.since(*self.conditions.entry(name).or_insert(now)) >= duration;
+        if has_held || !holds {
+            self.conditions.remove(name);
+        }
+        has_held
+    }
+
+    /// Completes an update whose proposer has failed, so that all machines agree on its outcome.
+    fn finish_update(&mut self, context: &Context) -> Result<()> {
+        let chosen = context.store.chosen().map(|entry| entry.version);
+        let is_unfinished = context.disks.states().values().any(|disk| disk.accepted > chosen);
+        if self.has_held("unfinished", is_unfinished, UNFINISHED_MAX) {
+            context.update(&|_| ())?;
+        }
+        Ok(())
+    }
+
+    fn share_restore_points(&mut self, context: &Context) -> Result<()> {
+        use std::os::unix::fs::MetadataExt;
+
+        // A backtrack replaces the file, and is followed by a new epoch.
+        let (path, last) = (restore_points::path(context), context.last_writer());
+        let inode = std::fs::metadata(&path).ok().map(|file| file.ino());
+        let version = inode.zip(last.map(|(state, _)| state.epoch));
+        if self.searched != version {
+            let ranges = RestorePoints::left(&path);
+            let recent = ranges.iter().skip(ranges.len().saturating_sub(DISCARDED_MAX));
+            let lines: Vec<String> = recent.map(|range| range.line()).collect();
+            let known = context.metadata()?.discarded;
+            if lines.last().is_some_and(|newest| !known.contains(newest)) {
+                context.update(&|metadata| metadata.discarded.clone_from(&lines))?;
+            }
+            self.searched = version;
+        }
+        let Some(primary) = context.peer(context.coordinator()) else {
+            self.followed = Default::default();
+            return Ok(());
+        };
+        if self.followed.0 != primary.name {
+            self.followed = (primary.name.clone(), Cursor::default());
+        }
+        self.followed.1 = restore_points::pull(context, primary, &self.followed.1)?;
+        Ok(())
+    }
+
+    /// Replaces a node whose machine is running without the node's data.
+    fn replace_lost_node(&mut self, context: &Context) -> Result<()> {
+        let metadata = context.metadata()?;
+        let lost = metadata.nodes.iter().find(|node| context.is_lost(node));
+        let has_primary = context.last_writer().is_some_and(|(_, it)| it == context.own.name);
+        let may_repair =
+            has_primary && !metadata.repairs_paused && !context.operations.is_running(REPAIR);
+        if self.has_held("lost", lost.is_some() && may_repair, REPAIR_AFTER) {
+            let member = lost.map(|node| node.name.clone());
+            tracing::warn!(node = member, "replacing a node whose disk is lost");
+            let request =
+                OperationRequest::Repair(RepairOptions { member, ..RepairOptions::default() });
+            self.operator.start(&format!("automatic-{:016x}", random()?), request)?;
+        }
+        Ok(())
+    }
+
+    /// Fences an active writer whose supervisor no machine can reach, for example because it is
+    /// frozen. Its primary may be running, but no client can connect to it.
+    fn take_over(&mut self, context: &Context) -> Result<()> {
+        let is_open = context.last_writer().is_some_and(|(state, _)| state.is_open);
+        let unreachable = context.published.get().unreachable;
+        let is_standby = context.published.get().writer.is_running();
+        if !self.has_held(
+            "closed",
+            !is_open && is_standby && !unreachable.is_empty(),
+            TAKE_OVER_AFTER,
+        ) {
+            return Ok(());
+        }
+        let active = examine(&context.dir.running()?).writer;
+        let others: Vec<_> = context.peers.iter().filter_map(|peer| peer.state()).collect();
+        let is_agreed =
+            !others.is_empty() && others.iter().all(|it| it.unreachable.contains(&active.name));
+        // Of several standbys, one is enough.
+        let is_first =
+            others.iter().all(|it| !it.writer.is_running() || it.name > context.own.name);
+        if active.up && unreachable.contains(&active.name) && is_agreed && is_first {
+            tracing::warn!(machine = active.name, "taking over from an unreachable machine");
+            context.order(|orders| orders.take_over = true);
+        }
+        Ok(())
+    }
+}
+
+/// Creates the directories of this machine's first nodes. The first storage machine then creates
+/// the metadata, once all six exist.
+///
+/// In an existing cluster the new disks are not those that the metadata lists, so no node runs on
+/// them. An emptied machine therefore never votes under its old identity.
+fn found_cluster(context: &Context) -> Result<()> {
+    let states = || context.config.machines.iter().filter_map(|it| context.state_of(&it.name));
+    if states().any(|state| state.metadata.is_some()) {
+        return Ok(());
+    }
+    for name in (1..=context.own.nodes).map(|number| node_name(&context.own.name, number)) {
+        if !context.disks.states().contains_key(&name) {
+            context.disks.create(&name)?;
+            context.wake();
+        }
+    }
+    let disk = |name: &str| states().find_map(|state| Some(state.disks.get(name)?.id));
+    let initial = Metadata::initial(&context.config, disk);
+    let initial = initial.ok_or_else(|| context.waiting_for_machines())?;
+    if initial.nodes.first().is_some_and(|node| node.machine == context.own.name) {
+        context.apply(&Update { change: &|_| (), initial: Some(initial), lost: Voters::new() })?;
+    }
+    Ok(())
+}

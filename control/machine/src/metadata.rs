@@ -1,0 +1,139 @@
+//! The cluster metadata: what changes at run time, and must survive a backtrack and a lost zone.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use quorate_api::operation::Record;
+use quorate_core::id::SEGMENTS_MAX;
+use quorate_runtime::hosts::Host;
+use serde::{Deserialize, Serialize};
+
+use crate::config::{ClusterConfig, Machine};
+use crate::register::{self, Voter, Voters};
+
+/// The number of storage nodes outside a replacement.
+pub(crate) const NODES: usize = 6;
+
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
+pub(crate) struct Metadata {
+    pub(crate) nodes: Vec<Node>,
+    /// The highest incarnation that each position has had.
+    pub(crate) incarnations: [u32; SEGMENTS_MAX],
+    /// How many nodes each machine has had. They are numbered in order.
+    pub(crate) node_counts: BTreeMap<String, usize>,
+    pub(crate) replicas: Vec<Replica>,
+    /// Whether PostgreSQL is stopped on all machines.
+    pub(crate) is_stopped: bool,
+    pub(crate) repairs_paused: bool,
+    /// The lines of the pending setting resets, each with the ID of its operation.
+    pub(crate) resets: Vec<(String, String)>,
+    /// The restore point file's lines for the ranges that recent backtracks have discarded.
+    pub(crate) discarded: Vec<String>,
+    /// The WAL high-water marks of all writers.
+    pub(crate) wal_marks: String,
+    pub(crate) operations: Vec<Record>,
+    /// The fields of later versions, which an update during a rolling upgrade must keep.
+    #[serde(flatten)]
+    unknown: serde_json::Map<String, serde_json::Value>,
+}
+
+/// A storage node.
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+pub(crate) struct Node {
+    /// Its name, and that of its directory.
+    pub(crate) name: String,
+    pub(crate) machine: String,
+    pub(crate) zone: String,
+    pub(crate) host: Host,
+    pub(crate) port: u16,
+    /// How often its address has changed.
+    pub(crate) revision: u32,
+    pub(crate) position: usize,
+    pub(crate) incarnation: u32,
+    /// The ID in its directory. The node never runs on a directory without it.
+    pub(crate) disk: Voter,
+    /// A replacement votes on the metadata once the node that it replaces is retired.
+    pub(crate) is_voter: bool,
+}
+
+/// A read replica.
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+pub(crate) struct Replica {
+    pub(crate) name: String,
+    pub(crate) machine: String,
+    /// The operation that added it, or `None` if the configuration asks for it.
+    pub(crate) operation: Option<String>,
+}
+
+impl register::Value for Metadata {
+    fn voters(&self) -> Voters {
+        self.nodes.iter().filter(|node| node.is_voter).map(|node| node.disk).collect()
+    }
+}
+
+impl Metadata {
+    /// Returns the metadata of a new cluster, if `disk` knows the ID of each of its nodes by name.
+    pub(crate) fn initial(
+        config: &ClusterConfig,
+        disk: impl Fn(&str) -> Option<Voter>,
+    ) -> Option<Self> {
+        let mut metadata = Self::default();
+        // The quorum rules expect the nodes of a zone at adjacent positions.
+        let mut machines: Vec<&Machine> = config.machines.iter().collect();
+        machines.sort_by_key(|machine| &machine.zone);
+        let hosts = machines.into_iter().flat_map(|it| std::iter::repeat_n(it, it.nodes));
+        for (position, machine) in hosts.enumerate() {
+            let disk = disk(&metadata.next_node_name(&machine.name))?;
+            metadata.add_node(config, machine, (position, 0), disk);
+        }
+        metadata.nodes.iter_mut().for_each(|node| node.is_voter = true);
+        Some(metadata)
+    }
+
+    pub(crate) fn next_node_name(&self, machine: &str) -> String {
+        node_name(machine, self.node_counts.get(machine).map_or(1, |count| count + 1))
+    }
+
+    /// Adds a node, in place of any earlier one at its position.
+    pub(crate) fn add_node(
+        &mut self,
+        config: &ClusterConfig,
+        machine: &Machine,
+        (position, incarnation): (usize, u32),
+        disk: Voter,
+    ) {
+        let name = self.next_node_name(&machine.name);
+        *self.node_counts.entry(machine.name.clone()).or_default() += 1;
+        if let Some(highest) = self.incarnations.get_mut(position) {
+            *highest = incarnation;
+        }
+        self.nodes.retain(|node| node.position != position);
+        self.nodes.push(Node {
+            name,
+            machine: machine.name.clone(),
+            zone: machine.zone.clone(),
+            host: machine.host.clone(),
+            port: node_port(config, position),
+            revision: 0,
+            position,
+            incarnation,
+            disk,
+            is_voter: false,
+        });
+    }
+}
+
+impl Node {
+    pub(crate) fn address(&self) -> SocketAddr {
+        self.host.address(self.port)
+    }
+}
+
+/// Returns the name of a machine's node. No machine has a dot in its name.
+pub(crate) fn node_name(machine: &str, number: usize) -> String {
+    format!("{machine}.{number}")
+}
+
+pub(crate) fn node_port(config: &ClusterConfig, position: usize) -> u16 {
+    config.ports.nodes.saturating_add(position.try_into().unwrap_or(u16::MAX))
+}

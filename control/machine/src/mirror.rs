@@ -1,0 +1,154 @@
+//! Makes the PostgreSQL servers of other machines appear in this machine's runtime directory.
+//!
+//! A server is known to the proxy, the replicas and the monitor by a socket directory with state
+//! files beside it. A mirror has copies of those files, and sockets that are tunnelled.
+
+use std::collections::BTreeMap;
+use std::path::{Component, Path, PathBuf};
+use std::{fs, io};
+
+use quorate_api::route::Call;
+use quorate_api::tunnel::Listener;
+use quorate_postgres::{SOCKETS, State, socket};
+use serde::{Deserialize, Serialize};
+
+use crate::peers::Peer;
+
+/// The file that changes with every WAL record.
+pub(crate) const LAG: &str = "lag";
+
+/// The files that are mirrored. `state` is last, because its readers rely on the others.
+const FILES: [&str; 8] =
+    ["kept", "version", "problem", "direct-problem", "copying", "waiting", LAG, "state"];
+
+/// The contents of a server's state files, by name.
+pub(crate) type StateFiles = BTreeMap<String, String>;
+
+/// Servers, by their directory within the runtime directory.
+pub(crate) type Servers = BTreeMap<String, StateFiles>;
+
+/// Selects the socket at the other end of a tunnel.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct TunnelRequest {
+    pub(crate) server: String,
+    /// Selects the socket that only the primary of this epoch has.
+    epoch: Option<u64>,
+}
+
+impl TunnelRequest {
+    pub(crate) fn socket(&self, runtime: &Path) -> PathBuf {
+        let sockets = runtime.join(&self.server).join(SOCKETS);
+        socket(&self.epoch.map_or_else(|| sockets.clone(), |it| sockets.join(it.to_string())))
+    }
+}
+
+/// Reads the state files of a local server, if its directory exists.
+pub(crate) fn read(directory: &Path) -> Option<StateFiles> {
+    let file =
+        |name: &&str| Some((name.to_string(), fs::read_to_string(directory.join(name)).ok()?));
+    directory.exists().then(|| FILES.iter().rev().filter_map(file).collect())
+}
+
+/// The mirrors in a runtime directory.
+#[derive(Debug)]
+pub(crate) struct Mirrors {
+    runtime: PathBuf,
+    /// The user that PostgreSQL runs as.
+    user: u32,
+    mirrors: BTreeMap<String, Mirror>,
+}
+
+#[derive(Debug)]
+struct Mirror {
+    directory: PathBuf,
+    machine: String,
+    files: StateFiles,
+    listeners: BTreeMap<Option<u64>, Listener>,
+}
+
+impl Drop for Mirror {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.directory);
+    }
+}
+
+impl Mirrors {
+    pub(crate) fn new(runtime: &Path, user: u32) -> Self {
+        Self { runtime: runtime.into(), user, mirrors: BTreeMap::new() }
+    }
+
+    /// Mirrors the `wanted` servers, and removes the other mirrors.
+    ///
+    /// The writer of a machine that `is_unreachable` stays, as closed: without its epoch, a fenced
+    /// primary could appear to be the current one.
+    pub(crate) fn update(
+        &mut self,
+        wanted: &BTreeMap<&str, (&Peer, &StateFiles)>,
+        is_unreachable: impl Fn(&str) -> bool,
+    ) -> io::Result<()> {
+        self.mirrors.retain(|server, mirror| match wanted.get(&**server) {
+            Some((peer, _)) => peer.name == mirror.machine,
+            None => *server == mirror.machine && is_unreachable(server) && mirror.close().is_ok(),
+        });
+        let is_below =
+            |it: &str| Path::new(it).components().all(|it| matches!(it, Component::Normal(_)));
+        for (&server, (peer, files)) in wanted.iter().filter(|(server, _)| is_below(server)) {
+            let mirror = self.mirrors.entry(server.into()).or_insert_with(|| Mirror {
+                directory: self.runtime.join(server),
+                machine: peer.name.clone(),
+                files: StateFiles::new(),
+                listeners: BTreeMap::new(),
+            });
+            if mirror.files != **files || mirror.listeners.is_empty() {
+                let epoch = files.get("state").and_then(|it| it.split(' ').next()?.parse().ok());
+                for epoch in [None, epoch.filter(|_| server == peer.name)] {
+                    let request = TunnelRequest { server: server.into(), epoch };
+                    mirror.listen(peer, &request, &self.runtime, self.user)?;
+                }
+                mirror.copy(files)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Mirror {
+    fn listen(
+        &mut self,
+        peer: &Peer,
+        request: &TunnelRequest,
+        runtime: &Path,
+        user: u32,
+    ) -> io::Result<()> {
+        if self.listeners.contains_key(&request.epoch) {
+            return Ok(());
+        }
+        for (earlier, _) in self.listeners.extract_if(Some(0).., |_, _| true) {
+            let name = earlier.unwrap_or_default().to_string();
+            let _ = fs::remove_dir_all(self.directory.join(SOCKETS).join(name));
+        }
+        let socket = request.socket(runtime);
+        socket.parent().map(fs::create_dir_all).transpose()?;
+        self.listeners
+            .insert(request.epoch, peer.tunnels.listen(&socket, Call::with(request), user)?);
+        Ok(())
+    }
+
+    fn copy(&mut self, files: &StateFiles) -> io::Result<()> {
+        for name in FILES.into_iter().filter(|name| self.files.get(*name) != files.get(*name)) {
+            let (path, draft) = (self.directory.join(name), self.directory.join("mirror.new"));
+            match files.get(name) {
+                Some(text) => fs::write(&draft, text).and_then(|()| fs::rename(draft, path))?,
+                None => drop(fs::remove_file(path)),
+            }
+        }
+        self.files.clone_from(files);
+        Ok(())
+    }
+
+    fn close(&mut self) -> Result<(), quorate_postgres::PostgresError> {
+        let sockets = self.directory.join(SOCKETS);
+        let state = self.files.remove("state").and_then(|_| State::load(&sockets));
+        state.map_or(Ok(()), |state| State { is_open: false, ..state }.save(&sockets))
+    }
+}

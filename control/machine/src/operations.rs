@@ -1,0 +1,198 @@
+//! The operations that differ from those of a local cluster. The others run unchanged, on the
+//! machine of the primary.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use quorate_api::ApiError;
+use quorate_api::operation::{Journal, Operation, State, Task};
+use quorate_cluster::poll::{notify_if_slow, poll_until};
+use quorate_cluster::{Result, database};
+use quorate_local::api::{Executor, OperationRequest, to_json};
+use quorate_local::settings;
+use quorate_local::switchover::Switchover;
+use quorate_postgres::shutdown::ShutdownWatch;
+use serde_json::Value;
+
+use crate::context::Context;
+use crate::metadata::Node;
+use crate::standby::WriterState;
+use crate::{lock, maintenance, replicas, restore_points};
+
+/// The `kind` of a repair.
+pub(crate) const REPAIR: &str = "repair";
+
+/// How long another machine may take to become the only standby.
+const STANDBY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long a shutdown may show no progress.
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Starts operations on this machine.
+#[derive(Clone, Debug)]
+pub(crate) struct Operator {
+    pub(crate) context: Arc<Context>,
+    pub(crate) executor: Arc<Executor>,
+}
+
+/// Returns whether `request` must work while the metadata has no quorum.
+pub(crate) fn is_recovery(request: &OperationRequest) -> bool {
+    matches!(request, OperationRequest::Repair(options) if !options.lost.is_empty())
+}
+
+impl Operator {
+    pub(crate) fn new(context: &Arc<Context>) -> Self {
+        let executor = Arc::new(Executor::new(context.dir.clone(), Arc::clone(context) as _));
+        Self { context: Arc::clone(context), executor }
+    }
+
+    pub(crate) fn start(&self, id: &str, request: OperationRequest) -> Result<Operation, ApiError> {
+        let journal: Arc<dyn Journal> = if is_recovery(&request) {
+            Arc::new(Mutex::new(Vec::new()))
+        } else {
+            Arc::clone(&self.context) as _
+        };
+        let (own, body) = (self.clone(), to_json(&request)?);
+        let kind = body.get("kind").and_then(Value::as_str).unwrap_or_default().to_string();
+        self.context.operations.start(journal, id, &body, move |task| {
+            tracing::info!(id = task.id(), kind, "operation started");
+            let result = own.execute(request, task).map_err(ApiError::from);
+            let error = result.as_ref().err().map(|error| &error.error);
+            tracing::info!(id = task.id(), kind, error, "operation finished");
+            result
+        })
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other operations need no change")]
+    fn execute(&self, request: OperationRequest, task: &Task) -> Result<Value> {
+        let context = &*self.context;
+        let may_be_stopped = matches!(
+            request,
+            OperationRequest::Start {}
+                | OperationRequest::Stop {}
+                | OperationRequest::PauseRepairs { .. }
+                | OperationRequest::RemoveReplica { .. }
+        );
+        if context.metadata()?.is_stopped && !may_be_stopped {
+            return Err(crate::remote::STOPPED.into());
+        }
+        match request {
+            OperationRequest::Switchover { to: Some(to), drain_seconds } => {
+                let request = OperationRequest::Switchover { to: None, drain_seconds };
+                let result = self.switch_to(&to, request, task);
+                context.order(|orders| orders.successor = None);
+                result
+            }
+            OperationRequest::Backtrack(_) => {
+                restore_points::pull_all(context);
+                // The next primary must not reuse a WAL position, whichever machine runs it.
+                maintenance::share_local_state(context)?;
+                self.executor.execute(request, task)
+            }
+            OperationRequest::PrepareClone(_) => {
+                restore_points::pull_all(context);
+                self.executor.execute(request, task)
+            }
+            OperationRequest::AddReplica { machine } => {
+                to_json(replicas::add(context, machine.as_deref(), task)?)
+            }
+            OperationRequest::RemoveReplica { name } => to_json(replicas::remove(context, &name)?),
+            OperationRequest::ResetSetting { name, value } => {
+                let submit = |line: &str| {
+                    let reset = (task.id(), line.to_string());
+                    context.update(&|metadata| {
+                        metadata.resets.retain(|other| *other != reset);
+                        metadata.resets.push(reset.clone());
+                    })?;
+                    Ok(())
+                };
+                to_json(settings::reset(&context.dir, &name, value.as_deref(), &submit)?)
+            }
+            OperationRequest::Repair(ref options) => {
+                self.check_no_other_repair()?;
+                let nodes = context.metadata()?.nodes;
+                let named =
+                    nodes.iter().filter(|node| options.lost.iter().any(|it| is_named(node, it)));
+                *lock(&context.lost) = named.map(|node| node.disk).collect();
+                let result = self.executor.execute(request, task);
+                lock(&context.lost).clear();
+                result
+            }
+            OperationRequest::Stop {} => to_json(self.stop_database(task)?),
+            OperationRequest::Start {} => {
+                context.update(&|metadata| metadata.is_stopped = false)?;
+                self.executor.execute(request, task)
+            }
+            _ => self.executor.execute(request, task),
+        }
+    }
+
+    /// Makes the machine `to` the only standby, and then switches over.
+    fn switch_to(&self, to: &str, request: OperationRequest, task: &Task) -> Result<Value> {
+        let context = &*self.context;
+        let refuse = |cause: &str| Err(format!("cannot switch to `{to}`: {cause}").into());
+        if !context.config.machine(to)?.is_writer {
+            return refuse("it has `writer = false`");
+        }
+        let from = database::require_primary(&database::running(&context.dir)?.0)?;
+        if from == to {
+            return to_json(Switchover { from, to: to.into(), downtime_seconds: 0.0 });
+        }
+        match context.state_of(to) {
+            None => return refuse("it is unreachable. The primary is unchanged"),
+            Some(state) => state.postgres_problem.as_deref().map_or(Ok(Value::Null), refuse)?,
+        };
+        context.order(|orders| orders.successor = Some(to.into()));
+        let is_alone = || {
+            context.peers.iter().all(|peer| {
+                let writer = peer.state().map(|state| state.writer).unwrap_or_default();
+                if peer.name == to { writer == WriterState::Ready } else { !writer.is_running() }
+            })
+        };
+        let step = format!("waiting for `{to}` to become the standby");
+        if !notify_if_slow(&|it| task.notify(it), &step, || poll_until(STANDBY_TIMEOUT, is_alone)) {
+            return refuse("it has not become the only standby. Hint: see its log");
+        }
+        self.executor.execute(request, task)
+    }
+
+    /// The repair lock covers one machine, and a failover changes the machine that runs operations.
+    fn check_no_other_repair(&self) -> Result<()> {
+        let other = self.context.records().into_iter().find(|record| {
+            let Operation { kind, machine, state, .. } = &record.operation;
+            let peer = self.context.peer(machine).and_then(|peer| peer.state());
+            kind == REPAIR
+                && *state == State::Running
+                && peer.is_some_and(|peer| peer.process == record.process)
+        });
+        let Some(Operation { machine, .. }) = other.map(|it| it.operation) else { return Ok(()) };
+        Err(format!("a repair is running on `{machine}`. Hint: `quorate status` shows it").into())
+    }
+
+    fn stop_database(&self, task: &Task) -> Result<()> {
+        let context = &*self.context;
+        let mut shutdown = ShutdownWatch::new(&context.dir.running()?, &context.dir.directory);
+        context.update(&|metadata| metadata.is_stopped = true)?;
+        let is_stopped = || {
+            let mut states =
+                context.config.machines.iter().filter_map(|it| context.state_of(&it.name));
+            states.all(|state| !state.writer.is_running() && state.servers.is_empty())
+        };
+        notify_if_slow(&|it| task.notify(it), "waiting for PostgreSQL to shut down", || {
+            while !is_stopped()
+                && poll_until(STOP_TIMEOUT, || is_stopped() || shutdown.is_progressing())
+            {
+            }
+        });
+        shutdown.verdict()?;
+        if is_stopped() { Ok(()) } else { Err("a server has not stopped yet".into()) }
+    }
+}
+
+/// Returns whether `text` is the name, the position or the segment ID of `node`.
+fn is_named(node: &Node, text: &str) -> bool {
+    let position = quorate_core::id::Position::new(node.position).map(|it| it.to_string());
+    let names = position.into_iter().flat_map(|it| [format!("{it}#{}", node.incarnation), it]);
+    let address = quorate_runtime::hosts::display(node.address());
+    names.chain([node.name.clone(), address]).any(|name| name.eq_ignore_ascii_case(text))
+}

@@ -1,0 +1,174 @@
+//! What each machine publishes about itself, and the watch on the other machines.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::thread;
+use std::time::Duration;
+
+use quorate_api::client::Client;
+use quorate_api::route::{Call, Route};
+use quorate_api::tunnel::Tunnels;
+use quorate_runtime::clock::Clock;
+use serde::{Deserialize, Serialize};
+
+use crate::disks::DiskState;
+use crate::lock;
+use crate::metadata::Metadata;
+use crate::mirror::Servers;
+use crate::register::{Entry, Version};
+use crate::standby::WriterState;
+
+/// How long a request for a machine's state waits for a change.
+const WAIT_MAX: Duration = Duration::from_millis(500);
+
+/// How long a machine may take to respond.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A machine that has not responded for this long is unreachable.
+pub(crate) const UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
+
+/// After this long, the connections to its servers are closed.
+const LOST_AFTER: Duration = Duration::from_secs(15);
+
+/// The pause after a failed request.
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+
+/// The state of a machine. Machines of adjacent versions exchange it, so every field has a default.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
+#[serde(default)]
+pub(crate) struct MachineState {
+    pub(crate) name: String,
+    /// The random number of its supervisor.
+    pub(crate) process: u64,
+    /// Its version of Quorate.
+    pub(crate) version: String,
+    /// Its usable node directories, by name.
+    pub(crate) disks: BTreeMap<String, DiskState>,
+    /// The newest metadata that it knows to be chosen.
+    pub(crate) metadata: Option<Version>,
+    pub(crate) writer: WriterState,
+    /// Whether its supervisor is shutting down.
+    pub(crate) is_leaving: bool,
+    /// The machine to which it is about to hand over the primary.
+    pub(crate) successor: Option<String>,
+    /// Why it cannot run PostgreSQL servers, if so.
+    pub(crate) postgres_problem: Option<String>,
+    pub(crate) servers: Servers,
+    /// The machines that it cannot reach.
+    pub(crate) unreachable: BTreeSet<String>,
+}
+
+/// A request for a machine's state.
+#[derive(Debug, Default, Deserialize, Serialize)]
+pub(crate) struct StateRequest {
+    /// The process and the sequence number of the last state that the requester has.
+    after: (u64, u64),
+    /// The requester's metadata.
+    pub(crate) known: Option<Version>,
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct StateResponse {
+    sequence: u64,
+    state: MachineState,
+    /// Present if it is newer than the requester's.
+    pub(crate) metadata: Option<Entry<Metadata>>,
+}
+
+/// This machine's state.
+#[derive(Debug, Default)]
+pub(crate) struct Published {
+    current: Mutex<(u64, MachineState)>,
+    changed: Condvar,
+}
+
+impl Published {
+    pub(crate) fn get(&self) -> MachineState {
+        lock(&self.current).1.clone()
+    }
+
+    pub(crate) fn set(&self, state: MachineState) {
+        let mut current = lock(&self.current);
+        if current.1 != state {
+            *current = (current.0 + 1, state);
+            self.changed.notify_all();
+        }
+    }
+
+    /// Returns the state, after waiting briefly for one that the requester does not have.
+    pub(crate) fn respond(&self, request: &StateRequest) -> StateResponse {
+        let is_known = |it: &mut (u64, MachineState)| (it.1.process, it.0) == request.after;
+        let waited = self.changed.wait_timeout_while(lock(&self.current), WAIT_MAX, is_known);
+        let (sequence, state) = waited.unwrap_or_else(PoisonError::into_inner).0.clone();
+        StateResponse { sequence, state, metadata: None }
+    }
+}
+
+/// Another machine.
+#[derive(Debug)]
+pub(crate) struct Peer {
+    pub(crate) name: String,
+    /// A client with the writer's certificate.
+    pub(crate) client: Arc<Client>,
+    /// A client with the operator's certificate, for forwarded requests.
+    pub(crate) operator: Client,
+    pub(crate) tunnels: Tunnels,
+    state: Mutex<Option<Arc<MachineState>>>,
+}
+
+impl Peer {
+    pub(crate) fn new(name: &str, client: Client, operator: Client) -> Self {
+        let client = Arc::new(client);
+        let tunnels = Tunnels::new(Arc::clone(&client));
+        Self { name: name.into(), client, operator, tunnels, state: Mutex::default() }
+    }
+
+    /// Returns its state, if it is reachable.
+    pub(crate) fn state(&self) -> Option<Arc<MachineState>> {
+        lock(&self.state).clone()
+    }
+
+    /// Follows the machine's state forever. `known` returns the version of this machine's metadata,
+    /// and `changed` is called after each change, with any newer metadata.
+    pub(crate) fn watch(
+        &self,
+        known: impl Fn() -> Option<Version>,
+        changed: impl Fn(Option<Entry<Metadata>>),
+    ) {
+        let (clock, machine) = (Clock::start(), &self.name);
+        let (mut after, mut heard, mut is_reported) = ((0, 0), clock.now(), false);
+        loop {
+            let call = Call::with(&StateRequest { after, known: known() });
+            let response = self.client.call_with_path(Route::PeerState, &call, RESPONSE_TIMEOUT);
+            let error = match response {
+                Ok((StateResponse { sequence, state, metadata }, path))
+                    if state.name == *machine =>
+                {
+                    (after, heard, is_reported) = ((state.process, sequence), clock.now(), false);
+                    self.tunnels.set_path(Some(path));
+                    if lock(&self.state).replace(Arc::new(state)).is_none() {
+                        tracing::info!(machine, "machine reachable");
+                    }
+                    changed(metadata);
+                    continue;
+                }
+                Ok((response, _)) => format!("machine `{}` has its address", response.state.name),
+                Err(error) => error.error,
+            };
+            let silence = clock.now().since(heard);
+            let has_left = self.state().is_some_and(|state| state.is_leaving);
+            if (silence > UNREACHABLE_AFTER || has_left)
+                && !std::mem::replace(&mut is_reported, true)
+            {
+                tracing::warn!(machine, error, "machine unreachable");
+                *lock(&self.state) = None;
+                changed(None);
+            }
+            if silence > LOST_AFTER {
+                self.tunnels.set_path(None);
+            }
+            after = (0, 0);
+            thread::sleep(RETRY_DELAY);
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! What a command needs to use a cluster of several machines, from any machine.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+use quorate_admin::http::MachineSummary;
+use quorate_api::client::Client;
+use quorate_api::route::Route;
+use quorate_cluster::Result;
+use quorate_cluster::locate::ClusterDir;
+use quorate_local::api::Session;
+use quorate_local::clone::CloneSource;
+use quorate_postgres::{USER, psql};
+use quorate_runtime::config_file;
+use quorate_runtime::tls::AUTHORITY_FILE;
+use quorate_volume::cluster_file::{WRITERS_FILE, WritersFile};
+use quorate_wire::identity::CertifiedRole;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::config::{ClusterConfig, Machine};
+use crate::directory::link_secrets;
+
+/// The error while PostgreSQL is stopped on all machines.
+pub const STOPPED: &str = "PostgreSQL is stopped. Hint: `quorate pg start` starts it";
+
+/// The field of a machine's version response that says whether PostgreSQL is stopped.
+pub(crate) const IS_STOPPED: &str = "is_stopped";
+
+/// The directory of a clone that describes its origin on other machines.
+const ORIGIN: &str = "origin";
+
+/// A status, with the machines of the cluster. A local cluster has none.
+#[derive(Debug, Deserialize, Serialize)]
+pub struct WithMachines<T> {
+    /// The status.
+    #[serde(flatten)]
+    pub status: T,
+    /// The machines, as the responding one sees them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub machines: Vec<MachineSummary>,
+}
+
+impl ClusterConfig {
+    /// Connects to a machine's API, with the operator's certificate.
+    pub fn session(&self) -> Result<Session> {
+        let credentials = self.credentials(CertifiedRole::Operator)?;
+        let client =
+            |it: &Machine| Client::new(it.host.address(self.ports.api), credentials.clone());
+        Session::machines(self.machines.iter().map(client).collect())
+    }
+
+    /// Returns a libpq connection string for the read-write endpoints of all machines.
+    #[must_use]
+    pub fn connection_string(&self) -> String {
+        let has_servers = self.machines.iter().filter(|machine| machine.runs_postgres());
+        let hosts: Vec<String> = has_servers.map(|machine| machine.host.to_string()).collect();
+        let (hosts, port) = (hosts.join(","), self.ports.postgres);
+        format!("host={hosts} port={port} user={USER} connect_timeout=10")
+    }
+
+    /// Returns a `psql` command for an endpoint of a machine that responds.
+    pub fn psql(&self, is_read_only: bool) -> Result<Command> {
+        let session = self.session()?;
+        // The endpoint would hold the connection for a minute.
+        if session.query::<Value>(Route::Version)?.get(IS_STOPPED) == Some(&Value::Bool(true)) {
+            return Err(STOPPED.into());
+        }
+        let path = self.password_file();
+        let password = fs::read_to_string(&path).map_err(|error| {
+            format!("cannot read the password from {}: {error}", path.display())
+        })?;
+        let host = self.machines.get(session.machine()).ok_or("no machine")?.host.to_string();
+        let port = if is_read_only { self.ports.read_only } else { self.ports.postgres };
+        let mut psql = psql::command(&host, port, password.trim(), is_read_only);
+        // The machines' certificate may have been replaced by one of another authority.
+        let authority = std::env::var_os("PGSSLROOTCERT");
+        let authority = authority.unwrap_or_else(|| self.certificates.join(AUTHORITY_FILE).into());
+        psql.env("PGSSLMODE", "verify-full").env("PGSSLROOTCERT", authority);
+        Ok(psql)
+    }
+
+    /// Describes this cluster in a subdirectory of a new `clone`, which finds its origin by that.
+    pub fn describe_origin(&self, clone: &ClusterDir, source: CloneSource) -> Result<PathBuf> {
+        let directory = clone.directory.join(ORIGIN);
+        fs::create_dir_all(&directory)?;
+        link_secrets(&directory, self)?;
+        source.cluster.save(&directory)?;
+        let writers = WritersFile { idle: Vec::new(), writers: source.writers };
+        config_file::write(&directory.join(WRITERS_FILE), "The origin's writers.", &writers)?;
+        Ok(directory)
+    }
+}

@@ -1,0 +1,89 @@
+//! Places read replicas on machines.
+
+use quorate_api::operation::Task;
+use quorate_cluster::Result;
+use quorate_local::api::AddedReplica;
+use quorate_local::replica;
+use quorate_runtime::hosts;
+
+use crate::config::{Machine, REPLICAS_MAX};
+use crate::context::Context;
+use crate::metadata::{Metadata, Replica};
+
+/// The directory of all replicas' slots within the runtime directory.
+pub(crate) const HOME: &str = "readers";
+
+/// Adds a replica on the machine `named`, or on the best one, and waits until it is open.
+pub(crate) fn add(context: &Context, named: Option<&str>, task: &Task) -> Result<AddedReplica> {
+    let (machine, operation) = (choose(context, named)?, Some(task.id()));
+    let find = |it: &Metadata| it.replicas.iter().find(|it| it.operation == operation).cloned();
+    let metadata = context.update(&|metadata| {
+        if find(metadata).is_none() {
+            push(context, metadata, machine, operation.clone());
+        }
+    })?;
+    let Replica { name, .. } = find(&metadata).ok_or_else(|| {
+        format!("the cluster has {REPLICAS_MAX} replicas, which is the limit. Hint: remove one")
+    })?;
+    task.notify(&format!("starting {name} on `{}`", machine.name));
+    let (name, _) = replica::wait_until_open(&context.dir, name, &|it| task.notify(it))?;
+    let address = hosts::display(machine.host.address(context.config.ports.read_only));
+    Ok(AddedReplica { name, address })
+}
+
+pub(crate) fn remove(context: &Context, name: &str) -> Result<()> {
+    let found = context.metadata()?.replicas.into_iter().find(|replica| replica.name == name);
+    let found = found.ok_or_else(|| replica::unknown(&context.dir, name))?;
+    if found.operation.is_none() && context.config.machine(&found.machine).is_ok() {
+        let hint = format!("lower `replicas` of machine `{}` there, and restart it", found.machine);
+        return Err(format!("{name} is required by the configuration. Hint: {hint}").into());
+    }
+    context.update(&|metadata| metadata.replicas.retain(|replica| *replica != found))?;
+    replica::wait_until_stopped(&context.dir, name)
+}
+
+/// Gives this machine as many replicas as its configuration asks for, as far as the limit allows.
+pub(crate) fn apply_configuration(context: &Context, metadata: &mut Metadata) {
+    let (own, mut count) = (&context.own, 0);
+    metadata.replicas.retain(|replica| {
+        let is_configured = replica.machine == own.name && replica.operation.is_none();
+        count += usize::from(is_configured);
+        !is_configured || count <= own.replicas
+    });
+    (count..own.replicas).for_each(|_| push(context, metadata, own, None));
+}
+
+fn push(context: &Context, metadata: &mut Metadata, machine: &Machine, operation: Option<String>) {
+    // A replica that is being removed still occupies its slots.
+    let is_free = |name: &String| {
+        let slots = quorate_cluster::replicas::slots(&context.runtime.join(HOME), name);
+        metadata.replicas.iter().all(|it| it.name != *name) && !slots.iter().any(|it| it.exists())
+    };
+    let name = (1_u64..).map(|number| format!("reader{number}")).find(is_free);
+    let name = name.filter(|_| metadata.replicas.len() < REPLICAS_MAX);
+    metadata.replicas.extend(name.map(|name| Replica {
+        name,
+        machine: machine.name.clone(),
+        operation,
+    }));
+}
+
+fn choose<'a>(context: &'a Context, named: Option<&str>) -> Result<&'a Machine> {
+    let metadata = context.metadata()?;
+    let problem = |machine: &Machine| match context.state_of(&machine.name) {
+        Some(state) if !state.is_leaving => state.postgres_problem.clone(),
+        Some(_) | None => Some("it is unreachable".into()),
+    };
+    if let Some(name) = named {
+        let machine = context.config.machine(name)?;
+        let failed = |problem| Err(format!("cannot add a replica on `{name}`: {problem}").into());
+        return problem(machine).map_or(Ok(machine), failed);
+    }
+    let load = |machine: &&Machine| {
+        let replicas = metadata.replicas.iter().filter(|it| it.machine == machine.name).count();
+        (machine.name == context.coordinator(), replicas, machine.priority)
+    };
+    let usable =
+        context.config.machines.iter().filter(|it| it.runs_postgres() && problem(it).is_none());
+    Ok(usable.min_by_key(load).ok_or("no reachable machine can run a replica")?)
+}

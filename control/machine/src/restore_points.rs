@@ -1,0 +1,114 @@
+//! Copies restore points between machines. Only the primary's machine records them, but a backtrack
+//! needs those of earlier primaries too.
+
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom};
+use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::Duration;
+
+use quorate_api::route::{Call, Route};
+use quorate_cluster::Result;
+use quorate_cluster::restore::RESTORE_POINTS_FILE;
+use quorate_postgres::restore_points::RestorePoints;
+use serde::{Deserialize, Serialize};
+
+use crate::context::Context;
+use crate::peers::Peer;
+
+/// How long a machine may take to send its file.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The last line that was read from a machine's file, and its offset. If the line is no longer
+/// there, the file has been rewritten.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
+pub(crate) struct Cursor {
+    offset: u64,
+    line: String,
+}
+
+/// The lines after a cursor, or all of them.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct Lines {
+    text: String,
+    is_continued: bool,
+    cursor: Cursor,
+}
+
+pub(crate) fn path(context: &Context) -> PathBuf {
+    context.dir.directory.join(RESTORE_POINTS_FILE)
+}
+
+pub(crate) fn read(path: &Path, after: &Cursor) -> io::Result<Lines> {
+    let mut text = String::new();
+    if path.exists() {
+        let mut file = File::open(path)?;
+        file.seek(SeekFrom::Start(after.offset))?;
+        file.read_to_string(&mut text)?;
+    }
+    // The last line may be incomplete.
+    text.truncate(text.rfind('\n').map_or(0, |end| end + 1));
+    let Some(new) = text.strip_prefix(&after.line) else { return read(path, &Cursor::default()) };
+    let line = text.split_inclusive('\n').next_back().unwrap_or_default();
+    let cursor =
+        Cursor { offset: after.offset + (text.len() - line.len()) as u64, line: line.into() };
+    Ok(Lines { text: new.into(), is_continued: !after.line.is_empty(), cursor })
+}
+
+/// Adds the restore points of `peer` after `cursor` to this machine's. Returns the next cursor.
+pub(crate) fn pull(context: &Context, peer: &Peer, cursor: &Cursor) -> Result<Cursor> {
+    let lines: Lines = peer.client.call(Route::PeerRestorePoints, &Call::with(cursor), TIMEOUT)?;
+    if !lines.text.is_empty() {
+        let add = if lines.is_continued { RestorePoints::append } else { RestorePoints::merge };
+        add(&path(context), &lines.text)?;
+    }
+    Ok(lines.cursor)
+}
+
+/// Adds the restore points of all reachable machines: this one may have been down for a while.
+pub(crate) fn pull_all(context: &Context) {
+    thread::scope(|scope| {
+        for peer in context.peers.iter().filter(|peer| peer.state().is_some()) {
+            scope.spawn(move || {
+                if let Err(error) = pull(context, peer, &Cursor::default()) {
+                    tracing::warn!(machine = peer.name, %error, "cannot read restore points");
+                }
+            });
+        }
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn a_copy_follows_appends_and_rewrites() {
+        let directory = std::env::temp_dir().join(format!("quorate-points-{}", std::process::id()));
+        fs::create_dir_all(&directory).unwrap();
+        let (source, copy) = (directory.join("source"), directory.join("copy"));
+        let line = |lsn: u64| format!("{} {lsn}\n", 1_700_000_000_000 + lsn);
+        let mut cursor = read(&source, &Cursor::default()).unwrap().cursor;
+        let mut next = |text: String| {
+            fs::write(&source, text).unwrap();
+            let lines = read(&source, &cursor).unwrap();
+            cursor = lines.cursor;
+            (lines.text, lines.is_continued)
+        };
+        assert_eq!(next(line(1) + "17"), (line(1), false));
+        assert_eq!(next(line(1) + &line(5)), (line(5), true));
+        assert_eq!(next(line(1) + &line(5)), (String::new(), true));
+        let rewritten = format!("left 1700000000004 1700000000006 3 6\n{}{}", line(1), line(7));
+        assert_eq!(next(rewritten.clone()), (rewritten.clone(), false));
+        // The copy has a point that the source lacks, and one that a backtrack has discarded.
+        fs::write(&copy, line(2) + &line(5)).unwrap();
+        RestorePoints::merge(&copy, &rewritten).unwrap();
+        let expected = rewritten.replace(&line(1), &(line(1) + &line(2)));
+        assert_eq!(fs::read_to_string(&copy).unwrap(), expected);
+        fs::remove_dir_all(directory).unwrap();
+    }
+}

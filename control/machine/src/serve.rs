@@ -1,0 +1,153 @@
+//! Runs one machine's share of a cluster in the foreground.
+
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::thread;
+
+use quorate_admin::http::{self, MachineView};
+use quorate_cluster::Result;
+use quorate_cluster::cluster::lock::ClusterLock;
+use quorate_cluster::database_settings::parse_memory;
+use quorate_cluster::locate::{ClusterDir, HOSTS_FILE};
+use quorate_local::api::ADDRESS_FILE;
+use quorate_local::signals::{self, Polled};
+use quorate_postgres::Programs;
+use quorate_runtime::{config_file, hosts};
+use quorate_volume::cluster_file::ClusterFile;
+use quorate_wire::identity::CertifiedRole;
+use serde::{Deserialize, Serialize};
+
+use crate::config::{ClusterConfig, Machine};
+use crate::context::Context;
+use crate::maintenance::Maintenance;
+use crate::operations::Operator;
+use crate::{endpoints, lock};
+
+mod servers;
+mod supervisor;
+mod writer;
+
+use supervisor::Supervisor;
+
+/// The file that ties a directory to its machine.
+const OWNER_FILE: &str = "machine.toml";
+
+/// How to run a machine.
+#[derive(Clone, Debug)]
+pub struct ServeOptions {
+    /// The cluster's configuration file.
+    pub config: PathBuf,
+    /// The name of this machine. The default is found by its host name or its addresses.
+    pub machine: Option<String>,
+    /// Its data directory.
+    pub directory: PathBuf,
+    /// Shut down when standard input closes.
+    pub exit_with_parent: bool,
+    /// The logging arguments of child processes.
+    pub log_arguments: Vec<String>,
+}
+
+#[derive(Debug, Deserialize, PartialEq, Serialize)]
+struct Owner {
+    volume: String,
+    machine: String,
+}
+
+/// Runs the machine until SIGINT, SIGTERM or SIGHUP. Fails if it cannot start, or if its primary
+/// does not shut down cleanly.
+pub fn run(options: &ServeOptions) -> Result<()> {
+    let config = ClusterConfig::load(&options.config)?;
+    let own = options
+        .machine
+        .as_ref()
+        .map_or_else(|| config.this_machine(), |it| config.machine(it))?
+        .clone();
+    let postgres_problem = check(&config, &own)?;
+    let directory = std::path::absolute(&options.directory)?;
+    let _lock = claim(&directory, &config, &own)?;
+    hosts::remember_in(&directory.join(HOSTS_FILE));
+    let api = endpoints::bind(&own, "api", config.ports.api)?;
+    let credentials = config.credentials(CertifiedRole::Writer)?;
+    let context = Arc::new(Context::open(config, own, &directory)?);
+    let Context { config, own, .. } = &*context;
+    let stop = signals::watch(options.exit_with_parent, Polled)?;
+    let problem = Arc::new(Mutex::new(Some("starting".to_string())));
+    let mut supervisor =
+        Supervisor::new(&context, options, postgres_problem, Arc::clone(&problem))?;
+
+    let operator = Operator::new(&context);
+    quorate_api::server::serve(api, credentials, Arc::new(operator.clone()))?;
+    fs::write(directory.join(ADDRESS_FILE), own.local(config.ports.api).to_string())?;
+    endpoints::serve_clients(&context)?;
+    let shown = Arc::clone(&context);
+    http::serve_machine(endpoints::address(own, config.ports.status), &directory, move || {
+        let (name, problem) = (shown.own.name.clone(), lock(&problem).clone());
+        MachineView { name, problem, machines: shown.summaries() }
+    })?;
+    for index in 0..context.peers.len() {
+        let context = Arc::clone(&context);
+        thread::Builder::new().name("peer".into()).spawn(move || watch(&context, index))?;
+    }
+    thread::Builder::new().name("maintenance".into()).spawn(|| Maintenance::new(operator).run())?;
+    tracing::info!(machine = own.name, volume = %config.volume, "machine started");
+    let outcome = supervisor.run(&|| stop.is_over());
+    tracing::info!(machine = own.name, "machine stopped");
+    outcome
+}
+
+fn watch(context: &Context, index: usize) {
+    let known = || context.store.chosen().map(|entry| entry.version);
+    let changed = |newer: Option<_>| newer.map_or_else(|| context.wake(), |it| context.learn(it));
+    context.peers.get(index).inspect(|peer| peer.watch(known, changed));
+}
+
+/// Checks what the machine needs, before anything is changed. Returns why it cannot run PostgreSQL,
+/// if it is not meant to.
+fn check(config: &ClusterConfig, own: &Machine) -> Result<Option<String>> {
+    for role in [CertifiedRole::Node, CertifiedRole::Writer, CertifiedRole::Operator] {
+        config.credentials(role)?;
+    }
+    let check_postgres = || -> Result<()> {
+        let memory = config.database.memory.map(|size| parse_memory(&size.to_string()));
+        memory.transpose().map_err(|error| format!("invalid `memory`: {error}"))?;
+        fs::File::open(config.password_file()).map_err(|error| {
+            let hint = "copy the whole `server` directory that `quorate configure` created";
+            format!("cannot read {}: {error}. Hint: {hint}", config.password_file().display())
+        })?;
+        Programs::find()?;
+        quorate_fs::timeouts::check()?;
+        Ok(quorate_fs::mounting::check()?)
+    };
+    match check_postgres() {
+        Err(error) if own.runs_postgres() => Err(error),
+        other => Ok(other.err().map(|error| error.to_string())),
+    }
+}
+
+/// Locks `directory`, and checks that it is new or belongs to this machine of this cluster.
+fn claim(directory: &Path, config: &ClusterConfig, own: &Machine) -> Result<ClusterLock> {
+    let (shown, hint) = (directory.display(), "Hint: choose another data directory");
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(directory);
+    created.map_err(|error| format!("cannot create {shown}: {error}. {hint}"))?;
+    let lock = ClusterLock::take(directory)?;
+    let path = directory.join(OWNER_FILE);
+    let owner = Owner { volume: config.volume.to_string(), machine: own.name.clone() };
+    if path.exists() {
+        let found: Owner = config_file::read(&path)?;
+        if found != owner {
+            return Err(format!(
+                "{shown} belongs to machine `{}` of volume {}, not to `{}` of volume {}. {hint}, \
+                 or correct the configuration",
+                found.machine, found.volume, owner.machine, owner.volume
+            )
+            .into());
+        }
+    } else if ClusterFile::path(directory).exists() && !ClusterDir::new(directory).is_machine() {
+        return Err(format!("{shown} holds a local cluster. {hint}").into());
+    } else {
+        config_file::write(&path, "The machine that this directory belongs to.", &owner)?;
+    }
+    Ok(lock)
+}

@@ -1,0 +1,235 @@
+//! The loop that keeps a machine's processes, mirrors and published state up to date. It never
+//! waits for another machine.
+
+use std::collections::BTreeMap;
+use std::process::Command;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use std::{io, thread};
+
+use quorate_cluster::Result;
+use quorate_cluster::exit::ExitReason;
+use quorate_cluster::locate::HOSTS_FILE;
+use quorate_local::supervisor::{own_executable, watch_stuck_mounts};
+use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_runtime::hosts;
+
+use super::ServeOptions;
+use super::servers::LocalServers;
+use super::writer::Writer;
+use crate::context::{Context, Orders};
+use crate::lock;
+use crate::metadata::Metadata;
+use crate::peers::MachineState;
+use crate::process::Process;
+use crate::standby::WriterState;
+
+/// How often the local processes and state files are polled.
+const INTERVAL: Duration = Duration::from_millis(40);
+
+/// How long the other machines may take to learn that this one is shutting down.
+const NOTICE_TIME: Duration = Duration::from_millis(300);
+
+/// How long the storage nodes wait for the primary of another machine that is shutting down too.
+const LINGER_MAX: Duration = Duration::from_secs(60);
+
+/// A node that has run for this long counts as up.
+const READY_AFTER: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub(super) struct Supervisor<'a> {
+    context: &'a Context,
+    options: &'a ServeOptions,
+    clock: Clock,
+    writer: Writer,
+    /// By name, each with the revision of the address that it was started with.
+    nodes: BTreeMap<String, (Process, u32)>,
+    servers: LocalServers,
+    postgres_problem: Option<String>,
+    /// Why this machine is not ready, for `/ready`.
+    problem: Arc<Mutex<Option<String>>>,
+    /// Since when it is shutting down.
+    leaving: Option<Timestamp>,
+    has_mirror_error: bool,
+}
+
+impl<'a> Supervisor<'a> {
+    pub(super) fn new(
+        context: &'a Context,
+        options: &'a ServeOptions,
+        postgres_problem: Option<String>,
+        problem: Arc<Mutex<Option<String>>>,
+    ) -> Result<Self> {
+        own_executable()?;
+        watch_stuck_mounts(context.config.volume)?;
+        context.write_directory();
+        let mut supervisor = Self {
+            context,
+            options,
+            clock: Clock::start(),
+            writer: Writer::new(),
+            nodes: BTreeMap::new(),
+            servers: LocalServers::new(context)?,
+            postgres_problem,
+            problem,
+            leaving: None,
+            has_mirror_error: false,
+        };
+        supervisor.publish(&Orders::default(), Timestamp::default());
+        Ok(supervisor)
+    }
+
+    /// Runs until `is_over`, and then stops the processes in order.
+    pub(super) fn run(&mut self, is_over: &dyn Fn() -> bool) -> Result<()> {
+        loop {
+            let now = self.clock.now();
+            let mut orders = {
+                let mut shared = lock(&self.context.orders);
+                shared.leave |= is_over();
+                let orders = shared.clone();
+                (shared.hand_over, shared.take_over) = (false, false);
+                orders
+            };
+            if orders.leave {
+                orders.leave = now.since(*self.leaving.get_or_insert(now)) > NOTICE_TIME;
+            }
+            if let Some(entry) = self.context.store.chosen() {
+                self.step(&entry.value, &orders, now);
+            }
+            self.publish(&orders, now);
+            if orders.leave && self.nodes.is_empty() && !self.has_servers() {
+                break;
+            }
+            thread::park_timeout(INTERVAL);
+        }
+        self.servers.stop();
+        Ok(self.writer.verdict()?)
+    }
+
+    fn has_servers(&self) -> bool {
+        self.writer.pid().is_some() || (self.servers.has_replicas() && self.may_linger())
+    }
+
+    fn may_linger(&self) -> bool {
+        self.leaving.is_none_or(|since| self.clock.now().since(since) < LINGER_MAX)
+    }
+
+    fn step(&mut self, metadata: &Metadata, orders: &Orders, now: Timestamp) {
+        let (context, options) = (self.context, self.options);
+        // The metadata may be known before the files that the processes read are written.
+        let is_written =
+            context.dir.directory.join(quorate_volume::cluster_file::CLUSTER_FILE).exists();
+        let may_run = is_written && !metadata.is_stopped && !orders.leave;
+        let updated = self.servers.update(context, &metadata.replicas, may_run);
+        if let (false, Err(error)) =
+            (std::mem::replace(&mut self.has_mirror_error, updated.is_err()), updated)
+        {
+            tracing::warn!(%error, "cannot mirror the servers of other machines");
+        }
+        if context.own.is_writer && is_written {
+            let command = || command(context, options, "writer", &context.own.name);
+            self.writer.update(context, metadata, orders, now, command);
+        }
+        let mut others = context.peers.iter().filter_map(|peer| peer.state());
+        let is_needed = self.has_servers()
+            || (self.may_linger() && others.any(|it| it.is_leaving && it.writer.is_running()));
+        if is_written {
+            self.update_nodes(metadata, !orders.leave || is_needed, now);
+        }
+        self.record_writers(metadata, now);
+        *lock(&self.problem) = self.problem(metadata, now);
+    }
+
+    fn update_nodes(&mut self, metadata: &Metadata, may_run: bool, now: Timestamp) {
+        let (context, options) = (self.context, self.options);
+        let usable = if may_run { context.usable_nodes(metadata) } else { Vec::new() };
+        for node in &usable {
+            let entry = self.nodes.entry(node.name.clone());
+            entry.or_insert_with(|| (Process::new(&node.name), node.revision));
+        }
+        self.nodes.retain(|name, (process, revision)| {
+            if process.reap(now) == Some(Some(ExitReason::DiskLost)) {
+                context.disks.forget(name);
+                return false;
+            }
+            if !usable.iter().any(|node| node.name == *name && node.revision == *revision) {
+                process.stop(now, false);
+                return process.pid().is_some();
+            }
+            if process.may_start(now) {
+                // A node must not create a new log in place of one that was deleted.
+                let _ = context.disks.check();
+                if context.usable_nodes(metadata).iter().any(|node| node.name == *name) {
+                    context.write_directory();
+                    process.start(command(context, options, "node", name), now);
+                }
+            }
+            true
+        });
+    }
+
+    /// Records in the directory which writers are meant to run, for status queries.
+    fn record_writers(&self, metadata: &Metadata, now: Timestamp) {
+        let context = self.context;
+        let peers = context.peers.iter().filter_map(|it| Some((&it.name, it.state()?.writer)));
+        let writers = peers.chain([(&context.own.name, self.writer.state(now))]);
+        let idle = writers.filter(|(_, it)| *it == WriterState::Idle && !metadata.is_stopped);
+        let idle: Vec<String> = idle.map(|(name, _)| name.clone()).collect();
+        // The maintenance thread writes the files, and may be doing so now.
+        if let Ok(mut directory) = context.directory.try_lock() {
+            (directory.writer_pid, directory.idle) = (self.writer.pid(), idle);
+        }
+    }
+
+    fn problem(&self, metadata: &Metadata, now: Timestamp) -> Option<String> {
+        let is_up =
+            |name| self.nodes.get(name).and_then(|(it, _)| it.uptime(now)) >= Some(READY_AFTER);
+        let mut own = metadata.nodes.iter().filter(|node| node.machine == self.context.own.name);
+        if self.leaving.is_some() {
+            return Some("this machine is shutting down".into());
+        }
+        own.find(|node| !is_up(&node.name)).map(|node| format!("node {} is not running", node.name))
+    }
+
+    fn publish(&mut self, orders: &Orders, now: Timestamp) {
+        let context = self.context;
+        let unreachable = context.peers.iter().filter(|peer| peer.state().is_none());
+        let metadata = context.store.chosen().map(|entry| entry.version);
+        context.published.set(MachineState {
+            name: context.own.name.clone(),
+            process: context.process,
+            version: env!("CARGO_PKG_VERSION").into(),
+            disks: context.disks.states(),
+            metadata,
+            writer: if context.own.is_writer {
+                self.writer.state(now)
+            } else {
+                WriterState::Unavailable
+            },
+            is_leaving: self.leaving.is_some(),
+            successor: orders.successor.clone(),
+            postgres_problem: self.postgres_problem.clone(),
+            servers: self.servers.read(context, now),
+            unreachable: unreachable.map(|peer| peer.name.clone()).collect(),
+        });
+        if metadata.is_none() {
+            *lock(&self.problem) = Some(context.waiting_for_machines());
+        }
+    }
+}
+
+/// Returns the command that runs the process of this `kind` in the subdirectory `name`.
+fn command(
+    context: &Context,
+    options: &ServeOptions,
+    kind: &str,
+    name: &str,
+) -> io::Result<Command> {
+    let directory = &context.dir.directory;
+    let mut command = Command::new(own_executable()?);
+    command
+        .args([kind, "--leashed", "--config"])
+        .arg(directory.join(name).join(format!("{kind}.toml")));
+    command.args(&options.log_arguments).env(hosts::FILE_VARIABLE, directory.join(HOSTS_FILE));
+    Ok(command)
+}

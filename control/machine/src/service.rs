@@ -1,0 +1,191 @@
+//! The routes of a machine. Every machine serves all of them, and forwards operations to the
+//! machine that runs them.
+
+use std::time::Duration;
+
+use quorate_admin::postgres_status::{PostgresStatus, ReplicaList};
+use quorate_api::operation::{Journal, Operation, Record, State};
+use quorate_api::route::{Call, Route};
+use quorate_api::server::Service;
+use quorate_api::{ApiError, ErrorCode};
+use quorate_cluster::Result;
+use quorate_cluster::direct::{address, replica_offsets};
+use quorate_local::api::{OperationRequest, to_json, unknown_operation};
+use quorate_postgres::USER;
+use serde_json::{Value, json};
+
+use crate::context::Context;
+use crate::metadata::Metadata;
+use crate::mirror::TunnelRequest;
+use crate::operations::{Operator, is_recovery};
+use crate::peers::{Peer, StateRequest};
+use crate::remote::{IS_STOPPED, STOPPED, WithMachines};
+use crate::restore_points;
+
+/// How long another machine may take to respond to a forwarded request.
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl Service for Operator {
+    fn call(&self, route: Route, call: &Call) -> Result<Value, ApiError> {
+        Ok(self.respond(route, call)?)
+    }
+}
+
+impl Operator {
+    fn respond(&self, route: Route, call: &Call) -> Result<Value> {
+        let context = &*self.context;
+        match route {
+            Route::Version => Ok(json!({
+                "version": env!("CARGO_PKG_VERSION"),
+                "machine": context.own.name,
+                IS_STOPPED: context.metadata().is_ok_and(|metadata| metadata.is_stopped),
+            })),
+            Route::Description => self.executor.query(route),
+            Route::Status | Route::Members | Route::Postgres | Route::Replicas => self.query(route),
+            Route::Operations => {
+                let records = context.records().into_iter();
+                to_json(Vec::from_iter(records.map(|record| self.operation_of(record))))
+            }
+            Route::StartOperation => {
+                let request = OperationRequest::of(call)?;
+                let is_here = call.is_forwarded || is_recovery(&request);
+                context.metadata()?;
+                match context.peer(context.coordinator()).filter(|_| !is_here) {
+                    Some(peer) => to_json(forward(peer, route, call)?),
+                    None => to_json(self.start(&call.id, request)?),
+                }
+            }
+            Route::Operation | Route::CancelOperation => to_json(self.follow(route, call)?),
+            Route::PeerState => {
+                let request: StateRequest = call.parse()?;
+                let mut response = context.published.respond(&request);
+                let newer = context.store.chosen().filter(|it| Some(it.version) > request.known);
+                response.metadata = newer.as_deref().cloned();
+                to_json(response)
+            }
+            Route::PeerVote => to_json(context.disks.vote(&call.parse()?)),
+            Route::PeerDisk => {
+                let name: String = call.parse()?;
+                let number = name.strip_prefix(&format!("{}.", context.own.name));
+                if number.is_none_or(|number| number.parse::<u32>().is_err()) {
+                    return Err(ErrorCode::Invalid.error("not the name of a node here").into());
+                }
+                to_json(context.disks.create(&name).inspect(|_| context.wake())?)
+            }
+            Route::PeerRestorePoints => {
+                to_json(restore_points::read(&restore_points::path(context), &call.parse()?)?)
+            }
+            Route::PeerTunnel => {
+                let request: TunnelRequest = call.parse()?;
+                if !context.published.get().servers.contains_key(&request.server) {
+                    return Err(ErrorCode::NotFound.error("no such server runs here").into());
+                }
+                to_json(request.socket(&context.runtime))
+            }
+        }
+    }
+
+    /// Reads or cancels an operation on whichever machine runs it.
+    fn follow(&self, route: Route, call: &Call) -> Result<Operation, ApiError> {
+        let (context, id) = (&*self.context, &call.id);
+        let own = match route == Route::CancelOperation {
+            true => context.operations.cancel(id),
+            false => context.operations.watch(id, call.after),
+        };
+        if let Some(operation) = own {
+            return Ok(operation);
+        }
+        let find = |records: Vec<Record>| records.into_iter().find(|it| it.operation.id == *id);
+        let record = match find(context.records()) {
+            Some(record) => record,
+            // This machine may not have learned of it yet.
+            None => {
+                find(context.update(&|_| ())?.operations).ok_or_else(|| unknown_operation(id))?
+            }
+        };
+        let Operation { machine, state, .. } = &record.operation;
+        let is_running = *state == State::Running;
+        let peer = context.peer(machine).filter(|_| !call.is_forwarded);
+        match peer
+            .filter(|peer| is_running || peer.state().is_some())
+            .map(|it| forward(it, route, call))
+        {
+            Some(Ok(operation)) => Ok(operation),
+            Some(Err(error)) if is_running => Err(error.code.error(format!(
+                "machine `{machine}` runs the operation, and does not respond: {error}. The \
+                 operation may have taken effect. Hint: see `quorate status`"
+            ))),
+            Some(Err(_)) | None => Ok(self.operation_of(record)),
+        }
+    }
+
+    fn operation_of(&self, record: Record) -> Operation {
+        let machine = self.context.state_of(&record.operation.machine);
+        if machine.is_some_and(|state| state.process != record.process) {
+            return record.operation.interrupted("its supervisor was restarted");
+        }
+        self.context.operations.of_record(record)
+    }
+
+    /// Answers a query, with what a local cluster does not have.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other queries need no change")]
+    fn query(&self, route: Route) -> Result<Value> {
+        let context = &*self.context;
+        let (metadata, response) = (context.metadata()?, self.executor.query(route)?);
+        let machines = context.summaries();
+        match route {
+            Route::Status => to_json(WithMachines { status: response, machines }),
+            Route::Replicas => {
+                let mut list = serde_json::from_value(response)?;
+                place(&mut list, &metadata);
+                to_json(list)
+            }
+            Route::Postgres => {
+                let mut status: PostgresStatus = serde_json::from_value(response)?;
+                status.readers.iter_mut().for_each(|list| place(list, &metadata));
+                if let Some(direct) = &mut status.direct {
+                    [direct.read_write, direct.read_only] = direct_strings(context, &metadata);
+                }
+                if metadata.is_stopped {
+                    status.outage = Some(STOPPED.into());
+                }
+                to_json(WithMachines { status, machines })
+            }
+            _ => Ok(response),
+        }
+    }
+}
+
+fn forward(peer: &Peer, route: Route, call: &Call) -> Result<Operation, ApiError> {
+    peer.operator.call(route, &Call { is_forwarded: true, ..call.clone() }, FORWARD_TIMEOUT)
+}
+
+fn place(list: &mut ReplicaList, metadata: &Metadata) {
+    for server in &mut list.servers {
+        let replica = metadata.replicas.iter().find(|replica| replica.name == server.name);
+        server.machine = replica.map(|replica| replica.machine.clone());
+    }
+}
+
+/// Returns the connection strings of the direct path: one for the primary, and one for reads.
+fn direct_strings(context: &Context, metadata: &Metadata) -> [String; 2] {
+    let config = &context.config;
+    let writers: Vec<_> =
+        config.machines.iter().filter(|it| it.is_writer).map(|it| (it, 0)).collect();
+    let replicas = metadata.replicas.iter().filter_map(|replica| {
+        let machine = config.machine(&replica.machine).ok()?;
+        Some(replica_offsets(&replica.name)?.map(|offset| (machine, offset)))
+    });
+    let all = replicas.flatten().chain(writers.clone()).collect();
+    [(writers, "read-write"), (all, "prefer-standby")].map(|(servers, wanted)| {
+        let servers = servers.into_iter().filter_map(|(machine, offset)| {
+            let port = address(config.database.direct?, offset).ok()?.port();
+            Some((machine.host.to_string(), port.to_string()))
+        });
+        let (hosts, ports): (Vec<_>, Vec<_>) = servers.unzip();
+        let (hosts, ports) = (hosts.join(","), ports.join(","));
+        format!(
+            "host={hosts} port={ports} user={USER} target_session_attrs={wanted} connect_timeout=2"
+        )
+    })
+}

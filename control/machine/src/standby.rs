@@ -1,0 +1,123 @@
+//! Decides which machines run a writer.
+//!
+//! Any standby writer takes over when the active one fails. So that the machine with the best
+//! priority is promoted, only that machine runs a standby. This is a preference alone: the storage
+//! nodes fence all writers but one, however many run.
+
+use serde::{Deserialize, Serialize};
+
+/// The state of a machine's writer process.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum WriterState {
+    /// It is not needed, and starts when it is.
+    Idle,
+    /// It has just started, or is stopping.
+    Changing,
+    /// It has been running for a while, as the active writer or as a standby.
+    Ready,
+    /// It cannot run at present.
+    #[default]
+    #[serde(other)]
+    Unavailable,
+}
+
+impl WriterState {
+    pub(crate) const fn is_running(self) -> bool {
+        matches!(self, Self::Changing | Self::Ready)
+    }
+}
+
+/// A reachable machine that may run the primary, and is not shutting down.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Candidate<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) priority: u8,
+    pub(crate) has_replica: bool,
+    pub(crate) writer: WriterState,
+}
+
+/// The cluster as one machine sees it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Situation<'a> {
+    /// In the order of the configuration.
+    pub(crate) candidates: Vec<Candidate<'a>>,
+    /// The reachable machine whose writer opened the volume last.
+    pub(crate) active: Option<&'a str>,
+    /// Whether its primary accepts connections.
+    pub(crate) is_open: bool,
+    /// The target of a switchover in progress.
+    pub(crate) successor: Option<&'a str>,
+    /// Whether there has been no active writer for so long that every machine should try.
+    pub(crate) is_overdue: bool,
+}
+
+impl Situation<'_> {
+    /// Returns whether the writer of the machine `own` should be running.
+    pub(crate) fn needs(&self, own: &str) -> bool {
+        if self.active == Some(own) || self.is_overdue {
+            return true;
+        }
+        let mut ranked = self.candidates.clone();
+        ranked.retain(|it| Some(it.name) != self.active);
+        // With equal priorities, a replica's warm cache decides.
+        ranked.sort_by_key(|it| (Some(it.name) != self.successor, it.priority, !it.has_replica));
+        let is_running = ranked.iter().any(|it| it.name == own && it.writer.is_running());
+        let mut better = ranked.iter().take_while(|it| it.name != own);
+        if is_running {
+            // It may be taking over, and must not leave the cluster without a standby.
+            !self.is_open || !better.any(|it| it.writer == WriterState::Ready)
+        } else {
+            better.all(|it| it.writer == WriterState::Unavailable)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use WriterState::{Changing, Idle, Ready, Unavailable};
+
+    use super::*;
+
+    const NAMES: [&str; 3] = ["a", "b", "c"];
+
+    fn situation(writers: [WriterState; 3], active: Option<&'static str>) -> Situation<'static> {
+        let candidate =
+            |(name, writer)| Candidate { name, priority: 1, has_replica: false, writer };
+        let candidates = NAMES.into_iter().zip(writers).map(candidate).collect();
+        Situation { candidates, active, is_open: active.is_some(), ..Situation::default() }
+    }
+
+    fn running(situation: &Situation<'_>) -> String {
+        NAMES.into_iter().filter(|name| situation.needs(name)).collect()
+    }
+
+    #[test]
+    fn the_active_writer_and_the_best_other_one_run() {
+        for (writers, active, expected) in [
+            ([Idle, Idle, Idle], None, "a"),
+            ([Ready, Idle, Idle], Some("a"), "ab"),
+            ([Ready, Unavailable, Idle], Some("a"), "abc"),
+            // A standby stops only when its successor is ready.
+            ([Changing, Ready, Ready], Some("b"), "abc"),
+            ([Ready, Ready, Ready], Some("b"), "ab"),
+            ([Ready, Ready, Ready], None, "abc"),
+        ] {
+            assert_eq!(running(&situation(writers, active)), expected, "{writers:?} {active:?}");
+        }
+        assert_eq!(running(&Situation { is_overdue: true, ..situation([Idle; 3], None) }), "abc");
+    }
+
+    #[test]
+    fn a_switchover_target_outranks_priority_which_outranks_a_replica() {
+        let mut cluster = situation([Ready; 3], Some("a"));
+        let set = |cluster: &mut Situation<'_>, priority| {
+            let last = cluster.candidates.last_mut();
+            last.into_iter().for_each(|it| (it.priority, it.has_replica) = (priority, true));
+            running(cluster)
+        };
+        assert_eq!((set(&mut cluster, 1), set(&mut cluster, 2)), ("ac".into(), "ab".into()));
+        cluster.successor = Some("c");
+        assert_eq!(running(&cluster), "ac");
+    }
+}

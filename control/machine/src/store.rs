@@ -1,0 +1,150 @@
+//! Reads and updates the cluster metadata over the network.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, mpsc};
+use std::thread;
+use std::time::Duration;
+
+use quorate_api::client::Client;
+use quorate_api::route::{Call, Route};
+use quorate_api::{ApiError, ErrorCode};
+use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_runtime::env::real::random;
+
+use crate::disks::Disks;
+use crate::metadata::Metadata;
+use crate::register::{Acceptor, Ballot, Entry, Next, Proposer, Request, Voter, Voters};
+use crate::{lock, stored};
+
+/// The file with the newest metadata that this machine knows to be chosen. It lets a machine start
+/// its processes without a quorum.
+const FILE: &str = "metadata.json";
+
+/// How long a voter may take to respond.
+const VOTE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// For how long an update is attempted.
+const UPDATE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The longest pause between attempts, in milliseconds. It is random, so that one proposer wins.
+const PAUSE_MS_MAX: u64 = 100;
+
+/// An update of the metadata. An attempt that seems to fail may take effect, so `change` must have
+/// no further effect when it is applied again.
+pub(crate) struct Update<'a> {
+    pub(crate) change: &'a dyn Fn(&mut Metadata),
+    /// The metadata of a new cluster.
+    pub(crate) initial: Option<Metadata>,
+    /// The disks that an operator has declared lost.
+    pub(crate) lost: Voters,
+}
+
+#[derive(Debug)]
+pub(crate) struct Store {
+    path: PathBuf,
+    disks: Arc<Disks>,
+    peers: Vec<Arc<Client>>,
+    chosen: Mutex<Option<Arc<Entry<Metadata>>>>,
+    /// Held while the file is written.
+    saving: Mutex<()>,
+    /// The highest round that has been seen. Held during an update.
+    round: Mutex<u64>,
+}
+
+impl Store {
+    pub(crate) fn open(
+        directory: &Path,
+        disks: Arc<Disks>,
+        peers: Vec<Arc<Client>>,
+    ) -> io::Result<Self> {
+        let path = directory.join(FILE);
+        let chosen = match stored::read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                tracing::warn!(%error, "fetching the cluster metadata from the other machines");
+                None
+            }
+            other => other?,
+        };
+        let chosen = Mutex::new(chosen.map(Arc::new));
+        Ok(Self { path, disks, peers, chosen, saving: Mutex::new(()), round: Mutex::new(0) })
+    }
+
+    /// Returns the newest entry that this machine knows to be chosen.
+    pub(crate) fn chosen(&self) -> Option<Arc<Entry<Metadata>>> {
+        lock(&self.chosen).clone()
+    }
+
+    /// Records that `entry` is chosen, unless a later one is known.
+    pub(crate) fn learn(&self, entry: Entry<Metadata>) {
+        let _saving = lock(&self.saving);
+        if self.chosen().is_some_and(|known| known.version >= entry.version) {
+            return;
+        }
+        *lock(&self.chosen) = Some(Arc::new(entry.clone()));
+        if let Err(error) = stored::write(&self.path, &entry) {
+            tracing::warn!(%error, "cannot save the cluster metadata");
+        }
+        // This brings a voter up to date that missed the update.
+        self.disks.vote(&Request::Accept(entry));
+    }
+
+    /// Makes `update` durable on a quorum, and returns the resulting metadata.
+    pub(crate) fn update(&self, update: &Update<'_>) -> Result<Metadata, ApiError> {
+        let (clock, mut round) = (Clock::start(), lock(&self.round));
+        *round = self.chosen().map_or(0, |entry| entry.version.ballot.round).max(*round);
+        loop {
+            *round += 1;
+            let proposer = random().map_err(|error| ErrorCode::Failed.error(error))?;
+            match self.attempt(Ballot { round: *round, proposer }, update) {
+                Ok(entry) => {
+                    let metadata = entry.value.clone();
+                    self.learn(entry);
+                    return Ok(metadata);
+                }
+                Err(highest) => *round = highest.round,
+            }
+            if clock.now() > Timestamp::new(UPDATE_TIMEOUT) {
+                return Err(ErrorCode::Unavailable.error(
+                    "cannot update the cluster metadata: the machines of four of the six storage \
+                     nodes must respond. Hint: `quorate status` shows which do not",
+                ));
+            }
+            thread::sleep(Duration::from_millis(proposer % PAUSE_MS_MAX));
+        }
+    }
+
+    /// Returns the chosen entry, or else the highest ballot that was seen.
+    fn attempt(&self, ballot: Ballot, update: &Update<'_>) -> Result<Entry<Metadata>, Ballot> {
+        let mut proposer = Proposer::new(ballot, update.change);
+        (proposer.initial, proposer.lost) = (update.initial.clone(), update.lost.clone());
+        let mut replies = self.broadcast(Request::Prepare(ballot));
+        while let Ok((voter, reply)) = replies.recv_timeout(VOTE_TIMEOUT) {
+            match proposer.receive(voter, reply) {
+                Next::Wait => {}
+                Next::Send(request) => replies = self.broadcast(request),
+                Next::Chosen(entry) => return Ok(entry),
+                Next::Preempted(higher) => return Err(higher),
+            }
+        }
+        Err(ballot)
+    }
+
+    fn broadcast(&self, request: Request<Metadata>) -> mpsc::Receiver<(Voter, Acceptor<Metadata>)> {
+        let (sender, replies) = mpsc::channel();
+        let call = Arc::new(Call::with(&request));
+        for peer in &self.peers {
+            let (peer, call, sender) = (Arc::clone(peer), Arc::clone(&call), sender.clone());
+            // Without a thread, this voter does not reply.
+            let _ = thread::Builder::new().spawn(move || {
+                let votes: Vec<_> =
+                    peer.call(Route::PeerVote, &call, VOTE_TIMEOUT).unwrap_or_default();
+                votes.into_iter().all(|vote| sender.send(vote).is_ok())
+            });
+        }
+        let disks = Arc::clone(&self.disks);
+        let vote = move || disks.vote(&request).into_iter().all(|vote| sender.send(vote).is_ok());
+        let _ = thread::Builder::new().spawn(vote);
+        replies
+    }
+}
