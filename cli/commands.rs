@@ -14,6 +14,7 @@ mod backtrack;
 mod bench;
 mod cat;
 mod certify;
+mod configure;
 #[cfg(feature = "trials")]
 mod demo;
 mod down;
@@ -26,6 +27,7 @@ mod members;
 mod mount;
 mod mutant;
 mod node;
+mod operation;
 mod pg;
 mod read;
 mod reader;
@@ -34,6 +36,7 @@ mod repair;
 mod replay;
 mod rules;
 mod scrub;
+mod serve;
 mod shell;
 #[cfg(feature = "trials")]
 mod simulate;
@@ -48,7 +51,7 @@ mod writer;
 
 /// The headings of `quorate --help` and their commands, with everyday commands first.
 const SECTIONS: [(&str, &[&str]); 7] = [
-    ("Cluster", &["up", "down", "status", "top"]),
+    ("Cluster", &["up", "down", "configure", "serve", "status", "top"]),
     ("PostgreSQL", &["pg"]),
     ("Volume data", &["read", "write", "load", "cat", "mount", "umount", "backtrack"]),
     ("Repair and administration", &["members", "repair", "scrub", "certify"]),
@@ -82,6 +85,7 @@ pub(crate) enum Command {
     #[cfg(feature = "checks")]
     Check(quorate_checks::command::Check),
     Completions(shell::Completions),
+    Configure(configure::Configure),
     #[cfg(feature = "trials")]
     Demo(demo::Demo),
     Down(down::Down),
@@ -99,6 +103,7 @@ pub(crate) enum Command {
     #[cfg(feature = "trials")]
     Replay(replay::Replay),
     Scrub(scrub::Scrub),
+    Serve(serve::Serve),
     #[cfg(feature = "trials")]
     Simulate(simulate::SimulateArguments),
     Status(status::StatusArguments),
@@ -119,6 +124,7 @@ impl Command {
     pub(crate) fn log(&self) -> Option<Log> {
         if let Self::Node(node::NodeArguments { log, .. })
         | Self::Reader(reader::ReaderArguments { log, .. })
+        | Self::Serve(serve::Serve { log, .. })
         | Self::Steward(steward::Steward { log, .. })
         | Self::Writer(writer::WriterArguments { log, .. }) = self
         {
@@ -144,6 +150,7 @@ impl Command {
                 return check.execute().map(exit_code).map_err(|error| error as Box<dyn Error>);
             }
             Self::Completions(completions) => completions.execute(Quorate::command()),
+            Self::Configure(configure) => configure.execute(),
             #[cfg(feature = "trials")]
             Self::Demo(demo) => return demo.execute().map(exit_code),
             Self::Down(down) => down.execute(),
@@ -161,6 +168,7 @@ impl Command {
             #[cfg(feature = "trials")]
             Self::Replay(replay) => return replay.execute().map(exit_code),
             Self::Scrub(scrub) => scrub.execute(),
+            Self::Serve(serve) => serve.execute(),
             #[cfg(feature = "trials")]
             Self::Simulate(simulate) => return simulate.execute().map(exit_code),
             Self::Status(status) => status.execute(),

@@ -38,6 +38,15 @@ enum Format {
     Json,
 }
 
+impl Log {
+    /// Returns the arguments that give a child process the same options.
+    pub(crate) fn arguments(self) -> Vec<String> {
+        let values = [self.level.to_possible_value(), self.format.to_possible_value()];
+        let pairs = ["log", "log-format"].into_iter().zip(values.into_iter().flatten());
+        pairs.map(|(flag, value)| format!("--{flag}={}", value.get_name())).collect()
+    }
+}
+
 impl LogLevel {
     const fn level(self) -> Level {
         match self {

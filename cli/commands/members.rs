@@ -4,10 +4,11 @@ use std::io::{self, Write};
 
 use clap::Args;
 use quorate_admin::members::{self, GroupReport, MemberReport};
+use quorate_api::route::Route;
 use quorate_runtime::hosts;
 use quorate_wire::wire::members::MemberRole;
 
-use super::args::TargetArgs;
+use super::args::{Cluster, TargetArgs};
 use crate::Outcome;
 use crate::ui::print_json;
 use crate::ui::table::{self, cell};
@@ -30,7 +31,11 @@ pub(crate) struct MembersArguments {
 
 impl MembersArguments {
     pub(crate) fn execute(self) -> Outcome {
-        let groups = members::list(&self.target.target())?;
+        let target = self.target.target();
+        let groups = match Cluster::of_target(&target)? {
+            Some(cluster) => cluster.session()?.query(Route::Members)?,
+            None => members::list(&target)?,
+        };
         if self.json {
             return print_json(&groups);
         }
@@ -66,7 +71,7 @@ fn row(member: &MemberReport) -> [String; 7] {
         cell(member.zone.as_ref()),
         cell(member.address.map(hosts::display)),
         role.into(),
-        member.state.into(),
+        member.state.clone(),
         member.scl.to_string(),
     ]
 }

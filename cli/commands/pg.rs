@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 
 use super::down::Down;
-use super::up::Up;
 use crate::Outcome;
 use crate::log::Log;
 
@@ -16,6 +15,7 @@ mod init;
 mod psql;
 mod reader;
 mod reset;
+mod start;
 mod status;
 mod switch;
 #[cfg(feature = "trials")]
@@ -40,9 +40,7 @@ enum Command {
     #[command(visible_alias = "replica")]
     Reader(reader::PgReader),
     Reset(reset::PgReset),
-    /// Start the database and its cluster in the foreground, like `quorate up --postgres`.
-    #[command(long_about = None, after_help = "Example: quorate pg start")]
-    Start(Up),
+    Start(start::PgStart),
     Status(status::PgStatus),
     /// Stop the database and its cluster and keep the data, like `quorate down`.
     #[command(long_about = None, after_help = "Example: quorate pg stop")]
@@ -78,7 +76,7 @@ impl Pg {
             Command::Psql(psql) => psql.execute(),
             Command::Reader(reader) => reader.execute(),
             Command::Reset(reset) => reset.execute(),
-            Command::Start(up) => up.with_postgres().execute(),
+            Command::Start(start) => start.execute(),
             Command::Status(status) => status.execute(),
             Command::Stop(down) => down.execute(),
             Command::Switch(switch) => switch.execute(),

@@ -3,23 +3,22 @@
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::thread;
 use std::time::Duration;
 
 use clap::Args;
 use indicatif::ProgressBar;
-use quorate_admin::manual_repair::{self, RepairEvent, RepairReport, RepairRequest, RepairResult};
-use quorate_admin::repair::Progress;
-use quorate_cluster::cluster::pause_repairs;
+use quorate_admin::manual_repair::{self, RepairReport, RepairRequest, RepairResult, group_prefix};
+use quorate_admin::repair::RepairControl;
+use quorate_api::operation::Step;
 use quorate_cluster::locate::Target;
 use quorate_core::id::PgId;
+use quorate_local::api::{OperationRequest, RepairOptions, repair_step};
 use quorate_runtime::hosts;
-use quorate_wire::config::FIRST;
-use serde::Serialize;
 
-use super::args::DirArgs;
+use super::args::{Cluster, DirArgs};
+use super::operation::{self, Interruption};
 use crate::Outcome;
-use crate::ui::{on_interrupt, print_json, progress};
+use crate::ui::{notice, on_interrupt, print_json, progress};
 
 /// Replace a failed storage node while the cluster stays available.
 ///
@@ -32,7 +31,7 @@ Examples:
   quorate repair
       Replace the failed node of a local cluster.
   quorate repair F --by 10.0.0.7:7000 --config writer.toml
-      On several machines: replace F by a node that you have started with `quorate node`.
+      With a writer's file: replace F by a node that you have started with `quorate node`.
   quorate repair --lost a1 a2 b1
       Recover from the permanent loss of three disks.")]
 pub(crate) struct Repair {
@@ -44,11 +43,11 @@ pub(crate) struct Repair {
     /// Undo the replacement in progress
     #[arg(long)]
     revert: bool,
-    /// Pause the automatic repair of `quorate up`
-    #[arg(long, conflicts_with_all = ["position", "revert", "resume", "config"])]
+    /// Pause the automatic repair of `quorate up` or `quorate serve`
+    #[arg(long, conflicts_with_all = ["position", "revert", "resume", "by"])]
     pause: bool,
-    /// Resume the automatic repair of `quorate up`
-    #[arg(long, conflicts_with_all = ["position", "revert", "config"])]
+    /// Resume the automatic repair
+    #[arg(long, conflicts_with_all = ["position", "revert", "by"])]
     resume: bool,
     /// Discard these nodes, whose disks are permanently lost, and replace them. Use this only when
     /// fewer than four nodes are left. Their data is never used again, even if they return. Once
@@ -59,7 +58,7 @@ pub(crate) struct Repair {
     /// The address of the running replacement node. With --lost, repeat it for each replacement
     #[arg(long, value_name = "ADDRESS", value_parser = hosts::parse, requires = "config")]
     by: Vec<SocketAddr>,
-    /// Use this writer configuration file instead of a local cluster
+    /// Use this quorate.toml, or this writer's configuration file, instead of a local cluster
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// With --config: the protection group, if the volume was created with several
@@ -77,89 +76,70 @@ pub(crate) struct Repair {
     json: bool,
 }
 
-#[derive(Serialize)]
-struct ProgressLine {
-    group: u32,
-    #[serde(flatten)]
-    progress: Progress,
-}
-
 impl Repair {
     pub(crate) fn execute(self) -> Outcome {
+        let target = Target { dir: (*self.dir).clone(), config: self.config.clone() };
+        let cluster = Cluster::of_target(&target)?;
         if self.pause || self.resume {
-            self.dir.running()?;
-            pause_repairs(&self.dir.directory, self.pause)?;
+            let cluster = cluster.ok_or("a writer's configuration has no automatic repair")?;
+            operation::run::<()>(&cluster, &OperationRequest::PauseRepairs { paused: self.pause })?;
             let state = if self.pause { "paused" } else { "resumed" };
             if self.json {
                 return print_json(&serde_json::json!({ "event": state }));
             }
             return Ok(writeln!(io::stdout(), "automatic repair {state}")?);
         }
-        if self.leashed {
-            thread::spawn(exit_when_stdin_closes);
-        } else {
-            let revert = self.dir.command("repair --revert");
-            on_interrupt(format!("Run the command again to resume, or `{revert}` to undo it"))?;
-        }
-        let target = Target { dir: (*self.dir).clone(), config: self.config.clone() };
-        let request = RepairRequest {
-            group: PgId::new(self.group),
-            member: self.position.clone(),
-            revert: self.revert,
-            lost: self.lost.clone(),
-            replacements: self.by.clone(),
-            timeout: Duration::from_secs(self.timeout),
-        };
+        let revert = target.command("repair --revert");
+        let advice = format!("Run the command again to resume, or `{revert}` to undo it");
         let line = progress::line();
-        let reports = manual_repair::run(&target, &request, &mut |it| self.show(it, &line))?;
+        let show = |step: &Step| self.show(&target, step, &line);
+        let (member, revert, lost) = (self.position.clone(), self.revert, self.lost.clone());
+        let reports: Vec<RepairReport> = if let Some(cluster) = cluster {
+            if !self.by.is_empty() || self.group != 0 {
+                return Err(
+                    "this cluster starts replacement nodes itself: omit --by and --group".into()
+                );
+            }
+            let options = RepairOptions { member, revert, lost, timeout_seconds: self.timeout };
+            let interruption = Interruption { advice, is_leashed: self.leashed };
+            operation::run_with(
+                cluster.session()?,
+                &OperationRequest::Repair(options),
+                interruption,
+                &show,
+            )?
+        } else {
+            on_interrupt(advice)?;
+            let (group, timeout) = (PgId::new(self.group), Duration::from_secs(self.timeout));
+            let request = RepairRequest {
+                group,
+                member,
+                revert,
+                lost,
+                replacements: self.by.clone(),
+                timeout,
+            };
+            let control = RepairControl::signalled(&self.dir.directory);
+            manual_repair::run(&target, &request, &control, &mut |it| show(&repair_step(it)))?
+        };
         drop(line);
         reports.iter().try_for_each(|report| {
             if self.json { print_json(report) } else { Ok(print_report(report)?) }
         })
     }
 
-    /// Shows an event. An output error must not interrupt the repair.
-    fn show(&self, event: RepairEvent, line: &ProgressBar) {
-        let text = match event {
-            RepairEvent::AutomaticRepairPaused => {
-                let resume = self.dir.command("repair --resume");
-                return eprintln!("quorate: automatic repair paused. Resume it with `{resume}`");
+    /// Shows a step. An output error must not interrupt the repair.
+    fn show(&self, target: &Target, step: &Step, line: &ProgressBar) {
+        let Step { message, data, is_transient, .. } = step;
+        match data {
+            Some(data) if data.get("event").is_some_and(|event| event == "paused") => {
+                let resume = target.command("repair --resume");
+                notice(&format!("quorate: {message}. Resume it with `{resume}`"));
             }
-            RepairEvent::Progress(group, progress) if self.json => {
-                return drop(print_json(&ProgressLine { group: group.get(), progress }));
-            }
-            RepairEvent::Reopened | RepairEvent::AlreadyReopened if self.json => return,
-            RepairEvent::Reopened => format!("volume reopened without {}", self.lost.join(", ")),
-            RepairEvent::AlreadyReopened => "the volume is already open with fewer nodes".into(),
-            RepairEvent::Progress(group, progress @ Progress::Hydrating { .. }) => {
-                return line.set_message(describe(group, progress));
-            }
-            RepairEvent::Progress(group, progress) => describe(group, progress),
-        };
-        let _ = line.suspend(|| writeln!(io::stdout(), "{text}"));
-    }
-}
-
-/// Returns the prefix of messages about a group other than the first.
-fn prefix(group: PgId) -> String {
-    if group == FIRST { String::new() } else { format!("{group}: ") }
-}
-
-fn describe(group: PgId, progress: Progress) -> String {
-    let group = prefix(group);
-    match progress {
-        Progress::Begun(it) => format!("{group}replacing {} with {}", it.old, it.new),
-        Progress::Found(it) => format!("{group}resuming: replacing {} with {}", it.old, it.new),
-        Progress::Hydrating { scl, target } => format!("{group}copying: LSN {scl} of {target}"),
-        Progress::Rebuilding { joining } => format!("{group}adding {joining} replacement nodes"),
-        Progress::Finishing => "the replacement has caught up; finishing".into(),
-        Progress::Reverting => "reverting the replacement".into(),
-        Progress::NoWriter => "waiting for an active writer".into(),
-        Progress::Unreachable => "waiting for the writer to reach all nodes of the group".into(),
-        Progress::Unsettled => "waiting for four of six nodes to store the membership change. If \
-                                disks are permanently lost, name all of them in `quorate repair \
-                                --lost NODE...`"
-            .into(),
+            _ if self.json => drop(data.as_ref().map(print_json)),
+            _ if *is_transient => line.set_message(message.clone()),
+            _ => drop(line.suspend(|| writeln!(io::stdout(), "{message}"))),
+        }
     }
 }
 
@@ -176,11 +156,5 @@ fn print_report(report: &RepairReport) -> io::Result<()> {
     if let Some((records, bytes)) = report.records.zip(report.log_bytes) {
         text += &format!("; its log has {records} records in {bytes} bytes");
     }
-    writeln!(io::stdout(), "{}{text}", prefix(PgId::new(report.group)))
-}
-
-#[expect(clippy::disallowed_methods, reason = "a repair has no children and can stop at any time")]
-fn exit_when_stdin_closes() {
-    let _ = io::copy(&mut io::stdin().lock(), &mut io::sink());
-    std::process::exit(1);
+    writeln!(io::stdout(), "{}{text}", group_prefix(PgId::new(report.group)))
 }

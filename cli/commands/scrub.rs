@@ -4,8 +4,10 @@ use std::io::{self, Write};
 
 use clap::Args;
 use quorate_admin::scrub::{self, ScrubReport};
+use quorate_local::api::OperationRequest;
 
-use super::args::TargetArgs;
+use super::args::{Cluster, TargetArgs};
+use super::operation;
 use crate::Outcome;
 use crate::ui::{explained, on_interrupt, print_json};
 
@@ -29,9 +31,14 @@ pub(crate) struct Scrub {
 impl Scrub {
     pub(crate) fn execute(self) -> Outcome {
         let target = self.target.target();
-        on_interrupt("The nodes finish the segments that they have started".into())?;
-        let reports =
-            explained("waiting for the writer and the nodes".into(), || scrub::run(&target))?;
+        let run = || match Cluster::of_target(&target)? {
+            Some(cluster) => operation::run(&cluster, &OperationRequest::Scrub {}),
+            None => {
+                on_interrupt("The nodes finish the segments that they have started".into())?;
+                scrub::run(&target)
+            }
+        };
+        let reports = explained("waiting for the writer and the nodes".into(), run)?;
         for report @ ScrubReport { node, checked, mended, damaged, problem, .. } in &reports {
             match problem {
                 _ if self.json => print_json(report)?,

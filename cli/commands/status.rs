@@ -9,12 +9,15 @@ use clap::Args;
 use quorate_admin::cluster_status::{
     ClusterStatus, Epoch, GroupSummary, NodeStatus, OtherWriter, RepairStatus,
 };
-use quorate_admin::http;
+use quorate_admin::http::{self, MachineSummary};
 use quorate_admin::monitor::Monitor;
+use quorate_api::route::Route;
+use quorate_cluster::Result;
+use quorate_machine::remote::WithMachines;
 use quorate_runtime::hosts;
 use quorate_wire::memory::Memory;
 
-use super::args::TargetArgs;
+use super::args::{Cluster, TargetArgs};
 use crate::Outcome;
 use crate::ui::print_json;
 use crate::ui::table::{self, cell};
@@ -32,6 +35,31 @@ pub(super) struct MonitorArgs {
     #[arg(long, value_name = "ADDRESS,...", value_delimiter = ',', requires = "config")]
     #[arg(value_parser = hosts::parse)]
     pub(super) postgres: Vec<SocketAddr>,
+}
+
+/// Polls a cluster's status.
+pub(super) type Poll = Box<dyn FnMut() -> Result<WithMachines<ClusterStatus>> + Send>;
+
+impl MonitorArgs {
+    /// Returns the source of the status. A local cluster that is `watched` is polled directly,
+    /// because a monitor that persists sees a replica's lag grow, and outlasts a restart.
+    pub(super) fn poll(&self, is_watched: bool) -> Result<Poll> {
+        let target = self.target.target();
+        let cluster = Cluster::of_target(&target)?;
+        if let Some(cluster) =
+            cluster.filter(|it| !is_watched || matches!(it, Cluster::Machines(_)))
+        {
+            let session = cluster.session()?;
+            return Ok(Box::new(move || session.query(Route::Status)));
+        }
+        let mut monitor = Monitor::new(&target, &self.postgres)?;
+        Ok(Box::new(move || {
+            let file = target.cluster()?;
+            // Without a certificate every process would appear to be down.
+            file.transport.check()?;
+            Ok(WithMachines { status: monitor.observe(&file), machines: Vec::new() })
+        }))
+    }
 }
 
 /// Show the status of the storage nodes, the writer and PostgreSQL.
@@ -64,9 +92,15 @@ pub(crate) struct StatusArguments {
 
 impl StatusArguments {
     pub(crate) fn execute(self) -> Outcome {
-        let target = self.options.target.target();
-        let mut monitor = Monitor::new(&target, &self.options.postgres)?;
         if let Some(address) = self.serve {
+            let target = self.options.target.target();
+            if let Some(Cluster::Machines(config)) = Cluster::of_target(&target)? {
+                let port = config.ports.status;
+                return Err(
+                    format!("every machine serves the status page itself, at port {port}").into()
+                );
+            }
+            let monitor = Monitor::new(&target, &self.options.postgres)?;
             let address = http::serve(address, monitor, move || target.cluster())?;
             if self.json {
                 print_json(&serde_json::json!({ "event": "ready", "address": address }))?;
@@ -78,15 +112,13 @@ impl StatusArguments {
                 thread::park();
             }
         }
+        let mut poll = self.options.poll(self.watch)?;
         let is_redrawn = self.watch && !self.json && io::stdout().is_terminal();
         if is_redrawn {
             write!(io::stdout(), "\x1b[2J")?;
         }
         loop {
-            let file = target.cluster()?;
-            // Without a certificate every process would appear to be down.
-            file.transport.check()?;
-            let status = monitor.observe(&file);
+            let status = poll()?;
             if self.json {
                 print_json(&status)?;
             } else if is_redrawn {
@@ -106,8 +138,11 @@ impl StatusArguments {
 }
 
 /// Returns the status as text. Epochs are shown by their counters only.
-fn render(status: &ClusterStatus) -> String {
+fn render(WithMachines { status, machines }: &WithMachines<ClusterStatus>) -> String {
     let mut lines = vec![format!("volume {}\n", status.volume)];
+    if !machines.is_empty() {
+        lines.push(machine_table(machines) + "\n");
+    }
     if status.writer.groups.len() > 1 {
         lines.push("  group 0:".into());
     }
@@ -160,6 +195,23 @@ fn render(status: &ClusterStatus) -> String {
         ));
     }
     lines.join("\n")
+}
+
+pub(super) fn machine_table(machines: &[MachineSummary]) -> String {
+    let row = |it: &MachineSummary| {
+        let state = if it.is_reachable { "up" } else { "unreachable" }.into();
+        let replicas = cell(Some(it.replicas.join(", ")).filter(|names| !names.is_empty()));
+        [
+            it.name.clone(),
+            it.host.clone(),
+            it.zone.clone(),
+            state,
+            cell(it.version.as_ref()),
+            replicas,
+        ]
+    };
+    let headings = ["machine", "host", "zone", "state", "version", "replicas"];
+    table::render(headings, machines.iter().map(row))
 }
 
 fn node_row(node: &NodeStatus) -> [String; 8] {

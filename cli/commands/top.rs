@@ -6,7 +6,6 @@ use std::thread;
 use std::time::Duration;
 
 use clap::Args;
-use quorate_admin::monitor::Monitor;
 use quorate_runtime::clock::Clock;
 use ratatui::DefaultTerminal;
 use ratatui::crossterm::cursor::Show;
@@ -16,7 +15,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGTSTP};
 use signal_hook::iterator::Signals;
 use signal_hook::low_level::emulate_default_handler;
 
-use super::status::MonitorArgs;
+use super::status::{MonitorArgs, Poll};
 use crate::Outcome;
 
 mod view;
@@ -56,24 +55,19 @@ impl Top {
         if !io::stdout().is_terminal() || !io::stdin().is_terminal() {
             return Err("top needs a terminal: use `quorate status --watch` for plain text".into());
         }
-        let monitor = Monitor::new(&self.options.target.target(), &self.options.postgres)?;
+        let poll = self.options.poll(true)?;
         restore_on_signals()?;
         let suspends = Signals::new([SIGTSTP])?;
         let mut terminal = ratatui::try_init()?;
-        let outcome = self.watch(monitor, &mut terminal, suspends);
+        let outcome = Self::watch(poll, &mut terminal, suspends);
         let restored = restore_terminal();
         outcome?;
         Ok(restored?)
     }
 
-    fn watch(
-        self,
-        monitor: Monitor,
-        terminal: &mut DefaultTerminal,
-        mut suspends: Signals,
-    ) -> Outcome {
+    fn watch(poll: Poll, terminal: &mut DefaultTerminal, mut suspends: Signals) -> Outcome {
         let (sender, samples) = mpsc::channel();
-        thread::spawn(move || self.sample(monitor, &sender));
+        thread::spawn(move || Self::sample(poll, &sender));
         let mut view = View::default();
         let mut is_drawn = false;
         loop {
@@ -114,11 +108,10 @@ impl Top {
     }
 
     /// Polls the cluster until the receiver is dropped.
-    fn sample(self, mut monitor: Monitor, sender: &Sender<Sample>) {
+    fn sample(mut poll: Poll, sender: &Sender<Sample>) {
         let clock = Clock::start();
         loop {
-            let status = self.options.target.target().cluster().map(|file| monitor.observe(&file));
-            let status = status.map_err(|error| error.to_string());
+            let status = poll().map(|polled| polled.status).map_err(|error| error.to_string());
             if sender.send(Sample { at: clock.now(), status }).is_err() {
                 return;
             }

@@ -47,7 +47,7 @@ Ctrl-C, SIGTERM or `quorate down` shuts the cluster down. If this process is kil
 exit with it. The data stays in the cluster directory.")]
 pub(crate) struct Up {
     #[command(flatten)]
-    dir: DirArgs,
+    pub(super) dir: DirArgs,
     /// Pages per protection group of a new volume [default: 1048576]
     ///
     /// The volume grows by a group when a page beyond its end is written. With 0, it never grows.

@@ -4,11 +4,12 @@ use std::io::{self, Write};
 
 use clap::{ArgGroup, Args};
 use quorate_cluster::restore::RestoreTarget;
-use quorate_local::backtrack::{self, Backtracked};
+use quorate_local::api::OperationRequest;
+use quorate_local::backtrack::Backtracked;
 
 use crate::Outcome;
-use crate::commands::args::DirArgs;
-use crate::ui::notice;
+use crate::commands::args::ClusterArgs;
+use crate::commands::operation;
 
 /// Rewind the whole database in place to an earlier time.
 ///
@@ -28,7 +29,7 @@ Example: quorate pg backtrack --ago 60
 Example: quorate pg backtrack --to 2026-12-18T12:08:36Z")]
 pub(super) struct PgBacktrack {
     #[command(flatten)]
-    dir: DirArgs,
+    cluster: ClusterArgs,
     #[command(flatten)]
     when: RestoreArgs,
 }
@@ -56,8 +57,8 @@ impl RestoreArgs {
 
 impl PgBacktrack {
     pub(super) fn execute(self) -> Outcome {
-        let target = self.when.target().ok_or("`--ago` or `--to` is required")?;
-        let Backtracked { point, was_idle } = backtrack::run(&self.dir, target, &notice)?;
+        let request = OperationRequest::Backtrack(self.when.target().into());
+        let Backtracked { point, was_idle } = operation::run(&self.cluster.select()?, &request)?;
         let idle = if was_idle { ". This is the state at the requested time" } else { "" };
         Ok(writeln!(io::stdout(), "backtracked to {point}{idle}")?)
     }

@@ -6,7 +6,8 @@ use std::path::PathBuf;
 use clap::Args;
 use quorate_cluster::database_settings::parse_memory;
 use quorate_cluster::locate::ClusterDir;
-use quorate_local::clone::{self, CloneEvent};
+use quorate_local::api::OperationRequest;
+use quorate_local::clone::{self, CloneEvent, CloneSource};
 use quorate_local::supervisor::SupervisorOptions;
 use quorate_postgres::memory::MemorySize;
 use quorate_runtime::clock::{Clock, Timestamp};
@@ -14,7 +15,8 @@ use serde_json::json;
 
 use super::backtrack::RestoreArgs;
 use crate::Outcome;
-use crate::commands::args::DirArgs;
+use crate::commands::args::{Cluster, ClusterArgs};
+use crate::commands::operation;
 use crate::commands::up::{Resettable, print_json_event, supervise};
 
 /// Clone the database into a new cluster, and run that in the foreground.
@@ -22,7 +24,8 @@ use crate::commands::up::{Resettable, print_json_event, supervise};
 /// The clone is usable immediately, whatever the size of the database. It copies pages in the
 /// background and reads the rest from the origin cluster, which must keep running until the copy
 /// has finished. Neither database sees the other's writes. After a stop, `quorate up` restarts the
-/// clone like any other cluster.
+/// clone like any other cluster. With --config, the origin is on other machines, and the clone
+/// runs on this one.
 ///
 /// WAL archiving, subscriptions and synchronous standbys are disabled in the clone, and it has no
 /// replication slots. Its unlogged tables are empty, as after a crash.
@@ -36,7 +39,7 @@ pub(super) struct PgClone {
     #[arg(value_name = "NEW")]
     into: PathBuf,
     #[command(flatten)]
-    dir: DirArgs,
+    cluster: ClusterArgs,
     #[command(flatten)]
     when: RestoreArgs,
     /// The port of the clone's read-write endpoint [default: 5432, or a free port]
@@ -62,23 +65,29 @@ pub(super) struct PgClone {
 impl PgClone {
     pub(super) fn execute(self) -> Outcome {
         let (clock, into, json) = (Clock::start(), ClusterDir::new(self.into), self.json);
-        let group_pages =
-            clone::create(&self.dir, &into, self.when.target(), move |event, file| {
-                let seconds = clock.now().since(Timestamp::default()).as_secs_f64();
-                let (event, text) = match event {
-                    CloneEvent::Open => ("open", "accepts connections"),
-                    CloneEvent::Copied => {
-                        ("whole", "is fully copied and independent of its origin")
-                    }
-                };
-                // The reader of this output may have exited.
-                if json {
-                    let fields = json!({"seconds": seconds, "address": file.postgres});
-                    let _ = print_json_event(event, &fields);
-                } else {
-                    let _ = writeln!(io::stdout(), "\nthe clone {text} (after {seconds:.1} s)");
-                }
-            })?;
+        let cluster = self.cluster.select()?;
+        clone::check_empty(&into)?;
+        let request = OperationRequest::PrepareClone(self.when.target().into());
+        let source: CloneSource = operation::run(&cluster, &request)?;
+        let lsn = source.lsn;
+        let origin = match &cluster {
+            Cluster::Local(dir) => dir.directory.clone(),
+            Cluster::Machines(config) => config.describe_origin(&into, source)?,
+        };
+        let group_pages = clone::create(&origin, &into, lsn, move |event, file| {
+            let seconds = clock.now().since(Timestamp::default()).as_secs_f64();
+            let (event, text) = match event {
+                CloneEvent::Open => ("open", "accepts connections"),
+                CloneEvent::Copied => ("whole", "is fully copied and independent of its origin"),
+            };
+            // The reader of this output may have exited.
+            if json {
+                let fields = json!({"seconds": seconds, "address": file.postgres});
+                let _ = print_json_event(event, &fields);
+            } else {
+                let _ = writeln!(io::stdout(), "\nthe clone {text} (after {seconds:.1} s)");
+            }
+        })?;
         let options = SupervisorOptions {
             group_pages: Some(group_pages),
             postgres: true,

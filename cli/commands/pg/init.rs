@@ -5,16 +5,17 @@ use std::io::{self, Write};
 use clap::Args;
 
 use crate::Outcome;
-use crate::commands::args::DirArgs;
+use crate::commands::args::{Cluster, ClusterArgs};
 
 /// Create a cluster with a new database, without leaving it running.
 ///
-/// This is optional: `quorate pg start` creates the database if there is none.
+/// This is optional: `quorate pg start` creates the database if there is none. On several
+/// machines `quorate serve` does, and this command waits for that.
 #[derive(Args, Debug)]
 #[command(after_help = "Example: quorate pg init\nThen: quorate pg start")]
 pub(super) struct PgInit {
     #[command(flatten)]
-    dir: DirArgs,
+    cluster: ClusterArgs,
     /// The port of the read-write endpoint [default: 5432, or a free port]
     #[arg(long, value_name = "PORT")]
     port: Option<u16>,
@@ -25,8 +26,12 @@ pub(super) struct PgInit {
 
 impl PgInit {
     pub(super) fn execute(self) -> Outcome {
-        quorate_local::init::create(&self.dir, self.port, self.readers_port)?;
-        let (directory, start) = (self.dir.directory.display(), self.dir.command("pg start"));
+        let dir = match self.cluster.select()? {
+            Cluster::Local(dir) => dir,
+            cluster @ Cluster::Machines(_) => return super::start::start(&cluster),
+        };
+        quorate_local::init::create(&dir, self.port, self.readers_port)?;
+        let (directory, start) = (dir.directory.display(), dir.command("pg start"));
         Ok(writeln!(io::stdout(), "created a database in {directory}; start it with `{start}`")?)
     }
 }

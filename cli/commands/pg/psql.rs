@@ -2,15 +2,20 @@
 
 use std::io::{self, Write};
 use std::os::unix::process::CommandExt;
+use std::process::Command;
 
 use clap::Args;
+use quorate_cluster::Result;
 use quorate_cluster::database::{self, PASSWORD_FILE};
+use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::replicas::ReplicaSet;
+use quorate_local::api::OperationRequest;
 use quorate_postgres::{USER, psql};
 use quorate_proxy::owner;
 
 use crate::Outcome;
-use crate::commands::args::DirArgs;
+use crate::commands::args::{Cluster, ClusterArgs};
+use crate::commands::operation;
 use crate::ui::notice;
 
 /// Connect to the database with psql, as the superuser.
@@ -21,7 +26,7 @@ Example: quorate pg psql -c 'select version()'
 Restore a pg_dumpall: quorate pg psql -X -f dump.sql")]
 pub(super) struct Psql {
     #[command(flatten)]
-    dir: DirArgs,
+    cluster: ClusterArgs,
     /// Connect to the read-only endpoint
     #[arg(long)]
     read_only: bool,
@@ -32,22 +37,29 @@ pub(super) struct Psql {
 
 impl Psql {
     pub(super) fn execute(self) -> Outcome {
-        let (file, address) = database::running(&self.dir)?;
+        let mut psql = match self.cluster.select()? {
+            Cluster::Local(dir) => self.local(&dir)?,
+            Cluster::Machines(config) => config.psql(self.read_only)?,
+        };
+        let error = psql.args(self.arguments).exec();
+        Err(format!("cannot run psql: {error}. Hint: install it (Debian: postgresql-client)")
+            .into())
+    }
+
+    fn local(&self, dir: &ClusterDir) -> Result<Command> {
+        let (file, address) = database::running(dir)?;
         if database::primary(&file).is_none() && !self.read_only {
             for (writer, problem) in database::problems(&file) {
                 notice(&format!("PostgreSQL does not start on `{writer}`: {problem}"));
                 notice("psql waits for a primary; press Ctrl-C to cancel");
             }
         }
-        let replicas = ReplicaSet::load(&self.dir.directory).filter(|_| self.read_only);
+        let replicas = ReplicaSet::load(&dir.directory).filter(|_| self.read_only);
         let address = replicas.map_or(address, |replicas| replicas.address);
-        let password = database::password(&self.dir.directory)?;
+        let password = database::password(&dir.directory)?;
         let (ip, port) = (address.ip().to_string(), address.port());
-        let host = owner::host(port, &self.dir.directory.join(PASSWORD_FILE)).unwrap_or(&ip);
-        let error =
-            psql::command(host, port, &password, self.read_only).args(self.arguments).exec();
-        Err(format!("cannot run psql: {error}. Hint: install it (Debian: postgresql-client)")
-            .into())
+        let host = owner::host(port, &dir.directory.join(PASSWORD_FILE)).unwrap_or(&ip);
+        Ok(psql::command(host, port, &password, self.read_only))
     }
 }
 
@@ -59,13 +71,17 @@ impl Psql {
 #[command(after_help = "Example: quorate pg password")]
 pub(super) struct Password {
     #[command(flatten)]
-    dir: DirArgs,
+    cluster: ClusterArgs,
 }
 
 impl Password {
     pub(super) fn execute(self) -> Outcome {
-        database::apply_password(&self.dir)?;
-        let path = self.dir.directory.join(PASSWORD_FILE);
-        Ok(writeln!(io::stdout(), "`{USER}` now has the password in {}", path.display())?)
+        let cluster = self.cluster.select()?;
+        operation::run::<()>(&cluster, &OperationRequest::ApplyPassword {})?;
+        let file = match cluster {
+            Cluster::Local(dir) => dir.directory.join(PASSWORD_FILE).display().to_string(),
+            Cluster::Machines(_) => format!("{PASSWORD_FILE} on the primary's machine"),
+        };
+        Ok(writeln!(io::stdout(), "`{USER}` now has the password in {file}")?)
     }
 }

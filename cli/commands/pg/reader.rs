@@ -5,13 +5,16 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use quorate_admin::postgres_status::ReplicaList;
+use quorate_api::route::Route;
+use quorate_local::api::{AddedReplica, OperationRequest};
 use quorate_local::replica::{self, ReplicaLimits, ReplicaProcess};
 
 use super::status::print_replicas;
 use crate::Outcome;
-use crate::commands::args::DirArgs;
+use crate::commands::args::{ClusterArgs, DirArgs};
+use crate::commands::operation;
 use crate::log::Log;
-use crate::ui::{notice, print_json};
+use crate::ui::print_json;
 
 /// Add, remove and list read replicas.
 ///
@@ -29,13 +32,16 @@ enum Command {
     #[command(after_help = "Example: quorate pg reader add")]
     Add {
         #[command(flatten)]
-        dir: DirArgs,
+        cluster: ClusterArgs,
+        /// The machine that is to run it [default: one with few replicas, and not the primary's]
+        #[arg(long, value_name = "NAME")]
+        machine: Option<String>,
     },
     /// List the read replicas and their replication lag.
     #[command(after_help = "Example: quorate pg reader list")]
     List {
         #[command(flatten)]
-        dir: DirArgs,
+        cluster: ClusterArgs,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -48,7 +54,7 @@ enum Command {
         /// The name of the replica
         name: String,
         #[command(flatten)]
-        dir: DirArgs,
+        cluster: ClusterArgs,
     },
     /// Run a read replica. `quorate up` starts this process.
     #[command(hide = true)]
@@ -78,22 +84,23 @@ enum Command {
 impl PgReader {
     pub(super) fn execute(self) -> Outcome {
         match &self.command {
-            Command::Add { dir } => {
-                let (name, address) = replica::add(dir, &notice)?;
+            Command::Add { cluster, machine } => {
+                let request = OperationRequest::AddReplica { machine: machine.clone() };
+                let AddedReplica { name, address } = operation::run(&cluster.select()?, &request)?;
                 Ok(writeln!(io::stdout(), "{name} accepts connections at {address}")?)
             }
-            Command::List { dir, json } => {
-                let (file, _) = replica::configured(dir)?;
-                let list = ReplicaList::collect(&file, &dir.directory);
-                let list = list.ok_or("cannot read the list of replicas")?;
+            Command::List { cluster, json } => {
+                let cluster = cluster.select()?;
+                let list: ReplicaList = cluster.session()?.query(Route::Replicas)?;
                 if *json {
                     print_json(&list)
                 } else {
-                    Ok(print_replicas(&list, &mut io::stdout().lock())?)
+                    Ok(print_replicas(&cluster, &list, &mut io::stdout().lock())?)
                 }
             }
-            Command::Remove { name, dir } => {
-                replica::remove(dir, name)?;
+            Command::Remove { name, cluster } => {
+                let request = OperationRequest::RemoveReplica { name: name.clone() };
+                operation::run::<()>(&cluster.select()?, &request)?;
                 Ok(writeln!(io::stdout(), "{name} was stopped and removed")?)
             }
             Command::Run { name, dir, leashed, overlay, snapshot_age, drain_grace, .. } => {

@@ -3,10 +3,12 @@
 use std::io::{self, Write};
 
 use clap::Args;
+use quorate_local::api::OperationRequest;
 use quorate_local::settings::{self, ResetOutcome};
 
 use crate::Outcome;
-use crate::commands::args::DirArgs;
+use crate::commands::args::ClusterArgs;
+use crate::commands::operation;
 
 /// Reset a PostgreSQL setting, even one that prevents the server from starting.
 ///
@@ -25,17 +27,18 @@ pub(super) struct PgReset {
     #[arg(long, value_name = "VALUE", value_parser = settings::parse_value)]
     to: Option<String>,
     #[command(flatten)]
-    dir: DirArgs,
+    cluster: ClusterArgs,
 }
 
 impl PgReset {
     pub(super) fn execute(self) -> Outcome {
-        let Self { setting, to, dir } = self;
-        let outcome = settings::reset(&dir, &setting, to.as_deref())?;
+        let (cluster, Self { setting, to, .. }) = (self.cluster.select()?, self);
+        let request = OperationRequest::ResetSetting { name: setting.clone(), value: to.clone() };
+        let outcome = operation::run(&cluster, &request)?;
         let change = to.map_or_else(|| "reset".into(), |value| format!("set to '{value}'"));
         let text = match outcome {
             ResetOutcome::Pending => {
-                let switch = dir.command("pg switch");
+                let switch = cluster.command("pg switch");
                 format!("`{setting}` will be {change} at the next start; `{switch}` applies it now")
             }
             ResetOutcome::Started => format!("PostgreSQL has started with `{setting}` {change}"),

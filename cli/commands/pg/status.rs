@@ -1,14 +1,18 @@
 //! `quorate pg status`, and the replica list of `quorate pg reader list`.
 
 use std::io::{self, Write};
+use std::net::SocketAddr;
 
 use clap::Args;
 use quorate_admin::postgres_status::{PostgresStatus, ReplicaList};
+use quorate_api::route::Route;
+use quorate_machine::remote::WithMachines;
 use quorate_postgres::USER;
 use quorate_runtime::hosts;
 
 use crate::Outcome;
-use crate::commands::args::DirArgs;
+use crate::commands::args::{Cluster, ClusterArgs};
+use crate::commands::status::machine_table;
 use crate::error::Failure;
 use crate::ui::print_json;
 
@@ -20,7 +24,7 @@ use crate::ui::print_json;
 #[command(after_help = "Example: quorate pg status")]
 pub(crate) struct PgStatus {
     #[command(flatten)]
-    dir: DirArgs,
+    cluster: ClusterArgs,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -28,25 +32,29 @@ pub(crate) struct PgStatus {
 
 impl PgStatus {
     pub(crate) fn execute(self) -> Outcome {
-        let status = PostgresStatus::collect(&self.dir)?;
+        let cluster = self.cluster.select()?;
+        let status: WithMachines<PostgresStatus> = cluster.session()?.query(Route::Postgres)?;
         if !self.json {
-            self.print(&status)?;
+            Self::print(&cluster, &status)?;
         }
-        match &status.outage {
+        match &status.status.outage {
             None if self.json => print_json(&status),
             None => Ok(()),
             Some(outage) => Err(Failure::about(&**outage, serde_json::to_value(&status)?).into()),
         }
     }
 
-    fn print(&self, status: &PostgresStatus) -> io::Result<()> {
+    fn print(
+        cluster: &Cluster,
+        WithMachines { status, machines }: &WithMachines<PostgresStatus>,
+    ) -> io::Result<()> {
         let mut out = io::stdout().lock();
         let state = match &status.server {
             None => "no primary is accepting connections; new connections wait".into(),
             Some(server) if !status.answers => format!("the primary on `{server}` does not answer"),
             Some(server) => format!("the primary runs on the active writer, `{server}`"),
         };
-        writeln!(out, "PostgreSQL at {}: {state}", hosts::display(status.address))?;
+        writeln!(out, "PostgreSQL at {}: {state}", place(cluster, status.address))?;
         for (writer, problem) in &status.problems {
             writeln!(out, "start-up error on `{writer}`: {problem}")?;
         }
@@ -60,7 +68,7 @@ impl PgStatus {
             writeln!(out, "oldest restore point: {oldest}")?;
         }
         if let Some(replicas) = &status.readers {
-            print_replicas(replicas, &mut out)?;
+            print_replicas(cluster, replicas, &mut out)?;
         }
         if let Some(direct) = &status.direct {
             writeln!(out, "direct connections:")?;
@@ -70,17 +78,38 @@ impl PgStatus {
                 writeln!(out, "  unavailable on `{server}`: {problem}")?;
             }
         }
-        let gigabytes = status.disk_bytes as f64 / 1e9;
-        writeln!(out, "disk usage: {gigabytes:.1} GB in {}", self.dir.directory.display())?;
-        writeln!(out, "user {USER}, password in {}", status.password.display())?;
-        writeln!(out, "connect with `{}`", self.dir.command("pg psql"))
+        match cluster {
+            Cluster::Local(dir) => {
+                let gigabytes = status.disk_bytes as f64 / 1e9;
+                writeln!(out, "disk usage: {gigabytes:.1} GB in {}", dir.directory.display())?;
+                writeln!(out, "user {USER}, password in {}", status.password.display())?;
+            }
+            Cluster::Machines(config) => {
+                writeln!(out, "\n{}\n", machine_table(machines))?;
+                writeln!(out, "clients: {}", config.connection_string())?;
+                writeln!(out, "password in {}", config.password_file().display())?;
+            }
+        }
+        writeln!(out, "connect with `{}`", cluster.command("pg psql"))
+    }
+}
+
+/// Describes where the endpoint is that the responding machine has at `address`.
+fn place(cluster: &Cluster, address: SocketAddr) -> String {
+    match cluster {
+        Cluster::Local(_) => hosts::display(address),
+        Cluster::Machines(_) => format!("port {} of every machine", address.port()),
     }
 }
 
 /// Prints the read replicas and their states.
-pub(super) fn print_replicas(list: &ReplicaList, out: &mut impl Write) -> io::Result<()> {
+pub(super) fn print_replicas(
+    cluster: &Cluster,
+    list: &ReplicaList,
+    out: &mut impl Write,
+) -> io::Result<()> {
     let state = if list.servers.is_empty() { ": none, the primary serves reads" } else { "" };
-    writeln!(out, "read replicas at {}{state}", list.address)?;
+    writeln!(out, "read replicas at {}{state}", place(cluster, list.address))?;
     for replica in &list.servers {
         let state = match (replica.is_open, &replica.problem) {
             (false, Some(problem)) => format!("fails to start: {problem}"),
@@ -89,7 +118,8 @@ pub(super) fn print_replicas(list: &ReplicaList, out: &mut impl Write) -> io::Re
             _ if !replica.is_following => "up, paused or waiting for WAL from the primary".into(),
             _ => format!("streaming, lag {} ms, {} bytes", replica.lag_ms, replica.lag_bytes),
         };
-        writeln!(out, "  {}: {state}", replica.name)?;
+        let machine = replica.machine.as_ref().map(|it| format!(" on `{it}`")).unwrap_or_default();
+        writeln!(out, "  {}{machine}: {state}", replica.name)?;
         if let Some(waiting) = &replica.waiting {
             let subject = if replica.is_open { "its replacement server is " } else { "" };
             writeln!(out, "    {subject}{}", waiting.message)?;

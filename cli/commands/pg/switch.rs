@@ -1,13 +1,14 @@
 //! `quorate pg switch`.
 
 use std::io::{self, Write};
-use std::time::Duration;
 
 use clap::Args;
-use quorate_local::switchover::{self, Switchover};
+use quorate_local::api::OperationRequest;
+use quorate_local::switchover::Switchover;
 
 use crate::Outcome;
-use crate::commands::args::DirArgs;
+use crate::commands::args::ClusterArgs;
+use crate::commands::operation;
 use crate::ui::notice;
 
 /// Switch the primary over to the standby writer.
@@ -20,21 +21,31 @@ use crate::ui::notice;
 #[command(after_help = "Example: quorate pg switch")]
 pub(super) struct Switch {
     #[command(flatten)]
-    dir: DirArgs,
+    cluster: ClusterArgs,
     /// How long to wait for open transactions
     #[arg(long, value_name = "SECONDS", default_value_t = 10)]
     drain: u32,
+    /// The machine that is to run the primary [default: that of the standby writer]
+    #[arg(long, value_name = "MACHINE")]
+    to: Option<String>,
 }
 
 impl Switch {
     pub(super) fn execute(self) -> Outcome {
-        let drain = Duration::from_secs(self.drain.into());
-        let Switchover { from, to, downtime } = switchover::run(&self.dir, drain, &notice)?;
+        let request =
+            OperationRequest::Switchover { to: self.to.clone(), drain_seconds: self.drain };
+        let Switchover { from, to, downtime_seconds: seconds } =
+            operation::run(&self.cluster.select()?, &request)?;
+        if self.to.as_ref() == Some(&from) {
+            return Ok(writeln!(io::stdout(), "`{to}` already runs the primary")?);
+        }
         if to == from {
             notice(&format!("the standby writer was too slow, so `{from}` restarted"));
         }
-        let seconds = downtime.as_secs_f64();
         writeln!(io::stdout(), "`{to}` runs the primary now, after {seconds:.2} s of downtime")?;
-        Ok(())
+        match self.to.filter(|wanted| *wanted != to) {
+            Some(wanted) => Err(format!("`{wanted}` did not take over. Hint: see its log").into()),
+            None => Ok(()),
+        }
     }
 }

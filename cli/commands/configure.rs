@@ -1,0 +1,58 @@
+//! `quorate configure`.
+
+use std::io::{self, Write};
+use std::path::PathBuf;
+
+use clap::Args;
+use quorate_machine::configure::{self, Configured, NewMachine};
+use quorate_proxy::certificate::parse_name;
+
+use crate::Outcome;
+use crate::ui::table;
+
+/// Generate the configuration and the certificates of a cluster on several machines.
+///
+/// This writes quorate.toml, and two bundles: `server` for every machine, and `operator` for those
+/// who run commands. After editing quorate.toml, run the command again without hosts. That checks
+/// the file, renews the certificates and rewrites the bundles.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Example: quorate configure db1.example.com db2.example.com db3.example.com
+With zones: quorate configure 10.0.1.1=east 10.0.1.2=east 10.0.2.1=west fd00::3=north
+After an edit: quorate configure")]
+pub(crate) struct Configure {
+    /// The machines, by host name or IP address. Without zones, they take a, b and c in turn
+    #[arg(value_name = "HOST[=ZONE]")]
+    machines: Vec<NewMachine>,
+    /// The directory for the files. It holds the key of the certificate authority
+    #[arg(long, value_name = "DIR", default_value = "quorate-cluster")]
+    into: PathBuf,
+    /// A further name by which clients connect, such as that of a load balancer
+    #[arg(long = "name", value_name = "NAME", value_delimiter = ',', value_parser = parse_name)]
+    names: Vec<String>,
+}
+
+impl Configure {
+    pub(crate) fn execute(self) -> Outcome {
+        let Configured { config, server, operator } =
+            configure::run(&self.into, &self.machines, &self.names)?;
+        let rows = config.machines.iter().map(|it| {
+            let priority = if it.is_writer { it.priority.to_string() } else { "-".into() };
+            let (nodes, replicas) = (it.nodes.to_string(), it.replicas.to_string());
+            [it.name.clone(), it.host.to_string(), it.zone.clone(), nodes, priority, replicas]
+        });
+        let headings = ["machine", "host", "zone", ">nodes", ">priority", ">replicas"];
+        let (path, server, operator) =
+            (config.path.display(), server.display(), operator.display());
+        Ok(writeln!(
+            io::stdout(),
+            "{path} describes volume {}:\n\n{}\n\n\
+             On every machine, install {server} as /etc/quorate, and run `quorate serve`.\n\
+             For commands, set QUORATE_CONFIG to the quorate.toml in {operator}.\n\
+             Keep {} private: its key can issue any certificate.",
+            config.volume,
+            table::render(headings, rows),
+            self.into.display()
+        )?)
+    }
+}

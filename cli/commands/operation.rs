@@ -1,0 +1,67 @@
+//! Runs an operation through a cluster's admin API.
+
+use std::sync::Arc;
+use std::{io, thread};
+
+use quorate_api::operation::Step;
+use quorate_cluster::Result;
+use quorate_local::api::{OperationRequest, Session};
+use serde::de::DeserializeOwned;
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::iterator::Signals;
+use signal_hook::low_level::emulate_default_handler;
+
+use super::args::Cluster;
+use crate::ui::notice;
+
+/// What happens when the command is interrupted.
+#[derive(Debug, Default)]
+pub(super) struct Interruption {
+    /// The advice for an operation that was cancelled.
+    pub(super) advice: String,
+    /// Whether the end of standard input interrupts the command too.
+    pub(super) is_leashed: bool,
+}
+
+/// Runs an operation, prints its progress to stderr, and returns its result.
+pub(super) fn run<T: DeserializeOwned>(cluster: &Cluster, request: &OperationRequest) -> Result<T> {
+    let show = |step: &Step| notice(&step.message);
+    run_with(cluster.session()?, request, Interruption::default(), &show)
+}
+
+/// Runs an operation, and passes its progress to `observe`. SIGINT and SIGTERM cancel it, as far as
+/// it can be cancelled.
+pub(super) fn run_with<T: DeserializeOwned>(
+    session: Session,
+    request: &OperationRequest,
+    interruption: Interruption,
+    observe: &dyn Fn(&Step),
+) -> Result<T> {
+    let (session, id) = (Arc::new(session), Session::new_id()?);
+    let mut signals = Signals::new([SIGINT, SIGTERM])?;
+    if interruption.is_leashed {
+        thread::spawn(|| {
+            let _ = io::copy(&mut io::stdin().lock(), &mut io::sink());
+            signal_hook::low_level::raise(SIGTERM)
+        });
+    }
+    let (handle, shared, cancelled) = (signals.handle(), Arc::clone(&session), id.clone());
+    let handler = thread::spawn(move || {
+        let Some(signal) = signals.forever().next() else { return };
+        let Interruption { advice, is_leashed } = interruption;
+        match shared.cancel(&cancelled) {
+            _ if is_leashed => {}
+            true => notice(format!("interrupted by a signal. {advice}").trim_end()),
+            false => notice(
+                "interrupted by a signal. The operation stops if it still can, and otherwise \
+                 continues in the cluster",
+            ),
+        }
+        let _ = emulate_default_handler(signal);
+    });
+    let result = session.start(&id, request).and_then(|()| session.follow(&id, observe));
+    handle.close();
+    // After a signal, the handler reports the outcome and ends the process.
+    let _ = handler.join();
+    result
+}

@@ -1,0 +1,45 @@
+//! `quorate serve`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use quorate_machine::serve::{self, ServeOptions};
+
+use super::args::CONFIG_VARIABLE;
+use crate::Outcome;
+use crate::log::Log;
+
+/// Run this machine's share of a cluster in the foreground.
+///
+/// That is its storage nodes, its writer with PostgreSQL when it is the primary or the standby, its
+/// read replicas, both client endpoints, the admin API and the console. The first start waits for
+/// all machines that have storage nodes.
+///
+/// SIGTERM hands the primary over to the standby and stops the machine's processes.
+#[derive(Args, Debug)]
+#[command(after_help = "Example: quorate serve --config /etc/quorate/quorate.toml")]
+pub(crate) struct Serve {
+    /// The cluster's configuration, from `quorate configure`
+    #[arg(long, value_name = "FILE", env = CONFIG_VARIABLE)]
+    #[arg(default_value = "/etc/quorate/quorate.toml")]
+    config: PathBuf,
+    /// The name of this machine [default: the one with this system's host name or address]
+    #[arg(long, value_name = "NAME", env = "QUORATE_MACHINE")]
+    machine: Option<String>,
+    /// The data directory
+    #[arg(long = "dir", value_name = "DIR", default_value = "/var/lib/quorate")]
+    directory: PathBuf,
+    /// Shut down when stdin closes, so that the machine stops with its parent process
+    #[arg(long)]
+    leashed: bool,
+    #[command(flatten)]
+    pub(crate) log: Log,
+}
+
+impl Serve {
+    pub(crate) fn execute(self) -> Outcome {
+        let Self { config, machine, directory, leashed: exit_with_parent, log } = self;
+        let log_arguments = log.arguments();
+        serve::run(&ServeOptions { config, machine, directory, exit_with_parent, log_arguments })
+    }
+}
