@@ -4,13 +4,16 @@ use std::env::{self, VarError};
 use std::io::{self, Write};
 
 use clap::{Args, Subcommand};
+use quorate_api::route::Route;
+use quorate_local::api::OperationRequest::{CancelImport, FinishImport, StartImport};
 use quorate_local::import::{
-    self, CancelRequest, FinishRequest, ImportPhase, StartRequest, StatusRequest,
+    CancelRequest, FinishRequest, ImportPhase, ImportStatus, StartRequest,
 };
 
 use crate::Outcome;
-use crate::commands::args::DirArgs;
-use crate::ui::{notice, on_interrupt, print_json};
+use crate::commands::args::ClusterArgs;
+use crate::commands::operation;
+use crate::ui::print_json;
 
 /// Copy a running PostgreSQL server into this cluster, follow it, and cut over.
 ///
@@ -71,7 +74,7 @@ enum Command {
 #[derive(Args, Debug)]
 struct CommonArgs {
     #[command(flatten)]
-    dir: DirArgs,
+    cluster: ClusterArgs,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -79,23 +82,25 @@ struct CommonArgs {
 
 impl PgImport {
     pub(super) fn execute(self) -> Outcome {
-        let (status, CommonArgs { dir, json }) = match self.command {
+        let (request, CommonArgs { cluster, json }) = match self.command {
             Command::Start { source, skip_unlogged, common } => {
                 let password = match env::var("PGPASSWORD") {
                     Err(VarError::NotUnicode(_)) => return Err("PGPASSWORD is not UTF-8".into()),
                     found => found.ok(),
                 };
-                let status = common.dir.command("pg import status");
-                on_interrupt(format!("The import continues: see `{status}`"))?;
-                let request = StartRequest { source, password, skip_unlogged };
-                (import::start(&common.dir, &request, &notice)?, common)
+                (Some(StartImport(StartRequest { source, password, skip_unlogged })), common)
             }
             Command::Finish { timeout, last_checkpoint, common } => {
                 let request = FinishRequest { timeout_seconds: timeout, last_checkpoint };
-                (import::finish(&common.dir, &request, &notice)?, common)
+                (Some(FinishImport(request)), common)
             }
-            Command::Cancel(it) => (import::cancel(&it.dir, &CancelRequest {}, &notice)?, it),
-            Command::Status(it) => (import::status(&it.dir, &StatusRequest {}, &notice)?, it),
+            Command::Cancel(it) => (Some(CancelImport(CancelRequest {})), it),
+            Command::Status(it) => (None, it),
+        };
+        let cluster = cluster.select()?;
+        let status: ImportStatus = match request {
+            Some(request) => operation::run(&cluster, &request)?,
+            None => cluster.session()?.query(Route::Import)?,
         };
         if json {
             return print_json(&status);
@@ -105,7 +110,7 @@ impl PgImport {
         status.problem.iter().try_for_each(|problem| writeln!(out, "problem: {problem}"))?;
         status.notes.iter().try_for_each(|note| writeln!(out, "note: {note}"))?;
         if status.phase == ImportPhase::Following {
-            writeln!(out, "cut over with `{}`", dir.command("pg import finish"))?;
+            writeln!(out, "cut over with `{}`", cluster.command("pg import finish"))?;
         }
         Ok(())
     }

@@ -50,6 +50,7 @@ impl PgStatus {
     ) -> io::Result<()> {
         let mut out = io::stdout().lock();
         let state = match &status.server {
+            None if status.is_stopped => "stopped".into(),
             None => "no primary is accepting connections; new connections wait".into(),
             Some(server) if !status.answers => format!("the primary on `{server}` does not answer"),
             Some(server) => format!("the primary runs on the active writer, `{server}`"),

@@ -4,11 +4,13 @@ use std::io::{self, Write};
 use std::path::{self, PathBuf};
 
 use clap::Args;
-use quorate_local::upgrade::{self, UpgradeOutcome, UpgradeRequest};
+use quorate_local::api::OperationRequest;
+use quorate_local::upgrade::{UpgradeOutcome, UpgradeRequest};
 
 use crate::Outcome;
-use crate::commands::args::DirArgs;
-use crate::ui::{notice, on_interrupt, print_json};
+use crate::commands::args::ClusterArgs;
+use crate::commands::operation;
+use crate::ui::print_json;
 
 /// Upgrade the database to a new major version of PostgreSQL.
 ///
@@ -32,7 +34,7 @@ pub(super) struct PgUpgrade {
     #[arg(long)]
     check: bool,
     #[command(flatten)]
-    dir: DirArgs,
+    cluster: ClusterArgs,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -40,10 +42,10 @@ pub(super) struct PgUpgrade {
 
 impl PgUpgrade {
     pub(super) fn execute(self) -> Outcome {
-        let Self { to, bin, check, dir, json } = self;
+        let Self { to, bin, check, cluster, json } = self;
         let request = UpgradeRequest { to, bin: bin.map(path::absolute).transpose()?, check };
-        on_interrupt(format!("The writer continues: see `{}`", dir.command("pg status")))?;
-        let outcome = upgrade::run(&dir, &request, &notice)?;
+        let outcome: UpgradeOutcome =
+            operation::run(&cluster.select()?, &OperationRequest::Upgrade(request))?;
         if json {
             return print_json(&outcome);
         }

@@ -45,6 +45,9 @@ pub struct PostgresStatus {
     pub readers: Option<ReplicaList>,
     /// How clients reach the servers without an endpoint, if they can.
     pub direct: Option<DirectStatus>,
+    /// Whether `quorate pg stop` has stopped the servers of all machines.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_stopped: bool,
     /// Why the database does not serve clients, if it does not.
     pub outage: Option<String>,
 }
@@ -135,6 +138,7 @@ impl PostgresStatus {
             disk_bytes: disk_bytes(directory),
             readers: ReplicaList::new(&file, directory, health),
             direct: DirectStatus::collect(&file, directory),
+            is_stopped: false,
             outage,
         })
     }

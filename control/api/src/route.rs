@@ -60,6 +60,8 @@ routes! {
     Postgres: Operator GET "/v1/postgres",
     /// The read replicas, as in `quorate pg reader list --json`.
     Replicas: Operator GET "/v1/replicas",
+    /// The import, as in `quorate pg import status --json`.
+    Import: Operator GET "/v1/import",
     /// The running and recent operations.
     Operations: Operator GET "/v1/operations",
     /// Start an operation. Repeating the request with the same ID starts nothing new.

@@ -77,6 +77,13 @@ impl Mirrors {
         Self { runtime: runtime.into(), user, mirrors: BTreeMap::new() }
     }
 
+    /// Removes all mirrors, and the runtime directory if nothing else is in it.
+    pub(crate) fn clear(&mut self) {
+        self.mirrors.clear();
+        let _ = fs::remove_dir(self.runtime.join(crate::replicas::HOME));
+        let _ = fs::remove_dir(&self.runtime);
+    }
+
     /// Mirrors the `wanted` servers, and removes the other mirrors.
     ///
     /// The writer of a machine that `is_unreachable` stays, as closed: without its epoch, a fenced

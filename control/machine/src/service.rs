@@ -12,6 +12,7 @@ use quorate_cluster::Result;
 use quorate_cluster::direct::{address, replica_offsets};
 use quorate_local::api::{OperationRequest, to_json, unknown_operation};
 use quorate_postgres::USER;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::context::Context;
@@ -42,6 +43,10 @@ impl Operator {
             })),
             Route::Description => self.executor.query(route),
             Route::Status | Route::Members | Route::Postgres | Route::Replicas => self.query(route),
+            Route::Import => match context.peer(context.coordinator()) {
+                Some(peer) if !call.is_forwarded => Ok(forward(peer, route, call)?),
+                Some(_) | None => self.executor.query(route),
+            },
             Route::Operations => {
                 let records = context.records().into_iter();
                 to_json(Vec::from_iter(records.map(|record| self.operation_of(record))))
@@ -51,7 +56,7 @@ impl Operator {
                 let is_here = call.is_forwarded || is_recovery(&request);
                 context.metadata()?;
                 match context.peer(context.coordinator()).filter(|_| !is_here) {
-                    Some(peer) => to_json(forward(peer, route, call)?),
+                    Some(peer) => Ok(forward(peer, route, call)?),
                     None => to_json(self.start(&call.id, request)?),
                 }
             }
@@ -147,7 +152,8 @@ impl Operator {
                     [direct.read_write, direct.read_only] = direct_strings(context, &metadata);
                 }
                 if metadata.is_stopped {
-                    status.outage = Some(STOPPED.into());
+                    (status.is_stopped, status.outage) = (true, Some(STOPPED.into()));
+                    status.readers = None;
                 }
                 to_json(WithMachines { status, machines })
             }
@@ -156,7 +162,7 @@ impl Operator {
     }
 }
 
-fn forward(peer: &Peer, route: Route, call: &Call) -> Result<Operation, ApiError> {
+fn forward<T: DeserializeOwned>(peer: &Peer, route: Route, call: &Call) -> Result<T, ApiError> {
     peer.operator.call(route, &Call { is_forwarded: true, ..call.clone() }, FORWARD_TIMEOUT)
 }
 

@@ -1,5 +1,6 @@
 //! Provisions replacement nodes in a local cluster, through its supervisor.
 
+use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,7 +29,8 @@ pub struct LocalProvisioner {
     patience: Duration,
     /// The replacement disk, if this provisioner chose it.
     chosen: Option<SegmentId>,
-    control: RepairControl,
+    /// Unwind safety is part of this type's released API.
+    control: AssertUnwindSafe<RepairControl>,
     _lock: RepairLock,
 }
 
@@ -73,7 +75,7 @@ impl LocalProvisioner {
             directory: directory.to_path_buf(),
             patience,
             chosen: None,
-            control,
+            control: AssertUnwindSafe(control),
             _lock: lock,
         })
     }

@@ -20,7 +20,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::request::{AddedReplica, OperationRequest, RepairOptions};
-use crate::{backtrack, clone, replica, settings, switchover};
+use crate::{backtrack, clone, import, replica, settings, switchover, upgrade};
 
 /// Runs queries and operations on the cluster in one directory.
 #[derive(Debug)]
@@ -71,6 +71,9 @@ impl Executor {
             }
             Route::Members => to_json(members::list(&self.target())?),
             Route::Postgres => to_json(PostgresStatus::collect(&self.dir)?),
+            Route::Import => {
+                to_json(import::status(&self.dir, &import::StatusRequest {}, &|_| ())?)
+            }
             Route::Replicas => {
                 let list = ReplicaList::collect(&replica::configured(&self.dir)?.0, directory);
                 to_json(list.ok_or("cannot read the list of replicas")?)
@@ -105,6 +108,19 @@ impl Executor {
                 to_json(settings::reset(dir, &name, value.as_deref(), &submit)?)
             }
             OperationRequest::ApplyPassword {} => to_json(database::apply_password(dir)?),
+            OperationRequest::StartImport(request) => {
+                to_json(import::start(dir, &request, notify)?)
+            }
+            OperationRequest::FinishImport(request) => {
+                to_json(import::finish(dir, &request, notify)?)
+            }
+            OperationRequest::CancelImport(request) => {
+                to_json(import::cancel(dir, &request, notify)?)
+            }
+            OperationRequest::Upgrade(request) => {
+                let _turn = self.turn()?;
+                to_json(upgrade::run(dir, &request, notify)?)
+            }
             OperationRequest::Repair(options) => self.repair(options, task),
             OperationRequest::PauseRepairs { paused } => {
                 dir.running()?;

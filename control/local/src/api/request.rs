@@ -4,6 +4,9 @@ use quorate_cluster::restore::RestoreTarget;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::import::{CancelRequest, FinishRequest, StartRequest};
+use crate::upgrade::UpgradeRequest;
+
 /// The longest timeout of a repair: a week.
 const REPAIR_SECONDS_MAX: u64 = 604_800;
 
@@ -42,6 +45,14 @@ pub enum OperationRequest {
     },
     /// Set the superuser's password to that in the cluster's password file.
     ApplyPassword {},
+    /// Copy a running PostgreSQL server, and keep following it.
+    StartImport(StartRequest),
+    /// Wait for the source of the import to stop, and make the copy accept writes.
+    FinishImport(FinishRequest),
+    /// Discard the import, and restore the previous database.
+    CancelImport(CancelRequest),
+    /// Upgrade the database to a new major version of PostgreSQL.
+    Upgrade(UpgradeRequest),
     /// Replace a storage node.
     Repair(RepairOptions),
     /// Pause or resume automatic repairs.

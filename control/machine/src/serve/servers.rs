@@ -113,5 +113,6 @@ impl LocalServers {
 
     pub(super) fn stop(&mut self) {
         self.supervisor.take().into_iter().for_each(ReplicaSupervisor::stop);
+        self.mirrors.clear();
     }
 }
