@@ -56,7 +56,8 @@ fn commands(markdown: &str) -> Vec<Vec<String>> {
 #[test]
 fn the_program_accepts_every_command() {
     // Other pages have commands that never exit. `repo::documentation` checks their flags.
-    let pages = ["alerts", "certificates", "deploying", "disaster-recovery", "replacing-nodes"];
+    let pages =
+        ["alerts", "certificates", "separate-processes", "disaster-recovery", "replacing-nodes"];
     let mut all = pages.map(|name| commands(&page(name))).concat();
     assert!(all.len() > 15, "only {} commands were found", all.len());
     for unit in UNITS {

@@ -25,7 +25,8 @@ const WRITERS: [&str; 2] =
 
 /// Returns the section of the operating manual with this second-level heading.
 fn section(heading: &str) -> String {
-    let pages = ["certificates", "deploying", "disaster-recovery", "replacing-nodes"].map(page);
+    let pages =
+        ["certificates", "separate-processes", "disaster-recovery", "replacing-nodes"].map(page);
     let rest = pages.iter().find_map(|page| page.split_once(&format!("\n## {heading}\n")));
     let (_, rest) = rest.unwrap_or_else(|| panic!("no page has the section {heading}"));
     rest.split("\n## ").next().unwrap().to_owned()
