@@ -2,26 +2,29 @@
 //! metric, path and port in them must exist, and the procedures must work.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic)]
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use quorate_core::geometry::Limits;
-use quorate_server::config_file::NodeFile;
-use quorate_volume::config_file::WriterFile;
 use serde_json::{Value, json};
 
 use crate::repo::workspace_members;
 use crate::support::cluster::Up;
 use crate::support::http::get;
+use crate::support::machines::{Login, output_of};
 use crate::support::markdown::code_blocks;
 use crate::support::shell::quorate_commands;
 use crate::support::{PROGRAM, directory, read_file, repository, skip, text};
 
 mod certificates;
+mod chart;
 mod http;
+mod kubernetes;
 mod rehearsal;
+mod systemd;
+mod unprivileged;
 
 /// Reads a file in `operations/`.
 fn read(path: &str) -> String {
@@ -38,12 +41,19 @@ fn yaml(path: &str) -> Vec<Value> {
     serde_saphyr::from_multiple(&read(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
-const MANIFESTS: &[&str] = &["addresses", "configuration", "nodes", "status", "writers"];
-
-fn manifests() -> Vec<Value> {
-    MANIFESTS.iter().flat_map(|name| yaml(&format!("kubernetes/{name}.yaml"))).collect()
+/// Returns where `program` is on the `PATH`.
+fn find_program(program: &str) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH")?;
+    std::env::split_paths(&path).map(|it| it.join(program)).find(|it| it.is_file())
 }
 
+/// Copies `operations/` to the working directory of a machine.
+fn copy_operations(machine: &Login) {
+    let mut copy = Command::new("cp");
+    output_of(copy.arg("-r").arg(repository().join("operations")).arg(machine.path(".")));
+}
+
+/// The units of a deployment with one configuration file per process.
 const UNITS: &[&str] =
     &["quorate-node@", "quorate-postgres", "quorate-status", "quorate-steward", "quorate-writer"];
 
@@ -65,10 +75,6 @@ fn the_program_accepts_every_command() {
         let start = unit.lines().find_map(|line| line.strip_prefix("ExecStart="));
         let words = start.unwrap().strip_prefix("/usr/local/bin/quorate ").unwrap();
         all.push(words.split(' ').map(ToString::to_string).collect());
-    }
-    for container in containers(&manifests()) {
-        let arguments = container["args"].as_array().unwrap();
-        all.push(arguments.iter().map(|word| word.as_str().unwrap().to_string()).collect());
     }
     let nowhere = directory("operations-nowhere");
     for command in all {
@@ -211,98 +217,23 @@ fn systemd_accepts_the_units() {
         return;
     }
     let directory = directory("operations-units");
-    for unit in UNITS {
-        // A unit's own drop-in overrides the shared one.
-        let whose = if *unit == "quorate-postgres" { unit } else { "quorate-" };
-        let drop_in = format!("{whose}.service.d/hardening.conf");
+    for unit in UNITS.iter().chain(&["quorate"]) {
+        // A unit's own drop-in overrides the shared one, which does not apply to `quorate`.
+        let drop_in = match *unit {
+            "quorate" => "[Service]\n".to_owned(),
+            "quorate-postgres" => read("systemd/quorate-postgres.service.d/hardening.conf"),
+            _ => read("systemd/quorate-.service.d/hardening.conf"),
+        };
         // systemd-analyze checks that the executable exists.
         let own =
             read(&format!("systemd/{unit}.service")).replace("/usr/local/bin/quorate", PROGRAM);
-        let common = read(&format!("systemd/{drop_in}"));
         let path = directory.join(format!("{unit}.service"));
-        fs::write(&path, own.replacen("[Service]\n", &common, 1)).unwrap();
+        fs::write(&path, own.replacen("[Service]\n", &drop_in, 1)).unwrap();
         let output = Command::new("systemd-analyze").arg("verify").arg(&path).output().unwrap();
         let printed = String::from_utf8_lossy(&output.stderr).into_owned();
         let is_ours = |line: &&str| line.contains("quorate");
         let printed: Vec<&str> = printed.lines().filter(is_ours).collect();
         assert!(printed.is_empty() && output.status.success(), "{unit}: {printed:?}");
-    }
-}
-
-fn containers(manifests: &[Value]) -> Vec<&Value> {
-    let pods = manifests.iter().map(|it| &it["spec"]["template"]["spec"]);
-    pods.filter_map(|pod| pod["containers"].as_array()).flatten().collect()
-}
-
-/// A pod with a wrong port, path or address never becomes ready.
-#[test]
-fn kubernetes_manifests_agree_with_the_configuration() {
-    let manifests = manifests();
-    let listed = yaml("kubernetes/kustomization.yaml").remove(0);
-    let listed: Vec<&str> =
-        listed["resources"].as_array().unwrap().iter().map(|it| it.as_str().unwrap()).collect();
-    assert_eq!(listed, MANIFESTS.iter().map(|name| format!("{name}.yaml")).collect::<Vec<_>>());
-    let of =
-        |kind: &str| -> Vec<&Value> { manifests.iter().filter(|it| it["kind"] == kind).collect() };
-    let files = of("ConfigMap")[0]["data"].as_object().unwrap();
-    // The stable address of each pod.
-    let services = of("Service").into_iter().filter_map(|it| {
-        let pod = it["spec"]["selector"]["statefulset.kubernetes.io/pod-name"].as_str()?;
-        let (address, port) = (it["spec"]["clusterIP"].as_str()?, &it["spec"]["ports"][0]["port"]);
-        Some((pod, format!("{address}:{port}").parse().unwrap()))
-    });
-    let addresses: BTreeMap<&str, std::net::SocketAddr> = services.collect();
-
-    let directory = directory("operations-manifests");
-    let load = |name: &str| {
-        let path = directory.join(name);
-        fs::write(&path, files[name].as_str().unwrap()).unwrap();
-        path
-    };
-    let mut segments = Vec::new();
-    for set in of("StatefulSet") {
-        let pod = &set["spec"]["template"]["spec"];
-        let container = &pod["containers"][0];
-        let mounts = container["volumeMounts"].as_array().unwrap().iter();
-        let mounts: Vec<&Path> =
-            mounts.map(|it| Path::new(it["mountPath"].as_str().unwrap())).collect();
-        let config = Path::new(container["args"][2].as_str().unwrap());
-        assert!(mounts.iter().any(|mount| config.starts_with(mount)), "{config:?}");
-        let port = &container["ports"][0]["containerPort"];
-        for index in 0..set["spec"]["replicas"].as_u64().unwrap() {
-            let name = format!("{}-{index}", set["metadata"]["name"].as_str().unwrap());
-            if container["args"][0] == "writer" {
-                let (config, listen) = WriterFile::load(&load("writer.toml")).unwrap();
-                assert!(config.is_standby && *port == listen.port(), "{name}");
-                continue;
-            }
-            let file = config.file_name().unwrap().to_str().unwrap().replace("$(POD)", &name);
-            let config = NodeFile::load(&load(&file)).unwrap();
-            assert_eq!(*port, config.listen.port(), "{name}");
-            assert_eq!(config.peers[config.position.index()], addresses[name.as_str()], "{name}");
-            assert!(mounts.contains(&config.directory.as_path()), "{name} has no disk");
-            segments.push(addresses[name.as_str()]);
-        }
-    }
-    let (operator, writer) = WriterFile::load(&load("operator.toml")).unwrap();
-    let others = WriterFile::others(&load("operator.toml")).unwrap();
-    assert_eq!(operator.segments, [segments]);
-    assert_eq!(
-        (writer, &others[..]),
-        (addresses["quorate-writer-0"], &[addresses["quorate-writer-1"]][..])
-    );
-
-    // Probes must use existing ports and routes.
-    for container in containers(&manifests) {
-        let ports = container["ports"].as_array().unwrap();
-        for (kind, probe) in
-            container.as_object().unwrap().iter().filter(|(key, _)| key.ends_with("Probe"))
-        {
-            let (http, tcp) = (&probe["httpGet"], &probe["tcpSocket"]);
-            let port = if http.is_null() { &tcp["port"] } else { &http["port"] };
-            assert!(ports.iter().any(|it| it["name"] == *port), "{kind} of {container}");
-            assert!(http.is_null() || http["path"] == "/", "{kind} of {container}");
-        }
     }
 }
 

@@ -1,0 +1,48 @@
+{{/* quorate.toml, with one machine per pod. */}}
+{{- define "quorate.toml" -}}
+{{- $derived := printf "%s/%s" .Release.Namespace .Release.Name | sha256sum | trunc 12 -}}
+volume = {{ .Values.volume | default $derived | quote }}
+{{- $names := .Values.clients.names }}
+{{- range $service := list "primary" "replicas" }}
+  {{- $name := printf "%s-%s" $.Release.Name $service }}
+  {{- $qualified := printf "%s.%s" $name $.Release.Namespace }}
+  {{- $full := printf "%s.%s" $name (include "quorate.domain" $) }}
+  {{- $names = concat $names (list $name $qualified (print $qualified ".svc") $full) }}
+{{- end }}
+client_names = {{ toJson $names }}
+
+[storage]
+{{- with .Values.storage.backtrackWindowLsns }}
+backtrack_window_lsns = {{ int64 . }}
+{{- end }}
+{{- with .Values.storage.memoryMib }}
+memory_mib = {{ int64 . }}
+{{- end }}
+
+[database]
+allow = {{ .Values.clients.allow | toJson }}
+deny = {{ .Values.clients.deny | toJson }}
+{{- range $set := (include "quorate.sets" . | fromYaml).sets }}
+{{- range $ordinal := until (int $set.count) }}
+
+[[machine]]
+name = "{{ $set.name }}-{{ $ordinal }}"
+host = "{{ $set.name }}-{{ $ordinal }}.{{ $.Release.Name }}-pods.{{ include "quorate.domain" $ }}"
+{{- if eq $set.component "storage" }}
+zone = "{{ $set.letter }}" # {{ $set.zone }}
+nodes = 1
+writer = false
+{{- else }}
+{{- /* The scheduler chooses the zone of these pods. */}}
+zone = "any"
+nodes = 0
+{{- if eq $set.component "database" }}
+priority = 1
+{{- else }}
+replicas = 1
+{{ ternary "priority = 2" "writer = false" $.Values.replica.promotable }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}

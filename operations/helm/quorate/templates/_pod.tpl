@@ -1,0 +1,103 @@
+{{/* A pod that runs one machine of quorate.toml. Takes `root`, `set` and the component's `values`. */}}
+{{- define "quorate.pod" -}}
+{{- $image := .root.Values.image -}}
+{{- $fuse := .root.Values.fuse -}}
+{{- $postgres := ne .set.component "storage" -}}
+{{- $resources := deepCopy .values.resources -}}
+{{- if and $postgres $fuse.resource }}
+  {{- $_ := set $resources.limits $fuse.resource 1 }}
+{{- end -}}
+automountServiceAccountToken: false
+# The variables of a Service named quorate-... would look like Quorate's own settings.
+enableServiceLinks: false
+# Time for the primary's shutdown checkpoint. A kill loses no commit.
+terminationGracePeriodSeconds: 300
+{{- with $image.pullSecrets }}
+imagePullSecrets:
+  {{- range . }}
+  - name: {{ quote . }}
+  {{- end }}
+{{- end }}
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 7000
+  runAsGroup: 7000
+  fsGroup: 7000
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: { type: RuntimeDefault }
+containers:
+  - name: quorate
+    image: {{ printf "%s:%s" $image.repository ($image.tag | default .root.Chart.AppVersion) | quote }}
+    imagePullPolicy: {{ $image.pullPolicy }}
+    # A subdirectory, because the root of a disk belongs to root and may hold lost+found.
+    args: [serve, --dir, /var/lib/quorate/data, --log-format, json]
+    env:
+      # Commands that run through `kubectl exec` use this too.
+      - { name: QUORATE_CONFIG, value: /etc/quorate/quorate.toml }
+      - { name: QUORATE_RUNTIME_DIR, value: /run/quorate }
+      - name: QUORATE_MACHINE
+        valueFrom: { fieldRef: { fieldPath: metadata.name } }
+    ports:
+      - { name: api, containerPort: 7443 }
+      - { name: status, containerPort: 7400 }
+      {{- if $postgres }}
+      - { name: primary, containerPort: 5432 }
+      - { name: replicas, containerPort: 5433 }
+      {{- end }}
+    readinessProbe:
+      httpGet: { path: /ready, port: status }
+      periodSeconds: 2
+      timeoutSeconds: 2
+    # Not /health or /ready: they fail during an outage, and a restart would interrupt the recovery.
+    livenessProbe:
+      httpGet: { path: /, port: status }
+      periodSeconds: 20
+      timeoutSeconds: 10
+      failureThreshold: 6
+    resources: {{ toJson $resources }}
+    securityContext:
+      readOnlyRootFilesystem: true
+      {{- if not $postgres }}
+      allowPrivilegeEscalation: false
+      capabilities: { drop: [ALL] }
+      {{- else if $fuse.privileged }}
+      privileged: true
+      {{- else }}
+      # Only the set-user-ID program fusermount3 gains the capability. Quorate and PostgreSQL run
+      # without any.
+      allowPrivilegeEscalation: true
+      capabilities: { drop: [ALL], add: [SYS_ADMIN] }
+      # The runtime's default profile forbids all mounts.
+      appArmorProfile: { type: Unconfined }
+      {{- end }}
+    volumeMounts:
+      - { name: data, mountPath: /var/lib/quorate }
+      - { name: configuration, mountPath: /etc/quorate, readOnly: true }
+      - { name: run, mountPath: /run/quorate }
+      {{- if $postgres }}
+      - { name: tmp, mountPath: /tmp }
+      - { name: var-tmp, mountPath: /var/tmp }
+      - { name: shm, mountPath: /dev/shm }
+      {{- end }}
+volumes:
+  - name: configuration
+    projected:
+      defaultMode: 0440
+      sources:
+        - configMap: { name: {{ .root.Release.Name }} }
+        - secret:
+            name: {{ include "quorate.secret" .root | quote }}
+            items:
+              - { key: postgres.password, path: postgres.password }
+              {{- range list "ca" "node" "operator" "postgres" "reader" "writer" }}
+              - { key: {{ . }}.pem, path: certificates/{{ . }}.pem }
+              {{- end }}
+  - { name: run, emptyDir: {} }
+  {{- if $postgres }}
+  - { name: tmp, emptyDir: {} }
+  # PostgreSQL's temporary files and tables.
+  - { name: var-tmp, emptyDir: {} }
+  # Parallel queries need more than the default of 64 MiB.
+  - { name: shm, emptyDir: { medium: Memory } }
+  {{- end }}
+{{- end }}

@@ -1,0 +1,81 @@
+# See docs/operating/kubernetes.md. `zones` and one of the `fuse` settings are required.
+
+# Three values of the node label topology.kubernetes.io/zone. Each zone runs two storage pods.
+# Do not change or reorder them after the installation.
+zones: []
+
+# How database and replica pods get /dev/fuse. Storage pods do not need it.
+fuse:
+  # The extended resource of a device plugin that provides /dev/fuse. The containers then keep only
+  # the capability SYS_ADMIN, for fusermount3.
+  resource: ""
+  # Without a device plugin: run these containers privileged.
+  privileged: false
+
+image:
+  # Built from operations/Containerfile.
+  repository: quorate
+  # The default is the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  # Names of Secrets.
+  pullSecrets: []
+
+# The Secret with the certificates and the password. The default is the release's name.
+secret: ""
+
+# The volume ID, of up to 16 hexadecimal digits. The default is derived from the names of the
+# namespace and the release.
+volume: ""
+
+clusterDomain: cluster.local
+
+# The Services for the primary and the replicas.
+service:
+  type: ClusterIP
+  annotations: {}
+
+clients:
+  # Names and addresses for the server certificate, in addition to those of the Services.
+  names: []
+  # Address ranges to admit and to refuse. An empty `allow` admits every address.
+  allow: []
+  deny: []
+
+# Six pods with one storage node each. Each holds the whole volume.
+storage:
+  # `backtrack_window_lsns` and `memory_mib` of quorate.toml. 0 keeps the default.
+  backtrackWindowLsns: 0
+  memoryMib: 0
+  size: 100Gi
+  storageClass: ""
+  resources:
+    requests: { cpu: "1", memory: 2Gi }
+    limits: { memory: 2Gi }
+  nodeSelector: {}
+  tolerations: []
+
+# The primary and its standbys. PostgreSQL's caches are sized from the memory limit.
+database:
+  count: 2
+  # For the server log and the pod's state. The database is on the storage pods.
+  size: 10Gi
+  storageClass: ""
+  resources:
+    requests: { cpu: "2", memory: 4Gi }
+    limits: { memory: 4Gi }
+  nodeSelector: {}
+  tolerations: []
+
+# Pods with one read replica each.
+replica:
+  count: 1
+  # Whether a replica pod may run the primary while no database pod is reachable.
+  promotable: true
+  size: 10Gi
+  storageClass: ""
+  resources:
+    requests: { cpu: "2", memory: 4Gi }
+    limits: { memory: 4Gi }
+  nodeSelector: {}
+  tolerations: []

@@ -1,0 +1,117 @@
+//! Rendering the Helm chart, and its refusals. `kubernetes` installs and runs it.
+
+use std::fs;
+use std::process::{Command, Output};
+
+use serde_json::Value;
+
+use super::{find_program, read};
+use crate::support::{directory, repository, skip, succeed, text};
+
+const REQUIRED: &str = "zones={x,y,z},fuse.resource=example.com/fuse";
+
+fn has_helm() -> bool {
+    let has = find_program("helm").is_some();
+    if !has {
+        skip("the Helm chart", "there is no helm");
+    }
+    has
+}
+
+fn template(release: &str, values: &[&str]) -> Output {
+    let mut helm = Command::new("helm");
+    helm.args(["template", release]).arg(repository().join("operations/helm/quorate"));
+    helm.args(["--namespace", "shop", "--kube-version", "1.30.0"]);
+    helm.args(values.iter().flat_map(|value| ["--set", value])).output().unwrap()
+}
+
+fn render(values: &str) -> Vec<Value> {
+    let output = template("db", &[REQUIRED, values]);
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    serde_saphyr::from_multiple(&String::from_utf8(output.stdout).unwrap()).unwrap()
+}
+
+#[test]
+fn the_configuration_is_valid_and_lists_exactly_the_pods() {
+    if !has_helm() {
+        return;
+    }
+    for (values, count) in [
+        ("replica.count=0", 8),
+        ("replica.count=15,database.count=3", 24),
+        ("replica.promotable=false,volume=f00d,clients.allow={10.0.0.0/8,fd00::/8}", 9),
+        ("storage.backtrackWindowLsns=1800000,storage.memoryMib=900,clients.names={a.example}", 9),
+        ("zones={US_West.1,us-west-2,westus-3}", 9),
+    ] {
+        let objects = render(values);
+        let of = |kind: &'static str| objects.iter().filter(move |it| it["kind"] == kind);
+        let file = of("ConfigMap").next().unwrap()["data"]["quorate.toml"].as_str().unwrap();
+        let cluster = directory("chart-configuration");
+        fs::write(cluster.join("quorate.toml"), file).unwrap();
+        succeed(&["configure", "--into", text(&cluster)]);
+
+        let mut pods = Vec::new();
+        for set in of("StatefulSet") {
+            let (name, spec) = (set["metadata"]["name"].as_str().unwrap(), &set["spec"]);
+            assert_eq!(spec["podManagementPolicy"], "Parallel");
+            let service = spec["serviceName"].as_str().unwrap();
+            let found = of("Service").find(|it| it["metadata"]["name"] == service).unwrap();
+            assert_eq!(found["spec"]["clusterIP"], "None");
+            assert_eq!(found["spec"]["publishNotReadyAddresses"], true);
+            let ordinals = 0..spec["replicas"].as_u64().unwrap();
+            pods.extend(ordinals.map(|it| format!("{name}-{it}.{service}.shop.svc.cluster.local")));
+        }
+        let file: toml::Table = file.parse().unwrap();
+        let machines = file["machine"].as_array().unwrap().iter();
+        let hosts: Vec<&str> = machines.map(|it| it["host"].as_str().unwrap()).collect();
+        assert_eq!(hosts, pods, "{values}");
+        assert_eq!(pods.len(), count, "{values}");
+    }
+}
+
+#[test]
+fn pods_use_the_version_and_the_user_of_the_image() {
+    if !has_helm() {
+        return;
+    }
+    let image = format!("quorate:{}", env!("CARGO_PKG_VERSION"));
+    let containerfile = read("Containerfile");
+    let objects = render("replica.count=1");
+    let sets: Vec<&Value> = objects.iter().filter(|it| it["kind"] == "StatefulSet").collect();
+    assert_eq!(sets.len(), 5);
+    for pod in sets.iter().map(|set| &set["spec"]["template"]["spec"]) {
+        assert_eq!(pod["containers"][0]["image"], image);
+        let (user, group) =
+            (&pod["securityContext"]["runAsUser"], &pod["securityContext"]["runAsGroup"]);
+        assert!(containerfile.contains(&format!("\nUSER {user}:{group}\n")));
+    }
+}
+
+#[test]
+fn bad_values_are_refused_by_name() {
+    if !has_helm() {
+        return;
+    }
+    let too_long = "x".repeat(29);
+    for (release, values, cause) in [
+        ("db", "zones={x,y}", "zones has 2 entries"),
+        ("db", "zones={x,y,x}", "zones"),
+        ("db", "zones={x,y,z\"}", "zones"),
+        ("db", "fuse.resource=", "neither fuse.resource nor fuse.privileged"),
+        ("db", "fuse.privileged=true", "only one may be set"),
+        ("db", "image.tag=latest", "image.tag"),
+        ("db", "database.count=1", "count"),
+        ("db", "replica.count=16", "count"),
+        ("db", "replicas.count=2", "replicas"),
+        ("db", "database.resources.limits=null", "database.resources.limits.memory"),
+        ("db", "storage.size=100", "size"),
+        ("db", "volume=food", "volume"),
+        ("db", "clients.deny={everyone}", "deny"),
+        ("db.1", "replica.count=1", "release name"),
+        (&too_long, "replica.count=1", "release name"),
+    ] {
+        let output = template(release, &[REQUIRED, values]);
+        let printed = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && printed.contains(cause), "{values}: {printed}");
+    }
+}
