@@ -20,22 +20,23 @@ env:
 jobs:
   run:
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      # Installs the version in rust-toolchain.toml.
-      - run: rustup toolchain install
-      - run: rustup target add thumbv7em-none-eabi
-      - run: .ci/run
+      - uses: ./.github/actions/prepare
+      # As root, because the tests mount volumes and create namespaces. sudo resets PATH.
+      - run: sudo --preserve-env env "PATH=$PATH" .ci/run
   long:
     if: github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
+    timeout-minutes: 300
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - run: rustup toolchain install
-      - run: .ci/long
+          # The rolling upgrade builds the released commit.
+          fetch-depth: 0
+      - uses: ./.github/actions/prepare
+      - run: sudo --preserve-env env "PATH=$PATH" .ci/long
