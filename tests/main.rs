@@ -1,6 +1,7 @@
 //! The integration tests, in one binary.
 #![forbid(unsafe_code)]
 
+mod api;
 mod cli;
 mod cluster;
 mod operations;

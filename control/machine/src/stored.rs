@@ -55,3 +55,38 @@ pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
     }
     serde_json::from_value(contents).map(Some).map_err(damaged)
 }
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+    use crate::disks::Disk;
+    use crate::metadata::Metadata;
+    use crate::register::{Entry, Value};
+
+    /// Reads `text` as a file, checks that it is written back the same, and returns its contents.
+    fn round_trip<T: DeserializeOwned + Serialize>(name: &str, text: &str) -> io::Result<T> {
+        let path = std::env::temp_dir().join(format!("quorate-{name}-{}", std::process::id()));
+        fs::write(&path, text)?;
+        let contents = read::<T>(&path).and_then(|it| write(&path, &it).map(|()| it.unwrap()));
+        let written = fs::read_to_string(&path)?;
+        fs::remove_file(path)?;
+        let json = |text: &str| text.parse::<serde_json::Value>().ok();
+        assert_eq!(json(&written), json(text));
+        contents
+    }
+
+    #[test]
+    fn the_golden_files_are_read_whole() {
+        let text = include_str!("../golden/1/metadata.json");
+        let Entry::<Metadata> { value, .. } = round_trip("metadata", text).unwrap();
+        assert_eq!((value.voters().len(), value.replicas.len()), (6, 1));
+        round_trip::<Disk>("vote", include_str!("../golden/1/vote.json")).unwrap();
+        let extended = text.replace("\"is_stopped\"", "\"of_a_later_version\":[1],\"is_stopped\"");
+        round_trip::<Entry<Metadata>>("extended", &extended).unwrap();
+        let later =
+            round_trip::<Entry<Metadata>>("later", &text.replace("\"format\":1", "\"format\":2"));
+        assert_eq!(later.unwrap_err().kind(), io::ErrorKind::Unsupported);
+    }
+}
