@@ -75,6 +75,7 @@ fn assert_generated(path: &str, expected: &str) {
     }
     assert!(
         fs::read_to_string(file).unwrap_or_default() == expected,
-        "{path} is out of date. To regenerate it: QUORATE_TEST_UPDATE=1 cargo test --test quorate api::"
+        "{path} is out of date. To regenerate it: QUORATE_TEST_UPDATE=1 cargo test --test \
+         quorate api::"
     );
 }

@@ -11,6 +11,7 @@ use quorate_local::clone::{self, CloneEvent, CloneSource};
 use quorate_local::supervisor::SupervisorOptions;
 use quorate_postgres::memory::MemorySize;
 use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_volume::cluster_file::ClusterFile;
 use serde_json::json;
 
 use super::backtrack::RestoreArgs;
@@ -69,12 +70,7 @@ impl PgClone {
         clone::check_empty(&into)?;
         let request = OperationRequest::PrepareClone(self.when.target().into());
         let source: CloneSource = operation::run(&cluster, &request)?;
-        let lsn = source.lsn;
-        let origin = match &cluster {
-            Cluster::Local(dir) => dir.directory.clone(),
-            Cluster::Machines(config) => config.describe_origin(&into, source)?,
-        };
-        let group_pages = clone::create(&origin, &into, lsn, move |event, file| {
+        let observe = move |event, file: &ClusterFile| {
             let seconds = clock.now().since(Timestamp::default()).as_secs_f64();
             let (event, text) = match event {
                 CloneEvent::Open => ("open", "accepts connections"),
@@ -87,7 +83,11 @@ impl PgClone {
             } else {
                 let _ = writeln!(io::stdout(), "\nthe clone {text} (after {seconds:.1} s)");
             }
-        })?;
+        };
+        let group_pages = match cluster {
+            Cluster::Local(dir) => clone::create(&dir.directory, &into, source.lsn, observe)?,
+            Cluster::Machines(config) => config.create_clone(&into, source, observe)?,
+        };
         let options = SupervisorOptions {
             group_pages: Some(group_pages),
             postgres: true,

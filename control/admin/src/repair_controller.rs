@@ -234,7 +234,8 @@ impl Controller {
             None => {
                 let name = format!("{}{}", new.position, new.incarnation.get());
                 let file = self.template(group, new)?;
-                tracing::warn!(old = %hosts::display(gone), new = %name, "provisioning a replacement node");
+                let shown = hosts::display(gone);
+                tracing::warn!(old = %shown, new = %name, "provisioning a replacement node");
                 match provision(&self.program, gone, &name, &file) {
                     Ok(address) => {
                         self.started = Some(Started { old, new, address, at: self.clock.now() });

@@ -79,7 +79,7 @@ fn router(volume: VolumeId, service: &Arc<dyn Service>) -> io::Result<Router> {
     let mut router = Router::new();
     for &route in Route::ALL {
         let service = Arc::clone(service);
-        let handler = move |Extension(peer): Extension<Option<Identity>>, request: Request| async move {
+        let handler = move |Extension(peer), request: Request| async move {
             authorize(route, volume, peer)?;
             handle(route, service, request).await
         };

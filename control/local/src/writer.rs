@@ -110,10 +110,11 @@ fn serve<R: Rules>(
     loop {
         let started = WriterProcess::start_under(rules, environment, config.clone(), address);
         let served = started.and_then(|mut writer| {
+            let shown = hosts::display(address);
             if config.is_standby && !config.takes_over {
-                tracing::info!(%volume, address = %hosts::display(address), "running as the standby writer");
+                tracing::info!(%volume, address = %shown, "running as the standby writer");
             } else {
-                tracing::info!(%volume, address = %hosts::display(address), "opening the volume");
+                tracing::info!(%volume, address = %shown, "opening the volume");
             }
             writer.run(|| stop.is_over(), |opened| log_opened(&config, address, opened))
         });

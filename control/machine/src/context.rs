@@ -189,7 +189,7 @@ impl Context {
         writers.filter_map(|machine| Some((state(&machine.name)?, &*machine.name))).max()
     }
 
-    /// Returns the machine that runs operations: the primary's if it is reachable, or else this one.
+    /// Returns the machine that runs operations: the primary's if reachable, or else this one.
     pub(crate) fn coordinator(&self) -> &str {
         let last = self.last_writer().map(|(_, machine)| machine);
         last.filter(|machine| self.state_of(machine).is_some()).unwrap_or(&self.own.name)

@@ -8,6 +8,7 @@ use std::{fs, io};
 
 use quorate_cluster::Result;
 use quorate_cluster::database::PASSWORD_FILE;
+use quorate_cluster::database_settings::parse_memory;
 use quorate_cluster::replicas::ReplicaSet;
 use quorate_cluster::restore::RESTORE_POINTS_FILE;
 use quorate_local::settings::{self, PENDING_FILE};
@@ -68,8 +69,11 @@ pub(crate) fn link_secrets(directory: &Path, config: &ClusterConfig) -> io::Resu
 impl Directory {
     pub(crate) fn create(path: &Path, config: &ClusterConfig, own: &Machine) -> Result<Self> {
         link_secrets(path, config)?;
-        config.database.save(path)?;
-        config.database.activate(path)?;
+        let mut database = config.database.clone();
+        // A storage machine may have less memory, which would make the file invalid.
+        database.memory.take_if(|size| parse_memory(&size.to_string()).is_err());
+        database.save(path)?;
+        database.activate(path)?;
         let mut directory = Self {
             path: path.into(),
             config: config.clone(),
@@ -213,7 +217,7 @@ impl Directory {
         }
     }
 
-    /// Every machine has this file, because a backtrack and a forced recovery open the volume by it.
+    /// Every machine has this file: a backtrack and a forced recovery open the volume by it.
     fn writer_file(&self, peers: Vec<SocketAddr>, members: Vec<JoinedMember>) -> WriterFile {
         let (volume, port) = (self.config.volume, self.config.ports.writer);
         let writers =

@@ -41,7 +41,7 @@ pub(crate) struct Maintenance {
     conditions: BTreeMap<&'static str, Timestamp>,
     /// The machine whose restore points are followed.
     followed: (String, Cursor),
-    /// The inode of the restore point file and the epoch when it was last searched for discarded ranges.
+    /// The restore point file's inode and the epoch at the last search for discarded ranges.
     searched: Option<(u64, u64)>,
 }
 

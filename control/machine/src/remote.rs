@@ -1,7 +1,6 @@
 //! What a command needs to use a cluster of several machines, from any machine.
 
 use std::fs;
-use std::path::PathBuf;
 use std::process::Command;
 
 use quorate_admin::http::MachineSummary;
@@ -10,11 +9,11 @@ use quorate_api::route::Route;
 use quorate_cluster::Result;
 use quorate_cluster::locate::ClusterDir;
 use quorate_local::api::Session;
-use quorate_local::clone::CloneSource;
+use quorate_local::clone::{self, CloneEvent, CloneSource};
 use quorate_postgres::{USER, psql};
 use quorate_runtime::config_file;
 use quorate_runtime::tls::AUTHORITY_FILE;
-use quorate_volume::cluster_file::{WRITERS_FILE, WritersFile};
+use quorate_volume::cluster_file::{ClusterFile, WRITERS_FILE, WritersFile};
 use quorate_wire::identity::CertifiedRole;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -81,14 +80,22 @@ impl ClusterConfig {
         Ok(psql)
     }
 
-    /// Describes this cluster in a subdirectory of a new `clone`, which finds its origin by that.
-    pub fn describe_origin(&self, clone: &ClusterDir, source: CloneSource) -> Result<PathBuf> {
+    /// Calls [`clone::create`], with a description of this cluster in a subdirectory of `clone`.
+    pub fn create_clone(
+        &self,
+        clone: &ClusterDir,
+        source: CloneSource,
+        observe: impl Fn(CloneEvent, &ClusterFile) + Send + 'static,
+    ) -> Result<u64> {
         let directory = clone.directory.join(ORIGIN);
         fs::create_dir_all(&directory)?;
         link_secrets(&directory, self)?;
         source.cluster.save(&directory)?;
         let writers = WritersFile { idle: Vec::new(), writers: source.writers };
         config_file::write(&directory.join(WRITERS_FILE), "The origin's writers.", &writers)?;
-        Ok(directory)
+        clone::create(&directory, clone, source.lsn, observe).inspect_err(|_| {
+            // Another attempt needs an empty directory.
+            let _ = fs::remove_dir_all(&directory);
+        })
     }
 }

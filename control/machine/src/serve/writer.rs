@@ -119,7 +119,7 @@ impl Writer {
             is_overdue: now.since(self.seen_active) > OVERDUE_AFTER,
         };
         if metadata.is_stopped || orders.leave {
-            // The active writer stops after the standby if all stop, and otherwise once there is one.
+            // The active writer stops last if all stop, and otherwise once there is a standby.
             let mut others = situation.candidates.iter().filter(|it| it.name != own);
             let is_prepared = if metadata.is_stopped {
                 states.iter().all(|state| !state.writer.is_running())

@@ -23,8 +23,8 @@ const FINISH_LEASE: Duration = Duration::from_secs(2);
 const IDLE_POLL: Duration = Duration::from_millis(200);
 
 const PAUSED: &str = "replay is paused, by a client or because the source has raised a limit such \
-    as max_connections. Hint: call pg_wal_replay_resume(), after `quorate pg reset NAME --to VALUE` \
-    for a limit";
+    as max_connections. Hint: call pg_wal_replay_resume(), after `quorate pg reset NAME --to \
+    VALUE` for a limit";
 
 /// What clients have asked of the import, and what it has done in this epoch.
 #[derive(Debug, Default)]
