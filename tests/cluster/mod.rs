@@ -15,6 +15,7 @@ mod permissions;
 mod readers;
 mod repair;
 mod scrub;
+mod snapshots;
 mod standby;
 mod storage_nodes;
 mod supervision;

@@ -1,17 +1,21 @@
-//! A snapshot of a volume, pinned by its writer process and read through it.
+//! A snapshot of a volume, pinned by its writer process and read from the storage nodes.
+//!
+//! A page that no node serves is read through the writer, which retries and reports the cause.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::thread;
 use std::time::Duration;
 
+use quorate_core::consistency::ReadPoint;
 use quorate_core::epoch::VolumeEpoch;
 use quorate_core::id::{PageId, Ticket};
 use quorate_core::lsn::Lsn;
 use quorate_runtime::tls::Access;
 use quorate_volume::client::{Client, ClientError, Outcome};
 use quorate_volume::volume::VolumeError;
+use quorate_volume::volume::snapshot_reader::{PinnedPoint, SnapshotReader};
 use quorate_wire::consistency::Consistency;
 use quorate_wire::wire::client::ClientRefusal;
 
@@ -19,8 +23,8 @@ use crate::layout::SUPERBLOCK;
 use crate::overlay::Snapshot;
 use crate::pages;
 
-/// The maximum number of read connections. A server that replays WAL requests many uncached pages,
-/// one at a time.
+/// The maximum number of read connections to the writer. A server that replays WAL requests many
+/// uncached pages, one at a time.
 const CLIENTS_MAX: usize = 16;
 
 /// The maximum number of reads in flight per connection. The writer has other clients to serve.
@@ -46,6 +50,8 @@ struct Shared {
     writer: std::net::SocketAddr,
     access: Access,
     patience: Duration,
+    /// Set once the writer has named the nodes. `None` if this process cannot connect to nodes.
+    nodes: OnceLock<Option<SnapshotReader>>,
     state: Mutex<State>,
     returned: Condvar,
 }
@@ -125,6 +131,7 @@ impl Pinned {
             writer: client.address(),
             access: access.clone(),
             patience,
+            nodes: OnceLock::new(),
             state: Mutex::default(),
             returned: Condvar::new(),
         });
@@ -171,12 +178,24 @@ impl Pinned {
 
 /// Renews the pin by polling the writer's status, until the snapshot is dropped or lost.
 fn renew(shared: &Weak<Shared>, mut client: Client) {
+    let geometry = client.welcome().geometry;
     loop {
-        let status = client.status();
+        // In this order, the status shows that the members are those of the pin's epoch.
+        let answers = client.members().and_then(|members| Ok((members, client.status()?)));
         let Some(shared) = shared.upgrade() else { return };
-        match status {
-            Ok(status) if status.epoch == shared.epoch => {
+        match answers {
+            Ok((members, status)) if status.epoch == shared.epoch => {
                 shared.vdl.store(status.vdl.lsn().get(), Ordering::Relaxed);
+                let start = || {
+                    let point = ReadPoint::earlier(status.vdl, shared.point)?;
+                    let pin = PinnedPoint { epoch: shared.epoch, point, geometry };
+                    SnapshotReader::start(&shared.access, pin, &members)
+                        .inspect_err(|error| tracing::warn!(%error, "reading through the writer"))
+                        .ok()
+                };
+                if let Some(nodes) = shared.nodes.get_or_init(start) {
+                    nodes.relocate(members);
+                }
             }
             Ok(_) => return shared.lose("the volume was backtracked to another point in its log"),
             Err(error) => return shared.lose(error),
@@ -247,6 +266,22 @@ impl Snapshot for Pinned {
     fn read(&self, pages: &[PageId]) -> Result<Vec<Vec<u8>>, VolumeError> {
         if self.lost().is_some() {
             return Err(VolumeError::Closed);
+        }
+        let Some(Some(nodes)) = self.shared.nodes.get() else {
+            return self.read_from_writer(pages);
+        };
+        let read = nodes.read(pages, self.shared.patience);
+        let missing = pages.iter().zip(&read).filter(|(_, bytes)| bytes.is_none());
+        let missing: Vec<PageId> = missing.map(|(page, _)| *page).collect();
+        let mut others = self.read_from_writer(&missing)?.into_iter();
+        Ok(read.into_iter().filter_map(|bytes| bytes.or_else(|| others.next())).collect())
+    }
+}
+
+impl Pinned {
+    fn read_from_writer(&self, pages: &[PageId]) -> Result<Vec<Vec<u8>>, VolumeError> {
+        if pages.is_empty() {
+            return Ok(Vec::new());
         }
         let read = || -> Result<Vec<Vec<u8>>, ClientError> {
             let mut client = self.shared.take()?;

@@ -43,6 +43,7 @@ mod points;
 mod reads;
 mod recovery;
 pub(crate) mod reply;
+pub mod snapshot_reader;
 
 pub(crate) use config::LEASE;
 pub use config::{BACKTRACK_WINDOW_LSNS, IMAGES_MAX, PINNED_LSNS_MAX, VolumeConfig};

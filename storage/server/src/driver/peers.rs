@@ -17,7 +17,7 @@ use quorate_wire::config::{FIRST, further, may_have};
 use quorate_wire::placement::{GroupAddresses, Place};
 use quorate_wire::wire::{self, Envelope, Hello, HelloRefusal, Role, Welcome};
 
-use super::inbound::{CallerRole, InboundConnection, obeys};
+use super::inbound::{CallerRole, obeys};
 use super::{CALL_MAX, Node, NodeError, QUIET};
 use crate::config::NodeConfig;
 
@@ -327,13 +327,15 @@ impl<E: Environment, R: Rules> Node<E, R> {
         }
     }
 
-    /// Closes the oldest observer connection, so that observers never lock out a writer or a
-    /// segment. Returns `false` if there is none.
+    /// Closes the oldest connection of an observer, or else of a reader, so that they never lock
+    /// out a writer or a segment. Returns `false` if there is none.
     pub(super) fn make_room(&mut self) -> bool {
-        let is_observer =
-            |caller: &InboundConnection<E::Stream>| matches!(caller.role, CallerRole::Observer);
-        let oldest = self.callers.iter().find(|(_, caller)| is_observer(caller));
-        let Some(token) = oldest.map(|(token, _)| *token) else { return false };
+        let oldest = |has_role: fn(CallerRole) -> bool| {
+            self.callers.iter().find(|(_, caller)| has_role(caller.role)).map(|(token, _)| *token)
+        };
+        let oldest = oldest(|role| matches!(role, CallerRole::Observer))
+            .or_else(|| oldest(|role| matches!(role, CallerRole::Reader(_))));
+        let Some(token) = oldest else { return false };
         self.hang_up(token);
         true
     }

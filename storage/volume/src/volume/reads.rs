@@ -373,6 +373,13 @@ impl Reads {
         }
     }
 
+    /// Drops a read without an answer, unless a segment may still respond to it.
+    pub(super) fn drop_unless_asked(&mut self, ticket: Ticket) {
+        if self.waiting.get(&ticket).is_some_and(|read| read.asked.is_empty()) {
+            self.waiting.remove(&ticket);
+        }
+    }
+
     /// Fails every read.
     pub(super) fn fail(&mut self, error: VolumeError, outbox: &mut Outbox) {
         for read in std::mem::take(&mut self.waiting).into_values() {
@@ -381,8 +388,8 @@ impl Reads {
         self.confirming = None;
     }
 
-    /// Returns whether a page that is being read may well be written next. Those of scans, replicas
-    /// and clones would only evict better delta bases.
+    /// Returns whether a page that is being read may well be written next. Those of scans and of
+    /// snapshots would only evict better delta bases.
     pub(super) fn may_precede_write(&self, ticket: Ticket) -> bool {
         self.waiting.get(&ticket).is_some_and(|read| read.read_point.is_none() && !read.is_scan)
     }
