@@ -33,6 +33,7 @@ mod output;
 mod pg;
 mod reader;
 mod repair;
+mod replicas;
 mod slow;
 mod start;
 mod takeover;
@@ -121,6 +122,7 @@ enum Benchmark {
     Pg(pg::Pg),
     Reader(reader::Reader),
     Repair(repair::Repair),
+    Replicas(replicas::Replicas),
     Slow(slow::Slow),
     Start(start::Start),
     Takeover(takeover::Takeover),
@@ -147,6 +149,7 @@ impl Bench {
             Some(Benchmark::Pg(it)) => it.execute(),
             Some(Benchmark::Reader(it)) => it.execute(),
             Some(Benchmark::Repair(it)) => it.execute(),
+            Some(Benchmark::Replicas(it)) => it.execute(),
             Some(Benchmark::Slow(it)) => it.execute(),
             Some(Benchmark::Start(it)) => it.execute(),
             Some(Benchmark::Takeover(it)) => it.execute(),

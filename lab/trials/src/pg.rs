@@ -1,6 +1,7 @@
 //! Fault tests and benchmarks of PostgreSQL on a volume.
 //!
-//! Each starts its own cluster with `quorate up --postgres` and uses it as a client would.
+//! Each starts its own cluster with `quorate up --postgres` or `quorate serve`, and uses it as a
+//! client would.
 
 use std::error::Error;
 use std::path::PathBuf;
@@ -14,8 +15,10 @@ pub mod failover;
 pub mod first_query;
 mod inserter;
 mod lag;
+mod machines;
 mod patroni;
 mod prefix;
+pub mod replicas;
 mod sql;
 pub mod stock;
 pub mod torture;

@@ -18,6 +18,7 @@ mod workloads;
 pub use report::{Comparison, ComparisonEvent, Unit, Workload};
 pub use standbys::{LagComparison, Throughput};
 use systems::Systems;
+pub(super) use turns::{figure, rate};
 
 /// What to measure, and for how long.
 #[derive(Clone, Debug)]

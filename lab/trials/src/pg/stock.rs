@@ -110,18 +110,27 @@ impl Stock {
         if count == 0 {
             return Ok(());
         }
+        // Commits would block if replication became synchronous before the standbys stream.
+        self.add_asynchronous_standbys(programs, count)?;
+        let set = self.configure(programs, &[("synchronous_standby_names", SYNCHRONOUS)]);
+        let set = set.map_err(|error| io::Error::other(error.to_string()));
+        set.map_err(doing("enabling synchronous replication"))
+    }
+
+    /// Starts standbys, and waits until they stream WAL.
+    pub(super) fn add_asynchronous_standbys(
+        &mut self,
+        programs: &Programs,
+        count: usize,
+    ) -> Result<(), PostgresError> {
         for name in (1..=count).map(|number| format!("s{number}")) {
             let data = self.home.join(&name);
             self.back_up(programs, &data, Some(&name))?;
             self.run(programs, &data)?;
         }
-        // Commits would block if replication became synchronous before the standbys stream.
         let streaming = "select count(*) from pg_stat_replication where state = 'streaming'";
         let host = self.socket_host(programs);
-        wait(|| host.query(streaming).is_ok_and(|found| found == count.to_string()))?;
-        let set = self.configure(programs, &[("synchronous_standby_names", SYNCHRONOUS)]);
-        let set = set.map_err(|error| io::Error::other(error.to_string()));
-        set.map_err(doing("enabling synchronous replication"))
+        wait(|| host.query(streaming).is_ok_and(|found| found == count.to_string()))
     }
 
     /// Changes settings of the primary, which applies them shortly afterwards.

@@ -109,12 +109,12 @@ pub(super) fn seconds<T>(work: impl FnOnce() -> Result<T>) -> Result<f64> {
 }
 
 /// Returns the transactions per second in the `output` of `pgbench`.
-pub(super) fn rate(output: &str) -> Result<f64> {
+pub(in crate::pg) fn rate(output: &str) -> Result<f64> {
     figure(output, "tps = ")
 }
 
 /// Returns the number that follows `label` in the `output` of `pgbench`.
-pub(super) fn figure(output: &str, label: &str) -> Result<f64> {
+pub(in crate::pg) fn figure(output: &str, label: &str) -> Result<f64> {
     let rest = output.lines().find_map(|line| line.strip_prefix(label));
     let number = rest.and_then(|rest| rest.split([' ', '/']).next()?.parse().ok());
     Ok(number.ok_or_else(|| format!("the output of pgbench has no line `{label}`"))?)
