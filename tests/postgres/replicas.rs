@@ -1,4 +1,5 @@
-//! Crashed backends, replicas that wait to start, and long transactions on replaced servers.
+//! Crashed backends, replicas that wait to start, long transactions on replaced servers, and the
+//! working set that a replica passes to a new primary.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing)]
 
 use std::fs::{self, File};
@@ -10,9 +11,10 @@ use serde_json::json;
 
 use crate::support::cluster::Up;
 use crate::support::postgres::{
-    Psql, can_run_postgres, kill_primary, query, query_replica, restore_point, status,
+    Psql, active_writer, can_run_postgres, kill_primary, query, query_replica, restore_point,
+    status,
 };
-use crate::support::{PROGRAM, Process, directory, signal, succeed, text, wait_until};
+use crate::support::{PROGRAM, Process, TIMEOUT, directory, signal, succeed, text, wait_until};
 
 /// Kills a backend, and waits until its server has been started again.
 fn crash_backend(home: &Path, options: &[&str]) {
@@ -111,5 +113,47 @@ fn a_transaction_outlives_the_replacement_and_the_snapshot_of_its_server() {
     // A replaced server exits with its last client, although Quorate's session is still open.
     write_until("the replaced server has no sessions left", 1);
     drop(process);
+    up.down();
+}
+
+#[test]
+fn a_new_primary_loads_the_working_set_of_a_replica() {
+    if !can_run_postgres() {
+        return;
+    }
+    let up = Up::start_as(&directory("pg-working-set"), &["--postgres"]);
+    let home = up.directory.clone();
+    for table in ["hot", "cold"] {
+        query(&home, &format!("create table {table} as select generate_series(1, 100000) id"));
+    }
+    query(&home, "vacuum freeze");
+    query(&home, "checkpoint");
+    succeed(&["pg", "reader", "add", "--dir", text(&home)]);
+    let scan = |table: &str| format!("select sum(id), pg_is_in_recovery() from {table}");
+    wait_until("the replica is used", || query_replica(&home, &scan("hot")) == "5000050000|t");
+    let (path, extents) = (
+        query(&home, "select pg_relation_filepath('hot')"),
+        query(&home, "select (pg_relation_size('hot') + 65535) / 65536").parse::<usize>().unwrap(),
+    );
+    wait_until("the replica has published the table", || {
+        let set = fs::read_to_string(home.join("reader1/working-set.txt")).unwrap_or_default();
+        let of_table = set.lines().find_map(|line| line.strip_prefix(&format!("{path} ")));
+        of_table.is_some_and(|line| line.split(' ').count() == extents)
+    });
+
+    succeed(&["pg", "switch", "--dir", text(&home)]);
+    let log = home.join(active_writer(&home).unwrap()).join("messages.txt");
+    wait_until("the working set is loaded", || {
+        fs::read_to_string(&log).unwrap().contains("working set of the replicas loaded")
+    });
+    let (mut writer, mut psql) = (up.file().connect(TIMEOUT).unwrap(), Psql::connect(&home));
+    let mut volume_reads = |table: &str| {
+        let before = writer.status().unwrap().totals.reads;
+        assert_eq!(psql.query(&scan(table)).unwrap(), "5000050000|f");
+        writer.status().unwrap().totals.reads - before
+    };
+    // Each table has 443 pages. Catalogs and background processes cause some reads too.
+    let (cold, hot) = (volume_reads("cold"), volume_reads("hot"));
+    assert!(cold >= 400 && hot < 200, "cold: {cold}, hot: {hot}");
     up.down();
 }

@@ -61,21 +61,22 @@ fn stat(process: Pid) -> Option<Stat> {
     Process::new(process.as_raw_pid()).and_then(|it| it.stat()).ok()
 }
 
-/// Raises, in the background, the priority of the processes that send, receive and replay WAL in
-/// the servers with these socket directories. Each has to keep up with all clients together.
-pub(crate) fn raise_replication(programs: &Programs, servers: [PathBuf; 2]) {
+/// Raises the priority of a process that sends, receives or replays WAL. It has to keep up with all
+/// clients together.
+pub(crate) fn raise_process(process: Pid) {
+    set(process, HIGH);
+}
+
+/// Raises, in the background, the priority of the processes that receive and replay WAL in the
+/// replica with this socket directory, which must run on this machine.
+pub(crate) fn raise_replay(programs: &Programs, sockets: PathBuf) {
     let user = programs.owner().user;
-    let query = format!(
-        "select pid from pg_stat_activity where backend_type in ('startup', 'walreceiver') or \
-         backend_type = 'walsender' and usename = '{}'",
-        internal_role::ROLE
-    );
+    let query = "select pid from pg_stat_activity where backend_type in ('startup', 'walreceiver')";
     let _ = thread::Builder::new().name("priority".into()).spawn(move || {
         // A server is trusted only about processes of its own user.
         let is_own = |pid: &i32| Process::new(*pid).and_then(|it| it.uid()).ok() == Some(user);
-        for rows in servers.iter().flat_map(|it| internal_role::query(it, &query)) {
-            let pids = rows.lines().flat_map(str::parse).filter(|pid| *pid > 0 && is_own(pid));
-            pids.filter_map(Pid::from_raw).for_each(|it| set(it, HIGH));
-        }
+        let rows = internal_role::query(&sockets, query).unwrap_or_default();
+        let pids = rows.lines().flat_map(str::parse).filter(|pid| *pid > 0 && is_own(pid));
+        pids.filter_map(Pid::from_raw).for_each(raise_process);
     });
 }

@@ -32,6 +32,7 @@ use quorate_volume::cluster_file::ClusterFile;
 
 use self::server::{ReplicaServer, is_outdated};
 use self::slots::Slots;
+use self::working_set::Publisher;
 use crate::direct::DirectServer;
 use crate::signals::{self, Polled, StopSignal};
 use crate::{mount, priority};
@@ -39,6 +40,7 @@ use crate::{mount, priority};
 mod server;
 mod slots;
 mod snapshot;
+mod working_set;
 
 /// The timeout of requests to the writer.
 const WRITER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -186,7 +188,9 @@ impl ReplicaProcess<'_> {
         }
         let programs = Programs::find()?;
         let slots = Mutex::new(Slots::new());
+        let publisher = Publisher::new(self.dir.directory.join(self.name));
         thread::scope(|scope| {
+            scope.spawn(|| publisher.run(&stop));
             // A start can wait for hours, and the running servers need supervision meanwhile.
             scope.spawn(|| {
                 while !stop.is_over() {
@@ -201,7 +205,7 @@ impl ReplicaProcess<'_> {
                     thread::sleep(POLL_INTERVAL);
                     continue;
                 };
-                match self.replace(&programs, &stop, &slots, slot) {
+                match self.replace(&programs, &stop, &slots, &publisher, slot) {
                     Ok(()) => (0..2).for_each(|slot| self.publish_problem(slot, None)),
                     Err(_) if stop.is_over() => {}
                     Err(error) => {
@@ -225,9 +229,10 @@ impl ReplicaProcess<'_> {
         programs: &Programs,
         stop: &StopSignal,
         slots: &Mutex<Slots>,
+        publisher: &Publisher,
         slot: usize,
     ) -> Result<()> {
-        let mut next = self.start(programs, stop, slot)?;
+        let mut next = self.start(programs, stop, publisher, slot)?;
         // Close the old server first, so that no client sees data that the new one lacks.
         lock(slots).close_current();
         if let Err(error) = next.open(stop) {
@@ -256,7 +261,13 @@ impl ReplicaProcess<'_> {
     }
 
     /// Starts a server on a fresh snapshot, in the slot with this `index`.
-    fn start(&self, programs: &Programs, stop: &StopSignal, index: usize) -> Result<ReplicaServer> {
+    fn start(
+        &self,
+        programs: &Programs,
+        stop: &StopSignal,
+        publisher: &Publisher,
+        index: usize,
+    ) -> Result<ReplicaServer> {
         let (file, _) = database::running(self.dir)?;
         let (writers, slot) = (database::all_sockets(&file), self.slot(&file, index));
         let primary = || match State::last(&writers)? {
@@ -281,7 +292,9 @@ impl ReplicaProcess<'_> {
             || State::last(&writers).is_some_and(|(state, _)| state.epoch != leader.epoch);
         replica::prepare(programs, &leader.sockets, &|| stop.is_over() || has_failed_over())?;
         Waiting::Replay.publish(&slot.join(SOCKETS));
-        let pinned = Pinned::new(file.connect(WRITER_TIMEOUT)?, &file.access(), WRITER_TIMEOUT)?;
+        // The thread that reads the snapshot inherits the priority, here and after a failover.
+        let pin = || Pinned::new(file.connect(WRITER_TIMEOUT)?, &file.access(), WRITER_TIMEOUT);
+        let pinned = priority::raised(pin)?;
         let (epoch, home) = (pinned.epoch(), directory.join(self.name));
         if epoch.counter() != leader.epoch {
             return Err("a failover is in progress".into());
@@ -308,7 +321,8 @@ impl ReplicaProcess<'_> {
             password: directory.join(PASSWORD_FILE),
         };
         let files = mounting.files();
-        snapshot::keep_pinned(files, writers.clone())?;
+        publisher.watch(files, &memory);
+        priority::raised(|| snapshot::keep_pinned(files, writers.clone()))?;
         snapshot::copy_when_old(files, self.limits.snapshot_age, &home, &places.sockets)?;
         let is_over = || stop.is_over() || is_outdated(files.pages().snapshot(), &leader);
         let watchdog = mount::start_watchdog(&mounting, &places.sockets, &writers);

@@ -420,6 +420,12 @@ impl<P: Pages> Filesystem for Mounted<P> {
             WRITE_THROUGH => self.files.read_through(inode, offset, length),
             _ => self.files.read(inode, offset, length),
         });
+        if let Ok(bytes) = &read {
+            let _ = self.files.admit(|gate| {
+                gate.after_read(inode, offset, bytes.len());
+                Ok(())
+            });
+        }
         // A damaged page must not stop a server that reads only adjacent pages.
         let is_unseen = read.is_err()
             && (handle == WRITE_THROUGH || self.keeping == KernelCache::All)

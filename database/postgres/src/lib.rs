@@ -42,7 +42,9 @@ mod storage;
 pub mod temporary;
 pub mod upgrade;
 mod wal;
+pub mod wal_senders;
 pub mod watchdog;
+pub mod working_set;
 
 pub use cleanup::tidy;
 pub use error::{PostgresError, doing};

@@ -146,8 +146,7 @@ impl ReplicaServer {
         let followed = self.replica.leader().epoch;
         let streaming = is_following.then_some(followed);
         if std::mem::replace(&mut self.streaming, streaming) != streaming && is_following {
-            let servers = [self.sockets(), self.replica.leader().sockets.clone()];
-            priority::raise_replication(programs, servers);
+            priority::raise_replay(programs, self.sockets());
         }
         let primary = self.primary();
         // Without a primary there is no WAL to receive.

@@ -22,7 +22,7 @@ const AGE_POLL: Duration = Duration::from_millis(200);
 /// The pause after a copy has failed.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
-type ReplicaFiles = Files<Overlay<Source>>;
+pub(super) type ReplicaFiles = Files<Overlay<Source>>;
 
 /// Pins the snapshot with each new writer, whose sockets are among `writers`.
 pub(super) fn keep_pinned(files: &Arc<ReplicaFiles>, writers: Vec<PathBuf>) -> io::Result<()> {

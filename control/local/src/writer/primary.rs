@@ -2,16 +2,21 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::thread;
 use std::time::Duration;
 
 use quorate_cluster::locate::ClusterDir;
 use quorate_fs::files::Files;
 use quorate_fs::pages::Pages;
 use quorate_postgres::settings::{self, SettingReset};
-use quorate_postgres::{Launch, PostgresError, Programs, Server, ServerPaths, explain};
+use quorate_postgres::wal_senders::WalSenders;
+use quorate_postgres::{
+    Launch, PostgresError, Programs, Server, ServerPaths, explain, working_set,
+};
 use quorate_runtime::clock::{Clock, Timestamp};
 
 use super::operations::Operations;
+use crate::priority;
 use crate::restart_delay::RestartDelay;
 use crate::settings::take_pending;
 
@@ -21,6 +26,9 @@ const FAULT_UPTIME_MIN: Duration = Duration::from_secs(10);
 
 /// The pause after a periodic task has failed.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
+
+/// How often the server is checked for new WAL senders.
+const SENDERS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How often `pg_hba.conf` is checked.
 const ACCESS_INTERVAL: Duration = Duration::from_millis(500);
@@ -41,6 +49,11 @@ pub(super) struct Primary<'a> {
     record_due: Timestamp,
     /// When `pg_hba.conf` is checked next.
     access_due: Timestamp,
+    senders: WalSenders,
+    /// When the server is checked for new WAL senders next.
+    senders_due: Timestamp,
+    /// Whether the working sets of this machine's replicas have been loaded, or are being loaded.
+    is_warm: bool,
     /// The cluster directory, which holds the pending setting resets.
     cluster: &'a Path,
     clock: Clock,
@@ -69,6 +82,9 @@ impl<'a> Primary<'a> {
             launch,
             record_due: due,
             access_due: due,
+            senders: WalSenders::default(),
+            senders_due: due,
+            is_warm: false,
             cluster,
             clock,
             server: None,
@@ -99,6 +115,12 @@ impl<'a> Primary<'a> {
                 tracing::warn!(%error, "cannot check pg_hba.conf");
                 self.access_due = self.clock.now().after(RETRY_DELAY);
             }
+        }
+        if let Some((server, _)) = &self.server
+            && self.clock.now() >= self.senders_due
+        {
+            self.senders_due = self.clock.now().after(SENDERS_INTERVAL);
+            self.senders.poll(server).into_iter().for_each(priority::raise_process);
         }
         if self.server.is_some() && self.clock.now() >= self.record_due {
             self.record_due = self.clock.now().after(RECORD_INTERVAL);
@@ -140,6 +162,10 @@ impl<'a> Primary<'a> {
                 explain(&self.places.sockets, None);
                 self.due = self.clock.now();
                 self.server = Some((server, self.due));
+                // Only once: should the reads stop a server, they must not stop the next one.
+                if !std::mem::replace(&mut self.is_warm, true) {
+                    self.warm(files);
+                }
             }
             Err(_) if control.wants_stop() => {}
             Err(PostgresError::Ended) => return Err(PostgresError::Ended),
@@ -166,6 +192,18 @@ impl<'a> Primary<'a> {
             tracing::info!(settings = %names.join(", "), "settings reset");
         }
         Server::launch(self.programs, self.places, files, &self.launch, is_over)
+    }
+
+    /// Loads, in the background, what the replicas on this machine have been reading.
+    fn warm<P: Pages>(&self, files: &Arc<Files<P>>) {
+        let (cluster, sockets) = (self.cluster.to_path_buf(), self.places.sockets.clone());
+        let files = Arc::downgrade(files);
+        let load = move || match working_set::load(&cluster, &sockets, &files) {
+            Ok(0) | Err(PostgresError::Ended) => {}
+            Ok(bytes) => tracing::info!(bytes, "working set of the replicas loaded"),
+            Err(error) => tracing::warn!(%error, "cannot load the working set of the replicas"),
+        };
+        let _ = thread::Builder::new().name("prefetch".into()).spawn(load);
     }
 
     /// Publishes why the server is down, and delays the next start.

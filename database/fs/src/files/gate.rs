@@ -15,6 +15,9 @@ pub trait Gate<P: Pages>: Send + Sync {
         Ok(())
     }
 
+    /// Called after a read that has returned `length` bytes.
+    fn after_read(&self, _file: PageId, _offset: u64, _length: usize) {}
+
     /// Called before a write.
     fn before_write(
         &self,

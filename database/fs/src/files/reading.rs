@@ -204,6 +204,13 @@ impl<P: Pages> Files<P> {
     /// Prefetches blocks, each given by a file's path from the root and a block number. Blocks that
     /// cannot be fetched are skipped.
     pub fn prefetch(&self, wanted: &[(String, u64)]) {
+        // The read that needs these blocks reports any error.
+        let _ = self.try_prefetch(wanted);
+    }
+
+    /// Prefetches as [`Self::prefetch`] does. Returns whether all blocks that exist were fetched.
+    #[must_use]
+    pub fn try_prefetch(&self, wanted: &[(String, u64)]) -> bool {
         let page = |tree: &Tree, path: &str, block: u64| {
             let id = tree.resolve(path).ok()?;
             tree.pages_of(id, block, 1).ok()?.into_iter().flatten().next()
@@ -213,8 +220,7 @@ impl<P: Pages> Files<P> {
             // Two records may name one page.
             Ok(found.collect::<BTreeSet<PageId>>().into_iter().collect())
         };
-        // The read that needs these blocks reports any error.
-        let _ = self.with_blocks(None, |_| Vec::new(), wanted, |_, _| Ok(()));
+        self.with_blocks(None, |_| Vec::new(), wanted, |_, _| Ok(())).is_ok()
     }
 
     /// Evicts the durable blocks of a file, so that the next read goes to the volume.

@@ -1,0 +1,43 @@
+//! Finds the processes of a primary that send WAL to read replicas, which may be on other machines.
+
+use std::collections::HashMap;
+use std::fs;
+
+use quorate_fs::clients::command_line;
+use rustix::process::Pid;
+
+use crate::Server;
+use crate::orphans::WAL_SENDER;
+use crate::sql::ROLE;
+
+/// How many polls examine a new process. It has its title only once it has read the startup packet.
+const POLLS_MAX: u32 = 4;
+
+/// Watches the children of a primary. Process titles cost no connection, unlike a query.
+#[derive(Debug, Default)]
+pub struct WalSenders {
+    /// How often each child has been examined.
+    polls: HashMap<u32, u32>,
+}
+
+impl WalSenders {
+    /// Returns the WAL senders of replicas that `server` has started since the last call.
+    pub fn poll(&mut self, server: &Server) -> Vec<Pid> {
+        let postmaster = server.pid();
+        let children = fs::read_to_string(format!("/proc/{postmaster}/task/{postmaster}/children"));
+        let title = [WAL_SENDER, ROLE.as_bytes(), b" "].concat();
+        let (known, mut found) = (std::mem::take(&mut self.polls), Vec::new());
+        for child in children.unwrap_or_default().split(' ').flat_map(str::parse::<u32>) {
+            let mut polls = known.get(&child).copied().unwrap_or(0);
+            if polls < POLLS_MAX {
+                polls += 1;
+                if command_line(child).windows(title.len()).any(|part| part == title) {
+                    found.extend(Pid::from_raw(child.cast_signed()));
+                    polls = POLLS_MAX;
+                }
+            }
+            self.polls.insert(child, polls);
+        }
+        found
+    }
+}

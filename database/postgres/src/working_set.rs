@@ -1,0 +1,188 @@
+//! The parts of the database that a read replica has read, and loading them into a new primary.
+//!
+//! The set is a hint. It names files and offsets and holds no data, so an outdated one costs only
+//! some reads.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write;
+use std::num::NonZeroUsize;
+use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::{fs, io};
+
+use lru::LruCache;
+use quorate_core::id::PageId;
+use quorate_fs::files::{Files, Gate};
+use quorate_fs::layout::BLOCK_BYTES;
+use quorate_fs::pages::Pages;
+
+use crate::sql::Session;
+use crate::{DATA, PostgresError};
+
+/// The file in a replica's directory. Each line is the path of a relation file in the data
+/// directory, followed by the numbers of its extents.
+const FILE: &str = "working-set.txt";
+
+/// The unit in which reads are recorded: about what the kernel reads ahead.
+const EXTENT_BLOCKS: u64 = 8;
+const EXTENT_BYTES: u64 = EXTENT_BLOCKS * BLOCK_BYTES as u64;
+
+/// The size of the largest set: 8 GiB of the database.
+const EXTENTS_MAX: usize = 1 << 17;
+
+/// How many extents are loaded at once: half of the smallest block cache, which they pass through.
+const EXTENTS_AT_ONCE: usize = 64;
+
+/// Records the reads of a server from the files in which it is [installed](Files::install).
+#[derive(Debug, Default)]
+pub struct ReadRecorder(Mutex<BTreeSet<(PageId, u64)>>);
+
+impl<P: Pages> Gate<P> for ReadRecorder {
+    fn after_read(&self, file: PageId, offset: u64, length: usize) {
+        let behind = offset.saturating_add(length as u64).div_ceil(EXTENT_BYTES);
+        let mut read = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if read.len() < EXTENTS_MAX {
+            read.extend((offset / EXTENT_BYTES..behind).map(|extent| (file, extent)));
+        }
+    }
+}
+
+/// The extents of relation files that the servers of a replica have read most recently.
+#[derive(Debug)]
+pub struct WorkingSet {
+    extents: LruCache<(Arc<str>, u64), ()>,
+    is_saved: bool,
+}
+
+impl WorkingSet {
+    /// Returns an empty set that will cover at most `bytes` of the database.
+    #[must_use]
+    pub fn new(bytes: u64) -> Self {
+        let count = usize::try_from(bytes / EXTENT_BYTES).unwrap_or(usize::MAX).min(EXTENTS_MAX);
+        let capacity = NonZeroUsize::new(count).unwrap_or(NonZeroUsize::MIN);
+        Self { extents: LruCache::new(capacity), is_saved: true }
+    }
+
+    /// Moves the reads that `recorder` has seen in `files` into the set.
+    pub fn absorb<P: Pages>(&mut self, recorder: &ReadRecorder, files: &Files<P>) {
+        let read = std::mem::take(&mut *recorder.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut paths = BTreeMap::new();
+        for (file, extent) in read {
+            let path = paths.entry(file).or_insert_with(|| {
+                let path = files.path(file);
+                let path = path.strip_prefix(DATA)?.strip_prefix('/')?;
+                is_relation(path).then(|| Arc::<str>::from(path))
+            });
+            if let Some(path) = path {
+                self.is_saved &= self.extents.put((Arc::clone(path), extent), ()).is_some();
+            }
+        }
+    }
+
+    /// Publishes the set in the replica's directory `home`, if it has changed.
+    ///
+    /// # Errors
+    /// If the file cannot be written.
+    pub fn save(&mut self, home: &Path) -> io::Result<()> {
+        if self.is_saved {
+            return Ok(());
+        }
+        let sorted: BTreeSet<_> = self.extents.iter().map(|(extent, ())| extent).collect();
+        let (mut text, mut current) = (String::new(), None);
+        for (path, extent) in sorted {
+            if current.replace(path) != Some(path) {
+                let _ = write!(text, "\n{path}");
+            }
+            let _ = write!(text, " {extent}");
+        }
+        let new = home.join(FILE).with_extension("new");
+        fs::write(&new, text.trim_start())?;
+        fs::rename(new, home.join(FILE))?;
+        self.is_saved = true;
+        Ok(())
+    }
+
+    /// Removes the set that was published in `home`.
+    pub fn remove(home: &Path) {
+        let _ = fs::remove_file(home.join(FILE));
+    }
+}
+
+/// Returns whether `path` can be that of a relation file. Such a path needs no quoting in SQL, and
+/// does not leave the data directory.
+fn is_relation(path: &str) -> bool {
+    let is_plain = |part: &str| {
+        !part.starts_with('.')
+            && part.chars().all(|it| it.is_ascii_alphanumeric() || "_.".contains(it))
+    };
+    let (mut parts, name) = (path.split('/'), path.rsplit('/').next().unwrap_or_default());
+    matches!(parts.next(), Some("base" | "global" | "pg_tblspc"))
+        && parts.all(is_plain)
+        && name.starts_with(|it: char| it.is_ascii_digit())
+}
+
+/// Returns the valid extents in a published set.
+fn parse(text: &str) -> impl Iterator<Item = (&str, u64)> {
+    let lines = text.lines().filter_map(|line| line.split_once(' '));
+    lines.filter(|(path, _)| is_relation(path)).flat_map(|(path, extents)| {
+        extents.split(' ').flat_map(str::parse::<u32>).map(move |extent| (path, extent.into()))
+    })
+}
+
+/// Loads the sets of the replicas that have their directories in `cluster` into the cache of the
+/// primary, which runs on `files` and has its sockets in `sockets`. Returns the number of bytes.
+///
+/// The server reads the extents itself, which puts them into the kernel's cache. A thread of this
+/// process that waited for its own mount could not be killed.
+///
+/// # Errors
+/// If the server cannot be queried, or its files are closed.
+pub fn load<P: Pages>(
+    cluster: &Path,
+    sockets: &Path,
+    files: &Weak<Files<P>>,
+) -> Result<u64, PostgresError> {
+    let homes = fs::read_dir(cluster).into_iter().flatten().flatten();
+    let sets: Vec<String> = homes.flat_map(|it| fs::read_to_string(it.path().join(FILE))).collect();
+    let extents: BTreeSet<(&str, u64)> = sets.iter().flat_map(|set| parse(set)).collect();
+    let extents: Vec<(&str, u64)> = extents.into_iter().take(EXTENTS_MAX).collect();
+    if extents.is_empty() {
+        return Ok(0);
+    }
+    let is_over = || files.strong_count() == 0;
+    let (session, mut loaded) = (Session::connect(sockets, &is_over)?, 0_u64);
+    for batch in extents.chunks(EXTENTS_AT_ONCE) {
+        let blocks = batch.iter().flat_map(|(path, extent)| {
+            let blocks = extent * EXTENT_BLOCKS..(extent + 1) * EXTENT_BLOCKS;
+            blocks.map(move |block| (format!("{DATA}/{path}"), block))
+        });
+        // The server would wait for one extent at a time. It would also be stopped if a page were
+        // damaged, although no client may ever need that page.
+        if !files.upgrade().ok_or(PostgresError::Ended)?.try_prefetch(&blocks.collect::<Vec<_>>()) {
+            continue;
+        }
+        let row = |(path, extent): &(&str, u64)| format!("('{path}', {})", extent * EXTENT_BYTES);
+        let query = format!(
+            "select sum(length(pg_read_binary_file(path, start, {EXTENT_BYTES}, true))) \
+             from (values {}) extents(path, start)",
+            batch.iter().map(row).collect::<Vec<_>>().join(", ")
+        );
+        // The sum is null if all files have been removed.
+        loaded = loaded.saturating_add(session.ask(&query, &is_over)?.parse().unwrap_or(0));
+    }
+    Ok(loaded)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The paths end up in a query that a superuser runs.
+    #[test]
+    fn only_extents_of_relation_files_are_accepted() {
+        let text = "base/5/16397.1 0 x 7\nbase/5/1'); 1\nbase/../../1 2\n/etc/1 3\npg_wal/0001 4\n\
+                    global/pg_control 0\nglobal/1262_vm 99999999999 5\nbase/5/";
+        let expected = [("base/5/16397.1", 0), ("base/5/16397.1", 7), ("global/1262_vm", 5)];
+        assert_eq!(parse(text).collect::<Vec<_>>(), expected);
+    }
+}
