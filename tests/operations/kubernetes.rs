@@ -10,7 +10,7 @@ use serde_json::Value;
 use self::control_plane::{ControlPlane, ZONE_LABEL};
 use self::pod::{Pod, string};
 use super::{page, unprivileged};
-use crate::support::machines::{Network, output_of};
+use crate::support::machines::Network;
 use crate::support::markdown::code_blocks;
 use crate::support::{runs_long_tests, wait_long_until};
 
@@ -188,13 +188,13 @@ fn the_pods_of_the_chart_serve_queries() {
     assert_eq!(release.query("quorate-primary", sql), [""; 3]);
     release.wait_for_rows(3, 3);
     let command = documented("kubectl exec");
-    output_of(&mut release.pods[0].exec(command.split_once(" -- ").unwrap().1));
+    let (_, status) = command.split_once(" -- ").unwrap();
+    let is_healthy = |pod: &Pod| pod.exec(status).output().unwrap().status.success();
+    wait_long_until("the status is healthy", || is_healthy(&release.pods[0]));
 
     // Without a write quorum, no pod must be killed.
     storage.clone().step_by(2).for_each(|index| release.pods[index].stop());
-    wait_long_until("the outage is visible", || {
-        !release.pods[0].exec("quorate pg status").output().unwrap().status.success()
-    });
+    wait_long_until("the outage is visible", || !is_healthy(&release.pods[0]));
     for index in (0..=replica).chain(storage.clone().skip(1).step_by(2)) {
         assert!(release.pods[index].passes("livenessProbe"), "pod {index}");
     }
