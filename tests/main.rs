@@ -4,6 +4,7 @@
 mod api;
 mod cli;
 mod cluster;
+mod machines;
 mod operations;
 mod postgres;
 mod repo;

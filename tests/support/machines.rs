@@ -4,7 +4,7 @@
 //!
 //! No namespace has a name. The first process of each machine exits when its standard input closes,
 //! so the kernel removes everything when the test ends or is killed.
-#![allow(clippy::panic, dead_code)]
+#![allow(clippy::panic)]
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
@@ -134,9 +134,10 @@ impl Login {
         output_of(Command::new("cp").arg("-a").arg(self.path(from)).arg(other.path(to)));
     }
 
-    /// Starts a program in the background, and appends its output to the host's file `log`.
+    /// Starts a program in a session of its own, as systemd does, and appends its output to the
+    /// host's file `log`.
     fn start(&self, log: &Path, words: &[&str]) -> Service {
-        let mut command = self.shell(r#""$@" >&2 & echo $!; wait $!"#);
+        let mut command = self.shell(r#"setsid "$@" >&2 & echo $!; wait $!"#);
         command.arg("sh").args(words).stdout(Stdio::piped());
         command.stderr(File::options().create(true).append(true).open(log).unwrap());
         let mut shell = command.spawn().unwrap();

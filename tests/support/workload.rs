@@ -1,5 +1,4 @@
 //! Load from a client machine: pgbench, and sessions that record which rows were acknowledged.
-#![allow(dead_code)]
 
 use std::collections::BTreeSet;
 use std::fmt;

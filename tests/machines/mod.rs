@@ -1,0 +1,8 @@
+//! `quorate serve` on three machines that know each other only by host name, and commands and
+//! clients on a fourth.
+#![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic)]
+
+mod commands;
+mod deployment;
+mod network;
+mod outages;

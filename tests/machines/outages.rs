@@ -1,0 +1,145 @@
+//! Machines that are lost, lose their disk, freeze or restart.
+
+use super::deployment::{Deployment, HOST_NAME, start_service};
+use crate::support::machines::Family;
+use crate::support::wait_long_until;
+
+#[test]
+fn losing_the_machine_of_the_primary_loses_nothing() {
+    let Some(mut deployment) = Deployment::start("machines-loss", Family::V4) else { return };
+    let workload = deployment.start_workload();
+    for _ in 0..2 {
+        let lost = deployment.primary();
+        deployment.machines[lost].power_off();
+        workload.end_phase(&format!("loss of {}", deployment.machines[lost].name));
+        assert_ne!(deployment.primary(), lost);
+        deployment.boot(lost);
+        deployment.wait_until_healthy();
+        workload.end_phase("its return");
+    }
+    workload.verify();
+}
+
+/// The procedure of `docs/operating/upgrading.md`, with the same binary before and after.
+#[test]
+fn machines_restart_one_at_a_time() {
+    let Some(mut deployment) = Deployment::start("machines-restart", Family::V4) else { return };
+    let workload = deployment.start_workload();
+    let primary = deployment.primary();
+    for index in [(primary + 1) % 3, (primary + 2) % 3, primary] {
+        let role = if deployment.primary() == index { "the primary" } else { "no primary" };
+        deployment.services[index].take().unwrap().stop();
+        let machine = &deployment.machines[index];
+        deployment.services[index] = Some(start_service(machine));
+        deployment.wait_until_healthy();
+        let outcome = workload.end_phase(&format!("restart of {}, with {role}", machine.name));
+        assert!(outcome.failures.is_empty(), "{outcome:?}");
+    }
+    workload.verify();
+}
+
+#[test]
+fn a_machine_with_an_empty_disk_votes_only_after_a_repair() {
+    let Some(mut deployment) = Deployment::start("machines-disk", Family::V4) else { return };
+    let workload = deployment.start_workload();
+    let members = |deployment: &Deployment| -> Vec<(String, bool)> {
+        let groups = deployment.json("members");
+        let members = groups[0]["members"].as_array().into_iter().flatten();
+        let identity = |it: &serde_json::Value| format!("{}#{}", it["position"], it["incarnation"]);
+        members.map(|it| (identity(it), it["state"] == "up" && it["role"] == "member")).collect()
+    };
+    deployment.quorate("repair --pause");
+    let lost = deployment.primary();
+    deployment.machines[lost].power_off();
+    workload.end_phase("loss of the machine");
+    let mut erased = members(&deployment);
+    erased.retain(|(_, is_up)| !is_up);
+    assert_eq!(erased.len(), 2, "{erased:?}");
+
+    deployment.machines[lost].power_on();
+    deployment.machines[lost].run("rm -r /var/lib/quorate; mkdir /var/lib/quorate");
+    deployment.services[lost] = Some(start_service(&deployment.machines[lost]));
+    // Its endpoint leads to the primary, so it has joined the cluster.
+    deployment.client_of(&[lost], 5432).wait_for_primary();
+    for _ in 0..10 {
+        workload.wait_for_commits();
+        let members = members(&deployment);
+        assert!(erased.iter().all(|it| members.contains(it)), "{members:?}");
+    }
+
+    for _ in &erased {
+        let status = deployment.json("status");
+        let down = status["nodes"].as_array().unwrap().iter().find(|node| node["up"] == false);
+        deployment.quorate(&format!("repair {}", down.unwrap()["name"].as_str().unwrap()));
+    }
+    deployment.wait_until_healthy();
+    let repaired = members(&deployment);
+    let is_new = |identity: &String| erased.iter().all(|(old, _)| old != identity);
+    assert_eq!(repaired.len(), 6, "{repaired:?}");
+    assert!(repaired.iter().all(|(identity, is_up)| *is_up && is_new(identity)), "{repaired:?}");
+    workload.end_phase("repair");
+
+    // Every write quorum now includes both new nodes.
+    deployment.machines[(lost + 1) % 3].power_off();
+    workload.end_phase("loss of another machine");
+    workload.verify();
+}
+
+#[test]
+fn metadata_survives_a_backtrack_and_the_loss_of_a_machine() {
+    let Some(mut deployment) = Deployment::start("machines-metadata", Family::V4) else { return };
+    let (client, lost) = (deployment.client(), deployment.primary());
+    let survivor = (lost + 2) % 3;
+    let host = deployment.machines[survivor].name.clone();
+    client.query("create table kept as select 1 id");
+    let before = client.query("select pg_sleep(1); select clock_timestamp()");
+    client.query("create table discarded ()");
+    deployment.quorate(&format!("pg reader add --machine {host}"));
+    let replicas = deployment.replicas().unwrap();
+    assert_eq!(replicas.len(), 1);
+    let check = |deployment: &Deployment| {
+        wait_long_until("the replica is listed", || {
+            deployment.replicas().as_ref() == Some(&replicas)
+        });
+        let sql = format!(
+            "select pg_is_in_recovery(), ({HOST_NAME}), to_regclass('discarded'), id from kept"
+        );
+        let (reader, expected) = (deployment.client_of(&[survivor], 5433), format!("t|{host}||1"));
+        wait_long_until("the replica answers", || {
+            reader.try_query(&sql).as_ref() == Some(&expected)
+        });
+    };
+
+    deployment.quorate(&format!("pg backtrack --to '{before}'"));
+    check(&deployment);
+    deployment.machines[lost].power_off();
+    client.wait_for_primary();
+    check(&deployment);
+
+    // A change that the lost machine has missed outlasts a loss of power everywhere.
+    deployment.quorate(&format!("pg reader remove {}", replicas[0]));
+    deployment.machines[(lost + 1) % 3].power_off();
+    deployment.machines[survivor].power_off();
+    deployment.boot(lost);
+    deployment.boot(survivor);
+    client.wait_for_primary();
+    wait_long_until("the removal is known", || deployment.replicas() == Some(Vec::new()));
+    assert_eq!(client.query("select id from kept"), "1");
+}
+
+/// Its writer, nodes and PostgreSQL keep running, but its endpoints and its admin API hang.
+#[test]
+fn a_frozen_supervisor_beside_the_primary_does_not_block_the_cluster() {
+    let Some(deployment) = Deployment::start("machines-frozen", Family::V4) else { return };
+    let workload = deployment.start_workload();
+    let frozen = deployment.primary();
+    deployment.service(frozen).signal("STOP");
+    deployment.client_of(&[(frozen + 1) % 3], 5432).wait_for_primary();
+    wait_long_until("commands respond", || deployment.json("pg status")["answers"] == true);
+    workload.end_phase("frozen supervisor");
+    deployment.service(frozen).signal("CONT");
+    deployment.wait_until_healthy();
+    deployment.client_of(&[frozen], 5432).wait_for_primary();
+    workload.end_phase("resumed supervisor");
+    workload.verify();
+}
