@@ -8,8 +8,8 @@ use crate::support::help::Help;
 use crate::support::machines::Family;
 use crate::support::{skip, wait_long_until};
 
-/// These create a cluster of their own on the machine that runs them.
-const LOCAL_ONLY: [&str; 2] = ["pg init", "pg torture"];
+/// It creates a cluster of its own on the machine that runs it.
+const LOCAL_ONLY: [&str; 1] = ["pg torture"];
 
 /// Returns the commands under `path` that have no subcommands.
 fn leaves(path: &[String]) -> Vec<String> {
@@ -172,6 +172,7 @@ impl Tour {
 fn every_pg_command_works_from_a_fourth_machine() {
     let Some(deployment) = Deployment::start("machines-commands", Family::V4) else { return };
     let tour = Tour { deployment, remaining: leaves(&["pg".into()]).into() };
+    tour.run("pg init");
     tour.run("pg status");
     tour.import();
     tour.query("create table notes as select 1 id");

@@ -4,5 +4,6 @@
 
 mod commands;
 mod deployment;
+mod manual;
 mod network;
 mod outages;
