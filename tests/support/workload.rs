@@ -16,7 +16,7 @@ use super::wait_long_until;
 
 /// With these, libpq notices a machine that has gone silent.
 const TIMEOUTS: &str =
-    "connect_timeout=2 tcp_user_timeout=3000 keepalives_idle=1 keepalives_interval=1";
+    "connect_timeout=10 tcp_user_timeout=3000 keepalives_idle=1 keepalives_interval=1";
 
 /// A commit that takes this long on an open connection counts as failed.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(45);
