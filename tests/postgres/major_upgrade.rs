@@ -102,6 +102,7 @@ fn an_upgrade_keeps_data_and_settings_and_can_be_backtracked() {
     let (home, dir) = (&db.home, text(&db.home));
     assert!(fail(&["pg", "upgrade", "--to", "99", "--dir", dir]).contains("99"));
     db.query("alter system set work_mem = '7MB'");
+    db.query("select pg_reload_conf()");
     db.query("copy (select '# mine') to program 'tee notes.txt >>pg_hba.conf'");
     succeed(&["pg", "reader", "add", "--dir", dir]);
     let kept = "select (select sum(hashtext(rows::text)::bigint) from rows), datcollate, \

@@ -43,8 +43,9 @@ const LOGIN: &str = "
 select json_build_array(current_setting('server_version_num')::int / 10000, rolsuper,
   pg_is_in_recovery()) from pg_roles where rolname = session_user";
 
-/// The fields of [`ServerFacts`]. A standby needs limits at least as high as its primary's, so
-/// those are taken as they are in effect. `to_jsonb` hides which columns a version has.
+/// The fields of [`ServerFacts`]. A standby needs limits at least as high as its primary's, and WAL
+/// sizes that fit its segments, so those are taken as they are in effect. `to_jsonb` hides which
+/// columns a version has.
 const SERVER: &str = "
 select json_build_object(
   'system', (select system_identifier from pg_control_system()),
@@ -70,7 +71,7 @@ select json_build_object(
       union all select lower(name), reset_val, coalesce(sourcefile like '%.auto.conf', false), null
         from pg_settings where source = 'command line' or name in ('max_connections',
           'max_worker_processes', 'max_wal_senders', 'max_prepared_transactions',
-          'max_locks_per_transaction', 'wal_level')
+          'max_locks_per_transaction', 'wal_level', 'min_wal_size', 'max_wal_size')
     ) every order by name, seqno desc nulls first) last))";
 
 /// The fields of [`DatabaseFacts`].
