@@ -173,6 +173,7 @@ impl Workload {
              (select sum(bbalance) from pgbench_branches), count(*) from pgbench_history",
         );
         let (balances, transactions) = sums.rsplit_once('|').unwrap();
+        assert_ne!(transactions, "0", "pgbench has committed nothing");
         assert_eq!(BTreeSet::from_iter(balances.split('|')).len(), 1, "balances differ: {sums}");
         println!("kept {} acknowledged rows; pgbench committed {transactions}", acknowledged.len());
     }
@@ -184,9 +185,9 @@ impl Drop for Workload {
     }
 }
 
-/// Runs pgbench for a short time, because it does not reconnect.
+/// Runs pgbench for a short time, because it does not reconnect. That includes connecting.
 fn run_pgbench(client: &SqlClient) {
-    let arguments = ["--no-vacuum", "--client=4", "--rate=100", "--time=5"];
+    let arguments = ["--no-vacuum", "--client=4", "--rate=100", "--time=20"];
     client.command("pgbench", &arguments).output().unwrap();
 }
 
