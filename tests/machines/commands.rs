@@ -111,9 +111,9 @@ impl Tour {
     }
 
     fn backtrack(&self) {
-        let time = self.query("select pg_sleep(1); select clock_timestamp()");
+        let time = self.query("select clock_timestamp() from pg_sleep(1)");
         self.query("drop table notes");
-        self.run(&format!("pg backtrack --to '{}'", time.trim()));
+        self.run(&format!("pg backtrack --to '{time}'"));
         assert_eq!(self.query("select max(id) from notes"), "2");
     }
 

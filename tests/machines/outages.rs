@@ -92,7 +92,7 @@ fn metadata_survives_a_backtrack_and_the_loss_of_a_machine() {
     let survivor = (lost + 2) % 3;
     let host = deployment.machines[survivor].name.clone();
     client.query("create table kept as select 1 id");
-    let before = client.query("select pg_sleep(1); select clock_timestamp()");
+    let before = client.query("select clock_timestamp() from pg_sleep(1)");
     client.query("create table discarded ()");
     deployment.quorate(&format!("pg reader add --machine {host}"));
     let replicas = deployment.replicas().unwrap();
