@@ -120,7 +120,7 @@ impl Repair {
                 timeout,
             };
             let control = RepairControl::signalled(&self.dir.directory);
-            manual_repair::run(&target, &request, &control, &mut |it| show(&repair_step(it)))?
+            manual_repair::run(&target, &request, &control, &mut |it| show(&repair_step(&request, it)))?
         };
         drop(line);
         reports.iter().try_for_each(|report| {

@@ -1,6 +1,5 @@
 //! A repair that an operator or the local supervisor requests: `quorate repair`.
 
-use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -72,17 +71,17 @@ pub fn group_prefix(group: PgId) -> String {
     if group == FIRST { String::new() } else { format!("{group}: ") }
 }
 
-impl fmt::Display for RepairEvent {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (group, progress) = match *self {
-            Self::AutomaticRepairPaused => return out.write_str("automatic repair paused"),
-            Self::Reopened => return out.write_str("volume reopened without the lost nodes"),
-            Self::AlreadyReopened => {
-                return out.write_str("the volume is already open with fewer nodes");
-            }
+impl RepairEvent {
+    /// Returns the message for this event of the repair that `request` asked for.
+    #[must_use]
+    pub fn describe(self, request: &RepairRequest) -> String {
+        let (group, progress) = match self {
+            Self::AutomaticRepairPaused => return "automatic repair paused".into(),
+            Self::Reopened => return format!("volume reopened without {}", request.lost.join(", ")),
+            Self::AlreadyReopened => return "the volume is already open with fewer nodes".into(),
             Self::Progress(group, progress) => (group_prefix(group), progress),
         };
-        out.write_str(&match progress {
+        match progress {
             Progress::Begun(it) => format!("{group}replacing {} with {}", it.old, it.new),
             Progress::Found(it) => format!("{group}resuming: replacing {} with {}", it.old, it.new),
             Progress::Hydrating { scl, target } => format!("{group}copying: LSN {scl} of {target}"),
@@ -98,7 +97,7 @@ impl fmt::Display for RepairEvent {
             Progress::Unsettled => "waiting for four of six nodes to store the membership change. \
                 If disks are permanently lost, name all of them in `quorate repair --lost NODE...`"
                 .into(),
-        })
+        }
     }
 }
 

@@ -36,9 +36,9 @@ pub fn to_json(value: impl Serialize) -> Result<Value> {
     Ok(serde_json::to_value(value)?)
 }
 
-/// Returns the progress report for an event of a repair.
+/// Returns the progress report for an event of the repair that `request` asked for.
 #[must_use]
-pub fn repair_step(event: RepairEvent) -> Step {
+pub fn repair_step(request: &RepairRequest, event: RepairEvent) -> Step {
     let (data, is_transient) = match event {
         RepairEvent::AutomaticRepairPaused => (Some(json!({"event": "paused"})), false),
         RepairEvent::Reopened | RepairEvent::AlreadyReopened => (None, false),
@@ -48,7 +48,7 @@ pub fn repair_step(event: RepairEvent) -> Step {
             (Some(data), matches!(progress, Progress::Hydrating { .. }))
         }
     };
-    Step { number: 0, message: event.to_string(), is_transient, data }
+    Step { number: 0, message: event.describe(request), is_transient, data }
 }
 
 impl Executor {
@@ -153,7 +153,7 @@ impl Executor {
         let request = RepairRequest { group: FIRST, member, revert, lost, replacements, timeout };
         let supervisor = Arc::clone(&self.supervisor);
         let control = RepairControl { supervisor, is_cancelled: task.cancellation() };
-        let report = &mut |event| task.report(repair_step(event));
+        let report = &mut |event| task.report(repair_step(&request, event));
         to_json(manual_repair::run(&self.target(), &request, &control, report)?)
     }
 
