@@ -120,7 +120,9 @@ impl Repair {
                 timeout,
             };
             let control = RepairControl::signalled(&self.dir.directory);
-            manual_repair::run(&target, &request, &control, &mut |it| show(&repair_step(&request, it)))?
+            manual_repair::run(&target, &request, &control, &mut |it| {
+                show(&repair_step(&request, it))
+            })?
         };
         drop(line);
         reports.iter().try_for_each(|report| {

@@ -77,7 +77,9 @@ impl RepairEvent {
     pub fn describe(self, request: &RepairRequest) -> String {
         let (group, progress) = match self {
             Self::AutomaticRepairPaused => return "automatic repair paused".into(),
-            Self::Reopened => return format!("volume reopened without {}", request.lost.join(", ")),
+            Self::Reopened => {
+                return format!("volume reopened without {}", request.lost.join(", "));
+            }
             Self::AlreadyReopened => return "the volume is already open with fewer nodes".into(),
             Self::Progress(group, progress) => (group_prefix(group), progress),
         };

@@ -68,7 +68,7 @@ routes! {
     StartOperation: Operator PUT "/v1/operations/{id}",
     /// The progress and the result of an operation.
     Operation: Operator GET "/v1/operations/{id}",
-    /// Stop a repair, or a backtrack or switchover that has not taken effect yet.
+    /// Stop a repair, or a backtrack, switchover or cut-over that has not taken effect yet.
     CancelOperation: Operator DELETE "/v1/operations/{id}",
     /// Between machines: wait for a change of a machine's state.
     PeerState: Writer POST "/v1/peer/state",
@@ -78,6 +78,8 @@ routes! {
     PeerDisk: Writer POST "/v1/peer/disk",
     /// Between machines: read a machine's restore points.
     PeerRestorePoints: Writer POST "/v1/peer/restore-points",
+    /// Between machines: check that a version of PostgreSQL is installed.
+    PeerPrograms: Writer POST "/v1/peer/programs",
     /// Between machines: upgrade the connection to a stream to a PostgreSQL server.
     PeerTunnel: Writer POST "/v1/peer/tunnel",
 }

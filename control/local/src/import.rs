@@ -281,6 +281,7 @@ pub fn start(dir: &ClusterDir, request: &StartRequest, notify: Notify<'_>) -> Re
 pub fn finish(
     dir: &ClusterDir,
     request: &FinishRequest,
+    is_cancelled: &dyn Fn() -> bool,
     notify: Notify<'_>,
 ) -> Result<ImportStatus> {
     let FinishRequest { timeout_seconds, last_checkpoint } = request.clone();
@@ -292,7 +293,7 @@ pub fn finish(
     let (mut has_checkpointed, mut has_prompted) = (false, false);
     let mut request = Request::FinishImport { last_checkpoint };
     loop {
-        let is_late = clock.now() > deadline;
+        let is_late = clock.now() > deadline || is_cancelled();
         if is_late {
             // This withdraws the permission, so the answer is final.
             request = Request::HoldImport;

@@ -6,11 +6,14 @@ use std::time::Duration;
 
 use quorate_api::ApiError;
 use quorate_api::operation::{Journal, Operation, State, Task};
+use quorate_api::route::{Call, Route};
 use quorate_cluster::poll::{notify_if_slow, poll_until};
 use quorate_cluster::{Result, database};
 use quorate_local::api::{Executor, OperationRequest, to_json};
 use quorate_local::settings;
 use quorate_local::switchover::Switchover;
+use quorate_local::upgrade::UpgradeRequest;
+use quorate_postgres::Programs;
 use quorate_postgres::shutdown::ShutdownWatch;
 use serde_json::Value;
 
@@ -25,6 +28,9 @@ pub(crate) const REPAIR: &str = "repair";
 /// How long another machine may take to become the only standby.
 const STANDBY_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How long a machine may take to look for PostgreSQL's programs.
+const PROGRAMS_TIMEOUT: Duration = Duration::from_secs(20);
+
 /// How long a shutdown may show no progress.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -38,6 +44,11 @@ pub(crate) struct Operator {
 /// Returns whether `request` must work while the metadata has no quorum.
 pub(crate) fn is_recovery(request: &OperationRequest) -> bool {
     matches!(request, OperationRequest::Repair(options) if !options.lost.is_empty())
+}
+
+/// Returns the version that this machine would run after `upgrade`, if it has the programs.
+pub(crate) fn available_version(upgrade: &UpgradeRequest) -> Option<u32> {
+    Programs::find().ok()?.available_version(upgrade.to, upgrade.bin.as_deref())
 }
 
 impl Operator {
@@ -118,6 +129,10 @@ impl Operator {
                 lock(&context.lost).clear();
                 result
             }
+            OperationRequest::Upgrade(ref upgrade) => {
+                self.check_installed(upgrade)?;
+                self.executor.execute(request, task)
+            }
             OperationRequest::Stop {} => to_json(self.stop_database(task)?),
             OperationRequest::Start {} => {
                 context.update(&|metadata| metadata.is_stopped = false)?;
@@ -154,6 +169,27 @@ impl Operator {
             return refuse("it has not become the only standby. Hint: see its log");
         }
         self.executor.execute(request, task)
+    }
+
+    /// Checks that every machine that may have to run the new version has it.
+    fn check_installed(&self, upgrade: &UpgradeRequest) -> Result<()> {
+        // The upgrade itself reports a version that this machine lacks.
+        let Some(version) = available_version(upgrade) else { return Ok(()) };
+        let (context, replicas) = (&*self.context, self.context.metadata()?.replicas);
+        let call = Call::with(&UpgradeRequest { to: Some(version), ..upgrade.clone() });
+        for peer in &context.peers {
+            let has_replica = replicas.iter().any(|replica| replica.machine == peer.name);
+            if !has_replica && !context.config.machine(&peer.name)?.runs_postgres() {
+                continue;
+            }
+            let cause = match peer.client.call(Route::PeerPrograms, &call, PROGRAMS_TIMEOUT) {
+                Ok::<Option<u32>, _>(Some(_)) => continue,
+                Ok(None) => format!("does not have PostgreSQL {version}. Hint: install it there"),
+                Err(error) => format!("does not respond: {error}. Hint: start it"),
+            };
+            return Err(format!("cannot upgrade: machine `{}` {cause}", peer.name).into());
+        }
+        Ok(())
     }
 
     /// The repair lock covers one machine, and a failover changes the machine that runs operations.

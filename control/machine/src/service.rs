@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use crate::context::Context;
 use crate::metadata::Metadata;
 use crate::mirror::TunnelRequest;
-use crate::operations::{Operator, is_recovery};
+use crate::operations::{Operator, available_version, is_recovery};
 use crate::peers::{Peer, StateRequest};
 use crate::remote::{IS_STOPPED, STOPPED, WithMachines};
 use crate::restore_points;
@@ -80,6 +80,7 @@ impl Operator {
             Route::PeerRestorePoints => {
                 to_json(restore_points::read(&restore_points::path(context), &call.parse()?)?)
             }
+            Route::PeerPrograms => to_json(available_version(&call.parse()?)),
             Route::PeerTunnel => {
                 let request: TunnelRequest = call.parse()?;
                 if !context.published.get().servers.contains_key(&request.server) {

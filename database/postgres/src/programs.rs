@@ -177,6 +177,15 @@ impl Programs {
         })
     }
 
+    /// Returns the major version that this machine would run for a database of version `wanted`, or
+    /// the newest. The binaries are looked for in `directory`, and then in the usual places.
+    #[must_use]
+    pub fn available_version(&self, wanted: Option<u32>, directory: Option<&Path>) -> Option<u32> {
+        let named = directory.and_then(|directory| self.at(directory));
+        let named = named.filter(|it| wanted.is_none_or(|wanted| it.major() == wanted));
+        named.or_else(|| self.newest(wanted)).map(|programs| programs.major())
+    }
+
     /// Returns the binaries in `directory`, which must be absolute.
     pub(super) fn at(&self, directory: &Path) -> Option<Self> {
         let directory = Some(directory).filter(|it| it.is_absolute())?.to_path_buf();

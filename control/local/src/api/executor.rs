@@ -112,7 +112,7 @@ impl Executor {
                 to_json(import::start(dir, &request, notify)?)
             }
             OperationRequest::FinishImport(request) => {
-                to_json(import::finish(dir, &request, notify)?)
+                to_json(import::finish(dir, &request, is_cancelled, notify)?)
             }
             OperationRequest::CancelImport(request) => {
                 to_json(import::cancel(dir, &request, notify)?)
