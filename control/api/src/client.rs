@@ -13,6 +13,7 @@ use hyper::header::{CONNECTION, CONTENT_TYPE, HOST, UPGRADE};
 use hyper::upgrade::Upgraded;
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
+use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::hosts;
 use quorate_runtime::tls::{Credentials, TlsError};
 use quorate_wire::identity::{CertifiedRole, Identity};
@@ -34,6 +35,9 @@ const RESPONSE_BYTES_MAX: usize = 32 << 20;
 /// The most connections that are kept for further requests.
 const IDLE_MAX: usize = 4;
 
+/// How long they are kept. After a change of address, a request on one would only time out.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+
 type Failure = Box<dyn Error + Send + Sync>;
 
 /// The local and the remote IP address of a connection. It cannot outlive a change of either.
@@ -44,6 +48,7 @@ pub type Path = (IpAddr, IpAddr);
 pub struct Client {
     address: SocketAddr,
     credentials: Credentials,
+    clock: Clock,
     idle: Mutex<Vec<Connection>>,
 }
 
@@ -51,13 +56,15 @@ pub struct Client {
 struct Connection {
     sender: SendRequest<Full<Bytes>>,
     path: Path,
+    /// When its last request ended.
+    used: Timestamp,
 }
 
 impl Client {
     /// Returns a client of the server at `address`, which may stand for a host name.
     #[must_use]
     pub fn new(address: SocketAddr, credentials: Credentials) -> Self {
-        Self { address, credentials, idle: Mutex::default() }
+        Self { address, credentials, clock: Clock::start(), idle: Mutex::default() }
     }
 
     /// Sends a request, and waits up to `limit` for the response.
@@ -79,7 +86,8 @@ impl Client {
     ) -> Result<(T, Path), ApiError> {
         let exchange = || -> Result<_, Failure> {
             loop {
-                let kept = self.idle().pop();
+                let is_recent = |it: &Connection| self.clock.now().since(it.used) < IDLE_TIMEOUT;
+                let kept = self.idle().pop().filter(is_recent);
                 let is_new = kept.is_none();
                 let mut connection = kept.map_or_else(|| self.connect(limit), Ok)?;
                 let receive = async { read(connection.send(route, call).await?).await };
@@ -97,7 +105,7 @@ impl Client {
         })?;
         let (path, mut idle) = (connection.path, self.idle());
         idle.truncate(IDLE_MAX - 1);
-        idle.push(connection);
+        idle.push(Connection { used: self.clock.now(), ..connection });
         drop(idle);
         let parsed = serde_json::from_slice(&response?).map_err(|error| {
             let hint = "use the same version of Quorate as the cluster";
@@ -139,7 +147,7 @@ impl Client {
             }
             let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
             tokio::spawn(connection.with_upgrades());
-            Ok(Connection { sender, path })
+            Ok(Connection { sender, path, used: self.clock.now() })
         })?
     }
 

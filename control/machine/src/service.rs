@@ -1,8 +1,10 @@
 //! The routes of a machine. Every machine serves all of them, and forwards operations to the
 //! machine that runs them.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
+use quorate_admin::cluster_status::ClusterStatus;
 use quorate_admin::postgres_status::{PostgresStatus, ReplicaList};
 use quorate_api::operation::{Journal, Operation, Record, State};
 use quorate_api::route::{Call, Route};
@@ -140,15 +142,20 @@ impl Operator {
         let (metadata, response) = (context.metadata()?, self.executor.query(route)?);
         let machines = context.summaries();
         match route {
-            Route::Status => to_json(WithMachines { status: response, machines }),
+            Route::Status => {
+                let mut status: ClusterStatus = serde_json::from_value(response)?;
+                status.postgres.iter_mut().for_each(|it| publish(context, &mut it.address));
+                to_json(WithMachines { status, machines })
+            }
             Route::Replicas => {
                 let mut list = serde_json::from_value(response)?;
-                place(&mut list, &metadata);
+                place(context, &mut list, &metadata);
                 to_json(list)
             }
             Route::Postgres => {
                 let mut status: PostgresStatus = serde_json::from_value(response)?;
-                status.readers.iter_mut().for_each(|list| place(list, &metadata));
+                publish(context, &mut status.address);
+                status.readers.iter_mut().for_each(|list| place(context, list, &metadata));
                 if let Some(direct) = &mut status.direct {
                     [direct.read_write, direct.read_only] = direct_strings(context, &metadata);
                 }
@@ -167,7 +174,13 @@ fn forward<T: DeserializeOwned>(peer: &Peer, route: Route, call: &Call) -> Resul
     peer.operator.call(route, &Call { is_forwarded: true, ..call.clone() }, FORWARD_TIMEOUT)
 }
 
-fn place(list: &mut ReplicaList, metadata: &Metadata) {
+/// Replaces the address by which this machine reaches its endpoint with the one that clients use.
+fn publish(context: &Context, endpoint: &mut SocketAddr) {
+    *endpoint = context.own.host.address(endpoint.port());
+}
+
+fn place(context: &Context, list: &mut ReplicaList, metadata: &Metadata) {
+    publish(context, &mut list.address);
     for server in &mut list.servers {
         let replica = metadata.replicas.iter().find(|replica| replica.name == server.name);
         server.machine = replica.map(|replica| replica.machine.clone());
