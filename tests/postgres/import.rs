@@ -154,13 +154,15 @@ fn start_finish(up: &Up) -> Process {
     finish
 }
 
-/// Returns the hash of what a `pg_dump` prints, without the data of the table `probes`.
+/// Returns the hash of what a `pg_dump` prints, without the data of the table `probes` and the
+/// positions of sequences.
 fn dump(mut command: Command) -> Vec<u8> {
     command.arg("--exclude-table-data=probes").stdout(Stdio::piped());
     let (mut process, mut hash) = (Process(command.spawn().unwrap()), Sha256::new());
     for line in BufReader::new(process.0.stdout.take().unwrap()).split(b'\n').map(Result::unwrap) {
-        // These lines have a random key.
-        if !line.starts_with(b"\\restrict") && !line.starts_with(b"\\unrestrict") {
+        // The first two have a random key.
+        let skipped = ["\\restrict", "\\unrestrict", "SELECT pg_catalog.setval"];
+        if !skipped.iter().any(|start| line.starts_with(start.as_bytes())) {
             hash.update(line);
         }
     }
@@ -171,6 +173,11 @@ fn dump(mut command: Command) -> Vec<u8> {
 fn assert_equal_dumps(source: &Source, up: &Up) {
     source.start();
     assert_eq!(dump(source.command("pg_dump")), dump(login(up, "pg_dump", "admin", PASSWORD)));
+    // The WAL records a sequence up to 32 values ahead.
+    let position = "select last_value from rows_n_seq";
+    let theirs: u64 = source.query(position).parse().unwrap();
+    let ours: u64 = query(&up.directory, position).parse().unwrap();
+    assert!((theirs..=theirs + 32).contains(&ours), "{ours} after {theirs}");
 }
 
 fn cluster(name: &str) -> Up {
