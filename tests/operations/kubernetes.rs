@@ -1,4 +1,4 @@
-//! Follows `docs/operating/kubernetes.md` on a real control plane, and runs the pods that it creates.
+//! Follows `docs/operating/kubernetes.md` on a real control plane, and runs its pods.
 
 mod control_plane;
 mod pod;

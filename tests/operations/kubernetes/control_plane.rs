@@ -37,7 +37,8 @@ const API_SERVER: &str = "kube-apiserver --etcd-servers=http://127.0.0.1:2379 --
     --disable-admission-plugins=TaintNodesByCondition";
 
 const CONTROLLERS: &str = "kube-controller-manager --kubeconfig=.kube/config --secure-port=0 \
-    --leader-elect=false --controllers=disruption,persistentvolume-binder,serviceaccount,statefulset";
+    --leader-elect=false \
+    --controllers=disruption,persistentvolume-binder,serviceaccount,statefulset";
 
 const SCHEDULER: &str =
     "kube-scheduler --kubeconfig=.kube/config --secure-port=0 --leader-elect=false";
