@@ -29,8 +29,8 @@ pub(super) fn run<T: DeserializeOwned>(cluster: &Cluster, request: &OperationReq
     run_with(cluster.session()?, request, Interruption::default(), &show)
 }
 
-/// Runs an operation, and passes its progress to `observe`. SIGINT and SIGTERM cancel it, as far as
-/// it can be cancelled.
+/// Runs an operation, and passes its progress to `observe`. If this process ends first, the
+/// operation is cancelled, as far as it can be.
 pub(super) fn run_with<T: DeserializeOwned>(
     session: Session,
     request: &OperationRequest,
@@ -59,7 +59,11 @@ pub(super) fn run_with<T: DeserializeOwned>(
         }
         let _ = emulate_default_handler(signal);
     });
-    let result = session.start(&id, request).and_then(|()| session.follow(&id, observe));
+    let result = session.start(&id, request).and_then(|()| {
+        let (shared, attached) = (Arc::clone(&session), id.clone());
+        thread::spawn(move || shared.attach(&attached));
+        session.follow(&id, observe)
+    });
     handle.close();
     // After a signal, the handler reports the outcome and ends the process.
     let _ = handler.join();

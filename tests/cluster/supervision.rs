@@ -356,7 +356,7 @@ fn an_interrupted_forced_repair_is_finished() {
     let mut repair = repair.stdout(Stdio::piped()).spawn().unwrap();
     let mut printed = String::new();
     BufReader::new(repair.stdout.take().unwrap()).read_line(&mut printed).unwrap();
-    signal("-INT", Some(repair.id()));
+    repair.kill().unwrap();
     repair.wait().unwrap();
     assert_eq!(printed.trim(), "volume reopened without a1, b1, c1");
     while next(&up) != pair("resumed", "") {}

@@ -220,6 +220,15 @@ pub struct DatabaseHealth {
 }
 
 impl DatabaseHealth {
+    /// Puts the servers' start errors into their `problem`. Those quote the server log, so only an
+    /// authenticated client may see them.
+    pub fn reveal_start_errors(&mut self) {
+        let replicas = self.replicas.iter_mut().map(|replica| &mut replica.server);
+        for server in replicas.chain([&mut self.primary]) {
+            server.problem = server.start_error.take().or(server.problem.take());
+        }
+    }
+
     /// Returns why the database does not serve clients, if it does not.
     #[must_use]
     pub fn outage(&self) -> Option<String> {

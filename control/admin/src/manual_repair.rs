@@ -32,6 +32,9 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long `quorate up` may take to abandon its own repair once too many disks are lost.
 const YIELD_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How long the repair of a command that was just killed may take to stop.
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// How long a new node may take to start listening.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -203,7 +206,7 @@ fn local_hands(
     }
     // An automatic repair that is paused, or has no write quorum, soon releases the lock.
     let may_yield = request.revert || !request.lost.is_empty();
-    let timeout = if may_yield { YIELD_TIMEOUT } else { Duration::ZERO };
+    let timeout = if may_yield { YIELD_TIMEOUT } else { CANCEL_TIMEOUT };
     let is_locked = |error: &ClusterError| matches!(error, ClusterError::OtherSteward { .. });
     let lock = || LocalProvisioner::with_control(directory, RESPONSE_TIMEOUT, control.clone());
     Ok(retry(timeout, is_locked, lock)?)

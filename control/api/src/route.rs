@@ -70,6 +70,8 @@ routes! {
     Operation: Operator GET "/v1/operations/{id}",
     /// Stop a repair, or a backtrack, switchover or cut-over that has not taken effect yet.
     CancelOperation: Operator DELETE "/v1/operations/{id}",
+    /// Wait for an operation to finish, and cancel it if this connection closes first.
+    AttachOperation: Operator POST "/v1/operations/{id}/attach",
     /// Between machines: wait for a change of a machine's state.
     PeerState: Writer POST "/v1/peer/state",
     /// Between machines: vote on the cluster metadata.

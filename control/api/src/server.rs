@@ -54,7 +54,7 @@ const BACKLOG: i32 = 4096;
 /// The implementation of the routes.
 pub trait Service: Send + Sync {
     /// Handles an authorized request. It may block. For [`Route::PeerTunnel`], the result is the
-    /// path of the Unix socket to connect to.
+    /// path of the Unix socket to connect to. The server implements [`Route::AttachOperation`].
     fn call(&self, route: Route, call: &Call) -> Result<Value, ApiError>;
 }
 
@@ -161,8 +161,10 @@ async fn handle(
         is_forwarded: parts.headers.contains_key(transport::FORWARDED),
         body: read(body, route.body_bytes_max()).await?,
     };
-    let result = task::spawn_blocking(move || service.call(route, &call)).await;
-    let result = result.map_err(|error| ErrorCode::Failed.error(error))??;
+    if route == Route::AttachOperation {
+        return Ok(json(StatusCode::OK, &attach(service, call).await?));
+    }
+    let result = dispatch(service, route, call).await?;
     if route != Route::PeerTunnel {
         return Ok(json(StatusCode::OK, &result));
     }
@@ -173,6 +175,35 @@ async fn handle(
     task::spawn(async move { tunnel::relay(upgrade.await.ok()?, server).await.ok() });
     let headers = [(CONNECTION, "upgrade"), (UPGRADE, tunnel::PROTOCOL)];
     Ok((StatusCode::SWITCHING_PROTOCOLS, headers).into_response())
+}
+
+async fn dispatch(service: Arc<dyn Service>, route: Route, call: Call) -> Result<Value, ApiError> {
+    let result = task::spawn_blocking(move || service.call(route, &call)).await;
+    result.map_err(|error| ErrorCode::Failed.error(error))?
+}
+
+/// Cancels an operation when dropped, unless it has been emptied.
+struct Attachment(Option<(Arc<dyn Service>, Call)>);
+
+impl Drop for Attachment {
+    fn drop(&mut self) {
+        if let Some((service, call)) = self.0.take() {
+            task::spawn_blocking(move || service.call(Route::CancelOperation, &call));
+        }
+    }
+}
+
+/// Waits for an operation. hyper drops this future when the client disconnects.
+async fn attach(service: Arc<dyn Service>, call: Call) -> Result<Value, ApiError> {
+    let call = Call { after: Some(u64::MAX), ..call };
+    let mut attachment = Attachment(Some((Arc::clone(&service), call.clone())));
+    loop {
+        let response = dispatch(Arc::clone(&service), Route::Operation, call.clone()).await;
+        if !response.as_ref().is_ok_and(|it| it.get("state").is_some_and(|it| it == "running")) {
+            attachment.0 = None;
+            return response;
+        }
+    }
 }
 
 async fn id(parts: &mut request::Parts) -> Result<String, ApiError> {

@@ -62,7 +62,9 @@ impl Operator {
                     None => to_json(self.start(&call.id, request)?),
                 }
             }
-            Route::Operation | Route::CancelOperation => to_json(self.follow(route, call)?),
+            Route::Operation | Route::CancelOperation | Route::AttachOperation => {
+                to_json(self.follow(route, call)?)
+            }
             Route::PeerState => {
                 let request: StateRequest = call.parse()?;
                 let mut response = context.published.respond(&request);

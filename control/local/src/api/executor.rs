@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
 use std::time::Duration;
 
+use quorate_admin::health::DatabaseHealth;
 use quorate_admin::manual_repair::{self, RepairEvent, RepairRequest};
 use quorate_admin::monitor::Monitor;
 use quorate_admin::postgres_status::{PostgresStatus, ReplicaList};
@@ -67,7 +68,9 @@ impl Executor {
             Route::Description => Ok(openapi::document::<OperationRequest>()),
             Route::Status => {
                 let target = self.target();
-                to_json(Monitor::new(&target, &[])?.observe(&target.cluster()?))
+                let mut status = Monitor::new(&target, &[])?.observe(&target.cluster()?);
+                status.postgres.iter_mut().for_each(DatabaseHealth::reveal_start_errors);
+                to_json(status)
             }
             Route::Members => to_json(members::list(&self.target())?),
             Route::Postgres => to_json(PostgresStatus::collect(&self.dir)?),

@@ -108,6 +108,19 @@ impl Session {
             .map(drop)
     }
 
+    /// Blocks until the operation `id` has finished. If this process dies meanwhile, the operation
+    /// is cancelled.
+    pub fn attach(&self, id: &str) {
+        let client = match &self.0 {
+            Servers::Supervisor(client, _) => Some(client),
+            Servers::Machines(clients, _) => clients.get(self.machine()).map(|it| &**it),
+            Servers::InProcess(_) => None,
+        };
+        let call = Call { id: id.into(), ..Call::default() };
+        // After a failure, the operation merely outlives this process.
+        let _ = client.map(|it| it.call::<Value>(Route::AttachOperation, &call, Duration::MAX));
+    }
+
     /// Passes the progress of the operation `id` to `observe`, and returns its result.
     pub fn follow<T: DeserializeOwned>(&self, id: &str, observe: &dyn Fn(&Step)) -> Result<T> {
         let mut call = Call { id: id.into(), after: Some(0), ..Call::default() };
