@@ -67,9 +67,9 @@ impl PgClone {
     pub(super) fn execute(self) -> Outcome {
         let (clock, into, json) = (Clock::start(), ClusterDir::new(self.into), self.json);
         let cluster = self.cluster.select()?;
-        clone::check_empty(&into)?;
         let request = OperationRequest::PrepareClone(self.when.target().into());
         let source: CloneSource = operation::run(&cluster, &request)?;
+        clone::check_empty(&into)?;
         let observe = move |event, file: &ClusterFile| {
             let seconds = clock.now().since(Timestamp::default()).as_secs_f64();
             let (event, text) = match event {

@@ -90,12 +90,11 @@ fn a_switchover_gives_up_on_a_stuck_checkpoint() {
     if !can_run_postgres() {
         return;
     }
-    let db = Database::start("checkpoint");
+    let timeout = [("QUORATE_SHUTDOWN_TIMEOUT", "3")];
+    let db = Database::start_in(&directory("safety-checkpoint"), &timeout);
     let checkpointer = "select pid from pg_stat_activity where backend_type = 'checkpointer'";
     let frozen = Frozen::new([db.query(checkpointer).parse().unwrap()]);
-    let mut switch = Command::new(crate::support::PROGRAM);
-    switch.env("QUORATE_SHUTDOWN_TIMEOUT", "1").args(["pg", "switch", "--dir"]).arg(&db.home);
-    let error = stderr(&switch.output().unwrap());
+    let error = stderr(&db.run(&["pg", "switch"]));
     assert!(error.contains("the primary is unchanged"), "{error}");
     drop(frozen);
     db.up.down();
