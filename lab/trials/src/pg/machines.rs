@@ -81,6 +81,7 @@ impl Machines {
             let process = command.stdout(log.try_clone()?).stderr(log).spawn()?;
             let [endpoint, read_only] = [FIRST_PORT, FIRST_PORT + 1].map(|port| {
                 Host::tcp(programs, &[SocketAddr::from((address(index), port))], password.trim())
+                    .with_tls()
             });
             machines.push(Machine { name, process, runtime, endpoint, read_only });
         }
@@ -111,7 +112,7 @@ impl Machines {
     pub(super) fn add_replica(&self, machine: &Machine) -> Result<Host> {
         self.reader(&["add", "--machine", machine.name])?;
         // The endpoint uses the primary until it knows of a replica.
-        retry(START_TIMEOUT, || match machine.read_only.query("select pg_is_in_recovery()")? {
+        retry(START_TIMEOUT, || match query(&machine.read_only, "select pg_is_in_recovery()")? {
             answer if answer == "t" => Ok(()),
             _ => Result::Err("the reader endpoint does not use the read replica".into()),
         })?;
@@ -152,7 +153,7 @@ fn check(machines: &mut [Machine], home: &Path) -> Result {
 
 /// Returns the socket directory of the server that `endpoint` leads to.
 fn sockets(endpoint: &Host) -> Result<PathBuf> {
-    let all = endpoint.query("show unix_socket_directories")?;
+    let all = query(endpoint, "show unix_socket_directories")?;
     Ok(all.split(',').next().unwrap_or_default().trim_matches('"').into())
 }
 
@@ -171,4 +172,9 @@ fn configuration() -> String {
         )
     }));
     text
+}
+
+/// Runs `sql` at a machine's endpoint, which requires TLS. The driver of the benchmarks has none.
+fn query(endpoint: &Host, sql: &str) -> Result<String> {
+    Ok(process::output(endpoint.command("psql").args(["-XwAtc", sql]))?.trim().into())
 }
