@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use quorate_admin::repair::LocalProvisioner;
 use quorate_cluster::cluster::{Answered, Cluster, ClusterError};
 use quorate_core::formula::Half;
 use quorate_core::id::{Incarnation, PgId, SegmentId};
@@ -189,18 +190,18 @@ fn node_names_are_never_reused() {
 fn only_one_repair_runs_at_a_time() {
     let directory = unused_path("repair-one");
     let cluster = Cluster::start_with_writer(Path::new(PROGRAM), &directory).unwrap();
-    let repair = || {
-        let mut command = Command::new(PROGRAM);
-        command.args(["repair", "--dir", directory.to_str().unwrap()]);
-        command.stdout(std::process::Stdio::null()).stderr(std::process::Stdio::piped());
-        command.spawn().unwrap()
+    let refusal = || {
+        let output = Command::new(PROGRAM).args(["repair", "--dir"]).arg(&directory).output();
+        let output = output.unwrap();
+        assert!(!output.status.success(), "{output:?}");
+        String::from_utf8(output.stderr).unwrap()
     };
-    // No node is dead, and it takes a repair a second to find that out.
-    let both = [repair(), repair()].map(|child| child.wait_with_output().unwrap());
-    assert!(both.iter().all(|output| !output.status.success()));
-    let printed = both.map(|output| String::from_utf8_lossy(&output.stderr).into_owned());
-    let turned_away = |printed: &&String| printed.contains("another repair is in progress");
-    assert_eq!(printed.iter().filter(turned_away).count(), 1, "{printed:?}");
+    let other_repair = LocalProvisioner::new(&directory, TIMEOUT).unwrap();
+    let printed = refusal();
+    assert!(printed.contains("another repair is in progress"), "{printed}");
+    drop(other_repair);
+    let printed = refusal();
+    assert!(printed.contains("nothing to repair"), "{printed}");
     drop(cluster);
     fs::remove_dir_all(&directory).unwrap();
 }
