@@ -4,7 +4,7 @@ use std::thread;
 use std::time::Duration;
 
 use super::deployment::Deployment;
-use crate::support::machines::Family;
+use crate::support::machines::{Family, Machine};
 use crate::support::wait_long_until;
 
 /// Longer than any cache of host names may last.
@@ -51,6 +51,27 @@ fn new_addresses_fail_no_commit() {
 #[test]
 fn machines_with_only_ipv6_survive_new_addresses() {
     change_each_address("machines-ipv6", Family::V6);
+}
+
+/// No reset reaches the primary, and a response in flight disables TCP's keepalive probes.
+#[test]
+fn sessions_that_are_cut_off_release_their_locks() {
+    let Some(mut deployment) = Deployment::start("machines-locks", Family::V4) else { return };
+    let primary = deployment.primary();
+    let other = (primary + 2) % 3;
+    let observer = deployment.client_of(&[(primary + 1) % 3], 5432);
+    let locks = || observer.try_query("select count(*) from pg_locks where locktype = 'advisory'");
+    let [new_address, power_off] = [Machine::change_address, Machine::power_off];
+    for (endpoint, fault) in [(primary, new_address), (other, new_address), (other, power_off)] {
+        deployment.wait_until_healthy();
+        let client = deployment.client_of(&[endpoint], 5432);
+        client.wait_for_primary();
+        let _sessions = ["select pg_advisory_lock(1);", "select pg_advisory_lock(2), pg_sleep(3);"]
+            .map(|sql| client.start_session(sql));
+        wait_long_until("both locks are held", || locks().as_deref() == Some("2"));
+        fault(&mut deployment.machines[endpoint]);
+        wait_long_until("both locks are released", || locks().as_deref() == Some("0"));
+    }
 }
 
 /// Stops DNS for the cluster. The operator's machine gets the names in `/etc/hosts`, so that

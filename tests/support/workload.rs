@@ -12,7 +12,7 @@ use std::time::Duration;
 use quorate_runtime::clock::{Clock, Timestamp};
 
 use super::machines::{Login, output_of};
-use super::wait_long_until;
+use super::{Process, wait_long_until};
 
 /// With these, libpq notices a machine that has gone silent.
 const TIMEOUTS: &str =
@@ -52,6 +52,14 @@ impl SqlClient {
     pub(crate) fn try_query(&self, sql: &str) -> Option<String> {
         let output = self.command("psql", &["-qAtXc", sql]).output().unwrap();
         output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
+    }
+
+    /// Starts a session that runs `sql` and then stays connected.
+    pub(crate) fn start_session(&self, sql: &str) -> Process {
+        let mut command = self.command("psql", &["-qAtX"]);
+        let mut psql = command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
+        writeln!(psql.stdin.as_mut().unwrap(), "{sql}").unwrap();
+        Process(psql)
     }
 
     pub(crate) fn wait_for_primary(&self) {

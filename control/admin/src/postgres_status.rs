@@ -11,6 +11,7 @@ use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::replicas::{self, ReplicaSet};
 use quorate_cluster::restore::RestorePoint;
 use quorate_cluster::{Result, clones};
+use quorate_postgres::state::is_importing;
 use quorate_runtime::hosts;
 use quorate_volume::cluster_file::ClusterFile;
 use serde::{Deserialize, Serialize};
@@ -48,6 +49,9 @@ pub struct PostgresStatus {
     /// Whether `quorate pg stop` has stopped the servers of all machines.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_stopped: bool,
+    /// Whether an import is in progress, during which the primary refuses writes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_importing: bool,
     /// Why the database does not serve clients, if it does not.
     pub outage: Option<String>,
 }
@@ -126,10 +130,12 @@ impl PostgresStatus {
                 Some(format!("the primary on `{server}` {}{hint}", health.primary))
             }
         };
+        let sockets = server.as_ref().map(|server| database::sockets(&file, server));
         Ok(Self {
             address,
             password: directory.join(PASSWORD_FILE),
-            copied: server.as_ref().and_then(|it| clones::progress(&database::sockets(&file, it))),
+            copied: sockets.as_deref().and_then(clones::progress),
+            is_importing: sockets.as_deref().is_some_and(is_importing),
             answers: server.is_some() && health.primary.up,
             server,
             takes_writes: status.writer.takes_writes,

@@ -4,7 +4,6 @@
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,7 +29,9 @@ use tokio::task::{self, JoinHandle};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
+use crate::client::Path;
 use crate::route::{Call, Route};
+use crate::tunnel::Destination;
 use crate::{ApiError, ErrorCode, transport, tunnel};
 
 /// How long a TLS handshake, the headers or the body of a request may each take.
@@ -53,9 +54,14 @@ const BACKLOG: i32 = 4096;
 
 /// The implementation of the routes.
 pub trait Service: Send + Sync {
-    /// Handles an authorized request. It may block. For [`Route::PeerTunnel`], the result is the
-    /// path of the Unix socket to connect to. The server implements [`Route::AttachOperation`].
+    /// Handles an authorized request. It may block. The server implements
+    /// [`Route::AttachOperation`] and [`Route::PeerTunnel`].
     fn call(&self, route: Route, call: &Call) -> Result<Value, ApiError>;
+
+    /// Returns where the tunnel that `call` requests ends. It must not block.
+    fn tunnel(&self, _call: &Call) -> Result<Destination, ApiError> {
+        Err(ErrorCode::NotFound.error("this cluster has no other machines"))
+    }
 }
 
 /// Serves the API on `listener` in the background, until the process exits. `credentials` are the
@@ -79,9 +85,9 @@ fn router(volume: VolumeId, service: &Arc<dyn Service>) -> io::Result<Router> {
     let mut router = Router::new();
     for &route in Route::ALL {
         let service = Arc::clone(service);
-        let handler = move |Extension(peer), request: Request| async move {
+        let handler = move |Extension((peer, path)), request: Request| async move {
             authorize(route, volume, peer)?;
-            handle(route, service, request).await
+            handle(route, service, request, path).await
         };
         let method = MethodFilter::try_from(route.method()).map_err(io::Error::other)?;
         router = router.route(route.path(), on(method, handler));
@@ -118,11 +124,13 @@ async fn accept(listener: TcpListener, credentials: Credentials, router: Router)
 /// Completes the TLS handshake, and then serves the connection on a task of its own.
 async fn authenticate(stream: TcpStream, own: Credentials, router: Router) -> io::Result<()> {
     transport::configure(&stream)?;
+    let path: Path =
+        (stream.local_addr()?.ip().to_canonical(), stream.peer_addr()?.ip().to_canonical());
     let acceptor = TlsAcceptor::from(transport::server_config(&own)?);
     let stream = timeout(RECEIVE_TIMEOUT, acceptor.accept(stream)).await??;
     let (peer, router) = (transport::peer(stream.get_ref().1), TowerToHyperService::new(router));
     let service = service_fn(move |mut request: Request<Incoming>| {
-        request.extensions_mut().insert(peer);
+        request.extensions_mut().insert((peer, path));
         router.call(request)
     });
     let connection = http1::Builder::new()
@@ -152,6 +160,7 @@ async fn handle(
     route: Route,
     service: Arc<dyn Service>,
     mut request: Request,
+    path: Path,
 ) -> Result<Response, ApiError> {
     let upgrade = hyper::upgrade::on(&mut request);
     let (mut parts, body) = request.into_parts();
@@ -164,15 +173,18 @@ async fn handle(
     if route == Route::AttachOperation {
         return Ok(json(StatusCode::OK, &attach(service, call).await?));
     }
-    let result = dispatch(service, route, call).await?;
     if route != Route::PeerTunnel {
-        return Ok(json(StatusCode::OK, &result));
+        return Ok(json(StatusCode::OK, &dispatch(service, route, call).await?));
     }
-    let socket = PathBuf::from(result.as_str().unwrap_or_default());
+    let Destination { socket, origin } = service.tunnel(&call)?;
     let server = UnixStream::connect(socket).await.map_err(|error| {
         ErrorCode::Unavailable.error(format!("cannot connect to the server: {error}"))
     })?;
-    task::spawn(async move { tunnel::relay(upgrade.await.ok()?, server).await.ok() });
+    task::spawn(async move {
+        if let Ok(client) = upgrade.await {
+            tunnel::relay(client, server, path, origin).await;
+        }
+    });
     let headers = [(CONNECTION, "upgrade"), (UPGRADE, tunnel::PROTOCOL)];
     Ok((StatusCode::SWITCHING_PROTOCOLS, headers).into_response())
 }

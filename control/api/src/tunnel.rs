@@ -2,11 +2,13 @@
 
 use std::io;
 use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
+use tokio::io::copy_bidirectional_with_sizes;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::watch;
 use tokio::task::{self, JoinHandle};
@@ -24,7 +26,7 @@ const BUFFER_BYTES: usize = 16 << 10;
 /// The pause after a failed accept: the process may be out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
 
-/// The tunnels to one machine.
+/// The tunnels to and from one machine.
 #[derive(Debug)]
 pub struct Tunnels {
     client: Arc<Client>,
@@ -34,6 +36,35 @@ pub struct Tunnels {
 /// A Unix socket whose connections are tunnelled. Dropping it leaves established ones open.
 #[derive(Debug)]
 pub struct Listener(JoinHandle<()>);
+
+/// Where a tunnel from another machine ends.
+#[derive(Debug)]
+pub struct Destination {
+    /// The Unix socket of a PostgreSQL server.
+    pub socket: PathBuf,
+    /// Without this, only TCP notices that the other machine is lost.
+    pub origin: Option<PathWatch>,
+}
+
+/// Follows the addresses by which a machine is reachable.
+#[derive(Debug)]
+pub struct PathWatch(watch::Receiver<Option<Path>>);
+
+impl PathWatch {
+    /// Waits until a connection with `path` cannot work any more.
+    ///
+    /// Behind a NAT, a connection from the machine has other addresses than those to it. Only a
+    /// change of known addresses therefore counts.
+    async fn lost(mut self, path: Path) {
+        let mut known = *self.0.borrow_and_update();
+        while self.0.changed().await.is_ok() {
+            let before = std::mem::replace(&mut known, *self.0.borrow_and_update());
+            if known.is_none() || (before.is_some() && known != Some(path)) {
+                return;
+            }
+        }
+    }
+}
 
 impl Drop for Listener {
     fn drop(&mut self) {
@@ -52,6 +83,12 @@ impl Tunnels {
     /// other addresses are closed: with data in flight, TCP would notice only after 15 minutes.
     pub fn set_path(&self, path: Option<Path>) {
         self.path.send_if_modified(|current| std::mem::replace(current, path) != path);
+    }
+
+    /// Returns the watch for a tunnel from this machine.
+    #[must_use]
+    pub fn watch(&self) -> PathWatch {
+        PathWatch(self.path.subscribe())
     }
 
     /// Listens at `socket`, and connects its clients to the server that `call` selects.
@@ -73,34 +110,37 @@ impl Tunnels {
                     continue;
                 };
                 if stream.peer_cred().is_ok_and(|peer| users.contains(&peer.uid())) {
-                    task::spawn(carry(stream, Arc::clone(&client), call.clone(), path.subscribe()));
+                    let watch = PathWatch(path.subscribe());
+                    task::spawn(carry(stream, Arc::clone(&client), call.clone(), watch));
                 }
             }
         })))
     }
 }
 
-async fn carry(
-    local: UnixStream,
-    client: Arc<Client>,
-    call: Call,
-    mut current: watch::Receiver<Option<Path>>,
-) {
-    // The local client sees a closed connection, as with a server that is down.
-    let Ok(Ok((remote, path))) = task::spawn_blocking(move || client.tunnel(&call)).await else {
-        return;
-    };
-    let is_lost =
-        async { while current.changed().await.is_ok() && *current.borrow() == Some(path) {} };
-    tokio::select! {
-        _ = relay(remote, local) => {}
-        () = is_lost => {}
+async fn carry(local: UnixStream, client: Arc<Client>, call: Call, watch: PathWatch) {
+    // After a failure, the local client sees a closed connection, as with a server that is down.
+    if let Ok(Ok((remote, path))) = task::spawn_blocking(move || client.tunnel(&call)).await {
+        relay(remote, local, path, Some(watch)).await;
     }
 }
 
-pub(crate) async fn relay(remote: Upgraded, mut local: UnixStream) -> io::Result<()> {
+/// Copies bytes in both directions until a side closes, or until the `path` of `remote` is lost.
+pub(crate) async fn relay(
+    remote: Upgraded,
+    mut local: UnixStream,
+    path: Path,
+    watch: Option<PathWatch>,
+) {
     let mut remote = TokioIo::new(remote);
-    tokio::io::copy_bidirectional_with_sizes(&mut remote, &mut local, BUFFER_BYTES, BUFFER_BYTES)
-        .await
-        .map(drop)
+    let lost = async {
+        match watch {
+            Some(watch) => watch.lost(path).await,
+            None => std::future::pending().await,
+        }
+    };
+    tokio::select! {
+        _ = copy_bidirectional_with_sizes(&mut remote, &mut local, BUFFER_BYTES, BUFFER_BYTES) => {}
+        () = lost => {}
+    }
 }

@@ -33,6 +33,8 @@ pub(crate) struct TunnelRequest {
     pub(crate) server: String,
     /// Selects the socket that only the primary of this epoch has.
     epoch: Option<u64>,
+    /// The machine that sends the request.
+    pub(crate) origin: String,
 }
 
 impl TunnelRequest {
@@ -52,6 +54,8 @@ pub(crate) fn read(directory: &Path) -> Option<StateFiles> {
 /// The mirrors in a runtime directory.
 #[derive(Debug)]
 pub(crate) struct Mirrors {
+    /// The name of this machine.
+    machine: String,
     runtime: PathBuf,
     /// The user that PostgreSQL runs as.
     user: u32,
@@ -73,8 +77,8 @@ impl Drop for Mirror {
 }
 
 impl Mirrors {
-    pub(crate) fn new(runtime: &Path, user: u32) -> Self {
-        Self { runtime: runtime.into(), user, mirrors: BTreeMap::new() }
+    pub(crate) fn new(machine: &str, runtime: &Path, user: u32) -> Self {
+        Self { machine: machine.into(), runtime: runtime.into(), user, mirrors: BTreeMap::new() }
     }
 
     /// Removes all mirrors, and the runtime directory if nothing else is in it.
@@ -109,7 +113,11 @@ impl Mirrors {
             if mirror.files != **files || mirror.listeners.is_empty() {
                 let epoch = files.get("state").and_then(|it| it.split(' ').next()?.parse().ok());
                 for epoch in [None, epoch.filter(|_| server == peer.name)] {
-                    let request = TunnelRequest { server: server.into(), epoch };
+                    let request = TunnelRequest {
+                        server: server.into(),
+                        epoch,
+                        origin: self.machine.clone(),
+                    };
                     mirror.listen(peer, &request, &self.runtime, self.user)?;
                 }
                 mirror.copy(files)?;

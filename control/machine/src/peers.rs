@@ -27,7 +27,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A machine that has not responded for this long is unreachable.
 pub(crate) const UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
 
-/// After this long, the connections to its servers are closed.
+/// After this long, the tunnels to and from it are closed, which ends their sessions.
 const LOST_AFTER: Duration = Duration::from_secs(15);
 
 /// The pause after a failed request.

@@ -5,10 +5,11 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use quorate_admin::cluster_status::ClusterStatus;
-use quorate_admin::postgres_status::{PostgresStatus, ReplicaList};
+use quorate_admin::postgres_status::{PostgresStatus, ReplicaList, WaitReport};
 use quorate_api::operation::{Journal, Operation, Record, State};
 use quorate_api::route::{Call, Route};
 use quorate_api::server::Service;
+use quorate_api::tunnel::Destination;
 use quorate_api::{ApiError, ErrorCode};
 use quorate_cluster::Result;
 use quorate_cluster::direct::{address, replica_offsets};
@@ -31,6 +32,15 @@ const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
 impl Service for Operator {
     fn call(&self, route: Route, call: &Call) -> Result<Value, ApiError> {
         Ok(self.respond(route, call)?)
+    }
+
+    fn tunnel(&self, call: &Call) -> Result<Destination, ApiError> {
+        let (context, request) = (&*self.context, call.parse::<TunnelRequest>()?);
+        if !context.published.get().servers.contains_key(&request.server) {
+            return Err(ErrorCode::NotFound.error("no such server runs here"));
+        }
+        let origin = context.peer(&request.origin).map(|peer| peer.tunnels.watch());
+        Ok(Destination { socket: request.socket(&context.runtime), origin })
     }
 }
 
@@ -85,13 +95,7 @@ impl Operator {
                 to_json(restore_points::read(&restore_points::path(context), &call.parse()?)?)
             }
             Route::PeerPrograms => to_json(available_version(&call.parse()?)),
-            Route::PeerTunnel => {
-                let request: TunnelRequest = call.parse()?;
-                if !context.published.get().servers.contains_key(&request.server) {
-                    return Err(ErrorCode::NotFound.error("no such server runs here").into());
-                }
-                to_json(request.socket(&context.runtime))
-            }
+            Route::PeerTunnel => Err("the server handles this route".into()),
         }
     }
 
@@ -147,11 +151,18 @@ impl Operator {
             Route::Status => {
                 let mut status: ClusterStatus = serde_json::from_value(response)?;
                 status.postgres.iter_mut().for_each(|it| publish(context, &mut it.address));
+                if metadata.is_stopped {
+                    explain_stop(&mut status);
+                }
                 to_json(WithMachines { status, machines })
             }
             Route::Replicas => {
-                let mut list = serde_json::from_value(response)?;
+                let mut list: ReplicaList = serde_json::from_value(response)?;
                 place(context, &mut list, &metadata);
+                for server in list.servers.iter_mut().filter(|_| metadata.is_stopped) {
+                    let (reason, message) = ("primary".into(), STOPPED.into());
+                    server.waiting = Some(WaitReport { reason, pids: Vec::new(), message });
+                }
                 to_json(list)
             }
             Route::Postgres => {
@@ -174,6 +185,17 @@ impl Operator {
 
 fn forward<T: DeserializeOwned>(peer: &Peer, route: Route, call: &Call) -> Result<T, ApiError> {
     peer.operator.call(route, &Call { is_forwarded: true, ..call.clone() }, FORWARD_TIMEOUT)
+}
+
+/// Replaces the errors with which stopped servers refuse connections.
+fn explain_stop(status: &mut ClusterStatus) {
+    if status.writer.up {
+        return;
+    }
+    status.verdict.message = STOPPED.into();
+    status.writer.problem = Some(STOPPED.into());
+    status.others.clear();
+    status.postgres.iter_mut().for_each(|database| database.replicas.clear());
 }
 
 /// Replaces the address by which this machine reaches its endpoint with the one that clients use.

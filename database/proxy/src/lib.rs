@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 pub mod access;
+mod addresses;
 mod authentication;
 mod capacity;
 mod catalog;

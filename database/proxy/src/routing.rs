@@ -1,6 +1,7 @@
-//! Chooses the server for a client, and disconnects the clients of fenced servers.
+//! Chooses the server for a client, and disconnects clients that can no longer be served.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
+use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,7 +12,10 @@ use quorate_postgres::replica::Lag;
 use quorate_postgres::state::kept_since;
 use quorate_postgres::{SOCKETS, State};
 use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_runtime::hosts;
 use rustix::net::Shutdown;
+
+use crate::addresses::{MissingAddresses, local_address};
 
 /// How often the proxy checks for a new primary.
 const WATCH_INTERVAL: Duration = Duration::from_millis(100);
@@ -42,8 +46,16 @@ pub(crate) struct Router {
     replica_seen: Mutex<Option<Timestamp>>,
     /// The replicas that did not respond, and when.
     unresponsive: Mutex<HashMap<PathBuf, Timestamp>>,
-    /// The server and the socket of each client, by its number.
-    clients: Mutex<HashMap<u64, (Route, Arc<OwnedFd>)>>,
+    /// By their numbers.
+    clients: Mutex<HashMap<u64, Client>>,
+}
+
+#[derive(Debug)]
+struct Client {
+    route: Route,
+    socket: Arc<OwnedFd>,
+    /// The address that it has connected to, unless it uses a Unix socket.
+    local: Option<SocketAddr>,
 }
 
 /// Keeps a client registered until dropped.
@@ -78,14 +90,15 @@ impl Router {
         !self.writers.contains(directory)
     }
 
-    /// Registers client `number`, so that it is disconnected if its server is fenced.
+    /// Registers client `number`, so that [`Self::watch`] can disconnect it.
     pub(crate) fn register(
         self: &Arc<Self>,
         number: u64,
         route: Route,
         socket: Arc<OwnedFd>,
     ) -> Registration {
-        lock(&self.clients).insert(number, (route, socket));
+        let local = local_address(&socket);
+        lock(&self.clients).insert(number, Client { route, socket, local });
         Registration { router: Arc::clone(self), number }
     }
 
@@ -142,10 +155,14 @@ impl Router {
 
     /// Closes connections to fenced servers, which may never close them themselves. Read replicas
     /// get a grace period to follow the new primary, unless the database was backtracked.
+    ///
+    /// Also closes connections to addresses that this machine has lost.
     pub(crate) fn watch(&self) {
         let (mut latest, mut since) = (0, self.clock.now());
+        let mut missing = MissingAddresses::default();
         loop {
             thread::sleep(WATCH_INTERVAL);
+            self.close_lost_addresses(&mut missing);
             let Some((State { epoch, .. }, primary)) = self.primary() else { continue };
             let kept_since = kept_since(&primary);
             let now = self.clock.now();
@@ -159,7 +176,7 @@ impl Router {
             let replicas: HashMap<PathBuf, u64> =
                 self.replicas().map(|(state, sockets)| (sockets, state.epoch)).collect();
             let required = if now.since(since) > REPLICA_WAIT { epoch } else { kept_since };
-            for (route, socket) in clients.values() {
+            for Client { route, socket, .. } in clients.values() {
                 let is_fenced = if self.is_replica(route) {
                     replicas.get(&route.1).is_none_or(|joined| *joined < required)
                 } else {
@@ -168,6 +185,17 @@ impl Router {
                 if is_fenced {
                     let _ = rustix::net::shutdown(socket, Shutdown::Both);
                 }
+            }
+        }
+    }
+
+    fn close_lost_addresses(&self, missing: &mut MissingAddresses) {
+        let (clients, now) = (lock(&self.clients), self.clock.now());
+        let in_use: HashSet<SocketAddr> = clients.values().filter_map(|it| it.local).collect();
+        missing.update(in_use.into_iter().filter(|address| hosts::is_missing(*address)), now);
+        for Client { socket, local, .. } in clients.values() {
+            if local.is_some_and(|address| missing.is_lost(address, now)) {
+                let _ = rustix::net::shutdown(socket, Shutdown::Both);
             }
         }
     }

@@ -137,13 +137,19 @@ fn is_dual_stack() -> bool {
 /// Such a connection goes silent without an error. Check only a silent connection: an old address
 /// may keep working for a while.
 #[must_use]
-pub fn is_outdated(address: SocketAddr, mut local: SocketAddr, peer: SocketAddr) -> bool {
+pub fn is_outdated(address: SocketAddr, local: SocketAddr, peer: SocketAddr) -> bool {
     if !is_alias(address) {
         return false;
     }
-    local.set_port(0);
     RESOLVER.resolve(address, Duration::ZERO).is_ok_and(|targets| !targets.contains(&peer))
-        || UdpSocket::bind(local).is_err_and(|it| it.kind() == io::ErrorKind::AddrNotAvailable)
+        || is_missing(local)
+}
+
+/// Returns whether this machine does not have the IP address of `local`.
+#[must_use]
+pub fn is_missing(mut local: SocketAddr) -> bool {
+    local.set_port(0);
+    UdpSocket::bind(local).is_err_and(|it| it.kind() == io::ErrorKind::AddrNotAvailable)
 }
 
 /// An event loop's connection to one real address of a name.

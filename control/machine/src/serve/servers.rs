@@ -42,7 +42,8 @@ impl LocalServers {
         let names = Arc::clone(&wanted);
         let supervisor =
             ReplicaSupervisor::start(&context.dir.directory, home, move || lock(&names).clone())?;
-        let (mirrors, supervisor) = (Mirrors::new(runtime, user), Some(supervisor));
+        let (mirrors, supervisor) =
+            (Mirrors::new(&context.own.name, runtime, user), Some(supervisor));
         Ok(Self {
             mirrors,
             supervisor,
