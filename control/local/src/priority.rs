@@ -18,7 +18,7 @@ pub fn raise() {
 
 /// Moves this process into its own session with a high priority, for the reason that [`set`] gives.
 /// It loses its terminal, so it must be a process that exits with its parent.
-pub(crate) fn start_session() {
+pub fn start_session() {
     let group = |process| Pid::from_raw(stat(process)?.pgrp);
     let join = |group: Option<Pid>| group.map(|it| process::setpgid(None, Some(it)));
     let own = group(process::getpid());
@@ -28,14 +28,19 @@ pub(crate) fn start_session() {
         let _ = join(own);
         return;
     }
-    let _ = fs::write("/proc/self/autogroup", HIGH.to_string());
+    raise_session();
     // A stopped process must resume to exit with its parent. The kernel ensures that only within
     // a session.
     let _ = process::set_parent_process_death_signal(Some(Signal::CONT));
 }
 
+/// Raises the priority of this process's session if it is the leader, as a service is.
+pub fn raise_session() {
+    set_session(process::getpid(), HIGH);
+}
+
 /// Runs `work` at high priority, which the threads that it starts inherit.
-pub(crate) fn raised<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+pub fn raised<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     let work = || {
         raise();
         work()
@@ -50,6 +55,10 @@ pub(crate) fn raised<T: Send>(work: impl FnOnce() -> T + Send) -> T {
 /// PostgreSQL process is its own session, so its nice value alone has no effect.
 pub fn set(process: Pid, priority: i32) {
     let _ = setpriority_process(Some(process), priority);
+    set_session(process, priority);
+}
+
+fn set_session(process: Pid, priority: i32) {
     if stat(process).is_some_and(|it| it.session == process.as_raw_pid()) {
         let _ = fs::write(format!("/proc/{process}/autogroup"), priority.to_string());
     }

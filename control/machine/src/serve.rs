@@ -12,6 +12,7 @@ use quorate_cluster::cluster::lock::ClusterLock;
 use quorate_cluster::database_settings::parse_memory;
 use quorate_cluster::locate::{ClusterDir, HOSTS_FILE};
 use quorate_local::api::ADDRESS_FILE;
+use quorate_local::priority;
 use quorate_local::signals::{self, Polled};
 use quorate_postgres::Programs;
 use quorate_runtime::{config_file, hosts};
@@ -73,12 +74,19 @@ pub fn run(options: &ServeOptions) -> Result<()> {
     let context = Arc::new(Context::open(config, own, &directory)?);
     let Context { config, own, .. } = &*context;
     let stop = signals::watch(options.exit_with_parent, Polled)?;
+    if options.exit_with_parent {
+        priority::start_session();
+    } else {
+        priority::raise_session();
+    }
     let problem = Arc::new(Mutex::new(Some("starting".to_string())));
     let mut supervisor =
         Supervisor::new(&context, options, postgres_problem, Arc::clone(&problem))?;
 
     let operator = Operator::new(&context);
-    quorate_api::server::serve(api, credentials, Arc::new(operator.clone()))?;
+    let service = Arc::new(operator.clone());
+    // This starts the API's threads, which also carry the WAL of replicas.
+    priority::raised(|| quorate_api::server::serve(api, credentials, service))?;
     fs::write(directory.join(ADDRESS_FILE), own.local(config.ports.api).to_string())?;
     endpoints::serve_clients(&context)?;
     let shown = Arc::clone(&context);
@@ -98,6 +106,8 @@ pub fn run(options: &ServeOptions) -> Result<()> {
 }
 
 fn watch(context: &Context, index: usize) {
+    // A late poll would make a healthy machine look unreachable.
+    priority::raise();
     let known = || context.store.chosen().map(|entry| entry.version);
     let changed = |newer: Option<_>| newer.map_or_else(|| context.wake(), |it| context.learn(it));
     context.peers.get(index).inspect(|peer| peer.watch(known, changed));

@@ -75,9 +75,10 @@ impl Machines {
                 (runtime.join(name), File::create(home.join(format!("{name}.log")))?);
             fs::create_dir_all(&runtime)?;
             let mut command = Command::new(&executable);
-            command.args(["serve", "--machine", name, "--dir"]).arg(home.join(name));
+            // This gives it a session of its own, as systemd does.
+            command.args(["serve", "--leashed", "--machine", name, "--dir"]).arg(home.join(name));
             command.arg("--config").arg(home.join("server/quorate.toml"));
-            command.env("QUORATE_RUNTIME_DIR", &runtime).stdin(Stdio::null());
+            command.env("QUORATE_RUNTIME_DIR", &runtime).stdin(Stdio::piped());
             let process = command.stdout(log.try_clone()?).stderr(log).spawn()?;
             let [endpoint, read_only] = [FIRST_PORT, FIRST_PORT + 1].map(|port| {
                 Host::tcp(programs, &[SocketAddr::from((address(index), port))], password.trim())
