@@ -1,10 +1,9 @@
 //! Upgrades to the PostgreSQL in `QUORATE_TEST_NEWER_POSTGRES`.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::explicit_write)]
 
-use std::io::{self, Write};
+use std::io::{self, BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::Duration;
 use std::{env, thread};
 
 use quorate_cluster::database;
@@ -173,6 +172,8 @@ fn a_refused_or_failed_upgrade_leaves_the_old_version() {
 #[test]
 fn an_upgrade_that_is_killed_leaves_one_complete_version() {
     const KILLS: u32 = 10;
+    // The switch is so late that a random kill rarely follows it.
+    const KILLS_AFTER_SWITCH: u32 = 2;
     if !runs_long_tests("killed major upgrades") {
         return;
     }
@@ -181,22 +182,28 @@ fn an_upgrade_that_is_killed_leaves_one_complete_version() {
     succeed(&db.upgrade(&[]));
     let duration = clock.now().since(Timestamp::default());
     let mut outcomes = Vec::new();
-    for round in 0..KILLS {
+    for round in 0..KILLS + KILLS_AFTER_SWITCH {
         if db.query(VERSION) == db.new {
             db.backtrack(&point);
         }
-        db.query(&format!("update rows set md5 = '{round}' where n % 10 = {round}"));
+        db.query(&format!("update rows set md5 = '{round}' where n % 10 = {round} % 10"));
         let expected = db.query(CONTENTS);
         wait_until("there is a standby", || has_standby(&db.up));
         point = db.restore_point();
         let (file, epoch) = (db.up.file(), db.epoch());
         let active = database::primary(&file).unwrap();
-        // One random point in each tenth of the upgrade.
-        let delay: Duration = (duration * round + duration.mul_f64(fastrand::f64())) / KILLS;
         let mut command = Command::new(PROGRAM);
-        command.args(db.upgrade(&[])).stdout(Stdio::null()).stderr(Stdio::null());
-        let mut upgrade = Process(command.spawn().unwrap());
-        thread::sleep(delay);
+        command.args(db.upgrade(&[])).stdout(Stdio::null()).stderr(Stdio::piped());
+        let (mut upgrade, clock) = (Process(command.spawn().unwrap()), Clock::start());
+        let mut steps = BufReader::new(upgrade.0.stderr.take().unwrap()).lines();
+        let has_switched = round >= KILLS;
+        if has_switched {
+            assert!(steps.any(|step| step.unwrap().contains("starting PostgreSQL")));
+        } else {
+            // One random point in each tenth of the upgrade.
+            thread::sleep((duration * round + duration.mul_f64(fastrand::f64())) / KILLS);
+        }
+        let delay = clock.now().since(Timestamp::default());
         if round % 2 == 0 {
             signal("-KILL", file.writers().find(|it| it.name == active).unwrap().pid);
         } else {
@@ -211,7 +218,7 @@ fn an_upgrade_that_is_killed_leaves_one_complete_version() {
         db.wait_for_primary(epoch);
         let is_reported = upgrade.0.wait().unwrap().success();
         let version = db.query(VERSION);
-        let is_complete = version == db.new || (version == db.old && !is_reported);
+        let is_complete = version == db.new || (version == db.old && !is_reported && !has_switched);
         assert!(is_complete, "version {version} after a kill at {delay:?}");
         assert_eq!(db.query(CONTENTS), expected, "after a kill at {delay:?}");
         db.query(
