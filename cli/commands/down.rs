@@ -3,11 +3,10 @@
 use std::io::{self, Write};
 
 use clap::Args;
-use quorate_local::api::OperationRequest;
+use quorate_cluster::locate::ClusterDir;
 use quorate_local::shutdown;
 
-use super::args::{Cluster, ClusterArgs};
-use super::operation;
+use super::args::DirArgs;
 use crate::Outcome;
 use crate::ui::{notice, print_json};
 
@@ -18,27 +17,34 @@ use crate::ui::{notice, print_json};
 ///
 /// A clone first finishes copying its pages. If it were stopped earlier, its source could discard
 /// the missing pages, and the clone would be lost.
-///
-/// With --config, PostgreSQL stops on all machines, and the storage nodes keep running.
 #[derive(Args, Debug)]
 #[command(after_help = "Example: quorate down")]
 pub(crate) struct Down {
     #[command(flatten)]
-    cluster: ClusterArgs,
+    dir: DirArgs,
+    #[command(flatten)]
+    options: StopOptions,
+}
+
+/// The options that `quorate down` shares with `quorate pg stop`.
+#[derive(Args, Debug)]
+pub(super) struct StopOptions {
     /// Stop a clone even if it has not finished copying
     #[arg(long)]
     now: bool,
     /// Print JSON
     #[arg(long)]
-    json: bool,
+    pub(super) json: bool,
 }
 
 impl Down {
     pub(crate) fn execute(self) -> Outcome {
-        let dir = match self.cluster.select()? {
-            Cluster::Local(dir) => dir,
-            cluster @ Cluster::Machines(_) => return self.stop_database(&cluster),
-        };
+        self.options.stop(&self.dir)
+    }
+}
+
+impl StopOptions {
+    pub(super) fn stop(&self, dir: &ClusterDir) -> Outcome {
         let stopped = shutdown::stop(&dir.directory, self.now, &notice)?;
         if self.json {
             return print_json(&stopped);
@@ -57,14 +63,5 @@ impl Down {
             )?;
         }
         Ok(())
-    }
-
-    fn stop_database(&self, cluster: &Cluster) -> Outcome {
-        operation::run::<()>(cluster, &OperationRequest::Stop {})?;
-        if self.json {
-            return print_json(&serde_json::json!({"event": "stopped"}));
-        }
-        let start = cluster.command("pg start");
-        Ok(writeln!(io::stdout(), "PostgreSQL has stopped on all machines; `{start}` starts it")?)
     }
 }

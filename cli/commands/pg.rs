@@ -4,7 +4,6 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use super::down::Down;
 use crate::Outcome;
 use crate::log::Log;
 
@@ -17,6 +16,7 @@ mod reader;
 mod reset;
 mod start;
 mod status;
+mod stop;
 mod switch;
 #[cfg(feature = "trials")]
 mod torture;
@@ -42,9 +42,7 @@ enum Command {
     Reset(reset::PgReset),
     Start(start::PgStart),
     Status(status::PgStatus),
-    /// Stop the database and its cluster and keep the data, like `quorate down`.
-    #[command(long_about = None, after_help = "Example: quorate pg stop")]
-    Stop(Down),
+    Stop(stop::PgStop),
     #[command(visible_alias = "switchover")]
     Switch(switch::Switch),
     #[cfg(feature = "trials")]
@@ -78,7 +76,7 @@ impl Pg {
             Command::Reset(reset) => reset.execute(),
             Command::Start(start) => start.execute(),
             Command::Status(status) => status.execute(),
-            Command::Stop(down) => down.execute(),
+            Command::Stop(stop) => stop.execute(),
             Command::Switch(switch) => switch.execute(),
             #[cfg(feature = "trials")]
             Command::Torture(torture) => torture.execute(),

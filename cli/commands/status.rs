@@ -162,7 +162,7 @@ fn render(WithMachines { status, machines }: &WithMachines<ClusterStatus>) -> St
     if let Some(database) = &status.postgres {
         lines.push(format!(
             "\n  PostgreSQL at {} {}",
-            hosts::display(database.address),
+            endpoint(database.address, !machines.is_empty()),
             database.primary
         ));
         let outage = database.outage().filter(|_| database.waits_for_origin);
@@ -195,6 +195,15 @@ fn render(WithMachines { status, machines }: &WithMachines<ClusterStatus>) -> St
         ));
     }
     lines.join("\n")
+}
+
+/// Describes where the endpoint is that the responding machine has at `address`.
+pub(super) fn endpoint(address: SocketAddr, has_machines: bool) -> String {
+    if has_machines {
+        format!("port {} of every machine", address.port())
+    } else {
+        hosts::display(address)
+    }
 }
 
 pub(super) fn machine_table(machines: &[MachineSummary]) -> String {

@@ -111,7 +111,7 @@ impl Top {
     fn sample(mut poll: Poll, sender: &Sender<Sample>) {
         let clock = Clock::start();
         loop {
-            let status = poll().map(|polled| polled.status).map_err(|error| error.to_string());
+            let status = poll().map_err(|error| error.to_string());
             if sender.send(Sample { at: clock.now(), status }).is_err() {
                 return;
             }

@@ -62,7 +62,11 @@ impl Tour {
         let start =
             format!("pg import start 'host={} user=postgres password={password}'", operator.host());
 
+        // The endpoint caches the password's verifier, which the import replaces.
+        self.deployment.client().query("select 1");
         self.run(&start);
+        assert_eq!(self.deployment.client().query("select id from imported"), "7");
+        assert_eq!(self.deployment.json("pg status")["is_importing"], true);
         self.run("pg import cancel");
         assert_eq!(self.query("select to_regclass('imported')"), "");
         self.run(&start);
@@ -121,6 +125,9 @@ impl Tour {
         let operator = &self.deployment.operator;
         self.note("pg clone");
         let config = format!("--config={BUNDLE}/quorate.toml");
+        // A failed start leaves the directory usable.
+        let same_ports = "quorate pg clone copy --port 5442 --readers-port 5442";
+        assert!(!self.deployment.shell(same_ports).output().unwrap().status.success());
         let mut clone =
             operator.start("clone", &["quorate", "pg", "clone", "copy", "--json", &config]);
         wait_long_until("the clone is fully copied", || {
@@ -130,6 +137,7 @@ impl Tour {
         let sql = "insert into notes values (3); select sum(id) from notes";
         assert_eq!(operator.run(&format!("quorate pg psql --dir copy -qAtXc '{sql}'")), "6");
         assert_eq!(self.query("select sum(id) from notes"), "3");
+        assert!(!clone.log().contains("WARN"), "{}", clone.log());
         clone.stop();
     }
 
@@ -148,7 +156,12 @@ impl Tour {
     }
 
     fn stop_and_start(&self) {
+        // This only ever stops a local cluster.
+        self.run("down");
+        assert_eq!(self.query("select 1"), "1");
         self.run("pg stop");
+        assert!(!self.deployment.shell("quorate pg init").output().unwrap().status.success());
+        assert!(self.run("status").contains("quorate pg start"));
         assert_eq!(self.deployment.json("pg status")["answers"], false);
         self.run("pg start");
         assert_eq!(self.query("select sum(id) from notes"), "3");

@@ -85,11 +85,11 @@ impl PgClone {
             }
         };
         let group_pages = match cluster {
-            Cluster::Local(dir) => clone::create(&dir.directory, &into, source.lsn, observe)?,
-            Cluster::Machines(config) => config.create_clone(&into, source, observe)?,
+            Cluster::Local(dir) => clone::create(&dir.directory, &into, source.lsn, observe),
+            Cluster::Machines(config) => config.create_clone(&into, source, observe),
         };
         let options = SupervisorOptions {
-            group_pages: Some(group_pages),
+            group_pages: Some(group_pages.inspect_err(|_| clone::abandon(&into))?),
             postgres: true,
             port: self.port,
             read_only_port: self.readers_port,
@@ -98,6 +98,6 @@ impl PgClone {
             json,
             ..SupervisorOptions::default()
         };
-        supervise(&into, &options)
+        supervise(&into, &options).inspect_err(|_| clone::abandon(&into))
     }
 }

@@ -28,7 +28,10 @@ impl PgInit {
     pub(super) fn execute(self) -> Outcome {
         let dir = match self.cluster.select()? {
             Cluster::Local(dir) => dir,
-            cluster @ Cluster::Machines(_) => return super::start::start(&cluster),
+            Cluster::Machines(config) => {
+                config.wait_until_started()?;
+                return super::start::start(&Cluster::Machines(config));
+            }
         };
         quorate_local::init::create(&dir, self.port, self.readers_port)?;
         let (directory, start) = (dir.directory.display(), dir.command("pg start"));

@@ -1,18 +1,16 @@
 //! `quorate pg status`, and the replica list of `quorate pg reader list`.
 
 use std::io::{self, Write};
-use std::net::SocketAddr;
 
 use clap::Args;
 use quorate_admin::postgres_status::{PostgresStatus, ReplicaList};
 use quorate_api::route::Route;
 use quorate_machine::remote::WithMachines;
 use quorate_postgres::USER;
-use quorate_runtime::hosts;
 
 use crate::Outcome;
 use crate::commands::args::{Cluster, ClusterArgs};
-use crate::commands::status::machine_table;
+use crate::commands::status::{endpoint, machine_table};
 use crate::error::Failure;
 use crate::ui::print_json;
 
@@ -55,7 +53,7 @@ impl PgStatus {
             Some(server) if !status.answers => format!("the primary on `{server}` does not answer"),
             Some(server) => format!("the primary runs on the active writer, `{server}`"),
         };
-        writeln!(out, "PostgreSQL at {}: {state}", place(cluster, status.address))?;
+        writeln!(out, "PostgreSQL at {}: {state}", endpoint(status.address, !machines.is_empty()))?;
         for (writer, problem) in &status.problems {
             writeln!(out, "start-up error on `{writer}`: {problem}")?;
         }
@@ -64,6 +62,10 @@ impl PgStatus {
                 out,
                 "clone: {copied} % copied; keep its origin running until it is complete"
             )?;
+        }
+        if status.is_importing {
+            let details = cluster.command("pg import status");
+            writeln!(out, "an import is in progress, so writes are refused; see `{details}`")?;
         }
         if let Some(oldest) = &status.oldest {
             writeln!(out, "oldest restore point: {oldest}")?;
@@ -95,14 +97,6 @@ impl PgStatus {
     }
 }
 
-/// Describes where the endpoint is that the responding machine has at `address`.
-fn place(cluster: &Cluster, address: SocketAddr) -> String {
-    match cluster {
-        Cluster::Local(_) => hosts::display(address),
-        Cluster::Machines(_) => format!("port {} of every machine", address.port()),
-    }
-}
-
 /// Prints the read replicas and their states.
 pub(super) fn print_replicas(
     cluster: &Cluster,
@@ -110,7 +104,8 @@ pub(super) fn print_replicas(
     out: &mut impl Write,
 ) -> io::Result<()> {
     let state = if list.servers.is_empty() { ": none, the primary serves reads" } else { "" };
-    writeln!(out, "read replicas at {}{state}", place(cluster, list.address))?;
+    let place = endpoint(list.address, matches!(cluster, Cluster::Machines(_)));
+    writeln!(out, "read replicas at {place}{state}")?;
     for replica in &list.servers {
         let state = match (replica.is_open, &replica.problem) {
             (false, Some(problem)) => format!("fails to start: {problem}"),

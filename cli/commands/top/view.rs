@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use quorate_admin::cluster_status::{ActiveWriter, ClusterStatus, Epoch, NodeStatus, RepairStatus};
 use quorate_admin::health::{DatabaseHealth, Severity};
+use quorate_machine::remote::WithMachines;
 use quorate_runtime::clock::Timestamp;
 use quorate_runtime::hosts;
 use quorate_wire::wire::client::Totals;
@@ -12,6 +13,8 @@ use ratatui::layout::{Alignment, Constraint, Layout, Rect};
 use ratatui::style::{Color, Style, Stylize};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{Block, Borders, Paragraph, Row, Sparkline, Table, Wrap};
+
+use crate::commands::status::endpoint;
 
 /// How many rates are kept: as many as the widest terminal shows.
 const RATES_MAX: usize = 512;
@@ -25,19 +28,20 @@ const TALL: u16 = 32;
 /// The rows of the title, the writer, the selected node and the key help.
 const FIXED_ROWS: u16 = 8;
 
-/// The width of the node table without its bar.
-const COLUMNS: u16 = 60;
+/// The width of the node table without its names, zones and bar.
+const COLUMNS: u16 = 48;
 
 /// The result of one poll.
 pub(super) struct Sample {
     pub(super) at: Timestamp,
-    pub(super) status: Result<ClusterStatus, String>,
+    pub(super) status: Result<WithMachines<ClusterStatus>, String>,
 }
 
 /// The state of the screen.
 #[derive(Default)]
 pub(super) struct View {
     status: Option<ClusterStatus>,
+    has_machines: bool,
     /// Why the last poll failed.
     problem: Option<String>,
     /// The writer's counters at the last sample.
@@ -55,7 +59,10 @@ impl View {
     pub(super) fn update(&mut self, sample: Sample) {
         let Sample { at, status } = sample;
         let status = match status {
-            Ok(status) => status,
+            Ok(WithMachines { status, machines }) => {
+                self.has_machines = !machines.is_empty();
+                status
+            }
             Err(problem) => {
                 self.problem = Some(problem);
                 return;
@@ -116,7 +123,7 @@ impl View {
         .areas(frame.area());
         self.draw_title(status, frame, title);
         if let Some((database, lines)) = status.postgres.as_ref().zip(lines) {
-            let name = format!(" PostgreSQL at {} ", hosts::display(database.address));
+            let name = format!(" PostgreSQL at {} ", endpoint(database.address, self.has_machines));
             frame.render_widget(Paragraph::new(lines).block(headed(name)), postgres);
         }
         self.draw_rate(&status.writer, frame, rate);
@@ -200,7 +207,13 @@ impl View {
         let scls = || nodes.iter().filter_map(|node| node.scl);
         let (top, least) = (scls().max().unwrap_or(0), scls().min().unwrap_or(0));
         let window = top.saturating_sub(least).saturating_mul(3).div_ceil(2).max(WINDOW_MIN);
-        let width = u64::from(area.width.saturating_sub(COLUMNS));
+        let widest = |least: u16, length: fn(&NodeStatus) -> usize| {
+            let longest = nodes.iter().map(length).max().unwrap_or_default();
+            u16::try_from(longest).unwrap_or(u16::MAX).min(area.width / 4).max(least)
+        };
+        let name_width = widest(8, |node| node.name.len() + 1);
+        let zone_width = widest(4, |node| node.zone.as_ref().map_or(0, String::len));
+        let width = u64::from(area.width.saturating_sub(COLUMNS + name_width + zone_width));
         let row = |(index, node): (usize, &NodeStatus)| {
             let (color, state) = match (node.up, node.impaired, node.behind) {
                 (false, ..) => (Color::Red, "down".into()),
@@ -230,8 +243,8 @@ impl View {
         let names = [" node".into(), "zone".into(), "state".into(), right("SCL"), "".into()];
         let header = Row::new(names.into_iter().chain([right("epoch"), right("log")])).dim();
         let columns = [
-            Constraint::Length(8),
-            Constraint::Length(4),
+            Constraint::Length(name_width),
+            Constraint::Length(zone_width),
             Constraint::Length(16),
             Constraint::Length(12),
             Constraint::Fill(1),

@@ -27,6 +27,9 @@ const SOURCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a writer publishes the progress of the copy.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
+/// The directory of a clone that describes its origin on other machines.
+pub const REMOTE_ORIGIN: &str = "origin";
+
 /// A milestone of a new clone.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum CloneEvent {
@@ -77,6 +80,17 @@ pub fn check_empty(into: &ClusterDir) -> Result<()> {
         hint += &format!(", or start the cluster there with `{}`", into.command("up"));
     }
     Err(format!("{} is not empty. Hint: {hint}", directory.display()).into())
+}
+
+/// Removes the files of a new clone whose cluster has not been created, so that its directory can
+/// be used again.
+pub fn abandon(into: &ClusterDir) {
+    let directory = &into.directory;
+    if !ClusterFile::path(directory).exists() {
+        let _ = fs::remove_file(directory.join(PASSWORD_FILE));
+        let _ = fs::remove_file(directory.join(ORIGIN_FILE));
+        let _ = fs::remove_dir_all(directory.join(REMOTE_ORIGIN));
+    }
 }
 
 /// Sets up `into` as a clone of the cluster that the directory `source` describes, at the `lsn` of

@@ -334,18 +334,22 @@ pub fn finish(
 
 /// Restores the previous database, and drops the replication slot on the source.
 pub fn cancel(dir: &ClusterDir, _: &CancelRequest, notify: Notify<'_>) -> Result<ImportStatus> {
-    let mut notices = Notices::new(notify);
+    let (mut notices, mut was_in_progress) = (Notices::new(notify), false);
     loop {
         let status = call(dir, &Request::CancelImport, notify)?;
         match status.phase {
             ImportPhase::Idle => {
                 database::wait_open(&database::running(dir)?.0)?;
+                if was_in_progress {
+                    notify("the import is cancelled, and the previous database runs again");
+                }
                 return Ok(status);
             }
             ImportPhase::Finishing | ImportPhase::Finished => {
                 return Err(format!("it is too late to cancel: {status}").into());
             }
             ImportPhase::Copying | ImportPhase::Following | ImportPhase::Cancelling => {
+                was_in_progress = true;
                 notices.show(&status);
             }
         }

@@ -22,7 +22,8 @@ use crate::stored;
 const SERVER_FILES: &[&str] =
     &[AUTHORITY_FILE, "node.pem", "writer.pem", "reader.pem", "operator.pem", CERTIFICATE_FILE];
 
-const OPERATOR_FILES: &[&str] = &[AUTHORITY_FILE, "operator.pem"];
+/// A clone reads its pages with the reader's certificate.
+const OPERATOR_FILES: &[&str] = &[AUTHORITY_FILE, "operator.pem", "reader.pem"];
 
 /// A machine as given on the command line: `HOST` or `HOST=ZONE`.
 #[derive(Clone, Debug)]

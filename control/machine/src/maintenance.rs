@@ -15,6 +15,7 @@ use quorate_runtime::env::real::random;
 use crate::context::Context;
 use crate::metadata::{Metadata, node_name, node_port};
 use crate::operations::{Operator, REPAIR};
+use crate::peers::UNREACHABLE_AFTER;
 use crate::register::Voters;
 use crate::restore_points::{self, Cursor};
 use crate::store::Update;
@@ -86,7 +87,9 @@ impl Maintenance {
         loop {
             let mut results = vec![self.finish_update(context)];
             if context.store.chosen().is_none() {
-                results.push(found_cluster(context));
+                // The other machines may have a cluster, and have not had time to respond.
+                let is_early = self.clock.now() < Timestamp::new(UNREACHABLE_AFTER);
+                results.extend(Some(found_cluster(context)).filter(|_| !is_early));
             } else {
                 results.push(context.disks.check().map_err(Into::into));
                 context.write_directory();

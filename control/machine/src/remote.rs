@@ -1,16 +1,19 @@
 //! What a command needs to use a cluster of several machines, from any machine.
 
-use std::fs;
 use std::process::Command;
+use std::time::Duration;
+use std::{fs, thread};
 
 use quorate_admin::http::MachineSummary;
 use quorate_api::client::Client;
 use quorate_api::route::Route;
+use quorate_api::{ApiError, ErrorCode};
 use quorate_cluster::Result;
 use quorate_cluster::locate::ClusterDir;
 use quorate_local::api::Session;
 use quorate_local::clone::{self, CloneEvent, CloneSource};
 use quorate_postgres::{USER, psql};
+use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::config_file;
 use quorate_runtime::tls::AUTHORITY_FILE;
 use quorate_volume::cluster_file::{ClusterFile, WRITERS_FILE, WritersFile};
@@ -27,8 +30,11 @@ pub const STOPPED: &str = "PostgreSQL is stopped. Hint: `quorate pg start` start
 /// The field of a machine's version response that says whether PostgreSQL is stopped.
 pub(crate) const IS_STOPPED: &str = "is_stopped";
 
-/// The directory of a clone that describes its origin on other machines.
-const ORIGIN: &str = "origin";
+/// How long machines that have just been started may take to respond.
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The pause between attempts to reach them.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// A status, with the machines of the cluster. A local cluster has none.
 #[derive(Debug, Deserialize, Serialize)]
@@ -41,6 +47,11 @@ pub struct WithMachines<T> {
     pub machines: Vec<MachineSummary>,
 }
 
+fn check_not_stopped(session: &Session) -> Result<()> {
+    let version: Value = session.query(Route::Version)?;
+    if version.get(IS_STOPPED) == Some(&Value::Bool(true)) { Err(STOPPED.into()) } else { Ok(()) }
+}
+
 impl ClusterConfig {
     /// Connects to a machine's API, with the operator's certificate.
     pub fn session(&self) -> Result<Session> {
@@ -50,22 +61,42 @@ impl ClusterConfig {
         Session::machines(self.machines.iter().map(client).collect())
     }
 
+    /// Waits until a machine responds. Fails if PostgreSQL has been stopped.
+    pub fn wait_until_started(&self) -> Result<()> {
+        let clock = Clock::start();
+        let is_unavailable = |error: &ApiError| error.code == ErrorCode::Unavailable;
+        loop {
+            match self.session() {
+                Err(error)
+                    if error.downcast_ref().is_some_and(is_unavailable)
+                        && clock.now() < Timestamp::new(START_TIMEOUT) =>
+                {
+                    thread::sleep(RETRY_DELAY);
+                }
+                session => return check_not_stopped(&session?),
+            }
+        }
+    }
+
     /// Returns a libpq connection string for the read-write endpoints of all machines.
     #[must_use]
     pub fn connection_string(&self) -> String {
         let has_servers = self.machines.iter().filter(|machine| machine.runs_postgres());
         let hosts: Vec<String> = has_servers.map(|machine| machine.host.to_string()).collect();
         let (hosts, port) = (hosts.join(","), self.ports.postgres);
-        format!("host={hosts} port={port} user={USER} connect_timeout=10")
+        let authority = self.certificates.join(AUTHORITY_FILE).display().to_string();
+        let authority = authority.replace('\\', "\\\\").replace('\'', "\\'");
+        format!(
+            "host={hosts} port={port} user={USER} connect_timeout=10 sslmode=verify-full \
+             sslrootcert='{authority}'"
+        )
     }
 
     /// Returns a `psql` command for an endpoint of a machine that responds.
     pub fn psql(&self, is_read_only: bool) -> Result<Command> {
         let session = self.session()?;
         // The endpoint would hold the connection for a minute.
-        if session.query::<Value>(Route::Version)?.get(IS_STOPPED) == Some(&Value::Bool(true)) {
-            return Err(STOPPED.into());
-        }
+        check_not_stopped(&session)?;
         let path = self.password_file();
         let password = fs::read_to_string(&path).map_err(|error| {
             format!("cannot read the password from {}: {error}", path.display())
@@ -87,15 +118,12 @@ impl ClusterConfig {
         source: CloneSource,
         observe: impl Fn(CloneEvent, &ClusterFile) + Send + 'static,
     ) -> Result<u64> {
-        let directory = clone.directory.join(ORIGIN);
+        let directory = clone.directory.join(clone::REMOTE_ORIGIN);
         fs::create_dir_all(&directory)?;
         link_secrets(&directory, self)?;
         source.cluster.save(&directory)?;
         let writers = WritersFile { idle: Vec::new(), writers: source.writers };
         config_file::write(&directory.join(WRITERS_FILE), "The origin's writers.", &writers)?;
-        clone::create(&directory, clone, source.lsn, observe).inspect_err(|_| {
-            // Another attempt needs an empty directory.
-            let _ = fs::remove_dir_all(&directory);
-        })
+        clone::create(&directory, clone, source.lsn, observe)
     }
 }

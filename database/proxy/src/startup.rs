@@ -6,6 +6,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_postgres::state::is_importing;
+
 use crate::access::AccessControl;
 use crate::authentication::{LOGIN_TIMEOUT, LOOKUP_TIMEOUT, Login, is_scram};
 use crate::capacity::{Capacity, Permit};
@@ -331,7 +333,9 @@ impl Startup {
         let mut can_bind = false;
         if is_scram(&request) && self.identity.as_ref().is_some_and(|it| it.binding.is_some()) {
             wait.deadline = Deadline::after(LOOKUP_TIMEOUT);
-            can_bind = catalog.verifier(directory, packet.user(), |_| true, &mut wait).is_ok();
+            // An import replaces the roles, and its server cannot answer a later lookup.
+            let may_cache = !is_importing(directory);
+            can_bind = catalog.verifier(directory, packet.user(), |_| may_cache, &mut wait).is_ok();
             if !can_bind {
                 // If the server has failed meanwhile, the client can still go to the next one.
                 let has_failed = stream::wait([&mut server], Duration::ZERO)?;

@@ -30,8 +30,8 @@ pub enum ConfigFileError {
     },
     /// The file can't be read.
     #[error(
-        "cannot read {}: {error}. Specify the path of a configuration file; `quorate up` \
-         generates them",
+        "cannot read {}: {error}. Specify the path of a configuration file; `quorate configure` \
+         and `quorate up` generate them",
         .path.display()
     )]
     Read {

@@ -66,8 +66,10 @@ fn listen(
     let overlap = |port: u16| direct.filter(|ports| ports.contains(&port));
     let Some(address) = wanted.map(loopback).or(earlier) else {
         let ports = (default..).step_by(2).filter(|port| overlap(*port).is_none());
-        let ports = ports.take(PORTS_MAX).chain([0]);
-        return Ok(TcpListener::bind(&*ports.map(loopback).collect::<Vec<_>>())?);
+        // An endpoint at another address of this machine has the same owner's socket.
+        let bind = |port| TcpListener::bind(loopback(port)).ok().zip(owner::listen(port).ok());
+        let free = ports.take(PORTS_MAX).find_map(bind).map(|(listener, _)| listener);
+        return Ok(free.map_or_else(|| TcpListener::bind(loopback(0)), Ok)?);
     };
     if let Some(ports) = overlap(address.port()) {
         return Err(format!(
@@ -283,6 +285,13 @@ mod tests {
             listen(None, Some(address), PORT, "", None).unwrap().local_addr().unwrap(),
             address
         );
+    }
+
+    #[test]
+    fn a_new_endpoint_avoids_the_port_of_one_at_another_address() {
+        let port = TcpListener::bind(loopback(0)).unwrap().local_addr().unwrap().port();
+        let _other = owner::listen(port).unwrap();
+        listen_for_owner(&listen(None, None, port, "", None).unwrap()).unwrap();
     }
 
     #[test]

@@ -77,7 +77,7 @@ struct MachineText {
     writer: Option<bool>,
     priority: Number,
     replicas: Number,
-    listen: Option<IpAddr>,
+    listen: Option<Spanned<IpAddr>>,
 }
 
 /// The text of a file, for errors that quote it.
@@ -92,7 +92,9 @@ pub(super) fn config(path: &Path, text: &str) -> Result<ClusterConfig> {
     let source = Source { path, text };
     let file: FileText = toml::from_str(text).map_err(|error| {
         let hint = "correct this line; docs/reference/configuration.md lists the keys";
-        source.error(error.span().unwrap_or_default(), error.message().trim_end(), hint)
+        let cause = error.message().trim_end().replace("expected i64", "expected a number");
+        let cause = cause.replace("expected a string", "expected a string in double quotes");
+        source.error(error.span().unwrap_or_default(), &cause, hint)
     })?;
     let hint = "use the ID that `quorate configure` generated, the same on all machines";
     let volume = source.value(&file.volume, "volume", str::parse, hint)?;
@@ -262,7 +264,7 @@ impl Source<'_> {
             is_writer,
             priority: self.number(&text.priority, "priority", 0..=15)?.unwrap_or(1),
             replicas: self.number(&text.replicas, "replicas", 0..=REPLICAS_MAX)?.unwrap_or(0),
-            listen: text.listen,
+            listen: text.listen.as_ref().map(|it| *it.get_ref()),
         })
     }
 
@@ -293,6 +295,14 @@ impl Source<'_> {
                 ));
             }
         }
+        for (text, own) in texts.iter().zip(&machines) {
+            let Some(listen) = &text.get_ref().listen else { continue };
+            let has_address = |it: &&Machine| it.host.address(0).ip() == *listen.get_ref();
+            if let Some(other) = machines.iter().find(has_address).filter(|it| *it != own) {
+                let cause = format!("this is the address of machine `{}`", other.name);
+                return Err(self.error(listen.span(), &cause, "use an address of this machine"));
+            }
+        }
         self.place_nodes(texts, &mut machines)?;
         if !machines.iter().any(|machine| machine.is_writer) {
             let span = texts.first().map(Spanned::span).unwrap_or_default();
@@ -312,8 +322,12 @@ impl Source<'_> {
         }
         if zones.len() != ZONES {
             let names: Vec<&str> = zones.keys().map(String::as_str).collect();
-            let smallest = zones.values().rev().min_by_key(|it| it.len()).and_then(|it| it.first());
-            let span = smallest.map(|(text, _)| text.zone.span()).unwrap_or_default();
+            let suspect = if zones.len() < ZONES {
+                zones.values().max_by_key(|it| it.len()).and_then(|it| it.last())
+            } else {
+                zones.values().rev().min_by_key(|it| it.len()).and_then(|it| it.first())
+            };
+            let span = suspect.map(|(text, _)| text.zone.span()).unwrap_or_default();
             let cause = format!("the zones with storage nodes are [{}]", names.join(", "));
             let hint = "list machines in exactly three zones, and set `nodes = 0` in any other";
             return Err(self.error(span, &cause, hint));
