@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use quorate_admin::repair::LocalProvisioner;
+use quorate_admin::repair::{LocalProvisioner, NodeProvisioner};
 use quorate_cluster::cluster::{Answered, Cluster, ClusterError};
 use quorate_core::formula::Half;
 use quorate_core::id::{Incarnation, PgId, SegmentId};
@@ -18,7 +18,9 @@ use quorate_wire::placement::{Place, SegmentAddress};
 use quorate_wire::wire::members::{MemberRole, Stepped, role};
 
 use crate::support::cluster::Up;
-use crate::support::{PROGRAM, TIMEOUT, position, unused_path};
+use crate::support::{
+    PROGRAM, TIMEOUT, directory, position, signal, succeed, text, unused_path, wait_until,
+};
 
 /// No write may be lost or fail, also when the writer, the replacement or another member is killed
 /// midway.
@@ -110,6 +112,49 @@ fn a_membership_change_survives_failover_and_can_be_reverted() {
     assert_eq!(cluster.lost().collect::<Vec<_>>(), ["b1"]);
     drop(cluster);
     fs::remove_dir_all(&directory).unwrap();
+}
+
+/// The new members are a write quorum, but the step that removes the old one can never be settled.
+#[test]
+fn three_disks_can_be_declared_lost_while_a_replacement_finishes() {
+    let up = Up::start_supervised(&directory("repair-unsettled"));
+    let home = text(&up.directory);
+    succeed(&["repair", "--pause", "--dir", home]);
+    succeed(&["write", "1", "kept", "--dir", home]);
+    let nodes = up.file().nodes;
+    let lose = |index: usize| {
+        signal("-KILL", nodes[index].pid);
+        fs::remove_dir_all(up.directory.join(&nodes[index].name)).unwrap();
+    };
+    lose(2);
+    lose(3);
+    let new = SegmentId { position: position(6), incarnation: Incarnation::new(1) };
+    let mut provisioner = LocalProvisioner::new(&up.directory, TIMEOUT).unwrap();
+    let place = provisioner.provide(position(2), new).unwrap();
+    let mut client = provisioner.connect().unwrap();
+    let (group, replace) = (PgId::new(0), Step::Replace { old: position(2), new });
+    wait_until("the replacement has begun", || {
+        client.step(group, replace, seats(new, Some(place))).unwrap() == Stepped::Taken
+    });
+    wait_until("the new node has caught up", || {
+        let group = client.members().unwrap().groups.remove(0);
+        let mut joined = group.members.iter().filter(|it| it.position == new.position);
+        group.is_settled && joined.any(|member| member.scl >= group.target)
+    });
+    lose(4);
+    wait_until("the last step is taken", || {
+        client.step(group, Step::Finish(Half::Older), Vec::new()).unwrap() == Stepped::Taken
+    });
+    drop(provisioner);
+
+    succeed(&["repair", "--lost", "b1", "b2", "c1", "--dir", home]);
+    let read = succeed(&["read", "1", "--dir", home]);
+    assert!(String::from_utf8(read.stdout).unwrap().contains("kept"));
+    // The volume has six copies again.
+    nodes[..2].iter().for_each(|node| signal("-STOP", node.pid));
+    succeed(&["write", "2", "after", "--dir", home]);
+    nodes[..2].iter().for_each(|node| signal("-CONT", node.pid));
+    up.down();
 }
 
 /// An operator who started the node manually must learn that it no longer serves. A joining node

@@ -12,6 +12,7 @@ use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::hosts;
 use quorate_volume::cluster_file::{ClusterFile, Member};
 use quorate_volume::config_file::WriterFile;
+use quorate_volume::membership::has_quorum;
 use quorate_volume::status;
 use quorate_volume::volume::{Volume, VolumeConfig};
 use quorate_wire::config::FIRST;
@@ -183,11 +184,14 @@ fn check(
     let lost = among(lost);
     let left = membership.quorums().reading().members().without(lost);
     // Another group may have lost its quorum although this one has not.
-    let has_quorum = membership.quorums().writes(membership.everyone().without(lost), 0);
-    if !has_quorum && membership.forced(Sound, lost).is_err() {
+    let (others, answering) = (membership.everyone().without(lost), among(answering));
+    let is_forced = !has_quorum(membership, others);
+    if is_forced && membership.forced(Sound, lost).is_err() {
         return Err(Refusal::TooFew { left: left.len() });
     }
-    let unreachable = left.without(among(answering));
+    // An ordinary recovery may also need a member that an unsettled step removes.
+    let needed = if is_forced || has_quorum(membership, answering) { left } else { others };
+    let unreachable = needed.without(answering);
     if unreachable.is_empty() { Ok(()) } else { Err(Refusal::Unreachable(unreachable)) }
 }
 
@@ -224,6 +228,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use quorate_core::epoch::VolumeEpoch;
+    use quorate_core::formula::Half;
     use quorate_core::membership::Step;
     use quorate_core::quorum::QuorumSet;
 
@@ -263,6 +268,12 @@ mod tests {
             let unreachable = Refusal::Unreachable(SegmentSet::only(Position::new(4).unwrap()));
             assert_eq!(check(&membership, &[0, 1, 2], &[3, 5, 6]), Err(unreachable));
         }
+        let finish = Step::Finish(Half::Older);
+        let settled = replacing.settled(VolumeEpoch::ZERO);
+        let finishing = settled.after(Sound, VolumeEpoch::ZERO, finish).unwrap();
+        assert_eq!(check(&finishing, &[0, 1, 2], &[3, 4, 5, 6]), Ok(()));
+        let removed = Refusal::Unreachable(SegmentSet::only(Position::new(0).unwrap()));
+        assert_eq!(check(&finishing, &[1, 2], &[3, 4, 5, 6]), Err(removed));
         let gone = [0, 1, 2].iter().map(|at| SegmentSet::only(Position::new(*at).unwrap()));
         let left = genesis.forced(Sound, gone.fold(SegmentSet::EMPTY, SegmentSet::or)).unwrap();
         assert_eq!(check(&left, &[0, 1, 2], &[3, 4, 5]), Ok(()), "repeated");

@@ -1,7 +1,7 @@
 //! Replacements in progress, as the membership of a protection group shows them.
 
 use quorate_core::formula::Half;
-use quorate_core::id::SegmentId;
+use quorate_core::id::{SegmentId, SegmentSet};
 use quorate_core::membership::Membership;
 
 /// The replacement of one member by another.
@@ -11,6 +11,13 @@ pub struct Change {
     pub old: SegmentId,
     /// The member that joins.
     pub new: SegmentId,
+}
+
+/// Returns whether the segments `available` can keep a group going without a forced recovery. Until
+/// a step is settled, that also takes a write quorum of the membership before it.
+#[must_use]
+pub fn has_quorum(membership: &Membership, available: SegmentSet) -> bool {
+    membership.quorums().writes(available, 0) && membership.before().writes(available, 0)
 }
 
 /// Returns the replacement in progress. If there are two, returns the newer one.

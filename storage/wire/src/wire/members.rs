@@ -43,7 +43,8 @@ impl GroupMembers {
     pub fn can_write(&self) -> bool {
         let up = self.members.iter().filter(|member| member.is_up);
         let up = up.fold(SegmentSet::EMPTY, |up, it| up.or(SegmentSet::only(it.position)));
-        self.membership.quorums().writes(up, 0)
+        // Until a step is settled, the membership before it counts too.
+        self.membership.quorums().writes(up, 0) && self.membership.before().writes(up, 0)
     }
 }
 

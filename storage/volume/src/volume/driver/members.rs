@@ -304,7 +304,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         let members = membership.everyone();
         let lost = members.iter().filter(is_lost);
         let lost = lost.fold(SegmentSet::EMPTY, |lost, at| lost.or(SegmentSet::only(at)));
-        let is_needed = !membership.quorums().writes(members.without(lost), 0);
+        let is_needed = !membership::has_quorum(membership, members.without(lost));
         if is_needed { lost } else { SegmentSet::EMPTY }
     }
 
