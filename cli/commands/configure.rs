@@ -27,7 +27,8 @@ pub(crate) struct Configure {
     /// The directory for the files. It holds the key of the certificate authority
     #[arg(long, value_name = "DIR", default_value = "quorate-cluster")]
     into: PathBuf,
-    /// A further name by which clients connect, such as that of a load balancer
+    /// A further name by which clients connect, such as that of a load balancer. It is saved as
+    /// `client_names` in a new quorate.toml
     #[arg(long = "name", value_name = "NAME", value_delimiter = ',', value_parser = parse_name)]
     names: Vec<String>,
 }
@@ -47,7 +48,8 @@ impl Configure {
         Ok(writeln!(
             io::stdout(),
             "{path} describes volume {}:\n\n{}\n\n\
-             On every machine, install {server} as /etc/quorate, and run `quorate serve`.\n\
+             On every machine, install {server} as /etc/quorate (operations/install does), and \
+             run `quorate serve`.\n\
              For commands, set QUORATE_CONFIG to the quorate.toml in {operator}.\n\
              Keep {} private: its key can issue any certificate.",
             config.volume,

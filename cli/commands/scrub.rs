@@ -13,8 +13,8 @@ use crate::ui::{explained, on_interrupt, print_json};
 
 /// Verify the data on every node and repair damaged records from peers.
 ///
-/// Nodes also scrub in the background once a day (`scrub_seconds` in node.toml). Reads and writes
-/// continue during a scrub. It needs an active writer, and it waits while a disk is full.
+/// Nodes also scrub in the background once a day (`scrub_seconds` in the configuration). Reads and
+/// writes continue during a scrub. It needs an active writer, and it waits while a disk is full.
 ///
 /// Exits with 1 if a node does not respond, has lost log files, or finds no intact copy of a
 /// damaged record.

@@ -29,6 +29,10 @@ pub(crate) struct Serve {
     /// The data directory
     #[arg(long = "dir", value_name = "DIR", default_value = "/var/lib/quorate")]
     directory: PathBuf,
+    /// Run the primary here at once, and fence any other. This may use the last entries of the
+    /// volume's history
+    #[arg(long)]
+    take_over: bool,
     /// Shut down when stdin closes, so that the machine stops with its parent process
     #[arg(long)]
     leashed: bool,
@@ -38,8 +42,15 @@ pub(crate) struct Serve {
 
 impl Serve {
     pub(crate) fn execute(self) -> Outcome {
-        let Self { config, machine, directory, leashed: exit_with_parent, log } = self;
+        let Self { config, machine, directory, take_over, leashed: exit_with_parent, log } = self;
         let log_arguments = log.arguments();
-        serve::run(&ServeOptions { config, machine, directory, exit_with_parent, log_arguments })
+        serve::run(&ServeOptions {
+            config,
+            machine,
+            directory,
+            take_over,
+            exit_with_parent,
+            log_arguments,
+        })
     }
 }

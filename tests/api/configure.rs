@@ -18,6 +18,7 @@ fn configure_keeps_the_volume_the_password_and_the_authority() {
     let read = || kept.map(|name| fs::read(into.join(name)).unwrap());
     let before = read();
     assert!(fail(&with_hosts).contains("was not changed"));
+    assert!(fail(&[&arguments[..], &["--name=db.example.com"]].concat()).contains("client_names"));
     succeed(&arguments);
     assert_eq!(read(), before);
     for (name, exists) in [

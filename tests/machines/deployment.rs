@@ -105,6 +105,11 @@ impl Deployment {
     /// Powers a machine on, and starts its service.
     pub(super) fn boot(&mut self, index: usize) {
         self.machines[index].power_on();
+        self.restart_service(index);
+    }
+
+    /// Starts the service of a machine on which it has stopped.
+    pub(super) fn restart_service(&mut self, index: usize) {
         self.services[index] = Some(start_service(&self.machines[index]));
     }
 

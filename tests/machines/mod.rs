@@ -4,6 +4,7 @@
 
 mod commands;
 mod deployment;
+mod disasters;
 mod manual;
 mod network;
 mod outages;

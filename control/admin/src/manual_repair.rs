@@ -171,6 +171,7 @@ pub fn run(
     if !request.lost.is_empty() {
         let is_reopened = lost_quorum::open_without(target, &request.lost)?;
         notify(if is_reopened { RepairEvent::Reopened } else { RepairEvent::AlreadyReopened });
+        control.supervisor.resume_after_loss()?;
     }
     let goal = if request.revert { Goal::Revert } else { Goal::Replace(named) };
     let task = Task { group, goal, patience: request.timeout };

@@ -248,10 +248,11 @@ impl Operations {
         Some(task.watch(Some(u64::MAX)))
     }
 
-    /// Returns whether this process is running an operation of this `kind`.
-    pub fn is_running(&self, kind: &str) -> bool {
-        let is_kind = |task: &Arc<Task>| lock(&task.record).operation.kind == kind;
-        lock(&self.tasks).iter().any(|task| task.is_running() && is_kind(task))
+    /// Returns the IDs of the operations of this `kind` that this process is running.
+    pub fn running(&self, kind: &str) -> Vec<String> {
+        let is_kind = |task: &Task| lock(&task.record).operation.kind == kind;
+        let tasks = lock(&self.tasks);
+        tasks.iter().filter(|it| it.is_running() && is_kind(it)).map(|it| it.id()).collect()
     }
 
     /// Returns the operation of a record. One that an earlier process on this machine left running

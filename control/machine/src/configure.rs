@@ -54,7 +54,7 @@ pub struct Configured {
 }
 
 /// Writes the file for `machines` in `directory`, or with none reads the file there. Then issues
-/// the certificates, also for the `client_names`, and writes the bundles.
+/// the certificates, and writes the bundles. A new file lists the `client_names`.
 pub fn run(
     directory: &Path,
     machines: &[NewMachine],
@@ -81,8 +81,12 @@ pub fn run(
         stored::replace(&path, text.as_bytes()).map_err(failed)?;
     }
     let config = ClusterConfig::load(&path)?;
+    if let Some(name) = client_names.iter().find(|it| !config.client_names.contains(it)) {
+        let hint = "add it to `client_names` there, so that renewed certificates have it too";
+        return Err(format!("{} does not list {name}. Hint: {hint}", path.display()).into());
+    }
     let hosts = config.machines.iter().map(|machine| machine.host.to_string());
-    let further = config.client_names.iter().chain(client_names).cloned();
+    let further = config.client_names.iter().cloned();
     let names = hosts.chain(further).chain(["localhost".into()]);
     let names = std::collections::BTreeSet::from_iter(names).into_iter().collect();
     let folder = directory.join(FOLDER);

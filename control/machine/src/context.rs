@@ -38,6 +38,15 @@ pub(crate) struct Orders {
     pub(crate) leave: bool,
 }
 
+impl Orders {
+    /// Makes `machine` the successor, unless there is one already. Returns that one.
+    pub(crate) fn choose_successor(&mut self, machine: &str) -> Option<String> {
+        let earlier = self.successor.clone();
+        self.successor.get_or_insert_with(|| machine.into());
+        earlier
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Context {
     pub(crate) config: ClusterConfig,
@@ -54,7 +63,7 @@ pub(crate) struct Context {
     pub(crate) operations: Operations,
     pub(crate) directory: Mutex<Directory>,
     pub(crate) orders: Mutex<Orders>,
-    /// The disks that a running `repair --lost` has named, until the metadata is without them.
+    /// The disks that a running `repair --lost` has named.
     pub(crate) lost: Mutex<Voters>,
     /// Whether the last attempt to write the directory failed.
     is_stale: AtomicBool,

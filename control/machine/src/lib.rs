@@ -23,6 +23,7 @@ mod peers;
 mod process;
 mod register;
 pub mod remote;
+mod repairs;
 mod replicas;
 mod restore_points;
 pub mod serve;

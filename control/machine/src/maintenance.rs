@@ -14,9 +14,10 @@ use quorate_runtime::env::real::random;
 
 use crate::context::Context;
 use crate::metadata::{Metadata, node_name, node_port};
-use crate::operations::{Operator, REPAIR};
+use crate::operations::Operator;
 use crate::peers::UNREACHABLE_AFTER;
 use crate::register::Voters;
+use crate::repairs::{self, AUTOMATIC};
 use crate::restore_points::{self, Cursor};
 use crate::store::Update;
 use crate::{lock, replicas};
@@ -162,13 +163,13 @@ impl Maintenance {
         let lost = metadata.nodes.iter().find(|node| context.is_lost(node));
         let has_primary = context.last_writer().is_some_and(|(_, it)| it == context.own.name);
         let may_repair =
-            has_primary && !metadata.repairs_paused && !context.operations.is_running(REPAIR);
+            has_primary && !metadata.repairs_paused && repairs::running(context).is_empty();
         if self.has_held("lost", lost.is_some() && may_repair, REPAIR_AFTER) {
             let member = lost.map(|node| node.name.clone());
             tracing::warn!(node = member, "replacing a node whose disk is lost");
             let request =
                 OperationRequest::Repair(RepairOptions { member, ..RepairOptions::default() });
-            self.operator.start(&format!("automatic-{:016x}", random()?), request)?;
+            self.operator.start(&format!("{AUTOMATIC}{:016x}", random()?), request)?;
         }
         Ok(())
     }

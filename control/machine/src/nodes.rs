@@ -33,6 +33,16 @@ impl Supervisor for Context {
         Ok(())
     }
 
+    fn resume_after_loss(&self) -> Result<()> {
+        let lost = lock(&self.lost).clone();
+        let change = &|metadata: &mut Metadata| {
+            metadata.nodes.iter_mut().for_each(|node| node.is_voter &= !lost.contains(&node.disk));
+            metadata.is_stopped = false;
+        };
+        self.apply(&Update { change, initial: None, lost: lost.clone() })?;
+        Ok(())
+    }
+
     fn stop(&self) -> Result<()> {
         self.order(|orders| orders.leave = true);
         Ok(())
@@ -44,15 +54,6 @@ fn is_disk(node: &Node, disk: Disk) -> bool {
 }
 
 fn carry_out(context: &Context, request: &Request) -> Result<Answer> {
-    // A repair makes its first request only after the volume has been opened without these disks.
-    let lost = lock(&context.lost).clone();
-    if !lost.is_empty() {
-        let change = &|metadata: &mut Metadata| {
-            metadata.nodes.iter_mut().for_each(|node| node.is_voter &= !lost.contains(&node.disk));
-        };
-        context.apply(&Update { change, initial: None, lost: lost.clone() })?;
-        lock(&context.lost).clear();
-    }
     let mut answer = Answer { name: request.name.clone(), ..Answer::default() };
     if let Some(is_paused) = request.pause {
         context.update(&|metadata| metadata.repairs_paused = is_paused)?;

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_api::ApiError;
-use quorate_api::operation::{Journal, Operation, State, Task};
+use quorate_api::operation::{Journal, Operation, Task};
 use quorate_api::route::{Call, Route};
 use quorate_cluster::poll::{notify_if_slow, poll_until};
 use quorate_cluster::{Result, database};
@@ -20,10 +20,7 @@ use serde_json::Value;
 use crate::context::Context;
 use crate::metadata::Node;
 use crate::standby::WriterState;
-use crate::{lock, maintenance, replicas, restore_points};
-
-/// The `kind` of a repair.
-pub(crate) const REPAIR: &str = "repair";
+use crate::{lock, maintenance, repairs, replicas, restore_points};
 
 /// How long another machine may take to become the only standby.
 const STANDBY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -84,15 +81,13 @@ impl Operator {
                 | OperationRequest::PauseRepairs { .. }
                 | OperationRequest::RemoveReplica { .. }
         );
-        if context.metadata()?.is_stopped && !may_be_stopped {
+        if context.metadata()?.is_stopped && !may_be_stopped && !is_recovery(&request) {
             return Err(crate::remote::STOPPED.into());
         }
         match request {
             OperationRequest::Switchover { to: Some(to), drain_seconds } => {
                 let request = OperationRequest::Switchover { to: None, drain_seconds };
-                let result = self.switch_to(&to, request, task);
-                context.order(|orders| orders.successor = None);
-                result
+                self.switch_to(&to, request, task)
             }
             OperationRequest::Backtrack(_) => {
                 restore_points::pull_all(context);
@@ -120,7 +115,7 @@ impl Operator {
                 to_json(settings::reset(&context.dir, &name, value.as_deref(), &submit)?)
             }
             OperationRequest::Repair(ref options) => {
-                self.check_no_other_repair()?;
+                repairs::take_turn(context, &task.id(), options)?;
                 let nodes = context.metadata()?.nodes;
                 let named =
                     nodes.iter().filter(|node| options.lost.iter().any(|it| is_named(node, it)));
@@ -157,7 +152,10 @@ impl Operator {
             None => return refuse("it is unreachable. The primary is unchanged"),
             Some(state) => state.postgres_problem.as_deref().map_or(Ok(Value::Null), refuse)?,
         };
-        context.order(|orders| orders.successor = Some(to.into()));
+        if let Some(other) = lock(&context.orders).choose_successor(to) {
+            return refuse(&format!("a switchover to `{other}` is in progress. Hint: wait for it"));
+        }
+        context.wake();
         let is_alone = || {
             context.peers.iter().all(|peer| {
                 let writer = peer.state().map(|state| state.writer).unwrap_or_default();
@@ -165,10 +163,14 @@ impl Operator {
             })
         };
         let step = format!("waiting for `{to}` to become the standby");
-        if !notify_if_slow(&|it| task.notify(it), &step, || poll_until(STANDBY_TIMEOUT, is_alone)) {
-            return refuse("it has not become the only standby. Hint: see its log");
-        }
-        self.executor.execute(request, task)
+        let wait = || poll_until(STANDBY_TIMEOUT, is_alone);
+        let result = if notify_if_slow(&|it| task.notify(it), &step, wait) {
+            self.executor.execute(request, task)
+        } else {
+            refuse("it has not become the only standby. Hint: see its log")
+        };
+        context.order(|orders| orders.successor = None);
+        result
     }
 
     /// Checks that every machine that may have to run the new version has it.
@@ -190,19 +192,6 @@ impl Operator {
             return Err(format!("cannot upgrade: machine `{}` {cause}", peer.name).into());
         }
         Ok(())
-    }
-
-    /// The repair lock covers one machine, and a failover changes the machine that runs operations.
-    fn check_no_other_repair(&self) -> Result<()> {
-        let other = self.context.records().into_iter().find(|record| {
-            let Operation { kind, machine, state, .. } = &record.operation;
-            let peer = self.context.peer(machine).and_then(|peer| peer.state());
-            kind == REPAIR
-                && *state == State::Running
-                && peer.is_some_and(|peer| peer.process == record.process)
-        });
-        let Some(Operation { machine, .. }) = other.map(|it| it.operation) else { return Ok(()) };
-        Err(format!("a repair is running on `{machine}`. Hint: `quorate status` shows it").into())
     }
 
     fn stop_database(&self, task: &Task) -> Result<()> {

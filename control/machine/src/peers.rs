@@ -51,6 +51,8 @@ pub(crate) struct MachineState {
     pub(crate) is_leaving: bool,
     /// The machine to which it is about to hand over the primary.
     pub(crate) successor: Option<String>,
+    /// The IDs of the repairs that it runs. The metadata has them only while it has a quorum.
+    pub(crate) repairs: Vec<String>,
     /// Why it cannot run PostgreSQL servers, if so.
     pub(crate) postgres_problem: Option<String>,
     pub(crate) servers: Servers,

@@ -44,6 +44,8 @@ pub struct ServeOptions {
     pub machine: Option<String>,
     /// Its data directory.
     pub directory: PathBuf,
+    /// Open the volume at once, even from the reserve of its epoch history.
+    pub take_over: bool,
     /// Shut down when standard input closes.
     pub exit_with_parent: bool,
     /// The logging arguments of child processes.

@@ -106,8 +106,9 @@ impl Store {
             }
             if clock.now() > Timestamp::new(UPDATE_TIMEOUT) {
                 return Err(ErrorCode::Unavailable.error(
-                    "cannot update the cluster metadata: the machines of four of the six storage \
-                     nodes must respond. Hint: `quorate status` shows which do not",
+                    "cannot update the cluster metadata: fewer than four of the six storage \
+                     nodes' disks respond. Hint: `quorate status` shows which are down. If they \
+                     are permanently lost, run `quorate repair --lost`",
                 ));
             }
             thread::sleep(Duration::from_millis(proposer % PAUSE_MS_MAX));

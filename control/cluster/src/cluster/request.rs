@@ -36,6 +36,12 @@ pub trait Supervisor: std::fmt::Debug + Send + Sync {
     /// Starts an orderly shutdown of the supervisor and its processes.
     fn stop(&self) -> crate::Result<()>;
 
+    /// Acts on a forced recovery, which has opened the volume without its lost nodes. The repair
+    /// then needs an active writer.
+    fn resume_after_loss(&self) -> crate::Result<()> {
+        Ok(())
+    }
+
     /// Pauses or resumes automatic repairs.
     fn pause_repairs(&self, is_paused: bool) -> Result<(), ClusterError> {
         self.request(&Request { pause: Some(is_paused), ..request()? }).map(drop)

@@ -26,7 +26,10 @@ pub const ADDRESS_FILE: &str = "api.txt";
 /// Returns the error for an operation that is not recorded.
 #[must_use]
 pub fn unknown_operation(id: &str) -> ApiError {
-    ErrorCode::NotFound.error(format!("there is no recent operation with the ID {id}"))
+    let hint =
+        "if it was started, it is old or was interrupted by a restart. Check `quorate status`";
+    ErrorCode::NotFound
+        .error(format!("there is no recent operation with the ID {id}. Hint: {hint}"))
 }
 
 /// The API server of a supervisor. Commands find it until this value is dropped.

@@ -22,6 +22,7 @@ use crate::lock;
 use crate::metadata::Metadata;
 use crate::peers::MachineState;
 use crate::process::Process;
+use crate::repairs::REPAIR;
 use crate::standby::WriterState;
 
 /// How often the local processes and state files are polled.
@@ -67,7 +68,7 @@ impl<'a> Supervisor<'a> {
             context,
             options,
             clock: Clock::start(),
-            writer: Writer::new(),
+            writer: Writer::new(options.take_over),
             nodes: BTreeMap::new(),
             servers: LocalServers::new(context)?,
             postgres_problem,
@@ -208,6 +209,7 @@ impl<'a> Supervisor<'a> {
             },
             is_leaving: self.leaving.is_some(),
             successor: orders.successor.clone(),
+            repairs: context.operations.running(REPAIR),
             postgres_problem: self.postgres_problem.clone(),
             servers: self.servers.read(context, now),
             unreachable: unreachable.map(|peer| peer.name.clone()).collect(),

@@ -33,6 +33,7 @@ pub(super) struct Writer {
     seen_active: Timestamp,
     /// When this one was last allowed to keep running.
     allowed: Timestamp,
+    /// Whether its next start fences any active writer.
     takes_over: bool,
     /// Whether it is stopping for a switchover.
     hands_over: bool,
@@ -40,13 +41,13 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(takes_over: bool) -> Self {
         let zero = Timestamp::default();
         Self {
             process: Process::new("writer"),
             seen_active: zero,
             allowed: zero,
-            takes_over: false,
+            takes_over,
             hands_over: false,
             shutdown: None,
         }

@@ -1,0 +1,65 @@
+//! Lets one repair run in the cluster at a time. The repair lock covers only one machine.
+
+use std::thread;
+use std::time::Duration;
+
+use quorate_api::operation::Operation;
+use quorate_api::route::{Call, Route};
+use quorate_cluster::Result;
+use quorate_local::api::RepairOptions;
+use quorate_runtime::clock::{Clock, Timestamp};
+
+use crate::context::Context;
+
+/// The `kind` of a repair.
+pub(crate) const REPAIR: &str = "repair";
+
+/// The start of the ID of a repair that no operator has asked for.
+pub(crate) const AUTOMATIC: &str = "automatic-";
+
+/// How long a cancelled repair may take to stop. It may be waiting for a vote on the metadata.
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(45);
+
+/// How long another repair is waited for. Its command may just have been interrupted.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long a machine may take to respond to a cancellation.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The pause before the other machines' states are read again.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Returns the machine and the ID of each repair that a reachable machine runs.
+pub(crate) fn running(context: &Context) -> Vec<(&str, String)> {
+    let others =
+        context.peers.iter().filter_map(|it| Some((&it.name, it.state()?.repairs.clone())));
+    let all = others.chain([(&context.own.name, context.operations.running(REPAIR))]);
+    all.flat_map(|(machine, ids)| ids.into_iter().map(move |id| (&**machine, id))).collect()
+}
+
+/// Fails if a repair other than that with the ID `own` is running.
+///
+/// A revert or a forced recovery first cancels automatic repairs. They would undo a revert, and
+/// they never finish without a write quorum.
+pub(crate) fn take_turn(context: &Context, own: &str, options: &RepairOptions) -> Result<()> {
+    let (clock, has_priority) = (Clock::start(), options.revert || !options.lost.is_empty());
+    while let Some((machine, id)) = running(context).into_iter().find(|(_, id)| id != own) {
+        let must_yield = has_priority && id.starts_with(AUTOMATIC);
+        if clock.now() > Timestamp::new(if must_yield { CANCEL_TIMEOUT } else { FINISH_TIMEOUT }) {
+            let hint = "wait for it to finish, or interrupt its command";
+            return Err(format!("another repair is running on `{machine}`. Hint: {hint}").into());
+        }
+        if must_yield {
+            cancel(context, machine, id);
+        }
+        thread::sleep(POLL_INTERVAL);
+    }
+    Ok(())
+}
+
+/// Asks a repair to stop. The machine's state shows whether it has.
+fn cancel(context: &Context, machine: &str, id: String) {
+    let Some(peer) = context.peer(machine) else { return drop(context.operations.cancel(&id)) };
+    let call = Call { id, is_forwarded: true, ..Call::default() };
+    let _ = peer.operator.call::<Operation>(Route::CancelOperation, &call, RESPONSE_TIMEOUT);
+}

@@ -1,0 +1,60 @@
+//! The permanent loss of three disks.
+
+use super::deployment::Deployment;
+use crate::support::machines::Family;
+use crate::support::wait_long_until;
+
+/// Restarts a machine without these files of its data directory.
+fn restart_without(deployment: &mut Deployment, index: usize, files: &str) {
+    deployment.machines[index].power_off();
+    deployment.machines[index].power_on();
+    deployment.machines[index].run(&format!("cd /var/lib/quorate; rm -r {files}"));
+    deployment.restart_service(index);
+}
+
+/// Returns the indexes of the machines without the primary.
+fn others(deployment: &Deployment) -> [usize; 2] {
+    let primary = deployment.primary();
+    [1, 2].map(|offset| (primary + offset) % 3)
+}
+
+fn recover(deployment: &Deployment, [erased, damaged]: [usize; 2]) {
+    let [erased, damaged] = [erased, damaged].map(|index| &deployment.machines[index].name);
+    wait_long_until("all machines respond", || {
+        let status = deployment.json("status");
+        status["machines"]
+            .as_array()
+            .is_some_and(|it| it.iter().all(|it| it["is_reachable"] == true))
+    });
+    deployment.quorate(&format!("repair --lost {erased}.1 {erased}.2 {damaged}.1"));
+    deployment.wait_until_healthy();
+    assert_eq!(deployment.client().query("select id from kept"), "7");
+}
+
+#[test]
+fn three_lost_disks_are_replaced_while_postgresql_is_stopped() {
+    let Some(mut deployment) = Deployment::start("machines-stopped", Family::V4) else { return };
+    deployment.client().query("create table kept as select 7 id");
+    let [erased, damaged] = others(&deployment);
+    let node = format!("{}.1", deployment.machines[damaged].name);
+    deployment.quorate("pg stop");
+    restart_without(&mut deployment, erased, "*");
+    restart_without(&mut deployment, damaged, &node);
+    recover(&deployment, [erased, damaged]);
+}
+
+#[test]
+fn a_forced_recovery_cancels_a_stalled_automatic_repair() {
+    let Some(mut deployment) = Deployment::start("machines-stalled", Family::V4) else { return };
+    deployment.client().query("create table kept as select 7 id");
+    let [erased, damaged] = others(&deployment);
+    let node = format!("{}.1", deployment.machines[damaged].name);
+    // Its supervisor still votes on the metadata, so a repair starts and cannot finish.
+    deployment.machines[damaged].run(&format!("kill -STOP $(pgrep -f '/{node}/node[.]toml')"));
+    restart_without(&mut deployment, erased, "*");
+    wait_long_until("a replacement has begun", || {
+        deployment.json("status")["repairs"].as_array().is_some_and(|it| !it.is_empty())
+    });
+    restart_without(&mut deployment, damaged, &node);
+    recover(&deployment, [erased, damaged]);
+}
