@@ -13,11 +13,11 @@ use sha2::{Digest, Sha256};
 
 use crate::support::cluster::{Up, has_standby};
 use crate::support::postgres::{
-    Psql, can_run_postgres, client, kill_primary, query, query_replica, restore_point,
+    Psql, can_run_postgres, client, query, query_replica, restore_point,
 };
 use crate::support::{
-    PROGRAM, Process, directory, fail, free_port, runs_long_tests, succeed, text, unused_path,
-    wait_until,
+    PROGRAM, Process, directory, fail, free_port, runs_long_tests, signal, succeed, text,
+    unused_path, wait_until,
 };
 
 const PASSWORD: &str = r"s3:cr'et\ 7";
@@ -186,9 +186,10 @@ fn cluster(name: &str) -> Up {
     up
 }
 
+/// Kills the active writer. An import restarts its server, so that may not be a primary.
 fn fail_over(up: &Up) {
     wait_until("there is a standby", || has_standby(up));
-    kill_primary(up);
+    signal("-KILL", up.status()["writer"]["pid"].as_u64().map(|pid| pid.try_into().unwrap()));
 }
 
 /// Checks that the password is in no log of the cluster in `home`, and in no command line.
@@ -315,9 +316,12 @@ fn an_import_survives_a_failover_in_every_phase() {
     source.run("pgbench", &["--initialize", "--scale=4"]);
     let insert = || source.query("insert into rows default values");
     let status = || answer(import(&up, &["status"]));
+    wait_until("there is a standby", || has_standby(&up));
+    let file = up.file();
+    let active = quorate_cluster::database::primary(&file).unwrap();
     let mut start = Process(source.import(&up).spawn().unwrap());
     wait_until("the copy has begun", || status()["copied_bytes"].is_number());
-    fail_over(&up);
+    signal("-KILL", file.writers().find(|it| it.name == active).unwrap().pid);
     insert();
     assert!(start.0.wait().unwrap().success());
 
@@ -346,7 +350,7 @@ fn an_import_survives_a_failover_in_every_phase() {
     let file = up.file();
     let active = quorate_cluster::database::primary(&file).unwrap();
     wait_until("it is decided", || answer(import(&up, &["status"]))["phase"] != "following");
-    crate::support::signal("-KILL", file.writers().find(|it| it.name == active).unwrap().pid);
+    signal("-KILL", file.writers().find(|it| it.name == active).unwrap().pid);
     assert!(finish.0.wait().unwrap().success());
     let count = || sql_as(&up, "admin", PASSWORD, "select count(*) from rows");
     wait_until("the rows are there", || count().as_deref() == Some("2"));
