@@ -39,6 +39,17 @@ fn machines_restart_one_at_a_time() {
 }
 
 #[test]
+fn a_machine_can_be_started_to_take_over() {
+    let Some(mut deployment) = Deployment::start("machines-take", Family::V4) else { return };
+    let other = (deployment.primary() + 2) % 3;
+    deployment.services[other].take().unwrap().stop();
+    let command = ["quorate", "serve", "--take-over"];
+    deployment.services[other] = Some(deployment.machines[other].start("serve", &command));
+    wait_long_until("it runs the primary", || deployment.primary() == other);
+    deployment.wait_until_healthy();
+}
+
+#[test]
 fn a_machine_with_an_empty_disk_votes_only_after_a_repair() {
     let Some(mut deployment) = Deployment::start("machines-disk", Family::V4) else { return };
     let workload = deployment.start_workload();
