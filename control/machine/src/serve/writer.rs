@@ -35,6 +35,8 @@ pub(super) struct Writer {
     allowed: Timestamp,
     /// Whether its next start fences any active writer.
     takes_over: bool,
+    /// Whether it was started for that, and is not the active writer yet.
+    is_taking_over: bool,
     /// Whether it is stopping for a switchover.
     hands_over: bool,
     shutdown: Option<ShutdownWatch>,
@@ -48,6 +50,7 @@ impl Writer {
             seen_active: zero,
             allowed: zero,
             takes_over,
+            is_taking_over: false,
             hands_over: false,
             shutdown: None,
         }
@@ -138,11 +141,14 @@ impl Writer {
         self.allowed = now;
         self.takes_over |= orders.take_over;
         self.hands_over = orders.hand_over;
-        if orders.hand_over || orders.take_over || !(self.takes_over || situation.needs(own)) {
+        self.is_taking_over &= self.pid().is_some() && situation.active != Some(own);
+        let is_needed = self.takes_over || self.is_taking_over || situation.needs(own);
+        if orders.hand_over || orders.take_over || !is_needed {
             self.stop(context, now);
         } else if is_informed && self.process.may_start(now) {
             let mut command = command();
-            if let (true, Ok(command)) = (std::mem::take(&mut self.takes_over), &mut command) {
+            self.is_taking_over = std::mem::take(&mut self.takes_over);
+            if let (true, Ok(command)) = (self.is_taking_over, &mut command) {
                 command.arg("--take-over");
             }
             self.process.start(command, now);
