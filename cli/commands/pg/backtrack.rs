@@ -41,10 +41,10 @@ pub(super) struct RestoreArgs {
     #[arg(long, value_name = "SECONDS", conflicts_with = "to")]
     #[arg(value_parser = RestoreTarget::parse_age)]
     ago: Option<RestoreTarget>,
-    /// The restore point: a volume LSN, or a time with a UTC offset
+    /// The restore point: a volume LSN, or a time with its zone
     ///
-    /// A time is in RFC 3339 format (2026-12-18T12:08:36Z) or in PostgreSQL's format
-    /// (2026-12-18 13:08:36+01).
+    /// A time is in RFC 3339 format (2026-12-18T12:08:36Z), or as PostgreSQL prints or logs it
+    /// (2026-12-18 13:08:36+01, 2026-12-18 12:08:36 UTC).
     #[arg(long, value_name = "TIME|LSN")]
     to: Option<RestoreTarget>,
 }

@@ -8,6 +8,8 @@ use quorate_core::lsn::Lsn;
 use quorate_postgres::restore_points::now;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
+mod time;
+
 /// The file in a cluster directory that maps times to volume LSNs.
 pub const RESTORE_POINTS_FILE: &str = "moments.txt";
 
@@ -46,8 +48,10 @@ pub enum RestoreTarget {
 }
 
 impl RestoreTarget {
-    /// Parses an age: a number of seconds, or a duration such as `5m` or `1h30m`.
+    /// Parses an age: a number of seconds, or a duration such as `5 min` or `1h30m`.
     pub fn parse_age(text: &str) -> Result<Self, String> {
+        let text = text.trim();
+        let text = text.strip_suffix(" ago").unwrap_or(text);
         let duration = || {
             let span: Span = text.parse().ok()?;
             let duration = span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?;
@@ -63,8 +67,12 @@ impl RestoreTarget {
 impl FromStr for RestoreTarget {
     type Err = String;
 
-    /// Parses a volume LSN, or a time with a UTC offset in RFC 3339 or PostgreSQL's format.
+    /// Parses a volume LSN, a time with its zone, or an age that ends in `ago`.
     fn from_str(text: &str) -> Result<Self, String> {
+        let text = text.trim();
+        if text.ends_with(" ago") {
+            return Self::parse_age(text);
+        }
         if let Ok(lsn) = text.parse() {
             return Ok(Self::Lsn(Lsn::new(lsn)));
         }
@@ -74,30 +82,8 @@ impl FromStr for RestoreTarget {
                 volume: a plain number, as shown by `quorate pg status`"
                 .into());
         }
-        // Unlike jiff, RFC 3339 allows any separator before the time and any number of decimals.
-        let mut time = text.to_string();
-        if time.get(4..5) == Some("-") && time.get(10..11).is_some() {
-            time.replace_range(10..11, "T");
-        }
-        while time.get(19..20) == Some(".") && time.get(20..30).is_some_and(is_digits) {
-            time.remove(29);
-        }
-        // jiff also accepts a bare hour, and would read `2026-12-18_13-08` as 13:00 at UTC-8.
-        let has_seconds = time.get(13..14) == Some(":") && time.get(16..17) == Some(":");
-        let parsed = time.parse::<Timestamp>().map_err(|error| error.to_string());
-        let complete = |time| has_seconds.then_some(time).ok_or("the time is not HH:MM:SS".into());
-        let time = parsed.and_then(complete).map_err(|error| {
-            format!(
-                "expected an LSN, or a time with a UTC offset such as 2026-12-18T12:08:36Z or \
-                 2026-12-18 13:08:36+01: {error}"
-            )
-        })?;
-        Ok(Self::Time(WallTime(time.as_millisecond())))
+        Ok(Self::Time(WallTime(time::parse(text)?.as_millisecond())))
     }
-}
-
-fn is_digits(text: &str) -> bool {
-    text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
 /// A recorded state that a database can be backtracked to or cloned at.
@@ -138,28 +124,21 @@ mod tests {
 
     /// A time copied from `quorate pg status` must select the same restore point.
     #[test]
-    fn times_are_parsed_in_rfc_3339_and_postgres_formats() {
+    fn targets_are_times_ages_or_volume_lsns() {
         let time = WallTime(1_770_552_486_250);
         assert_eq!(time.to_string(), "2026-02-08T12:08:06.250Z");
-        for text in [
-            "2026-02-08T12:08:06.250Z",
-            "2026-02-08 13:08:06.25+01",
-            "2026-02-08 17:38:06.25+05:30",
-            "2026-02-08_12:08:06.250999999999z",
-        ] {
+        for text in [&time.to_string(), " 2026-02-08 12:08:06.250999 UTC\n"] {
             assert_eq!(text.parse(), Ok(RestoreTarget::Time(time)), "{text}");
         }
+        assert_eq!("5m ago".parse(), Ok(RestoreTarget::Ago(300)));
         assert_eq!("42".parse(), Ok(RestoreTarget::Lsn(Lsn::new(42))));
-        for text in ["2026-02-08 13:08:06", "0/3A2B1C8", "2026-12-18_13-08", "2026-12-18 13:08-01"]
-        {
-            assert!(text.parse::<RestoreTarget>().is_err(), "{text}");
-        }
+        assert!("0/3A2B1C8".parse::<RestoreTarget>().is_err());
     }
 
     #[test]
     fn ages_are_parsed_and_displayed() {
         assert_eq!(
-            ["90", "90s", "5m", "2h", "1d", "1h30m"].map(RestoreTarget::parse_age),
+            ["90", "90s", "5 min", "2 hours ago", "1d", "1h30m"].map(RestoreTarget::parse_age),
             [90, 90, 300, 7200, 86400, 5400].map(|seconds| Ok(RestoreTarget::Ago(seconds)))
         );
         for text in ["", "m", "-5", "-5m", "500ms", "1y", "9999999h"] {

@@ -193,7 +193,7 @@ fn lsn_at(points: &Path, time: i64, now: i64) -> Result<Lsn, String> {
 }
 
 /// Formats `lsn` with its time, if that is known.
-fn describe(points: &Path, lsn: Lsn) -> String {
+pub(crate) fn describe(points: &Path, lsn: Lsn) -> String {
     let point = RestorePoints::of(points, lsn).map(|(time, _)| RestorePoint::from((time, lsn)));
     point.map_or_else(|| format!("LSN {lsn}"), |point| point.to_string())
 }

@@ -8,8 +8,8 @@ use quorate_cluster::Result;
 use quorate_cluster::clones::{self, COMPLETE, ORIGIN_FILE};
 use quorate_cluster::database::{self, PASSWORD_FILE};
 use quorate_cluster::locate::ClusterDir;
-use quorate_cluster::poll::POLL_INTERVAL;
-use quorate_cluster::restore::RestoreTarget;
+use quorate_cluster::poll::{Notify, POLL_INTERVAL};
+use quorate_cluster::restore::{RESTORE_POINTS_FILE, RestoreTarget};
 use quorate_core::lsn::Lsn;
 use quorate_fs::layout::Origin;
 use quorate_fs::mounting::Mounting;
@@ -51,10 +51,17 @@ pub struct CloneSource {
 }
 
 /// Prepares the source for a clone at `target`, or of its current state.
-pub(crate) fn prepare(source: &ClusterDir, target: Option<RestoreTarget>) -> Result<CloneSource> {
+pub(crate) fn prepare(
+    source: &ClusterDir,
+    target: Option<RestoreTarget>,
+    notify: Notify<'_>,
+) -> Result<CloneSource> {
     let (file, _) = database::running(source)?;
     let lsn = target.map(|it| backtrack::resolve(it, &file, &source.directory)).transpose()?;
-    if lsn.is_none() {
+    if let Some(lsn) = lsn {
+        let points = source.directory.join(RESTORE_POINTS_FILE);
+        notify(&format!("cloning the state of {}", backtrack::describe(&points, lsn)));
+    } else {
         let sockets = database::sockets(&file, &database::require_primary(&file)?);
         if let Some(copied) = clones::progress(&sockets) {
             return Err(format!(

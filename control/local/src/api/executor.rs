@@ -99,7 +99,7 @@ impl Executor {
                 to_json(backtrack::run(dir, options.required()?, is_cancelled, notify)?)
             }
             OperationRequest::PrepareClone(options) => {
-                to_json(clone::prepare(dir, options.target()?)?)
+                to_json(clone::prepare(dir, options.target()?, notify)?)
             }
             OperationRequest::AddReplica { machine: None } => {
                 let (name, address) = replica::add(dir, notify)?;

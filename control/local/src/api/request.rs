@@ -72,7 +72,7 @@ pub enum OperationRequest {
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct RestoreOptions {
-    /// A volume LSN, or a time with a UTC offset.
+    /// A volume LSN, or a time with its zone.
     pub to: Option<String>,
     /// The age of the restore point.
     pub ago_seconds: Option<u32>,

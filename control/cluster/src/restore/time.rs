@@ -1,0 +1,177 @@
+//! Parses a time as people type it, or paste it from a log.
+
+use std::collections::BTreeSet;
+
+use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::tz::{self, AmbiguousOffset, Offset, TimeZone};
+
+/// The longest text that is parsed.
+const BYTES_MAX: usize = 100;
+
+/// The length of `2026-12-18T12:08`.
+const MINUTE_BYTES: usize = 16;
+
+/// The length of `2026-12-18T12:08:36.123456789`. RFC 3339 allows more decimals than jiff does.
+const NANOSECOND_BYTES: usize = 29;
+
+const EXPECTED: &str = "expected an LSN, or a time with its zone such as 2026-12-18T12:08:36Z, \
+    2026-12-18 12:08:36 UTC or 2026-12-18 13:08:36+01";
+
+/// Parses a date, a time of day, and a UTC offset or the name or abbreviation of a zone. Nothing is
+/// guessed, because a wrong hour would discard an hour of commits.
+pub(super) fn parse(text: &str) -> Result<Timestamp, String> {
+    let (local, zone) = split(text).ok_or(EXPECTED)?;
+    let malformed = |error: jiff::Error| format!("{EXPECTED}: {error}");
+    // An offset may be followed by the zone's abbreviation, which adds nothing.
+    let first = zone.split_whitespace().next().unwrap_or_default();
+    if first.starts_with(['+', '-']) || first.starts_with("Z[") || first.eq_ignore_ascii_case("z") {
+        let rest = zone.strip_prefix(first).unwrap_or_default().trim();
+        if !rest.bytes().all(|byte| byte.is_ascii_alphabetic()) {
+            return Err(EXPECTED.into());
+        }
+        return format!("{local}{first}").parse().map_err(malformed);
+    }
+    let local: DateTime = local.parse().map_err(malformed)?;
+    let offsets = offsets(local, zone)?;
+    match *Vec::from_iter(offsets) {
+        [offset] => offset.to_timestamp(local).map_err(malformed),
+        [] => Err(format!(
+            "`{zone}` is not a time zone that is in use at that time. Hint: write the UTC offset, \
+             such as +01"
+        )),
+        ref several => {
+            let several: Vec<String> = several.iter().map(ToString::to_string).collect();
+            let several = several.join(" or ");
+            Err(format!("`{zone}` is ambiguous at that time. Hint: write {several} in its place"))
+        }
+    }
+}
+
+/// Returns the date and the time of day in ISO 8601 format, and the text after them.
+fn split(text: &str) -> Option<(String, &str)> {
+    let (date, rest) = text.split_at_checked(10).filter(|_| text.len() <= BYTES_MAX)?;
+    let rest = rest.get(1..)?;
+    let is_time = |it: char| it.is_ascii_digit() || [':', '.', ','].contains(&it);
+    let (time, zone) = rest.split_at(rest.find(|it| !is_time(it)).unwrap_or(rest.len()));
+    let mut local = format!("{date}T{time}");
+    // jiff also accepts a bare hour, and would read `2026-12-18_13-08` as 13:00 at UTC-8.
+    let has_minutes = time.get(2..3) == Some(":");
+    let may_be_seconds = local.len() == MINUTE_BYTES && zone.starts_with('-');
+    local.truncate(NANOSECOND_BYTES);
+    (has_minutes && !may_be_seconds).then_some((local, zone.trim()))
+}
+
+/// Returns the UTC offsets that `zone` can mean at the time `local`.
+fn offsets(local: DateTime, zone: &str) -> Result<BTreeSet<Offset>, String> {
+    let upper = zone.to_ascii_uppercase();
+    if zone.is_empty() {
+        return Err("the time has no zone. Hint: add UTC, or an offset such as +01".into());
+    }
+    if ["UTC", "GMT"].contains(&&*upper) {
+        return Ok([Offset::UTC].into());
+    }
+    if ["UTC+", "UTC-", "GMT+", "GMT-"].iter().any(|prefix| upper.starts_with(prefix)) {
+        return Err(format!(
+            "`{zone}` is ambiguous: PostgreSQL and POSIX reverse its usual sign. Hint: write only \
+             the offset, such as +01 for one hour ahead of UTC"
+        ));
+    }
+    // Some abbreviations, such as CET, are also names of zones that observe daylight saving time.
+    if zone.contains('/') {
+        return Ok(tz::db().get(zone).map(|it| offsets_in(&it, local)).unwrap_or_default());
+    }
+    let zones = tz::db().available().filter_map(|name| tz::db().get(name.as_str()).ok());
+    let matching = zones.flat_map(|zone| {
+        let mut offsets = offsets_in(&zone, local);
+        offsets.retain(|offset| {
+            offset
+                .to_timestamp(local)
+                .is_ok_and(|it| zone.to_offset_info(it).abbreviation() == upper)
+        });
+        offsets
+    });
+    Ok(matching.collect())
+}
+
+/// Returns the offsets with which the clocks of `zone` show `local`: two when they are set back,
+/// and none when they skip it.
+fn offsets_in(zone: &TimeZone, local: DateTime) -> BTreeSet<Offset> {
+    match zone.to_ambiguous_timestamp(local).offset() {
+        AmbiguousOffset::Unambiguous { offset } => [offset].into(),
+        AmbiguousOffset::Fold { before, after } => [before, after].into(),
+        AmbiguousOffset::Gap { .. } => BTreeSet::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    fn assert_parsed(utc: &str, texts: &[&str]) {
+        for text in texts {
+            assert_eq!(parse(text), Ok(utc.parse().unwrap()), "{text}");
+        }
+    }
+
+    fn assert_refused(cases: &[(&str, &str)]) {
+        for (text, cause) in cases {
+            let error = parse(text).unwrap_err();
+            assert!(error.contains(cause), "{text}: {error}");
+        }
+    }
+
+    #[test]
+    fn offsets_and_utc_are_accepted() {
+        let texts = [
+            "2026-02-08T12:08:06.250Z",
+            "2026-02-08 13:08:06.25+01",
+            "2026-02-08 17:38:06.25+05:30",
+            "2026-02-08_12:08:06.250000000999z",
+            "2026-02-08 12:08:06.250 UTC",
+            "2026-02-08 12:08:06,250 gmt",
+            "2026-02-08 13:08:06.250 +0100",
+            "2026-02-08 07:08:06.250 -0500 EST",
+            "2026-02-08T13:08:06.250+01:00[Europe/Berlin]",
+        ];
+        assert_parsed("2026-02-08T12:08:06.25Z", &texts);
+        assert_parsed("2026-02-08T12:08:00Z", &["2026-02-08 12:08 UTC", "2026-02-08 11:08 -01"]);
+    }
+
+    #[test]
+    fn unclear_times_are_refused_with_the_cause() {
+        assert_refused(&[
+            ("2026-02-08 13:08:06", "no zone"),
+            ("2026-02-08 13:08:06 UTC+1", "usual sign"),
+            ("2026-02-08 13:08:06 XYZ", "not a time zone"),
+            ("2026-02-08 13:08:06 ../../etc/passwd", "not a time zone"),
+            ("2026-02-08 13:08:06 +01 00", "expected"),
+            ("2026-02-30 13:08:06 UTC", "expected"),
+            ("2026-12-18_13-08", "expected"),
+            ("2026-12-18 13:08-01", "expected"),
+            ("2026-12-18", "expected"),
+            ("2026-12-1é 13:08:06Z", "expected"),
+            (&format!("2026-12-18 13:08:06.{}Z", "0".repeat(BYTES_MAX)), "expected"),
+        ]);
+    }
+
+    #[test]
+    fn a_named_zone_must_have_one_meaning() {
+        if tz::db().get("Europe/Berlin").is_err() {
+            return eprintln!("\n!!! SKIPPED named time zones: tzdata is not installed");
+        }
+        let winter = ["2026-02-08 13:08:06 CET", "2026-02-08 13:08:06 Europe/Berlin"];
+        assert_parsed("2026-02-08T12:08:06Z", &winter);
+        // The clocks show this time twice.
+        assert_parsed("2026-10-25T00:30:00Z", &["2026-10-25 02:30:00 CEST"]);
+        assert_parsed("2026-10-25T01:30:00Z", &["2026-10-25 02:30:00 CET"]);
+        assert_refused(&[
+            ("2026-10-25 02:30:00 Europe/Berlin", "+01 or +02"),
+            ("2026-03-29 02:30:00 Europe/Berlin", "in use at that time"),
+            ("2026-02-08 13:08:06 CEST", "in use at that time"),
+            ("2026-02-08 13:08:06 IST", "+05:30"),
+        ]);
+    }
+}
