@@ -12,6 +12,12 @@ use quorate_postgres::{PORT, Programs, USER};
 use super::{Result, children};
 use crate::process::{self, ChildGuard};
 
+/// How often a run of `pgbench` that completes no transaction is attempted.
+const PGBENCH_ATTEMPTS: usize = 10;
+
+/// What such a run prints.
+const NO_TRANSACTIONS: &str = "number of transactions actually processed: 0";
+
 /// Reads all of `pgbench_accounts` and its index into the caches. A sequential scan would use only
 /// a small ring of PostgreSQL's buffers.
 const WARM_UP: &str = "set enable_seqscan = off; set enable_bitmapscan = off; \
@@ -108,8 +114,16 @@ impl Host {
 
     /// Runs `pgbench` with the space-separated `arguments`, and returns its standard output.
     pub(super) fn pgbench(&self, arguments: &str) -> Result<String> {
-        children::check_interrupt()?;
-        Ok(process::output(self.command("pgbench").args(arguments.split(' ')))?)
+        // The time limit includes connecting, which can use up a short turn on a busy machine.
+        for _ in 0..PGBENCH_ATTEMPTS {
+            children::check_interrupt()?;
+            let output = process::output(self.command("pgbench").args(arguments.split(' ')))?;
+            if !output.lines().any(|line| line == NO_TRANSACTIONS) {
+                return Ok(output);
+            }
+        }
+        Err(format!("`pgbench {arguments}` completed no transaction. Hint: use longer turns")
+            .into())
     }
 
     /// Starts `pgbench` in the background, without its initial vacuum.
