@@ -10,11 +10,13 @@ use crate::log::Log;
 
 mod args;
 mod backtrack;
+mod backup;
 #[cfg(feature = "trials")]
 mod bench;
 mod cat;
 mod certify;
 mod configure;
+mod copy;
 #[cfg(feature = "trials")]
 mod demo;
 mod down;
@@ -52,7 +54,7 @@ mod writer;
 /// The headings of `quorate --help` and their commands, with everyday commands first.
 const SECTIONS: [(&str, &[&str]); 7] = [
     ("Cluster", &["up", "down", "configure", "serve", "status", "top"]),
-    ("PostgreSQL", &["pg"]),
+    ("PostgreSQL", &["pg", "backup"]),
     ("Volume data", &["read", "write", "load", "cat", "mount", "umount", "backtrack"]),
     ("Repair and administration", &["members", "repair", "scrub", "certify"]),
     ("Server processes", &["node", "writer", "reader", "steward"]),
@@ -78,6 +80,7 @@ pub(crate) struct Quorate {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     Backtrack(backtrack::Backtrack),
+    Backup(backup::Backup),
     #[cfg(feature = "trials")]
     Bench(bench::Bench),
     Cat(cat::Cat),
@@ -112,7 +115,7 @@ pub(crate) enum Command {
     #[cfg(feature = "trials")]
     Torture(torture::TortureArguments),
     Umount(mount::Umount),
-    Up(up::Up),
+    Up(Box<up::Up>),
     /// Print the version and the build identifiers.
     Version,
     Write(write::Write),
@@ -141,6 +144,7 @@ impl Command {
         replay::record_if_asked(matches!(self, Self::Simulate(_)))?;
         match self {
             Self::Backtrack(backtrack) => backtrack.execute(),
+            Self::Backup(backup) => backup.execute(),
             #[cfg(feature = "trials")]
             Self::Bench(bench) => bench.execute(),
             Self::Cat(cat) => cat.execute(),

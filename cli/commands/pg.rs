@@ -7,6 +7,8 @@ use clap::{Args, Subcommand};
 use crate::Outcome;
 use crate::log::Log;
 
+pub(super) use backtrack::RestoreArgs;
+
 mod backtrack;
 mod clone;
 mod import;

@@ -170,6 +170,10 @@ fn render(WithMachines { status, machines }: &WithMachines<ClusterStatus>) -> St
         lines.extend(database.replicas.iter().map(|replica| format!("  {replica}")));
     }
     lines.extend(status.backtrack.iter().map(|window| format!("  {window}")));
+    if let Some(archive) = &status.archive {
+        lines.push(format!("  {archive}"));
+        lines.extend(archive.warnings().iter().map(|warning| format!("    warning: {warning}")));
+    }
     for NodeStatus { name, address, problem, memory, scrub, .. } in &status.nodes {
         let address = hosts::display(*address);
         lines.extend(problem.iter().map(|problem| format!("\n  {name} at {address}: {problem}")));

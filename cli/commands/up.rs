@@ -5,6 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::os::unix::process::ExitStatusExt;
 
 use clap::Args;
+use quorate_backup::units::{Budget, Period};
+use quorate_cluster::archive::{self, RESTORE_FILE};
 use quorate_cluster::clones;
 use quorate_cluster::cluster::{Absent, Answered, Ended, Moved};
 use quorate_cluster::database_settings::{parse_direct, parse_memory};
@@ -23,6 +25,7 @@ use serde_json::{Value, json};
 use signal_hook::consts::SIGKILL;
 
 use super::args::DirArgs;
+use super::backup::repository::BackupArgs;
 use super::rules::RuleArgs;
 use crate::Outcome;
 use crate::ui::{print_json, table};
@@ -53,12 +56,18 @@ pub(crate) struct Up {
     /// The volume grows by a group when a page beyond its end is written. With 0, it never grows.
     #[arg(long, value_name = "PAGES")]
     group_pages: Option<u64>,
-    /// How far the volume can be backtracked, in LSNs [default: unchanged; 262144 if new]
+    /// How far back a backtrack can go: a duration, or LSNs [default: unchanged; 24h and 262144 if new]
     ///
-    /// Each page write uses one LSN, and up to 8 KiB on each node's disk. A failover uses about
-    /// 17,000 LSNs and a `pg backtrack` about 50,000, but no disk space.
-    #[arg(long, value_name = "LSNS", value_parser = clap::value_parser!(u64).range(1..))]
-    backtrack_window: Option<u64>,
+    /// A duration sets the backtrack history of PostgreSQL, and `0s` turns it off. With a backup,
+    /// its retention applies instead. A plain number sets how many LSNs the storage nodes keep:
+    /// each page write uses one, and up to 8 KiB on each node's disk. Repeat the flag to set both.
+    #[arg(long, value_name = "DURATION|LSNS", value_parser = Window::parse)]
+    backtrack_window: Vec<Window>,
+    /// The disk space for the backtrack history, such as 20GB [default: unchanged; auto if new]
+    ///
+    /// With `auto`, it is a fifth of the file system. A history that needs more is shortened.
+    #[arg(long, value_name = "SIZE|auto")]
+    backtrack_budget: Option<Budget>,
     /// Run no standby writer, which disables failover
     #[arg(long)]
     no_standby: bool,
@@ -109,6 +118,27 @@ pub(crate) struct Up {
     /// Print one line of JSON when the cluster is ready, and one for each later event
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    backup: BackupArgs,
+}
+
+/// A value of `--backtrack-window`.
+#[derive(Clone, Copy, Debug)]
+struct Window {
+    lsns: Option<u64>,
+    period: Option<Period>,
+}
+
+impl Window {
+    fn parse(text: &str) -> Result<Self, String> {
+        match text.trim().parse() {
+            Ok(0) => {
+                Err("the storage nodes keep at least 1 LSN. `0s` turns the history off".into())
+            }
+            Ok(lsns) => Ok(Self { lsns: Some(lsns), period: None }),
+            Err(_) => Ok(Self { lsns: None, period: Some(text.parse()?) }),
+        }
+    }
 }
 
 impl Up {
@@ -120,7 +150,10 @@ impl Up {
     pub(crate) fn execute(self) -> Outcome {
         let options = SupervisorOptions {
             group_pages: self.group_pages,
-            backtrack_window: self.backtrack_window,
+            backtrack_window: self.backtrack_window.iter().rev().find_map(|it| it.lsns),
+            backtrack_period: self.backtrack_window.iter().rev().find_map(|it| it.period),
+            backtrack_budget: self.backtrack_budget,
+            backup: self.backup.changes(),
             no_standby: self.no_standby,
             no_repair: self.no_repair,
             postgres: self.postgres.is_some() || self.port.is_some(),
@@ -156,6 +189,9 @@ pub(crate) fn supervise(dir: &ClusterDir, options: &SupervisorOptions) -> Outcom
              in {} discards the missing pages",
             origin.directory.display()
         )?;
+    }
+    if dir.directory.join(RESTORE_FILE).exists() {
+        writeln!(out, "The restore is not complete. Restart within a day to resume it")?;
     }
     let (directory, up) = (dir.directory.display(), dir.command("up"));
     Ok(writeln!(out, "stopped. The data stays in {directory}; restart with `{up}`")?)
@@ -308,6 +344,10 @@ fn print_startup(
                 }
             }
         }
+    }
+    if let Some(policy) = archive::policy(directory).ok().flatten().filter(|it| it.budget.is_none())
+    {
+        writeln!(out, "Backup:     {} (retention: {})", policy.settings.url, policy.retention)?;
     }
     writeln!(out, "\nStatus page: http://{page}/\n\nIn another terminal:\n")?;
     let commands = match file.postgres {

@@ -18,8 +18,8 @@
 //! Modules in reading order: [`lsn`], [`id`], [`epoch`], [`quorum`], [`formula`], [`membership`],
 //! [`geometry`], [`hold`], [`consistency`], [`record`], [`truncation`], [`refusal`], [`message`],
 //! [`effect`], [`image`], [`checkpoint`], [`floor`], [`recovery`], [`segment`], [`writer`],
-//! [`reader`], [`region`], [`relay`], [`clones`], [`rules`]. [`list`] decodes the lists inside
-//! messages.
+//! [`reader`], [`region`], [`relay`], [`clones`], [`changes`], [`rules`]. [`list`] decodes the
+//! lists inside messages.
 #![no_std]
 #![forbid(unsafe_code)]
 
@@ -27,6 +27,7 @@ extern crate alloc;
 #[cfg(test)]
 extern crate std;
 
+pub mod changes;
 pub mod checkpoint;
 pub mod clones;
 pub mod consistency;

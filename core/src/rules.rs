@@ -82,6 +82,12 @@ bugs! {
     BaseWithoutScl [39],
     /// A recovery lets a joining member vote if it appears to have caught up.
     CandidateJudgesHydration [69],
+    /// A scan for changed pages continues past a gap in a segment's log.
+    ChangesAcrossGap [9],
+    /// A scan for changed pages ends where a segment's log ends.
+    ChangesEndAtScl [],
+    /// A scan for changed pages ends below the base that stands for collected versions.
+    ChangesEndBelowBase [39],
     /// A clone may be created at any LSN, not only at the end of a mini-transaction.
     CloneAnywhere [58],
     /// A clone reads its parent's current state instead of the state at the clone point.

@@ -16,6 +16,7 @@ use crate::volume_spec::{Flaw, Volume};
 use crate::witness::{Witness, Witnesses};
 use crate::world::{MEMBERS, NO_VOTE, Slot, State, World};
 
+pub mod changes;
 pub mod clones;
 pub mod completeness;
 pub mod durability;

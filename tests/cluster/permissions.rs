@@ -203,6 +203,7 @@ fn requests() -> Vec<Request> {
         Record { lsn, epoch, prev_volume: base, prev_group: base, group, page, cpl: true, payload };
     add(To::Node, segment(), Node, Some(Envelope::Scrub(Scrub::Wanted(record))));
     let pull = Pull { group, history: epoch, scl, base, through: base, beyond: Vec::new() };
+    add(To::Node, reader(), Reader, Some(Envelope::ToSegment(ToSegment::Pull(pull.clone()))));
     add(To::Node, segment(), Node, Some(Envelope::ToSegment(ToSegment::Pull(pull))));
     let read = Read { epoch, group, ticket, page, read_point, needed };
     add(To::Node, reader(), Reader, Some(Envelope::ToSegment(ToSegment::Read(read))));
@@ -477,6 +478,7 @@ fn every_request_is_denied_without_the_right_certificate() {
             let is_common = match &request.envelope {
                 None | Some(Envelope::StatusRequest) => true,
                 Some(Envelope::Seats(_)) => [Node, Writer].contains(&wrong),
+                Some(Envelope::ToSegment(ToSegment::Pull(_))) => [Node, Reader].contains(&wrong),
                 Some(Envelope::ToSegment(ToSegment::Read(_))) => [Reader, Writer].contains(&wrong),
                 Some(_) => false,
             };

@@ -3,27 +3,31 @@
 use std::io::{self, Write};
 
 use clap::{ArgGroup, Args};
+use quorate_backup::markers::SnapshotName;
 use quorate_cluster::restore::RestoreTarget;
-use quorate_local::api::OperationRequest;
+use quorate_local::api::{BacktrackOptions, OperationRequest};
 use quorate_local::backtrack::Backtracked;
 
 use crate::Outcome;
 use crate::commands::args::ClusterArgs;
 use crate::commands::operation;
+use crate::ui::notice;
 
 /// Rewind the whole database in place to an earlier time.
 ///
-/// All later commits are permanently discarded, and all clients are disconnected. The database
-/// returns to the last restore point before the given time, at most 0.1 s earlier. PostgreSQL then
-/// performs crash recovery and accepts connections again.
+/// All later commits are undone, and all clients are disconnected. The database returns to the last
+/// restore point before the given time: at most 0.1 s earlier if the storage nodes still have it,
+/// and otherwise about a second. PostgreSQL then performs crash recovery and accepts connections.
+///
+/// The current state is first saved in the backup or the backtrack history, and the command prints
+/// how to return to it.
 ///
 /// Replication slots are dropped, subscriptions are disabled, and the WAL continues on a new
 /// timeline, so that external consumers fail instead of skipping changes.
 ///
-/// Each backtrack uses about 50,000 LSNs of the backtrack window. `quorate pg status` shows the
-/// oldest restore point, and `quorate up --backtrack-window` sets the window.
+/// `quorate pg status` shows the oldest restore point.
 #[derive(Args, Debug)]
-#[command(group(ArgGroup::new("when").args(["ago", "to"]).required(true)))]
+#[command(group(ArgGroup::new("when").args(["ago", "to", "snapshot"]).required(true)))]
 #[command(after_help = "\
 Example: quorate pg backtrack --ago 60
 Example: quorate pg backtrack --to 2026-12-18T12:08:36Z")]
@@ -32,33 +36,47 @@ pub(super) struct PgBacktrack {
     cluster: ClusterArgs,
     #[command(flatten)]
     when: RestoreArgs,
+    /// Do not save the current state first, for example because the backup is unavailable
+    #[arg(long)]
+    no_undo: bool,
 }
 
 /// Selects a restore point.
 #[derive(Args, Debug)]
-pub(super) struct RestoreArgs {
+pub(crate) struct RestoreArgs {
     /// The age of the restore point: seconds, or a duration such as 90s, 5m, 1h30m or 1d
-    #[arg(long, value_name = "SECONDS", conflicts_with = "to")]
+    #[arg(long, value_name = "SECONDS", conflicts_with_all = ["to", "snapshot"])]
     #[arg(value_parser = RestoreTarget::parse_age)]
     ago: Option<RestoreTarget>,
-    /// The restore point: a volume LSN, or a time with its zone
+    /// The restore point: a time with its zone, a WAL position such as 0/3A2B1C8, or a volume LSN
     ///
     /// A time is in RFC 3339 format (2026-12-18T12:08:36Z), or as PostgreSQL prints or logs it
     /// (2026-12-18 13:08:36+01, 2026-12-18 12:08:36 UTC).
-    #[arg(long, value_name = "TIME|LSN")]
+    #[arg(long, value_name = "TIME|LSN", conflicts_with = "snapshot")]
     to: Option<RestoreTarget>,
+    /// The restore point: a snapshot that `quorate backup snapshot` has named
+    #[arg(long, value_name = "NAME")]
+    snapshot: Option<SnapshotName>,
 }
 
 impl RestoreArgs {
-    pub(super) fn target(&self) -> Option<RestoreTarget> {
-        self.to.or(self.ago)
+    pub(crate) fn target(self) -> Option<RestoreTarget> {
+        self.to.or(self.ago).or(self.snapshot.map(RestoreTarget::Snapshot))
     }
 }
 
 impl PgBacktrack {
     pub(super) fn execute(self) -> Outcome {
-        let request = OperationRequest::Backtrack(self.when.target().into());
-        let Backtracked { point, was_idle } = operation::run(&self.cluster.select()?, &request)?;
+        let (cluster, options) =
+            (self.cluster.select()?, BacktrackOptions::new(self.when.target(), self.no_undo));
+        let Backtracked { point, was_idle, undo_lsn } =
+            operation::run(&cluster, &OperationRequest::Backtrack(options))?;
+        if let Some(lsn) = undo_lsn {
+            notice(&format!(
+                "To undo this: {}",
+                cluster.command(&format!("pg backtrack --to {lsn}"))
+            ));
+        }
         let idle = if was_idle { ". This is the state at the requested time" } else { "" };
         Ok(writeln!(io::stdout(), "backtracked to {point}{idle}")?)
     }

@@ -60,8 +60,11 @@ impl PgStatus {
         if let Some(copied) = status.copied {
             writeln!(
                 out,
-                "clone: {copied} % copied; keep its origin running until it is complete"
+                "clone or restore: {copied} % copied; its source must stay available until then"
             )?;
+        }
+        if let Some(problem) = &status.copy_problem {
+            writeln!(out, "the restore is stalled: {problem}")?;
         }
         if status.is_importing {
             let details = cluster.command("pg import status");
@@ -69,6 +72,13 @@ impl PgStatus {
         }
         if let Some(oldest) = &status.oldest {
             writeln!(out, "oldest restore point: {oldest}")?;
+        }
+        if let Some(archive) = &status.archive {
+            writeln!(out, "{archive}")?;
+            if let Some([from, until]) = archive.last_gap {
+                writeln!(out, "  last gap without restore points: {from} to {until}")?;
+            }
+            archive.warnings().iter().try_for_each(|it| writeln!(out, "  warning: {it}"))?;
         }
         if let Some(replicas) = &status.readers {
             print_replicas(cluster, replicas, &mut out)?;

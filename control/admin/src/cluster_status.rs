@@ -22,6 +22,7 @@ use quorate_wire::wire::scrub::ScrubStatus;
 use quorate_wire::wire::{HelloRefusal, Status};
 use serde::{Deserialize, Serialize};
 
+use crate::archive_status::ArchiveReport;
 use crate::health::{BacktrackWindow, DatabaseHealth, Severity, Verdict};
 use crate::members::positions;
 
@@ -53,10 +54,12 @@ pub struct ClusterStatus {
     pub repairs_paused: bool,
     /// Without an active writer: a message that names the members missing from the configuration.
     pub outdated: Option<String>,
-    /// The database on the volume. [`crate::monitor::Monitor`] sets this field and the next two.
+    /// The database on the volume. [`crate::monitor::Monitor`] sets this field and the next three.
     pub postgres: Option<DatabaseHealth>,
     /// How far the volume can be backtracked.
     pub backtrack: Option<BacktrackWindow>,
+    /// Its backup, or its backtrack history.
+    pub archive: Option<ArchiveReport>,
     /// The oldest restore point of the database.
     #[serde(skip)]
     pub oldest: Option<RestorePoint>,
@@ -320,6 +323,7 @@ pub fn examine(file: &ClusterFile) -> ClusterStatus {
         outdated,
         postgres: None,
         backtrack: None,
+        archive: None,
         oldest: None,
     }
 }

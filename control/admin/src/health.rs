@@ -277,7 +277,7 @@ impl fmt::Display for BacktrackWindow {
         if let Some(seconds) = self.available_seconds {
             write!(out, "{seconds} s, ")?;
         }
-        write!(out, "{} LSNs ({} configured)", self.available_lsns, self.window_lsns)
+        write!(out, "{} LSNs on the nodes ({} configured)", self.available_lsns, self.window_lsns)
     }
 }
 

@@ -7,6 +7,7 @@
 //! - Maintenance: [`members`], [`scrub`] and [`certificates`].
 #![forbid(unsafe_code)]
 
+pub mod archive_status;
 pub mod certificates;
 pub mod cluster_status;
 pub mod direct_status;

@@ -14,6 +14,7 @@ use quorate_proxy::certificate::CERTIFICATE_FILE;
 use quorate_runtime::tls::{self, AUTHORITY_FILE};
 use quorate_wire::identity::CertifiedRole;
 
+use crate::archive_status::ArchiveReport;
 use crate::cluster_status::{ActiveWriter, ClusterStatus, Epoch, NodeStatus};
 use crate::health::{BacktrackWindow, DatabaseHealth, ReplicaHealth, ServerState};
 
@@ -198,6 +199,32 @@ const BACKTRACK_GAUGES: &[Metric<BacktrackWindow>] = &[
     }),
 ];
 
+const BACKUP_GAUGES: &[Metric<ArchiveReport>] = &[
+    ("backup_up", "Whether the backup's repository accepts uploads", |backup| {
+        Some(backup.problem.is_none().into())
+    }),
+    ("backup_lag_seconds", "Age of the oldest write that is not backed up", |backup| {
+        Some(backup.lag_seconds)
+    }),
+    ("backup_available_seconds", "Age of the backup's oldest restore point", |backup| {
+        backup.oldest.map(|oldest| oldest.seconds_ago)
+    }),
+    ("backup_retention_up", "Whether expired layers are being deleted", |backup| {
+        Some(backup.retention_problem.is_none().into())
+    }),
+    ("backup_bytes", "Size of the backup", |backup| Some(backup.bytes)),
+];
+
+const HISTORY_GAUGES: &[Metric<ArchiveReport>] = &[
+    ("backtrack_window_seconds", "Configured duration of the backtrack history", |history| {
+        Some(history.retention_seconds.into())
+    }),
+    ("backtrack_shortened", "Whether the history is shortened or off", |history| {
+        Some((history.is_shortened || history.problem.is_some()).into())
+    }),
+    ("backtrack_history_bytes", "Size of the backtrack history", |history| Some(history.bytes)),
+];
+
 fn unlabelled(value: Option<u64>) -> impl Iterator<Item = (Labels, u64)> {
     value.map(|value| (Labels::new(), value)).into_iter()
 }
@@ -269,6 +296,12 @@ impl Scrape {
         )?;
         for (name, help, value) in BACKTRACK_GAUGES {
             gauges(out, name, help, unlabelled(self.0.backtrack.as_ref().and_then(value)))?;
+        }
+        for (is_backup, metrics) in [(true, BACKUP_GAUGES), (false, HISTORY_GAUGES)] {
+            let archive = self.0.archive.as_ref().filter(|archive| archive.is_backup == is_backup);
+            for (name, help, value) in metrics {
+                gauges(out, name, help, unlabelled(archive.and_then(value)))?;
+            }
         }
         Ok(())
     }

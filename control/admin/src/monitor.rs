@@ -9,18 +9,21 @@ use std::time::Duration;
 use quorate_cluster::locate::{self, ClusterDir};
 use quorate_cluster::replicas::{self, ReplicaSet};
 use quorate_cluster::restore::{RESTORE_POINTS_FILE, RestorePoint};
-use quorate_cluster::{Result, clones, database};
+use quorate_cluster::{Result, archive, clones, database};
 use quorate_core::lsn::Lsn;
 use quorate_postgres::replica::Lag;
-use quorate_postgres::restore_points::{self, RestorePoints};
+use quorate_postgres::restore_points::RestorePoints;
 use quorate_postgres::state::kept_since;
 use quorate_postgres::{State, explanation};
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_volume::cluster_file::ClusterFile;
 use quorate_volume::config_file::WriterFile;
 
+use crate::archive_status::ArchiveReport;
 use crate::cluster_status::{ActiveWriter, ClusterStatus, examine};
-use crate::health::{BacktrackWindow, DatabaseHealth, ReplicaHealth, ServerHealth, ServerState};
+use crate::health::{
+    BacktrackWindow, DatabaseHealth, ReplicaHealth, ServerHealth, ServerState, Severity, Verdict,
+};
 use crate::probe::{Prober, Target, Vitals};
 
 /// The port of `quorate writer --postgres` in the systemd unit.
@@ -144,17 +147,24 @@ impl Monitor {
             oldest = base.and_then(|base| {
                 RestorePoints::since(&directory.join(RESTORE_POINTS_FILE), Lsn::new(base))
             });
+            status.archive = archive::status(&file).map(Into::into);
         }
-        status.oldest = oldest.map(RestorePoint::from);
+        let archived = status.archive.as_ref().and_then(|archive| archive.oldest);
+        let points = oldest.map(RestorePoint::from).into_iter().chain(archived);
+        status.oldest = points.min_by_key(|point| point.time.0);
         status.backtrack = status.writer.vdl.zip(base).map(|(vdl, base)| BacktrackWindow {
             window_lsns: file.backtrack_window_lsns,
             available_lsns: vdl.saturating_sub(oldest.map_or(base, |(_, lsn)| lsn.get())),
-            available_seconds: oldest.map(|(time, _)| {
-                (restore_points::now().saturating_sub(time) / 1000).max(0).unsigned_abs()
-            }),
+            available_seconds: status.oldest.map(|oldest| oldest.seconds_ago),
         });
         if let Some(database) = &status.postgres {
             status.verdict = database.verdict(status.verdict);
+        }
+        if let Some(reason) = status.archive.as_ref().and_then(ArchiveReport::degradation)
+            && status.verdict.severity == Severity::Good
+        {
+            status.verdict =
+                Verdict::new(Severity::Warn, format!("PostgreSQL is up, but {reason}"));
         }
         status
     }

@@ -16,6 +16,7 @@ use quorate_runtime::hosts;
 use quorate_volume::cluster_file::ClusterFile;
 use serde::{Deserialize, Serialize};
 
+use crate::archive_status::ArchiveReport;
 use crate::direct_status::DirectStatus;
 use crate::health::{DatabaseHealth, ReplicaHealth, ServerState};
 use crate::monitor::Monitor;
@@ -38,6 +39,11 @@ pub struct PostgresStatus {
     pub problems: BTreeMap<String, String>,
     /// The percentage of an incomplete clone that is copied.
     pub copied: Option<u64>,
+    /// Why a restore cannot read its backup, if so.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy_problem: Option<String>,
+    /// The backup, or the backtrack history.
+    pub archive: Option<ArchiveReport>,
     /// The oldest restore point.
     pub oldest: Option<RestorePoint>,
     /// The disk usage of the cluster directory.
@@ -140,6 +146,8 @@ impl PostgresStatus {
             server,
             takes_writes: status.writer.takes_writes,
             problems: database::problems(&file),
+            copy_problem: database::all_sockets(&file).iter().find_map(|it| clones::problem(it)),
+            archive: status.archive,
             oldest: status.oldest,
             disk_bytes: disk_bytes(directory),
             readers: ReplicaList::new(&file, directory, health),

@@ -21,6 +21,9 @@ const CLONES_FILE: &str = "clones.txt";
 /// The file next to a server's socket directory that holds the percentage of pages copied.
 const PROGRESS_FILE: &str = "copying";
 
+/// The file beside it that says why a restore cannot read its backup.
+const PROBLEM_FILE: &str = "copy-problem";
+
 /// The percentage of a fully copied clone.
 pub const COMPLETE: u64 = 100;
 
@@ -80,4 +83,17 @@ pub fn publish_progress(sockets: &Path, percent: u64) -> io::Result<()> {
     let path = sockets.with_file_name(PROGRESS_FILE);
     let new = path.with_extension("new");
     fs::write(&new, percent.to_string()).and_then(|()| fs::rename(new, path))
+}
+
+/// Returns why the writer with the socket directory `sockets` cannot read the backup it restores.
+#[must_use]
+pub fn problem(sockets: &Path) -> Option<String> {
+    fs::read_to_string(sockets.with_file_name(PROBLEM_FILE)).ok().filter(|it| !it.is_empty())
+}
+
+/// Publishes what [`problem`] returns.
+pub fn publish_problem(sockets: &Path, problem: Option<&str>) {
+    let path = sockets.with_file_name(PROBLEM_FILE);
+    // The log has it too.
+    let _ = problem.map_or_else(|| fs::remove_file(&path), |problem| fs::write(&path, problem));
 }

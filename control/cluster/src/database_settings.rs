@@ -2,8 +2,10 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::RangeInclusive;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use quorate_backup::settings::{BackupSettings, Endpoint, Location};
+use quorate_backup::units::{Budget, Period};
 use quorate_postgres::memory::{MemoryShare, MemorySize};
 use quorate_proxy::access::{AccessControl, AddressRange, AddressRules};
 use quorate_runtime::config_file::{self, ConfigFileError};
@@ -32,13 +34,21 @@ pub struct DatabaseSettings {
     /// The endpoints refuse clients from these addresses.
     #[serde(deserialize_with = "deny", serialize_with = "strings")]
     pub deny: Vec<AddressRange>,
+    /// How far back the backtrack history reaches, while there is no backup.
+    pub backtrack_window: Option<Period>,
+    /// The disk space for that history.
+    pub backtrack_budget: Option<Budget>,
+    /// The continuous backup.
+    pub backup: Option<BackupSettings>,
 }
 
 impl DatabaseSettings {
     /// Reads the settings of the cluster in `directory`. Without a file, returns the defaults.
     pub fn load(directory: &Path) -> Result<Self, ConfigFileError> {
         let path = directory.join(FILE);
-        if path.exists() { config_file::read(&path) } else { Ok(Self::default()) }
+        let mut own = if path.exists() { config_file::read(&path)? } else { Self::default() };
+        own.backup.iter_mut().for_each(|backup| backup.anchor(directory));
+        Ok(own)
     }
 
     /// Writes the settings of the cluster in `directory`.
@@ -54,10 +64,66 @@ impl DatabaseSettings {
         config_file::write(&directory.join(ACTIVE_FILE), &comment, self)
     }
 
+    /// Returns the backup with which the cluster last started, if any.
+    #[must_use]
+    pub fn active_backup(directory: &Path) -> Option<BackupSettings> {
+        config_file::read::<Self>(&directory.join(ACTIVE_FILE)).ok()?.backup
+    }
+
     /// Returns the activated settings, or those of [`FILE`] if `quorate up` has not run here.
     pub fn active(directory: &Path) -> Result<Self, ConfigFileError> {
         let path = directory.join(ACTIVE_FILE);
         if path.exists() { config_file::read(&path) } else { Self::load(directory) }
+    }
+}
+
+/// Replacements for the saved backup settings. A setting that is `None` is kept.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct BackupChanges {
+    /// Replaces the repository, and resets the other settings. `Some(None)` turns the backup off.
+    pub url: Option<Option<Location>>,
+    /// Replaces [`BackupSettings::endpoint`].
+    pub endpoint: Option<Endpoint>,
+    /// Replaces [`BackupSettings::region`].
+    pub region: Option<String>,
+    /// Replaces [`BackupSettings::credentials_file`].
+    pub credentials_file: Option<PathBuf>,
+    /// Sets [`BackupSettings::instance_credentials`].
+    pub instance_credentials: bool,
+    /// Replaces [`BackupSettings::key_file`].
+    pub key_file: Option<PathBuf>,
+    /// Replaces [`BackupSettings::retention`].
+    pub retention: Option<Period>,
+}
+
+impl BackupChanges {
+    /// Returns the `saved` settings with these changes. Paths start at the working directory.
+    pub fn apply_to(
+        &self,
+        saved: Option<&BackupSettings>,
+    ) -> Result<Option<BackupSettings>, String> {
+        let Some(url) = self.url.clone().unwrap_or_else(|| saved.map(|it| it.url.clone())) else {
+            let is_unchanged = *self == Self { url: self.url.clone(), ..Self::default() };
+            let unused = "backup settings need a repository. Hint: add `--backup URL`";
+            return if is_unchanged { Ok(None) } else { Err(unused.into()) };
+        };
+        let mut new = BackupSettings::new(url);
+        new.anchor(Path::new("."));
+        let mut settings = saved.filter(|saved| saved.url == new.url).cloned().unwrap_or(new);
+        self.amend(&mut settings);
+        settings.anchor(Path::new("."));
+        Ok(Some(settings))
+    }
+
+    /// Applies all changes but that of the repository.
+    pub fn amend(&self, settings: &mut BackupSettings) {
+        let Self { endpoint, region, credentials_file, key_file, .. } = self.clone();
+        settings.endpoint = endpoint.or(settings.endpoint.take());
+        settings.region = region.or(settings.region.take());
+        settings.credentials_file = credentials_file.or(settings.credentials_file.take());
+        settings.instance_credentials |= self.instance_credentials;
+        settings.key_file = key_file.or(settings.key_file.take());
+        settings.retention = self.retention.or(settings.retention);
     }
 }
 

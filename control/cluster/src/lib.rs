@@ -5,6 +5,7 @@
 //! processes publish.
 #![forbid(unsafe_code)]
 
+pub mod archive;
 pub mod clones;
 pub mod cluster;
 pub mod database;

@@ -4,6 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use jiff::{Span, SpanRelativeTo, Timestamp};
+use quorate_backup::markers::SnapshotName;
 use quorate_core::lsn::Lsn;
 use quorate_postgres::restore_points::now;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
@@ -36,8 +37,8 @@ impl<'de> Deserialize<'de> for WallTime {
     }
 }
 
-/// A past state of a database, as a user specifies it for a backtrack or a clone.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+/// A past state of a database, as a user specifies it for a backtrack, a clone or a restore.
+#[derive(Clone, Debug, Eq, PartialEq)]
 pub enum RestoreTarget {
     /// This many seconds ago.
     Ago(u32),
@@ -45,6 +46,28 @@ pub enum RestoreTarget {
     Lsn(Lsn),
     /// A time.
     Time(WallTime),
+    /// A position in PostgreSQL's WAL.
+    Wal(u64),
+    /// A named snapshot.
+    Snapshot(SnapshotName),
+}
+
+impl fmt::Display for RestoreTarget {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Ago(seconds) => write!(out, "{seconds} s ago"),
+            Self::Lsn(lsn) => write!(out, "LSN {lsn}"),
+            Self::Time(time) => write!(out, "{time}"),
+            Self::Wal(position) => write!(out, "WAL position {}", wal_position(*position)),
+            Self::Snapshot(name) => write!(out, "the snapshot `{name}`"),
+        }
+    }
+}
+
+/// Formats a WAL position as PostgreSQL does.
+#[must_use]
+pub fn wal_position(position: u64) -> String {
+    format!("{:X}/{:X}", position >> 32, position & 0xffff_ffff)
 }
 
 impl RestoreTarget {
@@ -67,7 +90,7 @@ impl RestoreTarget {
 impl FromStr for RestoreTarget {
     type Err = String;
 
-    /// Parses a volume LSN, a time with its zone, or an age that ends in `ago`.
+    /// Parses a volume LSN, a WAL position, a time with its zone, or an age that ends in `ago`.
     fn from_str(text: &str) -> Result<Self, String> {
         let text = text.trim();
         if text.ends_with(" ago") {
@@ -76,11 +99,9 @@ impl FromStr for RestoreTarget {
         if let Ok(lsn) = text.parse() {
             return Ok(Self::Lsn(Lsn::new(lsn)));
         }
-        let is_hex = |half: &str| u32::from_str_radix(half, 16).is_ok();
-        if text.split_once('/').is_some_and(|(high, low)| is_hex(high) && is_hex(low)) {
-            return Err("this is a WAL position of PostgreSQL. Expected a time, or an LSN of the \
-                volume: a plain number, as shown by `quorate pg status`"
-                .into());
+        let half = |it: &str| u32::from_str_radix(it, 16).ok().filter(|_| !it.starts_with('+'));
+        if let Some((high, low)) = text.split_once('/').and_then(|(a, b)| half(a).zip(half(b))) {
+            return Ok(Self::Wal(u64::from(high) << 32 | u64::from(low)));
         }
         Ok(Self::Time(WallTime(time::parse(text)?.as_millisecond())))
     }
@@ -89,9 +110,12 @@ impl FromStr for RestoreTarget {
 /// A recorded state that a database can be backtracked to or cloned at.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub struct RestorePoint {
-    lsn: u64,
-    time: WallTime,
-    seconds_ago: u64,
+    /// The LSN of the volume.
+    pub lsn: u64,
+    /// When the volume was there.
+    pub time: WallTime,
+    /// The age of that.
+    pub seconds_ago: u64,
 }
 
 impl From<(i64, Lsn)> for RestorePoint {
@@ -108,7 +132,9 @@ impl fmt::Display for RestorePoint {
     }
 }
 
-fn rounded_age(seconds: u64) -> String {
+/// Formats a duration with about two digits.
+#[must_use]
+pub fn rounded_age(seconds: u64) -> String {
     let (minutes, hours) = (seconds / 60, seconds / 3600);
     match (hours, minutes) {
         (0, 0 | 1) => format!("{seconds} s"),
@@ -124,7 +150,7 @@ mod tests {
 
     /// A time copied from `quorate pg status` must select the same restore point.
     #[test]
-    fn targets_are_times_ages_or_volume_lsns() {
+    fn targets_are_times_ages_lsns_or_wal_positions() {
         let time = WallTime(1_770_552_486_250);
         assert_eq!(time.to_string(), "2026-02-08T12:08:06.250Z");
         for text in [&time.to_string(), " 2026-02-08 12:08:06.250999 UTC\n"] {
@@ -132,7 +158,8 @@ mod tests {
         }
         assert_eq!("5m ago".parse(), Ok(RestoreTarget::Ago(300)));
         assert_eq!("42".parse(), Ok(RestoreTarget::Lsn(Lsn::new(42))));
-        assert!("0/3A2B1C8".parse::<RestoreTarget>().is_err());
+        assert_eq!("2/3a2B1C8".parse(), Ok(RestoreTarget::Wal(0x2_03A2_B1C8)));
+        assert!("+1/2".parse::<RestoreTarget>().is_err());
     }
 
     #[test]

@@ -7,7 +7,9 @@ mod service;
 mod session;
 
 pub use executor::{Executor, repair_step, to_json};
-pub use request::{AddedReplica, OperationRequest, RepairOptions, RestoreOptions};
+pub use request::{
+    AddedReplica, BacktrackOptions, OperationRequest, RepairOptions, RestoreOptions,
+};
 pub(crate) use service::LocalApi;
 pub use service::{ADDRESS_FILE, unknown_operation};
 pub use session::Session;

@@ -1,22 +1,40 @@
 //! Backtracks a database in place to an earlier restore point.
+//!
+//! A point that the storage nodes still have needs no copy. For any other, the next writer rewrites
+//! the pages that differ, from the archive. The state that is left is archived first, so that the
+//! backtrack can be undone.
 
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_admin::cluster_status::examine;
+use quorate_backup::BackupError;
+use quorate_backup::layer::Point;
+use quorate_backup::markers::Lease;
+use quorate_backup::rewind::Rewind;
 use quorate_cluster::database::{self, START_TIMEOUT};
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::{Notify, notify_if_slow, poll_until};
-use quorate_cluster::restore::{RESTORE_POINTS_FILE, RestorePoint, RestoreTarget, WallTime};
-use quorate_cluster::{Result, clones};
+use quorate_cluster::restore::{RESTORE_POINTS_FILE, RestoreTarget, WallTime};
+use quorate_cluster::{Result, archive, clones};
 use quorate_core::lsn::Lsn;
-use quorate_postgres::restore_points::{DiscardedRange, RestorePoints, now};
+use quorate_fs::layout::SUPERBLOCK;
+use quorate_fs::pages::{MountedVolume, Pages};
+use quorate_postgres::restore_points::RestorePoints;
 use quorate_postgres::{State, is_run_by_first_release};
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_volume::cluster_file::ClusterFile;
 use quorate_volume::config_file::WriterFile;
-use quorate_volume::volume::{Volume, VolumeConfig, VolumeError};
+use quorate_volume::volume::{PageImage, Volume, VolumeConfig, VolumeError};
 use serde::{Deserialize, Serialize};
+
+use self::undo::Undo;
+use crate::progress::Percentage;
+use crate::target::{self, ArchivedPoint, Found, describe};
+
+mod undo;
 
 /// The timeout of the backtrack of the volume.
 const BACKTRACK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -32,8 +50,8 @@ const UNCHANGED: &str = "The database is unchanged";
 /// What a backtrack means for other systems.
 const CONSEQUENCES: &str = "\
 Unlogged tables are empty, replication slots are dropped and subscriptions are disabled.
-The WAL continues on a new timeline: take a new base backup, and resynchronize subscribers, CDC \
-consumers and external standbys.";
+The WAL continues on a new timeline: resynchronize subscribers, CDC consumers and external \
+standbys. A WAL archive needs a new base backup.";
 
 /// The same while the writers of an earlier release are running.
 const UNPROTECTED: &str = "\
@@ -47,37 +65,30 @@ pub struct Backtracked {
     pub point: String,
     /// Whether the point is well before the requested time, because nothing was written between.
     pub was_idle: bool,
+    /// The LSN of the state that was left, if a backtrack to it undoes this one.
+    pub undo_lsn: Option<u64>,
 }
 
-/// Backtracks the database to `target`, and waits until the primary accepts connections again.
+/// What a backtrack is asked to do.
+#[derive(Clone, Debug)]
+pub struct BacktrackRequest {
+    /// The state to return to.
+    pub target: RestoreTarget,
+    /// Whether the state that is left is not archived first.
+    pub no_undo: bool,
+}
+
+/// Backtracks the database, and waits until the primary accepts connections again.
 pub fn run(
     dir: &ClusterDir,
-    target: RestoreTarget,
+    request: &BacktrackRequest,
     is_cancelled: &dyn Fn() -> bool,
     notify: Notify<'_>,
 ) -> Result<Backtracked> {
     let (file, _) = database::running(dir)?;
     let points = dir.directory.join(RESTORE_POINTS_FILE);
     // Opening the volume disconnects all clients, so everything possible is checked first.
-    let lsn = resolve(target, &file, &dir.directory)?;
-    if let Some(clone) = clones::incomplete(&file, &dir.directory).iter().find(|it| it.at > lsn) {
-        let clone = clone.directory.display();
-        return Err(format!(
-            "cannot backtrack: the clone in {clone} is still copying pages from a later LSN. \
-             {UNCHANGED}. Hint: wait until `quorate pg status --dir {clone}` shows no copy in \
-             progress, or stop the clone and remove its directory"
-        )
-        .into());
-    }
-    let clock = Clock::start();
-    let mut status = examine(&file);
-    while !status.writer.takes_writes {
-        if clock.now() > Timestamp::new(QUORUM_TIMEOUT) {
-            return Err(format!("{}. {UNCHANGED}", status.verdict.message).into());
-        }
-        status = examine(&file);
-    }
-    crate::import::check_backtrack(&file, lsn)?;
+    let (found, undo) = prepare(dir, &file, request, is_cancelled, notify).map_err(unchanged)?;
     let sockets = database::all_sockets(&file);
     let state = || State::last(&sockets).map(|(state, _)| state);
     let before = state().map_or(0, |state| state.epoch);
@@ -86,116 +97,157 @@ pub fn run(
     // This process is the active writer during the backtrack, and fences the cluster's writers.
     let (config, _) = WriterFile::load(&dir.directory.join(&file.writer.name).join("writer.toml"))?;
     let has_standby = config.is_standby;
-    let config = VolumeConfig { is_standby: false, home: None, ..config };
+    let config = VolumeConfig { is_standby: false, home: None, is_mounted: true, ..config };
+    let (access, listen) = (config.access(), free_address()?);
     let step = "waiting for four of six nodes to respond; Ctrl-C leaves the database unchanged";
-    let volume = notify_if_slow(notify, step, || Volume::open(config))?;
+    let volume = notify_if_slow(notify, step, || quorate_volume::writer::open(config, listen))?;
+    let volume = Arc::new(MountedVolume::new(volume));
+    let left = undo.save(&volume, access, listen, notify).map_err(unchanged)?;
     if is_cancelled() {
-        return Err(format!("the backtrack was cancelled. {UNCHANGED}").into());
+        return Err(unchanged("the backtrack was cancelled".into()));
     }
-    let end = volume.opened().recovery_point.lsn();
-    let lsn = match volume.backtrack(lsn, BACKTRACK_TIMEOUT) {
-        // No MTR ends at that LSN, so the preceding consistency point has the same contents.
-        Err(VolumeError::NoPoint { nearest }) => {
-            check_not_abandoned(&points, lsn, nearest)?;
-            volume.backtrack(nearest, BACKTRACK_TIMEOUT).map(|_| nearest)?
+    let (point, time) = match &found {
+        Found::OnNodes(lsn) => {
+            let lsn = truncate(volume.volume(), *lsn, &points)?;
+            let described =
+                (describe(&points, lsn), RestorePoints::of(&points, lsn).map(|it| it.0));
+            RestorePoints::leave(&points, lsn, volume.volume().opened().recovery_point.lsn())?;
+            described
         }
-        Err(VolumeError::Overtaken { .. }) => {
-            return Err("the backtrack was fenced by another writer, possibly a concurrent \
-                backtrack. Hint: check the state of the database, and retry if necessary"
-                .into());
+        Found::Archived(archived) => {
+            start_rewind(&volume, archived, left)?;
+            (archived.restore_point().to_string(), Some(archived.point.time))
         }
-        outcome => outcome.map(|_| lsn)?,
     };
-    let point = describe(&points, lsn);
-    RestorePoints::leave(&points, lsn, end)?;
     drop(volume);
     notify(if is_old { UNPROTECTED } else { CONSEQUENCES });
+    let undo_lsn = left.map(|point| point.lsn.get());
+    let failed = |failure: String| {
+        let undo = undo_lsn.map(|lsn| format!("\nThe state before the backtrack is LSN {lsn}."));
+        Err(format!("backtracked to {point}, but {failure}{}", undo.unwrap_or_default()).into())
+    };
+    let (down, up) = (dir.command("down"), dir.command("up"));
     if !has_standby {
-        let (down, up) = (dir.command("down"), dir.command("up"));
-        return Err(format!(
-            "backtracked to {point}, but that fenced the writer, and the cluster has no standby. \
-             Hint: start PostgreSQL again with `{down}` and `{up}`"
-        )
-        .into());
+        return failed(format!(
+            "that fenced the writer, and the cluster has no standby. Hint: start PostgreSQL again \
+             with `{down}` and `{up}`"
+        ));
     }
     let is_open = || state().is_some_and(|state| state.epoch > before && state.is_open);
     let problem = || database::new_problem(&file, &earlier);
-    poll_until(START_TIMEOUT, || is_open() || dir.is_stopped() || problem().is_some());
-    let failure = if dir.is_stopped() {
-        format!("the cluster was stopped. Hint: start it with `{}`", dir.command("up"))
+    let is_over = || is_open() || dir.is_stopped() || problem().is_some();
+    let progress = || archive::status(&file)?.progress.map(|progress| progress.percent);
+    let (mut shown, mut last) = (Percentage::new("rewriting pages", notify), None);
+    while poll_until(START_TIMEOUT, || is_over() || progress() != last) && !is_over() {
+        last = progress();
+        last.into_iter().for_each(|percent| shown.show(percent));
+    }
+    if dir.is_stopped() {
+        failed(format!("the cluster was stopped. Hint: start it with `{up}`"))
     } else if is_open() {
-        let was_idle = matches!((target, RestorePoints::of(&points, lsn)),
-            (RestoreTarget::Time(WallTime(time)), Some((at, _))) if time - at > IDLE_MS);
-        return Ok(Backtracked { point, was_idle });
+        let was_idle = matches!((&request.target, time),
+            (RestoreTarget::Time(WallTime(wanted)), Some(at)) if wanted - at > IDLE_MS);
+        Ok(Backtracked { point, was_idle, undo_lsn })
     } else if let Some((_, why)) = problem() {
-        format!("PostgreSQL does not start: {why}")
+        failed(format!("PostgreSQL does not start: {why}"))
     } else {
-        "PostgreSQL has not started yet. Hint: see `quorate pg status`".into()
-    };
-    Err(format!("backtracked to {point}, but {failure}").into())
+        failed("PostgreSQL has not started yet. Hint: see `quorate pg status`".into())
+    }
 }
 
-/// Returns the LSN of `target` in the cluster in `directory`, if it is in the backtrack window.
-pub(crate) fn resolve(target: RestoreTarget, file: &ClusterFile, directory: &Path) -> Result<Lsn> {
-    let (points, now) = (directory.join(RESTORE_POINTS_FILE), now());
-    let lsn = match target {
-        RestoreTarget::Ago(seconds) => lsn_at(&points, now - i64::from(seconds) * 1000, now)?,
-        RestoreTarget::Time(WallTime(time)) => lsn_at(&points, time, now)?,
-        RestoreTarget::Lsn(lsn) => {
-            if let Some(range) =
-                RestorePoints::left(&points).iter().find(|range| range.has_lsn(lsn))
-            {
-                return Err(abandoned(&format!("LSN {lsn}"), range).into());
-            }
-            if RestorePoints::first(&points).is_none_or(|first| lsn < first) {
-                return Err(format!("there is no restore point at or before LSN {lsn}").into());
-            }
-            lsn
-        }
+/// Finds the target, and checks everything that can be checked while the database runs.
+fn prepare(
+    dir: &ClusterDir,
+    file: &ClusterFile,
+    request: &BacktrackRequest,
+    is_cancelled: &dyn Fn() -> bool,
+    notify: Notify<'_>,
+) -> Result<(Found, Undo)> {
+    let found = target::find(&request.target, file, &dir.directory, &|_| Ok(()))?;
+    let lsn = match &found {
+        Found::OnNodes(lsn) => *lsn,
+        Found::Archived(archived) => archived.point.point.lsn,
     };
-    let status = examine(file);
-    let horizon = Lsn::new(status.nodes.iter().filter_map(|node| node.base).max().unwrap_or(0));
-    if lsn < horizon {
-        let oldest = RestorePoints::since(&points, horizon).map(RestorePoint::from);
-        let oldest = oldest.map_or_else(|| "unknown".into(), |oldest| oldest.to_string());
+    if let Some(clone) = clones::incomplete(file, &dir.directory).iter().find(|it| it.at > lsn) {
+        let clone = clone.directory.display();
         return Err(format!(
-            "{} is outside the backtrack window. The oldest restore point is {oldest}. {UNCHANGED}",
-            describe(&points, lsn)
+            "cannot backtrack: the clone in {clone} is still copying pages from a later LSN. \
+             Hint: wait until `quorate pg status --dir {clone}` shows no copy in progress, or \
+             stop the clone and remove its directory"
         )
         .into());
     }
-    if let Some(end) = status.writer.vdl.map(Lsn::new).filter(|end| lsn > *end) {
-        return Err(format!("LSN {lsn} is beyond the end of the volume, LSN {end}").into());
+    let clock = Clock::start();
+    let mut status = examine(file);
+    while !status.writer.takes_writes {
+        if clock.now() > Timestamp::new(QUORUM_TIMEOUT) {
+            return Err(status.verdict.message.into());
+        }
+        status = examine(file);
     }
-    Ok(lsn)
+    crate::import::check_backtrack(file, matches!(found, Found::OnNodes(_)).then_some(lsn))?;
+    if let Found::Archived(archived) = &found {
+        if database::all_sockets(file).iter().any(|it| is_run_by_first_release(it)) {
+            return Err("a writer of Quorate 0.1.0 is running, which cannot use the archive".into());
+        }
+        check_archived(archived, is_cancelled, notify)?;
+    }
+    let undo = Undo::prepare(dir, file, request.no_undo, is_cancelled, notify)?;
+    Ok((found, undo))
 }
 
-/// Returns the LSN of the last restore point before `time`.
-fn lsn_at(points: &Path, time: i64, now: i64) -> Result<Lsn, String> {
-    let shown = WallTime(time);
-    // If backtracks overlap, the most recent one applies.
-    if let Some(range) = RestorePoints::left(points).iter().rev().find(|range| range.has_time(time))
-    {
-        return Err(abandoned(&shown.to_string(), range));
-    }
-    if time > now {
-        return Err(format!("{shown} is in the future: the current time is {}", WallTime(now)));
-    }
-    if time == now {
-        // This would disconnect all clients for nothing.
-        return Err("the target is the current time: choose an earlier one".into());
-    }
-    RestorePoints::at(points, time).map(|(_, lsn)| lsn).ok_or_else(|| {
-        let first = RestorePoints::since(points, Lsn::ZERO).map(RestorePoint::from);
-        let first = first.map_or_else(String::new, |first| format!(". The first one is {first}"));
-        format!("there is no restore point at or before {shown}{first}")
-    })
+/// Reads the pages that the rewind will need, and protects them from retention.
+fn check_archived(
+    archived: &ArchivedPoint,
+    is_cancelled: &dyn Fn() -> bool,
+    notify: Notify<'_>,
+) -> Result<()> {
+    let ArchivedPoint { repository, catalog, point, .. } = archived;
+    let lease = Lease::take(repository, point.point.lsn, Some(repository.volume().get()));
+    let rewind = Rewind { target: point.point, from: catalog.latest().ok().map(|it| it.point) };
+    let mut shown = Percentage::new("checking the archived pages", notify);
+    let checked = archived.open().and_then(|_| {
+        Ok(rewind.prepare(repository, catalog)?.check(&mut |done, total| {
+            shown.show((done * 100 / total) as u64);
+            if is_cancelled() { Err(BackupError::Interrupted) } else { Ok(()) }
+        })?)
+    });
+    // Otherwise the writer that rewrites the pages releases it.
+    checked.inspect_err(|_| lease.release())
 }
 
-/// Formats `lsn` with its time, if that is known.
-pub(crate) fn describe(points: &Path, lsn: Lsn) -> String {
-    let point = RestorePoints::of(points, lsn).map(|(time, _)| RestorePoint::from((time, lsn)));
-    point.map_or_else(|| format!("LSN {lsn}"), |point| point.to_string())
+/// Annuls everything above `lsn`, and returns the consistency point at which the volume is then.
+fn truncate(volume: &Volume, lsn: Lsn, points: &Path) -> Result<Lsn> {
+    match volume.backtrack(lsn, BACKTRACK_TIMEOUT) {
+        // No MTR ends at that LSN, so the preceding consistency point has the same contents.
+        Err(VolumeError::NoPoint { nearest }) => {
+            check_not_abandoned(points, lsn, nearest)?;
+            Ok(volume.backtrack(nearest, BACKTRACK_TIMEOUT).map(|_| nearest)?)
+        }
+        Err(VolumeError::Overtaken { .. }) => Err("the backtrack was fenced by another writer, \
+            possibly a concurrent backtrack. Hint: check the state of the database, and retry if \
+            necessary"
+            .into()),
+        outcome => Ok(outcome.map(|_| lsn)?),
+    }
+}
+
+/// Makes the next writer rewrite the volume, whose archived state is `from`, to `archived`.
+fn start_rewind(
+    volume: &MountedVolume,
+    archived: &ArchivedPoint,
+    from: Option<Point>,
+) -> Result<()> {
+    let write = |bytes| {
+        volume.volume().write(vec![PageImage { page: SUPERBLOCK, bytes }])?.wait(BACKTRACK_TIMEOUT)
+    };
+    // Replicas, clones and the WAL learn of a backtrack from the volume's history. Annulling a
+    // write that changes nothing puts one there.
+    let end = volume.volume().opened().recovery_point.lsn();
+    write(volume.read(&[SUPERBLOCK])?.concat())?;
+    volume.volume().backtrack(end, BACKTRACK_TIMEOUT)?;
+    write(Rewind { target: archived.point.point, from }.superblock())?;
+    Ok(())
 }
 
 /// Checks that `nearest` has the contents of `target`. Every restore point is a consistency point,
@@ -208,12 +260,16 @@ fn check_not_abandoned(points: &Path, target: Lsn, nearest: Lsn) -> Result<(), S
     Err(format!("{point} was discarded by an earlier backtrack to LSN {nearest}. {UNCHANGED}"))
 }
 
-/// Returns the error for a `target` in a range that a backtrack has abandoned.
-fn abandoned(target: &str, range: &DiscardedRange) -> String {
-    let (from, until) = (WallTime(range.from), WallTime(range.until));
-    format!(
-        "{target} was discarded by an earlier backtrack to LSN {}. {UNCHANGED}. Hint: choose a \
-         time before {from} or after {until}",
-        range.above
-    )
+fn free_address() -> Result<SocketAddr> {
+    Ok(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?)
+}
+
+/// Adds to an error that nothing has changed, before its hint.
+#[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
+fn unchanged(error: Box<dyn std::error::Error>) -> Box<dyn std::error::Error> {
+    let text = error.to_string();
+    match text.split_once(". Hint: ") {
+        Some((cause, hint)) => format!("{cause}. {UNCHANGED}. Hint: {hint}").into(),
+        None => format!("{text}. {UNCHANGED}").into(),
+    }
 }

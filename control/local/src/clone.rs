@@ -1,10 +1,13 @@
 //! Clones a database into a new cluster, which copies its pages in the background.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, thread};
 
+use quorate_backup::settings::BackupSettings;
 use quorate_cluster::Result;
+use quorate_cluster::archive::RESTORE_FILE;
 use quorate_cluster::clones::{self, COMPLETE, ORIGIN_FILE};
 use quorate_cluster::database::{self, PASSWORD_FILE};
 use quorate_cluster::locate::ClusterDir;
@@ -14,12 +17,14 @@ use quorate_core::lsn::Lsn;
 use quorate_fs::layout::Origin;
 use quorate_fs::mounting::Mounting;
 use quorate_fs::pinned::Pinned;
-use quorate_postgres::{Programs, explain, replica};
+use quorate_postgres::{Programs, explain, explanation, replica};
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_volume::cluster_file::{ClusterFile, Member};
 use serde::{Deserialize, Serialize};
 
-use crate::backtrack;
+use crate::progress::Percentage;
+use crate::target::{self, ArchivedPoint, Found};
+use crate::writer::archive::Restore;
 
 /// The timeout of requests to the source's writer.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -32,11 +37,13 @@ pub const REMOTE_ORIGIN: &str = "origin";
 
 /// A milestone of a new clone.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum CloneEvent {
+pub enum CloneEvent<'a> {
     /// The clone accepts connections.
     Open,
     /// The clone has copied all pages, and no longer depends on its source.
     Copied,
+    /// A message about the progress, or about a problem.
+    Notice(&'a str),
 }
 
 /// What a new clone needs to know about its source.
@@ -44,6 +51,9 @@ pub enum CloneEvent {
 pub struct CloneSource {
     /// The LSN to clone, or `None` for the current state.
     pub lsn: Option<u64>,
+    /// The repository that has this LSN, if the storage nodes no longer do.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archive: Option<BackupSettings>,
     /// The source's processes.
     pub cluster: ClusterFile,
     /// The writers of all its machines.
@@ -53,14 +63,27 @@ pub struct CloneSource {
 /// Prepares the source for a clone at `target`, or of its current state.
 pub(crate) fn prepare(
     source: &ClusterDir,
-    target: Option<RestoreTarget>,
+    target: Option<&RestoreTarget>,
     notify: Notify<'_>,
 ) -> Result<CloneSource> {
     let (file, _) = database::running(source)?;
-    let lsn = target.map(|it| backtrack::resolve(it, &file, &source.directory)).transpose()?;
-    if let Some(lsn) = lsn {
-        let points = source.directory.join(RESTORE_POINTS_FILE);
-        notify(&format!("cloning the state of {}", backtrack::describe(&points, lsn)));
+    // The writer may have stopped serving a point that the nodes have not discarded yet.
+    let is_served = |lsn| target::pin(&file, lsn).map(drop);
+    let found =
+        target.map(|it| target::find(it, &file, &source.directory, &is_served)).transpose()?;
+    let (mut lsn, mut archive) = (None, None);
+    if let Some(found) = found {
+        let point;
+        (lsn, point) = match found {
+            Found::OnNodes(lsn) => {
+                (Some(lsn), target::describe(&source.directory.join(RESTORE_POINTS_FILE), lsn))
+            }
+            Found::Archived(archived) => {
+                archive = Some(archived.settings.clone());
+                (Some(archived.point.point.lsn), archived.restore_point().to_string())
+            }
+        };
+        notify(&format!("cloning the state of {point}"));
     } else {
         let sockets = database::sockets(&file, &database::require_primary(&file)?);
         if let Some(copied) = clones::progress(&sockets) {
@@ -73,7 +96,7 @@ pub(crate) fn prepare(
         // The clone starts with crash recovery, which a recent checkpoint keeps short.
         replica::prepare(&Programs::find()?, &sockets, &|| false)?;
     }
-    Ok(CloneSource { lsn: lsn.map(Lsn::get), writers: file.all_writers(), cluster: file })
+    Ok(CloneSource { lsn: lsn.map(Lsn::get), archive, writers: file.all_writers(), cluster: file })
 }
 
 /// Fails unless `into` is empty or does not exist.
@@ -96,6 +119,7 @@ pub fn abandon(into: &ClusterDir) {
     if !ClusterFile::path(directory).exists() {
         let _ = fs::remove_file(directory.join(PASSWORD_FILE));
         let _ = fs::remove_file(directory.join(ORIGIN_FILE));
+        let _ = fs::remove_file(directory.join(RESTORE_FILE));
         let _ = fs::remove_dir_all(directory.join(REMOTE_ORIGIN));
     }
 }
@@ -109,7 +133,7 @@ pub fn create(
     source: &Path,
     into: &ClusterDir,
     lsn: Option<u64>,
-    observe: impl Fn(CloneEvent, &ClusterFile) + Send + 'static,
+    observe: impl Fn(CloneEvent<'_>, &ClusterFile) + Send + Sync + 'static,
 ) -> Result<u64> {
     let file = ClusterFile::load(source)?.ok_or("the source has no cluster.toml")?;
     let (directory, client) = (into.directory.clone(), file.connect(SOURCE_TIMEOUT)?);
@@ -124,25 +148,66 @@ pub fn create(
     // The clone has the same roles and passwords.
     fs::copy(source.join(PASSWORD_FILE), directory.join(PASSWORD_FILE))?;
     clones::register(&directory, &origin)?;
+    watch(into, pinned, observe);
+    Ok(file.group_pages)
+}
+
+/// Sets up `into` as a clone of the state at `lsn` in the repository `archive`, as [`create`] does.
+/// `password` is the origin's password file.
+pub fn create_from_archive(
+    archive: &BackupSettings,
+    lsn: Option<u64>,
+    password: &Path,
+    into: &ClusterDir,
+    observe: impl Fn(CloneEvent<'_>, &ClusterFile) + Send + Sync + 'static,
+) -> Result<()> {
+    let target = lsn.map(|lsn| RestoreTarget::Lsn(Lsn::new(lsn)));
+    crate::backup::prepare_restore(&ArchivedPoint::find(archive, target.as_ref())?, into)?;
+    fs::copy(password, into.directory.join(PASSWORD_FILE))?;
+    watch(into, (), observe);
+    Ok(())
+}
+
+/// Passes the milestones of the new cluster in `dir` to `observe`, from a background thread. `held`
+/// is kept until the cluster accepts connections, when its writer holds the source itself.
+pub fn watch(
+    dir: &ClusterDir,
+    held: impl Send + 'static,
+    observe: impl Fn(CloneEvent<'_>, &ClusterFile) + Send + Sync + 'static,
+) {
+    let directory = dir.directory.clone();
     thread::spawn(move || {
         let file = loop {
             thread::sleep(POLL_INTERVAL);
-            let file = ClusterFile::load(&directory).ok().flatten();
-            if let Some(file) = file.filter(|file| database::primary(file).is_some()) {
+            if let Ok(Some(file)) = ClusterFile::load(&directory) {
                 break file;
             }
         };
-        // The clone's writer holds its own pin now.
-        drop(pinned);
-        observe(CloneEvent::Open, &file);
-        // After a failover, another writer finishes the copy.
-        let sockets = database::all_sockets(&file);
-        while !sockets.iter().any(|sockets| clones::copied(sockets) == Some(COMPLETE)) {
+        let notify = |message: &str| observe(CloneEvent::Notice(message), &file);
+        let (mut held, mut shown, mut problem) =
+            (Some(held), Percentage::new("copying", &notify), None);
+        loop {
+            let file = ClusterFile::load(&directory).ok().flatten().unwrap_or_else(|| file.clone());
+            // After a failover, another writer finishes the copy.
+            let sockets = database::all_sockets(&file);
+            let copied = sockets.iter().filter_map(|sockets| clones::copied(sockets)).max();
+            if held.is_some() && database::primary(&file).is_some() {
+                held = None;
+                observe(CloneEvent::Open, &file);
+            }
+            match copied.filter(|_| held.is_none()) {
+                Some(COMPLETE) => return observe(CloneEvent::Copied, &file),
+                copied => copied.into_iter().filter(|it| *it > 0).for_each(|it| shown.show(it)),
+            }
+            let found =
+                sockets.iter().find_map(|it| clones::problem(it).or_else(|| explanation(it)));
+            if let Some(found) = found.filter(|found| problem.as_ref() != Some(found)) {
+                notify(&format!("error: {found}"));
+                problem = Some(found);
+            }
             thread::sleep(POLL_INTERVAL);
         }
-        observe(CloneEvent::Copied, &file);
     });
-    Ok(file.group_pages)
 }
 
 /// Publishes the progress and the problems of a clone's copy, in the clone's active writer.
@@ -156,11 +221,37 @@ pub(crate) struct CopyMonitor<'a> {
     due: Timestamp,
     /// The problem that was last published.
     problem: Option<String>,
+    /// The backup that is being copied, if the source is one.
+    restore: Option<Restore>,
 }
 
 impl<'a> CopyMonitor<'a> {
-    pub(crate) fn new(cluster: &'a Path, is_clone: bool) -> Self {
-        Self { cluster, is_clone, clock: Clock::start(), due: Timestamp::default(), problem: None }
+    pub(crate) fn new(
+        cluster: &'a Path,
+        sockets: &Path,
+        is_clone: bool,
+        restore: Option<Restore>,
+    ) -> Self {
+        if let Some(restore) = &restore {
+            // In a thread of its own, because a start that waits for the backup blocks the writer.
+            let (snapshot, sockets) = (Arc::downgrade(&restore.snapshot), sockets.to_path_buf());
+            thread::spawn(move || {
+                let mut published = None;
+                while let Some(problem) = snapshot.upgrade().map(|snapshot| snapshot.problem()) {
+                    if problem != published {
+                        clones::publish_problem(
+                            &sockets,
+                            problem.as_ref().map(ToString::to_string).as_deref(),
+                        );
+                        published = problem;
+                    }
+                    thread::sleep(PROGRESS_INTERVAL);
+                }
+                clones::publish_problem(&sockets, None);
+            });
+        }
+        let (clock, due) = (Clock::start(), Timestamp::default());
+        Self { cluster, is_clone, clock, due, problem: None, restore }
     }
 
     /// Returns whether the volume has all its pages. Fails if the copy can never finish.
@@ -171,6 +262,9 @@ impl<'a> CopyMonitor<'a> {
                 tracing::info!("the clone is fully copied");
                 clones::publish_progress(sockets, COMPLETE)?;
                 let _ = fs::remove_file(self.cluster.join(ORIGIN_FILE));
+                let _ = fs::remove_file(self.cluster.join(RESTORE_FILE));
+                // The repository may be slow to respond.
+                self.restore.take().map(|restore| thread::spawn(|| restore.lease.release()));
             }
             return Ok(true);
         };
@@ -179,6 +273,7 @@ impl<'a> CopyMonitor<'a> {
             return Ok(false);
         }
         self.due = self.clock.now().after(PROGRESS_INTERVAL);
+        self.restore.iter_mut().for_each(|restore| restore.lease.renew());
         let percent = copied.saturating_mul(COMPLETE) / all.max(1);
         clones::publish_progress(sockets, percent.min(COMPLETE - 1))?;
         let problem = source.problem();

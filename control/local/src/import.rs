@@ -10,6 +10,7 @@ use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::{Notify, POLL_INTERVAL};
 use quorate_cluster::{Result, database};
 use quorate_core::lsn::Lsn;
+use quorate_fs::overlay::Snapshot;
 use quorate_fs::pinned::Pinned;
 use quorate_postgres::import::{ReplayReport, is_in_progress_at};
 use quorate_postgres::{State, state};
@@ -358,10 +359,11 @@ pub fn cancel(dir: &ClusterDir, _: &CancelRequest, notify: Notify<'_>) -> Result
 }
 
 /// Fails if an import is in progress, or was at `target`. A backtrack does not rewind the source.
-pub fn check_backtrack(file: &ClusterFile, target: Lsn) -> Result<()> {
+pub fn check_backtrack(file: &ClusterFile, target: Option<Lsn>) -> Result<()> {
     if State::last(&database::all_sockets(file)).is_some_and(|(_, it)| state::is_importing(it)) {
         return Err("cannot backtrack during an import. Hint: finish or cancel it".into());
     }
+    let Some(target) = target else { return Ok(()) };
     // A point that cannot be pinned or read is for the backtrack to report.
     let pin = |client| Pinned::near(client, target, &file.access(), READ_TIMEOUT);
     let pinned = file.connect(READ_TIMEOUT).and_then(pin);
@@ -373,7 +375,12 @@ pub fn check_backtrack(file: &ClusterFile, target: Lsn) -> Result<()> {
 
 /// Fails if `snapshot` is of a point inside an import. A clone of it would follow the source too.
 pub fn check_clone(snapshot: &Pinned) -> Result<()> {
-    if is_in_progress_at(snapshot)? { Err(inside_import(snapshot.point()).into()) } else { Ok(()) }
+    check_archived(snapshot, snapshot.point())
+}
+
+/// The same for any `snapshot`, which is of the LSN `point`.
+pub(crate) fn check_archived(snapshot: &impl Snapshot, point: Lsn) -> Result<()> {
+    if is_in_progress_at(snapshot)? { Err(inside_import(point).into()) } else { Ok(()) }
 }
 
 fn inside_import(point: Lsn) -> String {

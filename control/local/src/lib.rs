@@ -4,7 +4,7 @@
 //!   PostgreSQL primary, [`replica`] a read replica, [`mount`] a mounted volume, and [`servers`] a
 //!   storage node or a reader.
 //! - Operations on a cluster: [`init`], [`shutdown`], [`switchover`], [`backtrack`], [`clone`],
-//!   [`settings`], [`import`] and [`upgrade`].
+//!   [`backup`], [`settings`], [`import`] and [`upgrade`].
 //! - [`api`] offers those operations through the admin API.
 //! - Support for server processes: [`signals`], [`priority`] and [`exit`].
 #![forbid(unsafe_code)]
@@ -13,6 +13,7 @@ use quorate_runtime::tls::Transport;
 
 pub mod api;
 pub mod backtrack;
+pub mod backup;
 pub mod clone;
 mod control_socket;
 mod direct;
@@ -21,6 +22,7 @@ pub mod import;
 pub mod init;
 pub mod mount;
 pub mod priority;
+mod progress;
 pub mod replica;
 mod restart_delay;
 mod rules;
@@ -30,6 +32,7 @@ pub mod shutdown;
 pub mod signals;
 pub mod supervisor;
 pub mod switchover;
+mod target;
 pub mod upgrade;
 pub mod writer;
 

@@ -4,6 +4,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
+use quorate_cluster::archive::RESTORE_FILE;
 use quorate_cluster::clones::{self, IncompleteClone};
 use quorate_cluster::cluster::{self, Stopped};
 use quorate_cluster::locate::ClusterDir;
@@ -40,7 +41,8 @@ pub struct StoppedCluster {
 /// Fails if the shutdown of PostgreSQL had to be forced.
 pub fn stop(directory: &Path, now: bool, notify: Notify<'_>) -> Result<StoppedCluster> {
     let file = ClusterFile::load(directory).ok().flatten();
-    if let Some(file) = file.as_ref().filter(|_| !now) {
+    // A restore resumes later, because a lease protects its backup.
+    if let Some(file) = file.as_ref().filter(|_| !now && !directory.join(RESTORE_FILE).exists()) {
         wait_until_copied(file, directory, notify)?;
     }
     for (at, _) in file.iter().flat_map(mount::user_mounts) {

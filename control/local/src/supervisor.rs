@@ -8,9 +8,11 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use std::{io, thread};
 
+use quorate_backup::repository::Repository;
+use quorate_backup::units::{Budget, Period};
 use quorate_cluster::Result;
 use quorate_cluster::cluster::{Answered, Cluster, Ended, StartOptions};
-use quorate_cluster::database_settings::{DatabaseSettings, RuleChanges};
+use quorate_cluster::database_settings::{BackupChanges, DatabaseSettings, RuleChanges};
 use quorate_cluster::exit::{ExitReason, may_be_fenced};
 use quorate_cluster::locate::{self, ClusterDir, REQUEST_TIMEOUT};
 use quorate_fs::layout::LayoutError;
@@ -52,6 +54,12 @@ pub struct SupervisorOptions {
     pub group_pages: Option<u64>,
     /// The backtrack window, in LSNs.
     pub backtrack_window: Option<u64>,
+    /// How far back the backtrack history reaches.
+    pub backtrack_period: Option<Period>,
+    /// The disk space for that history.
+    pub backtrack_budget: Option<Budget>,
+    /// The continuous backup.
+    pub backup: BackupChanges,
     /// Run no standby writer.
     pub no_standby: bool,
     /// Start with automatic restarts and repairs paused.
@@ -84,14 +92,17 @@ pub struct SupervisorOptions {
 
 impl SupervisorOptions {
     /// Returns the `saved` settings with the changes that these options make.
-    fn apply_to(&self, saved: &DatabaseSettings) -> DatabaseSettings {
+    fn apply_to(&self, saved: &DatabaseSettings) -> Result<DatabaseSettings> {
         let AddressRules { allow, deny } = self.rules.apply_to(saved);
-        DatabaseSettings {
+        Ok(DatabaseSettings {
             allow,
             deny,
             memory: self.memory.unwrap_or(saved.memory),
             direct: self.direct.unwrap_or(saved.direct),
-        }
+            backtrack_window: self.backtrack_period.or(saved.backtrack_window),
+            backtrack_budget: self.backtrack_budget.or(saved.backtrack_budget),
+            backup: self.backup.apply_to(saved.backup.as_ref())?,
+        })
     }
 
     /// Fails if an option is set that has no meaning without PostgreSQL.
@@ -101,6 +112,11 @@ impl SupervisorOptions {
             ("remote clients", self.remote.is_some()),
             ("memory settings", self.memory.is_some()),
             ("direct connections", self.direct.is_some()),
+            ("backups", self.backup != BackupChanges::default()),
+            (
+                "backtracks by time",
+                self.backtrack_period.is_some() || self.backtrack_budget.is_some(),
+            ),
             ("address rules", self.rules != RuleChanges::default()),
         ];
         let Some((feature, _)) = features.iter().find(|(_, is_set)| *is_set) else { return Ok(()) };
@@ -174,10 +190,17 @@ pub fn run(directory: &Path, options: &SupervisorOptions, observe: Observer<'_>)
         is_plain: options.plain,
         ..StartOptions::default()
     };
+    let volume = earlier.as_ref().map(ClusterFile::volume);
     let address = earlier.and_then(|file| file.postgres);
     let endpoints = if options.postgres || address.is_some() {
         let saved = DatabaseSettings::load(directory)?;
-        let settings = options.apply_to(&saved);
+        let settings = options.apply_to(&saved)?;
+        // Once a repository has worked, its outage must not keep the database down.
+        let active = DatabaseSettings::active_backup(directory);
+        if let Some(backup) = settings.backup.as_ref().filter(|it| active.as_ref() != Some(it)) {
+            Repository::check(backup, volume)
+                .map_err(|it| format!("cannot set up the backup: {it}"))?;
+        }
         let endpoints = Endpoints::bind(directory, address, options, &settings)?;
         if address.is_none() && !is_new {
             check_volume_is_empty(&executable, directory, terms)?;

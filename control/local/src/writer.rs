@@ -22,6 +22,7 @@ use quorate_volume::writer::{WriterError, WriterProcess};
 use crate::rules::with_rules;
 use crate::{priority, signals, warn_if_plain};
 
+pub(crate) mod archive;
 mod mounted;
 mod operations;
 mod primary;

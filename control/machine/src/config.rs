@@ -4,6 +4,8 @@ use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
+use quorate_backup::settings::BackupSettings;
+use quorate_cluster::archive::RestoreSource;
 use quorate_cluster::database::PASSWORD_FILE;
 use quorate_cluster::database_settings::DatabaseSettings;
 use quorate_runtime::hosts::{self, Host};
@@ -44,6 +46,8 @@ pub struct ClusterConfig {
     pub storage: Storage,
     /// The settings of the database. Its memory is not yet checked against a machine.
     pub database: DatabaseSettings,
+    /// The backup that a new volume is restored from.
+    pub restore: Option<RestoreSource>,
     /// The machines, in the order of the file.
     pub machines: Vec<Machine>,
 }
@@ -154,6 +158,12 @@ impl ClusterConfig {
                 names.join(", ")
             )
         })
+    }
+
+    /// Returns the settings of the backup.
+    pub fn backup(&self) -> Result<BackupSettings, String> {
+        let missing = || format!("{} has no `[backup]` table", self.path.display());
+        self.database.backup.clone().ok_or_else(missing)
     }
 
     /// Returns the file with the superuser's password.

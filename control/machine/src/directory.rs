@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use quorate_cluster::Result;
+use quorate_cluster::archive::RESTORE_FILE;
 use quorate_cluster::database::PASSWORD_FILE;
 use quorate_cluster::database_settings::parse_memory;
 use quorate_cluster::replicas::ReplicaSet;
@@ -74,6 +75,10 @@ impl Directory {
         database.memory.take_if(|size| parse_memory(&size.to_string()).is_err());
         database.save(path)?;
         database.activate(path)?;
+        match &config.restore {
+            Some(restore) => restore.save(path)?,
+            None => drop(fs::remove_file(path.join(RESTORE_FILE))),
+        }
         let mut directory = Self {
             path: path.into(),
             config: config.clone(),

@@ -9,6 +9,7 @@ use std::{fs, io};
 
 use quorate_api::route::Call;
 use quorate_api::tunnel::Listener;
+use quorate_backup::status::STATUS_FILE;
 use quorate_postgres::{SOCKETS, State, socket};
 use serde::{Deserialize, Serialize};
 
@@ -18,8 +19,18 @@ use crate::peers::Peer;
 pub(crate) const LAG: &str = "lag";
 
 /// The files that are mirrored. `state` is last, because its readers rely on the others.
-const FILES: [&str; 8] =
-    ["kept", "version", "problem", "direct-problem", "copying", "waiting", LAG, "state"];
+const FILES: [&str; 10] = [
+    "kept",
+    "version",
+    "problem",
+    "direct-problem",
+    "copying",
+    "copy-problem",
+    STATUS_FILE,
+    "waiting",
+    LAG,
+    "state",
+];
 
 /// The contents of a server's state files, by name.
 pub(crate) type StateFiles = BTreeMap<String, String>;

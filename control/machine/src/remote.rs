@@ -116,7 +116,7 @@ impl ClusterConfig {
         &self,
         clone: &ClusterDir,
         source: CloneSource,
-        observe: impl Fn(CloneEvent, &ClusterFile) + Send + 'static,
+        observe: impl Fn(CloneEvent<'_>, &ClusterFile) + Send + Sync + 'static,
     ) -> Result<u64> {
         let directory = clone.directory.join(clone::REMOTE_ORIGIN);
         fs::create_dir_all(&directory)?;

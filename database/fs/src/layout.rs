@@ -51,6 +51,16 @@ pub struct Time {
     pub nanoseconds: u32,
 }
 
+impl Time {
+    /// Returns the time in Unix milliseconds, rounded up.
+    #[must_use]
+    pub fn milliseconds(self) -> i64 {
+        self.seconds
+            .saturating_mul(1000)
+            .saturating_add(self.nanoseconds.div_ceil(1_000_000).into())
+    }
+}
+
 /// Times of an inode.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Times {

@@ -293,8 +293,16 @@ impl Mounting {
         origin: Option<&Origin>,
         options: &MountOptions,
     ) -> Result<Self, MountError> {
-        let epoch = volume.opened().epoch;
         let pages = Copying::open(MountedVolume::new(volume), origin, Source::connect)?;
+        Self::copying(pages, options)
+    }
+
+    /// Mounts `pages`, and copies those that they lack in the background.
+    ///
+    /// # Errors
+    /// Returns [`MountError`] if the volume cannot be mounted.
+    pub fn copying(pages: WritableVolume, options: &MountOptions) -> Result<Self, MountError> {
+        let epoch = pages.own().volume().opened().epoch;
         let is_whole = pages.source().is_none();
         let mounting = Self::over(pages, epoch, options)?;
         if !is_whole {

@@ -2,8 +2,8 @@
 
 use std::fmt;
 use std::pin::Pin;
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use quorate_core::geometry::VolumeGeometry;
@@ -13,8 +13,9 @@ use quorate_volume::volume::{Commit, PageImage, PageRead, Volume, VolumeError};
 use quorate_wire::config::{further, may_have};
 use quorate_wire::consistency::Consistency;
 
+use crate::change_log::ChangeLog;
 use crate::layout::SUPERBLOCK;
-use crate::timeouts;
+use crate::{files, timeouts};
 
 /// The default limit for one attempt to read.
 const READ_MAX: Duration = Duration::from_secs(60);
@@ -26,7 +27,7 @@ const GROW_MAX: Duration = Duration::from_secs(60);
 const READS_MAX: usize = 512;
 
 /// The maximum number of pages that a file system uses: eight pebibytes.
-pub(crate) const PAGES_MAX: u64 = 1 << 40;
+pub const PAGES_MAX: u64 = 1 << 40;
 
 /// Pages of a volume that this process alone writes.
 pub trait Pages: fmt::Debug + Send + Sync + 'static {
@@ -86,13 +87,20 @@ pub trait Sparse: Pages {
 
 /// A write to a [`Volume`].
 #[derive(Debug)]
-pub struct VolumeCommit(Commit);
+pub struct VolumeCommit {
+    commit: Commit,
+    pages: Vec<PageId>,
+    changes: Arc<ChangeLog>,
+}
 
 impl Future for VolumeCommit {
     type Output = Result<(), VolumeError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        Pin::new(&mut self.0).poll(context).map(|outcome| outcome.map(drop))
+        let committed = ready!(Pin::new(&mut self.commit).poll(context))?;
+        // A journal polls its writes in order, before it reports them durable.
+        self.changes.record(&self.pages, committed.cpl, files::now().milliseconds());
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -101,6 +109,8 @@ impl Future for VolumeCommit {
 pub struct MountedVolume {
     volume: Volume,
     geometry: Mutex<VolumeGeometry>,
+    /// Lazy, so that the constructor can be `const`.
+    changes: LazyLock<Arc<ChangeLog>>,
 }
 
 impl MountedVolume {
@@ -108,13 +118,19 @@ impl MountedVolume {
     #[must_use]
     pub const fn new(volume: Volume) -> Self {
         let geometry = Mutex::new(volume.opened().geometry);
-        Self { volume, geometry }
+        Self { volume, geometry, changes: LazyLock::new(Arc::default) }
     }
 
     /// Returns the volume.
     #[must_use]
     pub const fn volume(&self) -> &Volume {
         &self.volume
+    }
+
+    /// Returns the record of the pages that were written.
+    #[must_use]
+    pub fn changes(&self) -> &Arc<ChangeLog> {
+        &self.changes
     }
 
     fn geometry(&self) -> MutexGuard<'_, VolumeGeometry> {
@@ -140,8 +156,10 @@ impl Pages for MountedVolume {
     type Commit = VolumeCommit;
 
     fn write(&self, pages: Vec<(PageId, Vec<u8>)>) -> Result<VolumeCommit, VolumeError> {
+        let written = pages.iter().map(|(page, _)| *page).collect();
         let images = pages.into_iter().map(|(page, bytes)| PageImage { page, bytes });
-        self.volume.write(images.collect()).map(VolumeCommit)
+        let commit = self.volume.write(images.collect())?;
+        Ok(VolumeCommit { commit, pages: written, changes: Arc::clone(&self.changes) })
     }
 
     fn is_new(&self) -> bool {
@@ -185,9 +203,23 @@ impl Pages for MountedVolume {
 
 impl Sparse for MountedVolume {
     fn find(&self, pages: &[PageId]) -> Result<Vec<Option<Vec<u8>>>, VolumeError> {
+        self.find_at(pages, Consistency::Snapshot)
+    }
+}
+
+impl MountedVolume {
+    /// Reads pages as [`Sparse::find`] does, with the given `consistency`.
+    ///
+    /// # Errors
+    /// When one of them can't be read.
+    pub fn find_at(
+        &self,
+        pages: &[PageId],
+        consistency: Consistency,
+    ) -> Result<Vec<Option<Vec<u8>>>, VolumeError> {
         let mut read = Vec::with_capacity(pages.len());
         for pages in pages.chunks(READS_MAX) {
-            let asked = pages.iter().map(|page| self.volume.read(*page, Consistency::Snapshot));
+            let asked = pages.iter().map(|page| self.volume.read(*page, consistency));
             let asked: Vec<PageRead> = asked.collect::<Result<_, _>>()?;
             // The last answer tends to arrive last, so waiting for it first saves wake-ups.
             let versions = asked.into_iter().rev().map(|page| page.wait(timeouts::read(READ_MAX)));

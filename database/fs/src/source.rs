@@ -1,6 +1,7 @@
 //! A volume snapshot that is pinned again when the volume changes writers. It is the source of a
 //! clone, or the starting point of a read replica.
 
+use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
@@ -89,6 +90,8 @@ pub struct Source {
     clock: Clock,
     /// Held by the thread that searches for a new writer. Holds the time of the last failed search.
     looking: Mutex<Option<Timestamp>>,
+    /// The snapshot, if it is in a backup and not in a running volume.
+    archived: Option<AssertUnwindSafe<Arc<dyn Snapshot>>>,
 }
 
 #[derive(Debug)]
@@ -164,7 +167,16 @@ impl Source {
     fn new(pinned: Pinned, origin: Origin, is_followed: bool) -> Self {
         let state = State { epoch: pinned.epoch(), pinned: Some(Arc::new(pinned)), problem: None };
         let (clock, looking) = (Clock::start(), Mutex::default());
-        Self { origin, is_followed, state: Mutex::new(state), clock, looking }
+        Self { origin, is_followed, state: Mutex::new(state), clock, looking, archived: None }
+    }
+
+    /// Wraps the `snapshot` of `origin` in a backup, which needs no pin.
+    #[must_use]
+    pub fn archived(origin: Origin, snapshot: Arc<dyn Snapshot>) -> Self {
+        let state = Mutex::new(State { epoch: VolumeEpoch::ZERO, pinned: None, problem: None });
+        let (clock, looking) = (Clock::start(), Mutex::default());
+        let archived = Some(AssertUnwindSafe(snapshot));
+        Self { origin, is_followed: false, state, clock, looking, archived }
     }
 
     /// Pins the snapshot with a new writer if the previous one is gone or older than epoch
@@ -287,6 +299,9 @@ impl Snapshot for Source {
     fn read(&self, pages: &[PageId]) -> Result<Vec<Vec<u8>>, VolumeError> {
         if pages.is_empty() {
             return Ok(Vec::new());
+        }
+        if let Some(archived) = &self.archived {
+            return archived.read(pages);
         }
         let clock = Clock::start();
         while !self.is_lost() && !self.is_released() {

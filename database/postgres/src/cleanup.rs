@@ -23,7 +23,8 @@ pub fn tidy(files: &Path) {
         let others = ["password", "problem", "state", "state.new", datadir::MEMORY_FILE];
         let newer = [shutdown::HEARTBEAT, state::VERSION, replica::WAITING_FILE, "waiting.new"];
         let writer = [state::PROGRAMS, "version.new", CONTROL_SOCKET];
-        let names = progress.into_iter().chain(others).chain(newer).chain(writer);
+        let backup = ["archive", "archive.new", "copy-problem"];
+        let names = progress.into_iter().chain(others).chain(newer).chain(writer).chain(backup);
         for name in names.chain(direct::FILES) {
             let _ = fs::remove_file(home.join(name));
         }

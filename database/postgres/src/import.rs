@@ -15,8 +15,8 @@ use std::{fs, io};
 use quorate_core::id::PageId;
 use quorate_fs::files::{Files, Gate};
 use quorate_fs::overlay::Snapshot;
+use quorate_fs::pages::PAGES_MAX;
 use quorate_fs::pages::Pages;
-use quorate_fs::pinned::Pinned;
 use quorate_fs::tree::Tree;
 use quorate_wire::config::VolumeId;
 use rustix::io::Errno;
@@ -89,8 +89,8 @@ pub struct ImportRecord {
 ///
 /// # Errors
 /// When the snapshot cannot be read.
-pub fn is_in_progress_at(snapshot: &Pinned) -> Result<bool, PostgresError> {
-    Tree::has_root_entry(snapshot.pages(), &mut |pages| snapshot.read(pages).ok(), RECORD)
+pub fn is_in_progress_at(snapshot: &impl Snapshot) -> Result<bool, PostgresError> {
+    Tree::has_root_entry(PAGES_MAX, &mut |pages| snapshot.read(pages).ok(), RECORD)
         .map_err(|error| refusal("looking for an import", error.to_string()))
 }
 

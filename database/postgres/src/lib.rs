@@ -5,6 +5,7 @@
 //! makes it consistent, without needing full-page images in the WAL.
 #![forbid(unsafe_code)]
 
+pub mod amcheck;
 mod cleanup;
 mod control;
 mod datadir;
@@ -25,6 +26,7 @@ mod mounted;
 mod offline;
 mod orphans;
 mod overrides;
+pub mod ownership;
 mod paths;
 mod prefetch;
 mod primary;
@@ -42,6 +44,7 @@ mod storage;
 pub mod temporary;
 pub mod upgrade;
 mod wal;
+pub mod wal_search;
 pub mod wal_senders;
 pub mod watchdog;
 pub mod working_set;

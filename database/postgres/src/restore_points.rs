@@ -142,6 +142,12 @@ impl RestorePoints {
         Ok(Self { path: path.to_path_buf(), last, count: moments.len() })
     }
 
+    /// Returns the newest restore point, in the form of [`RestorePoints::find`].
+    #[must_use]
+    pub fn last(&self) -> Option<(i64, Lsn)> {
+        (self.count > 0).then_some(self.last)
+    }
+
     /// Records a restore point at `vdl` if the VDL has changed, at most ten times a second.
     ///
     /// # Errors
@@ -233,6 +239,12 @@ impl RestorePoints {
     #[must_use]
     pub fn since(path: &Path, lsn: Lsn) -> Option<(i64, Lsn)> {
         read(path).into_iter().find(|(_, at)| *at >= lsn)
+    }
+
+    /// Returns the LSNs of all restore points at or above `lsn`.
+    #[must_use]
+    pub fn all_since(path: &Path, lsn: Lsn) -> Vec<Lsn> {
+        read(path).into_iter().map(|(_, at)| at).filter(|at| *at >= lsn).collect()
     }
 
     /// Returns the last restore point that is at least `seconds_ago` old, as its time in Unix

@@ -125,6 +125,25 @@ pub(super) fn durable_end(storage: &dyn Storage) -> io::Result<Position> {
     Ok(Position(end))
 }
 
+/// Returns the end of the first complete record that ends beyond `position`. Without one, returns
+/// the end of the WAL if that is near the position, and otherwise zero.
+pub(super) fn end_near(storage: &dyn Storage, position: Position) -> io::Result<Position> {
+    let (mut reader, mut end) = (WalReader::new(storage), Position(0));
+    let page = position.0 / PAGE * PAGE;
+    let size = reader.files.first().map_or(PAGE, |file| file.size);
+    // After a segment switch, the next record is at the start of the next segment.
+    for mut address in [page.saturating_sub(2 * PAGE), page, position.0.next_multiple_of(size)] {
+        while reader.page(address)?.is_some() && reader.first_record(address)?.is_none() {
+            address += PAGE;
+        }
+        let Some(mut next) = reader.first_record(address)?.map(Position) else { continue };
+        while end <= position && reader.next(&mut next)?.is_some() {
+            end = next;
+        }
+    }
+    Ok(end)
+}
+
 /// Returns the start of the record that ends at `end`, if that is a shutdown checkpoint.
 pub(super) fn shutdown_checkpoint_before(
     storage: &dyn Storage,

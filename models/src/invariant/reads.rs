@@ -19,7 +19,7 @@ use quorate_core::rules::Rules;
 use quorate_core::segment::Segment;
 use quorate_core::writer::Writer;
 
-use super::Property;
+use super::{Property, changes};
 use crate::volume_spec::Volume;
 use crate::witness::Witness;
 use crate::world::{State, World};
@@ -42,7 +42,9 @@ pub(crate) fn broken<R: Rules>(
             let segment = &world.slots.get(slot).slot.segment;
             let holds =
                 pages(world).all(|page| read_is_right(world, writer, segment, volume, index, page));
-            (!holds).then_some(Property::Reads)
+            let log = volume.epochs.get(index).map_or(&[][..], |epoch| &epoch.log);
+            (!holds || !changes::holds(world.rules, writer, segment, log))
+                .then_some(Property::Reads)
         })
     })
 }

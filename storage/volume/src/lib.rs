@@ -2,10 +2,11 @@
 //!
 //! [`volume`] opens a volume for writing in this process, and [`writer`] serves it to other
 //! processes. [`reader`] follows a writer and serves reads. [`client`] connects to either, and
-//! [`status`] queries a storage node.
+//! [`status`] queries a storage node. [`changes`] lists the pages that a backup must copy.
 #![forbid(unsafe_code)]
 
 pub mod backoff;
+pub mod changes;
 pub mod client;
 pub mod cluster_file;
 pub mod config_file;

@@ -52,7 +52,9 @@ const fn roles(envelope: &Envelope) -> &'static [CertifiedRole] {
             | ToSegment::Install(_)
             | ToSegment::Locate(_)
             | ToSegment::Seal(_) => &[Writer],
-            ToSegment::Behind { .. } | ToSegment::Pull(_) | ToSegment::Pulled(_) => &[Node],
+            ToSegment::Behind { .. } | ToSegment::Pulled(_) => &[Node],
+            // A backup pulls to learn which pages have changed. It could read them anyway.
+            ToSegment::Pull(_) => &[Node, Reader],
             ToSegment::Read(_) => &[Reader, Writer],
         },
         Envelope::FromClient(ClientRequest { question, .. }) => match question {

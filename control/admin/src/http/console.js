@@ -77,7 +77,7 @@ function primaryState({ writer, postgres }) {
 }
 
 function drawSummary({ status, machine, time_ms }) {
-  const { writer, others, nodes, postgres, backtrack } = status;
+  const { writer, others, nodes, postgres, backtrack, archive } = status;
   const tile = (title, value, detail) =>
     element("div", "card", element("h3", "", title), element("p", "value", value), soft(detail));
   const count = (items, isGood) => `${items.filter(isGood).length} of ${items.length}`;
@@ -97,8 +97,13 @@ function drawSummary({ status, machine, time_ms }) {
   tiles.push(!backtrack ? tile("Restore window", "Unknown", "needs an active writer")
     : seconds == null ? tile("Restore window", number(backtrack.available_lsns) + " LSNs", number(backtrack.window_lsns) + " configured")
     : tile("Restore window", duration(seconds), "since " + date(time_ms - seconds * 1000)));
+  if (archive?.is_backup) {
+    const { lag_seconds: lag, newest, problem, progress } = archive;
+    const value = !newest ? (progress ? progress.percent + " % copied" : "None yet") : lag <= 2 ? "Up to date" : duration(lag) + " behind";
+    tiles.push(tile("Backup", value, problem ? state("bad", "failing") : state(lag > 60 ? "warn" : "good", bytes(archive.bytes))));
+  }
   fill("summary", tiles);
-  const notices = [status.outdated, machine?.problem && `${machine.name} is not ready: ${machine.problem}`];
+  const notices = [archive?.problem, status.outdated, machine?.problem && `${machine.name} is not ready: ${machine.problem}`];
   fill("notices", notices.filter(Boolean).map(it => element("p", "notice", it)));
 }
 

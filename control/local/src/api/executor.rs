@@ -21,7 +21,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::request::{AddedReplica, OperationRequest, RepairOptions};
-use crate::{backtrack, clone, import, replica, settings, switchover, upgrade};
+use crate::{backtrack, backup, clone, import, replica, settings, switchover, upgrade};
 
 /// Runs queries and operations on the cluster in one directory.
 #[derive(Debug)]
@@ -96,10 +96,13 @@ impl Executor {
             }
             OperationRequest::Backtrack(options) => {
                 let _turn = self.turn()?;
-                to_json(backtrack::run(dir, options.required()?, is_cancelled, notify)?)
+                to_json(backtrack::run(dir, &options.request()?, is_cancelled, notify)?)
             }
             OperationRequest::PrepareClone(options) => {
-                to_json(clone::prepare(dir, options.target()?, notify)?)
+                to_json(clone::prepare(dir, options.target()?.as_ref(), notify)?)
+            }
+            OperationRequest::CreateSnapshot { name } => {
+                to_json(backup::create_snapshot(dir, name, is_cancelled, notify)?)
             }
             OperationRequest::AddReplica { machine: None } => {
                 let (name, address) = replica::add(dir, notify)?;

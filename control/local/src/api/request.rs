@@ -1,9 +1,11 @@
 //! The requests that start operations.
 
-use quorate_cluster::restore::RestoreTarget;
+use quorate_backup::markers::SnapshotName;
+use quorate_cluster::restore::{RestoreTarget, wal_position};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::backtrack::BacktrackRequest;
 use crate::import::{CancelRequest, FinishRequest, StartRequest};
 use crate::upgrade::UpgradeRequest;
 
@@ -23,9 +25,15 @@ pub enum OperationRequest {
         drain_seconds: u32,
     },
     /// Rewind the database in place.
-    Backtrack(RestoreOptions),
+    Backtrack(BacktrackOptions),
     /// Find the point for a clone, and write a checkpoint if it is the current state.
     PrepareClone(RestoreOptions),
+    /// Give the current state a name, which keeps it in the backup until the name is deleted.
+    CreateSnapshot {
+        /// Up to 63 letters, digits, `.`, `_` and `-`.
+        #[schemars(with = "String")]
+        name: SnapshotName,
+    },
     /// Add a read replica, and wait until it accepts connections.
     AddReplica {
         /// The machine that is to run it. The default is one with few replicas.
@@ -72,10 +80,31 @@ pub enum OperationRequest {
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct RestoreOptions {
-    /// A volume LSN, or a time with its zone.
+    /// A volume LSN, a WAL position, or a time with its zone.
     pub to: Option<String>,
     /// The age of the restore point.
     pub ago_seconds: Option<u32>,
+    /// A named snapshot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    pub snapshot: Option<SnapshotName>,
+}
+
+/// The target of a backtrack. Exactly one of the first three fields must be set.
+#[derive(Clone, Debug, Default, Deserialize, JsonSchema, Serialize)]
+#[serde(deny_unknown_fields)]
+pub struct BacktrackOptions {
+    /// A volume LSN, a WAL position, or a time with its zone.
+    pub to: Option<String>,
+    /// The age of the restore point.
+    pub ago_seconds: Option<u32>,
+    /// A named snapshot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    pub snapshot: Option<SnapshotName>,
+    /// Do not archive the current state first, so that the backtrack cannot be undone exactly.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub no_undo: bool,
 }
 
 /// What to repair.
@@ -114,27 +143,46 @@ impl Default for RepairOptions {
 
 impl From<Option<RestoreTarget>> for RestoreOptions {
     fn from(target: Option<RestoreTarget>) -> Self {
-        let (to, ago_seconds) = match target {
-            None => (None, None),
-            Some(RestoreTarget::Ago(seconds)) => (None, Some(seconds)),
-            Some(RestoreTarget::Lsn(lsn)) => (Some(lsn.to_string()), None),
-            Some(RestoreTarget::Time(time)) => (Some(time.to_string()), None),
-        };
-        Self { to, ago_seconds }
+        let to = |text| Self { to: Some(text), ..Self::default() };
+        match target {
+            None => Self::default(),
+            Some(RestoreTarget::Ago(seconds)) => {
+                Self { ago_seconds: Some(seconds), ..Self::default() }
+            }
+            Some(RestoreTarget::Lsn(lsn)) => to(lsn.to_string()),
+            Some(RestoreTarget::Time(time)) => to(time.to_string()),
+            Some(RestoreTarget::Wal(position)) => to(wal_position(position)),
+            Some(RestoreTarget::Snapshot(name)) => Self { snapshot: Some(name), ..Self::default() },
+        }
     }
 }
 
 impl RestoreOptions {
     pub(super) fn target(&self) -> Result<Option<RestoreTarget>, String> {
-        match (&self.to, self.ago_seconds) {
-            (Some(_), Some(_)) => Err("`to` and `ago_seconds` exclude each other".into()),
-            (Some(text), None) => text.parse().map(Some).map_err(|error| format!("`to`: {error}")),
-            (None, seconds) => Ok(seconds.map(RestoreTarget::Ago)),
+        match (&self.to, self.ago_seconds, &self.snapshot) {
+            (Some(text), None, None) => {
+                text.parse().map(Some).map_err(|error| format!("`to`: {error}"))
+            }
+            (None, seconds, None) => Ok(seconds.map(RestoreTarget::Ago)),
+            (None, None, Some(name)) => Ok(Some(RestoreTarget::Snapshot(name.clone()))),
+            _ => Err("`to`, `ago_seconds` and `snapshot` exclude each other".into()),
         }
     }
+}
 
-    pub(super) fn required(&self) -> Result<RestoreTarget, String> {
-        self.target()?.ok_or_else(|| "`to` or `ago_seconds` is required".into())
+impl BacktrackOptions {
+    /// Returns the options for a backtrack to `target`.
+    #[must_use]
+    pub fn new(target: Option<RestoreTarget>, no_undo: bool) -> Self {
+        let RestoreOptions { to, ago_seconds, snapshot } = target.into();
+        Self { to, ago_seconds, snapshot, no_undo }
+    }
+
+    pub(super) fn request(&self) -> Result<BacktrackRequest, String> {
+        let Self { to, ago_seconds, snapshot, no_undo } = self.clone();
+        let target = RestoreOptions { to, ago_seconds, snapshot }.target()?;
+        let target = target.ok_or("`to`, `ago_seconds` or `snapshot` is required")?;
+        Ok(BacktrackRequest { target, no_undo })
     }
 }
 
@@ -149,7 +197,7 @@ impl OperationRequest {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the types constrain the other requests")]
     fn check(&self) -> Result<(), String> {
         match self {
-            Self::Backtrack(options) => options.required().map(drop),
+            Self::Backtrack(options) => options.request().map(drop),
             Self::PrepareClone(options) => options.target().map(drop),
             Self::ResetSetting { name, value } => {
                 crate::settings::parse_name(name)?;

@@ -7,21 +7,25 @@ use std::thread;
 
 use procfs::ProcError;
 use procfs::process::Process;
+use quorate_backup::status::ArchiveStatus;
 use quorate_cluster::database::{self, PASSWORD_FILE};
 use quorate_cluster::direct::writer_offset;
 use quorate_cluster::poll::POLL_INTERVAL;
 use quorate_cluster::restore::RESTORE_POINTS_FILE;
-use quorate_cluster::{Result, clones, database_settings};
+use quorate_cluster::{Result, archive, clones, database_settings};
+use quorate_fs::copying::{CloneError, Copying};
 use quorate_fs::files::{Files, FilesError, Reads, Syncs};
 use quorate_fs::fuse::{KernelCache, Users};
 use quorate_fs::layout::SUPERBLOCK;
 use quorate_fs::mounting::{self, MountError, MountOptions, Mounting, WritableVolume};
+use quorate_fs::pages::{MountedVolume, Pages};
+use quorate_fs::source::{Source, SourceError};
 use quorate_postgres::direct::DirectListener;
 use quorate_postgres::restore_points::RestorePoints;
 use quorate_postgres::shutdown::{self, ShutdownReport};
 use quorate_postgres::watchdog::{LEASE, Watchdog};
 use quorate_postgres::{
-    Launch, MountedDatabase, PORT, Programs, SOCKETS, ServerPaths, WalHistory, explain,
+    Launch, MountedDatabase, PORT, Programs, SOCKETS, ServerPaths, WalHistory, explain, ownership,
     replication_settings, temporary,
 };
 use quorate_volume::cluster_file::ClusterFile;
@@ -31,6 +35,7 @@ use quorate_volume::writer::WriterError;
 use quorate_wire::config::VolumeId;
 use quorate_wire::consistency::Consistency;
 
+use super::archive::{Archiving, Restore, Unmounted};
 use super::operations::Operations;
 use super::primary::Primary;
 use super::{WriterOptions, log_opened, return_to_standby};
@@ -38,8 +43,6 @@ use crate::clone::CopyMonitor;
 use crate::direct::DirectServer;
 use crate::signals::{self, Polled, StopSignal};
 use crate::{mount, priority};
-use quorate_fs::copying::CloneError;
-use quorate_fs::source::SourceError;
 
 /// How often binding this process's previous address is retried: for ten seconds.
 const LISTEN_RETRIES: u32 = 500;
@@ -75,7 +78,7 @@ pub(super) fn serve(
             Ok(Some(volume)) => {
                 log_opened(&config, listen, volume.opened());
                 retries = LISTEN_RETRIES;
-                serve_epoch(config.volume, volume, mount, options, programs.as_ref(), &stop)?
+                serve_epoch((&config, listen), volume, mount, options, programs.as_ref(), &stop)?
             }
             Err(WriterError::Volume(error)) => Some(error),
             Err(WriterError::Listen { .. }) if retries > 0 => {
@@ -127,13 +130,14 @@ const fn lost_volume(error: &MountError) -> Option<VolumeError> {
 /// Serves an open volume until this process must stop, or until the volume is lost. In that case
 /// it returns the cause.
 fn serve_epoch(
-    id: VolumeId,
+    (config, listen): (&VolumeConfig, SocketAddr),
     volume: Volume,
     mount: &MountFile,
     writer: &WriterOptions,
     programs: Option<&Programs>,
     stop: &Arc<StopSignal>,
 ) -> Result<Option<VolumeError>> {
+    let (id, opened_at) = (config.volume, quorate_backup::now());
     let options = MountOptions {
         volume: id,
         at: mount.at.clone(),
@@ -144,7 +148,7 @@ fn serve_epoch(
         owner: programs.map_or_else(|| mounting::owner(&mount.at), Programs::owner),
         users: if mount.postgres { Users::Server } else { Users::Programs },
     };
-    let opened = volume.opened();
+    let opened = *volume.opened();
     let (epoch, kept_since) = (opened.epoch.counter(), opened.kept_since.counter());
     let (home, cluster) = (writer.home(), writer.home().join(".."));
     let origin = clones::origin(&cluster)?;
@@ -153,7 +157,36 @@ fn serve_epoch(
         // A killed server may have left a state file that says it accepts connections.
         quorate_postgres::expect(&sockets, epoch, kept_since);
     }
-    let mounting = match priority::raised(|| Mounting::new(volume, origin.as_ref(), &options)) {
+    let (settings, _) = find_settings(writer)?;
+    // A mistake in the settings must not prevent a failover.
+    let policy =
+        archive::policy(&settings).inspect_err(|error| tracing::error!(%error, "cannot archive"));
+    let policy = policy.ok().flatten().filter(|_| mount.postgres);
+    ArchiveStatus::withdraw(&sockets);
+    let volume = MountedVolume::new(volume);
+    let is_over = &|| stop.is_over() || volume.volume().is_overtaken();
+    let unmounted = Unmounted {
+        volume: &volume,
+        policy: policy.as_ref(),
+        cluster: &cluster,
+        sockets: &sockets,
+        is_over,
+    };
+    let Some(restore) = unmounted.settle() else {
+        return Ok(volume.confirm().err().filter(|_| !stop.is_over()));
+    };
+    let is_rewound = volume.changes().oldest().is_some();
+    let open = || {
+        let origin = restore.as_ref().map(|restore| &restore.origin).or(origin.as_ref());
+        let pages = Copying::open(volume, origin, |origin| match &restore {
+            Some(Restore { snapshot, .. }) => {
+                Ok((Source::archived(origin.clone(), Arc::clone(snapshot) as _), snapshot.end()))
+            }
+            None => Source::connect(origin),
+        })?;
+        Mounting::copying(pages, &options)
+    };
+    let mounting = match priority::raised(open) {
         // Another writer may have opened the volume in the meantime.
         Err(error) if let Some(lost) = lost_volume(&error) => return Ok(Some(lost)),
         mounted => mounted.inspect_err(|error| explain(&sockets, Some(&error.to_string())))?,
@@ -172,14 +205,24 @@ fn serve_epoch(
         password: cluster.join(PASSWORD_FILE),
     };
     let is_over = || stop.is_over() || mounting.failed().is_some();
-    let isolate =
-        if origin.is_some() { replication_settings::cut } else { replication_settings::upgrade };
+    let (is_copy, is_restore) = (origin.is_some() || restore.is_some(), restore.is_some());
+    let mut copy = CopyMonitor::new(&cluster, &places.sockets, is_copy, restore);
+    let isolate = if is_copy { replication_settings::cut } else { replication_settings::upgrade };
+    let adopt =
+        |programs| if is_restore { ownership::adopt(programs, mounting.files()) } else { Ok(()) };
     if let Some(programs) = programs
-        && let Err(error) = isolate(programs, &places.files, id)
+        && let Err(error) = adopt(programs).and_then(|()| isolate(programs, &places.files, id))
     {
         return mounting.failed().map(Some).ok_or_else(|| error.into());
     }
-    let mut restore_points = RestorePoints::open(&cluster.join(RESTORE_POINTS_FILE))?;
+    let points = cluster.join(RESTORE_POINTS_FILE);
+    let mut restore_points = RestorePoints::open(&points)?;
+    let start = opened.recovery_point.lsn();
+    let reached = restore_points.last().filter(|(_, lsn)| *lsn == start);
+    let start = (start, reached.map_or(opened_at, |(time, _)| time));
+    let setup = policy.map(|policy| (policy, config.access(), listen));
+    let mut archiving =
+        Archiving::new(setup, (!is_copy && !is_rewound).then_some(start), &places.sockets);
     // Without an endpoint, the server is reached only through its socket.
     let port = writer.postgres.or(file.and_then(|it| it.postgres)).map_or(PORT, |it| it.port());
     let direct = match programs {
@@ -188,13 +231,11 @@ fn serve_epoch(
     };
     let history = WalHistory::new(home, id, kept_since);
     let launch = Launch::new(epoch).with_port(port).with_history(history).with_direct(direct);
-    let (settings, _) = find_settings(writer)?;
     let mut primary = programs.map(|programs| {
         let launch = launch.with_memory(database_settings::memory_share(&settings, id));
         let database = MountedDatabase::new(programs, &places, mounting.files());
         Primary::new(programs, &places, &cluster, launch, Operations::start(database, id, &places))
     });
-    let mut copy = CopyMonitor::new(&cluster, origin.is_some());
     copy.poll(&mounting, &places.sockets)?;
     while !is_over() {
         if let Some(primary) = &mut primary
@@ -210,6 +251,7 @@ fn serve_epoch(
         // as a full disk, must not stop the database.
         if copy.poll(&mounting, &places.sockets)? {
             let _ = restore_points.note(mounting.files().pages().own().volume().vdl());
+            archiving.poll(&mounting);
         }
         thread::sleep(POLL_INTERVAL);
     }
@@ -234,6 +276,7 @@ fn serve_epoch(
     }
     let stopped = primary.map_or(Ok(()), Primary::stop);
     let synced = mounting.end();
+    archiving.finish();
     let outcome: Result<()> = stopped.map_err(Into::into).and_then(|()| {
         synced.map_err(|error| files.failed().map_or_else(|| error.into(), Into::into))
     });

@@ -5,6 +5,8 @@ use std::net::IpAddr;
 use std::ops::{Range, RangeInclusive};
 use std::path::{Path, PathBuf};
 
+use quorate_backup::settings::BackupSettings;
+use quorate_cluster::archive::RestoreSource;
 use quorate_cluster::database_settings::{DatabaseSettings, direct_ports, parse_direct};
 use quorate_core::id::SEGMENTS_MAX;
 use quorate_proxy::certificate::parse_name;
@@ -41,6 +43,8 @@ struct FileText {
     storage: Option<Spanned<Storage>>,
     #[serde(default)]
     database: DatabaseText,
+    backup: Option<BackupSettings>,
+    restore: Option<Spanned<RestoreSource>>,
     #[serde(default)]
     machine: Vec<Spanned<MachineText>>,
 }
@@ -100,7 +104,18 @@ pub(super) fn config(path: &Path, text: &str) -> Result<ClusterConfig> {
     let volume = source.value(&file.volume, "volume", str::parse, hint)?;
     let names = file.client_names.iter();
     let names = names.map(|it| source.value(it, "client_names", parse_name, "correct it"));
-    let database = source.database(&file.database)?;
+    let (mut database, base) = (source.database(&file.database)?, path.with_file_name("."));
+    database.backup = file.backup;
+    let mut restore = file.restore.as_ref().map(|it| it.get_ref().clone());
+    let repositories = database.backup.iter_mut().chain(restore.as_mut().map(|it| &mut it.from));
+    repositories.for_each(|settings| settings.anchor(&base));
+    if let Some((table, restore)) = file.restore.as_ref().zip(restore.as_ref()) {
+        restore.target().map_err(|cause| source.error(table.span(), &cause, "correct it"))?;
+        if database.backup.as_ref().is_some_and(|backup| backup.url == restore.from.url) {
+            let cause = "the cluster would back up to the repository that it is restored from";
+            return Err(source.error(table.span(), cause, "give `[backup]` a new prefix"));
+        }
+    }
     let storage = file.storage.as_ref().map(|it| *it.get_ref()).unwrap_or_default();
     if let Some(table) = &file.storage
         && let Some(limit) = storage.memory_mib.filter(|limit| *limit < LIMIT_MIB_MIN)
@@ -116,6 +131,7 @@ pub(super) fn config(path: &Path, text: &str) -> Result<ClusterConfig> {
         ports: source.ports(&file.ports, &database, file.database.direct.as_ref())?,
         storage,
         database,
+        restore,
         machines: source.machines(&file.machine)?,
     })
 }
@@ -191,6 +207,7 @@ impl Source<'_> {
             direct: text.direct.as_ref().map(direct).transpose()?.flatten(),
             allow: ranges(&text.allow, "allow")?,
             deny: ranges(&text.deny, "deny")?,
+            ..DatabaseSettings::default()
         })
     }
 

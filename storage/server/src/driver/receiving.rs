@@ -146,10 +146,11 @@ impl<E: Environment, R: Rules> Node<E, R> {
                 Ok(self.lend(token, record))
             }
             (CallerRole::Segment(position), Envelope::ToSegment(message @ ToSegment::Pull(_))) => {
-                if asks_too_much(&message, self.config.geometry.limits().batch_records_max) {
-                    return Ok(None);
-                }
-                self.give(token, Peer::Segment(position), message, (&frame.deltas, &frame.payload))
+                self.give_pull(token, position, message)
+            }
+            // A pull changes nothing, and its response returns on the same connection.
+            (CallerRole::Reader(_), Envelope::ToSegment(message @ ToSegment::Pull(_))) => {
+                self.give_pull(token, self.config.position, message)
             }
             (CallerRole::Writer { instance, .. }, Envelope::ToSegment(message)) => {
                 // A connection belongs to one writer process, whatever its messages claim.
@@ -186,6 +187,18 @@ impl<E: Environment, R: Rules> Node<E, R> {
                 | Envelope::ToReader(_),
             ) => Ok(None),
         }
+    }
+
+    fn give_pull(
+        &mut self,
+        token: Token,
+        from: Position,
+        message: ToSegment,
+    ) -> Result<Option<()>, NodeError> {
+        if asks_too_much(&message, self.config.geometry.limits().batch_records_max) {
+            return Ok(None);
+        }
+        self.give(token, Peer::Segment(from), message, (&Deltas::default(), &[]))
     }
 
     fn give(

@@ -165,7 +165,7 @@ impl Group {
 /// A write quorum has acknowledged the last of them, so the highest SCL covers it. The PGCL may
 /// not, after a recovery in the middle of a membership change. The point alone is too much to ask,
 /// because the SCL of an idle group never reaches it (pitfall 42).
-fn needed(group: &GroupMembers, point: Lsn) -> Lsn {
+pub(crate) fn needed(group: &GroupMembers, point: Lsn) -> Lsn {
     group.members.iter().map(|member| member.scl).fold(group.pgcl, Lsn::max).min(point)
 }
 

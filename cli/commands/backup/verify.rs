@@ -1,0 +1,47 @@
+//! `quorate backup verify`.
+
+use std::io::{self, Write};
+
+use clap::Args;
+use quorate_backup::units;
+use quorate_local::backup::{self, ArchivedPoint, Verified};
+
+use super::repository::RepositoryArgs;
+use crate::Outcome;
+use crate::commands::pg::RestoreArgs;
+use crate::ui::{notice, print_json};
+
+/// Check that a backup restores: verify its checksums, start PostgreSQL on it and run pg_amcheck.
+///
+/// Without a target, it checks the newest state. It needs PostgreSQL and FUSE, but no cluster and
+/// little disk space. It changes nothing, and exits with 1 if anything is damaged.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Example: quorate backup verify
+Example: quorate backup verify --from s3://backups/shop --key-file backup.key --all")]
+pub(super) struct Verify {
+    #[command(flatten)]
+    repository: RepositoryArgs,
+    #[command(flatten)]
+    when: RestoreArgs,
+    /// Also verify the checksums of all other restore points
+    #[arg(long)]
+    all: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+impl Verify {
+    pub(super) fn execute(self) -> Outcome {
+        let point = ArchivedPoint::find(&self.repository.settings()?, self.when.target().as_ref())?;
+        notice(&format!("verifying the state of {}", point.restore_point()));
+        let verified = backup::verify(&point, self.all, &notice)?;
+        if self.json {
+            return print_json(&verified);
+        }
+        let Verified { layers, bytes, .. } = verified;
+        let checked = format!("{layers} layers ({})", units::size(bytes));
+        Ok(writeln!(io::stdout(), "verified: {checked} are intact, and pg_amcheck found nothing")?)
+    }
+}

@@ -1,0 +1,118 @@
+//! The state of a cluster's backup, or of its backtrack history.
+
+use std::fmt;
+
+use quorate_backup::status::{ArchiveStatus, Progress, Task};
+use quorate_backup::units::{self, Period};
+use quorate_cluster::restore::{RestorePoint, WallTime, rounded_age};
+use serde::{Deserialize, Serialize};
+
+/// A backup that is further behind degrades the cluster's status.
+const LAG_SECONDS_MAX: u64 = 60;
+
+/// The state of the archive.
+#[derive(Debug, Deserialize, Serialize)]
+pub struct ArchiveReport {
+    /// Whether it is a backup, and not the backtrack history of a local cluster.
+    pub is_backup: bool,
+    /// The repository.
+    pub location: String,
+    /// The configured retention or backtrack window.
+    pub retention_seconds: u32,
+    /// The disk budget of the backtrack history.
+    pub budget_bytes: Option<u64>,
+    /// Whether that budget has shortened the window.
+    pub is_shortened: bool,
+    /// The size of the repository.
+    pub bytes: u64,
+    /// The oldest restore point.
+    pub oldest: Option<RestorePoint>,
+    /// The newest restore point.
+    pub newest: Option<RestorePoint>,
+    /// The age of the oldest write that no restore point has yet.
+    pub lag_seconds: u64,
+    /// The start and the end of the last period without a restore point.
+    pub last_gap: Option<[WallTime; 2]>,
+    /// The progress of a long task.
+    pub progress: Option<Progress>,
+    /// Why nothing is being archived, if so.
+    pub problem: Option<String>,
+    /// Why expired layers are not being deleted, if so.
+    pub retention_problem: Option<String>,
+}
+
+impl From<ArchiveStatus> for ArchiveReport {
+    fn from(status: ArchiveStatus) -> Self {
+        let lag = status.pending_since.map_or(0, |since| quorate_backup::now() - since);
+        Self {
+            is_backup: status.is_backup,
+            location: status.location,
+            retention_seconds: status.retention_seconds,
+            budget_bytes: status.budget_bytes,
+            is_shortened: status.is_shortened,
+            bytes: status.bytes,
+            oldest: status.oldest.map(Into::into),
+            newest: status.newest.map(Into::into),
+            lag_seconds: (lag / 1000).max(0).unsigned_abs(),
+            last_gap: status.gap.map(|(from, until)| [WallTime(from), WallTime(until)]),
+            progress: status.progress,
+            problem: status.problem,
+            retention_problem: status.retention_problem,
+        }
+    }
+}
+
+impl ArchiveReport {
+    /// Returns why a backup needs attention, if it does.
+    #[must_use]
+    pub fn degradation(&self) -> Option<&'static str> {
+        let is_behind = self.lag_seconds > LAG_SECONDS_MAX && self.newest.is_some();
+        let reasons = [
+            (self.problem.is_some(), "the backup is failing"),
+            (is_behind, "the backup is behind"),
+        ];
+        reasons
+            .into_iter()
+            .find_map(|(applies, reason)| (applies && self.is_backup).then_some(reason))
+    }
+
+    /// Returns a line for each problem.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
+        let window = Period(self.retention_seconds);
+        let shortened = (self.is_shortened && self.problem.is_none()).then(|| {
+            format!("the disk budget has shortened the backtrack window to less than {window}")
+        });
+        let retention = self
+            .retention_problem
+            .as_ref()
+            .map(|it| format!("expired layers are not deleted: {it}"));
+        [self.problem.clone(), retention, shortened].into_iter().flatten().collect()
+    }
+}
+
+impl fmt::Display for ArchiveReport {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (period, size) = (Period(self.retention_seconds), units::size(self.bytes));
+        if self.is_backup {
+            write!(out, "backup to {}: ", self.location)?;
+        } else {
+            out.write_str("backtrack history: ")?;
+        }
+        match (self.progress, self.newest) {
+            (Some(Progress { task: Task::Backtrack, percent }), _) => {
+                return write!(out, "a backtrack is rewriting pages, {percent} % done");
+            }
+            (Some(Progress { task: Task::FullCopy, percent }), _) => {
+                write!(out, "full copy {percent} % done")?
+            }
+            (_, None) => out.write_str("no restore point")?,
+            (_, Some(_)) if self.lag_seconds <= 2 => out.write_str("up to date")?,
+            (_, Some(_)) => write!(out, "{} behind", rounded_age(self.lag_seconds))?,
+        }
+        if let Some(oldest) = self.oldest {
+            write!(out, ", covers {} of {period}, {size}", rounded_age(oldest.seconds_ago))?;
+        }
+        self.budget_bytes.map_or(Ok(()), |budget| write!(out, " (budget {})", units::size(budget)))
+    }
+}

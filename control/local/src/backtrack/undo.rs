@@ -1,0 +1,95 @@
+//! Archives the state that a backtrack leaves.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use quorate_backup::archiver::{self, LiveVolume};
+use quorate_backup::layer::Point;
+use quorate_backup::rewind::Rewind;
+use quorate_backup::settings::ArchivePolicy;
+use quorate_backup::status::Task;
+use quorate_cluster::locate::ClusterDir;
+use quorate_cluster::poll::{Notify, notify_if_slow};
+use quorate_cluster::{Result, archive};
+use quorate_fs::layout::{self, SUPERBLOCK};
+use quorate_fs::pages::{MountedVolume, Pages};
+use quorate_runtime::tls::Access;
+use quorate_volume::cluster_file::ClusterFile;
+
+use crate::backup;
+
+/// The archive that receives the state, if there is a usable one.
+#[derive(Debug)]
+pub(super) struct Undo(Option<ArchivePolicy>);
+
+impl Undo {
+    /// Waits until the archiver has caught up, so that little is left for [`Self::save`].
+    pub(super) fn prepare(
+        dir: &ClusterDir,
+        file: &ClusterFile,
+        is_waived: bool,
+        is_cancelled: &dyn Fn() -> bool,
+        notify: Notify<'_>,
+    ) -> Result<Self> {
+        let Some(policy) = archive::policy(&dir.directory)?.filter(|_| !is_waived) else {
+            return Ok(Self(None));
+        };
+        let is_archiving = archive::status(file)
+            .is_some_and(|status| status.progress.is_none_or(|it| it.task != Task::Backtrack));
+        match is_archiving.then(|| backup::catch_up(file, is_cancelled, notify)) {
+            Some(Err(error)) if is_cancelled() => Err(error),
+            Some(Err(error)) => give_up(&policy, &*error, notify).map(|()| Self(None)),
+            Some(Ok(_)) | None => Ok(Self(Some(policy))),
+        }
+    }
+
+    /// Archives `volume`, which this process has opened and serves at `listen`.
+    pub(super) fn save(
+        self,
+        volume: &Arc<MountedVolume>,
+        access: Access,
+        listen: SocketAddr,
+        notify: Notify<'_>,
+    ) -> Result<Option<Point>> {
+        let superblock = volume.read(&[SUPERBLOCK])?.concat();
+        // Neither a rewind in progress nor an incomplete clone is a state of its own.
+        let is_whole =
+            Rewind::pending(&superblock).is_none() && layout::is_formatted(&superblock) == Ok(true);
+        let Some(policy) = self.0.filter(|_| is_whole) else { return Ok(None) };
+        let (opened, lent) = (*volume.volume().opened(), Arc::clone(volume));
+        let live = LiveVolume {
+            volume: Box::new(move |act| act(&lent)),
+            changes: Arc::clone(volume.changes()),
+            start: opened.recovery_point.lsn(),
+            start_time: quorate_backup::now(),
+            epoch: opened.epoch,
+            access,
+            listen,
+        };
+        let step = "archiving the current state, so that the backtrack can be undone";
+        match notify_if_slow(notify, step, || archiver::flush(policy.clone(), live)) {
+            Ok(point) => Ok(Some(point)),
+            Err(error) => give_up(&policy, &error, notify).map(|()| None),
+        }
+    }
+}
+
+/// Decides whether a backtrack proceeds although the current state cannot be archived. The history
+/// is on by default, and its failure must not take away the backtrack, as on a full disk.
+fn give_up(
+    policy: &ArchivePolicy,
+    error: &dyn std::error::Error,
+    notify: Notify<'_>,
+) -> Result<()> {
+    if policy.budget.is_some() {
+        notify(&format!("WARNING: this backtrack cannot be undone: {error}"));
+        return Ok(());
+    }
+    let cause = error.to_string();
+    let cause = cause.split(". Hint: ").next().unwrap_or_default();
+    Err(format!(
+        "cannot back up the current state, so the backtrack could not be undone: {cause}. Hint: \
+         repair the backup, or add `--no-undo`"
+    )
+    .into())
+}

@@ -1,0 +1,157 @@
+//! Operations on a backup: listing it, naming a restore point, restoring it and verifying it.
+
+use std::time::Duration;
+use std::{fs, thread};
+
+use quorate_backup::markers::{Lease, NamedSnapshot, SnapshotName};
+use quorate_backup::repository::Repository;
+use quorate_backup::settings::BackupSettings;
+use quorate_cluster::archive::{self, RestoreSource};
+use quorate_cluster::locate::ClusterDir;
+use quorate_cluster::poll::{Notify, POLL_INTERVAL, notify_if_slow};
+use quorate_cluster::restore::{RestorePoint, WallTime};
+use quorate_cluster::{Result, database};
+use quorate_core::lsn::Lsn;
+use quorate_postgres::{Programs, replica};
+use quorate_volume::cluster_file::ClusterFile;
+use serde::{Deserialize, Serialize};
+
+pub use self::verify::{Verified, verify};
+use crate::progress::Percentage;
+pub use crate::target::ArchivedPoint;
+
+mod verify;
+
+/// The timeout of a request to the writer.
+const WRITER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The output of `quorate backup list`.
+#[derive(Debug, Serialize)]
+pub struct Listing {
+    /// The repository.
+    pub location: String,
+    /// The volume that it is the backup of.
+    pub volume: String,
+    /// Whether its pages are encrypted.
+    pub is_encrypted: bool,
+    /// The size of its layers.
+    pub bytes: u64,
+    /// The periods in which every second can be restored, oldest first.
+    pub periods: Vec<RestorablePeriod>,
+    /// The named snapshots, oldest first.
+    pub snapshots: Vec<SnapshotReport>,
+    /// Why the newest state cannot be restored, if so.
+    pub problem: Option<String>,
+}
+
+/// A period in which every second can be restored.
+#[derive(Debug, Serialize)]
+pub struct RestorablePeriod {
+    /// Its start.
+    pub from: WallTime,
+    /// Its end.
+    pub until: WallTime,
+}
+
+/// A named snapshot.
+#[derive(Debug, Deserialize, Serialize)]
+pub struct SnapshotReport {
+    /// Its name.
+    pub name: SnapshotName,
+    /// Its restore point.
+    #[serde(flatten)]
+    pub point: RestorePoint,
+}
+
+impl From<NamedSnapshot> for SnapshotReport {
+    fn from(NamedSnapshot { lsn, time, name }: NamedSnapshot) -> Self {
+        Self { name, point: (time, lsn).into() }
+    }
+}
+
+/// Lists what the repository of `settings` can restore.
+pub fn list(settings: &BackupSettings) -> Result<Listing> {
+    let repository = Repository::browse(settings)?;
+    let catalog = repository.catalog()?;
+    let periods = catalog.coverage().into_iter().map(|period| RestorablePeriod {
+        from: WallTime(period.first.time),
+        until: WallTime(period.until),
+    });
+    Ok(Listing {
+        location: repository.location().to_string(),
+        volume: repository.volume().to_string(),
+        is_encrypted: repository.is_encrypted(),
+        bytes: catalog.bytes(),
+        periods: periods.collect(),
+        snapshots: repository.snapshots()?.into_iter().map(Into::into).collect(),
+        problem: catalog.latest().err().map(|error| error.to_string()),
+    })
+}
+
+/// Gives the current state of the cluster in `dir` a name, which keeps it beyond the retention.
+pub fn create_snapshot(
+    dir: &ClusterDir,
+    name: SnapshotName,
+    is_cancelled: &dyn Fn() -> bool,
+    notify: Notify<'_>,
+) -> Result<SnapshotReport> {
+    let (file, _) = database::running(dir)?;
+    let policy = archive::require_policy(dir)?;
+    let sockets = database::sockets(&file, &database::require_primary(&file)?);
+    catch_up(&file, is_cancelled, notify)?;
+    let repository = Repository::browse(&policy.settings)?;
+    repository.check_unused(&name)?;
+    // A restore starts with crash recovery, which a recent checkpoint keeps short.
+    replica::prepare(&Programs::find()?, &sockets, is_cancelled)?;
+    let lsn = catch_up(&file, is_cancelled, notify)?;
+    Ok(repository.create_snapshot(name, repository.catalog()?.at_lsn(lsn)?)?.into())
+}
+
+/// Deletes the snapshot called `name` from the repository of `settings`.
+pub fn delete_snapshot(settings: &BackupSettings, name: &SnapshotName) -> Result<SnapshotReport> {
+    Ok(Repository::browse(settings)?.delete_snapshot(name)?.into())
+}
+
+/// Waits until the archive has a restore point with all commits so far, and returns its LSN.
+pub(crate) fn catch_up(
+    file: &ClusterFile,
+    is_cancelled: &dyn Fn() -> bool,
+    notify: Notify<'_>,
+) -> Result<Lsn> {
+    let wanted = file.connect(WRITER_TIMEOUT)?.status()?.vdl.lsn();
+    let mut shown = Percentage::new("archiving", notify);
+    notify_if_slow(notify, "waiting for the archive to catch up", || {
+        loop {
+            let status = archive::status(file).ok_or("the archiver is not running yet")?;
+            match (status.newest, status.problem) {
+                (Some((_, lsn)), _) if lsn >= wanted => return Ok(lsn),
+                (_, Some(problem)) => return Err(problem.into()),
+                _ if is_cancelled() => return Err("the operation was cancelled".into()),
+                _ => status.progress.into_iter().for_each(|it| shown.show(it.percent)),
+            }
+            thread::sleep(POLL_INTERVAL);
+        }
+    })
+}
+
+/// Sets up `into` as a new cluster that is restored from `point`. The caller then runs it.
+pub fn prepare_restore(point: &ArchivedPoint, into: &ClusterDir) -> Result<()> {
+    let lsn = point.point.point.lsn;
+    // The new cluster's writer renews the lease, and releases it.
+    let lease = Lease::take(&point.repository, lsn, Some(lease_holder(into)));
+    let prepared = point.open().and_then(|_| {
+        fs::create_dir_all(&into.directory)?;
+        let from = point.settings.clone();
+        RestoreSource { to: Some(lsn.to_string()), snapshot: None, from }.save(&into.directory)
+    });
+    prepared.inspect_err(|_| lease.release())
+}
+
+/// Returns a number that identifies the restore into `dir`, across its restarts.
+pub(crate) fn lease_holder(dir: &ClusterDir) -> u64 {
+    use std::hash::{DefaultHasher, Hash, Hasher};
+    let mut hasher = DefaultHasher::new();
+    let name = dir.directory.canonicalize().unwrap_or_else(|_| dir.directory.clone());
+    (name.file_name(), rustix::system::uname().nodename()).hash(&mut hasher);
+    hasher.finish()
+}

@@ -1,0 +1,148 @@
+//! Verifies a restore point: every checksum of its chain, and then the database in it.
+//!
+//! The database runs on the backup itself, with its few changes in a temporary file. That needs no
+//! storage nodes, and no disk space for a copy.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::{env, fs};
+
+use quorate_backup::BackupError;
+use quorate_backup::markers::Lease;
+use quorate_backup::snapshot::BackupSnapshot;
+use quorate_cluster::Result;
+use quorate_cluster::poll::Notify;
+use quorate_cluster::restore::RestorePoint;
+use quorate_core::epoch::VolumeEpoch;
+use quorate_fs::files::{Reads, Syncs};
+use quorate_fs::fuse::{KernelCache, Users};
+use quorate_fs::mounting::{self, MountOptions, Mounting};
+use quorate_fs::overlay::Overlay;
+use quorate_postgres::memory::MemoryShare;
+use quorate_postgres::{
+    Launch, Programs, SOCKETS, Server, ServerPaths, amcheck, ownership, replication_settings,
+};
+use quorate_runtime::env::real::random;
+use quorate_volume::cluster_file;
+use quorate_wire::config::VolumeId;
+use serde::Serialize;
+
+use crate::mount;
+use crate::progress::Percentage;
+use crate::signals::{self, Polled};
+use crate::target::ArchivedPoint;
+
+/// The output of `quorate backup verify`.
+#[derive(Debug, Serialize)]
+pub struct Verified {
+    /// The restore point.
+    #[serde(flatten)]
+    pub point: RestorePoint,
+    /// The number of layers whose checksums were verified.
+    pub layers: usize,
+    /// Their size.
+    pub bytes: u64,
+}
+
+/// Verifies `point`. With `all_layers`, the checksums of all other restore points are verified too.
+pub fn verify(point: &ArchivedPoint, all_layers: bool, notify: Notify<'_>) -> Result<Verified> {
+    let programs = Programs::find()?;
+    mounting::check()?;
+    let stop = signals::watch(false, Polled)?;
+    let lease = Lease::take(&point.repository, point.point.point.lsn, None);
+    // This ID names the mount and the temporary directories of this run alone.
+    let id = VolumeId::new(random()?);
+    let (home, files) =
+        (env::temp_dir().join(format!("quorate-verify-{id}")), cluster_file::files(id, "verify"));
+    let outcome =
+        check_layers(point, all_layers, &|| stop.is_over(), notify).and_then(|verified| {
+            fs::create_dir(&home)?;
+            let server = Sandbox { programs: &programs, id, home: &home, files: &files };
+            server.check(point.open()?, &|| stop.is_over(), notify).map(|()| verified)
+        });
+    quorate_postgres::tidy(&files);
+    let _ = fs::remove_dir_all(home);
+    lease.release();
+    if stop.is_over() { Err(BackupError::Interrupted.into()) } else { outcome }
+}
+
+fn check_layers(
+    ArchivedPoint { repository, catalog, point, .. }: &ArchivedPoint,
+    all_layers: bool,
+    is_over: &dyn Fn() -> bool,
+    notify: Notify<'_>,
+) -> Result<Verified> {
+    let mut layers = catalog.chain(point.point)?;
+    if all_layers {
+        catalog.check_complete()?;
+        layers = catalog.layers().to_vec();
+    }
+    let bytes: u64 = layers.iter().map(|layer| layer.bytes).sum();
+    let (mut shown, mut done) = (Percentage::new("verifying checksums", notify), 0);
+    repository.verify(catalog, &layers, &mut |checked| {
+        done += checked;
+        shown.show(done * 100 / bytes.max(1));
+        if is_over() { Err(BackupError::Interrupted) } else { Ok(()) }
+    })?;
+    Ok(Verified { point: (point.time, point.point.lsn).into(), layers: layers.len(), bytes })
+}
+
+/// A temporary server, which accepts no clients.
+struct Sandbox<'a> {
+    programs: &'a Programs,
+    id: VolumeId,
+    /// The directory for its changed pages and its log.
+    home: &'a Path,
+    /// Its mount point.
+    files: &'a Path,
+}
+
+impl Sandbox<'_> {
+    fn check(
+        &self,
+        snapshot: BackupSnapshot,
+        is_over: &dyn Fn() -> bool,
+        notify: Notify<'_>,
+    ) -> Result<()> {
+        let Self { programs, id, home, files } = *self;
+        let memory = MemoryShare::take(None, id);
+        let options = MountOptions {
+            volume: id,
+            at: files.into(),
+            cache_bytes: memory.cache_bytes(),
+            syncs: Syncs::Log,
+            reads: Reads::Snapshot,
+            keeping: KernelCache::Nothing,
+            owner: programs.owner(),
+            users: Users::Server,
+        };
+        let mounting = Mounting::over(Overlay::new(snapshot, home)?, VolumeEpoch::ZERO, &options)?;
+        let places = ServerPaths {
+            files: mounting.at().into(),
+            sockets: files.with_file_name(SOCKETS),
+            log: home.join("postgres.log"),
+            password: home.join("password"),
+        };
+        let _watchdog = mount::start_watchdog(&mounting, &places.sockets, &[]);
+        let files = Arc::clone(mounting.files());
+        let problem = || files.pages().snapshot().problem();
+        // The file system would retry for as long as the repository is unavailable.
+        let is_over = &|| is_over() || problem().is_some();
+        let run = || -> Result<()> {
+            ownership::adopt(programs, &files)?;
+            if !places.files.join(quorate_postgres::DATA).join("PG_VERSION").exists() {
+                return Err("the restore point holds no database".into());
+            }
+            replication_settings::cut(programs, &places.files, id)?;
+            notify("recovering the database");
+            let launch = Launch::new(1).with_memory(memory);
+            let _server = Server::launch(programs, &places, &files, &launch, is_over)?;
+            notify("checking tables and indexes with pg_amcheck");
+            Ok(amcheck::run(programs, &files, &places.sockets, is_over, &mut |line| notify(line))?)
+        };
+        let outcome = run();
+        let outcome = problem().map_or(outcome, |cause| Err(cause.into()));
+        let _ = mounting.end();
+        outcome
+    }
+}

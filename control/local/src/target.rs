@@ -1,0 +1,262 @@
+//! Finds the state that a user's target stands for, in the volume or in its archive.
+
+use std::cmp::Ordering;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_admin::cluster_status::examine;
+use quorate_backup::BackupError;
+use quorate_backup::catalog::{self, Catalog};
+use quorate_backup::repository::Repository;
+use quorate_backup::settings::BackupSettings;
+use quorate_backup::snapshot::{BackupSnapshot, Reader};
+use quorate_cluster::restore::{RESTORE_POINTS_FILE, RestorePoint, RestoreTarget, WallTime};
+use quorate_cluster::{Result, archive};
+use quorate_core::lsn::Lsn;
+use quorate_fs::pinned::Pinned;
+use quorate_postgres::restore_points::{DiscardedRange, RestorePoints, now};
+use quorate_postgres::wal_search;
+use quorate_volume::cluster_file::ClusterFile;
+
+/// The timeout of requests to the writer.
+const WRITER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Where a state is available.
+#[derive(Debug)]
+pub(crate) enum Found {
+    /// The storage nodes still have it, at this LSN.
+    OnNodes(Lsn),
+    /// The backup or the backtrack history has it.
+    Archived(Box<ArchivedPoint>),
+}
+
+/// A restore point of an open repository.
+#[derive(Debug)]
+pub struct ArchivedPoint {
+    pub(crate) settings: BackupSettings,
+    pub(crate) repository: Arc<Repository>,
+    pub(crate) catalog: Catalog,
+    pub(crate) point: catalog::RestorePoint,
+}
+
+impl ArchivedPoint {
+    /// Finds `target`, or the newest restore point, in the repository of `settings`.
+    pub fn find(settings: &BackupSettings, target: Option<&RestoreTarget>) -> Result<Self> {
+        let repository = Arc::new(Repository::open(settings)?);
+        let catalog = repository.catalog()?;
+        let point = match target {
+            None => catalog.latest()?,
+            Some(RestoreTarget::Ago(seconds)) => catalog.at_time(ago(*seconds))?,
+            Some(RestoreTarget::Time(WallTime(time))) => catalog.at_time(past(*time)?)?,
+            Some(RestoreTarget::Lsn(lsn)) => catalog.at_lsn(*lsn)?,
+            Some(RestoreTarget::Snapshot(name)) => {
+                catalog.at_lsn(repository.snapshot(name)?.lsn)?
+            }
+            Some(target @ RestoreTarget::Wal(position)) => {
+                let (reader, points) = (Reader::new(Arc::clone(&repository)), catalog.points());
+                let compare = |it: &catalog::RestorePoint| {
+                    Ok(wal_search::compare(reader.open(&catalog, it.point)?, *position)?)
+                };
+                let (point, is_exact) = before_wal(&points, target, compare)?;
+                if !is_exact && !catalog.is_followed(point.point) {
+                    let cause = "the backup ends before it, or its layers have expired";
+                    return Err(format!("{target} cannot be restored: {cause}").into());
+                }
+                *point
+            }
+        };
+        Ok(Self { settings: settings.clone(), repository, catalog, point })
+    }
+
+    /// Returns the restore point, for display.
+    #[must_use]
+    pub fn restore_point(&self) -> RestorePoint {
+        (self.point.time, self.point.point.lsn).into()
+    }
+
+    /// Opens its pages. Fails if they cannot start a database of their own.
+    pub(crate) fn open(&self) -> Result<BackupSnapshot> {
+        let reader = Reader::new(Arc::clone(&self.repository));
+        let snapshot = reader.open(&self.catalog, self.point.point)?;
+        let checked = crate::import::check_archived(&snapshot, self.point.point.lsn);
+        snapshot.problem().map_or(checked, |cause| Err(cause.into()))?;
+        Ok(snapshot)
+    }
+}
+
+/// Finds `target` for the running cluster in `directory`. The nodes have the finer restore points,
+/// and need no copy, so they are preferred while `is_usable` accepts their LSN.
+pub(crate) fn find(
+    target: &RestoreTarget,
+    file: &ClusterFile,
+    directory: &Path,
+    is_usable: &dyn Fn(Lsn) -> Result<()>,
+) -> Result<Found> {
+    if let RestoreTarget::Time(WallTime(time)) = target {
+        past(*time)?;
+    }
+    if *target == RestoreTarget::Ago(0) {
+        // This would disconnect all clients for nothing.
+        return Err("the target is the current time: choose an earlier one".into());
+    }
+    let window = Window::of(file, directory);
+    if let (RestoreTarget::Lsn(lsn), Some(end)) = (target, window.end)
+        && *lsn > end
+        && !window.discarded.iter().any(|range| range.has_lsn(*lsn))
+    {
+        return Err(format!("LSN {lsn} is beyond the end of the volume, LSN {end}").into());
+    }
+    let on_nodes = match window.find(target).and_then(|lsn| is_usable(lsn).map(|()| lsn)) {
+        Ok(lsn) => return Ok(Found::OnNodes(lsn)),
+        Err(error) => error,
+    };
+    let Some(policy) = archive::policy(directory)? else { return Err(on_nodes) };
+    let error = match ArchivedPoint::find(&policy.settings, Some(target)) {
+        Ok(point) => return Ok(Found::Archived(Box::new(point))),
+        Err(error) => error,
+    };
+    Err(match error.downcast_ref() {
+        Some(BackupError::NoRepository(_)) => on_nodes,
+        _ if matches!(target, RestoreTarget::Snapshot(_) | RestoreTarget::Wal(_)) => error,
+        _ => {
+            let archive = if policy.budget.is_some() { "backtrack history" } else { "backup" };
+            format!("{on_nodes}.\nThe {archive} cannot provide it either: {error}").into()
+        }
+    })
+}
+
+/// Formats `lsn` with its time, if that is known.
+pub(crate) fn describe(points: &Path, lsn: Lsn) -> String {
+    let point = RestorePoints::of(points, lsn).map(|(time, _)| RestorePoint::from((time, lsn)));
+    point.map_or_else(|| format!("LSN {lsn}"), |point| point.to_string())
+}
+
+/// The restore points whose page versions the storage nodes keep.
+struct Window<'a> {
+    file: &'a ClusterFile,
+    points: PathBuf,
+    discarded: Vec<DiscardedRange>,
+    horizon: Lsn,
+    end: Option<Lsn>,
+}
+
+impl<'a> Window<'a> {
+    fn of(file: &'a ClusterFile, directory: &Path) -> Self {
+        let (status, points) = (examine(file), directory.join(RESTORE_POINTS_FILE));
+        let horizon = Lsn::new(status.nodes.iter().filter_map(|node| node.base).max().unwrap_or(0));
+        let (discarded, end) = (RestorePoints::left(&points), status.writer.vdl.map(Lsn::new));
+        Self { file, points, discarded, horizon, end }
+    }
+
+    fn find(&self, target: &RestoreTarget) -> Result<Lsn> {
+        let lsn = match target {
+            RestoreTarget::Ago(seconds) => self.at_time(ago(*seconds))?,
+            RestoreTarget::Time(WallTime(time)) => self.at_time(*time)?,
+            RestoreTarget::Lsn(lsn) => {
+                if let Some(range) = self.discarded.iter().find(|range| range.has_lsn(*lsn)) {
+                    return Err(abandoned(target, range).into());
+                }
+                if RestorePoints::first(&self.points).is_none_or(|first| *lsn < first) {
+                    return Err(format!("there is no restore point at or before {target}").into());
+                }
+                *lsn
+            }
+            RestoreTarget::Wal(position) => self.at_wal(target, *position)?,
+            RestoreTarget::Snapshot(_) => {
+                return Err("this cluster has no backup, and so no named snapshots".into());
+            }
+        };
+        if lsn >= self.horizon {
+            return Ok(lsn);
+        }
+        let oldest = RestorePoints::since(&self.points, self.horizon).map(RestorePoint::from);
+        let oldest = oldest.map_or_else(|| "unknown".into(), |oldest| oldest.to_string());
+        let point = describe(&self.points, lsn);
+        Err(format!(
+            "{point} is outside the backtrack window of the storage nodes, which starts at {oldest}"
+        )
+        .into())
+    }
+
+    /// Returns the LSN of the last restore point before `time`.
+    fn at_time(&self, time: i64) -> Result<Lsn> {
+        let shown = WallTime(time);
+        // If backtracks overlap, the most recent one applies.
+        if let Some(range) = self.discarded.iter().rfind(|range| range.has_time(time)) {
+            return Err(abandoned(&shown, range).into());
+        }
+        RestorePoints::at(&self.points, time).map(|(_, lsn)| lsn).ok_or_else(|| {
+            let first = RestorePoints::since(&self.points, Lsn::ZERO).map(RestorePoint::from);
+            let first = first.map(|it| format!(". The first one is {it}")).unwrap_or_default();
+            format!("there is no restore point at or before {shown}{first}").into()
+        })
+    }
+
+    fn at_wal(&self, target: &RestoreTarget, position: u64) -> Result<Lsn> {
+        // The writer serves no point below its own horizon, which may be above the nodes'.
+        let served =
+            self.end.unwrap_or_default().get().saturating_sub(self.file.backtrack_window_lsns);
+        let points = RestorePoints::all_since(&self.points, self.horizon.max(Lsn::new(served)));
+        let compare = |lsn: &Lsn| Ok(wal_search::compare(pin(self.file, *lsn)?, position)?);
+        let (lsn, is_exact) = before_wal(&points, target, compare)?;
+        let next = points.iter().find(|next| *next > lsn);
+        match self
+            .discarded
+            .iter()
+            .rfind(|it| *lsn <= it.above && next.is_some_and(|next| it.above < *next))
+        {
+            _ if is_exact => Ok(*lsn),
+            Some(range) => Err(abandoned(target, range).into()),
+            None if next.is_none() => Err(format!("the database has not reached {target}").into()),
+            None => Ok(*lsn),
+        }
+    }
+}
+
+/// Pins the last consistency point of the volume at or below `lsn`.
+pub(crate) fn pin(file: &ClusterFile, lsn: Lsn) -> Result<Pinned> {
+    Ok(Pinned::near(file.connect(WRITER_TIMEOUT)?, lsn, &file.access(), WRITER_TIMEOUT)?)
+}
+
+/// Returns the last of `points` that has no WAL beyond `target`, and whether its WAL ends there.
+/// WAL positions only rise, even across a backtrack.
+fn before_wal<'a, T>(
+    points: &'a [T],
+    target: &RestoreTarget,
+    compare: impl Fn(&T) -> Result<Ordering>,
+) -> Result<(&'a T, bool)> {
+    let (mut candidates, mut found) = (points, None);
+    while let Some((before, [middle, after @ ..])) =
+        candidates.split_at_checked(candidates.len() / 2)
+    {
+        match compare(middle)? {
+            Ordering::Greater => candidates = before,
+            order => (candidates, found) = (after, Some((middle, order.is_eq()))),
+        }
+    }
+    found.ok_or_else(|| format!("{target} is before the oldest restore point").into())
+}
+
+fn ago(seconds: u32) -> i64 {
+    now() - i64::from(seconds) * 1000
+}
+
+fn past(time: i64) -> Result<i64> {
+    let now = now();
+    if time <= now {
+        return Ok(time);
+    }
+    Err(format!("{} is in the future: the current time is {}", WallTime(time), WallTime(now))
+        .into())
+}
+
+/// Returns the error for a `target` in a range that a backtrack has abandoned.
+fn abandoned(target: &dyn std::fmt::Display, range: &DiscardedRange) -> String {
+    let (from, until) = (WallTime(range.from), WallTime(range.until));
+    format!(
+        "{target} was discarded by an earlier backtrack to LSN {}, with everything from {from} to \
+         {until}",
+        range.above
+    )
+}

@@ -1,0 +1,76 @@
+//! Encryption of layers: AES-256-GCM, with a key of its own for each layer.
+
+use std::fmt;
+use std::path::Path;
+
+use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
+use aws_lc_rs::hkdf::{HKDF_SHA256, Prk, Salt};
+
+use crate::credentials::read_secret;
+use crate::{BackupError, Result};
+
+/// The key is not stretched, so it must not be a short password.
+const KEY_BYTES_MIN: usize = 32;
+
+/// The key of a repository.
+pub(crate) struct MasterKey(Prk);
+
+impl fmt::Debug for MasterKey {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str("MasterKey")
+    }
+}
+
+impl MasterKey {
+    /// Derives the key from the file at `path`, without its surrounding whitespace.
+    pub(crate) fn load(path: &Path, salt: &str) -> Result<Self> {
+        let contents = read_secret(path)?;
+        let secret = contents.trim_ascii();
+        if secret.len() < KEY_BYTES_MIN {
+            return Err(BackupError::Settings(format!(
+                "the key in {} is shorter than {KEY_BYTES_MIN} characters. Hint: `openssl rand \
+                 -hex 32` generates one",
+                path.display()
+            )));
+        }
+        Ok(Self(Salt::new(HKDF_SHA256, salt.as_bytes()).extract(secret)))
+    }
+
+    /// Returns a value that identifies this key without revealing it.
+    pub(crate) fn check_value(&self) -> Result<String> {
+        let mut bytes = [0; 32];
+        let expanded = self.0.expand(&[b"check"], HKDF_SHA256).and_then(|it| it.fill(&mut bytes));
+        expanded.map_err(failed)?;
+        Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
+    }
+
+    /// Returns the key of the layer with this `identity`, which no other layer has.
+    pub(crate) fn for_layer(&self, identity: &str) -> Result<LayerKey> {
+        let info = [b"layer ".as_slice(), identity.as_bytes()];
+        let key = self.0.expand(&info, &AES_256_GCM).map_err(failed)?;
+        Ok(LayerKey(LessSafeKey::new(UnboundKey::from(key))))
+    }
+}
+
+/// The key of one layer. Each of its frames has another number, which is the nonce.
+#[derive(Debug)]
+pub(crate) struct LayerKey(LessSafeKey);
+
+impl LayerKey {
+    pub(crate) fn seal(&self, number: u64, bytes: &mut Vec<u8>) -> Result<()> {
+        self.0.seal_in_place_append_tag(nonce(number), Aad::empty(), bytes).map_err(failed)
+    }
+
+    pub(crate) fn open<'a>(&self, number: u64, bytes: &'a mut [u8]) -> Option<&'a [u8]> {
+        self.0.open_in_place(nonce(number), Aad::empty(), bytes).ok().map(|plain| &*plain)
+    }
+}
+
+fn nonce(number: u64) -> Nonce {
+    let [a, b, c, d, e, f, g, h] = number.to_le_bytes();
+    Nonce::assume_unique_for_key([a, b, c, d, e, f, g, h, 0, 0, 0, 0])
+}
+
+fn failed(_: aws_lc_rs::error::Unspecified) -> BackupError {
+    BackupError::Settings("the cryptography library failed".into())
+}

@@ -1,0 +1,43 @@
+//! Continuous backup of a volume to S3-compatible storage or a directory, and reading it back.
+//!
+//! A backup consists of immutable *layers*. Each has the pages that changed between two points of
+//! the volume. A chain of layers from the empty volume to a point restores that point.
+//!
+//! - Storage: [`settings`], [`repository`] and its [`markers`].
+//! - Pure planning: [`layer`], [`catalog`] and [`retention`].
+//! - Writing: the [`archiver`] of a writer process, which publishes its [`status`].
+//! - Reading: a [`snapshot`] of one point, and an in-place [`rewind`] to it.
+#![forbid(unsafe_code)]
+
+pub mod archiver;
+mod bucket;
+pub mod catalog;
+mod cipher;
+mod credentials;
+mod error;
+mod format;
+pub mod layer;
+mod maintenance;
+pub mod markers;
+pub mod repository;
+pub mod retention;
+pub mod rewind;
+pub mod settings;
+pub mod snapshot;
+pub mod status;
+#[cfg(test)]
+mod tests;
+pub mod units;
+pub mod upload;
+
+pub use error::{BackupError, Result};
+
+/// Returns the wall-clock time in Unix milliseconds.
+#[must_use]
+pub fn now() -> i64 {
+    quorate_fs::files::now().milliseconds()
+}
+
+fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+}

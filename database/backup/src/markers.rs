@@ -1,0 +1,173 @@
+//! Empty objects that keep a restore point beyond the retention: named snapshots, and leases.
+
+use std::fmt;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use quorate_core::lsn::Lsn;
+use quorate_runtime::env::real::random;
+use serde::{Deserialize, Serialize};
+
+use crate::catalog::RestorePoint;
+use crate::repository::Repository;
+use crate::{BackupError, Result};
+
+const SNAPSHOTS: &str = "snapshots";
+const LEASES: &str = "leases";
+
+/// A lease that has not been renewed for this long has expired. A restore that was interrupted can
+/// be resumed until then.
+const LEASE_MS: i64 = 24 * 3600 * 1000;
+
+/// How often a lease is renewed.
+const RENEW_MS: i64 = 3600 * 1000;
+
+/// The name of a snapshot.
+#[derive(Clone, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+#[serde(try_from = "String")]
+pub struct SnapshotName(String);
+
+impl FromStr for SnapshotName {
+    type Err = String;
+
+    fn from_str(text: &str) -> std::result::Result<Self, String> {
+        let is_plain = |it: char| it.is_ascii_alphanumeric() || "._-".contains(it);
+        let starts_well = text.starts_with(|it: char| it.is_ascii_alphanumeric());
+        if starts_well && text.len() <= 63 && text.chars().all(is_plain) {
+            return Ok(Self(text.into()));
+        }
+        Err("a snapshot name has 1 to 63 letters, digits, `.`, `_` and `-`, and starts with a \
+             letter or digit"
+            .into())
+    }
+}
+
+impl TryFrom<String> for SnapshotName {
+    type Error = String;
+
+    fn try_from(text: String) -> std::result::Result<Self, String> {
+        text.parse()
+    }
+}
+
+impl fmt::Display for SnapshotName {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(&self.0)
+    }
+}
+
+/// A restore point that is kept until it is deleted.
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub struct NamedSnapshot {
+    /// The LSN of the restore point.
+    pub lsn: Lsn,
+    /// Its time, in Unix milliseconds.
+    pub time: i64,
+    /// The name.
+    pub name: SnapshotName,
+}
+
+impl NamedSnapshot {
+    fn object(&self) -> String {
+        format!("{SNAPSHOTS}/{}_{}_{}", self.lsn, self.time, self.name)
+    }
+
+    fn parse(object: &str) -> Option<Self> {
+        let mut fields = object.split_once('/')?.1.splitn(3, '_');
+        let (lsn, time) = (Lsn::new(fields.next()?.parse().ok()?), fields.next()?.parse().ok()?);
+        Some(Self { lsn, time, name: fields.next()?.parse().ok()? })
+    }
+}
+
+impl Repository {
+    /// Returns the named snapshots, oldest first.
+    pub fn snapshots(&self) -> Result<Vec<NamedSnapshot>> {
+        let listed = self.bucket().list(SNAPSHOTS)?;
+        let mut all: Vec<_> =
+            listed.iter().filter_map(|it| NamedSnapshot::parse(&it.name)).collect();
+        all.sort();
+        Ok(all)
+    }
+
+    /// Returns the snapshot called `name`.
+    pub fn snapshot(&self, name: &SnapshotName) -> Result<NamedSnapshot> {
+        let found = self.snapshots()?.into_iter().find(|snapshot| snapshot.name == *name);
+        found.ok_or_else(|| {
+            BackupError::NoPoint(format!("there is no snapshot `{name}` in {}", self.location()))
+        })
+    }
+
+    /// Fails if a snapshot is called `name`.
+    pub fn check_unused(&self, name: &SnapshotName) -> Result<()> {
+        if self.snapshots()?.iter().any(|snapshot| snapshot.name == *name) {
+            return Err(BackupError::Settings(format!("the snapshot `{name}` exists already")));
+        }
+        Ok(())
+    }
+
+    /// Gives `point` a name.
+    pub fn create_snapshot(
+        &self,
+        name: SnapshotName,
+        point: RestorePoint,
+    ) -> Result<NamedSnapshot> {
+        self.check_unused(&name)?;
+        let snapshot = NamedSnapshot { lsn: point.point.lsn, time: point.time, name };
+        self.bucket().put(&snapshot.object(), &[]).map(|()| snapshot)
+    }
+
+    /// Deletes the snapshot called `name`. Retention later deletes the layers that only it needed.
+    pub fn delete_snapshot(&self, name: &SnapshotName) -> Result<NamedSnapshot> {
+        let snapshot = self.snapshot(name)?;
+        self.bucket().delete(&snapshot.object()).map(|()| snapshot)
+    }
+
+    /// Returns the LSNs of the snapshots and the leases, and deletes the leases that have expired.
+    pub(crate) fn pinned(&self, now: i64) -> Result<Vec<Lsn>> {
+        let mut pinned: Vec<Lsn> = self.snapshots()?.iter().map(|it| it.lsn).collect();
+        for lease in self.bucket().list(LEASES)? {
+            let lsn = lease.name.split(['/', '_']).nth(1).and_then(|lsn| lsn.parse().ok());
+            if now - lease.modified < LEASE_MS {
+                pinned.extend(lsn.map(Lsn::new));
+            } else {
+                self.bucket().delete(&lease.name)?;
+            }
+        }
+        Ok(pinned)
+    }
+}
+
+/// Keeps a restore point while it is being read. It outlives the process unless it is released.
+#[derive(Debug)]
+pub struct Lease {
+    repository: Arc<Repository>,
+    object: String,
+    renewed: i64,
+}
+
+impl Lease {
+    /// Takes a lease on `lsn`. A `holder` that takes it again gets the same lease.
+    #[must_use]
+    pub fn take(repository: &Arc<Repository>, lsn: Lsn, holder: Option<u64>) -> Self {
+        let holder = holder.or_else(|| random().ok()).unwrap_or_default();
+        let object = format!("{LEASES}/{lsn}_{holder:016x}");
+        let mut lease = Self { repository: Arc::clone(repository), object, renewed: 0 };
+        lease.renew();
+        lease
+    }
+
+    /// Renews the lease if that is due. A restore with read-only credentials runs without one.
+    pub fn renew(&mut self) {
+        if crate::now() - self.renewed >= RENEW_MS {
+            self.renewed = crate::now();
+            if let Err(error) = self.repository.bucket().put(&self.object, &[]) {
+                tracing::warn!(%error, "cannot protect the restore point from retention");
+            }
+        }
+    }
+
+    /// Ends the lease. If that fails, it expires.
+    pub fn release(self) {
+        let _ = self.repository.bucket().delete(&self.object);
+    }
+}

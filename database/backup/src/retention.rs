@@ -1,0 +1,117 @@
+//! Decides which layers are merged, and which are deleted.
+//!
+//! The history starts at a *cutoff*, a restore point. Moving the base up to the cutoff frees the
+//! layers before it, but rewrites the whole database, so it must be worth that.
+
+use quorate_core::lsn::Lsn;
+
+use crate::catalog::Catalog;
+use crate::layer::{Layer, Point};
+
+/// This many layers are merged into one of the next level: about four minutes of writes, and then
+/// about 16 hours. A chain has at most about twice as many of each level.
+pub(crate) const FAN_IN: usize = 256;
+
+/// The level of a base that was merged from other layers.
+const BASE_LEVEL: u8 = 3;
+
+/// What a repository must keep, and may use.
+#[derive(Clone, Debug, Default)]
+pub struct Limits {
+    /// The current time, in Unix milliseconds.
+    pub now: i64,
+    /// For how many milliseconds every second stays restorable.
+    pub retention: i64,
+    /// The most bytes. It takes precedence over the retention.
+    pub budget: Option<u64>,
+    /// Restore points that are kept in any case.
+    pub pinned: Vec<Lsn>,
+}
+
+/// The next step towards a repository that is within its [`Limits`].
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Step {
+    /// Write this base from the chain of its end.
+    Rebase(Layer),
+    /// Delete these layers, which are sorted.
+    Delete(Vec<Layer>),
+}
+
+/// Returns the layer that should replace the newest ones of the newest chain, and those layers.
+#[must_use]
+pub fn merge(catalog: &Catalog) -> Option<(Layer, Vec<Layer>)> {
+    let chain = catalog.chain(catalog.exact().next_back()?.to).ok()?;
+    (0..2).find_map(|level| {
+        let is_merged = |layer: &&Layer| layer.level <= level && !layer.is_base();
+        let count = chain.iter().rev().take_while(is_merged).count();
+        let run = chain.get(chain.len() - count..).filter(|_| count >= FAN_IN)?;
+        Some((Layer { from: run.first()?.from, level: level + 1, ..*run.last()? }, run.to_vec()))
+    })
+}
+
+/// Returns the next step, or `None` if nothing is worth doing.
+#[must_use]
+pub fn plan(catalog: &Catalog, limits: &Limits) -> Option<Step> {
+    let by_time = catalog.exact().rfind(|it| it.timing.last <= limits.now - limits.retention);
+    let budget = limits.budget.filter(|budget| catalog.bytes() > *budget);
+    let by_size = budget.and_then(|budget| cutoff_within(catalog, budget));
+    let cutoff = by_time.into_iter().chain(by_size).max_by_key(|layer| layer.to)?;
+    let expired = expired(catalog, cutoff.to.lsn, &limits.pinned);
+    let base = catalog.chain(cutoff.to).ok()?.first().copied()?;
+    if base.to != cutoff.to {
+        let new = Layer { from: Point::EMPTY, level: BASE_LEVEL, bytes: base.bytes, ..*cutoff };
+        let rebased = Catalog::new([catalog.layers(), &[new]].concat(), None);
+        let bytes = |layers: &[Layer]| layers.iter().map(|layer| layer.bytes).sum::<u64>();
+        let freed = bytes(&self::expired(&rebased, cutoff.to.lsn, &limits.pinned));
+        let gain = freed.saturating_sub(bytes(&expired)).saturating_sub(new.bytes);
+        // Deleted rows must not stay in the backup for ever, however little is written.
+        let is_old = base.timing.last < limits.now - 2 * limits.retention;
+        let is_urgent = budget.is_some_and(|it| catalog.bytes() - bytes(&expired) > it);
+        if gain >= new.bytes / 2 || (gain > 0 && (is_old || is_urgent)) {
+            return Some(Step::Rebase(new));
+        }
+    }
+    (!expired.is_empty()).then_some(Step::Delete(expired))
+}
+
+/// Returns the oldest cutoff with which three quarters of `budget` suffice, or else the newest.
+fn cutoff_within(catalog: &Catalog, budget: u64) -> Option<&Layer> {
+    let mut bytes = base_bytes(catalog);
+    let fits = |layer: &&Layer| {
+        bytes += if layer.is_base() { 0 } else { layer.bytes };
+        bytes <= budget / 4 * 3
+    };
+    let kept = catalog.layers().iter().rev().take_while(fits).last();
+    let cutoff = kept.and_then(|kept| catalog.exact().find(|layer| layer.to >= kept.to));
+    cutoff.or_else(|| catalog.exact().next_back())
+}
+
+/// Returns the size of the newest base.
+pub(crate) fn base_bytes(catalog: &Catalog) -> u64 {
+    catalog.layers().iter().rfind(|layer| layer.is_base()).map_or(0, |base| base.bytes)
+}
+
+/// Returns the layers that no point from `cutoff` on needs, and no `pinned` one.
+#[must_use]
+pub fn expired(catalog: &Catalog, cutoff: Lsn, pinned: &[Lsn]) -> Vec<Layer> {
+    let mut is_needed = vec![false; catalog.layers().len()];
+    for layer in catalog.layers() {
+        let is_retained = layer.to.lsn >= cutoff;
+        if !is_retained && !pinned.contains(&layer.to.lsn) {
+            continue;
+        }
+        if is_retained && catalog.last_layer(layer.to).is_none() {
+            // An object is missing. It may be put back, and its ancestors are unknown until then.
+            return Vec::new();
+        }
+        let mut end = layer.to;
+        while let Some((index, layer)) = catalog.last_layer(end)
+            && is_needed.get_mut(index).is_some_and(|it| !std::mem::replace(it, true))
+        {
+            end = layer.from;
+        }
+    }
+    let layers = catalog.layers().iter().zip(is_needed);
+    let expired = layers.filter(|(layer, is_needed)| !is_needed && layer.from.lsn < cutoff);
+    expired.map(|(layer, _)| *layer).collect()
+}

@@ -1,0 +1,125 @@
+//! Returns a volume to a restore point of its backup, by writing the pages that differ.
+//!
+//! The superblock names the target until all pages are written. Any writer that opens the volume
+//! meanwhile therefore finishes the rewind before it mounts the file system.
+
+use std::sync::Arc;
+
+use quorate_core::id::PageId;
+use quorate_core::lsn::Lsn;
+use quorate_fs::journal::Journal;
+use quorate_fs::layout::{self, SUPERBLOCK};
+use quorate_fs::page_set::PageSet;
+use quorate_fs::pages::Pages;
+use serde::{Deserialize, Serialize};
+
+use crate::Result;
+use crate::catalog::Catalog;
+use crate::layer::{Kind, Layer, Point, Timing};
+use crate::repository::Repository;
+use crate::snapshot::{BackupSnapshot, Reader};
+use crate::upload::Upload;
+
+const MAGIC: [u8; 8] = *b"rewind1\n";
+
+/// The number of pages in one mini-transaction.
+const BATCH_PAGES: usize = 64;
+
+/// The most mini-transactions in flight.
+const WRITES_MAX: usize = 8;
+
+/// A rewind that has been decided.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct Rewind {
+    /// The state to return to.
+    pub target: Point,
+    /// The state of the volume before the rewind, if the backup has it.
+    pub from: Option<Point>,
+}
+
+impl Rewind {
+    /// Returns the rewind that a volume with this `superblock` is in the middle of.
+    #[must_use]
+    pub fn pending(superblock: &[u8]) -> Option<Self> {
+        let decoded: Option<([u8; 8], Self)> = layout::decode(SUPERBLOCK, superblock).ok();
+        decoded.filter(|(magic, _)| *magic == MAGIC).map(|(_, rewind)| rewind)
+    }
+
+    /// Returns the superblock of a volume during this rewind.
+    #[must_use]
+    pub fn superblock(self) -> Vec<u8> {
+        layout::encode(&(MAGIC, self)).unwrap_or_default()
+    }
+
+    /// Opens the target, and finds the pages that may differ.
+    pub fn prepare(self, repository: &Arc<Repository>, catalog: &Catalog) -> Result<Rewriter> {
+        let (reader, chain) = (Reader::new(Arc::clone(repository)), catalog.chain(self.target)?);
+        let snapshot = reader.overlay(catalog, &chain)?;
+        let mut pages: Vec<PageId> = snapshot.pages().filter(|page| *page != SUPERBLOCK).collect();
+        // Two states differ only in the layers after the common start of their chains. A damaged
+        // layer of the state that is left must not prevent the rewind.
+        let changed = self.from.and_then(|from| {
+            let other = catalog.chain(from).ok()?;
+            let common = chain.iter().zip(&other).take_while(|(one, other)| one == other).count();
+            let layers = [chain.get(common..)?, other.get(common..)?].concat();
+            Some(reader.overlay(catalog, &layers).ok()?.pages().collect::<PageSet>())
+        });
+        // Free pages are written too, so that the volume has every page as the backup does.
+        pages.retain(|page| changed.as_ref().is_none_or(|changed| changed.contains(*page)));
+        Ok(Rewriter { repository: Arc::clone(repository), target: self.target, snapshot, pages })
+    }
+}
+
+/// Receives the number of pages that are done, and their total. It may interrupt the work.
+pub type Advance<'a> = &'a mut dyn FnMut(usize, usize) -> Result<()>;
+
+/// The pages that a rewind writes.
+#[derive(Debug)]
+pub struct Rewriter {
+    repository: Arc<Repository>,
+    target: Point,
+    snapshot: BackupSnapshot,
+    pages: Vec<PageId>,
+}
+
+impl Rewriter {
+    /// Reads the pages once, so that a damaged backup is found before anything changes.
+    pub fn check(&self, advance: Advance<'_>) -> Result<()> {
+        self.pages.chunks(BATCH_PAGES).enumerate().try_for_each(|(index, batch)| {
+            advance(index * BATCH_PAGES, self.pages.len())?;
+            self.snapshot.images(batch).map(drop)
+        })
+    }
+
+    /// Writes the pages to `volume`, whose writer has the instance `writer` and whose VDL `vdl`
+    /// returns. After an interruption, this skips the pages that were written.
+    pub fn run<P: Pages>(
+        &self,
+        volume: &P,
+        (writer, vdl): (u64, &dyn Fn() -> Lsn),
+        advance: Advance<'_>,
+    ) -> Result<()> {
+        let journal = Journal::new();
+        for (index, batch) in self.pages.chunks(BATCH_PAGES).enumerate() {
+            advance(index * BATCH_PAGES, self.pages.len())?;
+            let images = batch.iter().copied().zip(self.snapshot.images(batch)?);
+            let images = images.zip(volume.read(batch)?);
+            let differing = images.filter(|((_, wanted), found)| wanted != found);
+            let differing: Vec<_> = differing.map(|(image, _)| image).collect();
+            if !differing.is_empty() {
+                journal.add(volume.write(differing)?);
+            }
+            if index % WRITES_MAX == WRITES_MAX - 1 {
+                journal.sync()?;
+            }
+        }
+        journal.sync()?;
+        // The backup continues from the target, instead of copying these pages again.
+        let (end, now) = (Point { lsn: vdl(), writer }, crate::now());
+        let link =
+            Layer::new(self.target, end, Timing { previous: Lsn::ZERO, first: now, last: now });
+        Upload::new(&self.repository, link, &|_| false)?.finish(Kind::Link)?;
+        journal.add(volume.write(vec![(SUPERBLOCK, layout::superblock())])?);
+        Ok(journal.sync()?)
+    }
+}

@@ -1,0 +1,55 @@
+//! P4, reads, for backups: a complete scan for changes names every page that has changed.
+//!
+//! TLA+: none, because the specification has no reads. Evaluated on every state. Every open writer
+//! scans every segment from every consistency point of its log up to its VDL, using the machines'
+//! own messages.
+
+use quorate_core::changes::ChangeScan;
+use quorate_core::effect::{SegmentEffect, SegmentInput};
+use quorate_core::id::{PageId, Position};
+use quorate_core::lsn::Lsn;
+use quorate_core::message::{Peer, Pull, Pulled, ToSegment};
+use quorate_core::record::Record;
+use quorate_core::rules::Rules;
+use quorate_core::segment::Segment;
+use quorate_core::writer::Writer;
+
+/// Returns whether every scan of `segment` is right, given the `log` of `writer`.
+pub(crate) fn holds<R: Rules>(
+    rules: R,
+    writer: &Writer<R>,
+    segment: &Segment<R>,
+    log: &[Record],
+) -> bool {
+    let (group, vdl) = (segment.durable().group(), writer.vdl().unwrap_or_default().lsn());
+    let durable = log.iter().filter(|record| record.lsn <= vdl);
+    let own = durable.clone().filter(|record| record.group == group);
+    let needed = own.clone().map(|record| record.lsn).max().unwrap_or_default();
+    let starts = durable.filter(|record| record.cpl).map(|record| record.lsn).chain([Lsn::ZERO]);
+    starts.filter(|after| *after < needed).all(|after| {
+        let scan = ChangeScan::new(rules, group, writer.epoch(), after, needed);
+        run(scan, segment).is_none_or(|pages| {
+            own.clone().all(|record| record.lsn <= after || pages.contains(&record.page))
+        })
+    })
+}
+
+/// Returns the pages that `scan` lists, or `None` if `segment` cannot complete it.
+fn run<R: Rules>(mut scan: ChangeScan<R>, segment: &Segment<R>) -> Option<Vec<PageId>> {
+    let (mut segment, mut pages) = (segment.clone(), Vec::new());
+    while let Some(pull) = scan.request() {
+        let pulled = respond(&mut segment, pull)?;
+        pages.extend(scan.receive(&pulled).ok()?.iter().map(|record| record.page));
+    }
+    Some(pages)
+}
+
+fn respond<R: Rules>(segment: &mut Segment<R>, pull: Pull) -> Option<Pulled> {
+    let (from, mut effects) = (Peer::Segment(Position::new(0)?), Vec::new());
+    segment.step(SegmentInput::Receive { from, message: ToSegment::Pull(pull) }, &mut effects);
+    let Some(SegmentEffect::SendSegment { message: ToSegment::Pulled(pulled), .. }) = effects.pop()
+    else {
+        return None;
+    };
+    Some(pulled)
+}
