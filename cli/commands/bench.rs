@@ -23,6 +23,7 @@ macro_rules! cells {
 }
 
 mod backtrack;
+mod backup;
 mod blips;
 mod failover;
 mod first_query;
@@ -103,6 +104,7 @@ impl Common {
 #[derive(Debug, Subcommand)]
 enum Benchmark {
     Backtrack(backtrack::Backtrack),
+    Backup(backup::Backup),
     Blips(blips::Blips),
     Failover(failover::Failover),
     FirstQuery(first_query::FirstQuery),
@@ -137,6 +139,7 @@ impl Bench {
         match self.benchmark {
             None => self.compare(),
             Some(Benchmark::Backtrack(it)) => it.execute(),
+            Some(Benchmark::Backup(it)) => it.execute(),
             Some(Benchmark::Blips(it)) => it.execute(),
             Some(Benchmark::Failover(it)) => it.execute(),
             Some(Benchmark::FirstQuery(it)) => it.execute(),

@@ -120,6 +120,29 @@ groups:
         annotations:
           summary: The backtrack window is shorter than ten minutes
 
+      - alert: QuorateBacktrackShortened
+        expr: max without (instance, pod) (quorate_backtrack_shortened) == 1
+        for: 15m
+        labels: { severity: ticket }
+        annotations:
+          summary: The backtrack history is shorter than configured
+
+      - alert: QuorateBackupBehind
+        expr: >-
+          max without (instance, pod) (quorate_backup_lag_seconds) > 60
+          or min without (instance, pod) (quorate_backup_up) == 0
+        for: 5m
+        labels: { severity: page }
+        annotations:
+          summary: The backup is failing, or more than a minute behind
+
+      - alert: QuorateBackupRetentionFails
+        expr: min without (instance, pod) (quorate_backup_retention_up) == 0
+        for: 1h
+        labels: { severity: ticket }
+        annotations:
+          summary: Expired layers of the backup are not being deleted
+
       - alert: QuorateNoMargin
         expr: max without (instance, pod) (sum without (node, zone) (quorate_node_up)) <= 4
         for: 2m

@@ -167,6 +167,28 @@ tests:
             exp_annotations:
               summary: The backtrack window is shorter than ten minutes
 
+  - name: a backup falls behind, fails while it is idle, or recovers in time
+    interval: 1m
+    input_series:
+      - { series: 'quorate_backup_lag_seconds{job="behind", instance="a"}', values: "0+60x90" }
+      - { series: 'quorate_backup_lag_seconds{job="behind", instance="b"}', values: "0+60x90" }
+      - { series: 'quorate_backup_up{job="behind", instance="a"}', values: "0x90" }
+      - { series: 'quorate_backup_lag_seconds{job="idle"}', values: "0x90" }
+      - { series: 'quorate_backup_up{job="idle"}', values: "0x90" }
+      - { series: 'quorate_backup_lag_seconds{job="brief"}', values: "0+60x4 1x85" }
+      - { series: 'quorate_backup_retention_up{job="brief"}', values: "0x90" }
+      - { series: 'quorate_backtrack_shortened{job="local"}', values: "1x90" }
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing", alertname=~"QuorateBack.*"})
+        eval_time: 70m
+        exp_samples:
+          - { labels: '{alertname="QuorateBackupBehind", job="behind"}', value: 1 }
+          - { labels: '{alertname="QuorateBackupBehind", job="idle"}', value: 1 }
+          - { labels: '{alertname="QuorateBackupRetentionFails", job="brief"}', value: 1 }
+          - { labels: '{alertname="QuorateBacktrackShortened", job="local"}', value: 1 }
+    alert_rule_test:
+      - { eval_time: 4m, alertname: QuorateBackupBehind, exp_alerts: [] }
+
   - name: a disk is full for a minute
     interval: 15s
     input_series:

@@ -41,6 +41,8 @@ fn the_configuration_is_valid_and_lists_exactly_the_pods() {
         ("replica.count=15,database.count=3", 24),
         ("replica.promotable=false,volume=f00d,clients.allow={10.0.0.0/8,fd00::/8}", 9),
         ("storage.backtrackWindowLsns=1800000,storage.memoryMib=900,clients.names={a.example}", 9),
+        ("backup.url=s3://b/new,backup.secret=s,backup.endpoint=http://s3:9000", 9),
+        ("restore.url=s3://b/old,restore.snapshot=last,backup.secret=s,backup.region=eu-1", 9),
         ("zones={US_West.1,us-west-2,westus-3}", 9),
     ] {
         let objects = render(values);
@@ -107,6 +109,8 @@ fn bad_values_are_refused_by_name() {
         ("db", "storage.size=100", "size"),
         ("db", "volume=food", "volume"),
         ("db", "clients.deny={everyone}", "deny"),
+        ("db", "backup.url=s3://bucket", "backup.secret"),
+        ("db", "backup.url=/tmp,backup.secret=s", "url"),
         ("db.1", "replica.count=1", "release name"),
         (&too_long, "replica.count=1", "release name"),
     ] {

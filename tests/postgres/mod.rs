@@ -1,6 +1,7 @@
 //! PostgreSQL on a volume. These tests are skipped without PostgreSQL or FUSE.
 
 mod administration;
+mod backup;
 mod benchmark;
 mod clones;
 mod direct;

@@ -8,6 +8,7 @@ pub(crate) mod machines;
 pub(crate) mod markdown;
 pub(crate) mod mount;
 pub(crate) mod postgres;
+pub(crate) mod s3;
 mod scratch;
 pub(crate) mod shell;
 pub(crate) mod workload;

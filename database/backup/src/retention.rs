@@ -9,8 +9,8 @@ use crate::catalog::Catalog;
 use crate::layer::{Layer, Point};
 
 /// This many layers are merged into one of the next level: about four minutes of writes, and then
-/// about 16 hours. A chain has at most about twice as many of each level.
-pub(crate) const FAN_IN: usize = 256;
+/// about 16 hours. A chain has at most about twice as many of each level. Tests merge sooner.
+pub(crate) const FAN_IN: usize = if cfg!(test) { 6 } else { 256 };
 
 /// The level of a base that was merged from other layers.
 const BASE_LEVEL: u8 = 3;

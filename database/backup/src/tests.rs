@@ -1,1 +1,199 @@
+//! Tests of a repository with a simulated volume and a simulated clock.
+#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
 
+use std::collections::BTreeMap;
+use std::future::{Ready, ready};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+
+use object_store::memory::InMemory;
+use quorate_core::id::PageId;
+use quorate_core::lsn::Lsn;
+use quorate_fs::layout::SUPERBLOCK;
+use quorate_fs::pages::{PAGES_MAX, Pages};
+use quorate_volume::volume::VolumeError;
+use quorate_wire::config::VolumeId;
+
+use crate::bucket::Bucket;
+use crate::catalog::Catalog;
+use crate::layer::{Kind, Layer, Point, Timing};
+use crate::maintenance::Maintenance;
+use crate::repository::Repository;
+use crate::retention::Limits;
+use crate::rewind::Rewind;
+use crate::settings::{BackupSettings, Location};
+use crate::snapshot::Reader;
+use crate::upload::Upload;
+use crate::{BackupError, Result, lock};
+
+mod damage;
+mod golden;
+mod history;
+
+const VOLUME: VolumeId = VolumeId::new(0xabc);
+
+/// The start of the simulated clock.
+const START: i64 = 1_800_000_000_000;
+
+type State = BTreeMap<PageId, Vec<u8>>;
+
+/// The pages of a volume, and its LSN.
+#[derive(Debug, Default)]
+struct Memory(Mutex<(State, u64)>);
+
+impl Pages for Memory {
+    type Commit = Ready<std::result::Result<(), VolumeError>>;
+
+    fn write(
+        &self,
+        pages: Vec<(PageId, Vec<u8>)>,
+    ) -> std::result::Result<Self::Commit, VolumeError> {
+        let (state, lsn) = &mut *lock(&self.0);
+        *lsn += pages.len() as u64;
+        state.extend(pages);
+        Ok(ready(Ok(())))
+    }
+
+    fn is_new(&self) -> bool {
+        false
+    }
+
+    fn count(&self) -> u64 {
+        PAGES_MAX
+    }
+
+    fn grow(&self, _: u64, _: Vec<u8>) -> std::result::Result<u64, VolumeError> {
+        Ok(PAGES_MAX)
+    }
+
+    fn read(&self, pages: &[PageId]) -> std::result::Result<Vec<Vec<u8>>, VolumeError> {
+        let state = &lock(&self.0).0;
+        Ok(pages.iter().map(|page| state.get(page).cloned().unwrap_or_default()).collect())
+    }
+}
+
+/// A volume whose every change is archived at once.
+struct World {
+    repository: Arc<Repository>,
+    catalog: Mutex<Catalog>,
+    volume: Memory,
+    /// What a restore of the newest point returns. The volume may also have unused pages.
+    state: State,
+    head: Point,
+    newest: Lsn,
+    now: i64,
+}
+
+impl World {
+    fn in_memory() -> Self {
+        let settings = BackupSettings::new(Location::Directory(PathBuf::new()));
+        let bucket = Bucket::over(Arc::new(InMemory::new()));
+        Self::over(Repository::create_in(bucket, &settings, VOLUME).unwrap())
+    }
+
+    fn over(repository: Repository) -> Self {
+        let (catalog, volume, state) = Default::default();
+        let (head, newest) = (Point::EMPTY, Lsn::ZERO);
+        Self { repository: Arc::new(repository), catalog, volume, state, head, newest, now: START }
+    }
+
+    fn lsn(&self) -> Lsn {
+        Lsn::new(lock(&self.volume.0).1)
+    }
+
+    /// Writes `length` incompressible bytes to each of `pages`, a second after the last change.
+    fn write(&mut self, pages: impl IntoIterator<Item = u64>, length: usize) -> Layer {
+        let mut seed = self.lsn().get();
+        let mut byte = || {
+            seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            seed.to_be_bytes()[0]
+        };
+        let mut image = |page| (PageId::new(page), (0..length).map(|_| byte()).collect());
+        let changed: State = pages.into_iter().map(&mut image).collect();
+        drop(self.volume.write(changed.clone().into_iter().collect()));
+        self.now += 1000;
+        let timing = Timing { previous: self.newest, first: self.now, last: self.now };
+        let layer = Layer::new(self.head, Point { lsn: self.lsn(), writer: 1 }, timing);
+        let mut upload = Upload::new(&self.repository, layer, &|_| false).unwrap();
+        upload.copy(changed.keys().copied(), |pages| Ok(self.volume.read(pages)?)).unwrap();
+        let layer = upload.finish(Kind::Exact).unwrap();
+        lock(&self.catalog).add(layer);
+        self.state.extend(changed);
+        (self.head, self.newest) = (layer.to, layer.to.lsn);
+        layer
+    }
+
+    /// Rewinds the volume to `target`, whose pages are `state`. The first attempt is interrupted.
+    fn rewind(&mut self, target: Point, state: &State) {
+        let rewind = Rewind { target, from: Some(self.head) };
+        drop(self.volume.write(vec![(SUPERBLOCK, rewind.superblock())]));
+        for is_interrupted in [true, false] {
+            let Some(rewind) = Rewind::pending(&self.volume.read(&[SUPERBLOCK]).unwrap()[0]) else {
+                break;
+            };
+            let rewriter = rewind.prepare(&self.repository, &lock(&self.catalog)).unwrap();
+            let outcome = rewriter.run(&self.volume, (1, &|| self.lsn()), &mut |done, total| {
+                if is_interrupted && done * 2 >= total {
+                    Err(BackupError::Interrupted)
+                } else {
+                    Ok(())
+                }
+            });
+            assert!(outcome.is_ok() || is_interrupted, "{outcome:?}");
+        }
+        let pages: Vec<PageId> = state.keys().copied().collect();
+        assert!(self.volume.read(&pages).unwrap().iter().eq(state.values()), "the volume differs");
+        let catalog = self.repository.catalog().unwrap();
+        self.head = catalog.layers().last().unwrap().to;
+        (*lock(&self.catalog), self.state) = (catalog, state.clone());
+    }
+
+    fn maintenance(&self) -> Maintenance<'_> {
+        let (repository, catalog) = (&self.repository, &self.catalog);
+        Maintenance { repository, catalog, proceed: &|| Ok(()), confirm: &|| Ok(()) }
+    }
+
+    fn enforce(&self, retention_seconds: i64, budget: Option<u64>) {
+        let retention = retention_seconds * 1000;
+        let limits = Limits { now: self.now, retention, budget, pinned: Vec::new() };
+        self.maintenance().enforce(&limits).unwrap();
+    }
+}
+
+/// Returns all pages of `point`.
+fn restore(repository: &Arc<Repository>, catalog: &Catalog, point: Point) -> Result<State> {
+    let snapshot = Reader::new(Arc::clone(repository)).open(catalog, point)?;
+    let pages: Vec<PageId> = snapshot.pages().collect();
+    Ok(pages.iter().copied().zip(snapshot.images(&pages)?).collect())
+}
+
+/// A directory that is removed on drop.
+struct Scratch(PathBuf);
+
+impl Scratch {
+    fn new(name: &str) -> Self {
+        let path = std::env::temp_dir().join(format!("quorate-{name}-{}", std::process::id()));
+        let _ = std::fs::remove_dir_all(&path);
+        std::fs::create_dir(&path).unwrap();
+        Self(path)
+    }
+
+    /// Returns the settings of a repository in it, which is encrypted with `key` if there is one.
+    fn settings(&self, key: Option<&str>) -> BackupSettings {
+        let key_file = key.map(|key| {
+            let path = self.0.join(format!("{key}.key"));
+            std::fs::write(&path, key.repeat(32)).unwrap();
+            path
+        });
+        BackupSettings {
+            key_file,
+            ..BackupSettings::new(Location::Directory(self.0.join("repository")))
+        }
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_dir_all(&self.0);
+    }
+}

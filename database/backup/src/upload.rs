@@ -9,6 +9,7 @@ use crate::repository::Repository;
 use crate::{BackupError, Result};
 
 /// The size at which an object is uploaded. It bounds the memory, and what a failure repeats.
+/// Small in tests, so that small layers have parts too.
 const PART_BYTES: usize = if cfg!(test) { 64 << 10 } else { 8 << 20 };
 
 /// The number of pages that are read at once.

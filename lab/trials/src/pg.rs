@@ -7,6 +7,7 @@ use std::error::Error;
 use std::path::PathBuf;
 use std::thread;
 
+pub mod backup;
 mod cgroup;
 mod children;
 pub mod comparison;

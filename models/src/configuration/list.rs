@@ -241,6 +241,7 @@ pub const ALL: &[Configuration] = &[
     },
     readers::COLLECT_E2,
     readers::COLLECT_HOLD,
+    readers::COLLECT_CHANGES,
     readers::READER_STREAM,
     readers::READER_E2,
     readers::READER_BACKTRACK,

@@ -29,6 +29,19 @@ pub(super) const COLLECT_HOLD: Configuration = Configuration {
     ..Configuration::EMPTY
 };
 
+pub(super) const COLLECT_CHANGES: Configuration = Configuration {
+    name: "collect-changes",
+    purpose: "a backup lists changed pages whose versions are collected, on three segments",
+    quorums: SMALLEST,
+    writes: 3,
+    mtrs: &[&[0], &[1]],
+    allocation_max: 4,
+    publish: true,
+    collect: true,
+    gossip: false,
+    ..Configuration::EMPTY
+};
+
 pub(super) const READER_STREAM: Configuration = Configuration {
     name: "reader-stream",
     purpose: "a reader whose stream has gaps, duplicates and late pages, on three segments",

@@ -1,7 +1,7 @@
 //! P4, reads, for backups: a complete scan for changes names every page that has changed.
 //!
 //! TLA+: none, because the specification has no reads. Evaluated on every state. Every open writer
-//! scans every segment from every consistency point of its log up to its VDL, using the machines'
+//! scans every segment between every two durable consistency points of its log, using the machines'
 //! own messages.
 
 use quorate_core::changes::ChangeScan;
@@ -24,13 +24,13 @@ pub(crate) fn holds<R: Rules>(
     let (group, vdl) = (segment.durable().group(), writer.vdl().unwrap_or_default().lsn());
     let durable = log.iter().filter(|record| record.lsn <= vdl);
     let own = durable.clone().filter(|record| record.group == group);
-    let needed = own.clone().map(|record| record.lsn).max().unwrap_or_default();
-    let starts = durable.filter(|record| record.cpl).map(|record| record.lsn).chain([Lsn::ZERO]);
-    starts.filter(|after| *after < needed).all(|after| {
+    let points = durable.filter(|record| record.cpl).map(|record| record.lsn).chain([Lsn::ZERO]);
+    let mut ranges = points.clone().flat_map(|after| points.clone().map(move |end| (after, end)));
+    ranges.all(|(after, end)| {
+        let mut changed = own.clone().filter(|record| after < record.lsn && record.lsn <= end);
+        let Some(needed) = changed.clone().map(|record| record.lsn).max() else { return true };
         let scan = ChangeScan::new(rules, group, writer.epoch(), after, needed);
-        run(scan, segment).is_none_or(|pages| {
-            own.clone().all(|record| record.lsn <= after || pages.contains(&record.page))
-        })
+        run(scan, segment).is_none_or(|pages| changed.all(|record| pages.contains(&record.page)))
     })
 }
 

@@ -42,6 +42,25 @@ clients:
   allow: []
   deny: []
 
+# The continuous backup. It is off without a `url`.
+backup:
+  # s3://BUCKET/PREFIX
+  url: ""
+  # The URL of an S3-compatible server, unless it is AWS.
+  endpoint: ""
+  region: ""
+  retention: 7d
+  # A Secret with the credentials file as `credentials`, and the encryption key as `key`.
+  secret: ""
+  encrypted: true
+
+# The backup from which a new release is restored, with the server and the Secret of `backup`.
+restore:
+  url: ""
+  # A time or an LSN, or a named snapshot. The default is the newest state.
+  to: ""
+  snapshot: ""
+
 # Six pods with one storage node each. Each holds the whole volume.
 storage:
   # `backtrack_window_lsns` and `memory_mib` of quorate.toml. 0 keeps the default.

@@ -10,6 +10,7 @@ use std::{fs, thread};
 use quorate_cluster::cluster;
 use quorate_cluster::database::{self, PASSWORD_FILE};
 use quorate_cluster::replicas::{self, ReplicaSet};
+use quorate_core::lsn::Lsn;
 use quorate_postgres::Programs;
 use quorate_postgres::memory::MemorySize;
 use quorate_volume::backoff;
@@ -69,13 +70,14 @@ impl Drop for Supervisor {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ClusterOptions {
     pub(super) has_standby: bool,
+    pub(super) has_history: bool,
     pub(super) memory: Option<MemorySize>,
     pub(super) direct: Option<SocketAddr>,
 }
 
 impl Default for ClusterOptions {
     fn default() -> Self {
-        Self { has_standby: true, memory: None, direct: None }
+        Self { has_standby: true, has_history: true, memory: None, direct: None }
     }
 }
 
@@ -84,6 +86,7 @@ impl ClusterOptions {
         let mut command = Command::new(&site.executable);
         command.args(["up", "--postgres=0", "--readers-port=0", "--json", "--leashed", "--dir"]);
         command.arg(&site.directory).args((!self.has_standby).then_some("--no-standby"));
+        command.args((!self.has_history).then_some("--backtrack-window=0s"));
         command.args(self.memory.map(|size| format!("--memory={size}")));
         command.args(self.direct.map(|address| format!("--direct={address}")));
         command
@@ -112,8 +115,35 @@ impl Database {
 
     /// Shuts the cluster down, and starts it again with `options`. Its endpoints change.
     pub(super) fn restart(&mut self, options: ClusterOptions) -> Result {
+        self.restart_by(&mut options.command(&self.site))
+    }
+
+    /// Restarts the cluster with a backup to the directory `repository`.
+    pub(super) fn restart_with_backup(&mut self, repository: &Path) -> Result {
+        self.restart_by(
+            ClusterOptions::default().command(&self.site).arg("--backup").arg(repository),
+        )
+    }
+
+    /// Starts to restore `lsn` from `repository`, whose superuser has `password`.
+    pub(super) fn restore(
+        site: &Site,
+        repository: &Path,
+        lsn: Lsn,
+        password: &str,
+    ) -> Result<Self> {
+        let mut command = Command::new(&site.executable);
+        command.args(["backup", "restore", "--json", "--leashed", "--port=0", "--readers-port=0"]);
+        command.arg(&site.directory).arg("--from").arg(repository).arg(format!("--to={lsn}"));
+        let mut restored = Self::launch(&mut command, site)?;
+        let address = restored.file.postgres.ok_or("the cluster does not run PostgreSQL")?;
+        restored.host = Host::tcp(&restored.programs, &[address], password);
+        Ok(restored)
+    }
+
+    fn restart_by(&mut self, command: &mut Command) -> Result {
         self.supervisor.stop();
-        self.supervisor.0 = Supervisor::spawn(&mut options.command(&self.site))?;
+        self.supervisor.0 = Supervisor::spawn(command)?;
         let (file, address) = self.supervisor.wait_ready()?;
         (self.file, self.host) = (file, Host::tcp(&self.programs, &[address], &self.password));
         database::wait_open(&self.file)

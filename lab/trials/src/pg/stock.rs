@@ -134,7 +134,11 @@ impl Stock {
     }
 
     /// Changes settings of the primary, which applies them shortly afterwards.
-    fn configure(&self, programs: &Programs, settings: &[(&str, &str)]) -> super::Result {
+    pub(super) fn configure(
+        &self,
+        programs: &Programs,
+        settings: &[(&str, &str)],
+    ) -> super::Result {
         let mut session = self.socket_host(programs).connect("")?;
         for (name, value) in settings {
             session.query(&format!("alter system set {name} = '{value}'"))?;
@@ -201,7 +205,7 @@ impl Stock {
         self.run(programs, &self.data())
     }
 
-    fn stop(&mut self, signal: Signal) -> Result<(), PostgresError> {
+    pub(super) fn stop(&mut self, signal: Signal) -> Result<(), PostgresError> {
         self.processes.iter().for_each(|process| quorate_postgres::signal(process, signal));
         let exits: Vec<_> = self.processes.drain(..).map(|mut process| process.wait()).collect();
         exits.into_iter().try_for_each(|exit| exit.map(drop)).map_err(doing("stopping a server"))

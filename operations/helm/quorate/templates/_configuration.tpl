@@ -22,6 +22,26 @@ memory_mib = {{ int64 . }}
 [database]
 allow = {{ .Values.clients.allow | toJson }}
 deny = {{ .Values.clients.deny | toJson }}
+{{- with .Values.backup.url }}
+
+[backup]
+url = {{ toJson . }}
+retention = {{ toJson $.Values.backup.retention }}
+{{- include "quorate.repository" $ }}
+{{- end }}
+{{- with .Values.restore.url }}
+
+[restore]
+{{- range $key := list "to" "snapshot" }}
+{{- with get $.Values.restore $key }}
+{{ $key }} = {{ toJson . }}
+{{- end }}
+{{- end }}
+
+[restore.from]
+url = {{ toJson . }}
+{{- include "quorate.repository" $ }}
+{{- end }}
 {{- range $set := (include "quorate.sets" . | fromYaml).sets }}
 {{- range $ordinal := until (int $set.count) }}
 
@@ -43,6 +63,20 @@ replicas = 1
 {{ ternary "priority = 2" "writer = false" $.Values.replica.promotable }}
 {{- end }}
 {{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* How the pods reach a backup repository. */}}
+{{- define "quorate.repository" -}}
+{{- $_ := required "backup.secret must name a Secret with the bucket's credentials" .Values.backup.secret }}
+credentials_file = "backup/credentials"
+{{- if .Values.backup.encrypted }}
+key_file = "backup/key"
+{{- end }}
+{{- range $key := list "endpoint" "region" }}
+{{- with get $.Values.backup $key }}
+{{ $key }} = {{ toJson . }}
 {{- end }}
 {{- end }}
 {{- end }}

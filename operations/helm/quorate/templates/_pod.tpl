@@ -92,6 +92,15 @@ volumes:
               {{- range list "ca" "node" "operator" "postgres" "reader" "writer" }}
               - { key: {{ . }}.pem, path: certificates/{{ . }}.pem }
               {{- end }}
+        {{- if and $postgres .root.Values.backup.secret }}
+        - secret:
+            name: {{ .root.Values.backup.secret | quote }}
+            items:
+              - { key: credentials, path: backup/credentials }
+              {{- if .root.Values.backup.encrypted }}
+              - { key: key, path: backup/key }
+              {{- end }}
+        {{- end }}
   - { name: run, emptyDir: {} }
   {{- if $postgres }}
   - { name: tmp, emptyDir: {} }

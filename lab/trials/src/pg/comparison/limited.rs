@@ -99,8 +99,12 @@ fn restart_within(
     [ours, theirs]: &[MemoryLimit<'_>; 2],
 ) -> Result {
     // A standby writer would be on another machine, with memory of its own.
-    let options =
-        ClusterOptions { has_standby: false, memory: Some(memory), direct: Some(systems.direct) };
+    let options = ClusterOptions {
+        has_standby: false,
+        memory: Some(memory),
+        direct: Some(systems.direct),
+        ..ClusterOptions::default()
+    };
     systems.cluster.restart(options)?;
     ours.enclose(systems.cluster.supervisor_process(), || restart_writer(&systems.cluster))?;
     database::wait_open(&systems.cluster.file)?;

@@ -1,0 +1,93 @@
+//! A damaged or foreign repository gives an error that names the cause, and never wrong pages.
+
+use std::fs;
+
+use super::*;
+use crate::catalog::Heartbeat;
+
+/// Restores the newest point of the repository.
+fn restore_latest(settings: &BackupSettings) -> Result<State> {
+    let repository = Arc::new(Repository::open(settings)?);
+    let catalog = repository.catalog()?;
+    restore(&repository, &catalog, catalog.latest()?.point)
+}
+
+#[test]
+fn every_missing_truncated_or_corrupt_object_is_named() {
+    for key in [None, Some("k")] {
+        let scratch = Scratch::new("damage");
+        let settings = scratch.settings(key);
+        let mut world = World::over(Repository::create(&settings, VOLUME).unwrap());
+        let layers = [world.write(1..=40, 4000), world.write([50], 100), world.write([51], 100)];
+        world.repository.beat(Heartbeat { lsn: world.newest, time: world.now }).unwrap();
+        assert!(layers[0].parts > 0);
+        let parts = (0..layers[0].parts).map(|number| layers[0].part_name(number));
+        let root = scratch.0.join("repository");
+        for name in layers.iter().map(Layer::name).chain(parts) {
+            let path = root.join(&name);
+            let intact = fs::read(&path).unwrap();
+            let refusal = |bytes: &[u8]| {
+                fs::write(&path, bytes).unwrap();
+                restore_latest(&settings).unwrap_err().to_string()
+            };
+            for length in [0, intact.len() / 2, intact.len() - 1] {
+                let error = refusal(&intact[..length]);
+                assert!(error.contains("truncated") && error.contains(&name), "{error}");
+            }
+            for at in
+                (0..intact.len()).step_by(intact.len() / 7).chain(intact.len() - 24..intact.len())
+            {
+                let mut flipped = intact.clone();
+                flipped[at] ^= 1;
+                let error = refusal(&flipped);
+                assert!(error.contains("corrupt") && error.contains(&name), "{at}: {error}");
+            }
+            fs::remove_file(&path).unwrap();
+            let error = restore_latest(&settings).unwrap_err().to_string();
+            assert!(error.contains("is missing"), "{name}: {error}");
+            fs::write(&path, intact).unwrap();
+        }
+        assert!(restore_latest(&settings).unwrap() == world.state);
+
+        // The time of a missing layer must not fall back to the state before it.
+        let middle = fs::read(root.join(layers[1].name())).unwrap();
+        fs::remove_file(root.join(layers[1].name())).unwrap();
+        let catalog = world.repository.catalog().unwrap();
+        assert!(
+            catalog.at_time(layers[1].timing.last).unwrap_err().to_string().contains("missing")
+        );
+        assert_eq!(crate::retention::expired(&catalog, layers[2].to.lsn, &[]), []);
+
+        fs::write(root.join(layers[1].name()), &middle).unwrap();
+        fs::write(root.join(layers[2].name()), &middle).unwrap();
+        let error = restore_latest(&settings).unwrap_err();
+        assert!(matches!(error, BackupError::Damaged { .. }), "{error}");
+    }
+}
+
+#[test]
+fn a_wrong_key_and_another_volume_are_refused() {
+    let scratch = Scratch::new("keys");
+    let settings = scratch.settings(Some("a"));
+    assert!(matches!(Repository::open(&settings), Err(BackupError::NoRepository(_))));
+    let mut world = World::over(Repository::create(&settings, VOLUME).unwrap());
+    let layer = world.write([7], 64);
+    let stored = fs::read(scratch.0.join("repository").join(layer.name())).unwrap();
+    assert!(!stored.windows(64).any(|bytes| bytes == world.state[&PageId::new(7)]));
+    for (key, cause) in [(Some("b"), "another key"), (None, "no key file"), (Some(""), "shorter")] {
+        let error = Repository::open(&scratch.settings(key)).unwrap_err().to_string();
+        assert!(error.contains(cause), "{error}");
+        assert!(Repository::create(&scratch.settings(key), VOLUME).is_err());
+    }
+    let other = Repository::create(&settings, VolumeId::new(1)).unwrap_err();
+    assert!(matches!(other, BackupError::OtherVolume { found: VOLUME, .. }), "{other}");
+    assert_eq!(Repository::check(&settings, None), Err(other));
+    assert_eq!(Repository::check(&settings, Some(VOLUME)), Ok(()));
+
+    // Without its manifest, a repository is not taken for an unused location.
+    let manifest = scratch.0.join("repository/repository.json");
+    fs::write(&manifest, r#"{"format": 2}"#).unwrap();
+    assert_eq!(Repository::open(&settings).unwrap_err(), BackupError::Version(2));
+    fs::remove_file(&manifest).unwrap();
+    assert!(Repository::create(&settings, VolumeId::new(1)).unwrap_err().is_loss());
+}

@@ -1,0 +1,198 @@
+//! Backtracks beyond what the storage nodes keep, without a bucket.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use quorate_backup::layer::{Layer, Timing};
+use quorate_backup::repository::Repository;
+use quorate_backup::settings::{BackupSettings, Location};
+use quorate_backup::snapshot::Reader;
+use quorate_backup::upload::Upload;
+use quorate_cluster::archive;
+use quorate_runtime::clock::Clock;
+
+use super::{CHECKSUM, Database};
+use crate::support::postgres::{can_run_postgres, query_replica, status};
+use crate::support::{Process, fail, runs_long_tests, signal, text, wait_long_until, wait_until};
+
+/// Fills the table with incompressible rows of 2 kB.
+fn fill(database: &Database, count: u32) {
+    let words =
+        "(select string_agg(md5(random()::text), '') from generate_series(1, 60) where n > 0)";
+    database.query(&format!(
+        "create table rows as select n, {words} words from generate_series(1, {count}) n"
+    ));
+}
+
+/// Turns the clock of a stopped cluster's history back, as if it had been stopped for so long.
+fn age(home: &Path, milliseconds: i64) {
+    let settings = BackupSettings::new(Location::Directory(home.join("history")));
+    let repository = Arc::new(Repository::open(&settings).unwrap());
+    let catalog = repository.catalog().unwrap();
+    for layer in catalog.layers() {
+        let Timing { previous, first, last } = layer.timing;
+        let timing = Timing { previous, first: first - milliseconds, last: last - milliseconds };
+        let pages = Reader::new(Arc::clone(&repository)).overlay(&catalog, &[*layer]).unwrap();
+        let mut upload = Upload::new(&repository, Layer { timing, ..*layer }, &|_| false).unwrap();
+        upload.copy(pages.pages(), |wanted| pages.images(wanted)).unwrap();
+        upload.finish(layer.kind).unwrap();
+    }
+    repository.delete(catalog.layers()).unwrap();
+    fs::remove_file(home.join("moments.txt")).unwrap();
+}
+
+fn objects(directory: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
+    entries.flat_map(|path| if path.is_dir() { objects(&path) } else { vec![path] }).collect()
+}
+
+#[test]
+fn a_backtrack_by_72_hours_survives_a_kill_and_is_undone() {
+    if !can_run_postgres() {
+        return;
+    }
+    let first = Database::start("history", &["--backtrack-window=4d"]);
+    fill(&first, 20_000);
+    let before = first.query(CHECKSUM);
+    first.wait_until_archived();
+    let home = first.home.clone();
+    first.up.down();
+    age(&home, 72 * 3_600_000 + 60_000);
+
+    let database = Database::start_in(&home, &["--readers=1"]);
+    database.query("update rows set words = reverse(words); checkpoint");
+    let after = database.query(CHECKSUM);
+    assert!(status(&home)["oldest"]["seconds_ago"].as_u64().unwrap() > 72 * 3600);
+    let refused = fail(&["pg", "backtrack", "--ago", "80h", "--dir", text(&home)]);
+    assert!(
+        refused.contains("outside the retention") && refused.contains("unchanged"),
+        "{refused}"
+    );
+    let clone = Database::copy(
+        "history-clone",
+        &["pg", "clone", "--ago", "72h", "--dir", text(&home)],
+        &[],
+    );
+    assert_eq!(clone.query(CHECKSUM), before);
+    clone.up.down();
+    damage_is_found_before_anything_changes(&database, &after);
+
+    database.prepare_takeover();
+    let (file, mut command) = (
+        database.up.file(),
+        Process::start(&["pg", "backtrack", "--ago", "72h", "--dir", text(&home)]),
+    );
+    let percent = || {
+        archive::status(&file)?
+            .progress
+            .filter(|it| it.task == quorate_backup::status::Task::Backtrack)
+            .map(|it| it.percent)
+    };
+    wait_until("pages are being rewritten", || percent().is_some_and(|it| it > 10));
+    file.writers().for_each(|writer| signal("-KILL", writer.pid));
+    assert!(percent().is_some(), "the backtrack finished too early");
+    assert!(command.0.wait().unwrap().success());
+    assert_eq!(database.query(CHECKSUM), before);
+    wait_long_until("the replica has the old rows", || query_replica(&home, CHECKSUM) == before);
+
+    let mut printed = String::new();
+    std::io::Read::read_to_string(command.0.stderr.as_mut().unwrap(), &mut printed).unwrap();
+    database.query("insert into rows values (0, 'after the backtrack')");
+    let redone = database.query(CHECKSUM);
+    let redo = database.backtrack(&["--to", printed.trim().rsplit(' ').next().unwrap()]);
+    assert_eq!(database.query(CHECKSUM), after);
+    database.backtrack(&["--to", &redo]);
+    assert_eq!(database.query(CHECKSUM), redone);
+    assert!(database.succeed(&["backup", "verify", "--all"]).contains("pg_amcheck found nothing"));
+    database.up.down();
+}
+
+fn damage_is_found_before_anything_changes(database: &Database, checksum: &str) {
+    let parts = objects(&database.home.join("history"))
+        .into_iter()
+        .filter(|it| it.metadata().unwrap().len() > 1 << 20);
+    let intact: Vec<_> = parts.map(|path| (fs::read(&path).unwrap(), path)).collect();
+    for (bytes, path) in &intact {
+        let mut damaged = bytes.clone();
+        damaged[..bytes.len() / 2].fill(0);
+        fs::write(path, damaged).unwrap();
+    }
+    for command in [&["pg", "backtrack", "--ago", "72h"][..], &["backup", "verify"]] {
+        let printed = fail(&[command, &["--dir", text(&database.home)]].concat());
+        assert!(printed.contains("is corrupt"), "{printed}");
+    }
+    assert_eq!(database.query(CHECKSUM), checksum);
+    intact.iter().for_each(|(bytes, path)| fs::write(path, bytes).unwrap());
+}
+
+#[test]
+fn the_budget_shortens_the_window_and_verify_finds_a_corrupt_index() {
+    if !can_run_postgres() {
+        return;
+    }
+    let database = Database::start("budget", &["--backtrack-budget=32MB"]);
+    fill(&database, 2000);
+    // Without WAL, the database keeps its size.
+    database.query("create unlogged table churn as select * from rows");
+    wait_long_until("the window is shortened", || {
+        database.query("truncate churn; insert into churn select * from rows; checkpoint");
+        database.wait_until_archived();
+        database.archive()["is_shortened"] == true
+    });
+    assert!(database.succeed(&["pg", "status"]).contains("the disk budget has shortened"));
+    let bytes = || {
+        objects(&database.home.join("history"))
+            .iter()
+            .filter_map(|it| it.metadata().ok())
+            .map(|it| it.len())
+            .sum::<u64>()
+    };
+    wait_long_until("the history is within its budget", || {
+        database.archive()["bytes"].as_u64() <= Some(32 << 20) && bytes() <= 32 << 20
+    });
+    // The index lacks a row, although every checksum is right.
+    database.query("create index broken on rows (n)");
+    let ready = |is_ready| {
+        format!("update pg_index set indisready = {is_ready} where indexrelid = 'broken'::regclass")
+    };
+    for statement in [&ready(false), "insert into rows values (0, '')", &ready(true)] {
+        database.query(statement);
+    }
+    database.wait_until_archived();
+    let printed = fail(&["backup", "verify", "--dir", text(&database.home)]);
+    assert!(printed.contains("lacks matching index tuple"), "{printed}");
+    database.up.down();
+}
+
+#[test]
+fn a_wrong_update_of_a_large_database_is_undone_with_the_defaults() {
+    if !can_run_postgres() || !runs_long_tests("a wrong UPDATE of 1.5 GB") {
+        return;
+    }
+    let database = Database::start("update", &[]);
+    database.initialize(100);
+    let balance = || database.query("select sum(abalance) from pgbench_accounts");
+    assert!(
+        database.query("select pg_database_size('postgres')").parse::<u64>().unwrap()
+            > 1_500_000_000
+    );
+    database.query("checkpoint");
+    let time = database.quiet_time();
+    database.query("update pgbench_accounts set abalance = 1");
+    database.query("vacuum pgbench_accounts");
+    let clock = Clock::start();
+    let undo = database.backtrack(&["--to", &time]);
+    println!("backtracked after {:?}", clock.now().since(Default::default()));
+    assert_eq!(balance(), "0");
+    database.query("update pgbench_accounts set abalance = 5 where aid = 1");
+    let clock = Clock::start();
+    database.backtrack(&["--to", &undo]);
+    println!("undone after {:?}: {}", clock.now().since(Default::default()), database.archive());
+    assert_eq!(balance(), "10000000");
+    for writer in database.up.file().writers() {
+        let status = fs::read_to_string(format!("/proc/{}/status", writer.pid.unwrap())).unwrap();
+        println!("{}: {}", writer.name, status.lines().find(|it| it.starts_with("VmHWM")).unwrap());
+    }
+    database.up.down();
+}
