@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::os::unix::process::ExitStatusExt;
 
 use clap::Args;
+use quorate_backup::repository::Repository;
 use quorate_backup::units::{Budget, Period};
 use quorate_cluster::archive::{self, RESTORE_FILE};
 use quorate_cluster::clones;
@@ -56,7 +57,8 @@ pub(crate) struct Up {
     /// The volume grows by a group when a page beyond its end is written. With 0, it never grows.
     #[arg(long, value_name = "PAGES")]
     group_pages: Option<u64>,
-    /// How far back a backtrack can go: a duration, or LSNs [default: unchanged; 24h and 262144 if new]
+    /// How far back a backtrack can go: a duration, or LSNs [default: unchanged; 24h and 262144 if
+    /// new]
     ///
     /// A duration sets the backtrack history of PostgreSQL, and `0s` turns it off. With a backup,
     /// its retention applies instead. A plain number sets how many LSNs the storage nodes keep:
@@ -348,6 +350,9 @@ fn print_startup(
     if let Some(policy) = archive::policy(directory).ok().flatten().filter(|it| it.budget.is_none())
     {
         writeln!(out, "Backup:     {} (retention: {})", policy.settings.url, policy.retention)?;
+        if let Err(error) = Repository::check_secrets(&policy.settings) {
+            writeln!(out, "\nWARNING: nothing is being backed up: {error}")?;
+        }
     }
     writeln!(out, "\nStatus page: http://{page}/\n\nIn another terminal:\n")?;
     let commands = match file.postgres {

@@ -91,9 +91,9 @@ impl RepositoryArgs {
 #[derive(Args, Debug)]
 #[command(next_help_heading = "Backup")]
 pub(crate) struct BackupArgs {
-    /// Back up continuously to s3://BUCKET/PREFIX or to a directory [default: unchanged; off if new]
+    /// Back up continuously to s3://BUCKET/PREFIX or a directory [default: unchanged; off if new]
     ///
-    /// Another URL resets the other backup settings.
+    /// Another URL keeps the other backup settings, and `off` resets them.
     #[arg(long, value_name = "URL|off", value_parser = Unquoted(parse_url))]
     backup: Option<crate::commands::up::Resettable<Location>>,
     /// For how long every second stays restorable [default: unchanged; 7d if new]

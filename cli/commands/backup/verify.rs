@@ -1,10 +1,11 @@
 //! `quorate backup verify`.
 
 use std::io::{self, Write};
+use std::path::PathBuf;
 
 use clap::Args;
 use quorate_backup::units;
-use quorate_local::backup::{self, ArchivedPoint, Verified};
+use quorate_local::backup::{self, ArchivedPoint, Verified, VerifyOptions};
 
 use super::repository::RepositoryArgs;
 use crate::Outcome;
@@ -14,7 +15,7 @@ use crate::ui::{notice, print_json};
 /// Check that a backup restores: verify its checksums, start PostgreSQL on it and run pg_amcheck.
 ///
 /// Without a target, it checks the newest state. It needs PostgreSQL and FUSE, but no cluster and
-/// little disk space. It changes nothing, and exits with 1 if anything is damaged.
+/// little disk space. It changes no restore point, and exits with 1 if anything is damaged.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Example: quorate backup verify
@@ -27,6 +28,11 @@ pub(super) struct Verify {
     /// Also verify the checksums of all other restore points
     #[arg(long)]
     all: bool,
+    /// Record the verified objects in this file, and skip those that an unfinished run has recorded
+    ///
+    /// The file is removed when the run succeeds. pg_amcheck always runs in full.
+    #[arg(long, value_name = "FILE")]
+    progress_file: Option<PathBuf>,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -36,7 +42,9 @@ impl Verify {
     pub(super) fn execute(self) -> Outcome {
         let point = ArchivedPoint::find(&self.repository.settings()?, self.when.target().as_ref())?;
         notice(&format!("verifying the state of {}", point.restore_point()));
-        let verified = backup::verify(&point, self.all, &notice)?;
+        let progress_file = self.progress_file.as_deref();
+        let options = VerifyOptions { all_layers: self.all, progress_file };
+        let verified = backup::verify(&point, options, &notice)?;
         if self.json {
             return print_json(&verified);
         }

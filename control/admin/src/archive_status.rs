@@ -106,6 +106,7 @@ impl fmt::Display for ArchiveReport {
             (Some(Progress { task: Task::FullCopy, percent }), _) => {
                 write!(out, "full copy {percent} % done")?
             }
+            (_, None) if self.problem.is_some() => out.write_str("not running")?,
             (_, None) => out.write_str("no restore point")?,
             (_, Some(_)) if self.lag_seconds <= 2 => out.write_str("up to date")?,
             (_, Some(_)) => write!(out, "{} behind", rounded_age(self.lag_seconds))?,

@@ -80,7 +80,7 @@ impl DatabaseSettings {
 /// Replacements for the saved backup settings. A setting that is `None` is kept.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct BackupChanges {
-    /// Replaces the repository, and resets the other settings. `Some(None)` turns the backup off.
+    /// Replaces the repository. `Some(None)` turns the backup off, and drops its settings.
     pub url: Option<Option<Location>>,
     /// Replaces [`BackupSettings::endpoint`].
     pub endpoint: Option<Endpoint>,
@@ -107,9 +107,9 @@ impl BackupChanges {
             let unused = "backup settings need a repository. Hint: add `--backup URL`";
             return if is_unchanged { Ok(None) } else { Err(unused.into()) };
         };
-        let mut new = BackupSettings::new(url);
-        new.anchor(Path::new("."));
-        let mut settings = saved.filter(|saved| saved.url == new.url).cloned().unwrap_or(new);
+        // In particular, a new prefix must not end the encryption.
+        let kept = saved.cloned().unwrap_or_else(|| BackupSettings::new(url.clone()));
+        let mut settings = BackupSettings { url, ..kept };
         self.amend(&mut settings);
         settings.anchor(Path::new("."));
         Ok(Some(settings))
@@ -269,6 +269,17 @@ mod tests {
     }
 
     #[test]
+    fn a_new_prefix_keeps_the_key() {
+        let at = |url: &str| BackupSettings {
+            key_file: Some("/key".into()),
+            ..BackupSettings::new(url.parse().unwrap())
+        };
+        let changes =
+            BackupChanges { url: Some(Some(at("s3://b/new").url)), ..BackupChanges::default() };
+        assert_eq!(changes.apply_to(Some(&at("s3://b/old"))), Ok(Some(at("s3://b/new"))));
+    }
+
+    #[test]
     fn an_invalid_file_is_refused_with_the_key_the_value_and_the_range() {
         let home = std::env::temp_dir().join(format!("quorate-settings-{}", std::process::id()));
         std::fs::create_dir_all(&home).unwrap();
@@ -279,6 +290,7 @@ mod tests {
             ("allow = [\"10.0.0.0/33\"]", "0 to 32"),
             ("deny = [\"::1\", \"db1\"]", "0 to 128"),
             ("deny = \"10.0.0.7\"", "not a list"),
+            ("backtrack_window = 7", "24h or 7d"),
             ("direct = 0", "1 to 65534"),
             ("direct = \"127.0.0.1:65536\"", "1 to 65534"),
         ] {

@@ -193,6 +193,7 @@ fn prepare(
         check_archived(archived, is_cancelled, notify)?;
     }
     let undo = Undo::prepare(dir, file, request.no_undo, is_cancelled, notify)?;
+    undo.check(lsn, is_cancelled, notify)?;
     Ok((found, undo))
 }
 

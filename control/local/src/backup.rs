@@ -16,7 +16,7 @@ use quorate_postgres::{Programs, replica};
 use quorate_volume::cluster_file::ClusterFile;
 use serde::{Deserialize, Serialize};
 
-pub use self::verify::{Verified, verify};
+pub use self::verify::{Verified, VerifyOptions, verify};
 use crate::progress::Percentage;
 pub use crate::target::ArchivedPoint;
 

@@ -195,13 +195,13 @@ pub fn run(directory: &Path, options: &SupervisorOptions, observe: Observer<'_>)
     let endpoints = if options.postgres || address.is_some() {
         let saved = DatabaseSettings::load(directory)?;
         let settings = options.apply_to(&saved)?;
+        let endpoints = Endpoints::bind(directory, address, options, &settings)?;
         // Once a repository has worked, its outage must not keep the database down.
         let active = DatabaseSettings::active_backup(directory);
         if let Some(backup) = settings.backup.as_ref().filter(|it| active.as_ref() != Some(it)) {
             Repository::check(backup, volume)
                 .map_err(|it| format!("cannot set up the backup: {it}"))?;
         }
-        let endpoints = Endpoints::bind(directory, address, options, &settings)?;
         if address.is_none() && !is_new {
             check_volume_is_empty(&executable, directory, terms)?;
         }

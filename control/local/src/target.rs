@@ -46,7 +46,7 @@ impl ArchivedPoint {
         let repository = Arc::new(Repository::open(settings)?);
         let catalog = repository.catalog()?;
         let point = match target {
-            None => catalog.latest()?,
+            None => catalog.latest().inspect_err(|it| repository.report_damage(&catalog, it))?,
             Some(RestoreTarget::Ago(seconds)) => catalog.at_time(ago(*seconds))?,
             Some(RestoreTarget::Time(WallTime(time))) => catalog.at_time(past(*time)?)?,
             Some(RestoreTarget::Lsn(lsn)) => catalog.at_lsn(*lsn)?,
@@ -73,6 +73,14 @@ impl ArchivedPoint {
     #[must_use]
     pub fn restore_point(&self) -> RestorePoint {
         (self.point.time, self.point.point.lsn).into()
+    }
+
+    /// Asks the archiver for a new full copy if `error` means that this point is lost, and it is
+    /// the newest.
+    pub(crate) fn report_damage(&self, error: &BackupError) {
+        if self.catalog.latest().ok() == Some(self.point) {
+            self.repository.report_damage(&self.catalog, error);
+        }
     }
 
     /// Opens its pages. Fails if they cannot start a database of their own.
@@ -107,14 +115,15 @@ pub(crate) fn find(
     {
         return Err(format!("LSN {lsn} is beyond the end of the volume, LSN {end}").into());
     }
-    let on_nodes = match window.find(target).and_then(|lsn| is_usable(lsn).map(|()| lsn)) {
-        Ok(lsn) => return Ok(Found::OnNodes(lsn)),
-        Err(error) => error,
-    };
-    let Some(policy) = archive::policy(directory)? else { return Err(on_nodes) };
-    let error = match ArchivedPoint::find(&policy.settings, Some(target)) {
-        Ok(point) => return Ok(Found::Archived(Box::new(point))),
-        Err(error) => error,
+    let on_nodes = window.find(target).and_then(|lsn| is_usable(lsn).map(|()| lsn));
+    // The nodes may discard an older point at any moment.
+    let is_kept = on_nodes.as_ref().is_ok_and(|lsn| *lsn >= window.start());
+    let policy = if is_kept { None } else { archive::policy(directory)? };
+    let Some(policy) = policy else { return on_nodes.map(Found::OnNodes) };
+    let (on_nodes, error) = match (on_nodes, ArchivedPoint::find(&policy.settings, Some(target))) {
+        (_, Ok(point)) => return Ok(Found::Archived(Box::new(point))),
+        (Ok(lsn), Err(_)) => return Ok(Found::OnNodes(lsn)),
+        (Err(on_nodes), Err(error)) => (on_nodes, error),
     };
     Err(match error.downcast_ref() {
         Some(BackupError::NoRepository(_)) => on_nodes,
@@ -147,6 +156,11 @@ impl<'a> Window<'a> {
         let horizon = Lsn::new(status.nodes.iter().filter_map(|node| node.base).max().unwrap_or(0));
         let (discarded, end) = (RestorePoints::left(&points), status.writer.vdl.map(Lsn::new));
         Self { file, points, discarded, horizon, end }
+    }
+
+    /// Returns the start of the configured window.
+    fn start(&self) -> Lsn {
+        Lsn::new(self.end.unwrap_or_default().get().saturating_sub(self.file.backtrack_window_lsns))
     }
 
     fn find(&self, target: &RestoreTarget) -> Result<Lsn> {
@@ -195,9 +209,7 @@ impl<'a> Window<'a> {
 
     fn at_wal(&self, target: &RestoreTarget, position: u64) -> Result<Lsn> {
         // The writer serves no point below its own horizon, which may be above the nodes'.
-        let served =
-            self.end.unwrap_or_default().get().saturating_sub(self.file.backtrack_window_lsns);
-        let points = RestorePoints::all_since(&self.points, self.horizon.max(Lsn::new(served)));
+        let points = RestorePoints::all_since(&self.points, self.horizon.max(self.start()));
         let compare = |lsn: &Lsn| Ok(wal_search::compare(pin(self.file, *lsn)?, position)?);
         let (lsn, is_exact) = before_wal(&points, target, compare)?;
         let next = points.iter().find(|next| *next > lsn);

@@ -19,7 +19,9 @@ use crate::settings::ArchivePolicy;
 use crate::status::ArchiveStatus;
 use crate::{BackupError, Result, lock};
 
+mod first_copy;
 mod housekeeper;
+mod lineage;
 mod live;
 mod uploader;
 

@@ -93,8 +93,7 @@ impl Bucket {
     /// Like [`Self::open`], but creates a missing directory, which only its owner can read.
     pub(crate) fn create(settings: &BackupSettings) -> Result<Self> {
         if let Location::Directory(path) = &settings.url {
-            let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
-            created.map_err(|error| unavailable(&settings.url, error.to_string()))?;
+            create_private(path).map_err(|error| unavailable(&settings.url, error.to_string()))?;
         }
         Self::open(settings)
     }
@@ -124,6 +123,12 @@ impl Bucket {
     pub(crate) fn put(&self, name: &str, bytes: &[u8]) -> Result<()> {
         if self.disk_space().is_some_and(|disk| disk.available < bytes.len() as u64) {
             return Err(BackupError::DiskFull(self.location().to_string()));
+        }
+        if let Location::Directory(root) = self.location() {
+            // The files get the default mode, so their directory must keep other users out.
+            let directory = name.split_once('/').map_or(root.clone(), |(top, _)| root.join(top));
+            create_private(&directory)
+                .map_err(|it| unavailable(self.location(), it.to_string()))?;
         }
         let (path, payload) = (Path::from(name), PutPayload::from(bytes.to_vec()));
         self.request(name, async |store| store.put(&path, payload.clone()).await.map(drop))
@@ -268,6 +273,10 @@ fn s3(settings: &BackupSettings, key: Option<&AccessKey>) -> Result<Arc<dyn Obje
     let store = built.map_err(|error| invalid(root_cause(&error)))?;
     let prefix = Path::parse(prefix).map_err(|error| invalid(error.to_string()))?;
     Ok(Arc::new(PrefixStore::new(store, prefix)))
+}
+
+fn create_private(directory: &std::path::Path) -> io::Result<()> {
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)
 }
 
 fn unavailable(location: &Location, cause: String) -> BackupError {

@@ -1,5 +1,6 @@
 //! Which points a set of layers restores, and with which chain.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 
 use quorate_core::lsn::Lsn;
@@ -185,10 +186,13 @@ impl Catalog {
         BackupError::Missing(format!("the layer that ends at LSN {} ({point}_*)", point.lsn))
     }
 
-    /// Returns one layer for each restore point, whether or not its chain is complete.
+    /// Returns one layer for each restore point, whether or not its chain is complete. A writer that
+    /// has replaced a broken chain may have archived the same LSN again, and its new base wins.
     pub(crate) fn exact(&self) -> impl DoubleEndedIterator<Item = &Layer> + Clone {
-        let points = self.layers.chunk_by(|one, other| one.to == other.to);
-        points.filter_map(|layers| layers.iter().find(|layer| layer.kind == Kind::Exact))
+        self.layers.chunk_by(|one, other| one.to.lsn == other.to.lsn).filter_map(|layers| {
+            let exact = layers.iter().filter(|layer| layer.kind == Kind::Exact);
+            exact.min_by_key(|layer| Reverse(self.routes.get(&layer.to).map(|route| route.base)))
+        })
     }
 
     /// Returns the restore points whose chains are complete, oldest first.
@@ -283,7 +287,7 @@ impl Catalog {
         let earlier = shown(before.into());
         match self.next(before.to) {
             Some(next) if self.is_followed(before.to) => BackupError::NoPoint(format!(
-                "{target} is in a gap of the backup, during which it could not keep up. The \
+                "{target} is in a gap of the backup, during which it was off or behind. The \
                  nearest restore points are {earlier} and {}",
                 shown(next.into())
             )),

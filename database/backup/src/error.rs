@@ -37,7 +37,7 @@ pub enum BackupError {
     #[error("cannot write to {0}: its disk is nearly full")]
     DiskFull(String),
     /// The location has no repository.
-    #[error("there is no backup in {0}. Hint: check the bucket and the prefix")]
+    #[error("there is no backup in {0}. Hint: check the URL or the path")]
     NoRepository(String),
     /// The repository is that of another volume.
     #[error(

@@ -12,6 +12,9 @@ pub(crate) const LAYERS: &str = "layers";
 /// The directory of the further objects of large layers.
 pub(crate) const PARTS: &str = "parts";
 
+/// The level of a base that was merged from other layers, and of a slice. Neither is merged.
+pub(crate) const BASE_LEVEL: u8 = 3;
+
 /// A state of the volume.
 #[derive(
     Clone, Copy, Debug, Default, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize,
@@ -78,7 +81,7 @@ pub struct Layer {
     pub timing: Timing,
     /// Whether its end is a restore point.
     pub kind: Kind,
-    /// Zero if it was read from the volume, and higher if it was merged from other layers.
+    /// Zero for the changes of one interval, and higher for merged layers and slices.
     pub level: u8,
     /// A random number.
     pub id: u64,
@@ -97,7 +100,13 @@ impl Layer {
         Self { to, from, timing, kind: Kind::Exact, level: 0, id: 0, parts: 0, size: 0, bytes: 0 }
     }
 
-    /// Returns whether the layer has all pages of its end.
+    /// Returns whether the layer is one slice of a first full copy.
+    #[must_use]
+    pub fn is_slice(&self) -> bool {
+        self.kind == Kind::Fuzzy && self.level == BASE_LEVEL
+    }
+
+    /// Returns whether the layer starts a chain.
     #[must_use]
     pub fn is_base(&self) -> bool {
         self.from == Point::EMPTY

@@ -6,12 +6,14 @@
 //! - Storage: [`settings`], [`repository`] and its [`markers`].
 //! - Pure planning: [`layer`], [`catalog`] and [`retention`].
 //! - Writing: the [`archiver`] of a writer process, which publishes its [`status`].
-//! - Reading: a [`snapshot`] of one point, and an in-place [`rewind`] to it.
+//! - Reading: a [`snapshot`] of one point, an in-place [`rewind`] to it, and the [`checklist`] of a
+//!   verification.
 #![forbid(unsafe_code)]
 
 pub mod archiver;
 mod bucket;
 pub mod catalog;
+pub mod checklist;
 mod cipher;
 mod credentials;
 mod error;

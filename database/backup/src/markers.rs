@@ -1,4 +1,5 @@
-//! Empty objects that keep a restore point beyond the retention: named snapshots, and leases.
+//! Small objects that commands leave for the archiver: named snapshots and leases, which keep a
+//! restore point beyond the retention, and reports of damage.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,12 +9,13 @@ use quorate_core::lsn::Lsn;
 use quorate_runtime::env::real::random;
 use serde::{Deserialize, Serialize};
 
-use crate::catalog::RestorePoint;
+use crate::catalog::{Catalog, RestorePoint};
 use crate::repository::Repository;
 use crate::{BackupError, Result};
 
 const SNAPSHOTS: &str = "snapshots";
 const LEASES: &str = "leases";
+const DAMAGE: &str = "damage.json";
 
 /// A lease that has not been renewed for this long has expired. A restore that was interrupted can
 /// be resumed until then.
@@ -120,6 +122,24 @@ impl Repository {
     pub fn delete_snapshot(&self, name: &SnapshotName) -> Result<NamedSnapshot> {
         let snapshot = self.snapshot(name)?;
         self.bucket().delete(&snapshot.object()).map(|()| snapshot)
+    }
+
+    /// Asks the archiver for a new full copy if `error` says that the newest restore point of
+    /// `catalog` is lost. With read-only credentials, this has no effect.
+    pub fn report_damage(&self, catalog: &Catalog, error: &BackupError) {
+        if error.is_loss() {
+            let newest = catalog.layers().last().map_or(Lsn::ZERO, |layer| layer.to.lsn);
+            let _ = self.bucket().put(DAMAGE, newest.to_string().as_bytes());
+        }
+    }
+
+    /// Removes the report of damage, and returns the newest LSN that its author knew.
+    pub(crate) fn take_damage(&self) -> Result<Option<Lsn>> {
+        let report = match self.bucket().get(DAMAGE) {
+            Err(error) if error.is_loss() => return Ok(None),
+            found => found?,
+        };
+        self.bucket().delete(DAMAGE).map(|()| serde_json::from_slice(&report).ok())
     }
 
     /// Returns the LSNs of the snapshots and the leases, and deletes the leases that have expired.

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::bucket::{Bucket, Listed, concurrently};
 use crate::catalog::{Catalog, Heartbeat};
 use crate::cipher::{LayerKey, MasterKey};
+use crate::credentials::AccessKey;
 use crate::format::VERSION;
 use crate::layer::{self, LAYERS, Layer, PARTS};
 use crate::settings::{BackupSettings, Location};
@@ -38,6 +39,8 @@ struct Encryption {
 pub struct Repository {
     bucket: Bucket,
     volume: VolumeId,
+    /// The contents of the manifest.
+    manifest: Vec<u8>,
     is_encrypted: bool,
     key: Option<MasterKey>,
 }
@@ -58,6 +61,16 @@ impl Repository {
         Self::create_in(Bucket::create(settings)?, settings, volume)
     }
 
+    /// Like [`Self::create`], for an unencrypted location that no other volume can have used. A
+    /// manifest that is lost is written again.
+    pub(crate) fn claim(settings: &BackupSettings, volume: VolumeId) -> Result<Self> {
+        let bucket = Bucket::create(settings)?;
+        if read_manifest(&bucket).is_err_and(|error| error.is_loss()) {
+            create_manifest(&bucket, settings, volume)?;
+        }
+        Self::create_in(bucket, settings, volume)
+    }
+
     /// Checks that [`Self::create`] would succeed, and that objects can be written. A `volume` that
     /// does not exist yet needs an unused location.
     pub fn check(settings: &BackupSettings, volume: Option<VolumeId>) -> Result<()> {
@@ -73,18 +86,22 @@ impl Repository {
         bucket.put("write-test", b"\n").and_then(|()| bucket.delete("write-test"))
     }
 
+    /// Checks that the credentials and the key exist, without sending a request.
+    pub fn check_secrets(settings: &BackupSettings) -> Result<()> {
+        settings.key_file.iter().try_for_each(|path| MasterKey::load(path, "").map(drop))?;
+        match settings.url {
+            Location::Directory(_) => Ok(()),
+            Location::S3 { .. } => AccessKey::find(settings).map(drop),
+        }
+    }
+
     pub(crate) fn create_in(
         bucket: Bucket,
         settings: &BackupSettings,
         volume: VolumeId,
     ) -> Result<Self> {
         let manifest = match read_manifest(&bucket) {
-            Err(BackupError::NoRepository(_)) => {
-                let encryption = new_encryption(settings)?;
-                let manifest = Manifest { format: VERSION, volume: volume.to_string(), encryption };
-                bucket.put(MANIFEST, &to_json(&manifest))?;
-                manifest
-            }
+            Err(BackupError::NoRepository(_)) => create_manifest(&bucket, settings, volume)?,
             found => found?,
         };
         check_volume(&bucket, &manifest, Some(volume))?;
@@ -106,8 +123,8 @@ impl Repository {
             (_, None) => None,
             (None, Some(_)) => {
                 return Err(mismatch(
-                    "is not encrypted, but a key file is set. Hint: encryption \
-                                     can only be chosen for a new prefix",
+                    "is not encrypted, but a key file is set. Hint: omit the key file, or choose a \
+                     new prefix to start an encrypted backup",
                 ));
             }
             (Some(encryption), Some(path)) => {
@@ -119,12 +136,20 @@ impl Repository {
             }
         };
         let volume = manifest.volume.parse().map_err(|_| damaged_manifest())?;
-        Ok(Self { bucket, volume, is_encrypted: manifest.encryption.is_some(), key })
+        let is_encrypted = manifest.encryption.is_some();
+        Ok(Self { bucket, volume, manifest: to_json(manifest), is_encrypted, key })
     }
 
     fn with_key(self) -> Result<Self> {
-        self.layer_key(&Layer::new(Default::default(), Default::default(), Default::default()))?;
-        Ok(self)
+        self.require_key().map(|()| self)
+    }
+
+    fn require_key(&self) -> Result<()> {
+        if self.is_encrypted && self.key.is_none() {
+            let problem = "is encrypted, and no key file is set";
+            return Err(BackupError::Key { location: self.location().to_string(), problem });
+        }
+        Ok(())
     }
 
     /// Returns the volume that the backup is of.
@@ -150,10 +175,7 @@ impl Repository {
     }
 
     pub(crate) fn layer_key(&self, layer: &Layer) -> Result<Option<LayerKey>> {
-        if self.is_encrypted && self.key.is_none() {
-            let problem = "is encrypted, and no key file is set";
-            return Err(BackupError::Key { location: self.location().to_string(), problem });
-        }
+        self.require_key()?;
         self.key.as_ref().map(|key| key.for_layer(&layer.identity())).transpose()
     }
 
@@ -194,6 +216,16 @@ impl Repository {
         Ok((Catalog::new(layers, heartbeat).with_parts(parts), orphans))
     }
 
+    /// Writes the manifest again if the repository has been emptied, and returns whether it has.
+    pub(crate) fn restore_manifest(&self) -> Result<bool> {
+        match self.bucket.get(MANIFEST) {
+            Err(error) if error.is_loss() => {
+                self.bucket.put(MANIFEST, &self.manifest).map(|()| true)
+            }
+            found => found.map(|_| false),
+        }
+    }
+
     /// Records up to which time the backup is complete.
     pub(crate) fn beat(&self, heartbeat: Heartbeat) -> Result<()> {
         self.bucket.put(HEARTBEAT, &to_json(&heartbeat))
@@ -212,6 +244,16 @@ impl Repository {
         });
         deleted.map(drop)
     }
+}
+
+fn create_manifest(
+    bucket: &Bucket,
+    settings: &BackupSettings,
+    volume: VolumeId,
+) -> Result<Manifest> {
+    let encryption = new_encryption(settings)?;
+    let manifest = Manifest { format: VERSION, volume: volume.to_string(), encryption };
+    bucket.put(MANIFEST, &to_json(&manifest)).map(|()| manifest)
 }
 
 fn read_manifest(bucket: &Bucket) -> Result<Manifest> {

@@ -6,14 +6,11 @@
 use quorate_core::lsn::Lsn;
 
 use crate::catalog::Catalog;
-use crate::layer::{Layer, Point};
+use crate::layer::{BASE_LEVEL, Layer, Point};
 
 /// This many layers are merged into one of the next level: about four minutes of writes, and then
 /// about 16 hours. A chain has at most about twice as many of each level. Tests merge sooner.
 pub(crate) const FAN_IN: usize = if cfg!(test) { 6 } else { 256 };
-
-/// The level of a base that was merged from other layers.
-const BASE_LEVEL: u8 = 3;
 
 /// What a repository must keep, and may use.
 #[derive(Clone, Debug, Default)]
@@ -54,20 +51,24 @@ pub fn merge(catalog: &Catalog) -> Option<(Layer, Vec<Layer>)> {
 pub fn plan(catalog: &Catalog, limits: &Limits) -> Option<Step> {
     let by_time = catalog.exact().rfind(|it| it.timing.last <= limits.now - limits.retention);
     let budget = limits.budget.filter(|budget| catalog.bytes() > *budget);
-    let by_size = budget.and_then(|budget| cutoff_within(catalog, budget));
+    let by_size = budget.and_then(|budget| cutoff_within(catalog, budget, &limits.pinned));
     let cutoff = by_time.into_iter().chain(by_size).max_by_key(|layer| layer.to)?;
     let expired = expired(catalog, cutoff.to.lsn, &limits.pinned);
-    let base = catalog.chain(cutoff.to).ok()?.first().copied()?;
+    let chain = catalog.chain(cutoff.to).ok()?;
+    let base = chain.first()?;
     if base.to != cutoff.to {
-        let new = Layer { from: Point::EMPTY, level: BASE_LEVEL, bytes: base.bytes, ..*cutoff };
+        // A full copy in slices ends with the layer after them.
+        let copy = chain.split_inclusive(|layer| !layer.is_slice()).next()?;
+        let new = Layer { from: Point::EMPTY, level: BASE_LEVEL, bytes: bytes(copy), ..*cutoff };
         let rebased = Catalog::new([catalog.layers(), &[new]].concat(), None);
-        let bytes = |layers: &[Layer]| layers.iter().map(|layer| layer.bytes).sum::<u64>();
         let freed = bytes(&self::expired(&rebased, cutoff.to.lsn, &limits.pinned));
         let gain = freed.saturating_sub(bytes(&expired)).saturating_sub(new.bytes);
         // Deleted rows must not stay in the backup for ever, however little is written.
         let is_old = base.timing.last < limits.now - 2 * limits.retention;
-        let is_urgent = budget.is_some_and(|it| catalog.bytes() - bytes(&expired) > it);
-        if gain >= new.bytes / 2 || (gain > 0 && (is_old || is_urgent)) {
+        // Snapshots alone may exceed the budget, which must not cause one rebase after another.
+        let is_urgent =
+            budget.is_some_and(|it| catalog.bytes() - bytes(&expired) > it && gain >= it / 8);
+        if gain >= new.bytes / 2 || is_urgent || (gain > 0 && is_old) {
             return Some(Step::Rebase(new));
         }
     }
@@ -75,8 +76,9 @@ pub fn plan(catalog: &Catalog, limits: &Limits) -> Option<Step> {
 }
 
 /// Returns the oldest cutoff with which three quarters of `budget` suffice, or else the newest.
-fn cutoff_within(catalog: &Catalog, budget: u64) -> Option<&Layer> {
-    let mut bytes = base_bytes(catalog);
+fn cutoff_within<'a>(catalog: &'a Catalog, budget: u64, pinned: &[Lsn]) -> Option<&'a Layer> {
+    let unpinned = bytes(&expired(catalog, Lsn::new(u64::MAX), pinned));
+    let mut bytes = base_bytes(catalog) + catalog.bytes() - unpinned;
     let fits = |layer: &&Layer| {
         bytes += if layer.is_base() { 0 } else { layer.bytes };
         bytes <= budget / 4 * 3
@@ -84,6 +86,10 @@ fn cutoff_within(catalog: &Catalog, budget: u64) -> Option<&Layer> {
     let kept = catalog.layers().iter().rev().take_while(fits).last();
     let cutoff = kept.and_then(|kept| catalog.exact().find(|layer| layer.to >= kept.to));
     cutoff.or_else(|| catalog.exact().next_back())
+}
+
+fn bytes(layers: &[Layer]) -> u64 {
+    layers.iter().map(|layer| layer.bytes).sum()
 }
 
 /// Returns the size of the newest base.

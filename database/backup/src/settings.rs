@@ -43,6 +43,9 @@ impl FromStr for Location {
             if text.to_ascii_lowercase().starts_with("s3:") || text.starts_with('~') {
                 return Err(format!("the location is malformed. {FORMS}"));
             }
+            if ["off", "none", "false"].iter().any(|word| text.eq_ignore_ascii_case(word)) {
+                return Err(format!("{FORMS}. To turn a backup off, remove its `[backup]` table"));
+            }
             return Ok(Self::Directory(text.into()));
         };
         match scheme.to_ascii_lowercase().as_str() {
@@ -191,7 +194,7 @@ mod tests {
         ] {
             assert_eq!(text.parse::<Location>().map(String::from).as_deref(), Ok(shown));
         }
-        for text in ["", "s3://", "s3:/b", "s3://b/a//c", "s3://b/../c", "gs://b", "https://h/b"] {
+        for text in ["", "s3://", "s3:/b", "s3://b/a//c", "s3://b/../c", "https://h/b", "Off"] {
             assert!(text.parse::<Location>().is_err(), "{text}");
         }
         let errors = [

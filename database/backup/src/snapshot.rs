@@ -19,7 +19,6 @@ use crate::cipher::LayerKey;
 use crate::format::{self, Frame, Images, TRAILER_BYTES, TRUNCATED};
 use crate::layer::{Layer, Point};
 use crate::repository::Repository;
-use crate::retention::FAN_IN;
 use crate::{BackupError, Result, lock};
 
 /// Objects are downloaded in aligned chunks of this size.
@@ -200,12 +199,10 @@ impl Repository {
         layers: &[Layer],
         advance: &mut dyn FnMut(u64) -> Result<()>,
     ) -> Result<()> {
-        layers.chunks(FAN_IN).try_for_each(|layers| {
-            let snapshot = Reader::new(Arc::clone(self)).overlay(catalog, layers)?;
-            snapshot.blocks.iter().enumerate().try_for_each(|(index, block)| {
-                snapshot.decode(index)?;
-                advance(block.frame.length.into())
-            })
+        let snapshot = Reader::new(Arc::clone(self)).overlay(catalog, layers)?;
+        snapshot.blocks.iter().enumerate().try_for_each(|(index, block)| {
+            snapshot.decode(index)?;
+            advance(block.frame.length.into())
         })
     }
 }

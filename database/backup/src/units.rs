@@ -5,6 +5,7 @@ use std::str::FromStr;
 
 use jiff::{Span, SpanRelativeTo, Timestamp};
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 const DAY: u32 = 86_400;
 
@@ -13,7 +14,7 @@ const PERIOD_MAX: u32 = 3650 * DAY;
 
 /// A duration in whole seconds, such as `36h` or `7d`.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
-#[serde(into = "String", try_from = "String")]
+#[serde(into = "String", try_from = "Value")]
 pub struct Period(pub u32);
 
 impl Period {
@@ -56,11 +57,11 @@ impl fmt::Display for Period {
     }
 }
 
-impl TryFrom<String> for Period {
+impl TryFrom<Value> for Period {
     type Error = String;
 
-    fn try_from(text: String) -> Result<Self, String> {
-        text.parse()
+    fn try_from(value: Value) -> Result<Self, String> {
+        parse(&value)
     }
 }
 
@@ -72,7 +73,7 @@ impl From<Period> for String {
 
 /// The disk space for the backtrack history.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
-#[serde(into = "String", try_from = "String")]
+#[serde(into = "String", try_from = "Value")]
 pub enum Budget {
     /// A fifth of the file system.
     #[default]
@@ -98,11 +99,11 @@ impl FromStr for Budget {
     }
 }
 
-impl TryFrom<String> for Budget {
+impl TryFrom<Value> for Budget {
     type Error = String;
 
-    fn try_from(text: String) -> Result<Self, String> {
-        text.parse()
+    fn try_from(value: Value) -> Result<Self, String> {
+        parse(&value)
     }
 }
 
@@ -114,6 +115,11 @@ impl From<Budget> for String {
             Budget::Bytes(bytes) => format!("{}MB", bytes >> 20),
         }
     }
+}
+
+/// Parses a value of a file. A bare number is read as text, so that its error names the units.
+fn parse<T: FromStr>(value: &Value) -> Result<T, T::Err> {
+    value.as_str().map_or_else(|| value.to_string().parse(), str::parse)
 }
 
 /// Formats a size. As in PostgreSQL, units are multiples of 1,024.

@@ -11,7 +11,7 @@ use crate::support::s3::S3;
 use crate::support::{runs_long_tests, signal, wait_long_until};
 
 /// The time of the last commit, in seconds.
-const LAST_COMMIT: &str = "select extract(epoch from max(mtime) at time zone current_setting('timezone')) from pgbench_history";
+const LAST_COMMIT: &str = "select extract(epoch from max(mtime)::timestamptz) from pgbench_history";
 
 /// Whether the balances agree with the history, as they do between any two transactions.
 const IS_CONSISTENT: &str = "select (select sum(abalance) from pgbench_accounts) = sum(delta) \

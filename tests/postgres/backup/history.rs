@@ -16,19 +16,13 @@ use super::{CHECKSUM, Database};
 use crate::support::postgres::{can_run_postgres, query_replica, status};
 use crate::support::{Process, fail, runs_long_tests, signal, text, wait_long_until, wait_until};
 
-/// Fills the table with incompressible rows of 2 kB.
-fn fill(database: &Database, count: u32) {
-    let words =
-        "(select string_agg(md5(random()::text), '') from generate_series(1, 60) where n > 0)";
-    database.query(&format!(
-        "create table rows as select n, {words} words from generate_series(1, {count}) n"
-    ));
+fn history(home: &Path) -> BackupSettings {
+    BackupSettings::new(Location::Directory(home.join("history")))
 }
 
 /// Turns the clock of a stopped cluster's history back, as if it had been stopped for so long.
 fn age(home: &Path, milliseconds: i64) {
-    let settings = BackupSettings::new(Location::Directory(home.join("history")));
-    let repository = Arc::new(Repository::open(&settings).unwrap());
+    let repository = Arc::new(Repository::open(&history(home)).unwrap());
     let catalog = repository.catalog().unwrap();
     for layer in catalog.layers() {
         let Timing { previous, first, last } = layer.timing;
@@ -53,7 +47,7 @@ fn a_backtrack_by_72_hours_survives_a_kill_and_is_undone() {
         return;
     }
     let first = Database::start("history", &["--backtrack-window=4d"]);
-    fill(&first, 20_000);
+    first.fill(20_000);
     let before = first.query(CHECKSUM);
     first.wait_until_archived();
     let home = first.home.clone();
@@ -61,6 +55,7 @@ fn a_backtrack_by_72_hours_survives_a_kill_and_is_undone() {
     age(&home, 72 * 3_600_000 + 60_000);
 
     let database = Database::start_in(&home, &["--readers=1"]);
+    let recent = database.quiet_time();
     database.query("update rows set words = reverse(words); checkpoint");
     let after = database.query(CHECKSUM);
     assert!(status(&home)["oldest"]["seconds_ago"].as_u64().unwrap() > 72 * 3600);
@@ -76,7 +71,7 @@ fn a_backtrack_by_72_hours_survives_a_kill_and_is_undone() {
     );
     assert_eq!(clone.query(CHECKSUM), before);
     clone.up.down();
-    damage_is_found_before_anything_changes(&database, &after);
+    damage_is_found_before_anything_changes(&database, &recent, &after);
 
     database.prepare_takeover();
     let (file, mut command) = (
@@ -108,7 +103,8 @@ fn a_backtrack_by_72_hours_survives_a_kill_and_is_undone() {
     database.up.down();
 }
 
-fn damage_is_found_before_anything_changes(database: &Database, checksum: &str) {
+fn damage_is_found_before_anything_changes(database: &Database, recent: &str, checksum: &str) {
+    database.wait_until_archived();
     let parts = objects(&database.home.join("history"))
         .into_iter()
         .filter(|it| it.metadata().unwrap().len() > 1 << 20);
@@ -118,12 +114,22 @@ fn damage_is_found_before_anything_changes(database: &Database, checksum: &str) 
         damaged[..bytes.len() / 2].fill(0);
         fs::write(path, damaged).unwrap();
     }
-    for command in [&["pg", "backtrack", "--ago", "72h"][..], &["backup", "verify"]] {
+    // The nodes still have the recent state, but the undo would need the damaged pages.
+    let commands = [
+        &["pg", "backtrack", "--to", recent][..],
+        &["pg", "backtrack", "--ago", "72h"],
+        &["backup", "verify"],
+    ];
+    for command in commands {
         let printed = fail(&[command, &["--dir", text(&database.home)]].concat());
         assert!(printed.contains("is corrupt"), "{printed}");
     }
     assert_eq!(database.query(CHECKSUM), checksum);
     intact.iter().for_each(|(bytes, path)| fs::write(path, bytes).unwrap());
+    let repository = Repository::open(&history(&database.home)).unwrap();
+    wait_long_until("there is a new full copy", || {
+        repository.catalog().unwrap().layers().iter().filter(|it| it.is_base()).count() > 1
+    });
 }
 
 #[test]
@@ -132,11 +138,10 @@ fn the_budget_shortens_the_window_and_verify_finds_a_corrupt_index() {
         return;
     }
     let database = Database::start("budget", &["--backtrack-budget=32MB"]);
-    fill(&database, 2000);
-    // Without WAL, the database keeps its size.
-    database.query("create unlogged table churn as select * from rows");
+    database.fill(2000);
     wait_long_until("the window is shortened", || {
-        database.query("truncate churn; insert into churn select * from rows; checkpoint");
+        // This writes no WAL, so the volume keeps its size.
+        database.query("copy rows to program 'cat > churn && sync churn'");
         database.wait_until_archived();
         database.archive()["is_shortened"] == true
     });
@@ -151,6 +156,13 @@ fn the_budget_shortens_the_window_and_verify_finds_a_corrupt_index() {
     wait_long_until("the history is within its budget", || {
         database.archive()["bytes"].as_u64() <= Some(32 << 20) && bytes() <= 32 << 20
     });
+    // An emptied repository is noticed, and filled again.
+    wait_until("the history is removed", || {
+        fs::remove_dir_all(database.home.join("history")).is_ok()
+    });
+    wait_long_until("there is a new full copy", || {
+        database.run(&["backup", "list"]).status.success()
+    });
     // The index lacks a row, although every checksum is right.
     database.query("create index broken on rows (n)");
     let ready = |is_ready| {
@@ -160,8 +172,16 @@ fn the_budget_shortens_the_window_and_verify_finds_a_corrupt_index() {
         database.query(statement);
     }
     database.wait_until_archived();
-    let printed = fail(&["backup", "verify", "--dir", text(&database.home)]);
+    let progress = database.home.join("progress");
+    let verify = ["backup", "verify", "--dir", text(&database.home), "--progress-file"];
+    let printed = fail(&[&verify[..], &[text(&progress)]].concat());
     assert!(printed.contains("lacks matching index tuple"), "{printed}");
+    let printed = fail(&[&verify[..], &[text(&database.home.join("cluster.toml"))]].concat());
+    assert!(printed.contains("is not the progress file"), "{printed}");
+    database.query("drop index broken");
+    database.wait_until_archived();
+    let printed = database.succeed(&["backup", "verify", "--progress-file", text(&progress)]);
+    assert!(printed.contains("resuming") && !progress.exists(), "{printed}");
     database.up.down();
 }
 

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::indexing_slicing)]
 
 mod disasters;
+mod first_copy;
 mod history;
 mod points;
 
@@ -38,6 +39,11 @@ impl Database {
         let database = Self { up, home: home.into() };
         wait_long_until("the primary accepts connections", || status(home)["answers"] == true);
         database
+    }
+
+    fn restart(self, options: &[&str]) -> Self {
+        self.up.down();
+        Self::start_in(&self.home, options)
     }
 
     /// Starts a cluster that backs up to `url`, and waits for its first full copy.
@@ -126,6 +132,15 @@ impl Database {
     /// inexact.
     fn quiet_time(&self) -> String {
         self.query("select clock_timestamp() from pg_sleep(1)")
+    }
+
+    /// Creates the table `rows` with incompressible rows of 2 kB.
+    fn fill(&self, count: u32) {
+        let words =
+            "(select string_agg(md5(random()::text), '') from generate_series(1, 60) where n > 0)";
+        self.query(&format!(
+            "create table rows as select n, {words} words from generate_series(1, {count}) n"
+        ));
     }
 
     /// Creates `pgbench`'s tables.

@@ -75,8 +75,9 @@ fn points_restore_across_a_failover_and_a_backtrack() {
     let events = [Event::KilledUpload, Event::Backtrack];
     let points = record(&database, &s3, &events, &mut fastrand::Rng::with_seed(1));
     database.query("delete from rows where n > 10");
-    let (position, named) =
-        (database.query("select pg_current_wal_lsn()"), database.query(CHECKSUM));
+    let named = database.query(CHECKSUM);
+    database.quiet_time();
+    let position = database.query("select pg_current_wal_lsn()");
     database.succeed(&["backup", "snapshot", "before-the-end"]);
     assert!(!database.run(&["backup", "snapshot", "before-the-end"]).status.success());
     database.query("drop table rows");

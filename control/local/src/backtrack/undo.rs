@@ -3,20 +3,24 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use quorate_backup::BackupError;
 use quorate_backup::archiver::{self, LiveVolume};
 use quorate_backup::layer::Point;
+use quorate_backup::repository::Repository;
 use quorate_backup::rewind::Rewind;
 use quorate_backup::settings::ArchivePolicy;
 use quorate_backup::status::Task;
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::{Notify, notify_if_slow};
 use quorate_cluster::{Result, archive};
+use quorate_core::lsn::Lsn;
 use quorate_fs::layout::{self, SUPERBLOCK};
 use quorate_fs::pages::{MountedVolume, Pages};
 use quorate_runtime::tls::Access;
 use quorate_volume::cluster_file::ClusterFile;
 
 use crate::backup;
+use crate::progress::Percentage;
 
 /// The archive that receives the state, if there is a usable one.
 #[derive(Debug)]
@@ -40,6 +44,41 @@ impl Undo {
             Some(Err(error)) if is_cancelled() => Err(error),
             Some(Err(error)) => give_up(&policy, &*error, notify).map(|()| Self(None)),
             Some(Ok(_)) | None => Ok(Self(Some(policy))),
+        }
+    }
+
+    /// Reads the archived pages that a backtrack to `target` is about to overwrite in the volume.
+    pub(super) fn check(
+        &self,
+        target: Lsn,
+        is_cancelled: &dyn Fn() -> bool,
+        notify: Notify<'_>,
+    ) -> Result<()> {
+        let Some(policy) = &self.0 else { return Ok(()) };
+        // `save` decides about a repository that is unusable, or has no restore point yet.
+        let opened = Repository::open(&policy.settings).and_then(|it| Ok((it.catalog()?, it)));
+        let Ok((catalog, repository)) = opened else { return Ok(()) };
+        let repository = Arc::new(repository);
+        let from = catalog.points().into_iter().rfind(|it| it.point.lsn <= target);
+        let mut shown = Percentage::new("checking the archived state for an undo", notify);
+        let checked = catalog.latest().and_then(|newest| {
+            let undo = Rewind { target: newest.point, from: from.map(|it| it.point) };
+            undo.prepare(&repository, &catalog)?.check(&mut |done, total| {
+                shown.show((done * 100 / total) as u64);
+                if is_cancelled() { Err(BackupError::Interrupted) } else { Ok(()) }
+            })
+        });
+        match checked {
+            Err(error) if error.is_loss() => {
+                repository.report_damage(&catalog, &error);
+                Err(format!(
+                    "the backtrack could not be undone: {error}. Hint: a new full copy starts \
+                     within ten seconds. Retry after it, or add `--no-undo`"
+                )
+                .into())
+            }
+            Err(error @ BackupError::Interrupted) => Err(error.into()),
+            Ok(()) | Err(_) => Ok(()),
         }
     }
 

@@ -7,9 +7,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::{env, fs};
 
-use quorate_backup::BackupError;
+use quorate_backup::checklist::Checklist;
 use quorate_backup::markers::Lease;
 use quorate_backup::snapshot::BackupSnapshot;
+use quorate_backup::{BackupError, units};
 use quorate_cluster::Result;
 use quorate_cluster::poll::Notify;
 use quorate_cluster::restore::RestorePoint;
@@ -44,22 +45,39 @@ pub struct Verified {
     pub bytes: u64,
 }
 
-/// Verifies `point`. With `all_layers`, the checksums of all other restore points are verified too.
-pub fn verify(point: &ArchivedPoint, all_layers: bool, notify: Notify<'_>) -> Result<Verified> {
+/// How a restore point is verified.
+#[derive(Clone, Copy, Debug)]
+pub struct VerifyOptions<'a> {
+    /// Whether the checksums of all other restore points are verified too.
+    pub all_layers: bool,
+    /// A file that records the intact layers until the run is complete, so that it can be resumed.
+    pub progress_file: Option<&'a Path>,
+}
+
+/// Verifies `point`.
+pub fn verify(
+    point: &ArchivedPoint,
+    options: VerifyOptions<'_>,
+    notify: Notify<'_>,
+) -> Result<Verified> {
     let programs = Programs::find()?;
     mounting::check()?;
     let stop = signals::watch(false, Polled)?;
+    let mut checked = Checklist::open(options.progress_file, point.repository.volume())?;
     let lease = Lease::take(&point.repository, point.point.point.lsn, None);
     // This ID names the mount and the temporary directories of this run alone.
     let id = VolumeId::new(random()?);
     let (home, files) =
         (env::temp_dir().join(format!("quorate-verify-{id}")), cluster_file::files(id, "verify"));
-    let outcome =
-        check_layers(point, all_layers, &|| stop.is_over(), notify).and_then(|verified| {
-            fs::create_dir(&home)?;
-            let server = Sandbox { programs: &programs, id, home: &home, files: &files };
-            server.check(point.open()?, &|| stop.is_over(), notify).map(|()| verified)
-        });
+    let is_over = &|| stop.is_over();
+    let layers = check_layers(point, options.all_layers, &mut checked, is_over, notify);
+    let outcome = layers.and_then(|verified| {
+        fs::create_dir(&home)?;
+        let server = Sandbox { programs: &programs, id, home: &home, files: &files };
+        server.check(point.open()?, is_over, notify)?;
+        checked.remove()?;
+        Ok(verified)
+    });
     quorate_postgres::tidy(&files);
     let _ = fs::remove_dir_all(home);
     lease.release();
@@ -67,23 +85,35 @@ pub fn verify(point: &ArchivedPoint, all_layers: bool, notify: Notify<'_>) -> Re
 }
 
 fn check_layers(
-    ArchivedPoint { repository, catalog, point, .. }: &ArchivedPoint,
+    archived: &ArchivedPoint,
     all_layers: bool,
+    checked: &mut Checklist,
     is_over: &dyn Fn() -> bool,
     notify: Notify<'_>,
 ) -> Result<Verified> {
-    let mut layers = catalog.chain(point.point)?;
+    let ArchivedPoint { repository, catalog, point, .. } = archived;
+    let chain = catalog.chain(point.point)?;
+    let mut others = Vec::new();
     if all_layers {
         catalog.check_complete()?;
-        layers = catalog.layers().to_vec();
+        others.extend(catalog.layers().iter().filter(|it| chain.binary_search(it).is_err()));
     }
+    let layers = [&chain[..], &others].concat();
     let bytes: u64 = layers.iter().map(|layer| layer.bytes).sum();
-    let (mut shown, mut done) = (Percentage::new("verifying checksums", notify), 0);
-    repository.verify(catalog, &layers, &mut |checked| {
+    let skipped = layers.iter().filter(|layer| checked.contains(layer));
+    let mut done: u64 = skipped.map(|layer| layer.bytes).sum();
+    if done > 0 {
+        notify(&format!("resuming: {} are already verified", units::size(done)));
+    }
+    let mut shown = Percentage::new("verifying checksums", notify);
+    let mut advance = |checked| {
         done += checked;
         shown.show(done * 100 / bytes.max(1));
         if is_over() { Err(BackupError::Interrupted) } else { Ok(()) }
-    })?;
+    };
+    let mut verify = |layers| checked.verify(repository, catalog, layers, &mut advance);
+    verify(&chain).inspect_err(|error| archived.report_damage(error))?;
+    verify(&others)?;
     Ok(Verified { point: (point.time, point.point.lsn).into(), layers: layers.len(), bytes })
 }
 

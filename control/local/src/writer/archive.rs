@@ -26,6 +26,7 @@ use quorate_fs::pages::{MountedVolume, Pages};
 use quorate_postgres::explain;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::tls::Access;
+use quorate_volume::volume::VolumeError;
 
 use crate::backup;
 use crate::target::ArchivedPoint;
@@ -61,14 +62,14 @@ pub(super) struct Unmounted<'a> {
 
 impl Unmounted<'_> {
     /// Finishes a rewind, and opens the backup of a restore. The database cannot start without
-    /// either, so this retries until it succeeds or `is_over`.
-    pub(super) fn settle(&self) -> Option<Option<Restore>> {
+    /// either, so this retries until it succeeds, the volume fails, or `is_over`.
+    pub(super) fn settle(&self) -> std::result::Result<Option<Restore>, VolumeError> {
         let mut reported = None;
         while !(self.is_over)() {
-            match self.attempt() {
+            match self.attempt(&self.volume.read(&[SUPERBLOCK])?.concat()) {
                 Ok(restore) => {
                     reported.inspect(|_| explain(self.sockets, None));
-                    return Some(restore);
+                    return Ok(restore);
                 }
                 Err(_) if (self.is_over)() => break,
                 Err(error) => {
@@ -82,18 +83,17 @@ impl Unmounted<'_> {
             }
             poll_until(RETRY_DELAY, self.is_over);
         }
-        None
+        Err(VolumeError::Closed)
     }
 
-    fn attempt(&self) -> Result<Option<Restore>> {
-        let superblock = self.volume.read(&[SUPERBLOCK])?.concat();
-        if let Some(rewind) = Rewind::pending(&superblock) {
+    fn attempt(&self, superblock: &[u8]) -> Result<Option<Restore>> {
+        if let Some(rewind) = Rewind::pending(superblock) {
             let finished = self.rewind(rewind);
             return finished
                 .map(|()| None)
                 .map_err(|it| format!("cannot finish the backtrack: {it}").into());
         }
-        let origin = match layout::is_formatted(&superblock) {
+        let origin = match layout::is_formatted(superblock) {
             Err(LayoutError::Incomplete(origin)) if origin.directory == Path::new(BACKUP) => {
                 Some(origin)
             }

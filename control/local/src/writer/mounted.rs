@@ -16,9 +16,9 @@ use quorate_cluster::{Result, archive, clones, database_settings};
 use quorate_fs::copying::{CloneError, Copying};
 use quorate_fs::files::{Files, FilesError, Reads, Syncs};
 use quorate_fs::fuse::{KernelCache, Users};
-use quorate_fs::layout::SUPERBLOCK;
+use quorate_fs::layout::{Origin, SUPERBLOCK};
 use quorate_fs::mounting::{self, MountError, MountOptions, Mounting, WritableVolume};
-use quorate_fs::pages::{MountedVolume, Pages};
+use quorate_fs::pages::MountedVolume;
 use quorate_fs::source::{Source, SourceError};
 use quorate_postgres::direct::DirectListener;
 use quorate_postgres::restore_points::RestorePoints;
@@ -127,6 +127,36 @@ const fn lost_volume(error: &MountError) -> Option<VolumeError> {
     None
 }
 
+fn mount_options(volume: VolumeId, mount: &MountFile, programs: Option<&Programs>) -> MountOptions {
+    MountOptions {
+        volume,
+        at: mount.at.clone(),
+        cache_bytes: mount.cache_mib.saturating_mul(1 << 20),
+        syncs: if mount.postgres { Syncs::Log } else { Syncs::All },
+        reads: Reads::Snapshot,
+        keeping: KernelCache::Nothing,
+        owner: programs.map_or_else(|| mounting::owner(&mount.at), Programs::owner),
+        users: if mount.postgres { Users::Server } else { Users::Programs },
+    }
+}
+
+/// Mounts a volume. Pages that it lacks come from the backup of `restore`, or else from `origin`.
+fn mount_volume(
+    volume: MountedVolume,
+    origin: Option<&Origin>,
+    restore: Option<&Restore>,
+    options: &MountOptions,
+) -> std::result::Result<Mounting, MountError> {
+    let origin = restore.map(|restore| &restore.origin).or(origin);
+    let pages = Copying::open(volume, origin, |origin| match restore {
+        Some(Restore { snapshot, .. }) => {
+            Ok((Source::archived(origin.clone(), Arc::clone(snapshot) as _), snapshot.end()))
+        }
+        None => Source::connect(origin),
+    })?;
+    Mounting::copying(pages, options)
+}
+
 /// Serves an open volume until this process must stop, or until the volume is lost. In that case
 /// it returns the cause.
 fn serve_epoch(
@@ -138,16 +168,7 @@ fn serve_epoch(
     stop: &Arc<StopSignal>,
 ) -> Result<Option<VolumeError>> {
     let (id, opened_at) = (config.volume, quorate_backup::now());
-    let options = MountOptions {
-        volume: id,
-        at: mount.at.clone(),
-        cache_bytes: mount.cache_mib.saturating_mul(1 << 20),
-        syncs: if mount.postgres { Syncs::Log } else { Syncs::All },
-        reads: Reads::Snapshot,
-        keeping: KernelCache::Nothing,
-        owner: programs.map_or_else(|| mounting::owner(&mount.at), Programs::owner),
-        users: if mount.postgres { Users::Server } else { Users::Programs },
-    };
+    let options = mount_options(id, mount, programs);
     let opened = *volume.opened();
     let (epoch, kept_since) = (opened.epoch.counter(), opened.kept_since.counter());
     let (home, cluster) = (writer.home(), writer.home().join(".."));
@@ -164,7 +185,7 @@ fn serve_epoch(
     let policy = policy.ok().flatten().filter(|_| mount.postgres);
     ArchiveStatus::withdraw(&sockets);
     let volume = MountedVolume::new(volume);
-    let is_over = &|| stop.is_over() || volume.volume().is_overtaken();
+    let is_over = &|| stop.is_over();
     let unmounted = Unmounted {
         volume: &volume,
         policy: policy.as_ref(),
@@ -172,20 +193,12 @@ fn serve_epoch(
         sockets: &sockets,
         is_over,
     };
-    let Some(restore) = unmounted.settle() else {
-        return Ok(volume.confirm().err().filter(|_| !stop.is_over()));
+    let restore = match unmounted.settle() {
+        Ok(restore) => restore,
+        Err(lost) => return Ok(Some(lost).filter(|_| !stop.is_over())),
     };
     let is_rewound = volume.changes().oldest().is_some();
-    let open = || {
-        let origin = restore.as_ref().map(|restore| &restore.origin).or(origin.as_ref());
-        let pages = Copying::open(volume, origin, |origin| match &restore {
-            Some(Restore { snapshot, .. }) => {
-                Ok((Source::archived(origin.clone(), Arc::clone(snapshot) as _), snapshot.end()))
-            }
-            None => Source::connect(origin),
-        })?;
-        Mounting::copying(pages, &options)
-    };
+    let open = || mount_volume(volume, origin.as_ref(), restore.as_ref(), &options);
     let mounting = match priority::raised(open) {
         // Another writer may have opened the volume in the meantime.
         Err(error) if let Some(lost) = lost_volume(&error) => return Ok(Some(lost)),

@@ -4,10 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use quorate_core::lsn::Lsn;
+
 use super::Shared;
 use crate::maintenance::Maintenance;
 use crate::repository::Repository;
 use crate::retention::{self, Limits};
+use crate::status::Task;
 use crate::units::{self, Budget};
 use crate::{BackupError, Result, lock};
 
@@ -17,6 +20,9 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// The longest time between two checks of the retention.
 const ENFORCE_MS: i64 = 60_000;
+
+/// How often the repository is checked for having been emptied, and for a report of damage.
+const PROBE_MS: i64 = 10_000;
 
 /// How often the repository is listed, to notice objects that have disappeared.
 const LIST_MS: i64 = 3_600_000;
@@ -31,9 +37,12 @@ struct Housekeeper<'a> {
     shared: &'a Shared,
     maintenance: Maintenance<'a>,
     enforced: i64,
+    probed: i64,
     listed: i64,
     /// The loss for which a new base was last requested.
     loss: Option<BackupError>,
+    /// The VDL at that request.
+    requested: Lsn,
 }
 
 pub(super) fn run(shared: &Shared) -> Result<()> {
@@ -49,8 +58,15 @@ pub(super) fn run(shared: &Shared) -> Result<()> {
     };
     let (proceed, confirm) = (&|| shared.proceed(), &|| shared.volume.confirm());
     let maintenance = Maintenance { repository, catalog: &shared.catalog, proceed, confirm };
-    let mut own =
-        Housekeeper { shared, maintenance, enforced: 0, listed: crate::now(), loss: None };
+    let mut own = Housekeeper {
+        shared,
+        maintenance,
+        enforced: 0,
+        probed: 0,
+        listed: crate::now(),
+        loss: None,
+        requested: Lsn::ZERO,
+    };
     loop {
         let failure = own.pass().err();
         shared.proceed()?;
@@ -62,8 +78,7 @@ pub(super) fn run(shared: &Shared) -> Result<()> {
         }
         shared.update(|status| status.retention_problem = problem);
         if failure.as_ref().is_some_and(BackupError::is_loss) && own.loss != failure {
-            tracing::error!("objects of the backup are lost; starting a new full copy");
-            shared.needs_base.store(true, Ordering::Relaxed);
+            own.request_base();
             own.loss.clone_from(&failure);
         }
         shared.pause(if failure.is_some() { RETRY_DELAY } else { PASS })?;
@@ -75,6 +90,15 @@ impl Housekeeper<'_> {
         let (shared, now) = (self.shared, crate::now());
         if shared.is_suspended.load(Ordering::Relaxed) {
             return self.suspend("its disk is nearly full");
+        }
+        if now.abs_diff(self.probed) >= PROBE_MS.unsigned_abs() {
+            if self.maintenance.repository.restore_manifest()? {
+                (self.listed, self.loss) = (0, None);
+            }
+            if let Some(lsn) = self.maintenance.repository.take_damage()? {
+                self.replace_chain(lsn);
+            }
+            self.probed = now;
         }
         if now.abs_diff(self.listed) >= LIST_MS.unsigned_abs() {
             self.list(now - ORPHAN_MS)?;
@@ -113,6 +137,24 @@ impl Housekeeper<'_> {
             self.enforced = now;
         }
         self.maintenance.merge()
+    }
+
+    fn request_base(&mut self) {
+        tracing::error!("objects of the backup are lost; starting a new full copy");
+        self.requested = self.shared.volume.vdl().unwrap_or(self.requested);
+        self.shared.needs_base.store(true, Ordering::Relaxed);
+    }
+
+    /// Replaces the chain that was damaged when it ended at `lsn`, unless that has begun already.
+    fn replace_chain(&mut self, lsn: Lsn) {
+        // A full copy that the uploader has made or started by itself is newer than the report.
+        let is_copying =
+            lock(&self.shared.status).progress.is_some_and(|it| it.task == Task::FullCopy);
+        let is_replaced =
+            lock(&self.shared.catalog).layers().iter().any(|it| it.is_base() && it.to.lsn > lsn);
+        if lsn > self.requested && !is_copying && !is_replaced {
+            self.request_base();
+        }
     }
 
     /// Returns the bytes that a backtrack history may take. There must be room for another `base`.

@@ -5,14 +5,16 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_core::lsn::Lsn;
-use quorate_core::truncation::{History, TruncationRange};
+use quorate_core::truncation::History;
 use quorate_fs::change_log::Interval;
 use quorate_volume::volume::VolumeError;
 use quorate_wire::consistency::Consistency;
 
+use super::first_copy::FirstCopy;
+use super::lineage::Lineage;
 use super::live::Pin;
 use super::{POLL, Shared};
-use crate::catalog::{Catalog, HEARTBEAT_MS, Heartbeat};
+use crate::catalog::{HEARTBEAT_MS, Heartbeat};
 use crate::layer::{Kind, Layer, Point, Timing};
 use crate::repository::Repository;
 use crate::status::{Progress, Task};
@@ -39,7 +41,8 @@ pub(super) struct Uploader<'a> {
     newest: Heartbeat,
     /// Changes that have been taken from the volume's log, and are in no layer yet.
     pending: Option<Interval>,
-    /// After a fuzzy layer: the time of its first change, and the VDL after it was read.
+    /// While the head is no restore point: when the volume left the last one, and the lowest LSN at
+    /// which the next one may be.
     fuzzy: Option<(i64, Lsn)>,
     /// When the heartbeat was last written.
     beaten: i64,
@@ -130,42 +133,61 @@ impl<'a> Uploader<'a> {
     /// Opens the repository, finds the layer to continue from, and what has changed since.
     fn attach(&mut self) -> Result<&'a Arc<Repository>> {
         let (shared, volume) = (self.shared, &self.shared.volume);
-        let repository = Repository::create(&shared.policy.settings, volume.access.volume)?;
-        let (catalog, orphans) = repository.survey()?;
+        let open =
+            if shared.policy.budget.is_some() { Repository::claim } else { Repository::create };
+        let repository = Arc::new(open(&shared.policy.settings, volume.access.volume)?);
+        let (mut catalog, orphans) = repository.survey()?;
         let history =
             if catalog.layers().is_empty() { History::new() } else { volume.history()? };
         let lineage = Lineage { ranges: history.ranges(), end: volume.start };
-        if catalog.layers().last().is_some_and(|newest| !lineage.has_had(newest.to)) {
+        if lineage.has_diverged(&catalog) {
             return Err(BackupError::Diverged(repository.location().to_string()));
         }
-        let head = lineage.head(&catalog);
+        let mut head = lineage.head(&catalog);
         let newest = catalog.exact().next_back().copied();
         let known = newest.map(|it| Heartbeat { lsn: it.to.lsn, time: it.timing.last });
         let known = known.into_iter().chain(catalog.heartbeat()).max_by_key(|it| (it.lsn, it.time));
         let (start, last) = (volume.start, volume.start_time);
         let first = known.map_or(last, |known| known.time.min(last));
         let mut pending = Interval { first, last, end: start, ..Interval::default() };
+        let mut read_until = start;
+        // A backtrack history is not sliced: its budget applies only once it is attached.
+        let may_slice = newest.is_none() && self.is_persistent && shared.policy.budget.is_none();
+        if head.map_or(may_slice, |head| head.is_slice()) {
+            let mut copy = FirstCopy::resume(shared, &repository, &catalog, head)?;
+            while may_slice && let Some(slice) = copy.upload_slice(&|it| retry(shared, it))? {
+                catalog.add(slice);
+                read_until = volume.vdl()?;
+            }
+            (head, pending.pages) = (copy.head, copy.rest().collect());
+        }
         if let Some(head) = head.filter(|head| head.to.lsn < start) {
-            pending.pages = volume.changed(head.to.lsn)?;
+            pending.pages.merge(&volume.changed(head.to.lsn)?);
         }
         // The state right after a backtrack is an old one, whose WAL has not been restarted yet.
         // It is no restore point, and neither is a database that is still being created.
-        if newest.is_none_or(|newest| lineage.is_backtracked_since(newest.to)) {
+        let is_backtracked = newest.is_some_and(|it| lineage.is_backtracked_since(it.to));
+        if newest.is_none() || is_backtracked {
             let later = volume.changes.take_all();
             later.iter().filter(|it| it.end > start).for_each(|later| pending.append(later));
-            pending.first = pending.last;
         }
         self.head = head.map_or(Point::EMPTY, |head| head.to);
         self.newest = known.unwrap_or(self.newest);
-        self.fuzzy = head.filter(|it| it.kind == Kind::Fuzzy).map(|it| (it.timing.first, start));
-        self.pending = Some(pending).filter(|pending| pending.end > self.head.lsn);
+        let fuzzy = head.filter(|head| head.kind == Kind::Fuzzy);
+        self.fuzzy = fuzzy.map(|head| (head.timing.first, read_until));
+        if pending.end > self.head.lsn {
+            self.pending = Some(pending);
+        } else if is_backtracked && self.is_persistent {
+            // The next layer must record that the time since the newest restore point is a gap.
+            (self.pending, self.fuzzy) = (Some(pending), Some((first, Lsn::new(start.get() + 1))));
+        }
         if self.is_persistent {
             // Earlier writers have left these. A failure leaves them to the next listing.
             let _ = orphans.iter().try_for_each(|part| repository.bucket().delete(&part.name));
         }
         *lock(&shared.catalog) = catalog;
         shared.summarize();
-        Ok(shared.repository.get_or_init(|| Arc::new(repository)))
+        Ok(shared.repository.get_or_init(|| repository))
     }
 
     /// Collects the changes for the next layer, and returns whether there are any.
@@ -200,19 +222,16 @@ impl<'a> Uploader<'a> {
         let first = self.fuzzy.map_or(pending.first, |(first, _)| first);
         let timing = Timing { previous: self.newest.lsn, first, last: pending.last };
         let end = Point { lsn: pending.end, writer: volume.epoch.instance().get() };
-        let is_wanted = || shared.proceed().is_ok() && !shared.is_suspended.load(Ordering::Relaxed);
-        let retry = |error: &BackupError| {
-            report(shared, Some(error));
-            self.is_persistent && shared.pause(RETRY_DELAY).is_ok() && is_wanted()
-        };
+        let retry = |error: &BackupError| self.is_persistent && retry(shared, error);
         let (mut kind, mut done, total) = (Kind::Exact, 0, pending.pages.count());
         if total > PINNED_PAGES_MAX {
             pin.release();
         }
+        let is_first = is_base || self.newest.lsn == Lsn::ZERO;
         let task = if is_base { Task::FullCopy } else { Task::CatchUp };
         let mut upload = Upload::new(repository, Layer::new(self.head, end, timing), &retry)?;
         let copied = upload.copy(pending.pages.iter(), |pages| {
-            is_wanted().then_some(()).ok_or(BackupError::Interrupted)?;
+            is_wanted(shared).then_some(()).ok_or(BackupError::Interrupted)?;
             pin.renew();
             let progress = Progress { task, percent: done * 100 / total };
             shared.update(|it| {
@@ -240,12 +259,22 @@ impl<'a> Uploader<'a> {
             shared
                 .update(|it| (it.newest, it.pending_since) = (Some((timing.last, end.lsn)), None));
         }
-        if is_base || timing.last - timing.first > HEARTBEAT_MS {
+        if is_first || timing.last - timing.first > HEARTBEAT_MS {
             shared.summarize();
         }
         report(shared, None);
         Ok(())
     }
+}
+
+fn is_wanted(shared: &Shared) -> bool {
+    shared.proceed().is_ok() && !shared.is_suspended.load(Ordering::Relaxed)
+}
+
+/// Reports a failed request, pauses, and returns whether the request is still wanted.
+fn retry(shared: &Shared, error: &BackupError) -> bool {
+    report(shared, Some(error));
+    shared.pause(RETRY_DELAY).is_ok() && is_wanted(shared)
 }
 
 /// Publishes why nothing is being archived, and logs each change of that.
@@ -263,51 +292,5 @@ fn report(shared: &Shared, error: Option<&BackupError>) {
     drop(status);
     if matches!(error, Some(BackupError::DiskFull(_))) && shared.policy.budget.is_some() {
         shared.is_suspended.store(true, Ordering::Relaxed);
-    }
-}
-
-/// Relates the points of a repository to the history of the volume.
-struct Lineage<'a> {
-    ranges: &'a [TruncationRange],
-    /// The end of the volume.
-    end: Lsn,
-}
-
-impl Lineage<'_> {
-    /// Returns the openings after that of the writer that archived `point`.
-    fn after(&self, point: Point) -> Option<&[TruncationRange]> {
-        let is_own = |range: &TruncationRange| range.epoch().instance().get() == point.writer;
-        // A process that backtracks has two epochs, and archives in the first.
-        let own = self.ranges.iter().position(is_own)?;
-        let later = self.ranges.get(own..)?;
-        let failed = later.iter().take_while(|it| is_own(it) && !it.is_backtrack()).count();
-        later.get(failed.max(1)..)
-    }
-
-    /// Returns whether the volume was ever at `point`.
-    fn has_had(&self, point: Point) -> bool {
-        self.after(point).is_some_and(|later| match later.first() {
-            Some(next) => next.is_backtrack() || point.lsn <= next.after(),
-            None => point.lsn <= self.end,
-        })
-    }
-
-    fn is_backtracked_since(&self, point: Point) -> bool {
-        self.after(point).is_none_or(|later| later.iter().any(TruncationRange::is_backtrack))
-    }
-
-    /// Returns the newest layer that the volume's current state descends from.
-    fn head(&self, catalog: &Catalog) -> Option<Layer> {
-        let is_usable = |layer: &&Layer| {
-            let mut backtracks = self.ranges.iter().filter(|range| range.is_backtrack());
-            let lsn = layer.to.lsn;
-            catalog.last_layer(layer.to).is_some()
-                && !backtracks.any(|range| range.after() < lsn && lsn <= range.through())
-                && self.has_had(layer.to)
-                // A fuzzy layer may have versions that the backtrack has undone.
-                && !(layer.kind == Kind::Fuzzy && self.is_backtracked_since(layer.to))
-                && catalog.chain(layer.to).is_ok()
-        };
-        catalog.layers().iter().rfind(is_usable).copied()
     }
 }

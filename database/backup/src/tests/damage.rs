@@ -66,6 +66,21 @@ fn every_missing_truncated_or_corrupt_object_is_named() {
 }
 
 #[test]
+fn a_new_base_replaces_a_broken_chain_at_the_same_lsn() {
+    for writer in [0, 2] {
+        let mut world = World::in_memory();
+        let (base, broken) = (world.write([1], 10), world.write([2], 10));
+        world.repository.delete(&[base]).unwrap();
+        let new = Layer::new(Point::EMPTY, Point { writer, ..broken.to }, broken.timing);
+        Upload::new(&world.repository, new, &|_| false).unwrap().finish(Kind::Exact).unwrap();
+        let catalog = world.repository.catalog().unwrap();
+        for found in [catalog.latest(), catalog.at_lsn(new.to.lsn), catalog.at_time(world.now)] {
+            assert_eq!(found.unwrap().point, new.to);
+        }
+    }
+}
+
+#[test]
 fn a_wrong_key_and_another_volume_are_refused() {
     let scratch = Scratch::new("keys");
     let settings = scratch.settings(Some("a"));
@@ -90,4 +105,5 @@ fn a_wrong_key_and_another_volume_are_refused() {
     assert_eq!(Repository::open(&settings).unwrap_err(), BackupError::Version(2));
     fs::remove_file(&manifest).unwrap();
     assert!(Repository::create(&settings, VolumeId::new(1)).unwrap_err().is_loss());
+    assert_eq!(Repository::claim(&scratch.settings(None), VOLUME).unwrap().volume(), VOLUME);
 }

@@ -1,0 +1,90 @@
+//! Relates the points of a repository to the history of the volume.
+
+use quorate_core::lsn::Lsn;
+use quorate_core::truncation::TruncationRange;
+
+use crate::catalog::Catalog;
+use crate::layer::{Kind, Layer, Point};
+
+/// The openings and backtracks of a volume.
+pub(super) struct Lineage<'a> {
+    pub(super) ranges: &'a [TruncationRange],
+    /// The end of the volume.
+    pub(super) end: Lsn,
+}
+
+impl Lineage<'_> {
+    /// Returns the openings after that of the writer that archived `point`.
+    fn after(&self, point: Point) -> Option<&[TruncationRange]> {
+        let is_own = |range: &TruncationRange| range.epoch().instance().get() == point.writer;
+        // A process that backtracks has two epochs, and archives in the first.
+        let own = self.ranges.iter().position(is_own)?;
+        let later = self.ranges.get(own..)?;
+        let failed = later.iter().take_while(|it| is_own(it) && !it.is_backtrack()).count();
+        later.get(failed.max(1)..)
+    }
+
+    /// Returns whether the volume was ever at `point`.
+    fn has_had(&self, point: Point) -> bool {
+        self.after(point).is_some_and(|later| match later.first() {
+            Some(next) => next.is_backtrack() || point.lsn <= next.after(),
+            None => point.lsn <= self.end,
+        })
+    }
+
+    /// Returns whether the newest state in the repository is that of another copy of the volume.
+    pub(super) fn has_diverged(&self, catalog: &Catalog) -> bool {
+        // A copy that rewinds itself leaves a link, which must not make it the owner.
+        let newest = catalog.layers().iter().rfind(|layer| layer.kind != Kind::Link);
+        newest.is_some_and(|newest| !self.has_had(newest.to))
+    }
+
+    pub(super) fn is_backtracked_since(&self, point: Point) -> bool {
+        self.after(point).is_none_or(|later| later.iter().any(TruncationRange::is_backtrack))
+    }
+
+    /// Returns the newest layer that the volume's current state descends from.
+    pub(super) fn head(&self, catalog: &Catalog) -> Option<Layer> {
+        let is_usable = |layer: &&Layer| {
+            let mut backtracks = self.ranges.iter().filter(|range| range.is_backtrack());
+            let lsn = layer.to.lsn;
+            catalog.last_layer(layer.to).is_some()
+                && !backtracks.any(|range| range.after() < lsn && lsn <= range.through())
+                && self.has_had(layer.to)
+                // A fuzzy layer may have versions that the backtrack has undone.
+                && !(layer.kind == Kind::Fuzzy && self.is_backtracked_since(layer.to))
+                && catalog.chain(layer.to).is_ok()
+        };
+        catalog.layers().iter().rfind(is_usable).copied()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use quorate_core::epoch::VolumeEpoch;
+    use quorate_core::id::InstanceId;
+
+    use super::*;
+    use crate::layer::Timing;
+
+    #[test]
+    fn a_copy_does_not_take_over_the_repository_by_rewinding() {
+        let opening = |counter, writer, after| {
+            let epoch = VolumeEpoch::new(counter, InstanceId::new(writer));
+            TruncationRange::new(epoch, Lsn::new(after), Lsn::new(after + 5)).unwrap()
+        };
+        let point = |lsn, writer| Point { lsn: Lsn::new(lsn), writer };
+        let layer = |from, to| Layer::new(from, to, Timing::default());
+        let (shared, own) = (point(10, 1), point(20, 2));
+        let link = Layer { kind: Kind::Link, ..layer(shared, point(30, 3)) };
+        let catalog =
+            Catalog::new(vec![layer(Point::EMPTY, shared), layer(shared, own), link], None);
+        for (writer, has_diverged) in [(2, false), (3, true)] {
+            let ranges = [opening(1, 1, 0), opening(2, writer, 10)];
+            let lineage = Lineage { ranges: &ranges, end: Lsn::new(40) };
+            assert_eq!(lineage.has_diverged(&catalog), has_diverged);
+        }
+    }
+}
