@@ -42,7 +42,7 @@ enum Command {
     #[command(visible_alias = "replica")]
     Reader(reader::PgReader),
     Reset(reset::PgReset),
-    Start(start::PgStart),
+    Start(Box<start::PgStart>),
     Status(status::PgStatus),
     Stop(stop::PgStop),
     #[command(visible_alias = "switchover")]

@@ -244,7 +244,9 @@ fn before_wal<'a, T>(
     {
         match compare(middle)? {
             Ordering::Greater => candidates = before,
-            order => (candidates, found) = (after, Some((middle, order.is_eq()))),
+            order @ (Ordering::Less | Ordering::Equal) => {
+                (candidates, found) = (after, Some((middle, order.is_eq())))
+            }
         }
     }
     found.ok_or_else(|| format!("{target} is before the oldest restore point").into())

@@ -21,7 +21,7 @@ use crate::layer::{Layer, Point};
 use crate::repository::Repository;
 use crate::{BackupError, Result, lock};
 
-/// Objects are downloaded in aligned chunks of this size.
+/// A scan downloads objects in aligned chunks of this size.
 const CHUNK_BYTES: u64 = 1 << 20;
 
 /// The memory for downloaded chunks. They are compressed, so this holds far more than it says.
@@ -30,13 +30,24 @@ const CHUNK_CACHE_BYTES: usize = 192 << 20;
 /// The memory for decoded blocks.
 const BLOCK_CACHE_BYTES: usize = 16 << 20;
 
+/// How a reader moves through the pages.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Access {
+    /// It will need the following blocks too, so whole chunks are downloaded.
+    Scan,
+    /// Single blocks are downloaded. Chunks would be evicted before their next use.
+    Random,
+}
+
 /// Values that are loaded once, however many threads want them, within a memory limit.
 #[derive(Debug)]
 struct Cache<K: Eq + Hash, V> {
     /// The entries with their sizes, and the sum of those.
-    entries: Mutex<(LruCache<K, (Slot<V>, usize)>, usize)>,
+    entries: Mutex<(Entries<K, V>, usize)>,
     bytes_max: usize,
 }
+
+type Entries<K, V> = LruCache<K, (Slot<V>, usize)>;
 
 type Slot<V> = Arc<Mutex<Option<Arc<V>>>>;
 
@@ -66,6 +77,10 @@ impl<K: Copy + Eq + Hash, V> Cache<K, V> {
             return Ok(Arc::clone(value));
         }
         Ok(Arc::clone(value.insert(Arc::new(load()?))))
+    }
+
+    fn contains(&self, key: K) -> bool {
+        lock(&self.entries).0.contains(&key)
     }
 
     fn forget(&self, key: K) {
@@ -152,9 +167,10 @@ impl Reader {
         let (own, size) = (layer.parts, layer.size);
         let damaged = |problem| damaged(layer, own, problem);
         let trailer = size.checked_sub(TRAILER_BYTES).ok_or_else(|| damaged(TRUNCATED))?;
-        let trailer = self.bytes(layer, (own, size), trailer..size)?;
+        let trailer = self.bytes(layer, (own, size), trailer..size, Access::Scan)?;
         let frame = format::locate_index(&trailer, own, size).map_err(damaged)?;
-        let stored = self.bytes(layer, (own, size), frame.offset.into()..frame.end())?;
+        let stored =
+            self.bytes(layer, (own, size), frame.offset.into()..frame.end(), Access::Scan)?;
         let (key, volume) = (self.repository.layer_key(layer)?, self.repository.volume());
         let index = format::index((frame, stored), key.as_ref(), volume, &layer.name());
         let index = index.map_err(damaged)?;
@@ -176,7 +192,12 @@ impl Reader {
         layer: &Layer,
         (number, size): (u32, u64),
         range: Range<u64>,
+        access: Access,
     ) -> Result<Vec<u8>> {
+        let is_cached = |index| self.chunks.contains((layer.id, number, index));
+        if access == Access::Random && !chunks(&range).all(is_cached) {
+            return self.repository.bucket().get_range(&object(layer, number), range);
+        }
         let mut bytes = Vec::new();
         for index in chunks(&range) {
             let (start, end) = (index * CHUNK_BYTES, size.min((index + 1) * CHUNK_BYTES));
@@ -201,10 +222,18 @@ impl Repository {
     ) -> Result<()> {
         let snapshot = Reader::new(Arc::clone(self)).overlay(catalog, layers)?;
         snapshot.blocks.iter().enumerate().try_for_each(|(index, block)| {
-            snapshot.decode(index)?;
+            snapshot.decode(index, Access::Scan)?;
             advance(block.frame.length.into())
         })
     }
+}
+
+/// Classifies a read by the `ranks` of its pages among those of the snapshot. A scan reads several
+/// pages, and at least a quarter of those between its first and its last.
+fn access(ranks: impl Iterator<Item = usize> + Clone) -> Access {
+    let (count, ends) = (ranks.clone().count(), ranks.clone().min().zip(ranks.max()));
+    let is_dense = ends.is_some_and(|(first, last)| last - first < count * 4);
+    if count > 1 && is_dense { Access::Scan } else { Access::Random }
 }
 
 fn chunks(range: &Range<u64>) -> Range<u64> {
@@ -246,11 +275,10 @@ impl BackupSnapshot {
 
     /// Reads pages. Those that it does not have are empty.
     pub fn images(&self, pages: &[PageId]) -> Result<Vec<Vec<u8>>> {
-        let block_of = |page: &PageId| {
-            let index = self.pages.binary_search_by_key(page, |(page, _)| *page).ok()?;
-            self.pages.get(index).map(|(_, block)| *block)
-        };
-        let places: Vec<Option<usize>> = pages.iter().map(block_of).collect();
+        let rank = |page| self.pages.binary_search_by_key(page, |(page, _)| *page).ok();
+        let ranks: Vec<Option<usize>> = pages.iter().map(rank).collect();
+        let access = access(ranks.iter().flatten().copied());
+        let places = ranks.iter().map(|rank| self.pages.get((*rank)?).map(|(_, block)| *block));
         // The blocks of one chunk are decoded in turn, and different chunks concurrently.
         let mut by_chunk: HashMap<_, Vec<(usize, PageId, usize)>> = HashMap::new();
         for (position, (page, index)) in pages.iter().zip(places).enumerate() {
@@ -262,7 +290,8 @@ impl BackupSnapshot {
             by_chunk.entry(chunk).or_default().push((position, *page, index));
         }
         let read = |wanted: &Vec<(usize, PageId, usize)>| -> Result<Vec<_>> {
-            wanted.iter().map(|(at, page, block)| Ok((*at, self.image(*page, *block)?))).collect()
+            let image = |(at, page, block): &_| Ok((*at, self.image(*page, *block, access)?));
+            wanted.iter().map(image).collect()
         };
         let (cached, others): (Vec<_>, Vec<_>) =
             by_chunk.into_iter().partition(|(chunk, _)| self.is_cached(*chunk));
@@ -279,23 +308,24 @@ impl BackupSnapshot {
 
     fn is_cached(&self, (layer, object, chunk): (usize, u32, u64)) -> bool {
         let key = self.layers.get(layer).map(|open| (open.layer.id, object, chunk));
-        key.is_some_and(|key| lock(&self.reader.chunks.entries).0.contains(&key))
+        key.is_some_and(|key| self.reader.chunks.contains(key))
     }
 
-    fn image(&self, page: PageId, block: usize) -> Result<Vec<u8>> {
-        let images = self.decoded.get(block, format::BLOCK_PAGES << 13, || self.decode(block))?;
+    fn image(&self, page: PageId, block: usize, access: Access) -> Result<Vec<u8>> {
+        let decode = || self.decode(block, access);
+        let images = self.decoded.get(block, format::BLOCK_PAGES << 13, decode)?;
         let image = images.iter().find(|(other, _)| *other == page).map(|(_, it)| it.clone());
         image.ok_or_else(|| BackupError::Missing(page.to_string()))
     }
 
-    fn decode(&self, index: usize) -> Result<Images> {
+    fn decode(&self, index: usize, access: Access) -> Result<Images> {
         let found = self.blocks.get(index).and_then(|it| Some((*it, self.layers.get(it.layer)?)));
         let Some((Block { number, frame, .. }, OpenLayer { layer, key, ends })) = found else {
             return Ok(Vec::new());
         };
         let size = ends.get(frame.object as usize).copied().unwrap_or_default();
         let range = frame.offset.into()..frame.end();
-        let stored = self.reader.bytes(layer, (frame.object, size), range.clone())?;
+        let stored = self.reader.bytes(layer, (frame.object, size), range.clone(), access)?;
         format::block((frame, stored), key.as_ref(), number).map_err(|problem| {
             // The object may be repaired before the next attempt.
             chunks(&range).for_each(|it| self.reader.chunks.forget((layer.id, frame.object, it)));
@@ -338,5 +368,19 @@ impl Snapshot for BackupSnapshot {
             *problem = Some((page, error));
             failure
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The wrong choice would go unnoticed, and make a recovery or a copy several times slower.
+    #[test]
+    fn only_neighbouring_pages_are_a_scan() {
+        assert_eq!(access(1000..1064), Access::Scan);
+        assert_eq!(access((1000..1064).step_by(3)), Access::Scan);
+        assert_eq!(access((0..250_000).step_by(2000)), Access::Random);
+        assert_eq!(access(7..8), Access::Random);
     }
 }

@@ -20,7 +20,7 @@ pub fn adopt<P: Pages>(programs: &Programs, files: &Files<P>) -> Result<(), Post
         let (mut all, mut next) = (vec![ROOT], 0);
         while let Some(inode) = all.get(next).copied() {
             if files.show(inode)?.kind == Kind::Directory {
-                files.look(|tree| Ok(all.extend(tree.list(inode, 0)?.map(|entry| entry.2))))?;
+                files.look(|tree| tree.list(inode, 0).map(|it| all.extend(it.map(|it| it.2))))?;
             }
             next += 1;
         }
