@@ -186,8 +186,8 @@ impl Catalog {
         BackupError::Missing(format!("the layer that ends at LSN {} ({point}_*)", point.lsn))
     }
 
-    /// Returns one layer for each restore point, whether or not its chain is complete. A writer that
-    /// has replaced a broken chain may have archived the same LSN again, and its new base wins.
+    /// Returns one layer for each restore point, whether or not its chain is complete. A writer
+    /// that has replaced a broken chain may have archived the same LSN again. Its new base wins.
     pub(crate) fn exact(&self) -> impl DoubleEndedIterator<Item = &Layer> + Clone {
         self.layers.chunk_by(|one, other| one.to.lsn == other.to.lsn).filter_map(|layers| {
             let exact = layers.iter().filter(|layer| layer.kind == Kind::Exact);

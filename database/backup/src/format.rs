@@ -23,8 +23,12 @@ use crate::{BackupError, Result};
 /// The version of the backup format.
 pub(crate) const VERSION: u32 = 1;
 
-/// The most pages of a block. Reading one page decompresses its whole block.
-pub(crate) const BLOCK_PAGES: usize = 16;
+/// The pages of a full block. Reading one page decompresses its whole block, and smaller blocks
+/// compress less.
+pub(crate) const BLOCK_PAGES: usize = 8;
+
+/// The most pages that the format allows in a block.
+const BLOCK_PAGES_MAX: usize = 16;
 
 pub(crate) const TRAILER_BYTES: u64 = 20;
 
@@ -167,7 +171,7 @@ pub(crate) fn block(
     key: Option<&LayerKey>,
     number: u64,
 ) -> Decoded<Images> {
-    let plain = open(stored, key, number, (BLOCK_PAGES * (BLOCK_BYTES + 12)) as u64)?;
+    let plain = open(stored, key, number, (BLOCK_PAGES_MAX * (BLOCK_BYTES + 12)) as u64)?;
     let (mut rest, mut pages) = (plain.as_slice(), Vec::new());
     while !rest.is_empty() {
         let (page, [length]) = (u64::from_le_bytes(take(&mut rest)?), words(&mut rest)?);
