@@ -416,9 +416,21 @@ fn a_partial_replacement_is_finished_before_the_next() {
 /// asks for another node.
 #[test]
 fn the_steward_finishes_a_partial_replacement_before_the_next() {
-    let directory = unused_path("growth-steward");
+    assert_steward_finishes_from(1);
+}
+
+/// The second group has no use for the existing nodes, but the third one has.
+#[test]
+fn a_group_that_needs_a_new_node_does_not_block_a_partial_replacement() {
+    assert_steward_finishes_from(2);
+}
+
+/// Replaces a node in the groups before `group`, loses another node, and starts the steward.
+fn assert_steward_finishes_from(group: u32) {
+    let directory = unused_path(&format!("growth-steward-{group}"));
     let up = up_with_three_groups(&directory);
-    replace_in_first_group(&directory, "a1");
+    interrupt_repair(&directory, &["a1"], group);
+    quorate(&directory, &["repair", "--revert"]);
     lose(&directory, "b1");
     // This provisioner only records that it was called.
     let (provide, called) = (directory.join("provide"), directory.join("provide.called"));

@@ -55,16 +55,25 @@ pub(super) fn run_in_groups(
         Err(error) => return Err(error),
     }
     let further = further(hands)?;
+    let mut blocked = None;
     for group in further.clone() {
         let (members, _) = look(hands)?;
         let Some(own) = members.groups.iter().find(|of| of.group == group) else { continue };
         let Some(goal) = goal_in(own, &members, goal, named) else { continue };
         let task = Task { group, goal, patience };
         let mut hands = Further { hands: &mut *hands, group, chosen: Vec::new() };
-        let outcome = super::run(&mut hands, task, &mut |progress| tell(group, progress))?;
-        done.push((group, outcome));
+        match super::run(&mut hands, task, &mut |progress| tell(group, progress)) {
+            Ok(outcome) => done.push((group, outcome)),
+            // The existing nodes may still suffice for a later group.
+            Err(
+                error @ (ReplacementError::NoNode { .. } | ReplacementError::SeveralDead { .. }),
+            ) => {
+                blocked.get_or_insert(error);
+            }
+            Err(error) => return Err(error),
+        }
     }
-    if let Some(error) = idle.filter(|_| done.is_empty()) {
+    if let Some(error) = blocked.or_else(|| idle.filter(|_| done.is_empty())) {
         return Err(error);
     }
     // Nodes that held segments of further groups were kept until now.
