@@ -356,13 +356,15 @@ fn refused_commands_explain_why_and_change_nothing() {
     assert!(!file.mounts().exists(), "{} is left", file.mounts().display());
 }
 
-/// Silently choosing another point would discard the data that the user wants back.
+/// Without a backtrack history, nothing keeps an abandoned point. Silently choosing another one
+/// would discard the data that the user wants back.
 #[test]
 fn a_backtrack_to_an_abandoned_point_is_refused() {
     if !can_run_postgres() {
         return;
     }
-    let options = [&RESERVED_PORTS[2][..], &["--backtrack-window", "400000"]].concat();
+    let windows = ["--backtrack-window", "400000", "--backtrack-window", "0s"];
+    let options = [&RESERVED_PORTS[2][..], &windows].concat();
     let up = Up::start_as(&directory("postgres-left"), &options);
     let home = up.directory.clone();
     assert_eq!(up.file().backtrack_window_lsns, 400_000);

@@ -49,10 +49,13 @@ fn a_backtrack_by_72_hours_survives_a_kill_and_is_undone() {
     let first = Database::start("history", &["--backtrack-window=4d"]);
     first.fill(20_000);
     let before = first.query(CHECKSUM);
+    // The shutdown may leave its last writes to the next writer, so a later time may be in a gap.
+    let old =
+        first.query(&format!("select '{}'::timestamptz - '72h'::interval", first.quiet_time()));
     first.wait_until_archived();
     let home = first.home.clone();
     first.up.down();
-    age(&home, 72 * 3_600_000 + 60_000);
+    age(&home, 72 * 3_600_000);
 
     let database = Database::start_in(&home, &["--readers=1"]);
     let recent = database.quiet_time();
@@ -64,19 +67,16 @@ fn a_backtrack_by_72_hours_survives_a_kill_and_is_undone() {
         refused.contains("outside the retention") && refused.contains("unchanged"),
         "{refused}"
     );
-    let clone = Database::copy(
-        "history-clone",
-        &["pg", "clone", "--ago", "72h", "--dir", text(&home)],
-        &[],
-    );
+    let clone =
+        Database::copy("history-clone", &["pg", "clone", "--to", &old, "--dir", text(&home)], &[]);
     assert_eq!(clone.query(CHECKSUM), before);
     clone.up.down();
-    damage_is_found_before_anything_changes(&database, &recent, &after);
+    damage_is_found_before_anything_changes(&database, [&old, &recent], &after);
 
     database.prepare_takeover();
     let (file, mut command) = (
         database.up.file(),
-        Process::start(&["pg", "backtrack", "--ago", "72h", "--dir", text(&home)]),
+        Process::start(&["pg", "backtrack", "--to", &old, "--dir", text(&home)]),
     );
     let percent = || {
         archive::status(&file)?
@@ -103,7 +103,11 @@ fn a_backtrack_by_72_hours_survives_a_kill_and_is_undone() {
     database.up.down();
 }
 
-fn damage_is_found_before_anything_changes(database: &Database, recent: &str, checksum: &str) {
+fn damage_is_found_before_anything_changes(
+    database: &Database,
+    [old, recent]: [&str; 2],
+    checksum: &str,
+) {
     database.wait_until_archived();
     let parts = objects(&database.home.join("history"))
         .into_iter()
@@ -117,7 +121,7 @@ fn damage_is_found_before_anything_changes(database: &Database, recent: &str, ch
     // The nodes still have the recent state, but the undo would need the damaged pages.
     let commands = [
         &["pg", "backtrack", "--to", recent][..],
-        &["pg", "backtrack", "--ago", "72h"],
+        &["pg", "backtrack", "--to", old],
         &["backup", "verify"],
     ];
     for command in commands {
