@@ -15,10 +15,6 @@ use super::{Process, directory, signal, skip, text, wait_long_until};
 pub(crate) const ACCESS_KEY: &str = "test-access-key";
 pub(crate) const SECRET_KEY: &str = "test-secret-key";
 
-/// The ports of SeaweedFS's S3 gateway and of its filer.
-const S3_PORT: u16 = 8333;
-const FILER_PORT: u16 = 8888;
-
 pub(crate) struct S3 {
     process: Process,
     pub(crate) endpoint: String,
@@ -31,13 +27,14 @@ pub(crate) struct S3 {
 impl S3 {
     /// Starts a server with the bucket `backups`, or reports a skip.
     pub(crate) fn start(name: &str) -> Option<Self> {
-        // The server uses nine ports, so each one gets an address of its own.
+        // Each server gets an address of its own, where its ports are free. The ports differ too,
+        // because SeaweedFS names its Unix sockets in /tmp after them.
         static COUNT: AtomicU8 = AtomicU8::new(1);
-        let host = format!(
-            "127.77.{}.{}",
-            std::process::id() % 256,
-            COUNT.fetch_add(1, Ordering::Relaxed)
-        );
+        let process = u16::try_from(std::process::id() % 128).unwrap();
+        let count = u16::from(COUNT.fetch_add(1, Ordering::Relaxed));
+        let host = format!("127.77.{process}.{count}");
+        let [master, volume, filer, s3] =
+            [0, 1, 2, 3].map(|n| 10_000 + process * 64 + count * 4 + n);
         let home = directory(name);
         let file = |name: &str, contents: String| {
             fs::write(home.join(name), contents).unwrap();
@@ -51,6 +48,8 @@ impl S3 {
         let spawned = Command::new("weed")
             .current_dir(&home)
             .args(["server", "-dir=.", &format!("-ip={host}"), &format!("-ip.bind={host}")])
+            .args([format!("-master.port={master}"), format!("-volume.port={volume}")])
+            .args([format!("-filer.port={filer}"), format!("-s3.port={s3}")])
             .args(["-master.peers=none", "-master.telemetry=false", "-volume.max=0"])
             .args(["-master.volumeSizeLimitMB=1024", "-filer.localSocket=filer.socket"])
             .args(["-s3", "-s3.config=s3.json", "-s3.port.iceberg=0", "-s3.localSocket=s3.socket"])
@@ -64,12 +63,12 @@ impl S3 {
         };
         let server = Self {
             process: Process(child),
-            endpoint: format!("http://{host}:{S3_PORT}"),
+            endpoint: format!("http://{host}:{s3}"),
             credentials: file("credentials", credentials(SECRET_KEY)),
             key: file("key", "0123456789abcdef".repeat(4)),
         };
         wait_long_until("the bucket accepts objects", || {
-            create_bucket(&host);
+            create_bucket(&host, filer);
             Repository::check(&server.settings("probe"), None).is_ok()
         });
         Some(server)
@@ -104,8 +103,8 @@ pub(crate) fn credentials(secret: &str) -> String {
 }
 
 /// A bucket is a directory of the filer.
-fn create_bucket(host: &str) {
-    if let Ok(mut stream) = TcpStream::connect((host, FILER_PORT)) {
+fn create_bucket(host: &str, filer: u16) {
+    if let Ok(mut stream) = TcpStream::connect((host, filer)) {
         let _ = stream.write_all(b"POST /buckets/backups/ HTTP/1.0\r\nContent-Length: 0\r\n\r\n");
         let _ = stream.read_to_end(&mut Vec::new());
     }

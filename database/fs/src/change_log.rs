@@ -124,7 +124,8 @@ mod tests {
             let (number, time) = (u64::from(second), i64::from(second) * 1000);
             log.record(&[PageId::new(number)], Lsn::new(number + 1), time);
         }
-        assert_eq!((log.lock().len(), log.oldest()), (INTERVALS_MAX, Some(0)));
+        assert_eq!(log.lock().len(), INTERVALS_MAX);
+        assert_eq!(log.oldest(), Some(0));
         let all = log.take_all().unwrap();
         assert!(all.pages.iter().eq((0..2000).map(PageId::new)));
         assert_eq!((all.end, all.last), (Lsn::new(2000), 1_999_000));
