@@ -1,6 +1,7 @@
 //! Runs a new cluster that copies its pages in the background: a clone, or a restore.
 
 use std::io::{self, Write};
+use std::sync::{Arc, OnceLock};
 
 use clap::Args;
 use quorate_cluster::database_settings::parse_memory;
@@ -44,6 +45,9 @@ pub(super) struct CopyArgs {
     /// Print one line of JSON for each event
     #[arg(long)]
     json: bool,
+    /// Set once the startup has been printed, which precedes every milestone.
+    #[arg(skip)]
+    started: Arc<OnceLock<()>>,
 }
 
 impl CopyArgs {
@@ -53,7 +57,7 @@ impl CopyArgs {
         kind: CopyKind,
         clock: Clock,
     ) -> impl Fn(CloneEvent<'_>, &ClusterFile) + Send + Sync + use<> {
-        let json = self.json;
+        let (json, started) = (self.json, Arc::clone(&self.started));
         let (subject, source) = match kind {
             CopyKind::Clone => ("the clone", "its origin"),
             CopyKind::Restore => ("the restored database", "the backup"),
@@ -67,6 +71,7 @@ impl CopyArgs {
                 }
                 CloneEvent::Notice(message) => return notice(message),
             };
+            started.wait();
             // The reader of this output may have exited.
             if json {
                 let fields = json!({"seconds": seconds, "address": file.postgres});
@@ -89,6 +94,7 @@ impl CopyArgs {
             json: self.json,
             ..SupervisorOptions::default()
         };
-        supervise(into, &options).inspect_err(|_| clone::abandon(into))
+        let after_startup = || *self.started.get_or_init(|| ());
+        supervise(into, &options, &after_startup).inspect_err(|_| clone::abandon(into))
     }
 }

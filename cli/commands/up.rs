@@ -171,18 +171,31 @@ impl Up {
             exit_with_parent: self.leashed,
             json: self.json,
         };
-        supervise(&self.dir, &options)
+        supervise(&self.dir, &options, &|| ())
     }
 }
 
-/// Runs a cluster and prints its events.
-pub(crate) fn supervise(dir: &ClusterDir, options: &SupervisorOptions) -> Outcome {
-    if options.json {
-        return supervisor::run(&dir.directory, options, &print_event_as_json);
-    }
+/// Runs a cluster and prints its events. Calls `after_startup` once it has printed the first.
+pub(crate) fn supervise(
+    dir: &ClusterDir,
+    options: &SupervisorOptions,
+    after_startup: &dyn Fn(),
+) -> Outcome {
     supervisor::run(&dir.directory, options, &|event| {
-        Ok(print_event(&mut io::stdout().lock(), dir, options, event)?)
+        let is_startup = matches!(event, SupervisorEvent::Started(_));
+        if options.json {
+            print_event_as_json(event)?;
+        } else {
+            print_event(&mut io::stdout().lock(), dir, options, event)?;
+        }
+        if is_startup {
+            after_startup();
+        }
+        Ok(())
     })?;
+    if options.json {
+        return Ok(());
+    }
     let mut out = io::stdout().lock();
     if let Some(origin) = clones::origin(&dir.directory)? {
         writeln!(
