@@ -219,11 +219,6 @@ impl<R: Rules> Segment<R> {
         let log = &self.durable.log;
         let vdl = self.durable.vdl;
         let anchor = log.last_at_or_under(vdl.lsn());
-        let all = self.with_aside();
-        let end = |at| match &all {
-            Some(all) => chain_end(all, log.base(), at),
-            None => chain_end(log.records().iter(), log.base(), at),
-        };
         SealAnswer {
             geometry: self.durable.geometry,
             history: self.durable.history.clone(),
@@ -232,31 +227,44 @@ impl<R: Rules> Segment<R> {
             scl: log.scl(),
             vdl,
             records: anchor.into_iter().chain(log.records().above(vdl.lsn())).copied().collect(),
-            anchor: at.map(|at| (at, end(at))),
-            aside: self.aside_answer(all.as_deref()),
+            anchor: at.map(|at| (at, self.chain_end(at))),
+            aside: self.aside_answer(),
         }
     }
 
-    /// Returns the log merged with the set-aside records, if there are any.
-    fn with_aside(&self) -> Option<Vec<Record>> {
-        let aside = self.durable.aside.as_ref()?;
-        let own = self.durable.log.records().iter();
-        let mut all: Vec<Record> = own.chain(&aside.records).copied().collect();
-        all.sort_unstable_by_key(|record| record.lsn);
-        Some(all)
+    /// Returns the last record at or below `at` in the unbroken chain of the log merged with the
+    /// set-aside records. All records at or below the base count as part of the chain.
+    ///
+    /// This skips what the SCL already covers: a recovery repeats its seal until it is answered, so
+    /// a segment that scanned its whole log for each would never catch up.
+    fn chain_end(&self, at: Lsn) -> Lsn {
+        let log = &self.durable.log;
+        let aside = self.durable.aside.as_ref().map_or(&[][..], |aside| &aside.records);
+        let sure = aside.first().map_or(at, |first| first.lsn.min(at)).min(log.scl().lsn());
+        let mut end = log.last_at_or_under(sure).map_or(Lsn::ZERO, |record| record.lsn);
+        for record in merge(log.records().above(end), aside.iter()) {
+            let is_linked = record.lsn <= log.base() || record.prev_group == end;
+            if !is_linked || record.lsn > at {
+                break;
+            }
+            end = record.lsn;
+        }
+        end
     }
 
     /// Builds the response as if the last backtrack had not happened, from the merged records.
-    fn aside_answer(&self, all: Option<&[Record]>) -> Option<Aside> {
-        let (SetAside { vdl, .. }, all) = (self.durable.aside.as_ref()?, all?);
+    fn aside_answer(&self) -> Option<Aside> {
+        let SetAside { vdl, records: aside, .. } = self.durable.aside.as_ref()?;
         if self.rules.has(Bug::AsideNotReported) {
             return None;
         }
-        let base = self.durable.log.base();
-        let scl = Scl::of_chain(chain_end(all, base, Lsn::new(u64::MAX)));
-        let known = all.partition_point(|record| record.lsn <= vdl.lsn());
-        let records = all.get(known.saturating_sub(1)..).unwrap_or(&[]).to_vec();
-        Some(Aside { scl, vdl: *vdl, records })
+        let log = &self.durable.log;
+        let scl = Scl::of_chain(self.chain_end(Lsn::new(u64::MAX)));
+        let (known, above) = aside.split_at(aside.partition_point(|it| it.lsn <= vdl.lsn()));
+        let own = log.last_at_or_under(vdl.lsn());
+        let anchor = own.into_iter().chain(known.last()).max_by_key(|record| record.lsn);
+        let above = merge(log.records().above(vdl.lsn()), above.iter());
+        Some(Aside { scl, vdl: *vdl, records: anchor.into_iter().chain(above).copied().collect() })
     }
 
     /// Seeded bugs: acknowledges as if everything in flight were durable.
@@ -275,16 +283,14 @@ impl<R: Rules> Segment<R> {
     }
 }
 
-/// Returns the last record at or below `at` in the unbroken chain at the start of `records`. All
-/// records at or below `base` count as part of the chain.
-fn chain_end<'a>(records: impl IntoIterator<Item = &'a Record>, base: Lsn, at: Lsn) -> Lsn {
-    let mut end = Lsn::ZERO;
-    for record in records {
-        let is_linked = record.lsn <= base || record.prev_group == end;
-        if !is_linked || record.lsn > at {
-            break;
-        }
-        end = record.lsn;
-    }
-    end
+/// Merges two sequences that are in ascending LSN order.
+fn merge<'a>(
+    left: impl Iterator<Item = &'a Record>,
+    right: impl Iterator<Item = &'a Record>,
+) -> impl Iterator<Item = &'a Record> {
+    let (mut left, mut right) = (left.peekable(), right.peekable());
+    core::iter::from_fn(move || match right.peek() {
+        Some(other) => left.next_if(|record| record.lsn <= other.lsn).or_else(|| right.next()),
+        None => left.next(),
+    })
 }
