@@ -35,6 +35,7 @@ mod pg;
 mod reader;
 mod repair;
 mod replicas;
+mod resume;
 mod slow;
 mod start;
 mod takeover;
@@ -105,6 +106,7 @@ impl Common {
 enum Benchmark {
     Backtrack(backtrack::Backtrack),
     Backup(backup::Backup),
+    Resume(resume::Resume),
     Blips(blips::Blips),
     Failover(failover::Failover),
     FirstQuery(first_query::FirstQuery),
@@ -140,6 +142,7 @@ impl Bench {
             None => self.compare(),
             Some(Benchmark::Backtrack(it)) => it.execute(),
             Some(Benchmark::Backup(it)) => it.execute(),
+            Some(Benchmark::Resume(it)) => it.execute(),
             Some(Benchmark::Blips(it)) => it.execute(),
             Some(Benchmark::Failover(it)) => it.execute(),
             Some(Benchmark::FirstQuery(it)) => it.execute(),

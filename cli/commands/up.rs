@@ -10,7 +10,7 @@ use quorate_backup::units::{Budget, Period};
 use quorate_cluster::archive::{self, RESTORE_FILE};
 use quorate_cluster::clones;
 use quorate_cluster::cluster::{Absent, Answered, Ended, Moved};
-use quorate_cluster::database_settings::{parse_direct, parse_memory};
+use quorate_cluster::database_settings::{parse_direct, parse_memory, parse_pause_after};
 use quorate_cluster::exit::ExitReason;
 use quorate_cluster::locate::{ClusterDir, program};
 use quorate_cluster::replicas::ReplicaSet;
@@ -108,6 +108,13 @@ pub(crate) struct Up {
     /// With `auto`, it is the memory of the machine or its cgroup.
     #[arg(long, value_name = "SIZE|auto", value_parser = parse_memory, allow_hyphen_values = true)]
     memory: Option<Resettable<MemorySize>>,
+    /// Stop PostgreSQL after this long without a connection, such as 5m [default: unchanged; off
+    /// if new]
+    ///
+    /// The next connection to an endpoint starts it again, and waits for that.
+    #[arg(long, value_name = "DURATION|off", value_parser = parse_pause_after)]
+    #[arg(allow_hyphen_values = true)]
+    pause_after: Option<Resettable<Period>>,
     /// Disable TLS: any client that reaches a port can read, write and take over the volume
     #[arg(long)]
     plain: bool,
@@ -166,6 +173,7 @@ impl Up {
             rules: self.rules.changes(),
             memory: self.memory,
             direct: self.direct,
+            pause_after: self.pause_after,
             plain: self.plain,
             page: Some(self.page),
             exit_with_parent: self.leashed,

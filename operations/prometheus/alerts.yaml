@@ -63,10 +63,11 @@ groups:
           summary: The PostgreSQL primary does not serve clients
 
       # A primary that is up between crashes never stays down long enough for QuoratePrimaryDown.
-      # `quorate status --serve --config` does not report the start time.
+      # `quorate status --serve --config` does not report the start time. A resume changes it too.
       - alert: QuoratePrimaryCrashLooping
         expr: >-
           max without (instance, pod) (changes(quorate_postgres_primary_start_time_seconds[15m])) >= 3
+          unless max without (instance, pod) (delta(quorate_postgres_primary_pauses[15m])) > 0
           or quantile without (instance, pod) (0.5, changes(quorate_postgres_primary_up[15m])) >= 6
         labels: { severity: page }
         annotations:
@@ -93,6 +94,8 @@ groups:
           avg without (instance, pod) (quorate_postgres_replica_streaming) < 0.5
           and avg without (instance, pod) (quorate_postgres_replica_up) >= 0.5
           and ignoring (replica) avg without (instance, pod) (quorate_postgres_primary_up) >= 0.5
+          unless ignoring (replica)
+          max without (instance, pod, state) (quorate_postgres_primary_state{state="paused"}) == 1
         for: 2m
         labels: { severity: ticket }
         annotations:

@@ -85,6 +85,19 @@ tests:
               summary: The PostgreSQL primary has restarted or failed three times in 15 minutes
       - { eval_time: 25m, alertname: QuoratePrimaryCrashLooping, exp_alerts: [] }
 
+  - name: pauses are neither crashes nor stalled replicas
+    interval: 1m
+    input_series:
+      - { series: quorate_postgres_primary_up, values: "1x12" }
+      - { series: quorate_postgres_primary_start_time_seconds, values: "100 _ 200 _ 300 _ 400 _x6" }
+      - { series: quorate_postgres_primary_pauses, values: "0 1 1 2 2 3 3 4x5" }
+      - { series: 'quorate_postgres_primary_state{state="paused"}', values: "0 1 0 1 0 1 0 1x5" }
+      - { series: 'quorate_postgres_replica_up{replica="reader1"}', values: "1x12" }
+      - { series: 'quorate_postgres_replica_streaming{replica="reader1"}', values: "1 0 1 0 1 0 1 0x5" }
+    alert_rule_test:
+      - { eval_time: 11m, alertname: QuoratePrimaryCrashLooping, exp_alerts: [] }
+      - { eval_time: 11m, alertname: QuorateReplicaNotStreaming, exp_alerts: [] }
+
   - name: the primary runs out of connection slots
     interval: 1m
     input_series:

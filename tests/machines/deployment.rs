@@ -34,11 +34,20 @@ pub(super) struct Deployment {
 impl Deployment {
     /// Starts a healthy cluster for a long test, or reports a skip.
     pub(super) fn start(name: &str, family: Family) -> Option<Self> {
+        Self::start_with(name, family, "")
+    }
+
+    /// The same, with further `tables` in `quorate.toml`.
+    pub(super) fn start_with(name: &str, family: Family, tables: &str) -> Option<Self> {
         let mut network = runs_long_tests(name).then(|| Network::new(name, family))??;
         let machines = ["db1", "db2", "db3"].map(|name| network.add(name));
         let operator = network.add("operator");
         let hosts = machines.each_ref().map(Machine::host).join(" ");
         operator.run(&format!("quorate configure --into cluster {hosts}"));
+        for bundle in ["cluster/server", BUNDLE] {
+            let path = operator.path(bundle).join("quorate.toml");
+            fs::write(&path, fs::read_to_string(&path).unwrap() + tables).unwrap();
+        }
         let services = machines.each_ref().map(|machine| {
             operator.copy("cluster/server", machine, "/etc/quorate");
             Some(start_service(machine))

@@ -8,3 +8,4 @@ mod disasters;
 mod manual;
 mod network;
 mod outages;
+mod pause;

@@ -10,6 +10,7 @@ mod import;
 mod lifecycle;
 mod major_upgrade;
 mod outages;
+mod pause;
 mod remote_clients;
 mod replicas;
 mod safety;

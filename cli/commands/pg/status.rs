@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use clap::Args;
 use quorate_admin::postgres_status::{PostgresStatus, ReplicaList};
 use quorate_api::route::Route;
+use quorate_backup::units::Period;
 use quorate_machine::remote::WithMachines;
 use quorate_postgres::USER;
 
@@ -50,10 +51,20 @@ impl PgStatus {
         let state = match &status.server {
             None if status.is_stopped => "stopped".into(),
             None => "no primary is accepting connections; new connections wait".into(),
+            Some(server) if status.pause.is_some_and(|it| it.is_paused) => {
+                format!("paused on the active writer, `{server}`; the next connection resumes it")
+            }
             Some(server) if !status.answers => format!("the primary on `{server}` does not answer"),
             Some(server) => format!("the primary runs on the active writer, `{server}`"),
         };
         writeln!(out, "PostgreSQL at {}: {state}", endpoint(status.address, !machines.is_empty()))?;
+        if let Some(pause) = status.pause {
+            let idle = Period(pause.idle_seconds.try_into().unwrap_or(u32::MAX));
+            writeln!(
+                out,
+                "pauses after {idle} without a connection; scheduled jobs do not run in a pause"
+            )?;
+        }
         for (writer, problem) in &status.problems {
             writeln!(out, "start-up error on `{writer}`: {problem}")?;
         }
@@ -118,6 +129,7 @@ pub(super) fn print_replicas(
     writeln!(out, "read replicas at {place}{state}")?;
     for replica in &list.servers {
         let state = match (replica.is_open, &replica.problem) {
+            _ if replica.is_paused => "paused with the primary".into(),
             (false, Some(problem)) => format!("fails to start: {problem}"),
             (false, None) => "starting".into(),
             _ if !replica.answers => "does not answer; new connections go elsewhere".into(),

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::net::SocketAddr;
 
+use quorate_postgres::pause::PauseState;
 use quorate_runtime::hosts;
 use serde::{Deserialize, Serialize};
 
@@ -45,6 +46,8 @@ pub enum ServerState {
     Up,
     /// It runs, and all connection slots are in use.
     Saturated,
+    /// It was stopped for being idle, and starts for the next client.
+    Paused,
     /// It is starting, recovering or stopping.
     Starting,
     /// Its last start failed, or it crashed soon after starting.
@@ -58,9 +61,10 @@ pub enum ServerState {
 }
 
 impl ServerState {
-    pub(crate) const ALL: [Self; 7] = [
+    pub(crate) const ALL: [Self; 8] = [
         Self::Up,
         Self::Saturated,
+        Self::Paused,
         Self::Starting,
         Self::Failed,
         Self::Unresponsive,
@@ -73,6 +77,7 @@ impl ServerState {
         match self {
             Self::Up => "up",
             Self::Saturated => "saturated",
+            Self::Paused => "paused",
             Self::Starting => "starting",
             Self::Failed => "failed",
             Self::Unresponsive => "unresponsive",
@@ -85,6 +90,7 @@ impl ServerState {
         match self {
             Self::Up => "is up",
             Self::Saturated => "has no free connection slot",
+            Self::Paused => "is paused",
             Self::Starting => "is starting, recovering or stopping",
             Self::Failed => "fails to start",
             Self::Unresponsive => "is not responding",
@@ -115,8 +121,12 @@ pub struct ServerHealth {
 
 impl ServerHealth {
     fn new(state: ServerState, problem: Option<String>) -> Self {
-        let up = matches!(state, ServerState::Up | ServerState::Saturated);
+        let up = matches!(state, ServerState::Up | ServerState::Saturated | ServerState::Paused);
         Self { state, up, problem, connections: None, start_error: None, vitals: None }
+    }
+
+    pub(crate) fn paused() -> Self {
+        Self::new(ServerState::Paused, None)
     }
 
     pub(crate) fn without_writer() -> Self {
@@ -193,7 +203,7 @@ pub struct ReplicaHealth {
 impl fmt::Display for ReplicaHealth {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "replica {} {}", self.name, self.server)?;
-        if self.server.up {
+        if self.server.up && self.server.state != ServerState::Paused {
             out.write_str(if self.streaming { ", streaming" } else { ", not streaming" })?;
         }
         let lag = self.lag_bytes.zip(self.lag_ms);
@@ -214,6 +224,9 @@ pub struct DatabaseHealth {
     pub waits_for_origin: bool,
     /// The read replicas.
     pub replicas: Vec<ReplicaHealth>,
+    /// The state of a primary that pauses when it is idle.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pause: Option<PauseState>,
     /// The epoch of the last backtrack, or zero, if the primary's state files are readable.
     #[serde(skip)]
     pub(crate) backtrack_epoch: Option<u64>,
@@ -254,7 +267,10 @@ impl DatabaseHealth {
                 let all = self.replicas.len();
                 (Severity::Warn, format!("PostgreSQL is up, {degraded} of {all} replicas degraded"))
             }
-            (Severity::Good, None) => (Severity::Good, "PostgreSQL is up, all nodes are up".into()),
+            (Severity::Good, None) => (
+                Severity::Good,
+                format!("PostgreSQL {}, all nodes are up", self.primary.state.predicate()),
+            ),
         };
         Verdict { severity, message }
     }
@@ -300,6 +316,7 @@ mod tests {
                 primary: ServerHealth::new(state, None),
                 waits_for_origin,
                 replicas: Vec::new(),
+                pause: None,
                 backtrack_epoch: None,
             };
             database.verdict(Verdict::new(volume, String::new())).severity

@@ -175,6 +175,9 @@ const DATABASE_GAUGES: &[Metric<DatabaseHealth>] = &[
     ("postgres_primary_start_time_seconds", "Unix time at which the primary started", |database| {
         database.primary.vitals.map(|vitals| vitals.start_time)
     }),
+    ("postgres_primary_pauses", "Pauses since the last failover", |database| {
+        database.pause.map(|pause| pause.pauses)
+    }),
 ];
 
 const REPLICA_GAUGES: &[Metric<ReplicaHealth>] = &[

@@ -11,6 +11,7 @@ use quorate_cluster::replicas::{self, ReplicaSet};
 use quorate_cluster::restore::{RESTORE_POINTS_FILE, RestorePoint};
 use quorate_cluster::{Result, archive, clones, database};
 use quorate_core::lsn::Lsn;
+use quorate_postgres::pause::PauseState;
 use quorate_postgres::replica::Lag;
 use quorate_postgres::restore_points::RestorePoints;
 use quorate_postgres::state::kept_since;
@@ -180,15 +181,24 @@ impl Monitor {
         // The state file of a killed or fenced writer may still say that its server is open.
         let epoch = writer.epoch.as_ref().map(|epoch| epoch.counter);
         let current = State::last(&sockets).filter(|(it, _)| epoch.is_some_and(|e| it.epoch >= e));
+        let pause = || current.and_then(|(_, sockets)| PauseState::load(sockets));
+        let before = pause();
+        let was_paused = before.is_some_and(|it| it.is_paused);
         let primary = current
-            .filter(|(state, _)| state.is_open)
+            .filter(|(state, _)| state.is_open && !was_paused)
             .map(|(_, sockets)| Target::Local { sockets: sockets.clone(), proxy: Some(address) });
         let names = ReplicaSet::load(directory).map_or_else(Vec::new, |it| it.names);
-        let open: Vec<_> = names.iter().map(|name| replicas::open(file, name)).collect();
+        let open: Vec<_> =
+            names.iter().map(|name| replicas::open(file, name).filter(|_| !was_paused)).collect();
         let replica = |sockets: &PathBuf| Target::Local { sockets: sockets.clone(), proxy: None };
         let targets: Vec<_> = open.iter().flatten().map(replica).chain(primary.clone()).collect();
         let replies = self.prober.probe(&targets, epoch.unwrap_or_default());
         let probed = |target: Option<Target>| replies.get(&target?).map(ServerHealth::probed);
+        // A pause that has begun meanwhile may have failed the probes.
+        let pause = pause();
+        let is_paused = was_paused || pause.is_some_and(|it| it.is_paused);
+        let is_paused = is_paused || before.zip(pause).is_some_and(|(old, new)| old != new);
+        let probed = |target| if is_paused { Some(ServerHealth::paused()) } else { probed(target) };
 
         let primary = probed(primary).unwrap_or_else(|| match epoch {
             None => ServerHealth::without_writer(),
@@ -207,7 +217,7 @@ impl Monitor {
         // A clone that is blocked during its start has not reported any progress yet.
         let waits_for_origin = (is_incomplete || !primary.up) && is_origin_down(directory);
         let backtrack_epoch = current.map(|(_, sockets)| kept_since(sockets));
-        DatabaseHealth { address, primary, waits_for_origin, replicas, backtrack_epoch }
+        DatabaseHealth { address, primary, waits_for_origin, replicas, pause, backtrack_epoch }
     }
 
     fn replica(
@@ -232,7 +242,8 @@ impl Monitor {
         };
         let (lag_bytes, lag_ms) = lag.unzip();
         let is_behind = lag_ms.is_some_and(|ms| Duration::from_millis(ms) > LAG_MAX);
-        let healthy = server.state == ServerState::Up && streaming && !is_behind;
+        let is_current = server.state == ServerState::Up && streaming && !is_behind;
+        let healthy = is_current || server.state == ServerState::Paused;
         ReplicaHealth { name, server, streaming, lag_bytes, lag_ms, healthy }
     }
 }
@@ -264,6 +275,7 @@ fn remote_database(
         primary,
         waits_for_origin: false,
         replicas: Vec::new(),
+        pause: None,
         backtrack_epoch: None,
     })
 }

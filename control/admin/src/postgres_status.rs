@@ -11,6 +11,7 @@ use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::replicas::{self, ReplicaSet};
 use quorate_cluster::restore::RestorePoint;
 use quorate_cluster::{Result, clones};
+use quorate_postgres::pause::PauseState;
 use quorate_postgres::state::is_importing;
 use quorate_runtime::hosts;
 use quorate_volume::cluster_file::ClusterFile;
@@ -58,6 +59,9 @@ pub struct PostgresStatus {
     /// Whether an import is in progress, during which the primary refuses writes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_importing: bool,
+    /// The state of a primary that pauses when it is idle.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pause: Option<PauseState>,
     /// Why the database does not serve clients, if it does not.
     pub outage: Option<String>,
 }
@@ -84,6 +88,9 @@ pub struct ReplicaReport {
     pub is_open: bool,
     /// Whether it answers.
     pub answers: bool,
+    /// Whether it is paused with the primary.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_paused: bool,
     /// Whether it streams the primary's WAL.
     pub is_following: bool,
     /// The WAL that it has yet to replay. Zero if unknown.
@@ -153,6 +160,7 @@ impl PostgresStatus {
             readers: ReplicaList::new(&file, directory, health),
             direct: DirectStatus::collect(&file, directory),
             is_stopped: false,
+            pause: health.pause,
             outage,
         })
     }
@@ -171,15 +179,18 @@ impl ReplicaList {
             machine: None,
             is_open: replica.server.up || replicas::open(file, &replica.name).is_some(),
             answers: replica.server.up,
+            is_paused: replica.server.state == ServerState::Paused,
             is_following: replica.streaming,
             lag_bytes: replica.lag_bytes.unwrap_or_default(),
             lag_ms: replica.lag_ms.unwrap_or_default(),
             problem: replicas::problem(file, &replica.name),
-            waiting: replicas::waiting(file, &replica.name).map(|waiting| WaitReport {
-                reason: waiting.reason().into(),
-                pids: waiting.pids().to_vec(),
-                message: waiting.to_string(),
-            }),
+            waiting: replicas::waiting(file, &replica.name)
+                .filter(|_| replica.server.state != ServerState::Paused)
+                .map(|waiting| WaitReport {
+                    reason: waiting.reason().into(),
+                    pids: waiting.pids().to_vec(),
+                    message: waiting.to_string(),
+                }),
         };
         let servers = database.replicas.iter().map(report).collect();
         Some(Self { address: ReplicaSet::load(directory)?.address, servers })

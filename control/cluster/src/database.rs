@@ -8,7 +8,9 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_postgres::{SOCKETS, State, explanation, internal_role};
+use quorate_postgres::pause::{Hold, is_paused};
+use quorate_postgres::{Programs, SOCKETS, State, explanation, internal_role, replica};
+use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::env::real::random;
 use quorate_volume::client::{Client, ClientError};
 use quorate_volume::cluster_file::{ClusterFile, Member};
@@ -71,6 +73,7 @@ pub fn create_password(directory: &Path) -> io::Result<()> {
 pub fn apply_password(dir: &ClusterDir) -> Result<()> {
     let (file, _) = running(dir)?;
     let sockets = sockets(&file, &require_primary(&file)?);
+    let _hold = hold(&sockets)?;
     create_password(&dir.directory)?;
     Ok(internal_role::set_password(&sockets, &password(&dir.directory)?)?)
 }
@@ -113,6 +116,24 @@ pub fn primary(file: &ClusterFile) -> Option<String> {
 /// [`primary`], or an error if there is none.
 pub fn require_primary(file: &ClusterFile) -> Result<String> {
     primary(file).ok_or_else(|| NO_PRIMARY.into())
+}
+
+/// Resumes the primary in `sockets` if it is paused, and keeps it running until the result is
+/// dropped.
+pub fn hold(sockets: &Path) -> Result<Option<Hold>> {
+    let clock = Clock::start();
+    let hold = Hold::acquire(sockets, &|| clock.now() > Timestamp::new(START_TIMEOUT));
+    Ok(hold.map_err(|error| format!("{error}. Hint: see `quorate pg status`"))?)
+}
+
+/// Makes sure that the primary in `sockets` has a recent checkpoint, which keeps the recovery of a
+/// copy short. A paused primary has one, and stays paused.
+pub fn prepare_copy(sockets: &Path, is_over: &dyn Fn() -> bool) -> Result<()> {
+    if is_paused(sockets) {
+        return Ok(());
+    }
+    let _hold = hold(sockets)?;
+    Ok(replica::prepare(&Programs::find()?, sockets, is_over)?)
 }
 
 const NO_PRIMARY: &str = "no primary accepts connections. Hint: see `quorate pg status`";

@@ -3,6 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use quorate_backup::settings::{BackupSettings, Endpoint, Location};
 use quorate_backup::units::{Budget, Period};
@@ -38,6 +39,9 @@ pub struct DatabaseSettings {
     pub backtrack_window: Option<Period>,
     /// The disk space for that history.
     pub backtrack_budget: Option<Budget>,
+    /// How long the primary is idle before it pauses. Zero, like `None`, means never.
+    #[serde(deserialize_with = "pause_after")]
+    pub pause_after: Option<Period>,
     /// The continuous backup.
     pub backup: Option<BackupSettings>,
 }
@@ -62,6 +66,16 @@ impl DatabaseSettings {
     pub fn activate(&self, directory: &Path) -> Result<(), ConfigFileError> {
         let comment = format!("The settings in effect. To change them, edit {FILE} and restart.");
         config_file::write(&directory.join(ACTIVE_FILE), &comment, self)
+    }
+
+    /// Returns how long the primary is idle before it pauses, if it ever does.
+    pub fn idle_time(&self) -> Result<Option<Duration>, &'static str> {
+        match self.pause_after.filter(|period| period.0 > 0) {
+            Some(_) if self.direct.is_some() => Err("`pause_after` cannot be combined with \
+                `direct`: a direct connection cannot resume a paused primary. Hint: set one of \
+                them to `off`"),
+            period => Ok(period.map(|period| Duration::from_secs(period.0.into()))),
+        }
     }
 
     /// Returns the backup with which the cluster last started, if any.
@@ -198,6 +212,16 @@ pub fn parse_direct(text: &str) -> Result<Option<SocketAddr>, String> {
     direct_ports(address, 0).map(|_| Some(address))
 }
 
+/// Parses an idle time, or `off`.
+pub fn parse_pause_after(text: &str) -> Result<Option<Period>, String> {
+    if text.trim().eq_ignore_ascii_case("off") {
+        return Ok(None);
+    }
+    text.parse().map(Some).map_err(|_| {
+        format!("{text:?} is not `off` or whole seconds up to 3650 days, such as 30s, 5m or 1h")
+    })
+}
+
 /// Returns the ports of the servers that listen from `first` on: two for the writers, and two for
 /// each of the `replicas`.
 pub fn direct_ports(first: SocketAddr, replicas: usize) -> Result<RangeInclusive<u16>, String> {
@@ -224,6 +248,10 @@ fn memory<'de, D: Deserializer<'de>>(value: D) -> Result<Option<MemorySize>, D::
 
 fn direct<'de, D: Deserializer<'de>>(value: D) -> Result<Option<SocketAddr>, D::Error> {
     parse_direct(&text(value)?).map_err(de::Error::custom)
+}
+
+fn pause_after<'de, D: Deserializer<'de>>(value: D) -> Result<Option<Period>, D::Error> {
+    parse_pause_after(&text(value)?).map_err(de::Error::custom)
 }
 
 /// Reads a list of ranges. The error names the `key`, which may be on an earlier line.
@@ -291,6 +319,8 @@ mod tests {
             ("deny = [\"::1\", \"db1\"]", "0 to 128"),
             ("deny = \"10.0.0.7\"", "not a list"),
             ("backtrack_window = 7", "24h or 7d"),
+            ("pause_after = 300", "30s, 5m or 1h"),
+            ("pause_after = \"500ms\"", "whole seconds"),
             ("direct = 0", "1 to 65534"),
             ("direct = \"127.0.0.1:65536\"", "1 to 65534"),
         ] {

@@ -12,7 +12,6 @@ use quorate_cluster::poll::{Notify, POLL_INTERVAL, notify_if_slow};
 use quorate_cluster::restore::{RestorePoint, WallTime};
 use quorate_cluster::{Result, database};
 use quorate_core::lsn::Lsn;
-use quorate_postgres::{Programs, replica};
 use quorate_volume::cluster_file::ClusterFile;
 use serde::{Deserialize, Serialize};
 
@@ -101,8 +100,7 @@ pub fn create_snapshot(
     catch_up(&file, is_cancelled, notify)?;
     let repository = Repository::browse(&policy.settings)?;
     repository.check_unused(&name)?;
-    // A restore starts with crash recovery, which a recent checkpoint keeps short.
-    replica::prepare(&Programs::find()?, &sockets, is_cancelled)?;
+    database::prepare_copy(&sockets, is_cancelled)?;
     let lsn = catch_up(&file, is_cancelled, notify)?;
     Ok(repository.create_snapshot(name, repository.catalog()?.at_lsn(lsn)?)?.into())
 }

@@ -17,7 +17,7 @@ use quorate_core::lsn::Lsn;
 use quorate_fs::layout::Origin;
 use quorate_fs::mounting::Mounting;
 use quorate_fs::pinned::Pinned;
-use quorate_postgres::{Programs, explain, explanation, replica};
+use quorate_postgres::{explain, explanation};
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_volume::cluster_file::{ClusterFile, Member};
 use serde::{Deserialize, Serialize};
@@ -93,8 +93,7 @@ pub(crate) fn prepare(
             )
             .into());
         }
-        // The clone starts with crash recovery, which a recent checkpoint keeps short.
-        replica::prepare(&Programs::find()?, &sockets, &|| false)?;
+        database::prepare_copy(&sockets, &|| false)?;
     }
     Ok(CloneSource { lsn: lsn.map(Lsn::get), archive, writers: file.all_writers(), cluster: file })
 }

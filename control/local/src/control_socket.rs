@@ -74,6 +74,10 @@ pub(crate) fn call<T: DeserializeOwned>(
             dir.command("pg status")
         )
     })?;
+    // Once the operation runs, it keeps the primary from pausing itself.
+    let primary = database::primary(&file).map(|writer| database::sockets(&file, &writer));
+    let is_start = matches!(request, Request::StartImport(_) | Request::Upgrade(_));
+    let _hold = primary.filter(|_| is_start).map(|sockets| database::hold(&sockets)).transpose()?;
     stream.set_read_timeout(Some(CHECK_INTERVAL))?;
     if send(&stream, request).is_err() {
         return Ok(None);

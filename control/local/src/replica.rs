@@ -24,7 +24,9 @@ use quorate_fs::mounting::{MountOptions, Mounting};
 use quorate_fs::overlay::Overlay;
 use quorate_fs::pinned::Pinned;
 use quorate_fs::source::Source;
+use quorate_postgres::pause::{Hold, is_paused};
 use quorate_postgres::replica::{self, ReadReplica, ReplicaOptions, Upstream, Waiting};
+use quorate_postgres::state::is_importing;
 use quorate_postgres::{PostgresError, Programs, SOCKETS, ServerPaths, State, explain};
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::tls::FOLDER;
@@ -96,6 +98,9 @@ pub fn wait_until_open(
 ) -> Result<(String, SocketAddr)> {
     let (file, set) = configured(dir)?;
     let is_open = || replicas::open(&file, &name).is_some();
+    // A replica starts only while the primary runs.
+    let primary = database::primary(&file).map(|writer| database::sockets(&file, &writer));
+    let _hold = primary.map(|sockets| Hold::request(&sockets));
     let (clock, mut reported) = (Clock::start(), None);
     poll_until(START_TIMEOUT, || {
         if clock.now() > Timestamp::new(NOTICE_DELAY)
@@ -232,7 +237,7 @@ impl ReplicaProcess<'_> {
         publisher: &Publisher,
         slot: usize,
     ) -> Result<()> {
-        let mut next = self.start(programs, stop, publisher, slot)?;
+        let (mut next, _hold) = self.start(programs, stop, publisher, slot)?;
         // Close the old server first, so that no client sees data that the new one lacks.
         lock(slots).close_current();
         if let Err(error) = next.open(stop) {
@@ -260,18 +265,19 @@ impl ReplicaProcess<'_> {
         explain(&slot.join(SOCKETS), problem);
     }
 
-    /// Starts a server on a fresh snapshot, in the slot with this `index`.
+    /// Starts a server on a fresh snapshot, in the slot with this `index`. The primary must not
+    /// pause until that is open.
     fn start(
         &self,
         programs: &Programs,
         stop: &StopSignal,
         publisher: &Publisher,
         index: usize,
-    ) -> Result<ReplicaServer> {
+    ) -> Result<(ReplicaServer, Option<Hold>)> {
         let (file, _) = database::running(self.dir)?;
         let (writers, slot) = (database::all_sockets(&file), self.slot(&file, index));
         let primary = || match State::last(&writers)? {
-            (_, sockets) if quorate_postgres::state::is_importing(sockets) => None,
+            (_, sockets) if is_importing(sockets) || is_paused(sockets) => None,
             (State { epoch, is_open: true }, sockets) => {
                 Some(Upstream { sockets: sockets.clone(), epoch })
             }
@@ -290,7 +296,9 @@ impl ReplicaProcess<'_> {
         let directory = self.dir.directory.canonicalize()?;
         let has_failed_over =
             || State::last(&writers).is_some_and(|(state, _)| state.epoch != leader.epoch);
-        replica::prepare(programs, &leader.sockets, &|| stop.is_over() || has_failed_over())?;
+        let is_abandoned = &|| stop.is_over() || has_failed_over();
+        let hold = Hold::acquire(&leader.sockets, is_abandoned)?;
+        replica::prepare(programs, &leader.sockets, is_abandoned)?;
         Waiting::Replay.publish(&slot.join(SOCKETS));
         // The thread that reads the snapshot inherits the priority, here and after a failover.
         let pin = || Pinned::new(file.connect(WRITER_TIMEOUT)?, &file.access(), WRITER_TIMEOUT);
@@ -345,6 +353,6 @@ impl ReplicaProcess<'_> {
             .with_memory(memory);
         let follower =
             ReadReplica::launch(programs, &places, files, leader.clone(), &replica, &is_over)?;
-        Ok(ReplicaServer::new(follower, watchdog, mounting, index, writers, clock))
+        Ok((ReplicaServer::new(follower, watchdog, mounting, index, writers, clock), hold))
     }
 }

@@ -112,6 +112,8 @@ pub fn reset(
     let last = State::last(&sockets).map(|(_, sockets)| Programs::of_server(sockets));
     check(&last.unwrap_or_else(Programs::find)?, &setting, value.as_deref())?;
     let primary = database::primary(&file);
+    let _hold =
+        primary.as_ref().map(|it| database::hold(&database::sockets(&file, it))).transpose()?;
     let is_set =
         format!("select exists(select from pg_file_settings where lower(name) = '{setting}')");
     if let Some(primary) = &primary

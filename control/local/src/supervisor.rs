@@ -78,6 +78,8 @@ pub struct SupervisorOptions {
     pub memory: Option<Option<MemorySize>>,
     /// The address and first port for direct connections; `Some(None)` turns them off.
     pub direct: Option<Option<SocketAddr>>,
+    /// How long the primary is idle before it pauses; `Some(None)` for never.
+    pub pause_after: Option<Option<Period>>,
     /// The addresses from which clients may connect to the endpoints.
     pub rules: RuleChanges,
     /// Disable TLS between the processes.
@@ -99,6 +101,7 @@ impl SupervisorOptions {
             deny,
             memory: self.memory.unwrap_or(saved.memory),
             direct: self.direct.unwrap_or(saved.direct),
+            pause_after: self.pause_after.unwrap_or(saved.pause_after),
             backtrack_window: self.backtrack_period.or(saved.backtrack_window),
             backtrack_budget: self.backtrack_budget.or(saved.backtrack_budget),
             backup: self.backup.apply_to(saved.backup.as_ref())?,
@@ -112,6 +115,7 @@ impl SupervisorOptions {
             ("remote clients", self.remote.is_some()),
             ("memory settings", self.memory.is_some()),
             ("direct connections", self.direct.is_some()),
+            ("pauses", self.pause_after.is_some()),
             ("backups", self.backup != BackupChanges::default()),
             (
                 "backtracks by time",
@@ -195,6 +199,7 @@ pub fn run(directory: &Path, options: &SupervisorOptions, observe: Observer<'_>)
     let endpoints = if options.postgres || address.is_some() {
         let saved = DatabaseSettings::load(directory)?;
         let settings = options.apply_to(&saved)?;
+        settings.idle_time()?;
         let endpoints = Endpoints::bind(directory, address, options, &settings)?;
         // Once a repository has worked, its outage must not keep the database down.
         let active = DatabaseSettings::active_backup(directory);

@@ -53,6 +53,7 @@ pub fn run(
     let pid = file.writers().find(|writer| writer.name == from).and_then(|writer| writer.pid);
     let pid = pid.and_then(|pid| Pid::from_raw(pid.cast_signed()));
     let pid = pid.ok_or("the pid of the active writer is unknown")?;
+    let _hold = database::hold(&database::sockets(&file, &from))?;
     prepare(&file, &from, pid, drain, notify)?;
     let current = database::primary_with_epoch(&file).filter(|(_, writer)| *writer == from);
     let (epoch, _) = current.ok_or(FAILED_OVER)?;

@@ -10,6 +10,7 @@ use std::{fs, io};
 use quorate_api::route::Call;
 use quorate_api::tunnel::Listener;
 use quorate_backup::status::STATUS_FILE;
+use quorate_postgres::pause::{self, HOLD_SOCKET, PauseState};
 use quorate_postgres::{SOCKETS, State, socket};
 use serde::{Deserialize, Serialize};
 
@@ -19,7 +20,7 @@ use crate::peers::Peer;
 pub(crate) const LAG: &str = "lag";
 
 /// The files that are mirrored. `state` is last, because its readers rely on the others.
-const FILES: [&str; 10] = [
+const FILES: [&str; 11] = [
     "kept",
     "version",
     "problem",
@@ -28,6 +29,7 @@ const FILES: [&str; 10] = [
     "copy-problem",
     STATUS_FILE,
     "waiting",
+    pause::STATE_FILE,
     LAG,
     "state",
 ];
@@ -44,6 +46,9 @@ pub(crate) struct TunnelRequest {
     pub(crate) server: String,
     /// Selects the socket that only the primary of this epoch has.
     epoch: Option<u64>,
+    /// Selects the writer's socket for holds.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_hold: bool,
     /// The machine that sends the request.
     pub(crate) origin: String,
 }
@@ -51,6 +56,9 @@ pub(crate) struct TunnelRequest {
 impl TunnelRequest {
     pub(crate) fn socket(&self, runtime: &Path) -> PathBuf {
         let sockets = runtime.join(&self.server).join(SOCKETS);
+        if self.is_hold {
+            return sockets.with_file_name(HOLD_SOCKET);
+        }
         socket(&self.epoch.map_or_else(|| sockets.clone(), |it| sockets.join(it.to_string())))
     }
 }
@@ -79,6 +87,7 @@ struct Mirror {
     machine: String,
     files: StateFiles,
     listeners: BTreeMap<Option<u64>, Listener>,
+    holds: Option<Listener>,
 }
 
 impl Drop for Mirror {
@@ -120,16 +129,23 @@ impl Mirrors {
                 machine: peer.name.clone(),
                 files: StateFiles::new(),
                 listeners: BTreeMap::new(),
+                holds: None,
             });
             if mirror.files != **files || mirror.listeners.is_empty() {
                 let epoch = files.get("state").and_then(|it| it.split(' ').next()?.parse().ok());
+                let request = |epoch, is_hold| TunnelRequest {
+                    server: server.into(),
+                    epoch,
+                    is_hold,
+                    origin: self.machine.clone(),
+                };
                 for epoch in [None, epoch.filter(|_| server == peer.name)] {
-                    let request = TunnelRequest {
-                        server: server.into(),
-                        epoch,
-                        origin: self.machine.clone(),
-                    };
-                    mirror.listen(peer, &request, &self.runtime, self.user)?;
+                    mirror.listen(peer, &request(epoch, false), &self.runtime, self.user)?;
+                }
+                if mirror.holds.is_none() && files.contains_key(pause::STATE_FILE) {
+                    let request = request(None, true);
+                    let (socket, call) = (request.socket(&self.runtime), Call::with(&request));
+                    mirror.holds = Some(peer.tunnels.listen(&socket, call, self.user)?);
                 }
                 mirror.copy(files)?;
             }
@@ -174,6 +190,7 @@ impl Mirror {
 
     fn close(&mut self) -> Result<(), quorate_postgres::PostgresError> {
         let sockets = self.directory.join(SOCKETS);
+        self.files.remove(pause::STATE_FILE).iter().for_each(|_| PauseState::withdraw(&sockets));
         let state = self.files.remove("state").and_then(|_| State::load(&sockets));
         state.map_or(Ok(()), |state| State { is_open: false, ..state }.save(&sockets))
     }

@@ -79,6 +79,13 @@ impl Cache {
         }
     }
 
+    /// Drops all durable blocks but the `kept` most recently used.
+    pub(crate) fn shrink(&mut self, kept: usize) {
+        while self.clean.len() > kept {
+            self.clean.pop_lru();
+        }
+    }
+
     /// Marks all writes up to and including `durable` as durable.
     pub fn settle(&mut self, durable: Sequence) {
         while let Some((number, page)) = self.order.front().copied()

@@ -5,7 +5,7 @@ use std::{fs, io};
 
 use quorate_fs::mounting;
 
-use crate::{CONTROL_SOCKET, datadir, direct, replica, shutdown, state, temporary};
+use crate::{CONTROL_SOCKET, datadir, direct, pause, replica, shutdown, state, temporary};
 
 /// Removes the runtime files next to the mount point `files` after the server's process has exited.
 /// Leaves alone anything that is on a volume or in use.
@@ -25,7 +25,8 @@ pub fn tidy(files: &Path) {
         let writer = [state::PROGRAMS, "version.new", CONTROL_SOCKET];
         let backup = ["archive", "archive.new", "copy-problem"];
         let names = progress.into_iter().chain(others).chain(newer).chain(writer).chain(backup);
-        for name in names.chain(direct::FILES) {
+        let pause = [pause::HOLD_SOCKET, pause::STATE_FILE, "pause.new"];
+        for name in names.chain(pause).chain(direct::FILES) {
             let _ = fs::remove_file(home.join(name));
         }
         // The last server also removes the volume's runtime directory.

@@ -28,6 +28,7 @@ mod orphans;
 mod overrides;
 pub mod ownership;
 mod paths;
+pub mod pause;
 mod prefetch;
 mod primary;
 mod programs;

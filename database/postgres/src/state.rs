@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use crate::pause::{PauseState, is_paused};
 use crate::{PostgresError, doing};
 
 /// The published state of a server. It is stored outside the socket directory, which belongs to the
@@ -12,7 +13,7 @@ use crate::{PostgresError, doing};
 pub struct State {
     /// The epoch's counter.
     pub epoch: u64,
-    /// Whether the server accepts connections.
+    /// Whether the server accepts connections, or is [paused](crate::pause) until the next one.
     pub is_open: bool,
 }
 
@@ -22,7 +23,7 @@ impl State {
     pub fn load(directory: &Path) -> Option<Self> {
         let words = fs::read_to_string(directory.with_file_name("state")).ok()?;
         let (epoch, state) = words.split_once(' ')?;
-        Some(Self { epoch: epoch.parse().ok()?, is_open: state == "open" })
+        Some(Self { epoch: epoch.parse().ok()?, is_open: state == "open" || is_paused(directory) })
     }
 
     /// Returns the state and socket directory of the server in `directories` that opened the volume
@@ -48,6 +49,7 @@ impl State {
 pub fn expect(directory: &Path, epoch: u64, kept_since: u64) {
     // Errors are ignored: the server's start writes the state again, and fails if it cannot.
     let _ = directory.parent().map(fs::create_dir_all);
+    PauseState::withdraw(directory);
     let _ = fs::write(directory.with_file_name("kept"), kept_since.to_string());
     let _ = State { epoch, is_open: false }.save(directory);
 }

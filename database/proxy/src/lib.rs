@@ -15,6 +15,7 @@ mod channel_binding;
 mod connection_log;
 pub mod endpoint;
 mod forwarder;
+mod holds;
 pub mod owner;
 mod protocol;
 pub mod remote;

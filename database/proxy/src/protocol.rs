@@ -189,6 +189,11 @@ impl Packet {
         self.value("database").filter(|name| !name.is_empty()).unwrap_or(self.user())
     }
 
+    /// Returns whether the client only checks that a server is there.
+    pub(crate) fn is_health_check(&self) -> bool {
+        matches!(self.value("application_name"), Some(b"pg_isready" | b"quorate probe"))
+    }
+
     /// Returns this packet for the same database and another user.
     pub(crate) fn with_user(&self, user: &str) -> Self {
         let own = [(&b"user"[..], user.as_bytes()), (b"database", self.database())];

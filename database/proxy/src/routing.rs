@@ -16,6 +16,7 @@ use quorate_runtime::hosts;
 use rustix::net::Shutdown;
 
 use crate::addresses::{MissingAddresses, local_address};
+use crate::holds::SharedHold;
 
 /// How often the proxy checks for a new primary.
 const WATCH_INTERVAL: Duration = Duration::from_millis(100);
@@ -48,6 +49,7 @@ pub(crate) struct Router {
     unresponsive: Mutex<HashMap<PathBuf, Timestamp>>,
     /// By their numbers.
     clients: Mutex<HashMap<u64, Client>>,
+    pub(crate) hold: SharedHold,
 }
 
 #[derive(Debug)]
@@ -77,8 +79,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Router {
     pub(crate) fn new(writers: Vec<PathBuf>, readers: Option<PathBuf>) -> Self {
-        let (replica_seen, unresponsive, clients) = Default::default();
-        Self { writers, readers, clock: Clock::start(), replica_seen, unresponsive, clients }
+        let (replica_seen, unresponsive, clients, hold) = Default::default();
+        Self { writers, readers, clock: Clock::start(), replica_seen, unresponsive, clients, hold }
     }
 
     /// Returns the name of the endpoint, for logs.
@@ -156,15 +158,16 @@ impl Router {
     /// Closes connections to fenced servers, which may never close them themselves. Read replicas
     /// get a grace period to follow the new primary, unless the database was backtracked.
     ///
-    /// Also closes connections to addresses that this machine has lost.
+    /// Also closes connections to addresses that this machine has lost, and holds the primary while
+    /// there are clients.
     pub(crate) fn watch(&self) {
         let (mut latest, mut since) = (0, self.clock.now());
         let mut missing = MissingAddresses::default();
         loop {
             thread::sleep(WATCH_INTERVAL);
             self.close_lost_addresses(&mut missing);
-            let Some((State { epoch, .. }, primary)) = self.primary() else { continue };
-            let kept_since = kept_since(&primary);
+            let Some(primary) = self.primary() else { continue };
+            let (epoch, kept_since) = (primary.0.epoch, kept_since(&primary.1));
             let now = self.clock.now();
             if latest != epoch {
                 (latest, since) = (epoch, now);
@@ -173,6 +176,12 @@ impl Router {
             let _ = self.candidates(0, None, Duration::ZERO);
             // With the lock held, no client is registered for a replica that is not listed yet.
             let clients = lock(&self.clients);
+            if clients.is_empty() {
+                self.hold.release();
+            } else {
+                // The sessions of a replica outlive a writer. The next round repeats a failure.
+                let _ = self.hold.share(&primary);
+            }
             let replicas: HashMap<PathBuf, u64> =
                 self.replicas().map(|(state, sockets)| (sockets, state.epoch)).collect();
             let required = if now.since(since) > REPLICA_WAIT { epoch } else { kept_since };

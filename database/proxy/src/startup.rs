@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_postgres::pause::{self, Hold, HoldStatus};
 use quorate_postgres::state::is_importing;
 
 use crate::access::AccessControl;
@@ -109,6 +110,14 @@ pub(crate) struct Startup {
 /// do clients that prompt for a password.
 fn is_disconnect(error: &io::Error) -> bool {
     !matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::TimedOut)
+}
+
+/// Updates a client's `hold`, and waits briefly for it. Returns whether the primary cannot pause.
+fn hold_primary(router: &Router, hold: &mut Option<Arc<Hold>>) -> bool {
+    let shared = router.primary().map_or(Ok(None), |primary| router.hold.share(&primary));
+    let is_reachable = shared.is_ok();
+    *hold = shared.ok().flatten();
+    is_reachable && hold.as_ref().is_none_or(|it| it.wait(SERVER_POLL) == HoldStatus::Granted)
 }
 
 impl Startup {
@@ -231,7 +240,10 @@ impl Startup {
     /// Finds a server and logs in. Returns the connection to it, which is ready for queries.
     fn connect(&mut self, packet: &Packet) -> Result<(Stream, Registration), StartupError> {
         packet.check()?;
-        let (route, Response { server, preamble, request, can_bind }) = self.find_server(packet)?;
+        // It keeps the primary from pausing until the client is registered.
+        let mut hold = None;
+        let (route, Response { server, preamble, request, can_bind }) =
+            self.find_server(packet, &mut hold)?;
         if request.data_of(AUTHENTICATION_OK).is_some() {
             let why = "connections without a password are not allowed through the proxy. Hint: all \
                 proxied clients match the `local` lines of pg_hba.conf, so use a method other than \
@@ -277,13 +289,31 @@ impl Startup {
     }
 
     /// Waits for a server that responds to `packet`. One that exits or is shutting down is skipped.
-    fn find_server(&mut self, packet: &Packet) -> Result<(Route, Response), StartupError> {
+    fn find_server(
+        &mut self,
+        packet: &Packet,
+        hold: &mut Option<Arc<Hold>>,
+    ) -> Result<(Route, Response), StartupError> {
         let (lsn, deadline) = (packet.at_least()?, Deadline::after(SERVER_WAIT));
         let router = Arc::clone(&self.shared.router);
         while let Ok(left) = deadline.left() {
             let waited = deadline.elapsed();
+            let is_paused = || router.primary().is_some_and(|(_, it)| pause::is_paused(&it));
+            let is_held = if !packet.is_health_check() {
+                hold_primary(&router, hold)
+            } else if is_paused() {
+                // `pg_isready` takes any error but 57P03 for a server that accepts connections.
+                let why = "the database is paused, and health checks do not resume it";
+                return Err(Refusal::new("28000", why).into());
+            } else {
+                true
+            };
             for route in router.candidates(self.number, lsn, waited) {
                 let is_replica = router.is_replica(&route);
+                // A replica serves without a writer, but stops when the primary pauses.
+                if !is_held && (!is_replica || is_paused()) {
+                    continue;
+                }
                 let timeout = if is_replica { RESPONSE_TIMEOUT } else { left };
                 match self.try_server(&route, packet, timeout) {
                     Ok(response) => {
@@ -301,7 +331,14 @@ impl Startup {
                     Err(_) => self.client.check_open()?,
                 }
             }
-            ClientWait::new(&mut self.client, Deadline::after(SERVER_WAIT)).pause(SERVER_POLL)?;
+            // A pending hold has been waited for already.
+            let is_pending = !is_held
+                && hold.as_ref().is_some_and(|it| it.wait(Duration::ZERO) != HoldStatus::Lost);
+            self.client.check_open()?;
+            if !is_pending {
+                ClientWait::new(&mut self.client, Deadline::after(SERVER_WAIT))
+                    .pause(SERVER_POLL)?;
+            }
         }
         let why = "no database server responded within 60 seconds. Hint: run `quorate pg status` \
             to see why";

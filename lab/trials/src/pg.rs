@@ -20,6 +20,7 @@ mod machines;
 mod patroni;
 mod prefix;
 pub mod replicas;
+pub mod resume;
 mod sql;
 pub mod stock;
 pub mod torture;

@@ -77,6 +77,8 @@ storage:
 # The primary and its standbys. PostgreSQL's caches are sized from the memory limit.
 database:
   count: 2
+  # Stops PostgreSQL after this long without a connection, such as "5m". The pods keep running.
+  pauseAfter: ""
   # For the server log and the pod's state. The database is on the storage pods.
   size: 10Gi
   storageClass: ""

@@ -73,7 +73,7 @@ function primaryState({ writer, postgres }) {
   if (!postgres) return state("good", "accepting writes");
   if (postgres.waits_for_origin) return state("bad", "waiting for the clone's origin");
   const { up, state: name } = postgres.primary;
-  return state(!up ? "bad" : name === "up" ? "good" : "warn", name);
+  return state(!up ? "bad" : name === "up" || name === "paused" ? "good" : "warn", name);
 }
 
 function drawSummary({ status, machine, time_ms }) {

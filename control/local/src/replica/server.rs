@@ -7,6 +7,7 @@ use std::time::Duration;
 use quorate_fs::mounting::Mounting;
 use quorate_fs::overlay::Overlay;
 use quorate_fs::source::{Source, SourceError};
+use quorate_postgres::pause;
 use quorate_postgres::replica::{ReadReplica, Upstream};
 use quorate_postgres::state::{is_backtracked_since, is_replaced};
 use quorate_postgres::watchdog::Watchdog;
@@ -170,7 +171,12 @@ impl ReplicaServer {
     /// Returns the primary, if it accepts connections.
     fn primary(&self) -> Option<Upstream> {
         let (State { epoch, is_open }, sockets) = State::last(&self.writers)?;
-        is_open.then(|| Upstream { sockets: sockets.clone(), epoch })
+        (is_open && !pause::is_paused(sockets))
+            .then(|| Upstream { sockets: sockets.clone(), epoch })
+    }
+
+    pub(super) fn is_primary_paused(&self) -> bool {
+        State::last(&self.writers).is_some_and(|(_, sockets)| pause::is_paused(sockets))
     }
 
     fn compare_settings(&mut self) {

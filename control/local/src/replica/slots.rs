@@ -52,6 +52,13 @@ impl Slots {
                 }
             }
         }
+        if self.draining.is_none()
+            && let Some((mut server, _)) = self.current.take_if(|(it, _)| it.is_primary_paused())
+        {
+            tracing::info!("pausing with the primary");
+            server.drain();
+            (self.draining, self.outdated) = (Some((server, now)), None);
+        }
         let Some((server, since)) = &mut self.draining else { return };
         let elapsed = now.since(*since);
         // Its overlay has no size limit, and storage nodes may share the disk.

@@ -26,6 +26,11 @@ const RESTART_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a replica may take to stop before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Makes glibc return large buffers to the system. Each start of a replica's server allocates
+/// several, and the process would otherwise keep hundreds of megabytes of freed ones.
+const ALLOCATOR: [(&str, &str); 2] =
+    [("MALLOC_MMAP_THRESHOLD_", "4194304"), ("MALLOC_TRIM_THRESHOLD_", "4194304")];
+
 /// The thread that supervises the read replicas.
 #[derive(Debug)]
 pub struct ReplicaSupervisor {
@@ -111,7 +116,7 @@ impl Processes {
         if ClusterDir::new(&self.directory).is_machine() {
             command.env(hosts::FILE_VARIABLE, self.directory.join(HOSTS_FILE));
         }
-        command.stdin(Stdio::piped()).stdout(Stdio::null());
+        command.envs(ALLOCATOR).stdin(Stdio::piped()).stdout(Stdio::null());
         // In its own process group, it does not receive the terminal's signals.
         command.stderr(File::create(own.join("messages.txt"))?).process_group(0).spawn()
     }

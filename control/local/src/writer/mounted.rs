@@ -9,6 +9,7 @@ use procfs::ProcError;
 use procfs::process::Process;
 use quorate_backup::status::ArchiveStatus;
 use quorate_cluster::database::{self, PASSWORD_FILE};
+use quorate_cluster::database_settings::DatabaseSettings;
 use quorate_cluster::direct::writer_offset;
 use quorate_cluster::poll::POLL_INTERVAL;
 use quorate_cluster::restore::RESTORE_POINTS_FILE;
@@ -21,6 +22,7 @@ use quorate_fs::mounting::{self, MountError, MountOptions, Mounting, WritableVol
 use quorate_fs::pages::MountedVolume;
 use quorate_fs::source::{Source, SourceError};
 use quorate_postgres::direct::DirectListener;
+use quorate_postgres::pause::Pauser;
 use quorate_postgres::restore_points::RestorePoints;
 use quorate_postgres::shutdown::{self, ShutdownReport};
 use quorate_postgres::watchdog::{LEASE, Watchdog};
@@ -248,6 +250,7 @@ fn serve_epoch(
         let launch = launch.with_memory(database_settings::memory_share(&settings, id));
         let database = MountedDatabase::new(programs, &places, mounting.files());
         Primary::new(programs, &places, &cluster, launch, Operations::start(database, id, &places))
+            .with_pauser(start_pauser(&settings, &places.sockets))
     });
     copy.poll(&mounting, &places.sockets)?;
     while !is_over() {
@@ -266,7 +269,10 @@ fn serve_epoch(
             let _ = restore_points.note(mounting.files().pages().own().volume().vdl());
             archiving.poll(&mounting);
         }
-        thread::sleep(POLL_INTERVAL);
+        match primary.as_mut().and_then(Primary::pauser) {
+            Some(pauser) => pauser.wait(POLL_INTERVAL),
+            None => thread::sleep(POLL_INTERVAL),
+        }
     }
     if let Some(error) = mounting.failed().filter(|_| !stop.is_orphaned()) {
         // Kill PostgreSQL first: its buffers may be stale.
@@ -297,6 +303,15 @@ fn serve_epoch(
         report.finish(outcome.as_ref().err().map(ToString::to_string).as_deref());
     }
     outcome.map(|()| None)
+}
+
+/// Returns the pauser of a primary that is to pause. A failure only keeps the primary running.
+fn start_pauser(settings: &Path, sockets: &Path) -> Option<Pauser> {
+    let start = || -> Result<Option<Pauser>> {
+        let idle = DatabaseSettings::active(settings)?.idle_time()?;
+        Ok(idle.map(|idle| Pauser::start(sockets, idle)).transpose()?)
+    };
+    start().inspect_err(|error| tracing::warn!(%error, "the primary will not pause")).ok()?
 }
 
 /// Returns the directory of a writer's database settings, and the offset of its direct port.

@@ -73,6 +73,11 @@ impl Operations {
     pub(super) fn server(&self) -> &ServerControl {
         &self.context.server
     }
+
+    /// Returns whether an import or an upgrade is in progress.
+    pub(super) fn is_busy(&self) -> bool {
+        matches!(self.context.turn.try_lock(), Err(sync::TryLockError::WouldBlock))
+    }
 }
 
 impl Drop for Operations {

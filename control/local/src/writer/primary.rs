@@ -1,4 +1,4 @@
-//! Starts the PostgreSQL primary on the active writer, and restarts it when it exits.
+//! Starts the PostgreSQL primary on the active writer, restarts it when it exits, and pauses it.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -8,7 +8,9 @@ use std::time::Duration;
 use quorate_cluster::locate::ClusterDir;
 use quorate_fs::files::Files;
 use quorate_fs::pages::Pages;
+use quorate_postgres::pause::Pauser;
 use quorate_postgres::settings::{self, SettingReset};
+use quorate_postgres::state::is_importing;
 use quorate_postgres::wal_senders::WalSenders;
 use quorate_postgres::{
     Launch, PostgresError, Programs, Server, ServerPaths, explain, working_set,
@@ -36,6 +38,9 @@ const ACCESS_INTERVAL: Duration = Duration::from_millis(500);
 /// How often the WAL high-water mark is brought up to date.
 const RECORD_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How much of the block cache is kept during a pause.
+const PAUSED_CACHE_BYTES: usize = 4 << 20;
+
 /// The supervised primary.
 ///
 /// A server that fails to start is retried on the same writer. A failover would rarely help, and
@@ -62,6 +67,7 @@ pub(super) struct Primary<'a> {
     /// When the next start is due.
     due: Timestamp,
     delay: RestartDelay,
+    pauser: Option<Pauser>,
     // Declared last, so that the server is killed before they are waited for.
     operations: Operations,
 }
@@ -90,8 +96,17 @@ impl<'a> Primary<'a> {
             server: None,
             due,
             delay,
+            pauser: None,
             operations,
         }
+    }
+
+    pub(super) fn with_pauser(self, pauser: Option<Pauser>) -> Self {
+        Self { pauser, ..self }
+    }
+
+    pub(super) const fn pauser(&mut self) -> Option<&mut Pauser> {
+        self.pauser.as_mut()
     }
 
     /// Starts the server if it is not running and a start is due. Fails with
@@ -129,6 +144,7 @@ impl<'a> Primary<'a> {
                 self.record_due = self.clock.now().after(RETRY_DELAY);
             }
         }
+        self.pause_if_idle(files);
         if let Some((server, started)) = &mut self.server {
             let Some(status) = server.ended()? else { return Ok(()) };
             let (words, has_fault) = (server.words(), server.has_fault());
@@ -147,7 +163,9 @@ impl<'a> Primary<'a> {
                 self.back_off(delay, &PostgresError::Failed { program: "postgres", status, words });
             }
         }
-        if !self.operations.server().may_start() {
+        if !self.operations.server().may_start()
+            || self.pauser.as_ref().is_some_and(Pauser::stays_paused)
+        {
             return Ok(());
         }
         let resets = take_pending(self.cluster, || explain(&self.places.sockets, None));
@@ -155,9 +173,14 @@ impl<'a> Primary<'a> {
             return Ok(());
         }
         let control = self.operations.server();
-        match self.start(&resets, files, &|| is_over() || control.wants_stop()) {
+        let started = self.start(&resets, files, &|| is_over() || control.wants_stop());
+        if started.is_ok() {
+            // Before the holds are granted: an operation that waits for one needs a running server.
+            control.report_start(None);
+        }
+        self.pauser.iter_mut().for_each(Pauser::end_pause);
+        match started {
             Ok(server) => {
-                control.report_start(None);
                 tracing::info!("PostgreSQL accepts connections");
                 explain(&self.places.sockets, None);
                 self.due = self.clock.now();
@@ -177,6 +200,22 @@ impl<'a> Primary<'a> {
             }
         }
         Ok(())
+    }
+
+    fn pause_if_idle<P: Pages>(&mut self, files: &Files<P>) {
+        let Some(pauser) = self.pauser.as_mut().filter(|_| self.server.is_some()) else { return };
+        if self.operations.is_busy() || is_importing(&self.places.sockets) {
+            pauser.reset();
+        } else if let Some((server, _)) = self.server.take_if(|_| pauser.try_pause()) {
+            match server.end() {
+                Ok(()) => tracing::info!("PostgreSQL is paused"),
+                Err(error) => tracing::warn!(%error, "PostgreSQL is paused, and will recover"),
+            }
+            // The next start reports a failure.
+            let _ = self.launch.record_history(files);
+            let _ = files.drop_kernel_cache();
+            files.shrink_cache(PAUSED_CACHE_BYTES);
+        }
     }
 
     /// Applies the setting `resets` and starts the server.

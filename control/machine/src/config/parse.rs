@@ -7,7 +7,9 @@ use std::path::{Path, PathBuf};
 
 use quorate_backup::settings::BackupSettings;
 use quorate_cluster::archive::RestoreSource;
-use quorate_cluster::database_settings::{DatabaseSettings, direct_ports, parse_direct};
+use quorate_cluster::database_settings::{
+    DatabaseSettings, direct_ports, parse_direct, parse_pause_after,
+};
 use quorate_core::id::SEGMENTS_MAX;
 use quorate_proxy::certificate::parse_name;
 use quorate_runtime::config_file::beside;
@@ -67,6 +69,7 @@ struct PortsText {
 struct DatabaseText {
     memory: Option<Spanned<String>>,
     direct: Option<Spanned<String>>,
+    pause_after: Option<Spanned<String>>,
     allow: Vec<Spanned<String>>,
     deny: Vec<Spanned<String>>,
 }
@@ -202,13 +205,23 @@ impl Source<'_> {
             let hint = "write an address or a range such as \"10.0.0.0/8\"";
             list.iter().map(|it| self.value(it, key, str::parse, hint)).collect()
         };
-        Ok(DatabaseSettings {
+        let settings = DatabaseSettings {
             memory: text.memory.as_ref().map(memory).transpose()?.flatten(),
             direct: text.direct.as_ref().map(direct).transpose()?.flatten(),
             allow: ranges(&text.allow, "allow")?,
             deny: ranges(&text.deny, "deny")?,
             ..DatabaseSettings::default()
-        })
+        };
+        let with_pause = |text: &str| {
+            let pause_after = parse_pause_after(text)?;
+            let settings = DatabaseSettings { pause_after, ..settings.clone() };
+            let conflict = |_| "a `direct` connection cannot resume a paused primary".to_string();
+            settings.idle_time().map(|_| settings).map_err(conflict)
+        };
+        let hint = "write a duration such as \"5m\", or \"off\"";
+        let paused =
+            text.pause_after.as_ref().map(|it| self.value(it, "pause_after", with_pause, hint));
+        Ok(paused.transpose()?.unwrap_or(settings))
     }
 
     fn ports(

@@ -196,6 +196,13 @@ impl<P: Pages> Files<P> {
         })
     }
 
+    /// Frees the cache, except for its most recently used `bytes`. It may grow again.
+    pub fn shrink_cache(&self, bytes: usize) {
+        let mut state = self.lock();
+        state.cache.settle(self.journal.durable());
+        state.cache.shrink(bytes / BLOCK_BYTES);
+    }
+
     /// Returns the cache's capacity in blocks, excluding blocks that are not yet durable.
     pub fn cache_blocks(&self) -> u64 {
         self.lock().cache.blocks()

@@ -71,13 +71,14 @@ impl Drop for Supervisor {
 pub(super) struct ClusterOptions {
     pub(super) has_standby: bool,
     pub(super) has_history: bool,
+    pub(super) pauses: bool,
     pub(super) memory: Option<MemorySize>,
     pub(super) direct: Option<SocketAddr>,
 }
 
 impl Default for ClusterOptions {
     fn default() -> Self {
-        Self { has_standby: true, has_history: true, memory: None, direct: None }
+        Self { has_standby: true, has_history: true, pauses: false, memory: None, direct: None }
     }
 }
 
@@ -87,6 +88,7 @@ impl ClusterOptions {
         command.args(["up", "--postgres=0", "--readers-port=0", "--json", "--leashed", "--dir"]);
         command.arg(&site.directory).args((!self.has_standby).then_some("--no-standby"));
         command.args((!self.has_history).then_some("--backtrack-window=0s"));
+        command.args(self.pauses.then_some("--pause-after=1s"));
         command.args(self.memory.map(|size| format!("--memory={size}")));
         command.args(self.direct.map(|address| format!("--direct={address}")));
         command

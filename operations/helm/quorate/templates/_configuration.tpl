@@ -22,6 +22,9 @@ memory_mib = {{ int64 . }}
 [database]
 allow = {{ .Values.clients.allow | toJson }}
 deny = {{ .Values.clients.deny | toJson }}
+{{- with .Values.database.pauseAfter }}
+pause_after = {{ toJson . }}
+{{- end }}
 {{- with .Values.backup.url }}
 
 [backup]

@@ -1,0 +1,144 @@
+//! Pausing an idle primary, and resuming it for the next client.
+//!
+//! A writer that may pause listens at [`HOLD_SOCKET`]. Each connection to it is a [`Hold`]: a
+//! request to keep the primary running until the connection is closed. The writer grants a hold
+//! with one byte. One thread both grants holds and decides to pause, so a client with a granted
+//! hold never meets a server that is shutting down for a pause.
+
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use std::{fs, io};
+
+use nix::poll::{PollFd, PollFlags, PollTimeout};
+use rustix::io::Errno;
+use rustix::net::{AddressFamily, RecvFlags, SocketAddrUnix, SocketFlags, SocketType};
+use serde::{Deserialize, Serialize};
+
+pub use self::pauser::Pauser;
+use crate::{PostgresError, SERVER_POLL, State, doing};
+
+mod pauser;
+
+/// The socket next to a primary's socket directory, at which its writer accepts holds.
+pub const HOLD_SOCKET: &str = "hold";
+
+/// The file next to it that has the [`PauseState`]. A writer that never pauses has none.
+pub const STATE_FILE: &str = "pause";
+
+/// What a writer that may pause publishes.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct PauseState {
+    /// The configured idle time.
+    pub idle_seconds: u64,
+    /// True from the start of the shutdown until the server accepts connections again.
+    pub is_paused: bool,
+    /// How often this writer has paused since it opened the volume.
+    pub pauses: u64,
+}
+
+impl PauseState {
+    /// Reads the state of the writer with the socket directory `sockets`, if it may pause.
+    #[must_use]
+    pub fn load(sockets: &Path) -> Option<Self> {
+        serde_json::from_slice(&fs::read(sockets.with_file_name(STATE_FILE)).ok()?).ok()
+    }
+
+    fn publish(self, sockets: &Path) -> io::Result<()> {
+        let path = sockets.with_file_name(STATE_FILE);
+        let new = path.with_extension("new");
+        fs::write(&new, serde_json::to_vec(&self)?).and_then(|()| fs::rename(new, path))
+    }
+
+    /// Removes the state, so that the server counts as stopped and not as paused.
+    pub fn withdraw(sockets: &Path) {
+        let _ = fs::remove_file(sockets.with_file_name(STATE_FILE));
+    }
+}
+
+/// Returns whether the primary with the socket directory `sockets` is paused.
+#[must_use]
+pub fn is_paused(sockets: &Path) -> bool {
+    PauseState::load(sockets).is_some_and(|state| state.is_paused)
+}
+
+/// A request to keep a primary running, which lasts until this is dropped.
+#[derive(Debug)]
+pub struct Hold {
+    socket: OwnedFd,
+    is_granted: AtomicBool,
+}
+
+/// What has become of a [`Hold`].
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum HoldStatus {
+    /// The writer has not answered yet.
+    Pending,
+    /// The primary is not paused, and will not be.
+    Granted,
+    /// The writer has lost the volume, or is unreachable.
+    Lost,
+}
+
+impl Hold {
+    /// Requests a hold, without waiting. Returns `None` if the writer never pauses.
+    pub fn request(sockets: &Path) -> io::Result<Option<Self>> {
+        if PauseState::load(sockets).is_none() {
+            return Ok(None);
+        }
+        let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+        let socket =
+            rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
+        rustix::net::connect(&socket, &SocketAddrUnix::new(sockets.with_file_name(HOLD_SOCKET))?)?;
+        Ok(Some(Self { socket, is_granted: AtomicBool::new(false) }))
+    }
+
+    /// Resumes the primary if it is paused, and waits for the hold until `is_over`.
+    pub fn acquire(
+        sockets: &Path,
+        is_over: &dyn Fn() -> bool,
+    ) -> Result<Option<Self>, PostgresError> {
+        let failed = doing("resuming the primary");
+        let hold = match Self::request(sockets) {
+            Ok(Some(hold)) => hold,
+            other => return other.map_err(failed),
+        };
+        loop {
+            match hold.wait(SERVER_POLL) {
+                HoldStatus::Pending if is_over() => return Err(PostgresError::Ended),
+                HoldStatus::Pending => {}
+                HoldStatus::Granted if State::load(sockets).is_some_and(|it| it.is_open) => {
+                    return Ok(Some(hold));
+                }
+                HoldStatus::Granted => return Err(failed(io::Error::other("it does not start"))),
+                HoldStatus::Lost => return Err(failed(io::Error::other("its writer was lost"))),
+            }
+        }
+    }
+
+    /// Returns the status, after waiting up to `timeout` while it is pending.
+    #[must_use]
+    pub fn wait(&self, timeout: Duration) -> HoldStatus {
+        if !self.is_granted.load(Ordering::SeqCst) {
+            let _ = poll_input(&[self.socket.as_fd()], timeout);
+        }
+        loop {
+            match rustix::net::recv(&self.socket, &mut [0], RecvFlags::DONTWAIT) {
+                Ok((1, _)) => self.is_granted.store(true, Ordering::SeqCst),
+                Err(Errno::AGAIN) if self.is_granted.load(Ordering::SeqCst) => {
+                    return HoldStatus::Granted;
+                }
+                Err(Errno::AGAIN) => return HoldStatus::Pending,
+                Ok(_) | Err(_) => return HoldStatus::Lost,
+            }
+        }
+    }
+}
+
+/// Waits for up to `timeout`, and returns for each socket whether it has input or is closed.
+fn poll_input(sockets: &[BorrowedFd<'_>], timeout: Duration) -> io::Result<Vec<bool>> {
+    let mut polled: Vec<_> = sockets.iter().map(|it| PollFd::new(*it, PollFlags::POLLIN)).collect();
+    nix::poll::poll(&mut polled, PollTimeout::try_from(timeout).unwrap_or(PollTimeout::MAX))?;
+    Ok(polled.iter().map(|it| it.any() != Some(false)).collect())
+}

@@ -1,0 +1,201 @@
+//! The writer's side of a pause: it grants holds, and decides when the primary is idle.
+
+use std::os::fd::AsFd;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver, TryRecvError};
+use std::time::Duration;
+use std::{fs, io, thread};
+
+use quorate_runtime::clock::{Clock, Timestamp};
+use rustix::net::SendFlags;
+
+use super::{HOLD_SOCKET, PauseState, poll_input};
+use crate::{PostgresError, internal_role};
+
+/// Finds work that has not come through an endpoint, and so has no hold: a session on the server's
+/// own socket, a transaction of autovacuum or of a background worker, or a subscription.
+const IS_WORKING: &str = "select exists(select from pg_subscription where subenabled) or \
+    exists(select from pg_stat_activity where usename is distinct from current_user and \
+    (backend_type in ('client backend', 'walsender') or xact_start is not null))";
+
+/// The pause after a failed `accept` or `poll`: the process may be out of file descriptors.
+const FAILURE_DELAY: Duration = Duration::from_millis(20);
+
+/// Decides when the primary of one epoch pauses and resumes. The caller stops and starts it.
+#[derive(Debug)]
+pub struct Pauser {
+    sockets: PathBuf,
+    listener: UnixListener,
+    /// The holds, and whether each has been granted.
+    holds: Vec<(UnixStream, bool)>,
+    state: PauseState,
+    clock: Clock,
+    /// When the primary was last in use.
+    used: Timestamp,
+    /// The result of [`prepare`], which is cancelled when the token is dropped.
+    preparation: Option<(Receiver<bool>, Arc<()>)>,
+}
+
+/// Returns whether the server has no work. If so, it has just written a checkpoint, which keeps
+/// the shutdown short, and shows that the volume accepts writes.
+fn prepare(sockets: &Path, is_over: &dyn Fn() -> bool) -> Result<bool, PostgresError> {
+    let ask = |statement| internal_role::query_while(sockets, statement, is_over);
+    Ok(ask(IS_WORKING)? == "f" && ask("checkpoint").and_then(|_| ask(IS_WORKING))? == "f")
+}
+
+impl Pauser {
+    /// Accepts holds for the primary in `sockets`, which pauses after this `idle` time.
+    pub fn start(sockets: &Path, idle: Duration) -> io::Result<Self> {
+        let socket = sockets.with_file_name(HOLD_SOCKET);
+        let _ = fs::remove_file(&socket);
+        let listener = UnixListener::bind(socket)?;
+        listener.set_nonblocking(true)?;
+        let state = PauseState { idle_seconds: idle.as_secs(), is_paused: false, pauses: 0 };
+        state.publish(sockets)?;
+        let (clock, used, sockets) = (Clock::start(), Timestamp::default(), sockets.into());
+        Ok(Self { sockets, listener, holds: Vec::new(), state, clock, used, preparation: None })
+    }
+
+    /// Waits for up to `timeout`, or until a hold is requested or released.
+    pub fn wait(&mut self, timeout: Duration) {
+        if self.receive(timeout).is_err() {
+            thread::sleep(FAILURE_DELAY);
+        }
+        self.grant();
+    }
+
+    fn receive(&mut self, timeout: Duration) -> io::Result<()> {
+        let holds = self.holds.iter().map(|(hold, _)| hold.as_fd());
+        let sockets: Vec<_> = holds.chain([self.listener.as_fd()]).collect();
+        let mut events = poll_input(&sockets, timeout)?.into_iter();
+        if !self.holds.is_empty() {
+            self.reset();
+        }
+        // A holder sends nothing, so any event is its end.
+        self.holds.retain(|_| events.next() == Some(false));
+        if events.next() == Some(true) {
+            self.holds.push((self.listener.accept()?.0, false));
+        }
+        Ok(())
+    }
+
+    fn grant(&mut self) {
+        for (hold, is_granted) in self.holds.iter_mut().filter(|_| !self.state.is_paused) {
+            if !std::mem::replace(is_granted, true) {
+                // This fails only if the holder has left.
+                let _ = rustix::net::send(hold, &[1], SendFlags::DONTWAIT | SendFlags::NOSIGNAL);
+            }
+        }
+    }
+
+    /// Restarts the idle time.
+    pub fn reset(&mut self) {
+        (self.used, self.preparation) = (self.clock.now(), None);
+    }
+
+    /// Returns true if the running server must be shut down now. It then counts as paused.
+    pub fn try_pause(&mut self) -> bool {
+        let idle = self.clock.now().since(self.used);
+        if !self.holds.is_empty() || idle.as_secs() < self.state.idle_seconds {
+            return false;
+        }
+        let (result, _) = self.preparation.get_or_insert_with(|| {
+            let ((sender, receiver), token) = (mpsc::channel(), Arc::new(()));
+            let (sockets, wanted) = (self.sockets.clone(), Arc::downgrade(&token));
+            let run = move || match prepare(&sockets, &|| wanted.strong_count() == 0) {
+                Ok(is_idle) => drop(sender.send(is_idle)),
+                Err(PostgresError::Ended) => {}
+                Err(error) => tracing::warn!(%error, "cannot pause the primary"),
+            };
+            // A failure disconnects the channel.
+            let _ = thread::Builder::new().name("pause".into()).spawn(run);
+            (receiver, token)
+        });
+        let is_idle = match result.try_recv() {
+            Err(TryRecvError::Empty) => return false,
+            result => result == Ok(true),
+        };
+        self.reset();
+        let paused = PauseState { is_paused: true, pauses: self.state.pauses + 1, ..self.state };
+        is_idle && self.publish(paused)
+    }
+
+    /// Returns whether the server is paused, and no client waits for it.
+    #[must_use]
+    pub fn stays_paused(&self) -> bool {
+        self.state.is_paused && self.holds.is_empty()
+    }
+
+    /// Ends a pause, once the server has started or has failed to.
+    pub fn end_pause(&mut self) {
+        self.reset();
+        if std::mem::take(&mut self.state.is_paused) && !self.publish(self.state) {
+            // Without a state, clients take no holds, so this writer must not pause again.
+            PauseState::withdraw(&self.sockets);
+            self.state.idle_seconds = u64::MAX;
+        }
+        self.grant();
+    }
+
+    fn publish(&mut self, state: PauseState) -> bool {
+        let published = state.publish(&self.sockets).map(|()| self.state = state);
+        published.inspect_err(|error| tracing::warn!(%error, "cannot publish a pause")).is_ok()
+    }
+}
+
+impl Drop for Pauser {
+    fn drop(&mut self) {
+        PauseState::withdraw(&self.sockets);
+        let _ = fs::remove_file(self.sockets.with_file_name(HOLD_SOCKET));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+    use crate::pause::{Hold, HoldStatus, is_paused};
+    use crate::{SOCKETS, State};
+
+    /// Makes the next decision find a server without work.
+    fn pauses(pauser: &mut Pauser) -> bool {
+        let (sender, receiver) = mpsc::channel();
+        sender.send(true).unwrap();
+        pauser.preparation = Some((receiver, Arc::default()));
+        pauser.try_pause()
+    }
+
+    #[test]
+    fn a_hold_is_never_granted_during_a_pause() {
+        let home = std::env::temp_dir().join(format!("quorate-pause-{}", std::process::id()));
+        let (sockets, now) = (home.join(SOCKETS), Duration::ZERO);
+        crate::expect(&sockets, 1, 0);
+        assert!(Hold::request(&sockets).unwrap().is_none());
+        let mut pauser = Pauser::start(&sockets, now).unwrap();
+        let first = Hold::request(&sockets).unwrap().unwrap();
+        pauser.wait(now);
+        assert_eq!(first.wait(now), HoldStatus::Granted);
+        assert!(!pauses(&mut pauser));
+        drop(first);
+        // A process that another test is forking has the socket until it executes its program.
+        while !pauser.holds.is_empty() {
+            pauser.wait(now);
+        }
+
+        // This one is requested before the decision, and accepted after it.
+        let late = Hold::request(&sockets).unwrap().unwrap();
+        assert!(pauses(&mut pauser) && pauser.stays_paused() && is_paused(&sockets));
+        assert!(State::load(&sockets).unwrap().is_open);
+        pauser.wait(now);
+        assert_eq!((late.wait(now), pauser.stays_paused()), (HoldStatus::Pending, false));
+        pauser.end_pause();
+        assert_eq!((late.wait(now), is_paused(&sockets)), (HoldStatus::Granted, false));
+        drop(pauser);
+        while late.wait(now) != HoldStatus::Lost {}
+        assert_eq!(PauseState::load(&sockets), None);
+        fs::remove_dir_all(home).unwrap();
+    }
+}
