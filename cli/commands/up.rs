@@ -10,7 +10,9 @@ use quorate_backup::units::{Budget, Period};
 use quorate_cluster::archive::{self, RESTORE_FILE};
 use quorate_cluster::clones;
 use quorate_cluster::cluster::{Absent, Answered, Ended, Moved};
-use quorate_cluster::database_settings::{parse_direct, parse_memory, parse_pause_after};
+use quorate_cluster::database_settings::{
+    DatabaseSettings, parse_direct, parse_memory, parse_pause_after,
+};
 use quorate_cluster::exit::ExitReason;
 use quorate_cluster::locate::{ClusterDir, program};
 use quorate_cluster::replicas::ReplicaSet;
@@ -350,6 +352,9 @@ fn print_startup(
     }
     if let Some(primary) = file.postgres {
         writeln!(out, "\nPostgreSQL: {primary} (connections wait until the primary has started)")?;
+        if let Ok(Some(idle)) = DatabaseSettings::active(directory).map(|it| it.pause_after) {
+            writeln!(out, "            pauses after {idle} without a connection")?;
+        }
         if let Some(ReplicaSet { address, names }) = ReplicaSet::load(directory) {
             writeln!(out, "Read-only:  {address} (read replicas: {})", names.len())?;
             if let Some(ip) = options.remote {

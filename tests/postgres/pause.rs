@@ -78,7 +78,7 @@ fn only_clients_keep_the_servers_running() {
     let paused = wait_until_paused(&up);
 
     let (code, health) = http::get(&up.page(), "/health");
-    assert_eq!(code, 200, "{health}");
+    assert!(code == 200 && health.contains("paused"), "{health}");
     let (_, metrics) = http::get(&up.page(), "/metrics");
     assert!(metrics.contains("quorate_postgres_primary_state{state=\"paused\"} 1"), "{metrics}");
     assert_eq!(up.status()["verdict"]["mood"], "good");

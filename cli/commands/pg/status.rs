@@ -62,8 +62,9 @@ impl PgStatus {
             let idle = Period(pause.idle_seconds.try_into().unwrap_or(u32::MAX));
             writeln!(
                 out,
-                "pauses after {idle} without a connection; scheduled jobs do not run in a pause"
+                "pauses after {idle} without connections, transactions or enabled subscriptions"
             )?;
+            writeln!(out, "  scheduled jobs do not run during a pause")?;
         }
         for (writer, problem) in &status.problems {
             writeln!(out, "start-up error on `{writer}`: {problem}")?;

@@ -284,6 +284,9 @@ fn health(sampler: &mut Sampler) -> Result<Response> {
         (Some(problem), _) => unavailable(format!("No active writer: {problem}.\n")),
         _ if !writer.takes_writes => unavailable(format!("{}.\n", status.verdict.message)),
         (None, Some(Some(outage))) => unavailable(format!("{outage}.\n")),
+        _ if status.postgres.as_ref().and_then(|it| it.pause).is_some_and(|it| it.is_paused) => {
+            "The volume takes writes. PostgreSQL is paused.\n".into_response()
+        }
         (None, Some(None)) => "The volume takes writes. PostgreSQL is up.\n".into_response(),
         (None, None) => "The volume takes writes.\n".into_response(),
     })

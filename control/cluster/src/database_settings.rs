@@ -39,7 +39,7 @@ pub struct DatabaseSettings {
     pub backtrack_window: Option<Period>,
     /// The disk space for that history.
     pub backtrack_budget: Option<Budget>,
-    /// How long the primary is idle before it pauses. Zero, like `None`, means never.
+    /// How long the primary is idle before it pauses.
     #[serde(deserialize_with = "pause_after")]
     pub pause_after: Option<Period>,
     /// The continuous backup.
@@ -70,7 +70,7 @@ impl DatabaseSettings {
 
     /// Returns how long the primary is idle before it pauses, if it ever does.
     pub fn idle_time(&self) -> Result<Option<Duration>, &'static str> {
-        match self.pause_after.filter(|period| period.0 > 0) {
+        match self.pause_after {
             Some(_) if self.direct.is_some() => Err("`pause_after` cannot be combined with \
                 `direct`: a direct connection cannot resume a paused primary. Hint: set one of \
                 them to `off`"),
@@ -217,8 +217,8 @@ pub fn parse_pause_after(text: &str) -> Result<Option<Period>, String> {
     if text.trim().eq_ignore_ascii_case("off") {
         return Ok(None);
     }
-    text.parse().map(Some).map_err(|_| {
-        format!("{text:?} is not `off` or whole seconds up to 3650 days, such as 30s, 5m or 1h")
+    text.parse().ok().filter(|period: &Period| period.0 > 0).map(Some).ok_or_else(|| {
+        format!("{text:?} is not `off` or a duration with a unit, from 1s to 3650d, such as 5m")
     })
 }
 
@@ -319,8 +319,8 @@ mod tests {
             ("deny = [\"::1\", \"db1\"]", "0 to 128"),
             ("deny = \"10.0.0.7\"", "not a list"),
             ("backtrack_window = 7", "24h or 7d"),
-            ("pause_after = 300", "30s, 5m or 1h"),
-            ("pause_after = \"500ms\"", "whole seconds"),
+            ("pause_after = 300", "with a unit"),
+            ("pause_after = \"0s\"", "from 1s"),
             ("direct = 0", "1 to 65534"),
             ("direct = \"127.0.0.1:65536\"", "1 to 65534"),
         ] {

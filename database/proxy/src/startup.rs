@@ -304,7 +304,9 @@ impl Startup {
             } else if is_paused() {
                 // `pg_isready` takes any error but 57P03 for a server that accepts connections.
                 let why = "the database is paused, and health checks do not resume it";
-                return Err(Refusal::new("28000", why).into());
+                self.client.send(&Message::report(b'E', "FATAL", "28000", why).encode())?;
+                // Unlike a refusal, this is not logged.
+                return Err(io::Error::from(ErrorKind::ConnectionAborted).into());
             } else {
                 true
             };

@@ -211,6 +211,8 @@ impl<'a> Primary<'a> {
                 Ok(()) => tracing::info!("PostgreSQL is paused"),
                 Err(error) => tracing::warn!(%error, "PostgreSQL is paused, and will recover"),
             }
+            // It may never run for long enough to clear the backoff by its uptime.
+            self.delay = RestartDelay::default();
             // The next start reports a failure.
             let _ = self.launch.record_history(files);
             let _ = files.drop_kernel_cache();
