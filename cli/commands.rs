@@ -15,6 +15,7 @@ mod backup;
 mod bench;
 mod cat;
 mod certify;
+mod compute;
 mod configure;
 mod copy;
 #[cfg(feature = "trials")]

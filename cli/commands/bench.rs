@@ -35,7 +35,9 @@ mod pg;
 mod reader;
 mod repair;
 mod replicas;
+mod resize;
 mod resume;
+mod scaling;
 mod slow;
 mod start;
 mod takeover;
@@ -106,7 +108,9 @@ impl Common {
 enum Benchmark {
     Backtrack(backtrack::Backtrack),
     Backup(backup::Backup),
+    Resize(resize::Resize),
     Resume(resume::Resume),
+    Scaling(scaling::Scaling),
     Blips(blips::Blips),
     Failover(failover::Failover),
     FirstQuery(first_query::FirstQuery),
@@ -142,7 +146,9 @@ impl Bench {
             None => self.compare(),
             Some(Benchmark::Backtrack(it)) => it.execute(),
             Some(Benchmark::Backup(it)) => it.execute(),
+            Some(Benchmark::Resize(it)) => it.execute(),
             Some(Benchmark::Resume(it)) => it.execute(),
+            Some(Benchmark::Scaling(it)) => it.execute(),
             Some(Benchmark::Blips(it)) => it.execute(),
             Some(Benchmark::Failover(it)) => it.execute(),
             Some(Benchmark::FirstQuery(it)) => it.execute(),

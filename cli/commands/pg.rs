@@ -10,12 +10,14 @@ use crate::log::Log;
 pub(super) use backtrack::RestoreArgs;
 
 mod backtrack;
+mod capacity;
 mod clone;
 mod import;
 mod init;
 mod psql;
 mod reader;
 mod reset;
+mod resize;
 mod start;
 mod status;
 mod stop;
@@ -42,6 +44,7 @@ enum Command {
     #[command(visible_alias = "replica")]
     Reader(reader::PgReader),
     Reset(reset::PgReset),
+    Resize(resize::PgResize),
     Start(Box<start::PgStart>),
     Status(status::PgStatus),
     Stop(stop::PgStop),
@@ -76,6 +79,7 @@ impl Pg {
             Command::Psql(psql) => psql.execute(),
             Command::Reader(reader) => reader.execute(),
             Command::Reset(reset) => reset.execute(),
+            Command::Resize(resize) => resize.execute(),
             Command::Start(start) => start.execute(),
             Command::Status(status) => status.execute(),
             Command::Stop(stop) => stop.execute(),

@@ -10,6 +10,7 @@ use quorate_backup::units::{Budget, Period};
 use quorate_cluster::archive::{self, RESTORE_FILE};
 use quorate_cluster::clones;
 use quorate_cluster::cluster::{Absent, Answered, Ended, Moved};
+use quorate_cluster::compute::Optional;
 use quorate_cluster::database_settings::{
     DatabaseSettings, parse_direct, parse_memory, parse_pause_after,
 };
@@ -20,6 +21,7 @@ use quorate_core::quorum::QuorumSet;
 use quorate_local::supervisor::{
     self, ProcessExit, RestartEvent, Startup, SupervisorEvent, SupervisorOptions,
 };
+use quorate_postgres::instance::SizeRange;
 use quorate_postgres::memory::MemorySize;
 use quorate_proxy::certificate::CERTIFICATE_FILE;
 use quorate_runtime::tls::{AUTHORITY_FILE, FOLDER};
@@ -29,6 +31,7 @@ use signal_hook::consts::SIGKILL;
 
 use super::args::DirArgs;
 use super::backup::repository::BackupArgs;
+use super::compute::ReplicaSizeArgs;
 use super::rules::RuleArgs;
 use crate::Outcome;
 use crate::ui::{print_json, table};
@@ -110,6 +113,14 @@ pub(crate) struct Up {
     /// With `auto`, it is the memory of the machine or its cgroup.
     #[arg(long, value_name = "SIZE|auto", value_parser = parse_memory, allow_hyphen_values = true)]
     memory: Option<Resettable<MemorySize>>,
+    /// The CPUs and the memory of the primary, such as 2cpu,4GB [default: unchanged; auto if new]
+    ///
+    /// With a range such as 0.5cpu,1GB..4cpu,16GB, its capacity follows its load. With `auto`, it
+    /// has no limits.
+    #[arg(long, value_name = "SIZE[..SIZE]|auto", allow_hyphen_values = true)]
+    size: Option<Optional<SizeRange>>,
+    #[command(flatten)]
+    replicas: ReplicaSizeArgs,
     /// Stop PostgreSQL after this long without a connection, such as 5m [default: unchanged; off
     /// if new]
     ///
@@ -176,6 +187,7 @@ impl Up {
             memory: self.memory,
             direct: self.direct,
             pause_after: self.pause_after,
+            compute: self.replicas.changes(self.size),
             plain: self.plain,
             page: Some(self.page),
             exit_with_parent: self.leashed,

@@ -9,3 +9,4 @@ mod manual;
 mod network;
 mod outages;
 mod pause;
+mod scaling;

@@ -43,6 +43,8 @@ fn the_configuration_is_valid_and_lists_exactly_the_pods() {
         ("storage.backtrackWindowLsns=1800000,storage.memoryMib=900,clients.names={a.example}", 9),
         ("backup.url=s3://b/new,backup.secret=s,backup.endpoint=http://s3:9000", 9),
         ("restore.url=s3://b/old,restore.snapshot=last,backup.secret=s,backup.region=eu-1", 9),
+        ("database.pauseAfter=5m,database.instanceSize=1cpu/1GB..2cpu/3GB", 9),
+        ("replica.instanceSize=1cpu/1GB,replica.autoscale=1..3", 9),
         ("zones={US_West.1,us-west-2,westus-3}", 9),
     ] {
         let objects = render(values);
@@ -64,6 +66,15 @@ fn the_configuration_is_valid_and_lists_exactly_the_pods() {
             pods.extend(ordinals.map(|it| format!("{name}-{it}.{service}.shop.svc.cluster.local")));
         }
         let file: toml::Table = file.parse().unwrap();
+        for (value, table, key) in [
+            ("database.pauseAfter", "database", "pause_after"),
+            ("database.instanceSize", "compute", "size"),
+            ("replica.instanceSize", "compute", "replica_size"),
+            ("replica.autoscale", "compute", "replica_count"),
+        ] {
+            let set = values.split(',').find_map(|it| it.strip_prefix(value)?.strip_prefix('='));
+            assert_eq!(file[table].get(key).and_then(toml::Value::as_str), set);
+        }
         let machines = file["machine"].as_array().unwrap().iter();
         let hosts: Vec<&str> = machines.map(|it| it["host"].as_str().unwrap()).collect();
         assert_eq!(hosts, pods, "{values}");

@@ -14,4 +14,5 @@ mod pause;
 mod remote_clients;
 mod replicas;
 mod safety;
+mod scaling;
 mod upgrade;

@@ -29,7 +29,7 @@ impl Resume {
             "database:     {} MB\n\
              stock start:  p50 {stock_p50:.0} ms, p99 {stock_p99:.0} ms\n\
              resume:       p50 {p50:.0} ms, p99 {p99:.0} ms; the p50 is {:.2} times stock's\n\
-             while paused: {} MiB in the active writer, {:.1} % of a core in nodes and writers",
+             while paused: {} MiB in the active writer, {:.1} % of a core in the cluster",
             result.database_bytes / 1_000_000,
             p50 / stock_p50,
             result.writer_bytes >> 20,

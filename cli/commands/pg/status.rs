@@ -9,6 +9,7 @@ use quorate_backup::units::Period;
 use quorate_machine::remote::WithMachines;
 use quorate_postgres::USER;
 
+use super::capacity;
 use crate::Outcome;
 use crate::commands::args::{Cluster, ClusterArgs};
 use crate::commands::status::{endpoint, machine_table};
@@ -66,6 +67,11 @@ impl PgStatus {
             )?;
             writeln!(out, "  scheduled jobs do not run during a pause")?;
         }
+        capacity::print_settings(&status.compute, &mut out)?;
+        status
+            .instance
+            .iter()
+            .try_for_each(|it| capacity::print_instance("  primary: ", it, &mut out))?;
         for (writer, problem) in &status.problems {
             writeln!(out, "start-up error on `{writer}`: {problem}")?;
         }
@@ -103,6 +109,8 @@ impl PgStatus {
                 writeln!(out, "  unavailable on `{server}`: {problem}")?;
             }
         }
+        status.usage.iter().try_for_each(|usage| capacity::print_usage(usage, &mut out))?;
+        capacity::print_storage(status.storage, &mut out)?;
         match cluster {
             Cluster::Local(dir) => {
                 let gigabytes = status.disk_bytes as f64 / 1e9;
@@ -139,6 +147,7 @@ pub(super) fn print_replicas(
         };
         let machine = replica.machine.as_ref().map(|it| format!(" on `{it}`")).unwrap_or_default();
         writeln!(out, "  {}{machine}: {state}", replica.name)?;
+        replica.instance.iter().try_for_each(|it| capacity::print_instance("    ", it, out))?;
         if let Some(waiting) = &replica.waiting {
             let subject = if replica.is_open { "its replacement server is " } else { "" };
             writeln!(out, "    {subject}{}", waiting.message)?;
@@ -147,5 +156,7 @@ pub(super) fn print_replicas(
             writeln!(out, "    warning: {problem}")?;
         }
     }
-    Ok(())
+    let mut draining = list.draining.iter();
+    draining
+        .try_for_each(|name| writeln!(out, "  {name}: draining; removed after its last session"))
 }

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::net::SocketAddr;
 
+use quorate_postgres::instance::InstanceStatus;
 use quorate_postgres::pause::PauseState;
 use quorate_runtime::hosts;
 use serde::{Deserialize, Serialize};
@@ -111,6 +112,9 @@ pub struct ServerHealth {
     pub problem: Option<String>,
     /// Its client sessions, if the probe could count them.
     pub connections: Option<u64>,
+    /// Its capacity and its load, if it has a size.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub instance: Option<InstanceStatus>,
     /// Why the last start failed. It quotes the server log and settings, so it is not served over
     /// HTTP, which has no authentication.
     #[serde(skip)]
@@ -122,7 +126,15 @@ pub struct ServerHealth {
 impl ServerHealth {
     fn new(state: ServerState, problem: Option<String>) -> Self {
         let up = matches!(state, ServerState::Up | ServerState::Saturated | ServerState::Paused);
-        Self { state, up, problem, connections: None, start_error: None, vitals: None }
+        Self {
+            state,
+            up,
+            problem,
+            connections: None,
+            instance: None,
+            start_error: None,
+            vitals: None,
+        }
     }
 
     pub(crate) fn paused() -> Self {
@@ -227,12 +239,24 @@ pub struct DatabaseHealth {
     /// The state of a primary that pauses when it is idle.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pause: Option<PauseState>,
+    /// The size of the database in one copy of the volume.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stored_bytes: Option<u64>,
     /// The epoch of the last backtrack, or zero, if the primary's state files are readable.
     #[serde(skip)]
     pub(crate) backtrack_epoch: Option<u64>,
 }
 
 impl DatabaseHealth {
+    /// Returns the running servers that have a size: `primary`, and the replicas by their names.
+    pub(crate) fn instances(&self) -> impl Iterator<Item = (&str, &InstanceStatus)> {
+        let replicas = self.replicas.iter().map(|replica| (&*replica.name, &replica.server));
+        let servers = [("primary", &self.primary)].into_iter().chain(replicas);
+        servers.filter_map(|(name, it)| {
+            Some((name, it.instance.as_ref().filter(|it| it.size.is_some())?))
+        })
+    }
+
     /// Puts the servers' start errors into their `problem`. Those quote the server log, so only an
     /// authenticated client may see them.
     pub fn reveal_start_errors(&mut self) {
@@ -317,6 +341,7 @@ mod tests {
                 waits_for_origin,
                 replicas: Vec::new(),
                 pause: None,
+                stored_bytes: None,
                 backtrack_epoch: None,
             };
             database.verdict(Verdict::new(volume, String::new())).severity

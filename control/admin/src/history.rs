@@ -8,6 +8,7 @@ use quorate_wire::wire::client::Totals;
 use serde::Serialize;
 
 use crate::cluster_status::ClusterStatus;
+use crate::health::{DatabaseHealth, ServerState};
 use crate::probe::Vitals;
 
 /// How long samples are kept.
@@ -29,6 +30,31 @@ pub(crate) struct Reading {
     replicas: BTreeMap<String, Vitals>,
     /// The highest lag of any replica.
     lag_ms: Option<u64>,
+    compute: Option<Compute>,
+}
+
+/// The capacity and the load of all servers that have a size.
+#[derive(Clone, Copy, Debug, Default)]
+struct Compute {
+    cpus: f64,
+    used_cpus: f64,
+    memory_bytes: u64,
+    used_memory_bytes: u64,
+}
+
+impl Compute {
+    fn of(database: &DatabaseHealth) -> Option<Self> {
+        let paused = (database.primary.state == ServerState::Paused).then(Self::default);
+        database.instances().fold(paused, |sum, (_, server)| {
+            let sum = sum.unwrap_or_default();
+            Some(Self {
+                cpus: sum.cpus + server.cpus,
+                used_cpus: sum.used_cpus + server.used_cpus,
+                memory_bytes: sum.memory_bytes + server.memory_bytes,
+                used_memory_bytes: sum.used_memory_bytes + server.used_memory_bytes,
+            })
+        })
+    }
 }
 
 /// The load between two readings.
@@ -42,6 +68,7 @@ struct Sample {
     active_connections: Option<u64>,
     replica_connections: Option<u64>,
     lag_ms: Option<u64>,
+    compute: Option<Compute>,
     /// The increase of the writer's counters.
     volume: Option<Totals>,
 }
@@ -57,6 +84,10 @@ pub(crate) struct LoadPoint {
     active_connections: Option<u64>,
     replica_connections: Option<u64>,
     replica_lag_ms: Option<u64>,
+    capacity_cpus: Option<f64>,
+    used_cpus: Option<f64>,
+    capacity_memory_bytes: Option<u64>,
+    used_memory_bytes: Option<u64>,
     volume_commits: Option<f64>,
     volume_bytes: Option<f64>,
     commit_mean_ms: Option<f64>,
@@ -80,6 +111,7 @@ impl Reading {
                 .filter_map(|it| Some((it.name.clone(), it.server.vitals?)))
                 .collect(),
             lag_ms: replicas().filter_map(|it| it.lag_ms).max(),
+            compute: status.postgres.as_ref().and_then(Compute::of),
         }
     }
 }
@@ -129,6 +161,7 @@ impl Sample {
             active_connections: after.primary.map(|it| it.active_connections),
             replica_connections: replica_connections.reduce(u64::saturating_add),
             lag_ms: after.lag_ms,
+            compute: after.compute,
             volume: writers.map(|(old, new)| combine(&new.1, &old.1, u64::saturating_sub)),
         }
     }
@@ -155,6 +188,10 @@ impl LoadPoint {
             active_connections: max(|it| it.active_connections),
             replica_connections: max(|it| it.replica_connections),
             replica_lag_ms: max(|it| it.lag_ms),
+            capacity_cpus: mean(|it| Some(it.compute?.cpus)),
+            used_cpus: mean(|it| Some(it.compute?.used_cpus)),
+            capacity_memory_bytes: max(|it| Some(it.compute?.memory_bytes)),
+            used_memory_bytes: max(|it| Some(it.compute?.used_memory_bytes)),
             volume_commits: mean(|it| Some(it.volume?.commits as f64 / it.seconds)),
             volume_bytes: mean(|it| Some(it.volume?.bytes as f64 / it.seconds)),
             commit_mean_ms: volume.map(|it| rounded(it.waited_us as f64 / it.commits as f64 / 1e3)),
@@ -207,7 +244,12 @@ mod tests {
         let time_ms = second * 1000;
         let vitals = Vitals { start_time, time_ms, transactions: count, ..Vitals::default() };
         let replicas = BTreeMap::from([("reader1".into(), vitals)]);
-        Reading { writer: Some((epoch, totals)), primary: Some(vitals), replicas, lag_ms: None }
+        Reading {
+            writer: Some((epoch, totals)),
+            primary: Some(vitals),
+            replicas,
+            ..Reading::default()
+        }
     }
 
     #[test]

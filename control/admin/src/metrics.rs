@@ -10,6 +10,7 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeGaugeValue, NoLabelSet, text};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
+use quorate_postgres::instance::InstanceStatus;
 use quorate_proxy::certificate::CERTIFICATE_FILE;
 use quorate_runtime::tls::{self, AUTHORITY_FILE};
 use quorate_wire::identity::CertifiedRole;
@@ -69,7 +70,7 @@ impl Collector for Certificates {
 }
 
 /// A metric: its name, its help text and its accessor.
-type Metric<T> = (&'static str, &'static str, fn(&T) -> Option<u64>);
+type Metric<T, V = u64> = (&'static str, &'static str, fn(&T) -> Option<V>);
 
 const NODE_GAUGES: &[Metric<NodeStatus>] = &[
     ("node_up", "Whether the storage node responds", |node| Some(node.up.into())),
@@ -177,6 +178,29 @@ const DATABASE_GAUGES: &[Metric<DatabaseHealth>] = &[
     }),
     ("postgres_primary_pauses", "Pauses since the last failover", |database| {
         database.pause.map(|pause| pause.pauses)
+    }),
+    ("postgres_database_bytes", "Size of the database in one copy of the volume", |database| {
+        database.stored_bytes
+    }),
+];
+
+const INSTANCE_GAUGES: &[Metric<InstanceStatus, f64>] = &[
+    ("postgres_capacity_cpus", "Current CPU capacity of the server", |it| Some(it.cpus)),
+    ("postgres_capacity_max_cpus", "CPUs up to which the server scales", |it| {
+        it.size.map(|size| size.max().cpus())
+    }),
+    ("postgres_used_cpus", "CPUs that the server used in the last second", |it| Some(it.used_cpus)),
+    ("postgres_capacity_memory_bytes", "Current memory capacity of the server", |it| {
+        Some(it.memory_bytes as f64)
+    }),
+    ("postgres_capacity_max_memory_bytes", "Memory up to which the server scales", |it| {
+        it.size.map(|size| (size.max().mib << 20) as f64)
+    }),
+    ("postgres_used_memory_bytes", "Memory that the server uses", |it| {
+        Some(it.used_memory_bytes as f64)
+    }),
+    ("postgres_capacity_enforced", "Whether a cgroup limits the server to its capacity", |it| {
+        Some(u8::from(it.is_enforced).into())
     }),
 ];
 
@@ -288,6 +312,12 @@ impl Scrape {
         let labels = |replica: &ReplicaHealth| vec![("replica", replica.name.clone())];
         for (name, help, value) in REPLICA_GAUGES {
             gauges(out, name, help, replicas().filter_map(|it| Some((labels(it), value(it)?))))?;
+        }
+        for (name, help, value) in INSTANCE_GAUGES {
+            let values = database.into_iter().flat_map(DatabaseHealth::instances);
+            let values =
+                values.filter_map(|(name, it)| Some((vec![("server", name.into())], value(it)?)));
+            gauges(out, name, help, values)?;
         }
         let seconds = |ms| Duration::from_millis(ms).as_secs_f64();
         let lags = replicas().filter_map(|it| Some((labels(it), seconds(it.lag_ms?))));

@@ -11,6 +11,7 @@ use quorate_cluster::replicas::{self, ReplicaSet};
 use quorate_cluster::restore::{RESTORE_POINTS_FILE, RestorePoint};
 use quorate_cluster::{Result, archive, clones, database};
 use quorate_core::lsn::Lsn;
+use quorate_postgres::instance::{self, InstanceStatus};
 use quorate_postgres::pause::PauseState;
 use quorate_postgres::replica::Lag;
 use quorate_postgres::restore_points::RestorePoints;
@@ -187,7 +188,8 @@ impl Monitor {
         let primary = current
             .filter(|(state, _)| state.is_open && !was_paused)
             .map(|(_, sockets)| Target::Local { sockets: sockets.clone(), proxy: Some(address) });
-        let names = ReplicaSet::load(directory).map_or_else(Vec::new, |it| it.names);
+        let mut names = ReplicaSet::load(directory).map_or_else(Vec::new, |it| it.names);
+        names.retain(|name| !replicas::is_draining(directory, name));
         let open: Vec<_> =
             names.iter().map(|name| replicas::open(file, name).filter(|_| !was_paused)).collect();
         let replica = |sockets: &PathBuf| Target::Local { sockets: sockets.clone(), proxy: None };
@@ -200,14 +202,17 @@ impl Monitor {
         let is_paused = is_paused || before.zip(pause).is_some_and(|(old, new)| old != new);
         let probed = |target| if is_paused { Some(ServerHealth::paused()) } else { probed(target) };
 
-        let primary = probed(primary).unwrap_or_else(|| match epoch {
+        let mut primary = probed(primary).unwrap_or_else(|| match epoch {
             None => ServerHealth::without_writer(),
             Some(_) => ServerHealth::closed(current.and_then(|(_, it)| explanation(it))),
         });
+        let running = current.filter(|(state, _)| state.is_open && !is_paused);
+        primary.instance = running.and_then(|(_, sockets)| InstanceStatus::load(sockets));
         self.backlogs.retain(|name, _| names.contains(name));
         let replicas = names.into_iter().zip(&open).map(|(name, sockets)| {
-            let server = probed(sockets.as_ref().map(replica))
+            let mut server = probed(sockets.as_ref().map(replica))
                 .unwrap_or_else(|| ServerHealth::closed(replicas::problem(file, &name)));
+            server.instance = sockets.as_deref().and_then(InstanceStatus::load);
             // The report of an unresponsive replica is out of date.
             let report = sockets.as_ref().filter(|_| server.up).and_then(|it| Lag::load(it));
             self.replica(name, server, report, primary.vitals)
@@ -217,7 +222,16 @@ impl Monitor {
         // A clone that is blocked during its start has not reported any progress yet.
         let waits_for_origin = (is_incomplete || !primary.up) && is_origin_down(directory);
         let backtrack_epoch = current.map(|(_, sockets)| kept_since(sockets));
-        DatabaseHealth { address, primary, waits_for_origin, replicas, pause, backtrack_epoch }
+        let stored_bytes = current.and_then(|(_, sockets)| instance::stored_bytes(sockets));
+        DatabaseHealth {
+            address,
+            primary,
+            waits_for_origin,
+            replicas,
+            pause,
+            stored_bytes,
+            backtrack_epoch,
+        }
     }
 
     fn replica(
@@ -276,6 +290,7 @@ fn remote_database(
         waits_for_origin: false,
         replicas: Vec::new(),
         pause: None,
+        stored_bytes: None,
         backtrack_epoch: None,
     })
 }

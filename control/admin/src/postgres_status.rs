@@ -6,11 +6,15 @@ use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use quorate_cluster::compute::ComputeSettings;
 use quorate_cluster::database::{self, PASSWORD_FILE};
+use quorate_cluster::database_settings::DatabaseSettings;
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::replicas::{self, ReplicaSet};
 use quorate_cluster::restore::RestorePoint;
+use quorate_cluster::usage::{UsageLog, UsageReport};
 use quorate_cluster::{Result, clones};
+use quorate_postgres::instance::InstanceStatus;
 use quorate_postgres::pause::PauseState;
 use quorate_postgres::state::is_importing;
 use quorate_runtime::hosts;
@@ -18,6 +22,7 @@ use quorate_volume::cluster_file::ClusterFile;
 use serde::{Deserialize, Serialize};
 
 use crate::archive_status::ArchiveReport;
+use crate::cluster_status::ClusterStatus;
 use crate::direct_status::DirectStatus;
 use crate::health::{DatabaseHealth, ReplicaHealth, ServerState};
 use crate::monitor::Monitor;
@@ -62,8 +67,47 @@ pub struct PostgresStatus {
     /// The state of a primary that pauses when it is idle.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pause: Option<PauseState>,
+    /// The configured sizes.
+    #[serde(default)]
+    pub compute: ComputeSettings,
+    /// The capacity and the load of the primary, if it runs and has a size.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub instance: Option<InstanceStatus>,
+    /// The capacity that the servers have had, if any has had a size.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub usage: Option<UsageReport>,
+    /// The storage that the database uses.
+    #[serde(default)]
+    pub storage: StorageReport,
     /// Why the database does not serve clients, if it does not.
     pub outage: Option<String>,
+}
+
+/// The storage of a database, by its purpose. A part that is unknown or turned off is `None`.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
+pub struct StorageReport {
+    /// Its files, including the WAL. Each storage node has a compressed copy.
+    pub database_bytes: Option<u64>,
+    /// The largest log of a storage node, which has the most recent history.
+    pub node_log_bytes: Option<u64>,
+    /// The backtrack history.
+    pub history_bytes: Option<u64>,
+    /// The backup.
+    pub backup_bytes: Option<u64>,
+}
+
+impl StorageReport {
+    fn of(status: &ClusterStatus) -> Self {
+        let archived = |is_backup| {
+            status.archive.as_ref().filter(|it| it.is_backup == is_backup).map(|it| it.bytes)
+        };
+        Self {
+            database_bytes: status.postgres.as_ref().and_then(|database| database.stored_bytes),
+            node_log_bytes: status.nodes.iter().filter_map(|node| node.log_bytes).max(),
+            history_bytes: archived(false),
+            backup_bytes: archived(true),
+        }
+    }
 }
 
 /// The output of `quorate pg reader list`.
@@ -74,6 +118,9 @@ pub struct ReplicaList {
     pub address: SocketAddr,
     /// The replicas.
     pub servers: Vec<ReplicaReport>,
+    /// The names of further replicas, which are removed after their last sessions.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub draining: Vec<String>,
 }
 
 /// The status of a read replica.
@@ -101,6 +148,9 @@ pub struct ReplicaReport {
     pub problem: Option<String>,
     /// What it is waiting for, if it or its replacement server is starting.
     pub waiting: Option<WaitReport>,
+    /// Its capacity and its load, if it runs and has a size.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub instance: Option<InstanceStatus>,
 }
 
 /// What a starting replica is waiting for.
@@ -124,7 +174,7 @@ impl PostgresStatus {
         let directory = &dir.directory;
         let status = Monitor::local(directory).observe(&file);
         let health = status.postgres.as_ref().ok_or("this volume does not run PostgreSQL")?;
-        let server = database::primary(&file);
+        let (server, storage) = (database::primary(&file), StorageReport::of(&status));
         let outage = match &server {
             Some(_) if !status.writer.takes_writes => Some(status.verdict.message),
             _ if health.waits_for_origin => Some(
@@ -161,6 +211,10 @@ impl PostgresStatus {
             direct: DirectStatus::collect(&file, directory),
             is_stopped: false,
             pause: health.pause,
+            compute: DatabaseSettings::active(directory).map(|it| it.compute).unwrap_or_default(),
+            instance: health.primary.instance.clone(),
+            usage: UsageLog::load(directory).report(quorate_backup::now()),
+            storage,
             outage,
         })
     }
@@ -184,6 +238,7 @@ impl ReplicaList {
             lag_bytes: replica.lag_bytes.unwrap_or_default(),
             lag_ms: replica.lag_ms.unwrap_or_default(),
             problem: replicas::problem(file, &replica.name),
+            instance: replica.server.instance.clone(),
             waiting: replicas::waiting(file, &replica.name)
                 .filter(|_| replica.server.state != ServerState::Paused)
                 .map(|waiting| WaitReport {
@@ -193,7 +248,9 @@ impl ReplicaList {
                 }),
         };
         let servers = database.replicas.iter().map(report).collect();
-        Some(Self { address: ReplicaSet::load(directory)?.address, servers })
+        let ReplicaSet { address, names: mut draining } = ReplicaSet::load(directory)?;
+        draining.retain(|name| replicas::is_draining(directory, name));
+        Some(Self { address, servers, draining })
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::RangeInclusive;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -12,6 +13,8 @@ use quorate_proxy::access::{AccessControl, AddressRange, AddressRules};
 use quorate_runtime::config_file::{self, ConfigFileError};
 use quorate_wire::config::VolumeId;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+
+use crate::compute::ComputeSettings;
 
 /// The name of the file in a cluster directory.
 pub const FILE: &str = "database.toml";
@@ -42,6 +45,9 @@ pub struct DatabaseSettings {
     /// How long the primary is idle before it pauses.
     #[serde(deserialize_with = "pause_after")]
     pub pause_after: Option<Period>,
+    /// The sizes of the servers, and the number of replicas.
+    #[serde(skip_serializing_if = "ComputeSettings::is_empty")]
+    pub compute: ComputeSettings,
     /// The continuous backup.
     pub backup: Option<BackupSettings>,
 }
@@ -88,6 +94,36 @@ impl DatabaseSettings {
     pub fn active(directory: &Path) -> Result<Self, ConfigFileError> {
         let path = directory.join(ACTIVE_FILE);
         if path.exists() { config_file::read(&path) } else { Self::load(directory) }
+    }
+}
+
+/// Follows the active [`ComputeSettings`] of a cluster, which `quorate pg resize` changes.
+#[derive(Debug)]
+pub struct ComputeWatch {
+    directory: PathBuf,
+    /// The inode and the modification time of the file that was read.
+    version: Option<(u64, i64, i64)>,
+    settings: ComputeSettings,
+}
+
+impl ComputeWatch {
+    /// Returns a watch on the cluster in `directory`.
+    #[must_use]
+    pub fn new(directory: &Path) -> Self {
+        Self { directory: directory.into(), version: None, settings: ComputeSettings::default() }
+    }
+
+    /// Returns the settings. While their file is invalid, it returns the previous ones.
+    pub fn get(&mut self) -> &ComputeSettings {
+        let file =
+            [ACTIVE_FILE, FILE].iter().find_map(|it| self.directory.join(it).metadata().ok());
+        let version = file.map(|file| (file.ino(), file.mtime(), file.mtime_nsec()));
+        if version != self.version
+            && let Ok(settings) = DatabaseSettings::active(&self.directory)
+        {
+            (self.version, self.settings) = (version, settings.compute);
+        }
+        &self.settings
     }
 }
 
@@ -237,7 +273,7 @@ pub fn direct_ports(first: SocketAddr, replicas: usize) -> Result<RangeInclusive
 }
 
 /// Reads a string. A bare number is read as its digits, so that its error names the allowed range.
-fn text<'de, D: Deserializer<'de>>(value: D) -> Result<String, D::Error> {
+pub(crate) fn text<'de, D: Deserializer<'de>>(value: D) -> Result<String, D::Error> {
     let value = serde_json::Value::deserialize(value)?;
     Ok(value.as_str().map_or_else(|| value.to_string(), str::to_string))
 }

@@ -8,6 +8,7 @@
 pub mod archive;
 pub mod clones;
 pub mod cluster;
+pub mod compute;
 pub mod database;
 pub mod database_settings;
 pub mod direct;
@@ -16,6 +17,7 @@ pub mod locate;
 pub mod poll;
 pub mod replicas;
 pub mod restore;
+pub mod usage;
 
 /// The result of an operation on a cluster. The error's message is meant for the operator.
 pub type Result<T, E = Box<dyn std::error::Error>> = std::result::Result<T, E>;

@@ -7,6 +7,9 @@ use std::time::Duration;
 /// The time between two polls.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// The time between two polls of an idle process, which any urgent event wakes.
+pub const IDLE_INTERVAL: Duration = Duration::from_millis(250);
+
 /// How long an operation may take before the user is told what it waits for.
 const NOTICE_DELAY: Duration = Duration::from_secs(2);
 

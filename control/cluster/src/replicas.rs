@@ -11,6 +11,9 @@ use quorate_volume::cluster_file::ClusterFile;
 /// The file in a cluster directory with the read-only endpoint and then one replica name per line.
 const REPLICAS_FILE: &str = "readers.txt";
 
+/// The file in a replica's directory that makes it drain.
+const DRAINING_FILE: &str = "draining";
+
 /// The name of the mount point in a replica's slot.
 pub const MOUNT_POINT: &str = "files";
 
@@ -56,6 +59,24 @@ impl ReplicaSet {
         while self.names.len() < count {
             self.add(|_| true);
         }
+    }
+}
+
+/// Returns whether a replica of the cluster in `directory` is to stop after its last session.
+#[must_use]
+pub fn is_draining(directory: &Path, name: &str) -> bool {
+    directory.join(name).join(DRAINING_FILE).exists()
+}
+
+/// Changes what [`is_draining`] returns.
+pub fn set_draining(directory: &Path, name: &str, wanted: bool) -> io::Result<()> {
+    let home = directory.join(name);
+    match (is_draining(directory, name), wanted) {
+        (false, true) => {
+            fs::create_dir_all(&home).and_then(|()| fs::write(home.join(DRAINING_FILE), ""))
+        }
+        (true, false) => fs::remove_file(home.join(DRAINING_FILE)),
+        (true, true) | (false, false) => Ok(()),
     }
 }
 

@@ -7,6 +7,7 @@ mod service;
 mod session;
 
 pub use executor::{Executor, repair_step, to_json};
+pub(crate) use request::default_drain;
 pub use request::{
     AddedReplica, BacktrackOptions, OperationRequest, RepairOptions, RestoreOptions,
 };

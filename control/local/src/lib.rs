@@ -12,8 +12,10 @@
 use quorate_runtime::tls::Transport;
 
 pub mod api;
+pub mod autoscaler;
 pub mod backtrack;
 pub mod backup;
+mod caches;
 pub mod clone;
 mod control_socket;
 mod direct;
@@ -24,6 +26,7 @@ pub mod mount;
 pub mod priority;
 mod progress;
 pub mod replica;
+pub mod resize;
 mod restart_delay;
 mod rules;
 pub mod servers;

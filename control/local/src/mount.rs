@@ -10,7 +10,7 @@ use std::{fs, io, thread};
 
 use procfs::process::Process;
 use quorate_cluster::locate::{self, Target};
-use quorate_cluster::poll::{POLL_INTERVAL, poll_until};
+use quorate_cluster::poll::{IDLE_INTERVAL, POLL_INTERVAL, poll_until};
 use quorate_cluster::{Result, cluster};
 use quorate_fs::files::{Reads, Syncs};
 use quorate_fs::fuse::{KernelCache, Users};
@@ -142,7 +142,7 @@ pub(crate) fn open_volume(
         let _ = done.send(writer::open(config, listen));
     });
     while !stop.is_over() {
-        match opened.recv_timeout(POLL_INTERVAL) {
+        match opened.recv_timeout(IDLE_INTERVAL) {
             Ok(outcome) => return outcome.map(Some),
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => break,

@@ -35,6 +35,8 @@ use quorate_volume::cluster_file::ClusterFile;
 use self::server::{ReplicaServer, is_outdated};
 use self::slots::Slots;
 use self::working_set::Publisher;
+use crate::autoscaler::Fleet;
+use crate::caches::MountCaches;
 use crate::direct::DirectServer;
 use crate::signals::{self, Polled, StopSignal};
 use crate::{mount, priority};
@@ -72,9 +74,45 @@ pub fn configured(dir: &ClusterDir) -> Result<(ClusterFile, ReplicaSet)> {
 /// Adds a replica and waits until it accepts connections. Returns its name and the read-only
 /// endpoint. `notify` receives what a slow start is waiting for.
 pub fn add(dir: &ClusterDir, notify: Notify<'_>) -> Result<(String, SocketAddr)> {
-    // A replica that is being removed still occupies its slots.
-    let name = change(dir, |file, set| Ok(set.add(|name| has_no_slots(file, name))))?;
-    wait_until_open(dir, name, notify)
+    wait_until_open(dir, enlist(dir)?, notify)
+}
+
+/// Adds a replica to the list, and returns its name.
+fn enlist(dir: &ClusterDir) -> Result<String> {
+    change(dir, |file, set| {
+        // A replica that is being removed still occupies its slots.
+        let name = set.add(|name| has_no_slots(file, name));
+        replicas::set_draining(&dir.directory, &name, false)?;
+        Ok(name)
+    })
+}
+
+/// The replicas of a local cluster.
+pub(crate) struct LocalFleet(pub(crate) ClusterDir);
+
+impl Fleet for LocalFleet {
+    fn is_in_charge(&self) -> bool {
+        true
+    }
+
+    fn add(&self) -> Result<()> {
+        enlist(&self.0).map(drop)
+    }
+
+    fn is_optional(&self, _: &str) -> bool {
+        true
+    }
+
+    fn set_draining(&self, name: &str, is_draining: bool) -> Result<()> {
+        Ok(replicas::set_draining(&self.0.directory, name, is_draining)?)
+    }
+
+    fn remove(&self, name: &str) -> Result<()> {
+        change(&self.0, |_, set| {
+            set.names.retain(|other| other != name);
+            Ok(())
+        })
+    }
 }
 
 /// Changes the list of replicas, one operation at a time.
@@ -199,20 +237,25 @@ impl ReplicaProcess<'_> {
             // A start can wait for hours, and the running servers need supervision meanwhile.
             scope.spawn(|| {
                 while !stop.is_over() {
-                    lock(&slots).poll(&programs, self.limits);
+                    lock(&slots).poll(&programs, self.limits, self.is_draining());
                     thread::sleep(POLL_INTERVAL);
                 }
             });
             // A server exits with the thread that started it, so this one starts them all.
             while !stop.is_over() {
-                let vacancy = lock(&slots).vacancy();
+                let is_draining = self.is_draining();
+                if is_draining && lock(&slots).is_empty() {
+                    // This shows the autoscaler that the replica can be removed.
+                    let _ = self.clean_up();
+                }
+                let vacancy = lock(&slots).vacancy().filter(|_| !is_draining);
                 let Some(slot) = vacancy else {
                     thread::sleep(POLL_INTERVAL);
                     continue;
                 };
                 match self.replace(&programs, &stop, &slots, &publisher, slot) {
                     Ok(()) => (0..2).for_each(|slot| self.publish_problem(slot, None)),
-                    Err(_) if stop.is_over() => {}
+                    Err(_) if stop.is_over() || self.is_draining() => {}
                     Err(error) => {
                         tracing::warn!(%error, "cannot start the replica");
                         self.publish_problem(slot, Some(&error.to_string()));
@@ -222,6 +265,14 @@ impl ReplicaProcess<'_> {
             }
         });
         drop(slots);
+        self.clean_up()
+    }
+
+    fn is_draining(&self) -> bool {
+        replicas::is_draining(&self.dir.directory, self.name)
+    }
+
+    fn clean_up(&self) -> Result<()> {
         if let Some(file) = ClusterFile::load(&self.dir.directory)? {
             replicas::clean_up(&replicas::home(&file), self.name);
         }
@@ -287,7 +338,9 @@ impl ReplicaProcess<'_> {
         let leader = loop {
             match primary() {
                 Some(leader) => break leader,
-                None if stop.is_over() => return Err(PostgresError::Ended.into()),
+                None if stop.is_over() || self.is_draining() => {
+                    return Err(PostgresError::Ended.into());
+                }
                 None => thread::sleep(POLL_INTERVAL),
             }
         };
@@ -348,11 +401,14 @@ impl ReplicaProcess<'_> {
             server.set_up(|| true)
         });
         let set = ReplicaSet::load(&directory).ok_or("the cluster has no read-only endpoint")?;
+        let mut scaling = MountCaches::new(files, |_, _| ()).scaling(&directory, Some(self.name));
         let replica = ReplicaOptions::new(self.name, set.address.port())
             .with_direct(direct)
-            .with_memory(memory);
-        let follower =
+            .with_memory(memory)
+            .with_size((scaling.size)());
+        let mut follower =
             ReadReplica::launch(programs, &places, files, leader.clone(), &replica, &is_over)?;
+        follower.scale(scaling);
         Ok((ReplicaServer::new(follower, watchdog, mounting, index, writers, clock), hold))
     }
 }

@@ -1,7 +1,8 @@
 //! Tells a server process when to stop: on a signal, or when its standard input closes.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::time::Duration;
 use std::{io, thread};
 
 use quorate_runtime::env::Waker;
@@ -22,12 +23,20 @@ pub struct StopSignal<W = Polled> {
     is_over: AtomicBool,
     is_orphaned: AtomicBool,
     waker: Mutex<W>,
+    triggered: Condvar,
 }
 
 impl<W: Waker> StopSignal<W> {
     /// Returns whether this process must stop.
     pub fn is_over(&self) -> bool {
         self.is_over.load(Ordering::SeqCst)
+    }
+
+    /// Waits for up to `timeout` until this process must stop, and returns whether it must.
+    pub(crate) fn wait(&self, timeout: Duration) -> bool {
+        let waker = self.waker.lock().unwrap_or_else(PoisonError::into_inner);
+        drop(self.triggered.wait_timeout_while(waker, timeout, |_| !self.is_over()));
+        self.is_over()
     }
 
     /// Returns whether the parent exited without requesting a stop. The other processes of the
@@ -43,6 +52,7 @@ impl<W: Waker> StopSignal<W> {
     fn trigger(&self) {
         self.is_over.store(true, Ordering::SeqCst);
         self.waker.lock().unwrap_or_else(PoisonError::into_inner).wake();
+        self.triggered.notify_all();
     }
 }
 
@@ -50,7 +60,12 @@ impl<W: Waker> StopSignal<W> {
 /// the end of standard input.
 pub fn watch<W: Waker>(exit_with_parent: bool, waker: W) -> io::Result<Arc<StopSignal<W>>> {
     let (is_over, is_orphaned) = (AtomicBool::new(false), AtomicBool::new(false));
-    let stop = Arc::new(StopSignal { is_over, is_orphaned, waker: Mutex::new(waker) });
+    let stop = Arc::new(StopSignal {
+        is_over,
+        is_orphaned,
+        waker: Mutex::new(waker),
+        triggered: Condvar::new(),
+    });
     let mut signals = Signals::new([SIGHUP, SIGINT, SIGTERM])?;
     let signalled = Arc::clone(&stop);
     thread::spawn(move || {

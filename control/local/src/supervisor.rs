@@ -12,6 +12,7 @@ use quorate_backup::repository::Repository;
 use quorate_backup::units::{Budget, Period};
 use quorate_cluster::Result;
 use quorate_cluster::cluster::{Answered, Cluster, Ended, StartOptions};
+use quorate_cluster::compute::ComputeChanges;
 use quorate_cluster::database_settings::{BackupChanges, DatabaseSettings, RuleChanges};
 use quorate_cluster::exit::{ExitReason, may_be_fenced};
 use quorate_cluster::locate::{self, ClusterDir, REQUEST_TIMEOUT};
@@ -26,6 +27,8 @@ use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGTERM, SIGUSR1};
 use signal_hook::iterator::Signals;
 
 use crate::api::LocalApi;
+use crate::autoscaler::Autoscaler;
+use crate::replica::LocalFleet;
 use crate::{mount, warn_if_plain};
 
 mod endpoints;
@@ -80,6 +83,8 @@ pub struct SupervisorOptions {
     pub direct: Option<Option<SocketAddr>>,
     /// How long the primary is idle before it pauses; `Some(None)` for never.
     pub pause_after: Option<Option<Period>>,
+    /// The sizes of the servers, and the number of replicas.
+    pub compute: ComputeChanges,
     /// The addresses from which clients may connect to the endpoints.
     pub rules: RuleChanges,
     /// Disable TLS between the processes.
@@ -102,6 +107,7 @@ impl SupervisorOptions {
             memory: self.memory.unwrap_or(saved.memory),
             direct: self.direct.unwrap_or(saved.direct),
             pause_after: self.pause_after.unwrap_or(saved.pause_after),
+            compute: self.compute.apply_to(&saved.compute),
             backtrack_window: self.backtrack_period.or(saved.backtrack_window),
             backtrack_budget: self.backtrack_budget.or(saved.backtrack_budget),
             backup: self.backup.apply_to(saved.backup.as_ref())?,
@@ -115,6 +121,7 @@ impl SupervisorOptions {
             ("remote clients", self.remote.is_some()),
             ("memory settings", self.memory.is_some()),
             ("direct connections", self.direct.is_some()),
+            ("instance sizes", self.compute != ComputeChanges::default()),
             ("pauses", self.pause_after.is_some()),
             ("backups", self.backup != BackupChanges::default()),
             (
@@ -200,6 +207,7 @@ pub fn run(directory: &Path, options: &SupervisorOptions, observe: Observer<'_>)
         let saved = DatabaseSettings::load(directory)?;
         let settings = options.apply_to(&saved)?;
         settings.idle_time()?;
+        settings.compute.check_locally().map_err(|error| format!("invalid `compute`: {error}"))?;
         let endpoints = Endpoints::bind(directory, address, options, &settings)?;
         // Once a repository has worked, its outage must not keep the database down.
         let active = DatabaseSettings::active_backup(directory);
@@ -234,6 +242,9 @@ pub fn run(directory: &Path, options: &SupervisorOptions, observe: Observer<'_>)
     }
     let file = load(directory)?;
     let replicas = endpoints.map(|endpoints| endpoints.serve(&file, directory)).transpose()?;
+    let dir = ClusterDir::new(directory);
+    let autoscaler = file.postgres.map(|_| Autoscaler::start(dir.clone(), LocalFleet(dir)));
+    let autoscaler = autoscaler.transpose()?;
     let (sender, received) = mpsc::channel();
     let _api = LocalApi::start(directory, &file, Arc::new(Inbox(sender.clone())))
         .inspect_err(|error| tracing::warn!(%error, "the admin API is unavailable"));
@@ -294,7 +305,7 @@ pub fn run(directory: &Path, options: &SupervisorOptions, observe: Observer<'_>)
             tracing::warn!(%error, "supervision step failed; the cluster keeps running");
         }
     }
-    drop(received);
+    drop((received, autoscaler));
     restarts.pause(true);
     // A closed output must not cut the shutdown short: dropping the cluster kills its processes.
     let is_synced = unmount_all(&file, observe);

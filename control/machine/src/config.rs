@@ -22,7 +22,7 @@ mod tests;
 pub const FILE: &str = "quorate.toml";
 
 /// The most read replicas of a cluster.
-pub const REPLICAS_MAX: usize = 15;
+pub const REPLICAS_MAX: usize = quorate_cluster::compute::REPLICAS_MAX;
 
 /// Why a file cannot be used. The message has the line, the cause and a remedy.
 #[derive(Debug, thiserror::Error)]

@@ -9,8 +9,8 @@ use std::{fs, io};
 use quorate_cluster::Result;
 use quorate_cluster::archive::RESTORE_FILE;
 use quorate_cluster::database::PASSWORD_FILE;
-use quorate_cluster::database_settings::parse_memory;
-use quorate_cluster::replicas::ReplicaSet;
+use quorate_cluster::database_settings::{DatabaseSettings, parse_memory};
+use quorate_cluster::replicas::{ReplicaSet, set_draining};
 use quorate_cluster::restore::RESTORE_POINTS_FILE;
 use quorate_local::settings::{self, PENDING_FILE};
 use quorate_postgres::restore_points::RestorePoints;
@@ -37,6 +37,8 @@ pub(crate) struct Directory {
     path: PathBuf,
     config: ClusterConfig,
     own: Machine,
+    /// The settings with which servers run.
+    active: DatabaseSettings,
     /// The pid of this machine's writer.
     pub(crate) writer_pid: Option<u32>,
     /// The machines whose writers are not needed.
@@ -83,6 +85,7 @@ impl Directory {
             path: path.into(),
             config: config.clone(),
             own: own.clone(),
+            active: database,
             writer_pid: None,
             idle: Vec::new(),
             written: BTreeMap::new(),
@@ -110,6 +113,7 @@ impl Directory {
             &self.writer_file(peers, members),
         )?;
         self.write_writers()?;
+        self.write_compute(metadata)?;
         let names = metadata.replicas.iter().map(|replica| replica.name.clone()).collect();
         let replicas = ReplicaSet { address: self.own.local(self.config.ports.read_only), names };
         if ReplicaSet::load(&self.path).as_ref() != Some(&replicas) {
@@ -134,6 +138,19 @@ impl Directory {
             self.taken.append(&mut self.resets);
         }
         self.taken.clone()
+    }
+
+    fn write_compute(&mut self, metadata: &Metadata) -> Result<()> {
+        let configured = &self.config.database.compute;
+        let resize = metadata.resize.as_ref().filter(|resize| resize.from == *configured);
+        let compute = resize.map_or(configured, |resize| &resize.to);
+        if *compute != self.active.compute {
+            let settings = DatabaseSettings { compute: compute.clone(), ..self.active.clone() };
+            settings.activate(&self.path)?;
+            self.active = settings;
+        }
+        let mut replicas = metadata.replicas.iter();
+        Ok(replicas.try_for_each(|it| set_draining(&self.path, &it.name, it.is_draining))?)
     }
 
     fn write_resets(&mut self, metadata: &Metadata) -> Result<()> {

@@ -8,6 +8,7 @@
 //! - [`remote`] is what a command on any machine needs.
 #![forbid(unsafe_code)]
 
+mod compute;
 pub mod config;
 pub mod configure;
 mod context;

@@ -56,6 +56,9 @@ pub(crate) fn share_local_state(context: &Context) -> Result<()> {
         metadata.resets.retain(|reset| !taken.contains(reset));
         replicas::apply_configuration(context, metadata);
         let own = &context.own;
+        // A machine that has missed an edit of the configuration must not undo a later resize.
+        let has_primary = context.last_writer().is_some_and(|(_, it)| it == own.name);
+        metadata.resize.take_if(|it| has_primary && it.from != context.config.database.compute);
         for node in metadata.nodes.iter_mut().filter(|node| node.machine == own.name) {
             let port = node_port(&context.config, node.position);
             if (&node.host, node.port) != (&own.host, port) {

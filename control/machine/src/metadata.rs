@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use quorate_api::operation::Record;
+use quorate_cluster::compute::ComputeSettings;
 use quorate_core::id::SEGMENTS_MAX;
 use quorate_runtime::hosts::Host;
 use serde::{Deserialize, Serialize};
@@ -32,6 +33,8 @@ pub(crate) struct Metadata {
     /// The WAL high-water marks of all writers.
     pub(crate) wal_marks: String,
     pub(crate) operations: Vec<Record>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) resize: Option<Resize>,
     /// The fields of later versions, which an update during a rolling upgrade must keep.
     #[serde(flatten)]
     unknown: serde_json::Map<String, serde_json::Value>,
@@ -63,6 +66,17 @@ pub(crate) struct Replica {
     pub(crate) machine: String,
     /// The operation that added it, or `None` if the configuration asks for it.
     pub(crate) operation: Option<String>,
+    /// Whether it is removed after its last session.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_draining: bool,
+}
+
+/// The result of `quorate pg resize`. It replaces `[compute]` until that table is edited.
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+pub(crate) struct Resize {
+    /// The table at the time.
+    pub(crate) from: ComputeSettings,
+    pub(crate) to: ComputeSettings,
 }
 
 impl register::Value for Metadata {

@@ -11,7 +11,7 @@ use quorate_api::route::Call;
 use quorate_api::tunnel::Listener;
 use quorate_backup::status::STATUS_FILE;
 use quorate_postgres::pause::{self, HOLD_SOCKET, PauseState};
-use quorate_postgres::{SOCKETS, State, socket};
+use quorate_postgres::{SOCKETS, State, instance, socket};
 use serde::{Deserialize, Serialize};
 
 use crate::peers::Peer;
@@ -20,7 +20,7 @@ use crate::peers::Peer;
 pub(crate) const LAG: &str = "lag";
 
 /// The files that are mirrored. `state` is last, because its readers rely on the others.
-const FILES: [&str; 11] = [
+const FILES: [&str; 13] = [
     "kept",
     "version",
     "problem",
@@ -30,6 +30,8 @@ const FILES: [&str; 11] = [
     STATUS_FILE,
     "waiting",
     pause::STATE_FILE,
+    instance::STATUS_FILE,
+    instance::STORED_FILE,
     LAG,
     "state",
 ];

@@ -20,7 +20,7 @@ use serde_json::Value;
 use crate::context::Context;
 use crate::metadata::Node;
 use crate::standby::WriterState;
-use crate::{lock, maintenance, repairs, replicas, restore_points};
+use crate::{compute, lock, maintenance, repairs, replicas, restore_points};
 
 /// How long another machine may take to become the only standby.
 const STANDBY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -80,6 +80,7 @@ impl Operator {
                 | OperationRequest::Stop {}
                 | OperationRequest::PauseRepairs { .. }
                 | OperationRequest::RemoveReplica { .. }
+                | OperationRequest::Resize(_)
         );
         if context.metadata()?.is_stopped && !may_be_stopped && !is_recovery(&request) {
             return Err(crate::remote::STOPPED.into());
@@ -103,6 +104,9 @@ impl Operator {
                 to_json(replicas::add(context, machine.as_deref(), task)?)
             }
             OperationRequest::RemoveReplica { name } => to_json(replicas::remove(context, &name)?),
+            OperationRequest::Resize(request) => {
+                self.executor.resize(&request, &|settings| compute::store(context, settings), task)
+            }
             OperationRequest::ResetSetting { name, value } => {
                 let submit = |line: &str| {
                     let reset = (task.id(), line.to_string());

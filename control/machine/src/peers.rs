@@ -55,6 +55,8 @@ pub(crate) struct MachineState {
     pub(crate) repairs: Vec<String>,
     /// Why it cannot run PostgreSQL servers, if so.
     pub(crate) postgres_problem: Option<String>,
+    /// Its CPUs, in thousandths, and its memory in MiB.
+    pub(crate) capacity: Option<(u64, u64)>,
     pub(crate) servers: Servers,
     /// The machines that it cannot reach.
     pub(crate) unreachable: BTreeSet<String>,

@@ -53,7 +53,12 @@ pub(crate) fn apply_configuration(context: &Context, metadata: &mut Metadata) {
     (count..own.replicas).for_each(|_| push(context, metadata, own, None));
 }
 
-fn push(context: &Context, metadata: &mut Metadata, machine: &Machine, operation: Option<String>) {
+pub(crate) fn push(
+    context: &Context,
+    metadata: &mut Metadata,
+    machine: &Machine,
+    operation: Option<String>,
+) {
     // A replica that is being removed still occupies its slots.
     let is_free = |name: &String| {
         let slots = quorate_cluster::replicas::slots(&context.runtime.join(HOME), name);
@@ -65,10 +70,11 @@ fn push(context: &Context, metadata: &mut Metadata, machine: &Machine, operation
         name,
         machine: machine.name.clone(),
         operation,
+        is_draining: false,
     }));
 }
 
-fn choose<'a>(context: &'a Context, named: Option<&str>) -> Result<&'a Machine> {
+pub(crate) fn choose<'a>(context: &'a Context, named: Option<&str>) -> Result<&'a Machine> {
     let metadata = context.metadata()?;
     let problem = |machine: &Machine| match context.state_of(&machine.name) {
         Some(state) if !state.is_leaving => state.postgres_problem.clone(),

@@ -12,14 +12,17 @@ use quorate_cluster::cluster::lock::ClusterLock;
 use quorate_cluster::database_settings::parse_memory;
 use quorate_cluster::locate::{ClusterDir, HOSTS_FILE};
 use quorate_local::api::ADDRESS_FILE;
+use quorate_local::autoscaler::Autoscaler;
 use quorate_local::priority;
 use quorate_local::signals::{self, Polled};
 use quorate_postgres::Programs;
+use quorate_postgres::instance::Capacity;
 use quorate_runtime::{config_file, hosts};
 use quorate_volume::cluster_file::ClusterFile;
 use quorate_wire::identity::CertifiedRole;
 use serde::{Deserialize, Serialize};
 
+use crate::compute::MachineFleet;
 use crate::config::{ClusterConfig, Machine};
 use crate::context::Context;
 use crate::maintenance::Maintenance;
@@ -101,6 +104,7 @@ pub fn run(options: &ServeOptions) -> Result<()> {
         thread::Builder::new().name("peer".into()).spawn(move || watch(&context, index))?;
     }
     thread::Builder::new().name("maintenance".into()).spawn(|| Maintenance::new(operator).run())?;
+    let _autoscaler = Autoscaler::start(context.dir.clone(), MachineFleet(Arc::clone(&context)))?;
     tracing::info!(machine = own.name, volume = %config.volume, "machine started");
     let outcome = supervisor.run(&|| stop.is_over());
     tracing::info!(machine = own.name, "machine stopped");
@@ -124,6 +128,12 @@ fn check(config: &ClusterConfig, own: &Machine) -> Result<Option<String>> {
     let check_postgres = || -> Result<()> {
         let memory = config.database.memory.map(|size| parse_memory(&size.to_string()));
         memory.transpose().map_err(|error| format!("invalid `memory`: {error}"))?;
+        let sizes = config.database.compute.check_machine(
+            Capacity::of_machine(),
+            "this machine",
+            own.is_writer,
+        );
+        sizes.map_err(|error| format!("invalid `compute`: {error}"))?;
         fs::File::open(config.password_file()).map_err(|error| {
             let hint = "copy the whole `server` directory that `quorate configure` created";
             format!("cannot read {}: {error}. Hint: {hint}", config.password_file().display())

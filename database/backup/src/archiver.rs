@@ -25,8 +25,11 @@ mod lineage;
 mod live;
 mod uploader;
 
-/// How often a thread looks for work, or for the request to stop.
+/// How often a thread looks for work.
 const POLL: Duration = Duration::from_millis(25);
+
+/// The longest sleep of a thread, after which it notices a request to stop.
+const IDLE_POLL: Duration = Duration::from_millis(200);
 
 /// What the threads of an archiver share.
 struct Shared {
@@ -75,7 +78,7 @@ impl Shared {
         let clock = Clock::start();
         while clock.now() < Timestamp::new(duration) {
             self.proceed()?;
-            thread::sleep(POLL);
+            thread::sleep(Timestamp::new(duration).since(clock.now()).min(IDLE_POLL));
         }
         self.proceed()
     }

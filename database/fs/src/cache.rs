@@ -79,11 +79,9 @@ impl Cache {
         }
     }
 
-    /// Drops all durable blocks but the `kept` most recently used.
-    pub(crate) fn shrink(&mut self, kept: usize) {
-        while self.clean.len() > kept {
-            self.clean.pop_lru();
-        }
+    /// Changes the room for durable blocks to `bytes`.
+    pub(crate) fn resize(&mut self, bytes: usize) {
+        self.clean.resize(NonZeroUsize::new(bytes / BLOCK_BYTES).unwrap_or(NonZeroUsize::MIN));
     }
 
     /// Marks all writes up to and including `durable` as durable.

@@ -109,6 +109,8 @@ pub struct Files<P: Pages> {
     retries_reads: AtomicBool,
     /// Counts reads and their retries.
     read_count: AtomicU64,
+    /// Counts the blocks that missed the cache.
+    fetch_count: AtomicU64,
     /// Why a request last failed with `EIO`.
     fault: Mutex<Option<String>>,
     gates: RwLock<Vec<Weak<dyn Gate<P>>>>,
@@ -206,6 +208,7 @@ impl<P: Pages> Files<P> {
             reads: Reads::default(),
             retries_reads: AtomicBool::new(false),
             read_count: AtomicU64::new(0),
+            fetch_count: AtomicU64::new(0),
             fault: Mutex::default(),
             gates: RwLock::default(),
             pending_syncs: Arc::default(),

@@ -5,7 +5,9 @@ use std::{fs, io};
 
 use quorate_fs::mounting;
 
-use crate::{CONTROL_SOCKET, datadir, direct, pause, replica, shutdown, state, temporary};
+use crate::{
+    CONTROL_SOCKET, datadir, direct, instance, pause, replica, shutdown, state, temporary,
+};
 
 /// Removes the runtime files next to the mount point `files` after the server's process has exited.
 /// Leaves alone anything that is on a volume or in use.
@@ -26,7 +28,8 @@ pub fn tidy(files: &Path) {
         let backup = ["archive", "archive.new", "copy-problem"];
         let names = progress.into_iter().chain(others).chain(newer).chain(writer).chain(backup);
         let pause = [pause::HOLD_SOCKET, pause::STATE_FILE, "pause.new"];
-        for name in names.chain(pause).chain(direct::FILES) {
+        let sized = [instance::STATUS_FILE, instance::STORED_FILE, "instance.new"];
+        for name in names.chain(pause).chain(sized).chain(direct::FILES) {
             let _ = fs::remove_file(home.join(name));
         }
         // The last server also removes the volume's runtime directory.

@@ -7,9 +7,10 @@ use std::path::{Path, PathBuf};
 use quorate_fs::files::is_relation_name;
 use quorate_fs::layout::BLOCK_BYTES;
 
+use crate::instance::MemorySettings;
 use crate::storage::{Storage, field};
 use crate::{
-    DATA, PROCESS, PostgresError, Programs, ServerPaths, USER, chown, doing, prepend, put, replace,
+    DATA, PROCESS, PostgresError, Programs, ServerPaths, USER, chown, doing, prepend, put,
 };
 
 /// The size of a WAL segment. It is small because a promotion copies the last one.
@@ -37,8 +38,8 @@ const DEFAULTS_FILE: &str = "quorate.conf";
 /// The volume writes each page atomically, so recovery needs no full-page images.
 const DEFAULTS: &str = "full_page_writes = off\n";
 
-/// The file with the defaults of `shared_buffers` and `wal_buffers`, which depend on the server's
-/// machine. It is next to the mount point, so that no other server inherits it.
+/// The file with the defaults of the memory settings, which depend on the server's size or machine.
+/// It is next to the mount point, so that no other server inherits it.
 pub(super) const MEMORY_FILE: &str = "quorate-memory.conf";
 
 /// Comments out `shared_buffers` if it is exactly as `initdb` wrote it.
@@ -105,18 +106,14 @@ pub(super) fn include_defaults(
     prepend(programs, &files.join(DATA).join("postgresql.conf"), &[&line])
 }
 
-/// Sets the default of `shared_buffers` to `mib`. Any value that the user has set overrides it.
-pub(super) fn size_buffers(
+/// Sets the defaults of the memory settings. Any value that the user has set overrides them.
+pub(super) fn size_memory(
     programs: &Programs,
     files: &Path,
     storage: &dyn Storage,
-    mib: u64,
+    settings: MemorySettings,
 ) -> Result<(), PostgresError> {
-    // Backends write a full WAL buffer one page at a time, and each write is a FUSE request.
-    let wal_mib = (mib / 32).clamp(4, 64);
-    let setting = format!("shared_buffers = {mib}MB\nwal_buffers = {wal_mib}MB\n");
-    replace(&files.with_file_name(MEMORY_FILE), &setting, 0o644)
-        .map_err(doing("writing the default memory settings"))?;
+    settings.save(files).map_err(doing("writing the default memory settings"))?;
     let line = format!("include_if_exists '../../{MEMORY_FILE}'");
     if read(storage, "data/postgresql.conf")?.lines().any(|it| it == line) {
         return Ok(());

@@ -18,6 +18,7 @@ mod guard;
 mod history;
 mod host;
 pub mod import;
+pub mod instance;
 pub mod internal_role;
 mod job;
 mod logs;

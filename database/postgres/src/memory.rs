@@ -9,5 +9,5 @@ mod share;
 mod size;
 
 pub use limit::machine_bytes;
-pub use share::{MemoryShare, cache_mib};
+pub use share::{MemoryShare, cache_mib, cache_mib_for};
 pub use size::MemorySize;

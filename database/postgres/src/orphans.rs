@@ -94,7 +94,7 @@ pub(super) const WAL_SENDER: &[u8] = b": walsender ";
 
 /// Returns the children of `parent` that may belong to a server. Each PostgreSQL child leads its
 /// own session, unlike any process that this one starts.
-fn children(parent: i32) -> Vec<Pid> {
+pub(super) fn children(parent: i32) -> Vec<Pid> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let numbers = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
     let is_child = |number: &i32| {

@@ -13,6 +13,7 @@ use crate::direct::DirectListener;
 use crate::guard::RecoveryGuard;
 use crate::history::WalHistory;
 use crate::import::{ImportRecord, NoEarlyPromotion};
+use crate::instance::{MemorySettings, SizeRange};
 use crate::memory::MemoryShare;
 use crate::offline::Offline;
 use crate::overrides::Role;
@@ -30,6 +31,7 @@ pub struct Launch {
     port: u16,
     history: Option<WalHistory>,
     memory: Option<Arc<MemoryShare>>,
+    size: Option<SizeRange>,
     direct: Option<DirectListener>,
     /// Only tests run without the recovery guard.
     pub(super) is_guarded: bool,
@@ -39,7 +41,15 @@ impl Launch {
     /// Returns the defaults for a volume that was opened in `epoch`.
     #[must_use]
     pub const fn new(epoch: u64) -> Self {
-        Self { epoch, port: PORT, history: None, memory: None, direct: None, is_guarded: true }
+        Self {
+            epoch,
+            port: PORT,
+            history: None,
+            memory: None,
+            size: None,
+            direct: None,
+            is_guarded: true,
+        }
     }
 
     /// Sets the server's `port`: the TCP port at which clients reach it. Extensions connect to it.
@@ -62,6 +72,17 @@ impl Launch {
     pub fn with_memory(mut self, share: MemoryShare) -> Self {
         self.memory = Some(Arc::new(share));
         self
+    }
+
+    /// Derives the memory settings from `size`, and not from the [share](Self::with_memory).
+    #[must_use]
+    pub const fn with_size(mut self, size: Option<SizeRange>) -> Self {
+        self.size = size;
+        self
+    }
+
+    fn memory_settings(&self) -> Option<MemorySettings> {
+        self.memory.as_ref().map(|share| MemorySettings::new(self.size, share.buffers_mib()))
     }
 
     /// Keeps the server from reusing WAL positions after a backtrack.
@@ -112,7 +133,8 @@ impl Server {
             let closed = launch.clone().with_direct(None);
             Self::run(programs, places, files, &closed, is_over)?.end()?;
         }
-        let server = Self::run(programs, places, files, launch, is_over)?;
+        let mut server = Self::run(programs, places, files, launch, is_over)?;
+        server.memory = launch.memory_settings();
         server.open()?;
         Ok(server)
     }
@@ -143,8 +165,8 @@ impl Server {
         if datadir::has_standard_pages(&**files) {
             files.cache_relations();
         }
-        if let Some(share) = &launch.memory {
-            datadir::size_buffers(programs, &places.files, &**files, share.buffers_mib())?;
+        if let Some(settings) = launch.memory_settings() {
+            datadir::size_memory(programs, &places.files, &**files, settings)?;
         }
         let begin_recovery = || -> Result<Box<dyn Send>, PostgresError> {
             prefetch::start(programs.major(), Arc::downgrade(files));

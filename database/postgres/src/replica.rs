@@ -20,6 +20,7 @@ pub use self::waiting::Waiting;
 use crate::control::ControlFile;
 use crate::direct::DirectListener;
 use crate::guard::NoPromotion;
+use crate::instance::{MemorySettings, Scaling, SizeRange};
 use crate::memory::MemoryShare;
 use crate::overrides::{self, Role};
 use crate::server::{self, Spawn};
@@ -137,6 +138,7 @@ pub struct ReplicaOptions {
     port: u16,
     direct: Option<DirectListener>,
     memory: Option<Arc<MemoryShare>>,
+    size: Option<SizeRange>,
     /// Additional settings, for tests.
     pub(super) settings: Vec<String>,
 }
@@ -146,13 +148,27 @@ impl ReplicaOptions {
     /// the TCP port `port`.
     #[must_use]
     pub fn new(name: &str, port: u16) -> Self {
-        Self { name: name.to_string(), port, direct: None, memory: None, settings: Vec::new() }
+        Self {
+            name: name.to_string(),
+            port,
+            direct: None,
+            memory: None,
+            size: None,
+            settings: Vec::new(),
+        }
     }
 
     /// Sizes the server's buffers from `share`, which is held for as long as the server runs.
     #[must_use]
     pub fn with_memory(mut self, share: MemoryShare) -> Self {
         self.memory = Some(Arc::new(share));
+        self
+    }
+
+    /// Derives the memory settings from `size`, and not from the [share](Self::with_memory).
+    #[must_use]
+    pub const fn with_size(mut self, size: Option<SizeRange>) -> Self {
+        self.size = size;
         self
     }
 
@@ -264,8 +280,9 @@ impl ReadReplica {
         prefetch::start(programs.major(), Arc::downgrade(files));
         put(programs, &data.join(STANDBY), "")?;
         let _memory = options.memory.clone();
-        if let Some(share) = &_memory {
-            datadir::size_buffers(programs, &places.files, &**files, share.buffers_mib())?;
+        let memory = _memory.as_ref().map(|it| MemorySettings::new(options.size, it.buffers_mib()));
+        if let Some(settings) = memory {
+            datadir::size_memory(programs, &places.files, &**files, settings)?;
         }
         let mut settings = options.settings.clone();
         settings.push(format!(
@@ -281,6 +298,7 @@ impl ReadReplica {
         let (port, direct) = (options.port, options.direct.as_ref());
         let spawn = Spawn { role: Role::Replica, epoch, port, direct, settings };
         let mut server = Server::spawn(programs, places, files, spawn)?;
+        server.memory = memory;
         let pid = server.pid();
         let is_ready = || progress(&data, pid) == READY;
         wait(&mut server, files, is_over, &mut || {
@@ -341,6 +359,17 @@ impl ReadReplica {
             }
             Ok(Progress::Replaying(replayed.unwrap_or_default().0))
         })
+    }
+
+    /// Applies its size from now on, as [`Server::scale`] does.
+    pub fn scale(&mut self, scaling: Scaling) {
+        self.server.scale(scaling);
+    }
+
+    /// Returns whether its size has changed in a way that needs a new server.
+    #[must_use]
+    pub fn needs_restart(&self) -> bool {
+        self.server.needs_restart()
     }
 
     /// Returns the primary that it follows.

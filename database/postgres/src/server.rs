@@ -10,11 +10,12 @@ use quorate_fs::files::Files;
 use quorate_fs::pages::Pages;
 use quorate_fs::timeouts;
 use quorate_runtime::clock::{Clock, Timestamp};
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal};
 
 use crate::control::ControlFile;
 use crate::direct::{self, DirectListener};
 use crate::import::NoEarlyPromotion;
+use crate::instance::{InstanceStatus, MemorySettings, Scaler, Scaling};
 use crate::logs::ServerLog;
 use crate::overrides::{self, Role};
 use crate::shutdown::Stall;
@@ -53,6 +54,9 @@ pub struct Server {
     exposed_access: Option<String>,
     /// Held by the standby of an import.
     pub(super) no_early_promotion: Option<Arc<NoEarlyPromotion>>,
+    /// What its memory settings were derived from, unless they are PostgreSQL's.
+    pub(super) memory: Option<MemorySettings>,
+    scaler: Option<Scaler>,
 }
 
 // `dyn Storage` would remove these auto traits from the public API. Its state is behind mutexes.
@@ -75,6 +79,7 @@ pub(super) fn claim(programs: &Programs, sockets: &Path, epoch: u64) -> Result<(
     fs::create_dir_all(sockets).map_err(doing("making the socket directory"))?;
     chown(sockets, programs.owner())?;
     fail_stop::end_earlier(sockets);
+    InstanceStatus::withdraw(sockets);
     State { epoch, is_open: false }.save(sockets)
 }
 
@@ -116,7 +121,24 @@ impl Server {
             is_listening: direct.is_some(),
             exposed_access: None,
             no_early_promotion: None,
+            memory: None,
+            scaler: None,
         })
+    }
+
+    /// Applies its size from now on, and scales its capacity. That needs a share of memory. A
+    /// failure leaves the server without limits.
+    pub fn scale(&mut self, scaling: Scaling) {
+        let Some(memory) = self.memory else { return };
+        self.scaler =
+            Scaler::start(Pid::from_child(&self.child), self.places.clone(), memory, scaling)
+                .inspect_err(|error| tracing::warn!(%error, "cannot apply the size of the server"))
+                .ok();
+    }
+
+    /// Returns whether its size has changed in a way that needs a restart.
+    pub(super) fn needs_restart(&self) -> bool {
+        self.scaler.as_ref().is_some_and(Scaler::needs_restart)
     }
 
     pub(super) fn pid(&self) -> u32 {

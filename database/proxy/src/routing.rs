@@ -21,6 +21,9 @@ use crate::holds::SharedHold;
 /// How often the proxy checks for a new primary.
 const WATCH_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The same, while it has no clients.
+const IDLE_INTERVAL: Duration = Duration::from_millis(500);
+
 /// How long an unresponsive replica is tried last: it is frozen, or more clients would slow it
 /// down.
 const UNRESPONSIVE_PENALTY: Duration = Duration::from_secs(10);
@@ -163,8 +166,13 @@ impl Router {
     pub(crate) fn watch(&self) {
         let (mut latest, mut since) = (0, self.clock.now());
         let mut missing = MissingAddresses::default();
+        let mut is_idle = false;
         loop {
-            thread::sleep(WATCH_INTERVAL);
+            thread::sleep(if std::mem::take(&mut is_idle) {
+                IDLE_INTERVAL
+            } else {
+                WATCH_INTERVAL
+            });
             self.close_lost_addresses(&mut missing);
             let Some(primary) = self.primary() else { continue };
             let (epoch, kept_since) = (primary.0.epoch, kept_since(&primary.1));
@@ -176,7 +184,8 @@ impl Router {
             let _ = self.candidates(0, None, Duration::ZERO);
             // With the lock held, no client is registered for a replica that is not listed yet.
             let clients = lock(&self.clients);
-            if clients.is_empty() {
+            is_idle = clients.is_empty();
+            if is_idle {
                 self.hold.release();
             } else {
                 // The sessions of a replica outlive a writer. The next round repeats a failure.

@@ -79,6 +79,8 @@ database:
   count: 2
   # Stops PostgreSQL after this long without a connection, such as "5m". The pods keep running.
   pauseAfter: ""
+  # PostgreSQL's size within the pod's limits: "2cpu,3GB", or a range "0.5cpu,1GB..2cpu,3GB".
+  instanceSize: ""
   # For the server log and the pod's state. The database is on the storage pods.
   size: 10Gi
   storageClass: ""
@@ -90,6 +92,11 @@ database:
 
 # Pods with one read replica each.
 replica:
+  # As database.instanceSize, which is the default.
+  instanceSize: ""
+  # The number of replica servers by load, such as "1..3". Further servers run in the existing
+  # database and replica pods.
+  autoscale: ""
   count: 1
   # Whether a replica pod may run the primary while no database pod is reachable.
   promotable: true

@@ -6,6 +6,7 @@
 #![deny(unsafe_code)]
 
 pub mod addresses;
+pub mod allocator;
 pub mod answer;
 pub mod clock;
 pub mod config_file;

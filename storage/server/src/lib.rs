@@ -3,9 +3,8 @@
 //! The protocol is in `quorate_core`; this crate executes its effects and decides nothing about
 //! consistency. [`host`] joins one segment's state machine to its log, [`driver`] is that segment's
 //! event loop, and [`node`] runs all segments of one process.
-#![deny(unsafe_code)]
+#![forbid(unsafe_code)]
 
-mod allocator;
 #[cfg(test)]
 mod bounds_tests;
 pub mod config;

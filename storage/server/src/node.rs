@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use quorate_core::id::{Position, SegmentId};
 use quorate_core::rules::{Rules, Sound};
+use quorate_runtime::allocator;
 use quorate_runtime::clock::Timestamp;
 use quorate_runtime::connection::HELLO_BYTES_MAX;
 use quorate_runtime::disk::Replay;
@@ -25,7 +26,6 @@ use quorate_wire::config::{FIRST, further};
 use quorate_wire::permission;
 use quorate_wire::wire::{self, Decoded, Envelope, Hello, Role, Status};
 
-use crate::allocator;
 use crate::config::NodeConfig;
 use crate::driver::NodeError;
 

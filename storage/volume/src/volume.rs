@@ -7,6 +7,7 @@
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -351,6 +352,7 @@ pub enum Command {
 pub struct Volume {
     commands: Arc<Mailbox<Command>>,
     frontier: Arc<Frontier>,
+    images_limit: Arc<AtomicUsize>,
     opened: Opened,
     thread: Option<JoinHandle<()>>,
     waker: RealWaker,
@@ -380,12 +382,14 @@ impl Volume {
         let mut driver = VolumeDriver::start(environment, config, Arc::clone(&commands), opening)
             .map_err(system)?;
         prepare(&mut driver)?;
-        let frontier = driver.frontier();
+        let (frontier, images_limit) = (driver.frontier(), driver.images_limit());
         let thread = thread::Builder::new().name("volume".into());
         let thread = thread.spawn(move || run(driver)).map_err(system)?;
         // The event loop enforces the recovery timeout.
         match wait(&opened, Duration::MAX) {
-            Ok(opened) => Ok(Self { commands, frontier, opened, thread: Some(thread), waker }),
+            Ok(opened) => {
+                Ok(Self { commands, frontier, images_limit, opened, thread: Some(thread), waker })
+            }
             Err(error) => {
                 commands.close();
                 waker.wake();
@@ -443,6 +447,13 @@ impl Volume {
     #[must_use]
     pub fn is_overtaken(&self) -> bool {
         self.frontier.is_overtaken()
+    }
+
+    /// Keeps at most `pages` page images as delta bases, and never more than
+    /// [`VolumeConfig::images_max`]. The event loop frees the others over its next iterations.
+    pub fn limit_images(&self, pages: usize) {
+        self.images_limit.store(pages, Ordering::Relaxed);
+        self.waker.wake();
     }
 
     /// Returns the result of opening the volume.

@@ -103,7 +103,8 @@ function drawSummary({ status, machine, time_ms }) {
     tiles.push(tile("Backup", value, problem ? state("bad", "failing") : state(lag > 60 ? "warn" : "good", bytes(archive.bytes))));
   }
   fill("summary", tiles);
-  const notices = [archive?.problem, status.outdated, machine?.problem && `${machine.name} is not ready: ${machine.problem}`];
+  const sizeProblem = postgres?.primary.instance?.problem;
+  const notices = [archive?.problem, sizeProblem && "Primary: " + sizeProblem, status.outdated, machine?.problem && `${machine.name} is not ready: ${machine.problem}`];
   fill("notices", notices.filter(Boolean).map(it => element("p", "notice", it)));
 }
 
@@ -113,6 +114,10 @@ const DATABASE_CHARTS = [
   ["Transactions per second", number, { transactions: "primary", replica_transactions: "replicas" }],
   ["Connections", number, { connections: "primary", replica_connections: "replicas", active_connections: "active" }],
   ["Replica lag", milliseconds, { replica_lag_ms: "highest" }],
+];
+const CAPACITY_CHARTS = [
+  ["CPUs of all servers", number, { capacity_cpus: "capacity", used_cpus: "used" }],
+  ["Memory of all servers", bytes, { capacity_memory_bytes: "capacity", used_memory_bytes: "used" }],
 ];
 const VOLUME_CHARTS = [
   ["Storage commit latency", milliseconds, { commit_mean_ms: "mean", commit_p99_ms: "p99 ≤" }],
@@ -232,7 +237,8 @@ function draw(data) {
   const { status, machine } = data;
   $("source").textContent = `volume ${status.volume}` + (machine ? `, as seen from ${machine.name}` : "");
   setVerdict(status.verdict.mood, status.verdict.words);
-  const charts = [...status.postgres ? DATABASE_CHARTS : [], ...VOLUME_CHARTS];
+  const hasSizes = data.history.some(it => it.capacity_cpus > 0);
+  const charts = [...status.postgres ? DATABASE_CHARTS : [], ...VOLUME_CHARTS, ...hasSizes ? CAPACITY_CHARTS : []];
   fill("charts", charts.map(it => chart(it, data, windowSeconds * 1000)));
   for (const part of [drawSummary, drawServers, drawMachines, drawStorage, drawEvents]) part(data);
   updated = Date.now();

@@ -14,6 +14,7 @@ use quorate_api::operation::{Step, Task};
 use quorate_api::route::Route;
 use quorate_api::{ErrorCode, openapi};
 use quorate_cluster::cluster::request::Supervisor;
+use quorate_cluster::compute::ComputeSettings;
 use quorate_cluster::locate::{ClusterDir, Target};
 use quorate_cluster::{Result, database};
 use quorate_wire::config::FIRST;
@@ -21,6 +22,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::request::{AddedReplica, OperationRequest, RepairOptions};
+use crate::resize::{self, ResizeRequest};
 use crate::{backtrack, backup, clone, import, replica, settings, switchover, upgrade};
 
 /// Runs queries and operations on the cluster in one directory.
@@ -109,6 +111,9 @@ impl Executor {
                 to_json(AddedReplica { name, address: address.to_string() })
             }
             OperationRequest::RemoveReplica { name } => to_json(replica::remove(dir, &name)?),
+            OperationRequest::Resize(request) => {
+                self.resize(&request, &|compute| resize::store(dir, compute), task)
+            }
             OperationRequest::ResetSetting { name, value } => {
                 let submit = |line: &str| settings::append(&dir.directory, line);
                 to_json(settings::reset(dir, &name, value.as_deref(), &submit)?)
@@ -140,6 +145,24 @@ impl Executor {
                 Err(format!("there is no machine `{name}`: a local cluster has none").into())
             }
         }
+    }
+
+    /// Runs a resize, whose settings `store` validates and saves.
+    pub fn resize(
+        &self,
+        request: &ResizeRequest,
+        store: &dyn Fn(&ComputeSettings) -> Result<()>,
+        task: &Task,
+    ) -> Result<Value> {
+        let (_turn, drain) = (self.turn()?, Duration::from_secs(request.drain_seconds.into()));
+        let switch = || {
+            task.notify("shared_buffers changes, which needs a switchover");
+            let is_cancelled = &|| task.cancellation().load(Ordering::Relaxed);
+            switchover::run(&self.dir, drain, &*self.supervisor, is_cancelled, &|it| {
+                task.notify(it)
+            })
+        };
+        to_json(resize::run(&self.dir, request, store, &switch)?)
     }
 
     /// Takes the right to restart the primary.

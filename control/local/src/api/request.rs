@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::backtrack::BacktrackRequest;
 use crate::import::{CancelRequest, FinishRequest, StartRequest};
+use crate::resize::ResizeRequest;
 use crate::upgrade::UpgradeRequest;
 
 /// The longest timeout of a repair: a week.
@@ -44,6 +45,8 @@ pub enum OperationRequest {
         /// Its name.
         name: String,
     },
+    /// Change the sizes of the servers, or the number of replicas between which they scale.
+    Resize(ResizeRequest),
     /// Set a PostgreSQL setting at the next start, even if it prevents the server from starting.
     ResetSetting {
         /// The name of the setting.
@@ -131,7 +134,7 @@ pub struct AddedReplica {
     pub address: String,
 }
 
-const fn default_drain() -> u32 {
+pub(crate) const fn default_drain() -> u32 {
     10
 }
 
@@ -199,6 +202,7 @@ impl OperationRequest {
         match self {
             Self::Backtrack(options) => options.request().map(drop),
             Self::PrepareClone(options) => options.target().map(drop),
+            Self::Resize(request) => request.changes().map(drop),
             Self::ResetSetting { name, value } => {
                 crate::settings::parse_name(name)?;
                 value.as_deref().map(crate::settings::parse_value).transpose().map(drop)

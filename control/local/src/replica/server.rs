@@ -198,6 +198,7 @@ impl ReplicaServer {
         let reasons = [
             (self.lacks_wal(), "it receives no WAL from the primary"),
             (!self.has_same_settings, "the primary has different settings"),
+            (self.replica.needs_restart(), "its size has changed"),
             (self.source().age() > limits.snapshot_age, "its snapshot is too old"),
             (overlay.bytes() > limits.overlay_bytes, "its overlay exceeds the size limit"),
         ];

@@ -36,8 +36,9 @@ impl Slots {
         Self { clock, current: None, draining: None, outdated: None, delay, due }
     }
 
-    /// Keeps both servers following the primary, and stops those that are lost or drained.
-    pub(super) fn poll(&mut self, programs: &Programs, limits: ReplicaLimits) {
+    /// Keeps both servers following the primary, and stops those that are lost or drained. If
+    /// the replica `is_leaving`, the current one is drained too.
+    pub(super) fn poll(&mut self, programs: &Programs, limits: ReplicaLimits, is_leaving: bool) {
         let now = self.clock.now();
         if let Some((server, since)) = &mut self.current {
             match server.follow(programs) {
@@ -53,9 +54,11 @@ impl Slots {
             }
         }
         if self.draining.is_none()
-            && let Some((mut server, _)) = self.current.take_if(|(it, _)| it.is_primary_paused())
+            && let Some((mut server, _)) =
+                self.current.take_if(|(it, _)| is_leaving || it.is_primary_paused())
         {
-            tracing::info!("pausing with the primary");
+            let reason = if is_leaving { "it is being removed" } else { "the primary is paused" };
+            tracing::info!(reason, "draining the replica");
             server.drain();
             (self.draining, self.outdated) = (Some((server, now)), None);
         }
@@ -74,6 +77,10 @@ impl Slots {
             let idle_max = if is_urgent { Duration::ZERO } else { IDLE_MAX };
             server.replica.close_idle_sessions(Some(idle_max));
         }
+    }
+
+    pub(super) const fn is_empty(&self) -> bool {
+        self.current.is_none() && self.draining.is_none()
     }
 
     /// Returns the slot in which a server should be started now, if any.

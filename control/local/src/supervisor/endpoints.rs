@@ -228,6 +228,8 @@ impl Endpoints {
     pub(super) fn save(&self, directory: &Path) -> io::Result<()> {
         fs::create_dir_all(directory)?;
         database::create_password(directory)?;
+        let mut names = self.replicas.names.iter();
+        names.try_for_each(|name| replicas::set_draining(directory, name, false))?;
         self.replicas.save(directory)
     }
 

@@ -11,7 +11,7 @@ use quorate_backup::status::ArchiveStatus;
 use quorate_cluster::database::{self, PASSWORD_FILE};
 use quorate_cluster::database_settings::DatabaseSettings;
 use quorate_cluster::direct::writer_offset;
-use quorate_cluster::poll::POLL_INTERVAL;
+use quorate_cluster::poll::{IDLE_INTERVAL, POLL_INTERVAL};
 use quorate_cluster::restore::RESTORE_POINTS_FILE;
 use quorate_cluster::{Result, archive, clones, database_settings};
 use quorate_fs::copying::{CloneError, Copying};
@@ -31,7 +31,7 @@ use quorate_postgres::{
     replication_settings, temporary,
 };
 use quorate_volume::cluster_file::ClusterFile;
-use quorate_volume::config_file::MountFile;
+use quorate_volume::config_file::{MountFile, images_max};
 use quorate_volume::volume::{Volume, VolumeConfig, VolumeError};
 use quorate_volume::writer::WriterError;
 use quorate_wire::config::VolumeId;
@@ -41,6 +41,7 @@ use super::archive::{Archiving, Restore, Unmounted};
 use super::operations::Operations;
 use super::primary::Primary;
 use super::{WriterOptions, log_opened, return_to_standby};
+use crate::caches::MountCaches;
 use crate::clone::CopyMonitor;
 use crate::direct::DirectServer;
 use crate::signals::{self, Polled, StopSignal};
@@ -101,11 +102,10 @@ fn supervise_shutdown(
     stop: &StopSignal,
     report: Option<&ShutdownReport>,
 ) {
-    while !stop.is_over() {
+    while !stop.wait(IDLE_INTERVAL) {
         if files.strong_count() == 0 {
             return;
         }
-        thread::sleep(POLL_INTERVAL);
     }
     if !stop.is_orphaned() {
         shutdown::supervise(files, report);
@@ -249,7 +249,11 @@ fn serve_epoch(
     let mut primary = programs.map(|programs| {
         let launch = launch.with_memory(database_settings::memory_share(&settings, id));
         let database = MountedDatabase::new(programs, &places, mounting.files());
-        Primary::new(programs, &places, &cluster, launch, Operations::start(database, id, &places))
+        let operations = Operations::start(database, id, &places);
+        let caches = MountCaches::new(mounting.files(), |pages, mib| {
+            pages.own().volume().limit_images(images_max(mib));
+        });
+        Primary::new(programs, &places, [&cluster, &settings], launch, caches, operations)
             .with_pauser(start_pauser(&settings, &places.sockets))
     });
     copy.poll(&mounting, &places.sockets)?;
@@ -269,10 +273,7 @@ fn serve_epoch(
             let _ = restore_points.note(mounting.files().pages().own().volume().vdl());
             archiving.poll(&mounting);
         }
-        match primary.as_mut().and_then(Primary::pauser) {
-            Some(pauser) => pauser.wait(POLL_INTERVAL),
-            None => thread::sleep(POLL_INTERVAL),
-        }
+        primary.as_mut().map_or_else(|| thread::sleep(POLL_INTERVAL), Primary::wait);
     }
     if let Some(error) = mounting.failed().filter(|_| !stop.is_orphaned()) {
         // Kill PostgreSQL first: its buffers may be stale.

@@ -6,8 +6,11 @@ use std::thread;
 use std::time::Duration;
 
 use quorate_cluster::locate::ClusterDir;
+use quorate_cluster::poll::{IDLE_INTERVAL, POLL_INTERVAL};
 use quorate_fs::files::Files;
+use quorate_fs::mounting::WritableVolume;
 use quorate_fs::pages::Pages;
+use quorate_postgres::instance::Caches;
 use quorate_postgres::pause::Pauser;
 use quorate_postgres::settings::{self, SettingReset};
 use quorate_postgres::state::is_importing;
@@ -15,9 +18,11 @@ use quorate_postgres::wal_senders::WalSenders;
 use quorate_postgres::{
     Launch, PostgresError, Programs, Server, ServerPaths, explain, working_set,
 };
+use quorate_runtime::allocator;
 use quorate_runtime::clock::{Clock, Timestamp};
 
 use super::operations::Operations;
+use crate::caches::MountCaches;
 use crate::priority;
 use crate::restart_delay::RestartDelay;
 use crate::settings::take_pending;
@@ -38,8 +43,12 @@ const ACCESS_INTERVAL: Duration = Duration::from_millis(500);
 /// How often the WAL high-water mark is brought up to date.
 const RECORD_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How much of the block cache is kept during a pause.
-const PAUSED_CACHE_BYTES: usize = 4 << 20;
+/// The size of the block cache during a pause.
+const PAUSED_CACHE_MIB: usize = 2;
+
+/// When freed memory is first returned to the system during a pause. That is repeated at ever
+/// longer intervals, because the archiver frees more as it catches up.
+const TRIM_DELAY: Duration = Duration::from_secs(1);
 
 /// The supervised primary.
 ///
@@ -68,6 +77,11 @@ pub(super) struct Primary<'a> {
     due: Timestamp,
     delay: RestartDelay,
     pauser: Option<Pauser>,
+    /// During a pause, when freed memory is returned next, and the interval before that.
+    trim: Option<(Timestamp, Duration)>,
+    /// The directory of the database's settings.
+    settings: &'a Path,
+    caches: MountCaches<WritableVolume>,
     // Declared last, so that the server is killed before they are waited for.
     operations: Operations,
 }
@@ -76,8 +90,9 @@ impl<'a> Primary<'a> {
     pub(super) fn new(
         programs: &'a Programs,
         places: &'a ServerPaths,
-        cluster: &'a Path,
+        [cluster, settings]: [&'a Path; 2],
         launch: Launch,
+        caches: MountCaches<WritableVolume>,
         operations: Operations,
     ) -> Self {
         let (clock, due, delay) = (Clock::start(), Timestamp::default(), RestartDelay::default());
@@ -97,6 +112,9 @@ impl<'a> Primary<'a> {
             due,
             delay,
             pauser: None,
+            trim: None,
+            settings,
+            caches,
             operations,
         }
     }
@@ -105,8 +123,13 @@ impl<'a> Primary<'a> {
         Self { pauser, ..self }
     }
 
-    pub(super) const fn pauser(&mut self) -> Option<&mut Pauser> {
-        self.pauser.as_mut()
+    /// Waits until the next poll is due.
+    pub(super) fn wait(&mut self) {
+        match &mut self.pauser {
+            Some(pauser) if pauser.stays_paused() => pauser.wait(IDLE_INTERVAL),
+            Some(pauser) => pauser.wait(POLL_INTERVAL),
+            None => thread::sleep(POLL_INTERVAL),
+        }
     }
 
     /// Starts the server if it is not running and a start is due. Fails with
@@ -145,6 +168,10 @@ impl<'a> Primary<'a> {
             }
         }
         self.pause_if_idle(files);
+        if let Some((_, interval)) = self.trim.take_if(|(due, _)| self.clock.now() >= *due) {
+            allocator::give_back_freed_memory();
+            self.trim = Some((self.clock.now().after(interval * 2), interval * 2));
+        }
         if let Some((server, started)) = &mut self.server {
             let Some(status) = server.ended()? else { return Ok(()) };
             let (words, has_fault) = (server.words(), server.has_fault());
@@ -172,6 +199,7 @@ impl<'a> Primary<'a> {
         if resets.is_empty() && self.clock.now() < self.due {
             return Ok(());
         }
+        self.trim = None;
         let control = self.operations.server();
         let started = self.start(&resets, files, &|| is_over() || control.wants_stop());
         if started.is_ok() {
@@ -216,7 +244,8 @@ impl<'a> Primary<'a> {
             // The next start reports a failure.
             let _ = self.launch.record_history(files);
             let _ = files.drop_kernel_cache();
-            files.shrink_cache(PAUSED_CACHE_BYTES);
+            self.caches.set(PAUSED_CACHE_MIB);
+            self.trim = Some((self.clock.now().after(TRIM_DELAY), TRIM_DELAY));
         }
     }
 
@@ -232,7 +261,13 @@ impl<'a> Primary<'a> {
             let names: Vec<&str> = resets.iter().map(|it| it.name.as_str()).collect();
             tracing::info!(settings = %names.join(", "), "settings reset");
         }
-        Server::launch(self.programs, self.places, files, &self.launch, is_over)
+        // A recovery has the whole caches.
+        self.caches.resize(None);
+        let mut scaling = self.caches.scaling(self.settings, None);
+        let launch = self.launch.clone().with_size((scaling.size)());
+        let mut server = Server::launch(self.programs, self.places, files, &launch, is_over)?;
+        server.scale(scaling);
+        Ok(server)
     }
 
     /// Loads, in the background, what the replicas on this machine have been reading.

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_backup::settings::BackupSettings;
 use quorate_cluster::archive::RestoreSource;
+use quorate_cluster::compute::ComputeSettings;
 use quorate_cluster::database_settings::{
     DatabaseSettings, direct_ports, parse_direct, parse_pause_after,
 };
@@ -45,6 +46,7 @@ struct FileText {
     storage: Option<Spanned<Storage>>,
     #[serde(default)]
     database: DatabaseText,
+    compute: Option<Spanned<ComputeSettings>>,
     backup: Option<BackupSettings>,
     restore: Option<Spanned<RestoreSource>>,
     #[serde(default)]
@@ -109,6 +111,10 @@ pub(super) fn config(path: &Path, text: &str) -> Result<ClusterConfig> {
     let names = names.map(|it| source.value(it, "client_names", parse_name, "correct it"));
     let (mut database, base) = (source.database(&file.database)?, path.with_file_name("."));
     database.backup = file.backup;
+    if let Some(table) = &file.compute {
+        database.compute = table.get_ref().clone();
+        database.compute.check().map_err(|it| source.error(table.span(), &it, "correct it"))?;
+    }
     let mut restore = file.restore.as_ref().map(|it| it.get_ref().clone());
     let repositories = database.backup.iter_mut().chain(restore.as_mut().map(|it| &mut it.from));
     repositories.for_each(|settings| settings.anchor(&base));

@@ -11,6 +11,7 @@ use quorate_cluster::Result;
 use quorate_cluster::exit::ExitReason;
 use quorate_cluster::locate::HOSTS_FILE;
 use quorate_local::supervisor::{own_executable, watch_stuck_mounts};
+use quorate_postgres::instance::Capacity;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::hosts;
 
@@ -47,6 +48,7 @@ pub(super) struct Supervisor<'a> {
     nodes: BTreeMap<String, (Process, u32)>,
     servers: LocalServers,
     postgres_problem: Option<String>,
+    capacity: Capacity,
     /// Why this machine is not ready, for `/ready`.
     problem: Arc<Mutex<Option<String>>>,
     /// Since when it is shutting down.
@@ -72,6 +74,7 @@ impl<'a> Supervisor<'a> {
             nodes: BTreeMap::new(),
             servers: LocalServers::new(context)?,
             postgres_problem,
+            capacity: Capacity::of_machine(),
             problem,
             leaving: None,
             has_mirror_error: false,
@@ -211,6 +214,7 @@ impl<'a> Supervisor<'a> {
             successor: orders.successor.clone(),
             repairs: context.operations.running(REPAIR),
             postgres_problem: self.postgres_problem.clone(),
+            capacity: Some((self.capacity.millicpus, self.capacity.mib)),
             servers: self.servers.read(context, now),
             unreachable: unreachable.map(|peer| peer.name.clone()).collect(),
         });

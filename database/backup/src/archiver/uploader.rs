@@ -66,6 +66,7 @@ impl<'a> Uploader<'a> {
         loop {
             let delay = match self.step() {
                 Ok(true) => Duration::ZERO,
+                Ok(false) if self.pending.is_none() && self.fuzzy.is_none() => POLL * 4,
                 Ok(false) => POLL,
                 Err(BackupError::Interrupted) => POLL,
                 Err(error) => {

@@ -77,6 +77,7 @@ impl<P: Pages> Files<P> {
             missing.extend(others);
             here.keys().chain(&missing).for_each(|page| state.cache.start_reading(*page));
             drop(state);
+            self.fetch_count.fetch_add(missing.len() as u64, Ordering::Relaxed);
             // The blocks are allocated outside the lock too.
             let outcome: Result<Vec<Block>, VolumeError> =
                 self.pages.read(&missing).map(|all| all.into_iter().map(|it| whole(&it)).collect());
@@ -112,6 +113,11 @@ impl<P: Pages> Files<P> {
     /// Returns the number of reads and retries. It grows while a reader progresses or waits.
     pub fn read_count(&self) -> u64 {
         self.read_count.load(Ordering::Relaxed)
+    }
+
+    /// Returns how many bytes have been requested from the volume because no cache had them.
+    pub fn fetched_bytes(&self) -> u64 {
+        self.fetch_count.load(Ordering::Relaxed).saturating_mul(BLOCK_BYTES as u64)
     }
 
     /// Returns when a read of `file` that failed with `error` is to be retried.
@@ -196,11 +202,11 @@ impl<P: Pages> Files<P> {
         })
     }
 
-    /// Frees the cache, except for its most recently used `bytes`. It may grow again.
-    pub fn shrink_cache(&self, bytes: usize) {
+    /// Changes the cache's capacity, and frees the least recently used blocks beyond it.
+    pub fn resize_cache(&self, bytes: usize) {
         let mut state = self.lock();
         state.cache.settle(self.journal.durable());
-        state.cache.shrink(bytes / BLOCK_BYTES);
+        state.cache.resize(bytes);
     }
 
     /// Returns the cache's capacity in blocks, excluding blocks that are not yet durable.

@@ -85,7 +85,13 @@ fn bounded_cache_mib(bytes: u64) -> usize {
 /// Returns the `cache_mib` of a writer that runs a primary, given the configured `memory`.
 #[must_use]
 pub fn cache_mib(memory: Option<MemorySize>) -> usize {
-    bounded_cache_mib(memory.map_or(u64::MAX, MemorySize::bytes).min(limit::machine_bytes()) / 64)
+    cache_mib_for(memory.map_or(u64::MAX, MemorySize::bytes).min(limit::machine_bytes()))
+}
+
+/// Returns the size of the block cache, in MiB, for a server with this many `bytes` of memory.
+#[must_use]
+pub fn cache_mib_for(bytes: u64) -> usize {
+    bounded_cache_mib(bytes / 64)
 }
 
 #[cfg(test)]

@@ -16,6 +16,10 @@ const BYTES: std::ops::RangeInclusive<u64> = 256 * MIB..=1 << 50;
 pub struct MemorySize(u64);
 
 impl MemorySize {
+    pub(crate) const fn of_mib(mib: u64) -> Self {
+        Self(mib * MIB)
+    }
+
     /// Returns the size in bytes.
     #[must_use]
     pub const fn bytes(self) -> u64 {

@@ -12,6 +12,7 @@ use quorate_cluster::database::{self, PASSWORD_FILE};
 use quorate_cluster::replicas::{self, ReplicaSet};
 use quorate_core::lsn::Lsn;
 use quorate_postgres::Programs;
+use quorate_postgres::instance::SizeRange;
 use quorate_postgres::memory::MemorySize;
 use quorate_volume::backoff;
 use quorate_volume::cluster_file::ClusterFile;
@@ -73,12 +74,20 @@ pub(super) struct ClusterOptions {
     pub(super) has_history: bool,
     pub(super) pauses: bool,
     pub(super) memory: Option<MemorySize>,
+    pub(super) size: Option<SizeRange>,
     pub(super) direct: Option<SocketAddr>,
 }
 
 impl Default for ClusterOptions {
     fn default() -> Self {
-        Self { has_standby: true, has_history: true, pauses: false, memory: None, direct: None }
+        Self {
+            has_standby: true,
+            has_history: true,
+            pauses: false,
+            memory: None,
+            size: None,
+            direct: None,
+        }
     }
 }
 
@@ -90,6 +99,7 @@ impl ClusterOptions {
         command.args((!self.has_history).then_some("--backtrack-window=0s"));
         command.args(self.pauses.then_some("--pause-after=1s"));
         command.args(self.memory.map(|size| format!("--memory={size}")));
+        command.args(self.size.map(|size| format!("--size={size}")));
         command.args(self.direct.map(|address| format!("--direct={address}")));
         command
     }

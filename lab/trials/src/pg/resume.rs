@@ -31,7 +31,7 @@ pub struct ResumeComparison {
     pub stock_ms: [f64; 3],
     /// The resident memory of the active writer while paused, without its executable.
     pub writer_bytes: u64,
-    /// The share of one core that the nodes and the writers use while paused.
+    /// The share of one core that all processes of the cluster use while paused.
     pub cores: f64,
 }
 
@@ -62,9 +62,9 @@ pub fn run(site: &Site, scale: u32, trials: u32) -> Result<ResumeComparison> {
     wait_until_paused(&cluster.file)?;
     // The nodes and the archiver finish their work for the last checkpoint.
     thread::sleep(QUIET);
-    let before = cpu_time(&cluster.file)?;
+    let before = cpu_time(&cluster)?;
     thread::sleep(QUIET);
-    let cores = cpu_time(&cluster.file)?.saturating_sub(before).div_duration_f64(QUIET);
+    let cores = cpu_time(&cluster)?.saturating_sub(before).div_duration_f64(QUIET);
     let status = fs::read_to_string(format!("/proc/{}/status", cluster.primary_process()?))?;
     let resident = status.lines().find_map(|line| line.strip_prefix("RssAnon:"));
     let resident: u64 = resident.unwrap_or_default().trim_end_matches("kB").trim().parse()?;
@@ -93,9 +93,11 @@ fn wait_until_paused(file: &ClusterFile) -> Result {
     Ok(())
 }
 
-fn cpu_time(file: &ClusterFile) -> Result<Duration> {
+fn cpu_time(cluster: &Database) -> Result<Duration> {
     let mut sum = Duration::ZERO;
-    for pid in file.nodes.iter().chain(file.writers()).filter_map(|it| it.pid) {
+    let file = &cluster.file;
+    let members = file.nodes.iter().chain(file.writers()).filter_map(|it| it.pid);
+    for pid in members.chain([cluster.supervisor_process().as_raw_pid().cast_unsigned()]) {
         for task in fs::read_dir(format!("/proc/{pid}/task"))? {
             let times = fs::read_to_string(task?.path().join("schedstat"))?;
             sum += Duration::from_nanos(times.split(' ').next().unwrap_or_default().parse()?);

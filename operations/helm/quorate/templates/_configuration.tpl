@@ -25,6 +25,17 @@ deny = {{ .Values.clients.deny | toJson }}
 {{- with .Values.database.pauseAfter }}
 pause_after = {{ toJson . }}
 {{- end }}
+
+[compute]
+{{- with .Values.database.instanceSize }}
+size = {{ toJson . }}
+{{- end }}
+{{- with .Values.replica.instanceSize }}
+replica_size = {{ toJson . }}
+{{- end }}
+{{- with .Values.replica.autoscale }}
+replica_count = {{ toJson . }}
+{{- end }}
 {{- with .Values.backup.url }}
 
 [backup]

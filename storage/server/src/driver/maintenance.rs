@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use quorate_core::rules::Rules;
+use quorate_runtime::allocator;
 use quorate_runtime::clock::Timestamp;
 use quorate_runtime::env::Environment;
 use quorate_wire::memory::Memory;
 
 use super::{Node, NodeError, error};
-use crate::allocator;
 use crate::usage::Usage;
 
 /// How long after its last write an idle segment marks its log as durable.

@@ -4,6 +4,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use quorate_core::consistency::Vdl;
@@ -261,6 +262,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         if !self.take_commands() {
             return false;
         }
+        self.images.follow_limit();
         self.tick();
         self.send_gathered();
         self.callers.deliver(&mut self.outbox);
@@ -515,6 +517,10 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
     #[must_use]
     pub fn frontier(&self) -> Arc<Frontier> {
         Arc::clone(&self.frontier)
+    }
+
+    pub(super) fn images_limit(&self) -> Arc<AtomicUsize> {
+        Arc::clone(&self.images.limit)
     }
 
     /// Returns the highest LSN that the writer has allocated or skipped, or zero before the volume

@@ -5,6 +5,7 @@
 use std::collections::VecDeque;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use lru::LruCache;
 use quorate_core::id::PageId;
@@ -21,6 +22,9 @@ const RENEWED_IN: u32 = 16;
 
 /// The number of spare buffers of each kind: the number of writes in one loop iteration.
 const SPARE_MAX: usize = 1024;
+
+/// How many images one loop iteration frees after the limit was lowered.
+const EVICTED_MAX: usize = 4096;
 
 /// An LSN that no read point exceeds.
 const NEVER: Lsn = Lsn::new(u64::MAX);
@@ -133,6 +137,10 @@ struct Newest {
 #[derive(Debug)]
 pub(super) struct Images {
     newest: LruCache<PageId, Newest>,
+    /// The configured capacity.
+    pages_max: usize,
+    /// A lower capacity, which any thread may set.
+    pub(super) limit: Arc<AtomicUsize>,
     /// Every page whose newest record is above this LSN is cached. An uncached page that was read
     /// at a point above it is therefore current.
     known_above: Lsn,
@@ -146,7 +154,25 @@ impl Images {
         // Allocate lazily.
         let mut newest = LruCache::unbounded();
         newest.resize(NonZeroUsize::new(pages_max).unwrap_or(NonZeroUsize::MIN));
-        Self { newest, known_above: NEVER, encoder: Encoder::default(), spare: Spare::default() }
+        let (limit, encoder, spare) =
+            (Arc::new(pages_max.into()), Encoder::default(), Spare::default());
+        Self { newest, pages_max, limit, known_above: NEVER, encoder, spare }
+    }
+
+    /// Moves the capacity towards its limit.
+    pub(super) fn follow_limit(&mut self) {
+        let wanted = self.limit.load(Ordering::Relaxed).min(self.pages_max);
+        let capacity = wanted.max(self.newest.len().saturating_sub(EVICTED_MAX));
+        let capacity = NonZeroUsize::new(capacity).unwrap_or(NonZeroUsize::MIN);
+        if capacity < self.newest.cap() {
+            self.spare = Spare::default();
+            while self.newest.len() > capacity.get()
+                && let Some((_, dropped)) = self.newest.pop_lru()
+            {
+                self.known_above = self.known_above.max(dropped.lsn);
+            }
+        }
+        self.newest.resize(capacity);
     }
 
     /// Clears the cache, because other writers may have written meanwhile. From now on only this
@@ -270,6 +296,22 @@ mod tests {
         assert_eq!(write(&mut images, 2, 104), Some(7));
         images.read(&read, Lsn::new(103), &old());
         assert_eq!(write(&mut images, 2, 105), Some(104));
+    }
+
+    /// A delta on a stale image would build on a record that is not the page's newest.
+    #[test]
+    fn a_lower_limit_evicts_images_and_older_reads_are_not_cached() {
+        let mut images = Images::new(4);
+        images.open(Lsn::new(100));
+        write(&mut images, 2, 102);
+        write(&mut images, 3, 103);
+        images.limit.store(1, Ordering::Relaxed);
+        images.follow_limit();
+        images.limit.store(usize::MAX, Ordering::Relaxed);
+        images.follow_limit();
+        assert_eq!((images.newest.len(), images.newest.cap().get()), (1, 4));
+        images.read(&record(7, 0, 1, &old()), Lsn::new(101), &old());
+        assert_eq!([write(&mut images, 2, 104), write(&mut images, 3, 105)], [None, Some(103)]);
     }
 
     /// Each delta in a chain costs one more read. A page that is repeatedly read, changed and

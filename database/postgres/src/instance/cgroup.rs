@@ -1,0 +1,283 @@
+//! The cgroup of one server, below the cgroup in which Quorate was started.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fs, io};
+
+use procfs::ProcessCGroup;
+use procfs::process::{MountInfo, Process};
+use rustix::io::Errno;
+
+use super::Capacity;
+
+/// The name of a server's cgroup is this and the pid of its postmaster.
+const PREFIX: &str = "quorate-postgres-";
+
+/// The cgroup of Quorate's own processes, in version 2. A cgroup that has processes cannot enable
+/// controllers for its children there.
+const LEAF: &str = "quorate-processes";
+
+const MEMBERS: &str = "cgroup.procs";
+
+/// The period of the CPU quota, in microseconds. It bounds how long a throttled query stalls.
+const PERIOD: u64 = 50_000;
+
+/// A cgroup's directory for each controller. Version 2 has one for all.
+#[derive(Clone, Debug, Eq, PartialEq)]
+struct Directories {
+    cpu: PathBuf,
+    accounting: PathBuf,
+    memory: PathBuf,
+    is_v2: bool,
+}
+
+/// A server's cgroup. It is removed on drop, if the server has exited.
+#[derive(Debug)]
+pub(super) struct Cgroup(Directories);
+
+impl Directories {
+    fn locate(groups: &[ProcessCGroup], mounts: &[MountInfo]) -> Option<Self> {
+        let below = |group: &ProcessCGroup, mount: &MountInfo| {
+            // A container mounts only its own part of the hierarchy.
+            let path = Path::new(&group.pathname).strip_prefix(&mount.root).ok()?;
+            (!path.starts_with("..")).then(|| mount.mount_point.join(path).components().collect())
+        };
+        let v1 = |name: &str| {
+            let group = groups.iter().find(|it| it.controllers.iter().any(|it| it == name))?;
+            let has_it =
+                |it: &&MountInfo| it.fs_type == "cgroup" && it.super_options.contains_key(name);
+            mounts.iter().filter(has_it).find_map(|mount| below(group, mount))
+        };
+        if let Some(memory) = v1("memory") {
+            return Some(Self {
+                cpu: v1("cpu")?,
+                accounting: v1("cpuacct")?,
+                memory,
+                is_v2: false,
+            });
+        }
+        let group = groups.iter().find(|it| it.hierarchy == 0)?;
+        let mut unified = mounts.iter().filter(|it| it.fs_type == "cgroup2");
+        let mut path: PathBuf = unified.find_map(|mount| below(group, mount))?;
+        if path.ends_with(LEAF) {
+            path.pop();
+        }
+        Some(Self { cpu: path.clone(), accounting: path.clone(), memory: path, is_v2: true })
+    }
+
+    fn all(&self) -> impl Iterator<Item = &PathBuf> {
+        [&self.memory, &self.cpu, &self.accounting].into_iter().take(if self.is_v2 { 1 } else { 3 })
+    }
+
+    fn child(&self, name: &str) -> Self {
+        let [cpu, accounting, memory] =
+            [&self.cpu, &self.accounting, &self.memory].map(|it| it.join(name));
+        Self { cpu, accounting, memory, is_v2: self.is_v2 }
+    }
+}
+
+impl Cgroup {
+    /// Creates the cgroup of the server with this `postmaster`.
+    pub(super) fn create(postmaster: i32) -> io::Result<Self> {
+        let own = Process::myself().and_then(|it| Ok((it.cgroups()?.0, it.mountinfo()?.0)));
+        let (groups, mounts) = own.map_err(io::Error::other)?;
+        let parent = Directories::locate(&groups, &mounts)
+            .ok_or_else(|| io::Error::other("no cgroup has the cpu and memory controllers"))?;
+        if parent.is_v2 {
+            enable_controllers(&parent.memory)?;
+        }
+        parent.all().for_each(|directory| remove_abandoned(directory));
+        let cgroup = Self(parent.child(&format!("{PREFIX}{postmaster}")));
+        cgroup.0.all().try_for_each(|it| fs::create_dir_all(it).map_err(failed("create", it)))?;
+        if !parent.is_v2 {
+            write(&cgroup.0.cpu, "cpu.cfs_period_us", PERIOD)?;
+        }
+        Ok(cgroup)
+    }
+
+    /// Moves a process into the cgroup. The processes that it starts from then on are in it too.
+    pub(super) fn add(&self, pid: i32) -> io::Result<()> {
+        self.0.all().try_for_each(|directory| write(directory, MEMBERS, pid))
+    }
+
+    /// Sets the current capacity, and the memory at which the kernel kills a process. `None` lifts
+    /// the limits.
+    pub(super) fn limit(&self, limits: Option<(Capacity, u64)>) -> io::Result<()> {
+        let Directories { cpu, memory, is_v2, .. } = &self.0;
+        let values = limits.map(|(Capacity { millicpus, mib }, max_mib)| {
+            [millicpus * PERIOD / 1000, mib << 20, max_mib << 20].map(|it| it.to_string())
+        });
+        let unlimited = if *is_v2 { "max" } else { "-1" };
+        let [quota, current, max] = values.unwrap_or_else(|| [unlimited; 3].map(String::from));
+        if *is_v2 {
+            write(cpu, "cpu.max", format!("{quota} {PERIOD}"))?;
+            write(memory, "memory.max", &max)?;
+            // At the maximum, throttling would only make a query hang instead of failing.
+            write(memory, "memory.high", if current == max { unlimited } else { &current })
+        } else {
+            write(cpu, "cpu.cfs_quota_us", quota)?;
+            write(memory, "memory.limit_in_bytes", max)?;
+            write(memory, "memory.soft_limit_in_bytes", current)
+        }
+    }
+
+    /// Reclaims the cache above `mib`, which version 2 does by itself.
+    ///
+    /// Version 1 has only a limit that kills, so that is lowered and restored at once. The kernel
+    /// reclaims first, and sets the limit only if that has succeeded. A process that reaches it in
+    /// between waits, and is not killed.
+    pub(super) fn reclaim(&self, mib: u64, max_mib: u64) -> io::Result<()> {
+        if self.0.is_v2 {
+            return Ok(());
+        }
+        let memory = &self.0.memory;
+        write(memory, "memory.oom_control", 1)?;
+        let _ = write(memory, "memory.limit_in_bytes", mib << 20);
+        write(memory, "memory.limit_in_bytes", max_mib << 20)?;
+        write(memory, "memory.oom_control", 0)
+    }
+
+    pub(super) fn cpu_time(&self) -> Option<Duration> {
+        let read = |file| fs::read_to_string(self.0.accounting.join(file)).ok();
+        if self.0.is_v2 {
+            field(&read("cpu.stat")?, "usage_usec").map(Duration::from_micros)
+        } else {
+            read("cpuacct.usage")?.trim().parse().ok().map(Duration::from_nanos)
+        }
+    }
+
+    /// Returns the bytes in use, and how many of them are cache that the kernel can reclaim.
+    pub(super) fn memory(&self) -> Option<(u64, u64)> {
+        let read = |file| fs::read_to_string(self.0.memory.join(file)).ok();
+        let used = read(if self.0.is_v2 { "memory.current" } else { "memory.usage_in_bytes" })?;
+        let stat = read("memory.stat")?;
+        let cache = field(&stat, "active_file")? + field(&stat, "inactive_file")?;
+        Some((used.trim().parse().ok()?, cache + field(&stat, "slab_reclaimable").unwrap_or(0)))
+    }
+}
+
+impl Drop for Cgroup {
+    fn drop(&mut self) {
+        // The next server removes one that still has processes.
+        self.0.all().for_each(|directory| drop(fs::remove_dir(directory)));
+    }
+}
+
+/// Enables the controllers for the children of a version 2 cgroup. That needs its processes to
+/// move to [`LEAF`], which is done only if the cgroup is Quorate's alone.
+fn enable_controllers(cgroup: &Path) -> io::Result<()> {
+    /// A process may fork while the others are being moved.
+    const ATTEMPTS: usize = 10;
+    let available = fs::read_to_string(cgroup.join("cgroup.controllers")).unwrap_or_default();
+    if !["cpu", "memory"].iter().all(|name| available.split_whitespace().any(|it| it == *name)) {
+        let shown = cgroup.display();
+        return Err(io::Error::other(format!("{shown} lacks the cpu or the memory controller")));
+    }
+    let control = cgroup.join("cgroup.subtree_control");
+    for _ in 0..ATTEMPTS {
+        // With only `cpu` enabled, the cgroup would become the root of a threaded subtree.
+        match fs::write(&control, "+memory +cpu") {
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::BUSY) => {}
+            outcome => return outcome.map_err(failed("write", &control)),
+        }
+        let members = fs::read_to_string(cgroup.join(MEMBERS))?;
+        let members: Vec<i32> = members.lines().flat_map(str::parse).collect();
+        if let Some(other) = members.iter().find(|pid| is_foreign(**pid)) {
+            let shown = cgroup.display();
+            return Err(io::Error::other(format!("{shown} is shared with process {other}")));
+        }
+        let leaf = cgroup.join(LEAF);
+        fs::create_dir_all(&leaf).map_err(failed("create", &leaf))?;
+        // A process may have exited.
+        members.iter().for_each(|pid| drop(write(&leaf, MEMBERS, pid)));
+    }
+    Err(failed("write", &control)(Errno::BUSY.into()))
+}
+
+/// Returns whether a running process is neither Quorate, nor started by it, nor a container's init.
+fn is_foreign(pid: i32) -> bool {
+    let stat = |pid| Process::new(pid).and_then(|it| it.stat()).ok();
+    let own = Process::myself().and_then(|it| it.stat()).map(|it| it.comm).ok();
+    let mut ancestors = std::iter::successors(stat(pid), |it| stat(it.ppid)).peekable();
+    pid != 1 && ancestors.peek().is_some() && !ancestors.any(|it| Some(it.comm) == own)
+}
+
+/// Removes the cgroups of servers whose supervisors were killed.
+fn remove_abandoned(parent: &Path) {
+    for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
+        let name = entry.file_name();
+        let pid = name.to_str().and_then(|it| it.strip_prefix(PREFIX)?.parse().ok());
+        if pid.is_some_and(|pid| Process::new(pid).is_err()) {
+            let _ = fs::remove_dir(entry.path());
+        }
+    }
+}
+
+fn field(stat: &str, name: &str) -> Option<u64> {
+    stat.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
+}
+
+fn write(cgroup: &Path, file: &str, value: impl ToString) -> io::Result<()> {
+    let path = cgroup.join(file);
+    fs::write(&path, value.to_string()).map_err(failed("write", &path))
+}
+
+fn failed(operation: &str, path: &Path) -> impl FnOnce(io::Error) -> io::Error {
+    move |error| io::Error::other(format!("cannot {operation} {}: {error}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use procfs::{FromBufRead, ProcessCGroups};
+
+    use super::*;
+
+    #[test]
+    fn the_version_that_has_the_controllers_is_used() {
+        let find = |cgroups: &str| {
+            let mounts = [
+                "37 36 0:33 / /cg/cpu rw - cgroup cgroup rw,cpu,cpuacct",
+                "40 36 0:36 /a /cg/memory rw - cgroup cgroup rw,memory",
+                "46 36 0:42 / /cg/unified rw - cgroup2 cgroup2 rw",
+            ];
+            let cgroups = ProcessCGroups::from_buf_read(cgroups.as_bytes()).unwrap();
+            let found = Directories::locate(
+                &cgroups.0,
+                &mounts.map(|it| MountInfo::from_line(it).unwrap()),
+            );
+            found.map(|it| it.all().map(|it| it.display().to_string()).collect::<Vec<_>>())
+        };
+        let hybrid = find("4:memory:/a/b\n1:cpu,cpuacct:/c\n0::/d\n").unwrap();
+        assert_eq!(hybrid, ["/cg/memory/b", "/cg/cpu/c", "/cg/cpu/c"]);
+        assert_eq!(find("0::/d\n").unwrap(), ["/cg/unified/d"]);
+        assert_eq!(find(&format!("0::/d/{LEAF}\n")).unwrap(), ["/cg/unified/d"]);
+        assert_eq!(find("0::/../d\n"), None);
+    }
+
+    /// A machine has one version, so this checks the other one's files in a plain directory.
+    #[test]
+    fn version_2_kills_only_at_the_maximum() {
+        let path = std::env::temp_dir().join(format!("quorate-v2-{}", std::process::id()));
+        fs::create_dir_all(&path).unwrap();
+        let [cpu, accounting, memory] = [(); 3].map(|()| path.clone());
+        let cgroup = Cgroup(Directories { cpu, accounting, memory, is_v2: true });
+        let written = |limits| {
+            cgroup.limit(limits).unwrap();
+            let read = |file| fs::read_to_string(path.join(file)).unwrap();
+            ["cpu.max", "memory.high", "memory.max"].map(read)
+        };
+        let capacity = Capacity { millicpus: 500, mib: 1 };
+        assert_eq!(written(Some((capacity, 2))), ["25000 50000", "1048576", "2097152"]);
+        assert_eq!(written(Some((capacity, 1))), ["25000 50000", "max", "1048576"]);
+        assert_eq!(written(None), ["max 50000", "max", "max"]);
+        fs::write(path.join("memory.current"), "900\n").unwrap();
+        fs::write(path.join("memory.stat"), "file 800\ninactive_file 20\nactive_file 100\n")
+            .unwrap();
+        fs::write(path.join("cpu.stat"), "usage_usec 7000\nuser_usec 5\n").unwrap();
+        assert_eq!(cgroup.memory(), Some((900, 120)));
+        assert_eq!(cgroup.cpu_time(), Some(Duration::from_millis(7)));
+        fs::remove_dir_all(&path).unwrap();
+    }
+}

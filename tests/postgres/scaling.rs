@@ -1,0 +1,191 @@
+//! Instance sizes, `quorate pg resize`, and autoscaling.
+#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
+
+use std::fs;
+use std::path::PathBuf;
+
+use quorate_postgres::instance::Capacity;
+use serde_json::Value;
+
+use crate::support::cluster::{Up, has_standby};
+use crate::support::postgres::{
+    Psql, active_writer, can_run_postgres, query, query_replica, status,
+};
+use crate::support::{directory, http, run, signal, skip, succeed, text, wait_long_until};
+
+/// Uses one CPU until its session is terminated, or the test has failed.
+const SPIN: &str = "do $$ begin while clock_timestamp() < now() + '2 min' loop end loop; end $$";
+
+fn start(name: &str, options: &[&str]) -> Up {
+    let up =
+        Up::start_as(&directory(name), &[&["--postgres=0", "--readers-port=0"], options].concat());
+    wait_long_until("the primary has its size", || !instance(&up).is_null());
+    up
+}
+
+fn instance(up: &Up) -> Value {
+    status(&up.directory)["instance"].clone()
+}
+
+fn resize(up: &Up, arguments: &[&str]) -> Value {
+    let common = ["pg", "resize", "--json", "--dir", text(&up.directory)];
+    serde_json::from_slice(&succeed(&[&common, arguments].concat()).stdout).unwrap()
+}
+
+/// Returns the cgroup of a process that has its memory controller.
+fn cgroup(pid: &str) -> String {
+    let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap();
+    let find = |prefix| groups.lines().find_map(|it| Some(it.split_once(prefix)?.1.to_string()));
+    find(":memory:").or_else(|| find("0::")).unwrap()
+}
+
+/// Returns the file with the limit at which the kernel kills the process.
+fn limit_file(pid: &str) -> PathBuf {
+    let group = cgroup(pid);
+    let files = [format!("memory{group}/memory.limit_in_bytes"), format!(".{group}/memory.max")];
+    files
+        .map(|it| PathBuf::from("/sys/fs/cgroup").join(it))
+        .into_iter()
+        .find(|it| it.exists())
+        .unwrap()
+}
+
+fn is_enforced(up: &Up) -> bool {
+    let instance = instance(up);
+    if instance["is_enforced"] == false {
+        assert!(instance["problem"].as_str().unwrap().contains("not enforced"));
+        skip("the limits of an instance", "no cgroup is delegated");
+    }
+    instance["is_enforced"] == true
+}
+
+#[test]
+fn a_resize_restarts_only_for_shared_buffers() {
+    if !can_run_postgres() {
+        return;
+    }
+    let up = start("scaling-resize", &["--size=1cpu,1GB", "--readers=1"]);
+    let (home, first) = (&up.directory, active_writer(&up.directory));
+    let settings =
+        "select current_setting('shared_buffers'), current_setting('effective_cache_size')";
+    let mut session = Psql::connect(home);
+    assert_eq!(session.query(settings).as_deref(), Some("256MB|768MB"));
+    let pid = session.query("select pg_backend_pid()").unwrap();
+    let limit = is_enforced(&up).then(|| limit_file(&pid));
+    let limit_is = |bytes: u64| {
+        limit.as_ref().is_none_or(|it| fs::read_to_string(it).unwrap().trim() == bytes.to_string())
+    };
+    assert!(limit_is(1 << 30));
+    let writer = up.file().writers().find(|it| Some(&it.name) == first.as_ref()).unwrap().pid;
+    assert!(limit.is_none() || cgroup(&pid) != cgroup(&writer.unwrap().to_string()));
+
+    let saved = fs::read_to_string(home.join("database.toml")).unwrap();
+    let too_many = format!("{}cpu,1GB", Capacity::of_machine().cpus() + 1.0);
+    for (arguments, cause) in [
+        (&["1cpu,2GB..1cpu,1GB"][..], "above the maximum"),
+        (&["1cpu,900TB"], "larger than this machine"),
+        (&[&too_many], "larger than this machine"),
+        (&["--replica-size=1cpu,900TB"], "larger than this machine"),
+        (&["--replica-size=reader7=1cpu,1GB"], "no replica `reader7`"),
+        (&["--replica-count=3..2"], "above the maximum"),
+        (&["auto", "--replica-count=1..2"], "needs a size"),
+        (&["large"], "not a size"),
+    ] {
+        let output = run(&[&["pg", "resize", "--dir", text(home)], arguments].concat());
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && error.contains(cause), "{error}");
+    }
+    assert_eq!(fs::read_to_string(home.join("database.toml")).unwrap(), saved);
+
+    // Its shared buffers are half of the minimum, as large as before.
+    assert!(resize(&up, &["0.5cpu,512MB..1cpu,2GB"])["switchover"].is_null());
+    wait_long_until("it has reloaded", || session.query(settings).unwrap() == "256MB|1536MB");
+    assert!(limit_is(2 << 30));
+
+    // The server must survive a size that its shared buffers do not fit into.
+    let primary = resize(&up, &["1cpu,256MB", "--no-restart"])["primary"].clone();
+    assert_eq!(primary["needs_restart"], true);
+    let fill = "create table rows as select n, repeat('x', 999) from generate_series(1, 9999) n";
+    session.query(&format!("{fill}; select 1")).unwrap();
+    assert!(limit.is_none() || !limit_is(256 << 20));
+
+    wait_long_until("there is a standby", || has_standby(&up));
+    let resized = resize(&up, &["1cpu,512MB", "--replica-size=reader1=1cpu,2GB"]);
+    assert_eq!(resized["switchover"]["from"].as_str(), first.as_deref());
+    assert_eq!(resized["primary"]["needs_restart"], false);
+    assert_eq!(query(home, &format!("{settings}, count(*) from rows")), "128MB|384MB|9999");
+    wait_long_until("the replica is replaced", || query_replica(home, settings) == "512MB|1536MB");
+    wait_long_until("the old cgroup is gone", || limit.as_ref().is_none_or(|it| !it.exists()));
+
+    query(home, "alter system set shared_buffers = '100MB'");
+    wait_long_until("there is a standby", || has_standby(&up));
+    assert!(!resize(&up, &["1cpu,1GB"])["switchover"].is_null());
+    assert!(resize(&up, &["1cpu,2GB"])["switchover"].is_null());
+    assert_eq!(query(home, "show shared_buffers"), "100MB");
+
+    let (_, metrics) = http::get(&up.page(), "/metrics");
+    assert!(metrics.contains("quorate_postgres_capacity_cpus{server=\"primary\"} 1"), "{metrics}");
+    wait_long_until("usage is recorded", || {
+        status(home)["usage"]["day"]["memory_gib_seconds"].as_f64() > Some(0.0)
+    });
+    assert!(status(home)["storage"]["database_bytes"].as_u64() > Some(30 << 20));
+    assert!(resize(&up, &["auto"])["primary"].is_null());
+    up.down();
+}
+
+/// With cgroup v1, a limit at the current capacity would kill this session.
+#[test]
+fn a_burst_raises_the_capacity_and_drops_no_session() {
+    if !can_run_postgres() {
+        return;
+    }
+    let up = start("scaling-burst", &["--size=0.1cpu,256MB..1cpu,2GB", "--no-standby"]);
+    let mut session = Psql::connect(&up.directory);
+    let grow = "select length(set_config('test.big', repeat('x', 300000000), false))";
+    assert_eq!(session.query(grow).as_deref(), Some("300000000"));
+    wait_long_until("its memory has grown", || {
+        instance(&up)["memory_bytes"].as_u64() > Some(400_000_000)
+    });
+    assert!(instance(&up)["cpus"].as_f64() > Some(0.1));
+    assert_eq!(session.query("select 1").as_deref(), Some("1"));
+    up.down();
+}
+
+#[test]
+fn replicas_are_added_for_load_and_drained_before_their_removal() {
+    if !can_run_postgres() {
+        return;
+    }
+    let options = ["--size=1cpu,1GB", "--replica-size=0.1cpu,512MB", "--replica-count=1..2"];
+    let up = start("scaling-replicas", &options);
+    let home = &up.directory;
+    let has_open = |count| {
+        let servers = status(home)["readers"]["servers"].as_array().unwrap().clone();
+        servers.len() == count && servers.iter().all(|it| it["answers"] == true)
+    };
+    wait_long_until("the minimum is reached", || has_open(1));
+    let mut busy = Psql::connect_as(home, &["--read-only"]);
+    let pid = busy.query("select pg_backend_pid()").unwrap();
+    std::thread::scope(|scope| {
+        scope.spawn(|| busy.query(SPIN));
+        wait_long_until("a replica is added", || has_open(2));
+        signal("-TERM", pid.parse().ok());
+    });
+    let on_second = |session: &mut Psql| {
+        session.query("begin; show data_directory").unwrap().contains("reader2")
+    };
+    let mut sessions = std::iter::repeat_with(|| Psql::connect_as(home, &["--read-only"])).take(20);
+    let mut session = sessions.find_map(|mut it| on_second(&mut it).then_some(it)).unwrap();
+    resize(&up, &["--replica-count=1"]);
+    wait_long_until("it drains", || status(home)["readers"]["draining"][0] == "reader2");
+    wait_long_until("it gets no new sessions", || {
+        (0..3).all(|_| query_replica(home, "show data_directory").contains("reader1"))
+    });
+    assert_eq!(up.status()["verdict"]["mood"], "good");
+    assert_eq!(status(home)["readers"]["draining"][0], "reader2");
+    assert_eq!(session.query("select 1; commit").as_deref(), Some("1"));
+    drop(session);
+    wait_long_until("it is removed", || status(home)["readers"]["draining"].is_null());
+    assert!(has_open(1));
+    up.down();
+}
