@@ -110,7 +110,7 @@ pub(crate) struct Up {
     /// The memory from which PostgreSQL's buffers and the caches are sized, such as 4GB [default:
     /// unchanged; auto if new]
     ///
-    /// With `auto`, it is the memory of the machine or its cgroup.
+    /// With `auto`, it is the memory of the machine or its cgroup. `--size` takes precedence.
     #[arg(long, value_name = "SIZE|auto", value_parser = parse_memory, allow_hyphen_values = true)]
     memory: Option<Resettable<MemorySize>>,
     /// The CPUs and the memory of the primary, such as 2cpu,4GB [default: unchanged; auto if new]

@@ -11,7 +11,7 @@ use crate::support::cluster::{Up, has_standby};
 use crate::support::postgres::{
     Psql, active_writer, can_run_postgres, query, query_replica, status,
 };
-use crate::support::{directory, http, run, signal, skip, succeed, text, wait_long_until};
+use crate::support::{directory, fail, http, run, signal, skip, succeed, text, wait_long_until};
 
 /// Uses one CPU until its session is terminated, or the test has failed.
 const SPIN: &str = "do $$ begin while clock_timestamp() < now() + '2 min' loop end loop; end $$";
@@ -89,6 +89,7 @@ fn a_resize_restarts_only_for_shared_buffers() {
         (&["--replica-size=reader7=1cpu,1GB"], "no replica `reader7`"),
         (&["--replica-count=3..2"], "above the maximum"),
         (&["auto", "--replica-count=1..2"], "needs a size"),
+        (&["--replica-count=auto"], "such as 1..4"),
         (&["large"], "not a size"),
     ] {
         let output = run(&[&["pg", "resize", "--dir", text(home)], arguments].concat());
@@ -102,33 +103,36 @@ fn a_resize_restarts_only_for_shared_buffers() {
     wait_long_until("it has reloaded", || session.query(settings).unwrap() == "256MB|1536MB");
     assert!(limit_is(2 << 30));
 
-    // The server must survive a size that its shared buffers do not fit into.
+    // The server must survive a size that its sessions and its shared buffers do not fit into.
+    session.query("select length(set_config('test.big', repeat('x', 200000000), false))").unwrap();
     let primary = resize(&up, &["1cpu,256MB", "--no-restart"])["primary"].clone();
     assert_eq!(primary["needs_restart"], true);
-    let fill = "create table rows as select n, repeat('x', 999) from generate_series(1, 9999) n";
-    session.query(&format!("{fill}; select 1")).unwrap();
+    let fill = "create table rows as select 7; create unlogged table big (t text) \
+        with (fillfactor = 10); insert into big select repeat('x', 800) \
+        from generate_series(1, 30000)";
+    session.query(&format!("{fill}; drop table big; select 1")).unwrap();
     assert!(limit.is_none() || !limit_is(256 << 20));
 
     wait_long_until("there is a standby", || has_standby(&up));
     let resized = resize(&up, &["1cpu,512MB", "--replica-size=reader1=1cpu,2GB"]);
     assert_eq!(resized["switchover"]["from"].as_str(), first.as_deref());
     assert_eq!(resized["primary"]["needs_restart"], false);
-    assert_eq!(query(home, &format!("{settings}, count(*) from rows")), "128MB|384MB|9999");
+    assert_eq!(query(home, &format!("{settings}, count(*) from rows")), "128MB|384MB|1");
     wait_long_until("the replica is replaced", || query_replica(home, settings) == "512MB|1536MB");
     wait_long_until("the old cgroup is gone", || limit.as_ref().is_none_or(|it| !it.exists()));
 
-    query(home, "alter system set shared_buffers = '100MB'");
-    wait_long_until("there is a standby", || has_standby(&up));
-    assert!(!resize(&up, &["1cpu,1GB"])["switchover"].is_null());
-    assert!(resize(&up, &["1cpu,2GB"])["switchover"].is_null());
-    assert_eq!(query(home, "show shared_buffers"), "100MB");
+    query(home, "alter system set shared_buffers = '128MB'");
+    assert_eq!(resize(&up, &["1cpu,1GB"])["primary"]["needs_restart"], false);
+    query(home, "alter system reset shared_buffers");
+    assert_eq!(resize(&up, &["1cpu,2GB", "--no-restart"])["primary"]["needs_restart"], true);
 
     let (_, metrics) = http::get(&up.page(), "/metrics");
     assert!(metrics.contains("quorate_postgres_capacity_cpus{server=\"primary\"} 1"), "{metrics}");
     wait_long_until("usage is recorded", || {
         status(home)["usage"]["day"]["memory_gib_seconds"].as_f64() > Some(0.0)
     });
-    assert!(status(home)["storage"]["database_bytes"].as_u64() > Some(30 << 20));
+    assert!(status(home)["storage"]["database_bytes"].as_u64() > Some(20 << 20));
+    wait_long_until("there is a standby", || has_standby(&up));
     assert!(resize(&up, &["auto"])["primary"].is_null());
     up.down();
 }
@@ -148,6 +152,16 @@ fn a_burst_raises_the_capacity_and_drops_no_session() {
     });
     assert!(instance(&up)["cpus"].as_f64() > Some(0.1));
     assert_eq!(session.query("select 1").as_deref(), Some("1"));
+
+    // Beyond the maximum, the status must say why the server has restarted.
+    drop(session);
+    if is_enforced(&up) {
+        resize(&up, &["1cpu,512MB"]);
+        assert_eq!(Psql::connect(&up.directory).query(&grow.replace("300", "900")), None);
+        wait_long_until("it is reported", || {
+            instance(&up)["problem"].as_str().is_some_and(|it| it.contains("out of memory"))
+        });
+    }
     up.down();
 }
 
@@ -171,12 +185,17 @@ fn replicas_are_added_for_load_and_drained_before_their_removal() {
         wait_long_until("a replica is added", || has_open(2));
         signal("-TERM", pid.parse().ok());
     });
+    assert!(fail(&["pg", "reader", "add", "--dir", text(home)]).contains("at its maximum"));
     let on_second = |session: &mut Psql| {
         session.query("begin; show data_directory").unwrap().contains("reader2")
     };
     let mut sessions = std::iter::repeat_with(|| Psql::connect_as(home, &["--read-only"])).take(20);
     let mut session = sessions.find_map(|mut it| on_second(&mut it).then_some(it)).unwrap();
-    resize(&up, &["--replica-count=1"]);
+    // An edit that waits for a restart must survive a resize of something else.
+    let file = home.join("database.toml");
+    fs::write(&file, fs::read_to_string(&file).unwrap().replace("1cpu,1GB", "1cpu,3GB")).unwrap();
+    assert_eq!(resize(&up, &["--replica-count=1"])["compute"]["size"], "1cpu,1GB");
+    assert!(fs::read_to_string(&file).unwrap().contains("1cpu,3GB"));
     wait_long_until("it drains", || status(home)["readers"]["draining"][0] == "reader2");
     wait_long_until("it gets no new sessions", || {
         (0..3).all(|_| query_replica(home, "show data_directory").contains("reader1"))

@@ -10,7 +10,21 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 /// The most read replicas that a cluster scales to.
 pub const REPLICAS_MAX: usize = 15;
 
-/// A value, or `auto` or `off` for none.
+/// A setting that can be unset.
+pub trait Setting: FromStr<Err = String> + fmt::Display {
+    /// The word that unsets it.
+    const NONE: &'static str;
+}
+
+impl Setting for SizeRange {
+    const NONE: &'static str = "auto";
+}
+
+impl Setting for CountRange {
+    const NONE: &'static str = "off";
+}
+
+/// A value, or [`Setting::NONE`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Optional<T>(pub Option<T>);
 
@@ -26,31 +40,31 @@ impl<T> Default for Optional<T> {
     }
 }
 
-impl<T: FromStr<Err = String>> FromStr for Optional<T> {
+impl<T: Setting> FromStr for Optional<T> {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let is_none = ["auto", "off"].iter().any(|it| text.trim().eq_ignore_ascii_case(it));
+        let is_none = text.trim().eq_ignore_ascii_case(T::NONE);
         Ok(Self(if is_none { None } else { Some(text.parse()?) }))
     }
 }
 
-impl<T: fmt::Display> fmt::Display for Optional<T> {
+impl<T: Setting> fmt::Display for Optional<T> {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
             Some(value) => value.fmt(out),
-            None => out.write_str("auto"),
+            None => out.write_str(T::NONE),
         }
     }
 }
 
-impl<T: fmt::Display> Serialize for Optional<T> {
+impl<T: Setting> Serialize for Optional<T> {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
         out.collect_str(self)
     }
 }
 
-impl<'de, T: FromStr<Err = String>> Deserialize<'de> for Optional<T> {
+impl<'de, T: Setting> Deserialize<'de> for Optional<T> {
     fn deserialize<D: Deserializer<'de>>(value: D) -> Result<Self, D::Error> {
         crate::database_settings::text(value)?.parse().map_err(de::Error::custom)
     }

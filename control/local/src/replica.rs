@@ -13,7 +13,7 @@ use std::{fs, thread};
 
 use quorate_cluster::Result;
 use quorate_cluster::database::{self, PASSWORD_FILE};
-use quorate_cluster::database_settings::memory_share;
+use quorate_cluster::database_settings::{ComputeWatch, memory_share};
 use quorate_cluster::direct::replica_offsets;
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::{Notify, POLL_INTERVAL, poll_until};
@@ -74,7 +74,22 @@ pub fn configured(dir: &ClusterDir) -> Result<(ClusterFile, ReplicaSet)> {
 /// Adds a replica and waits until it accepts connections. Returns its name and the read-only
 /// endpoint. `notify` receives what a slow start is waiting for.
 pub fn add(dir: &ClusterDir, notify: Notify<'_>) -> Result<(String, SocketAddr)> {
+    check_room(dir)?;
     wait_until_open(dir, enlist(dir)?, notify)
+}
+
+/// Fails if the autoscaler would remove a further replica at once.
+pub fn check_room(dir: &ClusterDir) -> Result<()> {
+    let (directory, (_, set)) = (&dir.directory, configured(dir)?);
+    let count = set.names.iter().filter(|name| !replicas::is_draining(directory, name)).count();
+    match ComputeWatch::new(directory).get().replica_count.0 {
+        Some(range) if count >= range.max => Err(format!(
+            "cannot add a replica: the replica count {range} is at its maximum. Hint: raise it \
+             with `quorate pg resize --replica-count`"
+        )
+        .into()),
+        Some(_) | None => Ok(()),
+    }
 }
 
 /// Adds a replica to the list, and returns its name.

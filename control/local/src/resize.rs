@@ -65,13 +65,15 @@ pub struct Resized {
     pub primary: Option<InstanceStatus>,
 }
 
-/// Validates and stores the settings of a local cluster.
-pub fn store(dir: &ClusterDir, compute: &ComputeSettings) -> Result<()> {
+/// Validates and stores the settings of a local cluster. The edits of its file that wait for a
+/// restart are kept, unless `request` replaces them.
+pub fn store(dir: &ClusterDir, request: &ResizeRequest, compute: &ComputeSettings) -> Result<()> {
     compute.check_locally()?;
     let directory = &dir.directory;
     let (saved, active) =
         (DatabaseSettings::load(directory)?, DatabaseSettings::active(directory)?);
-    DatabaseSettings { compute: compute.clone(), ..saved }.save(directory)?;
+    DatabaseSettings { compute: request.changes()?.apply_to(&saved.compute), ..saved }
+        .save(directory)?;
     Ok(DatabaseSettings { compute: compute.clone(), ..active }.activate(directory)?)
 }
 

@@ -207,7 +207,11 @@ pub fn run(directory: &Path, options: &SupervisorOptions, observe: Observer<'_>)
         let saved = DatabaseSettings::load(directory)?;
         let settings = options.apply_to(&saved)?;
         settings.idle_time()?;
-        settings.compute.check_locally().map_err(|error| format!("invalid `compute`: {error}"))?;
+        settings.compute.check_locally().map_err(|error| {
+            format!(
+                "{error}. Hint: set `--size` and `--replica-size`, or `[compute]` in database.toml"
+            )
+        })?;
         let endpoints = Endpoints::bind(directory, address, options, &settings)?;
         // Once a repository has worked, its outage must not keep the database down.
         let active = DatabaseSettings::active_backup(directory);

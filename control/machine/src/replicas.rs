@@ -17,6 +17,9 @@ pub(crate) const HOME: &str = "readers";
 pub(crate) fn add(context: &Context, named: Option<&str>, task: &Task) -> Result<AddedReplica> {
     let (machine, operation) = (choose(context, named)?, Some(task.id()));
     let find = |it: &Metadata| it.replicas.iter().find(|it| it.operation == operation).cloned();
+    if find(&context.metadata()?).is_none() {
+        replica::check_room(&context.dir)?;
+    }
     let metadata = context.update(&|metadata| {
         if find(metadata).is_none() {
             push(context, metadata, machine, operation.clone());

@@ -28,7 +28,8 @@ pub fn tidy(files: &Path) {
         let backup = ["archive", "archive.new", "copy-problem"];
         let names = progress.into_iter().chain(others).chain(newer).chain(writer).chain(backup);
         let pause = [pause::HOLD_SOCKET, pause::STATE_FILE, "pause.new"];
-        let sized = [instance::STATUS_FILE, instance::STORED_FILE, "instance.new"];
+        let sized =
+            [instance::STATUS_FILE, instance::STORED_FILE, instance::KILLED_FILE, "instance.new"];
         for name in names.chain(pause).chain(sized).chain(direct::FILES) {
             let _ = fs::remove_file(home.join(name));
         }

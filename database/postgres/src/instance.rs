@@ -28,6 +28,9 @@ pub const STATUS_FILE: &str = "instance";
 /// outlasts a pause.
 pub const STORED_FILE: &str = "stored";
 
+/// The file next to it that tells the next server that this one has run out of memory.
+pub(crate) const KILLED_FILE: &str = "out-of-memory";
+
 /// What a running server publishes if it has a size, or was started with one.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub struct InstanceStatus {

@@ -162,21 +162,23 @@ function drawServers({ status, machine }) {
   const { writer, others, postgres } = status;
   const named = (name, role) => [strong(name), " ", name === role ? null : element("span", "soft", role)];
   const connections = server => server?.connections == null ? null : number(server.connections);
+  const load = ({ instance: it } = {}) => it?.size &&
+    `${number(it.used_cpus)} of ${number(it.cpus)} CPUs, ${bytes(it.used_memory_bytes)} of ${bytes(it.memory_bytes)}`;
   const rows = [[named(writer.name, !writer.up ? "writer" : postgres ? "primary" : "active writer"),
-    [primaryState(status), soft(writer.problem ?? postgres?.primary.problem)], connections(postgres?.primary), null]];
+    [primaryState(status), soft(writer.problem ?? postgres?.primary.problem)], connections(postgres?.primary), null, load(postgres?.primary)]];
   for (const it of others) {
     const standing = it.stands_by ? state("good", "ready to take over") : [state("warn", "unavailable"), soft(it.problem)];
-    rows.push([named(it.name, "standby"), standing, null, null]);
+    rows.push([named(it.name, "standby"), standing, null, null, null]);
   }
   for (const it of postgres?.replicas ?? []) {
     const host = machine?.machines.find(({ replicas }) => replicas.includes(it.name));
     const text = it.state !== "up" ? it.state : !it.streaming ? "not streaming" : it.healthy ? "streaming" : "lagging";
     rows.push([named(it.name, host ? "replica on " + host.name : "replica"),
       [state(it.healthy ? "good" : it.up ? "warn" : "bad", text), soft(it.problem)],
-      connections(it), it.lag_ms == null ? null : `${milliseconds(it.lag_ms)}, ${bytes(it.lag_bytes)}`]);
+      connections(it), it.lag_ms == null ? null : `${milliseconds(it.lag_ms)}, ${bytes(it.lag_bytes)}`, load(it)]);
   }
-  const columns = postgres ? 4 : 2;
-  fill("servers", [table(["Name", "State", "Connections", "Lag"].slice(0, columns), rows.map(it => it.slice(0, columns)))]);
+  const columns = !postgres ? 2 : rows.some(it => it[4]) ? 5 : 4;
+  fill("servers", [table(["Name", "State", "Connections", "Lag", "Load and capacity"].slice(0, columns), rows.map(it => it.slice(0, columns)))]);
 }
 
 function drawMachines({ machine }) {

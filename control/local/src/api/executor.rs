@@ -112,7 +112,7 @@ impl Executor {
             }
             OperationRequest::RemoveReplica { name } => to_json(replica::remove(dir, &name)?),
             OperationRequest::Resize(request) => {
-                self.resize(&request, &|compute| resize::store(dir, compute), task)
+                self.resize(&request, &|compute| resize::store(dir, &request, compute), task)
             }
             OperationRequest::ResetSetting { name, value } => {
                 let submit = |line: &str| settings::append(&dir.directory, line);

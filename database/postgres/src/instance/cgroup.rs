@@ -137,6 +137,13 @@ impl Cgroup {
         write(memory, "memory.oom_control", 0)
     }
 
+    /// Returns whether the kernel has killed one of its processes for lack of memory.
+    pub(super) fn has_oom_kills(&self) -> bool {
+        let file = if self.0.is_v2 { "memory.events" } else { "memory.oom_control" };
+        let events = fs::read_to_string(self.0.memory.join(file)).unwrap_or_default();
+        field(&events, "oom_kill") > Some(0)
+    }
+
     pub(super) fn cpu_time(&self) -> Option<Duration> {
         let read = |file| fs::read_to_string(self.0.accounting.join(file)).ok();
         if self.0.is_v2 {
@@ -146,13 +153,15 @@ impl Cgroup {
         }
     }
 
-    /// Returns the bytes in use, and how many of them are cache that the kernel can reclaim.
-    pub(super) fn memory(&self) -> Option<(u64, u64)> {
+    /// Returns the bytes in use, how many of them are cache that the kernel can reclaim, and how
+    /// many are shared memory.
+    pub(super) fn memory(&self) -> Option<[u64; 3]> {
         let read = |file| fs::read_to_string(self.0.memory.join(file)).ok();
         let used = read(if self.0.is_v2 { "memory.current" } else { "memory.usage_in_bytes" })?;
         let stat = read("memory.stat")?;
         let cache = field(&stat, "active_file")? + field(&stat, "inactive_file")?;
-        Some((used.trim().parse().ok()?, cache + field(&stat, "slab_reclaimable").unwrap_or(0)))
+        let [slab, shared] = ["slab_reclaimable", "shmem"].map(|it| field(&stat, it).unwrap_or(0));
+        Some([used.trim().parse().ok()?, cache + slab, shared])
     }
 }
 
@@ -273,10 +282,10 @@ mod tests {
         assert_eq!(written(Some((capacity, 1))), ["25000 50000", "max", "1048576"]);
         assert_eq!(written(None), ["max 50000", "max", "max"]);
         fs::write(path.join("memory.current"), "900\n").unwrap();
-        fs::write(path.join("memory.stat"), "file 800\ninactive_file 20\nactive_file 100\n")
+        fs::write(path.join("memory.stat"), "shmem 680\ninactive_file 20\nactive_file 100\n")
             .unwrap();
         fs::write(path.join("cpu.stat"), "usage_usec 7000\nuser_usec 5\n").unwrap();
-        assert_eq!(cgroup.memory(), Some((900, 120)));
+        assert_eq!(cgroup.memory(), Some([900, 120, 680]));
         assert_eq!(cgroup.cpu_time(), Some(Duration::from_millis(7)));
         fs::remove_dir_all(&path).unwrap();
     }

@@ -15,6 +15,8 @@ pub(super) struct Meter {
     postmaster: i32,
     /// The size of its shared memory, whether or not that has been touched yet.
     pub(super) shared_mib: u64,
+    /// The memory of its sessions at the last measurement.
+    pub(super) private_mib: u64,
     clock: Clock,
     last: Option<(Timestamp, Duration, u64)>,
 }
@@ -24,19 +26,21 @@ impl Meter {
         let maps = Process::new(postmaster).and_then(|it| it.maps()).into_iter().flatten();
         let shared = maps.filter(|map| map.perms.contains(MMPermissions::SHARED));
         let shared_mib = shared.map(|map| map.address.1 - map.address.0).sum::<u64>() >> 20;
-        Self { postmaster, shared_mib, clock: Clock::start(), last: None }
+        Self { postmaster, shared_mib, private_mib: 0, clock: Clock::start(), last: None }
     }
 
     /// Returns the load since the last call. `fetched_bytes` counts the reads from storage.
     pub(super) fn measure(&mut self, cgroup: Option<&Cgroup>, fetched_bytes: u64) -> Load {
         let counted = cgroup.and_then(|cgroup| cgroup.cpu_time().zip(cgroup.memory()));
         let (cpu_time, pinned_mib, used_mib) = match counted {
-            Some((time, (used, cache))) => {
+            Some((time, [used, cache, shared])) => {
+                self.private_mib = used.saturating_sub(cache + shared) >> 20;
                 (time, used.saturating_sub(cache) >> 20, Some(used >> 20))
             }
             None => {
                 let (time, private) = self.sum_processes();
-                (time, self.shared_mib + (private >> 20), None)
+                self.private_mib = private >> 20;
+                (time, self.shared_mib + self.private_mib, None)
             }
         };
         let now = self.clock.now();

@@ -14,7 +14,9 @@ use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use super::cgroup::Cgroup;
 use super::meter::Meter;
 use super::policy::{Load, Policy, TICK, with_headroom};
-use super::{Capacity, InstanceStatus, MemorySettings, STATUS_FILE, STORED_FILE, SizeRange};
+use super::{
+    Capacity, InstanceStatus, KILLED_FILE, MemorySettings, STATUS_FILE, STORED_FILE, SizeRange,
+};
 use crate::datadir::MEMORY_FILE;
 use crate::{ServerPaths, internal_role, orphans};
 
@@ -123,6 +125,8 @@ struct Period {
     cached: u64,
     /// Why no cgroup enforces the capacity.
     unenforced: Option<String>,
+    /// Whether the previous server has run out of memory.
+    follows_kill: bool,
     /// The loads since the last publication.
     loads: Vec<Load>,
 }
@@ -150,6 +154,11 @@ impl Instance {
                 break;
             }
         }
+        if self.cgroup.as_ref().is_some_and(Cgroup::has_oom_kills) {
+            let limit_mib = period.map(|period| period.hard_mib);
+            tracing::warn!(limit_mib, "the kernel killed a PostgreSQL process for lack of memory");
+            let _ = self.write(KILLED_FILE, b"");
+        }
         InstanceStatus::withdraw(&self.places.sockets);
     }
 
@@ -166,11 +175,11 @@ impl Instance {
         }
     }
 
-    /// Returns whether the user is known to have set `shared_buffers`.
+    /// Returns whether the user is known to have set `shared_buffers` for the next start.
     fn has_own_buffers(&self) -> bool {
         let query = format!(
-            "select sourcefile not like '%/{MEMORY_FILE}' from pg_settings \
-             where name = 'shared_buffers'"
+            "select exists(select from pg_file_settings where lower(name) = 'shared_buffers' \
+             and sourcefile not like '%/{MEMORY_FILE}')"
         );
         let clock = Clock::start();
         let is_over = || self.is_over() || clock.now() > Timestamp::new(QUERY_TIMEOUT);
@@ -197,6 +206,7 @@ impl Instance {
             applied: None,
             cached: 0,
             unenforced,
+            follows_kill: fs::remove_file(self.places.sockets.with_file_name(KILLED_FILE)).is_ok(),
             loads: Vec::new(),
         })
     }
@@ -220,8 +230,9 @@ impl Instance {
         let Load { millicpus, pinned_mib, used_mib, missed_kib } = load;
         tracing::debug!(millicpus, pinned_mib, used_mib, missed_kib, "load");
         period.loads.push(load);
-        // A smaller size must not kill a server for the memory that it already has.
-        let held = with_headroom(pinned_mib.max(period.meter.shared_mib)).min(period.hard_mib);
+        // A smaller size must not kill a server for what it has, or for filling its shared buffers.
+        let sessions = with_headroom(period.meter.private_mib).max(period.size.max.mib / 4);
+        let held = (period.meter.shared_mib + sessions).min(period.hard_mib);
         period.hard_mib = period.size.max.mib.max(held);
         let max = Capacity { mib: period.hard_mib, ..period.size.max };
         period.policy = period.policy.clone().step(SizeRange { max, ..period.size }, load);
@@ -300,6 +311,8 @@ impl Period {
                  its size",
                 self.hard_mib
             ))
+        } else if self.follows_kill {
+            Some("it has restarted because it ran out of memory. Hint: raise its size".into())
         } else {
             (self.size != configured).then(|| format!("the machine limits it to {}", self.size.max))
         }

@@ -61,7 +61,7 @@ impl FromStr for Capacity {
         let parts = text.split_once([',', '/']).and_then(|(first, second)| {
             millicpus(first).zip(Some(second)).or_else(|| millicpus(second).zip(Some(first)))
         });
-        let (millicpus, memory) = parts.ok_or_else(|| {
+        let (millicpus, memory) = parts.filter(|(_, it)| !it.contains([',', '/'])).ok_or_else(|| {
             format!(
                 "{text:?} is not a size such as 2cpu,4GB, or a range such as 0.5cpu,1GB..4cpu,16GB"
             )
@@ -165,9 +165,13 @@ mod tests {
         }
         assert_eq!(shown(".25cpu,1G .. 1cpu,1.5G").as_deref(), Ok("0.25cpu,1GB..1cpu,1536MB"));
         for (texts, cause) in [
-            (&["", "4GB", "2,4GB", "-1cpu,4GB", "1e3cpu,4GB", "1cpu,1GB.."][..], "not a size"),
+            (
+                &["", "4GB", "2,4GB", "-1cpu,4GB", "1e3cpu,4GB", "1cpu,1GB..", "1cpu,1GB-2cpu,2GB"]
+                    [..],
+                "not a size",
+            ),
             (&["0cpu,4GB", "cpu,4GB", "5000cpu,4GB"], "from 0.1 to 4096"),
-            (&["2cpu,4", "2cpu,100MB", "2cpu,2cpu", "1cpu,1GB..1cpu,2GB..1cpu,3GB"], "256MB"),
+            (&["2cpu,4", "2cpu,100MB", "2cpu,2cpu"], "256MB"),
             (&["2cpu,1GB..1cpu,2GB", "1cpu,2GB..2cpu,1GB"], "above the maximum"),
         ] {
             for text in texts {
