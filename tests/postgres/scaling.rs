@@ -185,7 +185,7 @@ fn replicas_are_added_for_load_and_drained_before_their_removal() {
         wait_long_until("a replica is added", || has_open(2));
         signal("-TERM", pid.parse().ok());
     });
-    assert!(fail(&["pg", "reader", "add", "--dir", text(home)]).contains("at its maximum"));
+    assert!(fail(&["pg", "reader", "add", "--dir", text(home)]).contains("set to 1..2"));
     let on_second = |session: &mut Psql| {
         session.query("begin; show data_directory").unwrap().contains("reader2")
     };

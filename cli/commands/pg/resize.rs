@@ -18,9 +18,10 @@ use crate::ui::print_json;
 
 /// Change the CPUs and the memory of the primary or the read replicas.
 ///
-/// Limits and most settings change at once, and sessions continue. If `shared_buffers` changes,
-/// the primary switches over as in `quorate pg switch`, which ends its sessions. A replica then
-/// replaces its server in the background.
+/// Limits and most settings change at once, and sessions continue.
+///
+/// If `shared_buffers` changes, the primary switches over as in `quorate pg switch`, which ends its
+/// sessions. A replica instead starts a new server in the background, and drains the old one.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Example: quorate pg resize 2cpu,4GB
@@ -74,6 +75,6 @@ impl PgResize {
         Ok(resized
             .primary
             .iter()
-            .try_for_each(|it| capacity::print_warnings("  ", it, &mut out))?)
+            .try_for_each(|it| capacity::print_warnings("  primary: ", it, &mut out))?)
     }
 }

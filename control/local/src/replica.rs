@@ -84,8 +84,9 @@ pub fn check_room(dir: &ClusterDir) -> Result<()> {
     let count = set.names.iter().filter(|name| !replicas::is_draining(directory, name)).count();
     match ComputeWatch::new(directory).get().replica_count.0 {
         Some(range) if count >= range.max => Err(format!(
-            "cannot add a replica: the replica count {range} is at its maximum. Hint: raise it \
-             with `quorate pg resize --replica-count`"
+            "cannot add a replica: the cluster has {count}, and its replica count is set to \
+             {range}. Hint: raise the maximum with `{}`",
+            dir.command("pg resize --replica-count MIN..MAX")
         )
         .into()),
         Some(_) | None => Ok(()),

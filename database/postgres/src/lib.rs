@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 pub mod amcheck;
+pub mod cgroup;
 mod cleanup;
 mod control;
 mod datadir;

@@ -4,11 +4,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
-use procfs::ProcessCGroup;
-use procfs::process::{MountInfo, Process};
+use procfs::process::Process;
 use rustix::io::Errno;
 
 use super::Capacity;
+use crate::cgroup::{self, CONTROLLERS, MEMBERS, Version, failed, field, has_item, write};
 
 /// The name of a server's cgroup is this and the pid of its postmaster.
 const PREFIX: &str = "quorate-postgres-";
@@ -16,8 +16,6 @@ const PREFIX: &str = "quorate-postgres-";
 /// The cgroup of Quorate's own processes, in version 2. A cgroup that has processes cannot enable
 /// controllers for its children there.
 const LEAF: &str = "quorate-processes";
-
-const MEMBERS: &str = "cgroup.procs";
 
 /// The period of the CPU quota, in microseconds. It bounds how long a throttled query stalls.
 const PERIOD: u64 = 50_000;
@@ -36,33 +34,17 @@ struct Directories {
 pub(super) struct Cgroup(Directories);
 
 impl Directories {
-    fn locate(groups: &[ProcessCGroup], mounts: &[MountInfo]) -> Option<Self> {
-        let below = |group: &ProcessCGroup, mount: &MountInfo| {
-            // A container mounts only its own part of the hierarchy.
-            let path = Path::new(&group.pathname).strip_prefix(&mount.root).ok()?;
-            (!path.starts_with("..")).then(|| mount.mount_point.join(path).components().collect())
-        };
-        let v1 = |name: &str| {
-            let group = groups.iter().find(|it| it.controllers.iter().any(|it| it == name))?;
-            let has_it =
-                |it: &&MountInfo| it.fs_type == "cgroup" && it.super_options.contains_key(name);
-            mounts.iter().filter(has_it).find_map(|mount| below(group, mount))
-        };
-        if let Some(memory) = v1("memory") {
-            return Some(Self {
-                cpu: v1("cpu")?,
-                accounting: v1("cpuacct")?,
-                memory,
-                is_v2: false,
-            });
+    /// Returns the cgroup in which Quorate was started.
+    fn own() -> io::Result<Self> {
+        let (mut memory, version) = cgroup::own("memory")?;
+        if version == Version::V1 {
+            let [cpu, accounting] = ["cpu", "cpuacct"].map(cgroup::own);
+            return Ok(Self { cpu: cpu?.0, accounting: accounting?.0, memory, is_v2: false });
         }
-        let group = groups.iter().find(|it| it.hierarchy == 0)?;
-        let mut unified = mounts.iter().filter(|it| it.fs_type == "cgroup2");
-        let mut path: PathBuf = unified.find_map(|mount| below(group, mount))?;
-        if path.ends_with(LEAF) {
-            path.pop();
+        if memory.ends_with(LEAF) {
+            memory.pop();
         }
-        Some(Self { cpu: path.clone(), accounting: path.clone(), memory: path, is_v2: true })
+        Ok(Self { cpu: memory.clone(), accounting: memory.clone(), memory, is_v2: true })
     }
 
     fn all(&self) -> impl Iterator<Item = &PathBuf> {
@@ -79,10 +61,7 @@ impl Directories {
 impl Cgroup {
     /// Creates the cgroup of the server with this `postmaster`.
     pub(super) fn create(postmaster: i32) -> io::Result<Self> {
-        let own = Process::myself().and_then(|it| Ok((it.cgroups()?.0, it.mountinfo()?.0)));
-        let (groups, mounts) = own.map_err(io::Error::other)?;
-        let parent = Directories::locate(&groups, &mounts)
-            .ok_or_else(|| io::Error::other("no cgroup has the cpu and memory controllers"))?;
+        let parent = Directories::own()?;
         if parent.is_v2 {
             enable_controllers(&parent.memory)?;
         }
@@ -139,9 +118,7 @@ impl Cgroup {
 
     /// Returns whether the kernel has killed one of its processes for lack of memory.
     pub(super) fn has_oom_kills(&self) -> bool {
-        let file = if self.0.is_v2 { "memory.events" } else { "memory.oom_control" };
-        let events = fs::read_to_string(self.0.memory.join(file)).unwrap_or_default();
-        field(&events, "oom_kill") > Some(0)
+        cgroup::oom_kills(&self.0.memory, if self.0.is_v2 { Version::V2 } else { Version::V1 }) > 0
     }
 
     pub(super) fn cpu_time(&self) -> Option<Duration> {
@@ -177,12 +154,11 @@ impl Drop for Cgroup {
 fn enable_controllers(cgroup: &Path) -> io::Result<()> {
     /// A process may fork while the others are being moved.
     const ATTEMPTS: usize = 10;
-    let available = fs::read_to_string(cgroup.join("cgroup.controllers")).unwrap_or_default();
-    if !["cpu", "memory"].iter().all(|name| available.split_whitespace().any(|it| it == *name)) {
+    if !["cpu", "memory"].iter().all(|name| has_item(&cgroup.join("cgroup.controllers"), name)) {
         let shown = cgroup.display();
         return Err(io::Error::other(format!("{shown} lacks the cpu or the memory controller")));
     }
-    let control = cgroup.join("cgroup.subtree_control");
+    let control = cgroup.join(CONTROLLERS);
     for _ in 0..ATTEMPTS {
         // With only `cpu` enabled, the cgroup would become the root of a threaded subtree.
         match fs::write(&control, "+memory +cpu") {
@@ -222,48 +198,11 @@ fn remove_abandoned(parent: &Path) {
     }
 }
 
-fn field(stat: &str, name: &str) -> Option<u64> {
-    stat.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
-}
-
-fn write(cgroup: &Path, file: &str, value: impl ToString) -> io::Result<()> {
-    let path = cgroup.join(file);
-    fs::write(&path, value.to_string()).map_err(failed("write", &path))
-}
-
-fn failed(operation: &str, path: &Path) -> impl FnOnce(io::Error) -> io::Error {
-    move |error| io::Error::other(format!("cannot {operation} {}: {error}", path.display()))
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
 
-    use procfs::{FromBufRead, ProcessCGroups};
-
     use super::*;
-
-    #[test]
-    fn the_version_that_has_the_controllers_is_used() {
-        let find = |cgroups: &str| {
-            let mounts = [
-                "37 36 0:33 / /cg/cpu rw - cgroup cgroup rw,cpu,cpuacct",
-                "40 36 0:36 /a /cg/memory rw - cgroup cgroup rw,memory",
-                "46 36 0:42 / /cg/unified rw - cgroup2 cgroup2 rw",
-            ];
-            let cgroups = ProcessCGroups::from_buf_read(cgroups.as_bytes()).unwrap();
-            let found = Directories::locate(
-                &cgroups.0,
-                &mounts.map(|it| MountInfo::from_line(it).unwrap()),
-            );
-            found.map(|it| it.all().map(|it| it.display().to_string()).collect::<Vec<_>>())
-        };
-        let hybrid = find("4:memory:/a/b\n1:cpu,cpuacct:/c\n0::/d\n").unwrap();
-        assert_eq!(hybrid, ["/cg/memory/b", "/cg/cpu/c", "/cg/cpu/c"]);
-        assert_eq!(find("0::/d\n").unwrap(), ["/cg/unified/d"]);
-        assert_eq!(find(&format!("0::/d/{LEAF}\n")).unwrap(), ["/cg/unified/d"]);
-        assert_eq!(find("0::/../d\n"), None);
-    }
 
     /// A machine has one version, so this checks the other one's files in a plain directory.
     #[test]
