@@ -16,6 +16,7 @@ use quorate_postgres::shutdown::ShutdownWatch;
 use quorate_postgres::{PostgresError, internal_role};
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_volume::cluster_file::ClusterFile;
+use quorate_volume::switchover_notice::SwitchoverNotice;
 use rustix::process::{Pid, test_kill_process};
 use serde::{Deserialize, Serialize};
 
@@ -61,6 +62,9 @@ pub fn run(
         return Err("the switchover was cancelled, and the primary is unchanged".into());
     }
     let earlier = database::problems(&file);
+    // This fails if the standby is on another machine. It then detects the exit as a failure.
+    let standby = file.writers().find(|writer| writer.name != from);
+    let _notice = standby.map(|it| SwitchoverNotice::post(&dir.directory.join(&it.name), epoch));
     let clock = Clock::start();
     let mut shutdown = ShutdownWatch::new(&file, &dir.directory);
     supervisor.stop_writer(&from).map_err(|error| format!("cannot stop {from}: {error}"))?;

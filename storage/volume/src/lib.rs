@@ -14,5 +14,6 @@ pub mod membership;
 pub mod reader;
 pub mod status;
 pub mod stored_file;
+pub mod switchover_notice;
 pub mod volume;
 pub mod writer;

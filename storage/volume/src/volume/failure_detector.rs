@@ -65,6 +65,22 @@ impl LivenessReport {
     }
 }
 
+/// Returns whether a write quorum reports that the writer has disconnected. That is enough evidence
+/// only if the writer was known to be exiting.
+pub(super) fn has_disconnected(
+    membership: &Membership,
+    reports: impl Iterator<Item = LivenessReport>,
+    now: Timestamp,
+) -> bool {
+    let mut closed = SegmentSet::EMPTY;
+    for report in reports.filter(|it| now.since(it.told) < ANSWER_AGE_MAX) {
+        if !report.signs.is_connected {
+            closed.insert(report.position);
+        }
+    }
+    membership.quorums().writes(closed, 0)
+}
+
 /// The failure detector of a standby.
 #[derive(Debug)]
 pub(super) struct FailureDetector {
@@ -194,6 +210,19 @@ mod tests {
         assert_eq!(watch(&mut vigil, 0, 50, &[dead; 6]), None);
         assert_eq!(watch(&mut vigil, 90, 100, &[alive; 6]), None);
         assert_eq!(watch(&mut vigil, 100, 150, &[dead; 6]), None);
+    }
+
+    #[test]
+    fn a_disconnection_needs_recent_reports_of_a_write_quorum() {
+        let has_left = |closed, now| {
+            let reports = Position::first(6).map(|position| {
+                let is_connected = position.index() >= closed;
+                let signs = WriterLiveness { is_connected, silent_ms: 0, gap_ms: 0 };
+                LivenessReport { position, signs, told: at(0) }
+            });
+            has_disconnected(&Membership::genesis(QuorumSet::AURORA), reports, at(now))
+        };
+        assert_eq!([has_left(3, 0), has_left(4, 0), has_left(6, 800)], [false, true, false]);
     }
 
     #[test]

@@ -8,11 +8,12 @@ use quorate_runtime::env::Environment;
 use quorate_wire::config::FIRST;
 
 use super::super::check::{Shape, shape};
-use super::super::failure_detector::{FailureDetector, LivenessReport};
+use super::super::failure_detector::{FailureDetector, LivenessReport, has_disconnected};
 use super::super::flow::Peer;
 use super::super::recovery::Recovery;
 use super::{Phase, VolumeDriver};
 use crate::backoff::Backoff;
+use crate::switchover_notice::SwitchoverNotice;
 
 impl<E: Environment, R: Rules> VolumeDriver<E, R> {
     /// As a standby, takes over if the active writer has failed. As the active writer, checks for
@@ -36,9 +37,11 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
             let (told, status) = peer.link.status().filter(|(_, status)| !status.is_full)?;
             Some(LivenessReport { position: peer.position, signs: status.writer, told })
         });
+        let is_switchover =
+            has_disconnected(membership, sights.clone(), now) && self.expects_switchover();
         let random = self.env.random().unwrap_or(0);
         let Phase::StandingBy(vigil) = &mut self.phase else { return };
-        if !vigil.is_due(membership, sights, now, random) {
+        if !vigil.is_due(membership, sights, now, random) && !is_switchover {
             if let Some(since) = vigil.suspects_since() {
                 let is_old = |peer: &&mut Peer<E::Stream>| {
                     peer.group == FIRST && peer.link.status().is_none_or(|(told, _)| told <= since)
@@ -61,6 +64,13 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         }
         self.phase = Phase::Recovering(recovery);
         self.env.warn("the volume has no active writer; taking over");
+    }
+
+    /// Returns whether the exit of the newest writer has been announced.
+    fn expects_switchover(&self) -> bool {
+        let heard = self.peers.iter().filter_map(|peer| Some(peer.link.status()?.1.heard)).max();
+        let newest = self.config.home.as_deref().zip(heard);
+        newest.is_some_and(|(home, epoch)| SwitchoverNotice::is_posted(home, epoch.counter()))
     }
 
     /// Returns to standby, because another writer is opening the volume.
