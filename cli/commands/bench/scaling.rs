@@ -23,7 +23,7 @@ pub(super) struct Scaling {
     #[arg(value_parser = clap::value_parser!(u32).range(1..=10_000))]
     scale: u32,
     /// The number of steps
-    #[arg(long, value_name = "N", default_value_t = 5)]
+    #[arg(long, value_name = "N", default_value_t = 3)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
     /// The duration of each hour of the day

@@ -25,7 +25,7 @@ const SCRIPTS: [(&str, &str); 2] = [
 ];
 
 /// How long an idle server may take to reach its minimum CPUs.
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(180);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(480);
 
 /// The medians of the rounds of a step from 1 to 32 clients. Each pair is the scaling server and
 /// the fixed one.
