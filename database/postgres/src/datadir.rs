@@ -90,6 +90,28 @@ pub(super) fn read(storage: &dyn Storage, path: &str) -> Result<String, Postgres
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
+/// Returns false if the configuration certainly sets none of `names`, which are in lower case.
+pub(super) fn may_set(storage: &dyn Storage, names: &[&str]) -> bool {
+    let files = ["data/postgresql.conf", "data/postgresql.auto.conf", DEFAULTS_FILE];
+    files.iter().any(|file| read(storage, file).map_or(true, |text| text_may_set(&text, names)))
+}
+
+fn text_may_set(text: &str, names: &[&str]) -> bool {
+    let own = [defaults_include(), memory_include()];
+    text.lines().filter(|line| !own.iter().any(|it| it == line)).any(|line| {
+        let line = line.trim_start().to_ascii_lowercase();
+        ["include"].iter().chain(names).any(|name| line.starts_with(name))
+    })
+}
+
+fn defaults_include() -> String {
+    format!("include_if_exists '../{DEFAULTS_FILE}'")
+}
+
+fn memory_include() -> String {
+    format!("include_if_exists '../../{MEMORY_FILE}'")
+}
+
 /// Includes Quorate's defaults at the top of `postgresql.conf`, where users can override them.
 pub(super) fn include_defaults(
     programs: &Programs,
@@ -99,7 +121,7 @@ pub(super) fn include_defaults(
     if read(storage, DEFAULTS_FILE)?.is_empty() {
         put(programs, &files.join(DEFAULTS_FILE), DEFAULTS)?;
     }
-    let line = format!("include_if_exists '../{DEFAULTS_FILE}'");
+    let line = defaults_include();
     if read(storage, "data/postgresql.conf")?.lines().any(|it| it == line) {
         return Ok(());
     }
@@ -114,7 +136,7 @@ pub(super) fn size_memory(
     settings: MemorySettings,
 ) -> Result<(), PostgresError> {
     settings.save(files).map_err(doing("writing the default memory settings"))?;
-    let line = format!("include_if_exists '../../{MEMORY_FILE}'");
+    let line = memory_include();
     if read(storage, "data/postgresql.conf")?.lines().any(|it| it == line) {
         return Ok(());
     }
@@ -173,5 +195,18 @@ fn remove_stale_lock(data: &Path) {
         |process| rustix::process::test_kill_process(process) == Err(rustix::io::Errno::SRCH);
     if !process.is_some_and(is_gone) {
         let _ = fs::remove_file(path);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_setting_may_be_in_any_included_file() {
+        let may_set = |text: &str| text_may_set(text, &["logging_collector"]);
+        assert!(!may_set(&format!("{}\n#logging_collector = on\nport = 1", memory_include())));
+        assert!(may_set("port = 1\r\n\t Logging_Collector on"));
+        assert!(may_set("INCLUDE_DIR 'conf.d'"));
     }
 }

@@ -13,7 +13,8 @@ use std::process::{Child, Stdio};
 use rustix::fs::OFlags;
 
 use crate::overrides::Role;
-use crate::{PostgresError, Programs, chown, doing};
+use crate::storage::Storage;
+use crate::{PostgresError, Programs, chown, datadir, doing};
 
 /// Where the logging collector writes if the server's user cannot reach the writer's directory.
 const SYSTEM_LOGS: &str = "/var/log/quorate";
@@ -61,12 +62,16 @@ impl ServerLog {
     pub(super) fn configure(
         programs: &Programs,
         path: &Path,
-        data: &Path,
+        (data, storage): (&Path, &dyn Storage),
         role: Role,
     ) -> Result<(Self, Vec<String>), PostgresError> {
         let (mut log, mut settings) = (Self::open(path)?, Vec::new());
-        let asked = ["log_destination", "logging_collector"].map(|it| ask(programs, data, it));
-        let [destinations, collector] = asked.map(answer);
+        let names = ["log_destination", "logging_collector"];
+        // Asking PostgreSQL would delay every start and resume.
+        if !datadir::may_set(storage, &names) {
+            return Ok((log, settings));
+        }
+        let [destinations, collector] = names.map(|it| ask(programs, data, it)).map(answer);
         let is_file = |it: &str| ["stderr", "csvlog", "jsonlog"].iter().any(|to| it.contains(to));
         if let Some(others) = destinations.filter(|it| !is_file(&it.to_lowercase())) {
             // Startup errors cannot be read back from syslog.

@@ -33,6 +33,7 @@ pub struct Launch {
     memory: Option<Arc<MemoryShare>>,
     size: Option<SizeRange>,
     direct: Option<DirectListener>,
+    is_resume: bool,
     /// Only tests run without the recovery guard.
     pub(super) is_guarded: bool,
 }
@@ -48,6 +49,7 @@ impl Launch {
             memory: None,
             size: None,
             direct: None,
+            is_resume: false,
             is_guarded: true,
         }
     }
@@ -78,6 +80,14 @@ impl Launch {
     #[must_use]
     pub const fn with_size(mut self, size: Option<SizeRange>) -> Self {
         self.size = size;
+        self
+    }
+
+    /// Keeps the kernel's cache of the files if `is_resume`: the previous server has shut down
+    /// cleanly, and no other program has used the files since.
+    #[must_use]
+    pub const fn with_resume(mut self, is_resume: bool) -> Self {
+        self.is_resume = is_resume;
         self
     }
 
@@ -148,8 +158,10 @@ impl Server {
         is_over: &dyn Fn() -> bool,
     ) -> Result<Self, PostgresError> {
         server::claim(programs, &places.sockets, launch.epoch)?;
-        orphans::end()?;
-        drop_kernel_cache(files)?;
+        if !launch.is_resume {
+            orphans::end()?;
+            drop_kernel_cache(files)?;
+        }
         files.take_fault();
         let database = MountedDatabase::new(programs, places, files);
         database.settle()?;

@@ -95,7 +95,7 @@ impl Server {
         let port = direct.map_or(port, DirectListener::port);
         settings.extend(direct.map(DirectListener::listen_addresses));
         let data = places.files.join(DATA);
-        let (log, logging) = ServerLog::configure(programs, &places.log, &data, role)?;
+        let (log, logging) = ServerLog::configure(programs, &places.log, (&data, &**files), role)?;
         let temporary = Temporary::new(programs, &places.files, &data)?;
         orphans::adopt()?;
         let own = internal_role::make_address(programs, &places.sockets, epoch, port)?;

@@ -7,7 +7,7 @@
 //!
 //! A write that fails, or whose process is killed, can leave the kernel's cache ahead of the log,
 //! even if no request ever arrived. A recovery would find such a page up to date, and not redo it.
-//! So the cache is dropped before every server starts.
+//! So the cache is dropped before a server starts, unless it resumes from a clean pause.
 
 use std::borrow::Cow;
 use std::collections::{HashMap, VecDeque};
@@ -98,7 +98,7 @@ fn holds_relations(tree: &Tree, directory: PageId) -> bool {
 
 impl<P: Pages> Files<P> {
     /// Lets the kernel cache the relation files that are opened from now on. Their pages must have
-    /// [`BLOCK_BYTES`] bytes, and [`Self::drop_kernel_cache`] must precede every server's start.
+    /// [`BLOCK_BYTES`] bytes, and [`Self::drop_kernel_cache`] must precede every recovery.
     pub fn cache_relations(&self) {
         self.lock().page_cache.is_enabled = true;
     }
@@ -112,14 +112,29 @@ impl<P: Pages> Files<P> {
     /// # Errors
     /// If the kernel refuses. No server may start on this mount then.
     pub fn drop_kernel_cache(&self) -> io::Result<()> {
+        self.shrink_kernel_cache(0)
+    }
+
+    /// Drops the kernel's cache, except that of the smallest files, up to `kept_bytes` in total.
+    ///
+    /// # Errors
+    /// If the kernel refuses.
+    pub fn shrink_kernel_cache(&self, kept_bytes: u64) -> io::Result<()> {
         let mut state = self.lock();
         let PageCache { is_enabled, kernel, files, .. } = &mut state.page_cache;
         files.values_mut().for_each(|file| file.fragment = None);
         let Some(kernel) = kernel.clone().filter(|_| *is_enabled) else { return Ok(()) };
-        let files: Vec<PageId> = files.keys().copied().collect();
+        let size = |id| state.tree.show(id).map_or(u64::MAX, |shown| shown.attributes.size);
+        let mut files: Vec<_> = state.page_cache.files.keys().map(|id| (size(*id), *id)).collect();
         // The kernel waits for reads in flight, which need the lock.
         drop(state);
-        files.into_iter().try_for_each(|id| kernel.inval_inode(INodeNo(id.get()), 0, 0))
+        files.sort_unstable();
+        let mut total = 0_u64;
+        let mut dropped = files.into_iter().skip_while(|(size, _)| {
+            total = total.saturating_add(*size);
+            total < kept_bytes
+        });
+        dropped.try_for_each(|(_, id)| kernel.inval_inode(INodeNo(id.get()), 0, 0))
     }
 
     /// Looks a name up, and increments the kernel's lookup count of its inode.

@@ -102,6 +102,19 @@ fn a_second_read_does_not_leave_the_kernel() {
     assert_eq!(mount.files().read_count(), reads);
 }
 
+#[test]
+fn a_shrunk_cache_keeps_only_the_files_that_fit() {
+    let Some(mount) = Mount::new("shrunk", Users::Server) else { return };
+    let is_cached_within = |bytes: usize| {
+        mount.first_page();
+        mount.files().shrink_kernel_cache(bytes as u64).unwrap();
+        let reads = mount.files().read_count();
+        mount.first_page();
+        mount.files().read_count() == reads
+    };
+    assert_eq!([1 << 20, 4 * BLOCK_BYTES].map(is_cached_within), [true, false]);
+}
+
 /// The next server must not find the half page in the kernel's cache either.
 #[test]
 fn half_a_page_from_a_dead_backend_is_discarded() {
