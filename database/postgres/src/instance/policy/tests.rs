@@ -48,7 +48,7 @@ fn capacity_rises_in_the_step_that_needs_it_and_stays_in_its_range() {
     for (before, load, after) in [DAY, STEP].into_iter().flat_map(|trace| play(parse(trace))) {
         assert!(RESOURCES.iter().all(|of| (of(MIN)..=of(MAX)).contains(&of(after))), "{after:?}");
         assert!(after.mib >= load.pinned_mib + HEADROOM_MIB, "{load:?}: {after:?}");
-        if load.millicpus == before.millicpus {
+        if load.millicpus * 10 >= before.millicpus * 9 {
             assert_eq!(after.millicpus, (before.millicpus * 4).min(MAX.millicpus));
             throttled += 1;
         }
