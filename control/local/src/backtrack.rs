@@ -49,7 +49,8 @@ const UNCHANGED: &str = "The database is unchanged";
 
 /// What a backtrack means for other systems.
 const CONSEQUENCES: &str = "\
-Unlogged tables are empty, replication slots are dropped and subscriptions are disabled.
+Unlogged tables are empty, unless PostgreSQL was paused or stopped at that point.
+Replication slots are dropped and subscriptions are disabled.
 The WAL continues on a new timeline: resynchronize subscribers, CDC consumers and external \
 standbys. A WAL archive needs a new base backup.";
 

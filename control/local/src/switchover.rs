@@ -103,7 +103,8 @@ fn prepare(
     if !writer.takes_writes {
         return Err(format!("{}. The primary is unchanged", verdict.message).into());
     }
-    notify_if_slow(notify, "waiting for a standby writer", || database::wait_standby(file))?;
+    let step = format!("waiting up to {START_TIMEOUT:?} for a standby writer to respond");
+    notify_if_slow(notify, &step, || database::wait_standby(file))?;
     // This keeps the shutdown checkpoint short.
     let sockets = database::sockets(file, name);
     let step = "writing a checkpoint while clients continue";
