@@ -34,5 +34,10 @@ pub const FILES: &[(&str, &str)] = embed![
     "MCVolume_s3_e3_r2_sleeper.cfg",
     "MCVolume_s4_e2_r2.cfg",
     "MCVolume_tie.cfg",
+    "Regions.tla",
+    "Regions_NoRollback.cfg",
+    "Regions_OldPrimaryWins.cfg",
+    "Regions_OwnChangesKept.cfg",
+    "Regions_w3_g2.cfg",
     "Volume.tla",
 ];

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand, ValueEnum};
 use quorate_core::rules::Bug;
 use quorate_models::configuration::{self, Configuration, Tier};
+use quorate_models::global::Scenario;
 use quorate_models::invariant::Property;
 use quorate_models::witness::Witness;
 use serde::Serialize;
@@ -18,10 +19,13 @@ use crate::provenance::{Provenance, Stamped};
 use crate::resumed::{Entry, Resumed};
 use crate::run::{Outcome, Search, Verdict, run_with};
 use crate::specification::EmbeddedSpecification;
-use crate::suggest::{parse_bug, parse_configuration, parse_jobs, parse_specification};
+use crate::subject::Subject;
+use crate::suggest::{
+    parse_bug, parse_configuration, parse_jobs, parse_specification, parse_subject,
+};
 use crate::trace::{Replay as Replayed, Trace, Under, replay};
 use crate::workers::{self, WorkerEvent};
-use crate::{diagram, evidence, expected, explore, kill, live, pitfalls, tla};
+use crate::{diagram, evidence, expected, explore, global, kill, live, pitfalls, tla};
 
 /// An error with a human-readable message.
 pub type Failure = Box<dyn Error + Send + Sync>;
@@ -140,8 +144,8 @@ struct Replay {
 #[derive(Args, Debug, Default)]
 struct Run {
     /// The configurations to explore [default: all in the tier]
-    #[arg(value_parser = parse_configuration)]
-    names: Vec<&'static Configuration>,
+    #[arg(value_parser = parse_subject)]
+    names: Vec<Subject>,
     /// The tier to run if no configuration is named; the full tier includes the quick tier
     #[arg(long, default_value = "quick", conflicts_with_all = ["mutant", "names"])]
     tier: TierName,
@@ -189,8 +193,8 @@ struct Tla {
 
 #[derive(Args, Debug)]
 struct Work {
-    #[arg(value_parser = parse_configuration)]
-    name: &'static Configuration,
+    #[arg(value_parser = parse_subject)]
+    name: Subject,
     #[arg(long, value_parser = parse_bug)]
     mutant: Option<Bug>,
     #[arg(long, default_value_t = 0)]
@@ -230,7 +234,7 @@ impl Check {
             },
             Command::Tla(arguments) => run_tla(&arguments),
             Command::Work(work) => {
-                workers::work(work.name, work.mutant, work.seed)?;
+                workers::work_on(work.name, work.mutant, work.seed)?;
                 Ok(true)
             }
         }
@@ -252,9 +256,9 @@ fn run_evidence() -> Result<bool, Failure> {
 fn run_list(list: &List) -> Result<bool, Failure> {
     let mut out = io::stdout().lock();
     let widest = |names: &mut dyn Iterator<Item = &str>| names.map(str::len).max().unwrap_or(0);
-    let of_names = widest(&mut configuration::ALL.iter().map(|c| c.name));
+    let of_names = widest(&mut Subject::all().map(Subject::name));
     let of_bugs = widest(&mut Bug::ALL.iter().map(|bug| bug.name()));
-    for c in configuration::ALL {
+    for c in Subject::all().map(Subject::summary) {
         let tier = if c.tier == Tier::Quick { "quick" } else { "full" };
         if list.json {
             let row = serde_json::json!({
@@ -286,14 +290,10 @@ fn run_list(list: &List) -> Result<bool, Failure> {
 }
 
 fn run_sound(arguments: &Run) -> Result<bool, Failure> {
-    let mut configurations: Vec<&'static Configuration> = if arguments.names.is_empty() {
-        let is_wanted = |c: &&Configuration| match arguments.tier {
-            TierName::Full => true,
-            TierName::Quick => c.tier == Tier::Quick,
-        };
-        configuration::ALL.iter().filter(is_wanted).collect()
-    } else {
-        without_repeats(&arguments.names, |c| c.name)
+    let mut configurations: Vec<Subject> = match arguments.tier {
+        _ if !arguments.names.is_empty() => without_repeats(&arguments.names, |it| it.name()),
+        TierName::Full => Subject::all().collect(),
+        TierName::Quick => Subject::quick().collect(),
     };
     // Read the commit now: the first result may take an hour.
     let _ = Provenance::current();
@@ -304,7 +304,7 @@ fn run_sound(arguments: &Run) -> Result<bool, Failure> {
     for entry in resumed.found() {
         let row = &entry.row;
         let before = configurations.len();
-        configurations.retain(|c| c.name != row.name);
+        configurations.retain(|it| it.name() != row.name);
         if configurations.len() < before {
             is_good &= row.is_good();
             seen.extend(row.witnesses.iter().cloned());
@@ -312,7 +312,8 @@ fn run_sound(arguments: &Run) -> Result<bool, Failure> {
         }
     }
     expected::sort(&mut configurations);
-    workers::explore(&configurations, jobs(arguments.jobs), arguments.seed, |news| match news {
+    let (jobs, seed) = (jobs(arguments.jobs), arguments.seed);
+    workers::explore_subjects(&configurations, jobs, seed, |news| match news {
         WorkerEvent::Done(row) => {
             is_good &= row.is_good();
             seen.extend(row.witnesses.iter().cloned());
@@ -359,22 +360,28 @@ fn all_reached(seen: &[String]) -> bool {
 }
 
 /// Returns the configurations to search for `bug`, starting with those known to detect it.
-fn candidate_configurations(arguments: &Run, bug: Bug) -> Vec<&'static Configuration> {
+fn candidate_configurations(arguments: &Run, bug: Bug) -> Vec<Subject> {
     if !arguments.names.is_empty() {
-        return without_repeats(&arguments.names, |c| c.name);
+        return without_repeats(&arguments.names, |it| it.name());
     }
-    let known = expected::KILLERS.iter().find(|(of, _)| *of == bug).map(|(_, names)| *names);
-    let names = known.unwrap_or(&[]);
-    let mut quick: Vec<&'static Configuration> =
-        configuration::ALL.iter().filter(|c| c.tier == Tier::Quick).collect();
-    quick.sort_by_key(|c| names.iter().position(|name| *name == c.name).unwrap_or(usize::MAX));
+    let names = [expected::KILLERS, expected::GLOBAL_KILLERS].map(|it| expected::killers(it, bug));
+    let names = names.concat();
+    let mut quick: Vec<Subject> = Subject::quick().collect();
+    quick.sort_by_key(|it| names.iter().position(|name| *name == it.name()).unwrap_or(usize::MAX));
     quick
 }
 
 /// Prints a shortest counterexample. A violation is expected here, but the exit code still reports
 /// it so that scripts can detect it.
 fn run_mutant(arguments: &Run, bug: Bug) -> Result<bool, Failure> {
-    for configuration in candidate_configurations(arguments, bug) {
+    for subject in candidate_configurations(arguments, bug) {
+        let configuration = match subject {
+            Subject::Volume(configuration) => configuration,
+            Subject::Global(scenario) if show_global(arguments, scenario, bug)? => {
+                return Ok(false);
+            }
+            Subject::Global(_) => continue,
+        };
         let outcome: Outcome = run_with(configuration, Some(bug), Search::Breadth, arguments.seed);
         let Verdict::Broken { property, actions } = &outcome.verdict else {
             let (name, states) = (configuration.name, outcome.unique_states);
@@ -395,6 +402,24 @@ fn run_mutant(arguments: &Run, bug: Bug) -> Result<bool, Failure> {
         tell(&message);
     } else {
         writeln!(io::stdout().lock(), "{message}")?;
+    }
+    Ok(true)
+}
+
+/// Prints a shortest counterexample in a global database, and returns whether there is one.
+fn show_global(arguments: &Run, scenario: &'static Scenario, bug: Bug) -> Result<bool, Failure> {
+    let outcome = global::hunt(scenario, bug, arguments.seed);
+    let Some(counterexample) = outcome.counterexample else {
+        tell(&format!("{}: no violation in {} states", scenario.name, outcome.size.unique_states));
+        return Ok(false);
+    };
+    if arguments.json {
+        writeln!(io::stdout().lock(), "{}", counterexample.to_json(bug))?;
+    } else {
+        write!(io::stdout().lock(), "{counterexample}")?;
+    }
+    if arguments.trace.is_some() || arguments.svg.is_some() {
+        return Err("--trace and --svg are not available for a global database".into());
     }
     Ok(true)
 }

@@ -8,12 +8,11 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use quorate_core::rules::Bug;
-use quorate_models::configuration::{self, Tier};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use crate::resumed::Budgets;
-use crate::{expected, kill, live, tla, workers};
+use crate::{expected, kill, live, subject, tla, workers};
 
 mod acks;
 mod disks;
@@ -43,15 +42,13 @@ const RUN: ResultsFile = ResultsFile {
     file: "run.jsonl",
     command: "quorate check run --json >",
     when: When::Change,
-    subjects: || {
-        configuration::ALL.iter().filter(|c| c.tier == Tier::Quick).map(|c| c.name).collect()
-    },
+    subjects: || subject::Subject::quick().map(subject::Subject::name).collect(),
 };
 const RUN_FULL: ResultsFile = ResultsFile {
     file: "run-full.jsonl",
     command: "quorate check run --tier full --resume",
     when: When::Release,
-    subjects: || configuration::ALL.iter().map(|c| c.name).collect(),
+    subjects: || subject::Subject::all().map(subject::Subject::name).collect(),
 };
 const TLA: ResultsFile = ResultsFile {
     file: "tla.jsonl",

@@ -4,9 +4,11 @@
 use std::cmp::Reverse;
 
 use quorate_core::rules::Bug;
-use quorate_models::configuration::{Configuration, Tier};
+use quorate_models::configuration::Tier;
 use quorate_models::invariant::Property;
 use quorate_models::witness::Witness;
+
+use crate::subject::Subject;
 
 /// The exact size of one configuration's state space.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -85,7 +87,10 @@ pub const PINS: &[Pin] = &[
     pin("growth-reader", 1_785, 7_049, 24),
     pin("growth-backtrack", 101_850, 901_468, 24),
     pin("backtrack-small", 158_598, 1_606_282, 26),
-    pin("backtrack-forward", 980_358, 8_091_077, 26),
+    pin("backtrack-forward", 979_737, 8_088_662, 26),
+    pin("backtrack-stale", 147_024, 334_510, 17),
+    pin("backtrack-base", 2_251, 11_035, 13),
+    pin("base-refused", 5_080, 25_281, 19),
     pin("backtrack-mtr", 164_466, 2_311_643, 29),
     pin("backtrack-split", 64_940, 417_236, 30),
     pin("backtrack-crash", 10_834, 66_587, 22),
@@ -101,7 +106,7 @@ pub const PINS: &[Pin] = &[
     pin("backtrack-e2", 218_433, 3_111_727, 32),
     pin("backtrack-limit", 1_839_434, 18_074_859, 29),
     pin("backtrack-groups", 546_946, 6_309_928, 29),
-    pin("backtrack-e3r2", 3_772_058, 34_137_609, 31),
+    pin("backtrack-e3r2", 3_769_624, 34_124_098, 31),
     pin("region-ship", 342_144, 1_134_194, 37),
     pin("region-groups", 7_514, 28_875, 27),
     pin("region-backtrack", 47_151, 172_921, 28),
@@ -121,11 +126,26 @@ pub const PINS: &[Pin] = &[
     pin("publish-e3r1", 9_209_178, 219_367_886, 46),
 ];
 
+/// The pinned state space of each scenario of a global database.
+pub const GLOBAL_PINS: &[Pin] = &[
+    pin("global-recovery", 179_906, 775_044, 25),
+    pin("global-seed", 23_738, 49_885, 26),
+    pin("global-collect", 113_607, 224_026, 25),
+    pin("global-backtrack", 94_199, 181_556, 16),
+    pin("global-failover", 23_574, 41_976, 20),
+    pin("global-switchover", 42_542, 137_712, 29),
+    pin("global-three", 24_435, 52_487, 14),
+    pin("global-growth", 104_508, 1_239_571, 31),
+    pin("global-repair", 63_756, 829_727, 24),
+    pin("global-six", 94_438, 636_622, 44),
+    pin("global-cycle", 5_612_959, 14_476_328, 23),
+];
+
 /// Sorts the largest configurations first, so that a long run does not start last and leave cores
 /// idle.
-pub(crate) fn sort(configurations: &mut [&Configuration]) {
+pub(crate) fn sort(subjects: &mut [Subject]) {
     let steps = |name| of(name).map_or(usize::MAX, |pin| pin.transitions);
-    configurations.sort_by_key(|configuration| Reverse(steps(configuration.name)));
+    subjects.sort_by_key(|subject| Reverse(steps(subject.name())));
 }
 
 /// The expected liveness results of one configuration.
@@ -161,7 +181,8 @@ const fn live(
     LivePin { name, tier, one_in, judged, runs, worst, excused, hopeless }
 }
 
-/// The pinned liveness results of each configuration with up to five million states.
+/// The pinned liveness results of each configuration with up to five million states, except
+/// `backtrack-base`, in which a segment must be replaced (protocol: backtrack).
 pub const LIVE_PINS: &[LivePin] = &[
     live(Tier::Quick, "change-single", 1, (726, 1_525), [26, 0, 64, 52], (0, 56)),
     live(Tier::Quick, "forced-again", 1, (6_075, 7_190), [25, 13, 78, 47], (0, 0)),
@@ -232,7 +253,7 @@ pub const LIVE_PINS: &[LivePin] = &[
     live(Tier::Full, "change-adopt", 64, (12_748, 54_084), [31, 15, 82, 49], (0, 33_173)),
     live(Tier::Full, "collect-split", 64, (13_464, 4_955), [22, 7, 42, 31], (0, 0)),
     live(Tier::Full, "region-three", 64, (14_292, 8_516), [22, 0, 59, 52], (0, 0)),
-    live(Tier::Full, "backtrack-forward", 1, (980_358, 476_290), [22, 0, 59, 59], (0, 3_047)),
+    live(Tier::Full, "backtrack-forward", 1, (979_737, 475_335), [22, 0, 59, 59], (0, 0)),
     live(Tier::Full, "change-split-gossip", 64, (15_652, 4_549), [28, 5, 45, 29], (0, 0)),
     live(Tier::Full, "reader-backtrack", 64, (17_003, 13_155), [22, 0, 59, 49], (0, 26_950)),
     live(Tier::Full, "collect-e2", 64, (23_634, 163_452), [23, 0, 60, 49], (0, 0)),
@@ -242,7 +263,9 @@ pub const LIVE_PINS: &[LivePin] = &[
     live(Tier::Full, "reader-garbage-three", 64, (44_616, 26_899), [19, 0, 56, 28], (0, 0)),
     live(Tier::Full, "recovery-split", 64, (59_218, 11_325), [38, 22, 154, 74], (0, 469_149)),
     live(Tier::Full, "two-groups-e3", 64, (26_017, 141_755), [38, 0, 107, 90], (0, 0)),
-    live(Tier::Full, "backtrack-e3r2", 64, (58_864, 420_614), [34, 17, 84, 71], (0, 469_609)),
+    live(Tier::Full, "backtrack-e3r2", 64, (58_809, 418_938), [34, 17, 84, 71], (0, 458_867)),
+    live(Tier::Full, "backtrack-stale", 64, (2_241, 3_835), [10, 0, 13, 25], (0, 0)),
+    live(Tier::Full, "base-refused", 64, (73, 343), [20, 0, 59, 19], (0, 0)),
     live(Tier::Full, "backtrack-split-again", 64, (27_559, 6_845), [20, 7, 40, 32], (0, 0)),
     live(Tier::Full, "backtrack-collect", 64, (28_056, 9_645), [22, 7, 42, 31], (0, 0)),
     live(Tier::Full, "backtrack-groups", 64, (8_681, 202_346), [42, 0, 115, 93], (0, 0)),
@@ -282,6 +305,8 @@ pub const KILLERS: &[(Bug, &[&str])] = &[
     (Bug::CollectAheadOfHold, &["collect-hold", "clone-collect"]),
     (Bug::CollectWhereToGo, &["backtrack-collect"]),
     (Bug::BacktrackAnywhere, &["backtrack-mtr"]),
+    (Bug::BacktrackBelowBase, &["backtrack-base"]),
+    (Bug::BacktrackUnderOtherHistory, &["backtrack-stale"]),
     (Bug::BacktrackUnderClone, &["clone-backtrack"]),
     (Bug::CandidateJudgesHydration, &["change-begin", "change-again"]),
     (Bug::ChangesAcrossGap, &["mtr-small", "collect-changes"]),
@@ -306,6 +331,7 @@ pub const KILLERS: &[(Bug, &[&str])] = &[
     (Bug::ForcedByPlace, &["forced-again"]),
     (Bug::ForcedTooEarly, &["forced"]),
     (Bug::ForwardAfterWrite, &["backtrack-forward"]),
+    (Bug::ForwardToFinalBranch, &["backtrack-stale", "backtrack-forward"]),
     (Bug::GateCountsOtherEpochs, &["region-reattach", "region-backtrack"]),
     (Bug::GossipAnyHistory, &["history-e3r2", "history-full"]),
     (Bug::GossipWithoutHistory, &["zombie-e2r2", "forced-again"]),
@@ -354,6 +380,7 @@ pub const KILLERS: &[(Bug, &[&str])] = &[
     (Bug::ReaderNeedsNothing, &["reader-stream", "reader-e2"]),
     (Bug::ReattachByLsn, &["region-reattach"]),
     (Bug::RecoverAtVcl, &["two-groups", "mtr-e2"]),
+    (Bug::RefusedBaseCounted, &["base-refused"]),
     (Bug::RegistrationNotAwaited, &["reader-garbage-e2"]),
     (Bug::RelayIgnoresCpls, &["region-groups"]),
     (Bug::RelayReportsShipped, &["region-ship", "region-groups"]),
@@ -372,6 +399,7 @@ pub const KILLERS: &[(Bug, &[&str])] = &[
     (Bug::StaleAckCounted, &["zombie-e2r2", "change-single"]),
     (Bug::SwitchBeforeDrained, &["region-switch"]),
     (Bug::TailOnlyQuorum, &["full-and-tail"]),
+    (Bug::TargetLostInRecovery, &["change-begin", "change-again"]),
     (Bug::TargetRecomputed, &["change-begin", "change-again"]),
     (Bug::TornTailAccepted, &["crash-split"]),
     (Bug::UsedFromTarget, &["backtrack-limit"]),
@@ -381,6 +409,31 @@ pub const KILLERS: &[(Bug, &[&str])] = &[
     (Bug::VdlOfOldHistory, &["backtrack-split"]),
     (Bug::WalkFromRecoveryPoint, &["zombie-e2r2", "change-single"]),
     (Bug::WriteQuorumTooSmall, &["zombie-e2r2", "write-split"]),
+];
+
+/// The scenarios of a global database that detect each seeded bug. A bug that is also in
+/// [`KILLERS`] shows that a scenario exercises that rule in a secondary region.
+pub const GLOBAL_KILLERS: &[(Bug, &[&str])] = &[
+    (Bug::AckFromEvicted, &["global-repair"]),
+    (Bug::AnchorPastCommonPoint, &["global-three"]),
+    (Bug::BacktrackUndoesPromotion, &["global-backtrack"]),
+    (Bug::CommonPointIgnoresBacktrack, &["global-backtrack"]),
+    (Bug::CopyEndsEarly, &["global-seed", "global-collect"]),
+    (Bug::CopyIsStale, &["global-seed"]),
+    (Bug::CopyOverwritesWrite, &["global-seed"]),
+    (Bug::CopyWithoutHold, &["global-collect", "global-failover"]),
+    (Bug::DemotedByOldPrimary, &["global-failover", "global-six"]),
+    (Bug::FollowsFencedSource, &["global-recovery"]),
+    (Bug::GrowthNotFound, &["global-growth"]),
+    (Bug::HandoverBeforeDurable, &["global-switchover"]),
+    (Bug::PromotedWhileSeeding, &["global-seed"]),
+    (Bug::PromotedWithoutRollback, &["global-collect", "global-failover"]),
+    (Bug::RejoinKeepsOwnWrites, &["global-failover", "global-six"]),
+    (Bug::ReportsBeforeDurable, &["global-recovery"]),
+    (Bug::ResumeIgnoresLaterWrites, &["global-seed", "global-collect"]),
+    (Bug::RollbackKeepsProgress, &["global-collect"]),
+    (Bug::ShedPagesForgotten, &["global-seed", "global-collect"]),
+    (Bug::TakeoverBeforeDrained, &["global-switchover"]),
 ];
 
 /// Seeded bugs that no configuration detects, with the reason.
@@ -457,6 +510,11 @@ pub const REDUNDANT: &[(&str, &str)] = &[
 /// Witnesses that no quick configuration reaches, with the reason.
 pub const UNREACHED: &[(Witness, &str)] = &[];
 
+/// Returns the names that `killers` lists for `bug`.
+pub(crate) fn killers(killers: &[(Bug, &'static [&str])], bug: Bug) -> &'static [&'static str] {
+    killers.iter().find(|(of, _)| *of == bug).map_or(&[], |(_, names)| names)
+}
+
 /// Returns the pinned liveness results of the configuration `name`.
 #[must_use]
 pub fn live_of(name: &str) -> Option<&'static LivePin> {
@@ -466,5 +524,5 @@ pub fn live_of(name: &str) -> Option<&'static LivePin> {
 /// Returns the pinned state space of the configuration `name`.
 #[must_use]
 pub fn of(name: &str) -> Option<&'static Pin> {
-    PINS.iter().find(|pin| pin.name == name)
+    PINS.iter().chain(GLOBAL_PINS).find(|pin| pin.name == name)
 }

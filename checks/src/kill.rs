@@ -7,11 +7,12 @@ use std::time::Instant;
 
 use quorate_core::rules::Bug;
 use quorate_models::configuration::{self, Configuration, Tier};
+use quorate_models::global::{Scenario, Violation};
 use quorate_models::invariant::Property;
 use serde::{Deserialize, Serialize};
 
 use crate::run::{Outcome, Search, Verdict, run_with};
-use crate::{expected, live, source};
+use crate::{expected, global, live, source};
 
 /// The configurations that run by default on a bug that violates no safety property: a known gap or
 /// a liveness bug.
@@ -65,6 +66,14 @@ impl Row {
         }
     }
 
+    /// Adds the result of one search: the violated property and the length of its counterexample.
+    fn add(&mut self, configuration: String, found: Option<(&str, usize)>) {
+        let Some((property, steps)) = found else { return self.survived.push(configuration) };
+        self.depth = Some(self.depth.map_or(steps, |depth| depth.min(steps)));
+        self.killed_by.push(configuration.clone());
+        self.kills.push(Kill { configuration, property: property.to_owned(), steps });
+    }
+
     /// Returns whether the bug is killed, or known to survive.
     #[must_use]
     pub fn is_good(&self) -> bool {
@@ -112,17 +121,20 @@ pub fn matrix(
 /// Checks, given the `rows` of all bugs, that each property is either broken by a bug or listed in
 /// [`expected::UNBROKEN`]. A property that nothing violates may be unable to fail.
 pub(crate) fn property_problems(rows: &[Row]) -> Vec<String> {
-    let problem = |property: Property| {
-        let name = property.name();
+    let problem = |name: &str| {
         let is_broken = rows.iter().flat_map(|row| &row.kills).any(|kill| kill.property == name);
-        let is_listed = expected::UNBROKEN.iter().any(|listed| listed.property == property);
+        let is_listed = expected::UNBROKEN.iter().any(|listed| listed.property.name() == name);
         match (is_broken, is_listed) {
             (false, false) => Some(format!("no seeded bug violates {name}")),
             (true, true) => Some(format!("a seeded bug violates {name}: remove it from UNBROKEN")),
             (true, false) | (false, true) => None,
         }
     };
-    Property::ALL.into_iter().filter_map(problem).collect()
+    property_names().filter_map(problem).collect()
+}
+
+fn property_names() -> impl Iterator<Item = &'static str> {
+    Property::ALL.map(Property::name).into_iter().chain(Violation::ALL.map(Violation::name))
 }
 
 /// The bugs that one quick configuration detects and no other does.
@@ -186,6 +198,8 @@ fn configurations(bug: Bug, every: bool) -> Vec<&'static Configuration> {
     let is_gap = expected::GAPS.iter().any(|(of, _)| *of == bug);
     let is_live = expected::LIVE_KILLERS.iter().any(|(of, _)| *of == bug);
     let known = if is_gap || is_live { Some(GAP_CONFIRMED_BY) } else { known };
+    let is_global = !expected::killers(expected::GLOBAL_KILLERS, bug).is_empty();
+    let known = known.or(is_global.then_some(&[]));
     // A full-tier configuration may detect a bug long before its search would finish.
     let is_asked = |configuration: &&Configuration| match known {
         Some(names) if names.contains(&configuration.name) => true,
@@ -214,16 +228,7 @@ fn row(bug: Bug, configurations: &[&'static Configuration]) -> Row {
         let start = Instant::now();
         let found = live::kills(bug, configuration);
         row.seconds += start.elapsed().as_secs_f64();
-        let name = format!("live {name}");
-        match found {
-            None => row.survived.push(name),
-            Some((property, steps)) => {
-                row.depth = Some(row.depth.map_or(steps, |depth| depth.min(steps)));
-                let property = property.name().to_owned();
-                row.kills.push(Kill { configuration: name.clone(), property, steps });
-                row.killed_by.push(name);
-            }
-        }
+        row.add(format!("live {name}"), found.map(|(property, steps)| (property.name(), steps)));
     }
     for configuration in configurations {
         let outcome = hunt(bug, configuration);
@@ -232,14 +237,20 @@ fn row(bug: Bug, configurations: &[&'static Configuration]) -> Row {
             row.seconds += outcome.elapsed.as_secs_f64();
         }
         match &outcome.verdict {
-            Verdict::Holds => row.survived.push(name),
+            Verdict::Holds => row.add(name, None),
             Verdict::Broken { property, actions } => {
-                let (property, steps) = (property.name().to_owned(), actions.len());
-                row.depth = Some(row.depth.map_or(steps, |depth| depth.min(steps)));
-                row.kills.push(Kill { configuration: name.clone(), property, steps });
-                row.killed_by.push(name);
+                row.add(name, Some((property.name(), actions.len())));
             }
         }
+    }
+    let names = expected::killers(expected::GLOBAL_KILLERS, bug).iter();
+    for scenario in names.filter_map(|name| Scenario::named(name)) {
+        let outcome = global::hunt(scenario, bug, 0);
+        if row.killed_by.is_empty() {
+            row.seconds += outcome.size.seconds;
+        }
+        let found = outcome.counterexample.map(|it| (it.violation.name(), it.steps.len()));
+        row.add(scenario.name.to_owned(), found);
     }
     row
 }
@@ -280,19 +291,19 @@ mod tests {
 
     #[test]
     fn each_property_is_either_broken_by_a_bug_or_listed() {
-        let breaking = |property: Property| {
-            let property = property.name().to_owned();
+        let breaking = |property: &str| {
+            let property = property.to_owned();
             let kill = Kill { configuration: String::new(), property, steps: 1 };
             Row { kills: vec![kill], ..row(Bug::NoFence, &[]) }
         };
-        let is_listed =
-            |property: &Property| expected::UNBROKEN.iter().any(|it| it.property == *property);
-        let unlisted = Property::ALL.into_iter().filter(|property| !is_listed(property));
+        let is_listed = |name: &str| expected::UNBROKEN.iter().any(|it| it.property.name() == name);
+        let unlisted = property_names().filter(|property| !is_listed(property));
         let mut rows: Vec<Row> = unlisted.map(breaking).collect();
         assert_eq!(property_problems(&rows), [""; 0]);
         rows.pop();
         assert_eq!(property_problems(&rows).len(), 1);
-        assert_eq!(property_problems(&Property::ALL.map(breaking)).len(), expected::UNBROKEN.len());
+        let rows: Vec<Row> = property_names().map(breaking).collect();
+        assert_eq!(property_problems(&rows).len(), expected::UNBROKEN.len());
     }
 
     /// A property that no seeded bug breaks relies on the test that its entry names.
@@ -311,7 +322,8 @@ mod tests {
     /// A bug with only one detecting configuration may go undetected if that configuration changes.
     #[test]
     fn most_bugs_have_a_second_killer() {
-        let listed = expected::KILLERS.iter().chain(expected::LIVE_KILLERS);
+        let listed =
+            expected::KILLERS.iter().chain(expected::LIVE_KILLERS).chain(expected::GLOBAL_KILLERS);
         let twice = listed.filter(|(_, names)| names.len() > 1).count();
         assert!(twice.saturating_mul(2) >= Bug::ALL.len(), "{twice} of {}", Bug::ALL.len());
     }

@@ -303,8 +303,10 @@ impl<R: Rules> Narrator<'_, R> {
                 self.command(writer, WriterInput::Write { changes });
             }
         }
-        let now = self.world.writers(self.after);
-        debug_assert!(now.eq(self.writers.iter()), "narration diverged from the model");
+        // Holds and located targets are not narrated, so the writers may differ in those.
+        let shown = |writer: &Writer<R>| (writer.phase(), writer.tail(), writer.vdl());
+        let now = self.world.writers(self.after).map(shown);
+        debug_assert!(now.eq(self.writers.iter().map(shown)), "narration diverged from the model");
     }
 
     /// Feeds an input to a segment and follows its effects to the end of the step.

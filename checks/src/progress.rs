@@ -2,10 +2,9 @@
 
 use std::io::{self, IsTerminal, Write};
 
-use quorate_models::configuration;
-
 use crate::resumed::Entry;
 use crate::run::Progress;
+use crate::subject::Subject;
 
 pub(crate) struct Screen {
     json: bool,
@@ -16,7 +15,7 @@ pub(crate) struct Screen {
 
 impl Screen {
     pub(crate) fn new(json: bool) -> Self {
-        let width = configuration::ALL.iter().map(|c| c.name.len()).max().unwrap_or(0);
+        let width = Subject::all().map(|it| it.name().len()).max().unwrap_or(0);
         Self { json, is_live: io::stderr().is_terminal(), width }
     }
 

@@ -5,7 +5,6 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use quorate_models::configuration;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -13,6 +12,7 @@ use crate::command::Failure;
 use crate::evidence;
 use crate::provenance::Stamped;
 use crate::source::{CORE, MODELS};
+use crate::subject::Subject;
 use crate::workers::Row;
 
 /// The bounds of a configuration that [`Row`] lacks. They are stored with each result, because the
@@ -38,7 +38,7 @@ pub(crate) struct Entry {
 impl Entry {
     /// Returns the entry for a result that this process measured.
     pub(crate) fn new(row: Row) -> io::Result<Self> {
-        let budgets = configuration::named(&row.name).map(|known| Budgets {
+        let budgets = Subject::named(&row.name).map(Subject::summary).map(|known| Budgets {
             write_quorum: known.quorums.write(),
             read_quorum: known.quorums.read(),
             writes: known.writes,

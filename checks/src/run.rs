@@ -48,6 +48,17 @@ pub struct Progress {
     pub seconds: f64,
 }
 
+impl Progress {
+    pub(crate) fn of<M: Model>(checker: &impl Checker<M>, start: Instant) -> Self {
+        Self {
+            unique_states: checker.unique_state_count(),
+            transitions: checker.state_count(),
+            depth: checker.max_depth(),
+            seconds: start.elapsed().as_secs_f64(),
+        }
+    }
+}
+
 /// The result of a finished run.
 #[derive(Clone, Debug)]
 pub struct Outcome {
@@ -122,26 +133,30 @@ pub fn try_run<R: Rules, E>(
     }
 }
 
-fn finish<R: Rules, E>(
-    configuration: &Configuration,
-    checker: impl Checker<World<R>>,
+/// Waits for the end of a search, and calls `watch` about once per second.
+pub(crate) fn join<M: Model, C: Checker<M>, E>(
+    checker: C,
     start: Instant,
     mut watch: impl FnMut(Progress) -> Result<(), E>,
-) -> Result<Outcome, E> {
+) -> Result<C, E> {
     let mut pause = Duration::from_millis(1);
     while !checker.is_done() {
         std::thread::sleep(pause);
         pause = (pause * 2).min(Duration::from_secs(1));
         if pause >= Duration::from_secs(1) {
-            watch(Progress {
-                unique_states: checker.unique_state_count(),
-                transitions: checker.state_count(),
-                depth: checker.max_depth(),
-                seconds: start.elapsed().as_secs_f64(),
-            })?;
+            watch(Progress::of(&checker, start))?;
         }
     }
-    let checker = checker.join();
+    Ok(checker.join())
+}
+
+fn finish<R: Rules, E>(
+    configuration: &Configuration,
+    checker: impl Checker<World<R>>,
+    start: Instant,
+    watch: impl FnMut(Progress) -> Result<(), E>,
+) -> Result<Outcome, E> {
+    let checker = join(checker, start, watch)?;
     let world = checker.model();
     let verdict = match checker.discoveries().into_iter().next() {
         None => Verdict::Holds,

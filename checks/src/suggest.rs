@@ -5,6 +5,7 @@ use std::num::NonZeroUsize;
 use quorate_core::rules::Bug;
 use quorate_models::configuration::{self, Configuration};
 
+use crate::subject::Subject;
 use crate::tla;
 
 /// A name counts as a typo if it has at most one edit (insertion, deletion, substitution or
@@ -14,6 +15,11 @@ const LETTERS_PER_SLIP: usize = 3;
 pub(crate) fn parse_configuration(name: &str) -> Result<&'static Configuration, String> {
     let names = || configuration::ALL.iter().map(|c| c.name);
     configuration::named(name).ok_or_else(|| unknown("configuration", name, names()))
+}
+
+pub(crate) fn parse_subject(name: &str) -> Result<Subject, String> {
+    let names = || Subject::all().map(Subject::name);
+    Subject::named(name).ok_or_else(|| unknown("configuration", name, names()))
 }
 
 pub(crate) fn parse_bug(name: &str) -> Result<Bug, String> {

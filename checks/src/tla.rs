@@ -82,6 +82,10 @@ pub const EXPECTED: &[Expected] = &[
     fails("MCVolume_TwoWritersWitness", "TwoWritersWitness", 4_188, 11),
     fails("MCVolume_HalfInstalledWitness", "HalfInstalledWitness", 4_493, 10),
     fails("MCVolume_SleeperWitness", "SleeperWitness", 247, 8),
+    holds("Regions_w3_g2", 10_092, 16),
+    fails("Regions_OwnChangesKept", "MirrorInv", 206, 7),
+    fails("Regions_NoRollback", "PromotionInv", 100, 6),
+    fails("Regions_OldPrimaryWins", "GenerationProp", 5, 3),
 ];
 
 /// The configurations at whose bounds the core distinguishes no more states than the specification
@@ -238,6 +242,11 @@ fn tied(name: &str) -> Option<Configuration> {
     })
 }
 
+/// Returns the file of the module that the configuration `name` belongs to.
+fn module_of(name: &str) -> String {
+    format!("{}.tla", name.split_once('_').map_or(name, |(module, _)| module))
+}
+
 fn run_core(configuration: &Configuration) -> Result<Found, String> {
     let outcome = run_with(configuration, None, Search::Breadth, 0);
     match outcome.verdict {
@@ -250,7 +259,7 @@ fn run_core(configuration: &Configuration) -> Result<Found, String> {
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "another crate's list of failures")]
 fn run_crate(folder: &Path, name: &str) -> Result<Found, String> {
-    let (module, config) = (folder.join("MCVolume.tla"), folder.join(format!("{name}.cfg")));
+    let (module, config) = (folder.join(module_of(name)), folder.join(format!("{name}.cfg")));
     let mut prepared =
         prepare_from_path(&module, Some(&config), &[]).map_err(|error| error.to_string())?;
     // Without this, `Nat` and `Int` are silently bounded.
@@ -306,7 +315,7 @@ fn run_tlc(folder: &Path, name: &str, jar: &Path) -> Result<Found, String> {
         .arg(jar)
         .args(["tlc2.TLC", "-noGenerateSpecTE", "-workers", "1", "-metadir"])
         .arg(&metadata)
-        .args(["-config", &format!("{name}.cfg"), "MCVolume.tla"])
+        .args(["-config", &format!("{name}.cfg"), &module_of(name)])
         .current_dir(folder)
         .output()
         .map_err(|error| format!("cannot start java: {error}"))?;

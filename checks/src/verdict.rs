@@ -22,6 +22,7 @@ const PROMISES: &[(Property, &str)] = &[
     (Property::Durability, "Every recovery finds every acknowledged commit."),
     (Property::Garbage, "No truncated record reappears."),
     (Property::Hostile, "Invalid messages from a peer are refused and change nothing."),
+    (Property::Membership, "A change of members can be ended, and no new member votes too early."),
     (Property::Monotone, "The LSN acknowledged to clients never decreases."),
     (Property::OneWriter, "No LSN is used twice; a fenced writer acknowledges nothing."),
     (Property::Prefix, "A recovered log is a prefix of the written log, with no partial MTR."),

@@ -12,7 +12,8 @@ use quorate_models::configuration::Configuration;
 use serde::{Deserialize, Serialize};
 
 use crate::run::{Outcome, Progress, Search, Verdict, collision_bound, try_run};
-use crate::{expected, source};
+use crate::subject::Subject;
+use crate::{expected, global, source};
 
 /// The reported result of one configuration.
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -34,7 +35,7 @@ pub struct Row {
     /// The longest path, in states.
     pub depth: usize,
     /// `holds`, `broken: ` followed by the violated property, or `differs: ` if the counts do not
-    /// match the pinned values.
+    /// match the pinned values. `vacuous: ` names a situation that a scenario has not reached.
     pub verdict: String,
     /// Wall time.
     pub seconds: f64,
@@ -73,36 +74,35 @@ impl Row {
         Self { verdict: compared(&self.name, found), ..self }
     }
 
-    fn of(outcome: &Outcome, seed: u64, bug: Option<Bug>) -> Self {
-        let configuration = &outcome.configuration;
+    /// Returns the row of a search of `size`, given what it found wrong, if anything.
+    fn of(
+        configuration: &Configuration,
+        size: Progress,
+        problem: Option<String>,
+        (seed, bug): (u64, Option<Bug>),
+    ) -> Self {
+        let Progress { unique_states, transitions, depth, seconds } = size;
+        let verdict = problem.unwrap_or_else(|| match bug {
+            Some(_) => "holds".to_owned(),
+            None => compared(configuration.name, (unique_states, transitions, depth)),
+        });
         Self {
             name: configuration.name.to_owned(),
             granularity: configuration.granularity.name().to_owned(),
             segments: configuration.quorums.members(),
             groups: configuration.groups,
             epochs: configuration.epochs,
-            unique_states: outcome.unique_states,
-            transitions: outcome.transitions,
-            depth: outcome.depth,
-            verdict: verdict(outcome, bug),
-            seconds: outcome.elapsed.as_secs_f64(),
+            unique_states,
+            transitions,
+            depth,
+            verdict,
+            seconds,
             peak_mib: peak_mib(),
-            collision_bound: collision_bound(outcome.unique_states),
-            witnesses: outcome.witnesses.iter().map(|w| w.name().to_owned()).collect(),
+            collision_bound: collision_bound(unique_states),
+            witnesses: Vec::new(),
             seed,
             core: source::CORE.to_owned(),
             models: source::MODELS.to_owned(),
-        }
-    }
-}
-
-fn verdict(outcome: &Outcome, bug: Option<Bug>) -> String {
-    match &outcome.verdict {
-        Verdict::Broken { property, .. } => format!("broken: {}", property.name()),
-        Verdict::Holds if bug.is_some() => "holds".to_owned(),
-        Verdict::Holds => {
-            let found = (outcome.unique_states, outcome.transitions, outcome.depth);
-            compared(outcome.configuration.name, found)
         }
     }
 }
@@ -132,10 +132,39 @@ enum Line {
 /// # Errors
 /// Fails if stdout is closed. The parent is then gone, and the process should exit.
 pub fn work(configuration: &Configuration, bug: Option<Bug>, seed: u64) -> io::Result<()> {
-    let say = |line: &Line| writeln!(io::stdout().lock(), "{}", serde_json::to_string(line)?);
-    let watch = |progress| say(&Line::Progress(progress));
+    let watch = |progress| print(&Line::Progress(progress));
     let outcome = try_run(configuration, Selected(bug), Search::Depth, seed, watch)?;
-    say(&Line::Done(Box::new(Row::of(&outcome, seed, bug))))
+    let Outcome { unique_states, transitions, depth, elapsed, .. } = outcome;
+    let size = Progress { unique_states, transitions, depth, seconds: elapsed.as_secs_f64() };
+    let problem = match outcome.verdict {
+        Verdict::Broken { property, .. } => Some(format!("broken: {}", property.name())),
+        Verdict::Holds => None,
+    };
+    let witnesses = outcome.witnesses.iter().map(|it| it.name().to_owned()).collect();
+    let row = Row { witnesses, ..Row::of(configuration, size, problem, (seed, bug)) };
+    print(&Line::Done(Box::new(row)))
+}
+
+/// [`work`] for any subject.
+pub(crate) fn work_on(subject: Subject, bug: Option<Bug>, seed: u64) -> io::Result<()> {
+    let scenario = match subject {
+        Subject::Volume(configuration) => return work(configuration, bug, seed),
+        Subject::Global(scenario) => scenario,
+    };
+    let watch = |progress| print(&Line::Progress(progress));
+    let outcome = global::try_run(scenario, bug, (Search::Depth, seed), watch)?;
+    let missed = scenario.situations.iter().find(|it| !outcome.situations.contains(it));
+    let problem = match (outcome.counterexample, missed.filter(|_| bug.is_none())) {
+        (Some(found), _) => Some(format!("broken: {}", found.violation.name())),
+        (None, missed) => missed.map(|situation| format!("vacuous: never reached {situation:?}")),
+    };
+    let witnesses = outcome.situations.iter().map(|it| format!("{it:?}")).collect();
+    let row = Row { witnesses, ..Row::of(&subject.summary(), outcome.size, problem, (seed, bug)) };
+    print(&Line::Done(Box::new(row)))
+}
+
+fn print(line: &Line) -> io::Result<()> {
+    writeln!(io::stdout().lock(), "{}", serde_json::to_string(line)?)
 }
 
 // The name of the first release.
@@ -172,10 +201,21 @@ pub fn explore(
     configurations: &[&'static Configuration],
     jobs: usize,
     seed: u64,
+    tell: impl FnMut(WorkerEvent) -> io::Result<()>,
+) -> io::Result<()> {
+    let subjects: Vec<Subject> = configurations.iter().copied().map(Subject::Volume).collect();
+    explore_subjects(&subjects, jobs, seed, tell)
+}
+
+/// [`explore`] for any subjects.
+pub(crate) fn explore_subjects(
+    subjects: &[Subject],
+    jobs: usize,
+    seed: u64,
     mut tell: impl FnMut(WorkerEvent) -> io::Result<()>,
 ) -> io::Result<()> {
     let (to, news) = mpsc::channel();
-    let queue = std::sync::Mutex::new(configurations.iter().copied());
+    let queue = std::sync::Mutex::new(subjects.iter().copied());
     thread::scope(|scope| {
         for _ in 0..jobs.max(1) {
             let to = to.clone();
@@ -183,8 +223,8 @@ pub fn explore(
             scope.spawn(move || {
                 loop {
                     let next = queue.lock().ok().and_then(|mut queue| queue.next());
-                    let Some(configuration) = next else { return };
-                    if run_worker(configuration, seed, &to).is_break() {
+                    let Some(subject) = next else { return };
+                    if run_worker(subject.name(), seed, &to).is_break() {
                         return;
                     }
                 }
@@ -198,15 +238,10 @@ pub fn explore(
     })
 }
 
-/// Runs a worker on `configuration` and forwards its events. Breaks if the receiver is gone.
-fn run_worker(
-    configuration: &'static Configuration,
-    seed: u64,
-    to: &mpsc::Sender<WorkerEvent>,
-) -> ControlFlow<()> {
+/// Runs a worker on the subject `name` and forwards its events. Breaks if the receiver is gone.
+fn run_worker(name: &'static str, seed: u64, to: &mpsc::Sender<WorkerEvent>) -> ControlFlow<()> {
     let send =
         |news: WorkerEvent| to.send(news).map_or(ControlFlow::Break(()), ControlFlow::Continue);
-    let name = configuration.name;
     let mut worker = match start(name, seed) {
         Ok(worker) => worker,
         Err(reason) => return send(WorkerEvent::Failed { name, reason }),

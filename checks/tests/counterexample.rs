@@ -51,6 +51,17 @@ fn trace_replays_after_a_round_trip() -> Result<(), TraceError> {
     Ok(())
 }
 
+#[test]
+fn counterexamples_with_backtracks_and_holds_can_be_shown() -> Result<(), TraceError> {
+    for (name, bug) in
+        [("backtrack-base", Bug::BacktrackBelowBase), ("clone-collect", Bug::CloneWithoutHold)]
+    {
+        let replay = replay(&find(name, bug)?, Under::Recorded)?;
+        assert!(page(&replay, Colour::Plain).contains("violated"), "{name}");
+    }
+    Ok(())
+}
+
 /// The bug, not the trace, must be what breaks the property.
 #[test]
 fn counterexamples_pass_without_the_seeded_bug() -> Result<(), TraceError> {

@@ -63,6 +63,10 @@ identifier! {
     ReaderId, u64, "reader "
 }
 identifier! {
+    /// A region of a global database: the identity of its volume.
+    RegionId, u64, "region "
+}
+identifier! {
     /// Identifies one durable write. The driver reports it once, when the write is durable.
     WriteId, u64, "write "
 }

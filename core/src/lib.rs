@@ -6,7 +6,7 @@
 //! - [`segment::Segment`] is one copy of one protection group.
 //! - [`writer::Writer`] is the single process that allocates LSNs.
 //! - [`reader::Reader`] follows a writer and reads at its VDL.
-//! - [`relay::Relay`] replicates the log to a volume in another region.
+//! - [`global::Region`] replicates a volume's pages to other regions.
 //!
 //! The machines perform no I/O, use no clock or randomness, and interact only through the types in
 //! [`message`]. A driver feeds them inputs and executes their effects; [`effect`] defines that
@@ -18,8 +18,8 @@
 //! Modules in reading order: [`lsn`], [`id`], [`epoch`], [`quorum`], [`formula`], [`membership`],
 //! [`geometry`], [`hold`], [`consistency`], [`record`], [`truncation`], [`refusal`], [`message`],
 //! [`effect`], [`image`], [`checkpoint`], [`floor`], [`recovery`], [`segment`], [`writer`],
-//! [`reader`], [`region`], [`relay`], [`clones`], [`changes`], [`rules`]. [`list`] decodes the
-//! lists inside messages.
+//! [`reader`], [`clones`], [`changes`], [`global`], [`rules`]. [`list`] decodes the lists inside
+//! messages. [`region`] and [`relay`] are an alternative to [`global`] that no process uses.
 #![no_std]
 #![forbid(unsafe_code)]
 
@@ -36,6 +36,7 @@ pub mod epoch;
 pub mod floor;
 pub mod formula;
 pub mod geometry;
+pub mod global;
 pub mod hold;
 pub mod id;
 pub mod image;
@@ -44,6 +45,7 @@ mod log;
 pub mod lsn;
 pub mod membership;
 pub mod message;
+pub mod page_set;
 mod pages;
 pub mod quorum;
 pub mod reader;

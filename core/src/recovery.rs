@@ -54,12 +54,13 @@ pub struct Backtrack {
 
 impl Backtrack {
     /// Returns `choice` with the recovery point moved to the target, or `None` if the target was
-    /// located under another history or lies beyond the end of the log.
+    /// located under another history, lies beyond the end of the log, or is on a branch that a
+    /// write has made final since.
     ///
     /// The abandoned branch stays reachable until something new is written (pitfall 57).
     #[must_use]
     pub fn apply<R: Rules>(&self, rules: R, choice: &Choice) -> Option<Choice> {
-        if choice.found.epoch() != self.under {
+        if choice.found.epoch() != self.under && !rules.has(Bug::BacktrackUnderOtherHistory) {
             return None;
         }
         let end = choice.recovery_point.lsn();
@@ -69,7 +70,10 @@ impl Backtrack {
         let branch = branch.map(|branch| (branch.base(), branch.tip()));
         let is_left = branch.is_some();
         let (base, tip) = branch.unwrap_or_else(|| (choice.found.clone(), end));
-        if self.target > tip {
+        let is_set_aside =
+            choice.found.after() < self.target && self.target <= choice.found.through();
+        let is_lost = is_set_aside && !is_left && !rules.has(Bug::ForwardToFinalBranch);
+        if self.target > tip || is_lost {
             return None;
         }
         // A group that was added since has no records at the target or on the branch.

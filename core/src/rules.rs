@@ -66,6 +66,8 @@ bugs! {
     AdoptWithoutRepropose [67],
     /// A writer ignores the allocation limit.
     AllocateBeyondLimit [18],
+    /// A region lists its changes from an anchor after the common state, not from one before it.
+    AnchorPastCommonPoint [60],
     /// A recovery counts seal responses without applying the chosen history to them.
     AnswersNotFiltered [4, 20],
     /// A segment accepts appends from an epoch whose history it does not have.
@@ -76,8 +78,14 @@ bugs! {
     BacklinkToAnnulled [20],
     /// A backtrack may target any LSN, not only the end of a mini-transaction.
     BacktrackAnywhere [58],
+    /// A segment installs a history that backtracks below its base.
+    BacktrackBelowBase [77],
     /// A volume backtracks below a clone point, or a clone is created during a backtrack.
     BacktrackUnderClone [57],
+    /// A backtrack is applied although another writer has opened since its target was located.
+    BacktrackUnderOtherHistory [57],
+    /// A primary region is backtracked to before its promotion.
+    BacktrackUndoesPromotion [60],
     /// A segment that copies a peer's base does not raise its SCL.
     BaseWithoutScl [39],
     /// A recovery lets a joining member vote if it appears to have caught up.
@@ -100,6 +108,8 @@ bugs! {
     CollectAheadOfHold [47],
     /// A writer's GC horizon passes the target of a pending backtrack.
     CollectWhereToGo [77],
+    /// Two regions count a state as common although a backtrack has undone it.
+    CommonPointIgnoresBacktrack [60],
     /// A recovery opens when a read quorum of each group, not a write quorum, is complete.
     CompleteOnReadQuorum [8],
     /// A recovery counts the SCLs in seal responses toward completion.
@@ -108,12 +118,22 @@ bugs! {
     ConfirmAnyTicket [52],
     /// A segment confirms a strict read although it has promised a higher epoch.
     ConfirmWhenFenced [52],
+    /// A secondary region counts as consistent while it still lacks pages.
+    CopyEndsEarly [59],
+    /// A page is copied as it was before a write whose image has been shed.
+    CopyIsStale [59],
+    /// A page is copied as it was before a write that has already been sent.
+    CopyOverwritesWrite [59],
+    /// A secondary region collects its last consistent state during a copy.
+    CopyWithoutHold [47],
     /// The fence compares epoch counters without the writer's instance.
     CounterOnlyEpochs [3],
     /// A record loses its CPL flag when it travels by gossip.
     CplLostInGossip [16],
     /// A reshape finishes once the joining members have caught up, even if the others have not.
     DegradedWithoutHydration [41],
+    /// A promoted region steps down for the primary that it has replaced.
+    DemotedByOldPrimary [60],
     /// A writer counts acknowledgements instead of distinct segments.
     DuplicateAckCounted [29],
     /// A segment counts a write as durable while an earlier one is still in progress.
@@ -128,12 +148,17 @@ bugs! {
     FloorOfOldWriter [46],
     /// A damaged segment restarts without the promise that it may have made.
     FloorPromiseForgotten [26, 75],
+    /// A secondary region follows a writer that is older than one it has followed.
+    FollowsFencedSource [61],
     /// A forced rebuild treats the replacements of lost disks as lost too.
     ForcedByPlace [27],
     /// A forced rebuild lets a single survivor seal before all survivors have caught up.
     ForcedTooEarly [65],
     /// A backtrack is undone although the volume has been written since.
     ForwardAfterWrite [57],
+    /// A recovery backtracks to a record that stays annulled, because of a write after the record
+    /// was located.
+    ForwardToFinalBranch [57],
     /// A secondary region's report for any epoch releases waiting acknowledgements.
     GateCountsOtherEpochs [61],
     /// A segment never sends its last record by gossip.
@@ -156,6 +181,8 @@ bugs! {
     GrowthNotFound [55],
     /// A recovery seals a newly found group, but proposes the old number of groups.
     GrowthNotReproposed [55, 67],
+    /// A primary region hands over before it has durably stopped accepting writes.
+    HandoverBeforeDurable [60],
     /// A recovery ignores the histories that it finds and installs only its own range.
     HistoryNotCarried [4],
     /// A disk that lost its data rejoins under its old incarnation.
@@ -209,6 +236,10 @@ bugs! {
     PromoteInSameRegion [60],
     /// A segment answers a seal before its promise is durable.
     PromiseNotDurable [26],
+    /// A region is promoted before its first copy is complete.
+    PromotedWhileSeeding [59],
+    /// A region is promoted with the pages of an unfinished copy.
+    PromotedWithoutRollback [59],
     /// Reads are answered at the group's PGCL instead of the volume's VDL.
     ReadAtPgcl [15],
     /// A segment serves a read although it lacks records that the read needs.
@@ -249,8 +280,12 @@ bugs! {
     ReattachByLsn [60],
     /// The recovery point is the VCL, even if that is not a consistency point.
     RecoverAtVcl [14],
+    /// A segment counts a part of a peer's base although it has refused that part.
+    RefusedBaseCounted [39],
     /// A reader reads under an epoch whose writer has not yet registered it.
     RegistrationNotAwaited [44],
+    /// A region keeps the pages that only it has changed since the common state.
+    RejoinKeepsOwnWrites [60],
     /// A relay treats every record on the target as the end of a mini-transaction.
     RelayIgnoresCpls [59],
     /// A relay reports records as replicated as soon as it has sent them.
@@ -266,8 +301,14 @@ bugs! {
     RepairedUnderOldHistory [62, 75],
     /// A damaged segment counts as repaired under a membership older than the one that it had.
     RepairedUnderOldMembership [75],
+    /// A secondary region reports a write before it is durable there.
+    ReportsBeforeDurable [61],
+    /// A resumed copy skips the copied pages even if they have changed since.
+    ResumeIgnoresLaterWrites [59],
     /// A finished membership change is reverted as if it were still in progress.
     RevertFromSingle [32],
+    /// A copy is resumed after an interrupted promotion has undone part of it.
+    RollbackKeepsProgress [59],
     /// A segment adopts a peer's base after receiving only the first part of it.
     SclBeforeBase [39],
     /// A truncation drops records without lowering the SCL.
@@ -285,12 +326,18 @@ bugs! {
     SealWhenFull [74],
     /// A step of a membership change carries its settled mark from the start.
     SettledTooEarly [70],
+    /// The writes that are shed for a slow secondary region are never copied.
+    ShedPagesForgotten [59],
     /// A writer counts acknowledgements that were given to another epoch.
     StaleAckCounted [28],
     /// A planned switchover opens the secondary region before it has caught up.
     SwitchBeforeDrained [60],
     /// A read quorum does not need a segment that stores pages.
     TailOnlyQuorum [40],
+    /// A secondary region takes over in a switchover before it has all writes.
+    TakeoverBeforeDrained [60],
+    /// A recovery that finds a joint membership sets no catch-up target for the joining members.
+    TargetLostInRecovery [31, 68],
     /// A new member's catch-up target is computed under the joint quorums.
     TargetRecomputed [31, 68],
     /// A torn write is accepted when a segment restarts.

@@ -3,6 +3,7 @@
 
 mod checkpoint;
 mod damage;
+mod global;
 mod growth;
 mod in_flight;
 mod paper;

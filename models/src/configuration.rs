@@ -10,6 +10,7 @@ use quorate_core::quorum::QuorumSet;
 
 mod backtracks;
 mod clones;
+pub(crate) mod global;
 mod growth;
 mod list;
 mod readers;

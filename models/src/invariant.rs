@@ -131,6 +131,7 @@ pub(crate) fn broken<R: Rules>(world: &World<R>, state: &State) -> Option<Proper
     of_slots
         .or_else(|| of_quorums(world, state).filter(|_| !is_attached(world, state)))
         .or_else(|| of_writers(world, state))
+        .or_else(|| (!prefix::is_reachable(world, state)).then_some(Property::Prefix))
         .or_else(|| membership::broken(world, state))
         .or_else(|| geometry::broken(world, state))
         .or_else(kept)

@@ -9,6 +9,7 @@
 //! - [`volume_spec`] is the abstract volume against which every transition is checked.
 //! - [`configuration`] lists the state spaces that are explored.
 //! - [`witness`] lists the situations that the explorations must reach.
+//! - [`global`] composes several volumes into a global database.
 //! - [`story`] lets tools inspect a state.
 #![forbid(unsafe_code)]
 
@@ -16,6 +17,7 @@ mod action;
 pub mod backtrack;
 mod clones;
 pub mod configuration;
+pub mod global;
 pub mod inspect;
 mod intern;
 pub mod invariant;

@@ -58,6 +58,20 @@ impl<R: Rules> World<R> {
         self.next_state(&state, action).unwrap_or(state)
     }
 
+    /// In a split configuration, syncs a segment's writes and delivers its responses.
+    fn complete(&self, mut state: State, group: u8, position: u8) -> State {
+        let (sync, answer) = (
+            Action::Sync { group, position, index: 0 },
+            Action::Answer { group, position, index: 0 },
+        );
+        for action in [sync, answer] {
+            if self.is_possible(&state, action) {
+                state = self.act(state, action);
+            }
+        }
+        state
+    }
+
     /// A scripted disk loss does not count against the budget.
     fn lose_at(&self, mut state: State, position: Position) -> State {
         let index = self.slot_index(0, position.index());
@@ -91,6 +105,7 @@ impl<R: Rules> World<R> {
                     continue;
                 };
                 state = self.act(state, Action::Deliver { writer, message, group, position });
+                state = self.complete(state, group, position);
             }
         }
         state

@@ -53,7 +53,8 @@ fn every_seeded_bug_is_detected_or_a_known_gap() {
         let safety = expected::KILLERS.iter().filter(|(of, _)| of == bug).count();
         let liveness = expected::LIVE_KILLERS.iter().filter(|(of, _)| of == bug).count();
         let gaps = expected::GAPS.iter().filter(|(of, _)| of == bug).count();
-        if safety + liveness + gaps != 1 {
+        let is_global = expected::GLOBAL_KILLERS.iter().any(|(of, _)| of == bug);
+        if (safety + liveness + gaps).max(usize::from(is_global)) != 1 {
             let counts = format!("KILLERS {safety}, LIVE_KILLERS {liveness}, GAPS {gaps}");
             violations.push(format!("{}: {counts}", bug.name()));
         }

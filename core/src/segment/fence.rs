@@ -158,7 +158,7 @@ impl<R: Rules> Segment<R> {
         let base = in_flight.fold(self.durable.base(), Lsn::max);
         let own = self.durable.history.epoch();
         let vdl = self.durable.vdl.lsn().max(base);
-        if history.lowered(vdl, own) < base {
+        if history.lowered(vdl, own) < base && !self.rules.has(Bug::BacktrackBelowBase) {
             return Err(Refusal::Collected { base });
         }
         Ok(())

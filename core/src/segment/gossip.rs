@@ -109,6 +109,9 @@ impl<R: Rules> Segment<R> {
         }
         let vdl = self.carried_vdl(pulled.vdl);
         let limits = self.durable.geometry.limits();
+        if self.rules.has(Bug::RefusedBaseCounted) {
+            self.hydration = hydration;
+        }
         if self.pending.len() >= limits.pending_writes_max as usize {
             return Err(Refusal::Overloaded);
         }

@@ -145,13 +145,15 @@ impl Open {
         let groups = groups.map(|(((end, tip), membership), installed)| {
             let scls = installed.map(|scl| scl.map_or(Lsn::ZERO, Scl::lsn));
             let pgcl = Pgcl::of(membership.before(), &scls, super::short_writes(rules));
+            let has_target =
+                membership.quorums().as_single().is_none() && !rules.has(Bug::TargetLostInRecovery);
             GroupProgress {
                 scls,
                 pgcl,
                 membership: *membership,
                 held: Positions::default(),
                 // All acknowledged records of this group are at or below its end.
-                target: if membership.quorums().as_single().is_some() { Lsn::ZERO } else { *end },
+                target: if has_target { *end } else { Lsn::ZERO },
                 end: *end,
                 tip,
                 tail: *end,

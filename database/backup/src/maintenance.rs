@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use quorate_core::lsn::Lsn;
-use quorate_fs::page_set::PageSet;
+use quorate_core::page_set::PageSet;
 use quorate_fs::space::Extent;
 
 use crate::catalog::Catalog;

@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use quorate_core::id::PageId;
 use quorate_core::lsn::Lsn;
+use quorate_core::page_set::PageSet;
 use quorate_fs::journal::Journal;
 use quorate_fs::layout::{self, SUPERBLOCK};
-use quorate_fs::page_set::PageSet;
 use quorate_fs::pages::Pages;
 use serde::{Deserialize, Serialize};
 

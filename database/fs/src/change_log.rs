@@ -5,8 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use quorate_core::id::PageId;
 use quorate_core::lsn::Lsn;
-
-use crate::page_set::PageSet;
+use quorate_core::page_set::PageSet;
 
 /// An interval ends this many milliseconds after its first write. With the time for its upload,
 /// that bounds what a restore can lack.

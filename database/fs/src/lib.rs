@@ -3,7 +3,7 @@
 //! - On-volume structures: [`layout`], [`space`], [`blocks`], [`directory`] and [`tree`].
 //! - Access to pages: [`pages`], [`pinned`] snapshots, and a local [`overlay`] on a snapshot.
 //! - Clones: [`copying`] and [`source`].
-//! - What a backup must copy: [`change_log`] and [`page_set`].
+//! - What a backup must copy: [`change_log`].
 //! - File operations: [`files`], with its [`journal`] and [`cache`].
 //! - The kernel interface: [`fuse`] and [`mounting`].
 #![deny(unsafe_code)]
@@ -20,7 +20,6 @@ pub mod journal;
 pub mod layout;
 pub mod mounting;
 pub mod overlay;
-pub mod page_set;
 pub mod pages;
 pub mod pinned;
 pub mod source;

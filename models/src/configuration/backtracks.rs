@@ -1,7 +1,7 @@
 //! Configurations with backtracks.
 
-use super::list::{SMALL, SMALLEST};
-use super::{Configuration, Tier};
+use super::list::{SINGLE, SMALL, SMALLEST};
+use super::{Configuration, Scripted, Tier};
 
 pub(super) const BACKTRACK_SMALL: Configuration = Configuration {
     name: "backtrack-small",
@@ -76,5 +76,40 @@ pub(super) const BACKTRACK_GROUPS: Configuration = Configuration {
     writes: 2,
     mtrs: &[&[0], &[0, 1]],
     backtracks: 1,
+    ..Configuration::EMPTY
+};
+
+pub(super) const BACKTRACK_STALE: Configuration = Configuration {
+    name: "backtrack-stale",
+    purpose: "a target is located before another backtrack, a write and a recovery, on one segment",
+    quorums: SINGLE,
+    epochs: 4,
+    writes: 2,
+    backtracks: 2,
+    gossip: false,
+    seals_stop: true,
+    ..Configuration::EMPTY
+};
+
+/// Only A learns the first writer's GC horizon. The second writer has sealed B and C.
+pub(super) const BACKTRACK_BASE: Configuration = Configuration {
+    name: "backtrack-base",
+    purpose: "a backtrack below the base that one segment has from an earlier writer, on three \
+        segments (W=2, R=2)",
+    quorums: SMALLEST,
+    epochs: 3,
+    writes: 2,
+    backtracks: 1,
+    collect: true,
+    gossip: false,
+    seals_stop: true,
+    script: &[
+        Scripted::Write { writer: 0, mtr: 0 },
+        Scripted::Append { writer: 0, to: 0b111 },
+        Scripted::Write { writer: 0, mtr: 0 },
+        Scripted::Append { writer: 0, to: 0b001 },
+        Scripted::Recover,
+        Scripted::Seal { writer: 1, to: 0b110 },
+    ],
     ..Configuration::EMPTY
 };

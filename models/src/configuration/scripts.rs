@@ -82,6 +82,10 @@ pub(super) const COMMITS_AND_TO_JOINT: &[Scripted] = &[
 /// ABC and ABD, settled everywhere. Each step needs two installs: the step and its settled mark.
 pub(super) const TO_JOINT_SMALL: &[Scripted] = &[step(0), install(0, 0b1111), install(0, 0b1111)];
 
+/// C has lost its disk. ABC and ABD, settled on the others.
+pub(super) const LOST_AND_JOINT: &[Scripted] =
+    &[Scripted::Lose { of: 0b0100 }, step(0), install(0, 0b1011), install(0, 0b1011)];
+
 /// A commit is on A, C and D. D was replacing C, but that change was reverted and D lost its disk.
 pub(super) const TAKEN_BACK: &[Scripted] = &[
     Scripted::Write { writer: 0, mtr: 0 },

@@ -3,8 +3,9 @@
 
 use quorate_core::quorum::QuorumSet;
 
+use super::list::SMALLEST;
 use super::scripts::{FINISH, REVERT, replace};
-use super::{Configuration, Granularity, Tier, growth};
+use super::{Configuration, Granularity, Scripted, Tier, growth};
 
 /// The smallest group that can gossip: a write needs both segments, and a recovery needs either.
 const PAIR: QuorumSet = match QuorumSet::new(2, 2, 1) {
@@ -63,6 +64,25 @@ pub(super) const COLLECT_SPLIT: Configuration = Configuration {
     writes: 2,
     publish: true,
     collect: true,
+    ..APART
+};
+
+pub(super) const BASE_REFUSED: Configuration = Configuration {
+    name: "base-refused",
+    purpose: "a segment with a full write queue refuses part of a base, on three segments",
+    quorums: SMALLEST,
+    epochs: 1,
+    writes: 3,
+    mtrs: &[&[0], &[1]],
+    collect: true,
+    script: &[
+        Scripted::Write { writer: 0, mtr: 0 },
+        Scripted::Append { writer: 0, to: 0b011 },
+        Scripted::Write { writer: 0, mtr: 1 },
+        Scripted::Append { writer: 0, to: 0b011 },
+        Scripted::Write { writer: 0, mtr: 1 },
+        Scripted::Append { writer: 0, to: 0b011 },
+    ],
     ..APART
 };
 

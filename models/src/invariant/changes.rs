@@ -6,7 +6,7 @@
 
 use quorate_core::changes::ChangeScan;
 use quorate_core::effect::{SegmentEffect, SegmentInput};
-use quorate_core::id::{PageId, Position};
+use quorate_core::id::Position;
 use quorate_core::lsn::Lsn;
 use quorate_core::message::{Peer, Pull, Pulled, ToSegment};
 use quorate_core::record::Record;
@@ -30,18 +30,19 @@ pub(crate) fn holds<R: Rules>(
         let mut changed = own.clone().filter(|record| after < record.lsn && record.lsn <= end);
         let Some(needed) = changed.clone().map(|record| record.lsn).max() else { return true };
         let scan = ChangeScan::new(rules, group, writer.epoch(), after, needed);
-        run(scan, segment).is_none_or(|pages| changed.all(|record| pages.contains(&record.page)))
+        run(scan, segment)
+            .is_none_or(|found| changed.all(|record| found.iter().any(|it| it.page == record.page)))
     })
 }
 
-/// Returns the pages that `scan` lists, or `None` if `segment` cannot complete it.
-fn run<R: Rules>(mut scan: ChangeScan<R>, segment: &Segment<R>) -> Option<Vec<PageId>> {
-    let (mut segment, mut pages) = (segment.clone(), Vec::new());
+/// Returns the records that `scan` lists, or `None` if `segment` cannot complete it.
+pub(crate) fn run<R: Rules>(mut scan: ChangeScan<R>, segment: &Segment<R>) -> Option<Vec<Record>> {
+    let (mut segment, mut found) = (segment.clone(), Vec::new());
     while let Some(pull) = scan.request() {
         let pulled = respond(&mut segment, pull)?;
-        pages.extend(scan.receive(&pulled).ok()?.iter().map(|record| record.page));
+        found.extend(scan.receive(&pulled).ok()?);
     }
-    Some(pages)
+    Some(found)
 }
 
 fn respond<R: Rules>(segment: &mut Segment<R>, pull: Pull) -> Option<Pulled> {

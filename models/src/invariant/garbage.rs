@@ -14,7 +14,8 @@
 //! - No base is above a read point registered with the writer of the segment's epoch (pitfall 44).
 //! - No base is above the read point of a reader that has not been expelled.
 //! - No base is above a hold (pitfall 47).
-//! - No base is above a backtrack target that the segment has yet to adopt (pitfall 77).
+//! - A write quorum of each group can adopt every backtrack: its bases are not above the target
+//!   (pitfall 77). Other segments may have collected more under an earlier writer.
 //! - No segment uses a GC horizon that the writer of its epoch did not send (pitfall 46).
 
 use quorate_core::epoch::VolumeEpoch;
@@ -38,20 +39,29 @@ pub(crate) fn is_kept<R: Rules>(world: &World<R>, state: &State) -> bool {
         return true;
     }
     let hold = world.configuration.hold.map(Lsn::new);
-    let gone_back = gone_back(world, state);
+    let can_adopt = |(later, target): (VolumeEpoch, Lsn)| {
+        (0..world.groups()).all(|group| {
+            let slots =
+                (0..world.members()).map(|at| world.slot(state, world.slot_index(group, at)));
+            let images = slots.map(|node| node.slot.segment.durable());
+            let able = images.filter(|it| it.history().epoch() >= later || it.base() <= target);
+            able.count() >= world.configuration.quorums.write()
+        })
+    };
+    if !gone_back(world, state).into_iter().all(can_adopt) {
+        return false;
+    }
     (0..world.slots_count()).all(|index| {
         let segment = &world.slot(state, index).slot.segment;
         let (base, epoch) = (segment.durable().base(), segment.durable().history().epoch());
         let is_held = hold.is_none_or(|hold| base <= hold);
-        let mut adopted_later = gone_back.iter().filter(|(later, _)| *later > epoch);
-        let is_there = adopted_later.all(|(_, target)| base <= *target);
         let mut writers = world.started(state).filter(|(_, node)| node.machine.epoch() == epoch);
         let is_registered = writers.all(|(_, node)| {
             let floor = node.machine.floor();
             floor.is_none_or(|floor| segment.floor() <= floor)
                 && node.machine.readers().all(|(_, point)| base <= point.lsn())
         });
-        is_held && is_there && is_registered && reader_keeps(world, state, base, epoch)
+        is_held && is_registered && reader_keeps(world, state, base, epoch)
     })
 }
 

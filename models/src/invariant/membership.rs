@@ -4,7 +4,8 @@
 //! TLA+: none, because `tla/Volume.tla` has a fixed membership. Evaluated on one state in
 //! [`ONE_IN`], chosen by fingerprint: a new writer recovers with all segments reachable, ends the
 //! change in both ways, and must settle with every acknowledged commit. In every state, P1, P3 and
-//! P9 are checked for each possible seal on any membership.
+//! P9 are checked for each possible seal on any membership, and no member gains a vote before it
+//! has caught up.
 
 use quorate_core::effect::{Report, SegmentInput, WriterEffect, WriterInput};
 use quorate_core::epoch::VolumeEpoch;
@@ -115,8 +116,28 @@ fn is_asked<R: Rules>(
     }
 }
 
+/// Returns whether every member to which an open writer is giving a vote has all records that this
+/// writer recovered. A write quorum has them anyway, but a copy would be missing until gossip
+/// supplies it.
+fn has_caught_up<R: Rules>(world: &World<R>, state: &State) -> bool {
+    let (group, volume) = (PgId::new(0), world.volumes.get(state.volume));
+    world.started(state).zip(&volume.epochs).all(|((_, node), epoch)| {
+        let (Some(next), Some(base)) = (node.machine.membership(group), epoch.base) else {
+            return true;
+        };
+        let last = epoch.log.iter().rfind(|record| record.group == group && record.lsn <= base);
+        let joined = next.quorums().reading().members().without(next.before().reading().members());
+        // Number zero is a step of an earlier writer.
+        next.epoch().number == 0
+            || joined.iter().all(|at| node.machine.scl(group, at) >= last.map(|record| record.lsn))
+    })
+}
+
 /// Follows one state in [`ONE_IN`] to the end of its change, both ways.
 pub(crate) fn broken<R: Rules>(world: &World<R>, state: &State) -> Option<Property> {
+    if world.configuration.joining > 0 && !has_caught_up(world, state) {
+        return Some(Property::Membership);
+    }
     let can_change = world.configuration.has_changes() || world.configuration.growing > 0;
     if !can_change || !state.canonical.is_multiple_of(ONE_IN) {
         return None;

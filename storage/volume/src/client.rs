@@ -4,7 +4,7 @@
 //! its ticket; [`Client::receive`] waits for the next reply to any request.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -175,6 +175,26 @@ impl Client {
             _ => return Err(ClientError::Unexpected),
         };
         Ok(Self { connection, address, welcome, last: 0, patience })
+    }
+
+    /// Connects to the writer of `epoch` in this process, which listens at `address`.
+    ///
+    /// # Errors
+    /// [`ClientError`] if that writer does not respond.
+    pub fn connect_to_self(
+        mut address: SocketAddr,
+        epoch: VolumeEpoch,
+        access: &Access,
+        timeout: Duration,
+    ) -> Result<Self, ClientError> {
+        if address.ip() == Ipv6Addr::UNSPECIFIED {
+            address.set_ip(Ipv6Addr::LOCALHOST.into());
+        } else if address.ip().is_unspecified() || hosts::is_alias(address) {
+            address.set_ip(Ipv4Addr::LOCALHOST.into());
+        }
+        let client = Self::connect(address, access, timeout)?;
+        // After this writer is fenced, the process may open the volume again.
+        if client.welcome().epoch == epoch { Ok(client) } else { Err(ClientError::Unexpected) }
     }
 
     /// Connects to the active writer among `addresses`. If there is none, retries for a few

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use quorate_core::id::PageId;
 use quorate_core::lsn::Lsn;
-use quorate_fs::page_set::PageSet;
+use quorate_core::page_set::PageSet;
 use quorate_wire::consistency::Consistency;
 
 use super::Shared;

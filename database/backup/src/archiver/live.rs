@@ -1,21 +1,20 @@
 //! The archiver's access to a volume that this process has opened.
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_core::epoch::VolumeEpoch;
 use quorate_core::id::PageId;
 use quorate_core::lsn::Lsn;
+use quorate_core::page_set::PageSet;
 use quorate_core::truncation::History;
 use quorate_fs::change_log::ChangeLog;
 use quorate_fs::layout::SUPERBLOCK;
-use quorate_fs::page_set::PageSet;
 use quorate_fs::pages::{MountedVolume, PAGES_MAX};
 use quorate_fs::space::Extent;
 use quorate_fs::tree::Tree;
 use quorate_runtime::clock::{Clock, Timestamp};
-use quorate_runtime::hosts;
 use quorate_runtime::tls::Access;
 use quorate_volume::changes::{ScanError, VolumeLog};
 use quorate_volume::client::{Client, ClientError};
@@ -111,15 +110,7 @@ impl LiveVolume {
     }
 
     fn connect(&self) -> std::result::Result<Client, ClientError> {
-        let mut address = self.listen;
-        if address.ip() == Ipv6Addr::UNSPECIFIED {
-            address.set_ip(Ipv6Addr::LOCALHOST.into());
-        } else if address.ip().is_unspecified() || hosts::is_alias(address) {
-            address.set_ip(Ipv4Addr::LOCALHOST.into());
-        }
-        let client = Client::connect(address, &self.access, REQUEST_TIMEOUT)?;
-        // After this writer is fenced, the process may open the volume again.
-        if client.welcome().epoch == self.epoch { Ok(client) } else { Err(ClientError::Unexpected) }
+        Client::connect_to_self(self.listen, self.epoch, &self.access, REQUEST_TIMEOUT)
     }
 }
 

@@ -1,11 +1,11 @@
 //! A compact set of pages.
 
-use std::collections::BTreeMap;
+use alloc::collections::BTreeMap;
 
-use quorate_core::id::PageId;
+use crate::id::PageId;
 
 /// A set of pages, as a sparse bitmap.
-#[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[derive(Clone, Debug, Default, Eq, Hash, PartialEq)]
 pub struct PageSet {
     words: BTreeMap<u64, u64>,
     count: u64,
@@ -15,6 +15,20 @@ impl PageSet {
     /// Adds a page.
     pub fn insert(&mut self, page: PageId) {
         self.add(page.get() / 64, 1 << (page.get() % 64));
+    }
+
+    /// Removes a page, and returns whether the set had it.
+    pub fn remove(&mut self, page: PageId) -> bool {
+        let (index, bit) = (page.get() / 64, 1 << (page.get() % 64));
+        let Some(word) = self.words.get_mut(&index).filter(|word| **word & bit != 0) else {
+            return false;
+        };
+        *word &= !bit;
+        if *word == 0 {
+            self.words.remove(&index);
+        }
+        self.count -= 1;
+        true
     }
 
     /// Adds all pages of `other`.
