@@ -13,6 +13,7 @@ mod logging;
 mod mount;
 mod permissions;
 mod readers;
+mod regions;
 mod repair;
 mod scrub;
 mod snapshots;

@@ -40,6 +40,9 @@ const MAGIC: [u8; 8] = *b"quorate\n";
 /// The version of this layout.
 const VERSION: u32 = 1;
 
+/// Follows the superblock of a volume that belongs to a global database.
+const REGION_MAGIC: &[u8] = b"\xff\xff\xff\xff\xff\xff\xff\xffregion1\n";
+
 /// A timestamp, relative to the Unix epoch.
 #[derive(
     Clone, Copy, Debug, Default, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize,
@@ -229,6 +232,18 @@ pub fn incomplete(origin: &Origin) -> Option<Vec<u8>> {
     encode(&(Superblock { magic: MAGIC, version: VERSION }, origin))
 }
 
+/// Returns the superblock of a region of a global database, whose state is `state`.
+#[must_use]
+pub fn region_superblock(state: &[u8]) -> Vec<u8> {
+    [&superblock(), REGION_MAGIC, state].concat()
+}
+
+/// Returns the state in a page that [`region_superblock`] has made.
+#[must_use]
+pub fn region_state(page: &[u8]) -> Option<&[u8]> {
+    page.strip_prefix(&superblock()[..])?.strip_prefix(REGION_MAGIC)
+}
+
 /// Returns whether `superblock` belongs to a file system (`true`) or to a new volume (`false`).
 ///
 /// # Errors
@@ -236,6 +251,9 @@ pub fn incomplete(origin: &Origin) -> Option<Vec<u8>> {
 pub fn is_formatted(superblock: &[u8]) -> Result<bool, LayoutError> {
     if superblock.is_empty() {
         return Ok(false);
+    }
+    if region_state(superblock).is_some() {
+        return Ok(true);
     }
     match wire::decode_value::<Superblock>(superblock) {
         Ok(Superblock { magic: MAGIC, version: VERSION }) => Ok(true),

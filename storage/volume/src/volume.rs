@@ -19,9 +19,8 @@ use quorate_core::geometry::VolumeGeometry;
 use quorate_core::id::PageId;
 use quorate_core::lsn::Lsn;
 use quorate_runtime::answer::{Answer, Outcome, answer};
-use quorate_runtime::env::real::{RealEnvironment, RealWaker};
+use quorate_runtime::env::real::RealEnvironment;
 use quorate_runtime::env::{Environment, Waker};
-use quorate_runtime::frontier::Frontier;
 use quorate_runtime::hosts;
 use quorate_runtime::mailbox::Mailbox;
 use quorate_runtime::tls::TlsError;
@@ -36,7 +35,9 @@ mod check;
 mod config;
 pub mod driver;
 pub mod failure_detector;
+mod feed;
 mod flow;
+mod handle;
 mod images;
 pub(crate) mod inbound;
 mod latency;
@@ -49,6 +50,8 @@ pub mod snapshot_reader;
 pub(crate) use config::LEASE;
 pub use config::{BACKTRACK_WINDOW_LSNS, IMAGES_MAX, PINNED_LSNS_MAX, VolumeConfig};
 use driver::VolumeDriver;
+pub use feed::Subscriber;
+pub use handle::VolumeHandle;
 pub use reply::Waiter;
 
 /// The capacity of the command queue. Above it, callers block.
@@ -350,12 +353,10 @@ pub enum Command {
 /// A volume that this process has opened.
 #[derive(Debug)]
 pub struct Volume {
-    commands: Arc<Mailbox<Command>>,
-    frontier: Arc<Frontier>,
+    handle: VolumeHandle,
     images_limit: Arc<AtomicUsize>,
     opened: Opened,
     thread: Option<JoinHandle<()>>,
-    waker: RealWaker,
 }
 
 impl Volume {
@@ -382,17 +383,16 @@ impl Volume {
         let mut driver = VolumeDriver::start(environment, config, Arc::clone(&commands), opening)
             .map_err(system)?;
         prepare(&mut driver)?;
-        let (frontier, images_limit) = (driver.frontier(), driver.images_limit());
+        let (frontier, feed) = (driver.frontier(), driver.feed());
+        let handle = VolumeHandle { commands, frontier, feed, waker };
+        let images_limit = driver.images_limit();
         let thread = thread::Builder::new().name("volume".into());
         let thread = thread.spawn(move || run(driver)).map_err(system)?;
         // The event loop enforces the recovery timeout.
         match wait(&opened, Duration::MAX) {
-            Ok(opened) => {
-                Ok(Self { commands, frontier, images_limit, opened, thread: Some(thread), waker })
-            }
+            Ok(opened) => Ok(Self { handle, images_limit, opened, thread: Some(thread) }),
             Err(error) => {
-                commands.close();
-                waker.wake();
+                handle.close();
                 let _ = thread.join();
                 Err(error.into())
             }
@@ -407,9 +407,7 @@ impl Volume {
     /// # Errors
     /// [`VolumeError::Closed`] if the event loop has stopped.
     pub fn write(&self, pages: Vec<PageImage>) -> Result<Commit, VolumeError> {
-        let (reply, answer) = answer();
-        self.ask(Command::Write { pages, reply })?;
-        Ok(Commit { answer })
+        self.handle.write(pages)
     }
 
     /// Reads a page.
@@ -420,9 +418,7 @@ impl Volume {
     /// # Errors
     /// [`VolumeError::Closed`] if the event loop has stopped.
     pub fn read(&self, page: PageId, consistency: Consistency) -> Result<PageRead, VolumeError> {
-        let (reply, answer) = answer();
-        self.ask(Command::Read { page, consistency, reply })?;
-        Ok(PageRead { answer })
+        self.handle.read(page, consistency)
     }
 
     /// Backtracks to a consistency point, or undoes a backtrack. Returns once the volume is open
@@ -432,28 +428,28 @@ impl Volume {
     /// [`VolumeError`] if the backtrack fails or its outcome is unknown.
     pub fn backtrack(&self, target: Lsn, patience: Duration) -> Result<Opened, VolumeError> {
         let (reply, answer) = answer();
-        self.ask(Command::Backtrack { target, reply })?;
+        self.handle.ask(Command::Backtrack { target, reply })?;
         wait(&answer, patience)
     }
 
     /// Returns the VDL, without involving the event loop. Every commit at or below it is durable.
     #[must_use]
     pub fn vdl(&self) -> Lsn {
-        self.frontier.vdl()
+        self.handle.vdl()
     }
 
     /// Returns whether this writer is known to be fenced, without involving the event loop. `false`
-    /// is no guarantee: see [`Frontier::is_overtaken`].
+    /// is no guarantee: see [`quorate_runtime::frontier::Frontier::is_overtaken`].
     #[must_use]
     pub fn is_overtaken(&self) -> bool {
-        self.frontier.is_overtaken()
+        self.handle.frontier.is_overtaken()
     }
 
     /// Keeps at most `pages` page images as delta bases, and never more than
     /// [`VolumeConfig::images_max`]. The event loop frees the others over its next iterations.
     pub fn limit_images(&self, pages: usize) {
         self.images_limit.store(pages, Ordering::Relaxed);
-        self.waker.wake();
+        self.handle.waker.wake();
     }
 
     /// Returns the result of opening the volume.
@@ -462,19 +458,16 @@ impl Volume {
         &self.opened
     }
 
-    fn ask(&self, command: Command) -> Result<(), VolumeError> {
-        let is_asleep = self.commands.post(command).map_err(|_| VolumeError::Closed)?;
-        if is_asleep {
-            self.waker.wake();
-        }
-        Ok(())
+    /// Returns a handle that does not keep the volume open.
+    #[must_use]
+    pub const fn handle(&self) -> &VolumeHandle {
+        &self.handle
     }
 }
 
 impl Drop for Volume {
     fn drop(&mut self) {
-        self.commands.close();
-        self.waker.wake();
+        self.handle.close();
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
         }

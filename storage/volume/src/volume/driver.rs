@@ -30,6 +30,7 @@ use super::append_batcher::AppendBatcher;
 use super::backlog::Backlog;
 use super::bounds::Bounds;
 use super::failure_detector::FailureDetector;
+use super::feed::Feed;
 use super::flow::Peer;
 use super::images::{Images, InFlightPayloads};
 use super::inbound::{Admits, InboundConnections};
@@ -89,6 +90,7 @@ pub struct VolumeDriver<E: Environment, R: Rules = Sound> {
     /// Commands taken from the mailbox that wait for room.
     waiting: VecDeque<Command>,
     frontier: Arc<Frontier>,
+    feed: Arc<Feed>,
     instance: InstanceId,
     /// Set in a writer process: see [`VolumeDriver::limit_openings`].
     backoff: Option<Backoff>,
@@ -210,6 +212,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
             commands,
             waiting: VecDeque::new(),
             frontier: Arc::new(Frontier::new()),
+            feed: Arc::default(),
             instance,
             backoff: None,
             books,
@@ -519,6 +522,10 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         Arc::clone(&self.frontier)
     }
 
+    pub(super) fn feed(&self) -> Arc<Feed> {
+        Arc::clone(&self.feed)
+    }
+
     pub(super) fn images_limit(&self) -> Arc<AtomicUsize> {
         Arc::clone(&self.images.limit)
     }
@@ -541,5 +548,6 @@ impl<E: Environment, R: Rules> Drop for VolumeDriver<E, R> {
     /// Releases all callers that wait for this event loop.
     fn drop(&mut self) {
         self.commands.abandon();
+        self.feed.lock().restart(None);
     }
 }

@@ -57,30 +57,42 @@ impl Bytes {
     }
 }
 
+/// The page of a record, and whether the record ends its mini-transaction.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Origin {
+    pub(super) page: PageId,
+    pub(super) is_cpl: bool,
+}
+
 /// The bytes of every record above the VDL: a segment may need them again.
 #[derive(Debug, Default)]
 pub(super) struct InFlightPayloads {
     /// By rising LSN.
-    records: VecDeque<(Lsn, Bytes)>,
+    records: VecDeque<(Lsn, Origin, Bytes)>,
     bytes: usize,
 }
 
 impl InFlightPayloads {
     /// Adds the payload of a record with a higher LSN than all others.
-    pub(super) fn push(&mut self, lsn: Lsn, bytes: Bytes) {
-        assert!(self.records.back().is_none_or(|(last, _)| *last < lsn));
+    pub(super) fn push(&mut self, lsn: Lsn, origin: Origin, bytes: Bytes) {
+        assert!(self.records.back().is_none_or(|(last, ..)| *last < lsn));
         self.bytes = self.bytes.saturating_add(bytes.length());
-        self.records.push_back((lsn, bytes));
+        self.records.push_back((lsn, origin, bytes));
     }
 
     pub(super) fn get(&self, lsn: Lsn) -> Option<&Bytes> {
-        let at = self.records.binary_search_by_key(&lsn, |(lsn, _)| *lsn).ok()?;
-        self.records.get(at).map(|(_, bytes)| bytes)
+        let at = self.records.binary_search_by_key(&lsn, |(lsn, ..)| *lsn).ok()?;
+        self.records.get(at).map(|(.., bytes)| bytes)
+    }
+
+    /// Returns the records and their images, in LSN order.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (Lsn, Origin, &Arc<Vec<u8>>)> {
+        self.records.iter().map(|(lsn, origin, bytes)| (*lsn, *origin, &bytes.image))
     }
 
     /// Removes the first payload, if its LSN is at or below `lsn`.
     pub(super) fn pop_through(&mut self, lsn: Lsn) -> Option<Bytes> {
-        let (_, bytes) = self.records.pop_front_if(|(first, _)| *first <= lsn)?;
+        let (.., bytes) = self.records.pop_front_if(|(first, ..)| *first <= lsn)?;
         self.bytes = self.bytes.saturating_sub(bytes.length());
         Some(bytes)
     }

@@ -234,6 +234,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         // The next writer restarts the creation of an incomplete group.
         self.growing = None;
         self.reads.fail(VolumeError::WentElsewhere, &mut self.outbox);
+        self.feed.lock().restart(None);
         self.payloads = InFlightPayloads::default();
         self.images.clear();
         self.gathered = AppendBatcher::default();

@@ -10,6 +10,7 @@ use quorate_runtime::clock::Timestamp;
 use quorate_runtime::env::Environment;
 use quorate_wire::payload;
 
+use super::super::images::Origin;
 use super::super::{Committed, PageImage, VolumeError};
 use super::growing::refuse_beyond;
 use super::{IN_FLIGHT_BYTES_MAX, TURN_BYTES_MAX, VolumeDriver};
@@ -64,13 +65,15 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         let mut lsn = writer.tail().unwrap_or_default().max(self.used);
         let first = lsn.plus(1)?;
         let pages = &mut self.writes.first_mut()?.pages;
-        let mut changes = Vec::with_capacity(pages.len());
+        let count = pages.len();
+        let mut changes = Vec::with_capacity(count);
         for PageImage { page, bytes } in pages.drain(..) {
             lsn = lsn.plus(1)?;
             let group = geometry.group_of(page);
             let payload = payload::describe(group, page, lsn, &bytes)?;
             changes.push(Change { page, payload });
-            self.payloads.push(lsn, self.images.write((group, page, lsn), bytes));
+            let origin = Origin { page, is_cpl: changes.len() == count };
+            self.payloads.push(lsn, origin, self.images.write((group, page, lsn), bytes));
         }
         // The writer needs one more LSN to continue.
         lsn.plus(1)?;

@@ -46,8 +46,8 @@ pub(super) struct Leases {
     brief: Timestamp,
     /// The end of the grace period, before which no garbage is collected.
     grace: Timestamp,
-    /// The holds last given to the writer: for reads, and for backtracking.
-    held: Option<(Lsn, Lsn)>,
+    /// The holds last given to the writer: for reads, for backtracking, and for a secondary region.
+    held: Option<(Lsn, Lsn, Lsn)>,
 }
 
 impl Leases {
@@ -206,12 +206,15 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         let pinned = self.leases.pins.values().map(|(point, _)| point.lsn());
         let lowest =
             self.points.oldest().into_iter().chain(self.reads.lowest()).chain(pinned).min();
+        let is_recent = |lsn: &Lsn| vdl.lsn().since(*lsn) <= self.config.pinned_max;
+        let region = self.feed.lock().hold.filter(is_recent).unwrap_or(window);
         if let Some(lowest) = lowest
-            && self.leases.held != Some((lowest, window))
+            && self.leases.held != Some((lowest, window, region))
         {
-            self.leases.held = Some((lowest, window));
+            self.leases.held = Some((lowest, window, region));
             let holds =
                 Holds::new().with(HoldName::Writer, lowest).with(HoldName::Backtrack, window);
+            let holds = holds.with(HoldName::Ship(0), region);
             self.step(WriterInput::Hold { holds });
         }
     }

@@ -29,6 +29,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
             Report::Opened { vdl, through } => {
                 self.record(vdl);
                 self.used = through;
+                self.feed.lock().restart(self.epoch().map(|epoch| (epoch, vdl.lsn())));
                 self.images.open(through);
                 self.recovery_point = vdl;
                 self.totals = Totals::default();
@@ -168,6 +169,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         self.bounds.clear();
         // Publish first, so that a caller that has its reply also sees the VDL.
         self.frontier.advance(vdl.lsn());
+        self.feed.lock().advance(vdl.lsn(), &self.payloads);
         self.publish = Some(now.after(PUBLISH_AFTER));
         while let Some((committed, since, reply)) =
             self.commits.pop_front_if(|(committed, ..)| committed.cpl <= vdl.lsn())
@@ -204,6 +206,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         self.refuse_writes(error);
         self.end_going(Err(error));
         self.reads.fail(error, &mut self.outbox);
+        self.feed.lock().restart(None);
         self.payloads = InFlightPayloads::default();
         self.images.clear();
         self.peers.clear();

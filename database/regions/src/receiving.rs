@@ -1,0 +1,191 @@
+//! A secondary region's side of a session.
+
+use std::os::unix::net::UnixStream;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::sync::{Arc, MutexGuard};
+use std::thread;
+
+use quorate_core::global::{Admission, Batch, Handover, Offer, Plan, Progress, Role};
+use quorate_core::id::PageId;
+use quorate_core::page_set::PageSet;
+use quorate_core::rules::Sound;
+use quorate_fs::files;
+use quorate_fs::layout::SUPERBLOCK;
+use quorate_volume::volume::PageImage;
+
+use crate::link::{self, HEARTBEAT, Image, Incoming, Message, UNEXPECTED, Writer};
+use crate::outbox::BATCH_PAGES_MAX;
+use crate::region::Current;
+use crate::{LocalRegion, RegionError, Result, lock};
+
+/// The most batches that wait for the write in progress.
+const WAITING_MAX: usize = 16;
+
+/// The most page numbers in one message.
+const CHANGED_MAX: usize = 1 << 16;
+
+/// How a session has ended without an error.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum Received {
+    /// A switchover has made this region the primary.
+    TookOver,
+    /// This region is a primary, and the other has a higher generation. The caller must stop all
+    /// other writes to the volume, and pass this offer to [`LocalRegion::step_down`].
+    Superseded(Offer),
+}
+
+impl LocalRegion {
+    /// Follows the primary region at the other end of `stream`. This ends any earlier session.
+    ///
+    /// # Errors
+    /// If this region refuses, or the session fails. The primary may start another.
+    pub fn receive(&self, stream: UnixStream) -> Result<Received> {
+        let (mut reader, mut writer) = link::open(stream)?;
+        let Message::Offer(offer) = reader.message()? else { return Err(UNEXPECTED) };
+        let outcome = link::keep_alive(&mut writer, || self.follow(&offer));
+        let Some((session, plan, changed)) = tell_refusal(&mut writer, outcome)? else {
+            return Ok(Received::Superseded(offer));
+        };
+        let changed: Vec<PageId> = changed.iter().collect();
+        for pages in changed.chunks(CHANGED_MAX) {
+            writer.send(&Message::Changed(pages.to_vec()))?;
+        }
+        writer.send(&Message::Follow(self.id, plan))?;
+        let (decoded, incoming) = mpsc::sync_channel(WAITING_MAX);
+        thread::scope(|scope| {
+            scope.spawn(move || {
+                loop {
+                    let next = reader.receive();
+                    let has_failed = next.is_err();
+                    if decoded.send(next).is_err() || has_failed {
+                        return;
+                    }
+                }
+            });
+            // Dropping the writer and the channel ends that thread.
+            let (mut writer, incoming) = (writer, incoming);
+            let outcome = self.apply_all(session, &incoming, &mut writer);
+            tell_refusal(&mut writer, outcome)
+        })
+    }
+
+    /// Makes this region a secondary of the one that made `offer`. A failover back to this region
+    /// before it has caught up restores what it has now.
+    ///
+    /// # Errors
+    /// If this region need not step down for that offer, or the volume fails.
+    pub fn step_down(&self, offer: &Offer) -> Result<()> {
+        self.step_down_locked(&mut lock(&self.current), offer)
+    }
+
+    fn step_down_locked(&self, current: &mut Current, offer: &Offer) -> Result<()> {
+        let has_data = current.machine.state().role != Role::Empty;
+        let state = current.machine.step_down(offer, self.storage.volume.vdl())?;
+        self.store(current, Vec::new(), state, has_data.then(|| files::now().milliseconds()))
+    }
+
+    /// Returns the new session's number and plan, and the pages that this region has changed.
+    /// Returns `None` if this region is a primary that must step down first.
+    fn follow(&self, offer: &Offer) -> Result<Option<(u64, Plan, PageSet)>> {
+        let mut current = lock(&self.current);
+        if current.machine.admit(offer)? == Admission::StepDown {
+            if current.machine.is_writable() {
+                return Ok(None);
+            }
+            self.step_down_locked(&mut current, offer)?;
+        }
+        let plan = current.machine.follow(offer, self.storage.volume.vdl())?;
+        current.session += 1;
+        let session = current.session;
+        // A promotion must not wait for the scan. It would end this session.
+        drop(current);
+        let changed = self.storage.changes(plan.target, |it| plan.needs_of_target(Sound, it))?;
+        Ok(Some((session, plan, changed)))
+    }
+
+    fn apply_all(
+        &self,
+        session: u64,
+        incoming: &Receiver<Result<Incoming>>,
+        writer: &mut Writer,
+    ) -> Result<Received> {
+        let mut held = None;
+        loop {
+            let next = match held.take().map_or_else(|| incoming.recv_timeout(HEARTBEAT), Ok) {
+                Ok(next) => next?,
+                Err(RecvTimeoutError::Timeout) => Incoming::Message(Message::Heartbeat),
+                Err(RecvTimeoutError::Disconnected) => return Err(RegionError::Replaced),
+            };
+            match next {
+                Incoming::Batch(mut batch, mut time) => {
+                    // What has arrived during the last write shares the next one.
+                    while batch.pages.len() < BATCH_PAGES_MAX && held.is_none() {
+                        match incoming.try_recv() {
+                            Ok(Ok(Incoming::Batch(next, at)))
+                                if next.pages.len() <= BATCH_PAGES_MAX =>
+                            {
+                                batch.append(next);
+                                time = at;
+                            }
+                            Ok(other) => held = Some(other),
+                            Err(_) => break,
+                        }
+                    }
+                    self.apply(session, batch, time)?;
+                    let position = self.status().position;
+                    writer.send(
+                        &position.map_or(Message::Heartbeat, |(it, _)| Message::Reached(it)),
+                    )?;
+                }
+                Incoming::Message(Message::Handover(handover)) => {
+                    self.take_over(session, handover)?;
+                    // The old primary also learns it from this region's offer.
+                    let _ = writer.send(&Message::TookOver);
+                    return Ok(Received::TookOver);
+                }
+                Incoming::Message(Message::Heartbeat) => {
+                    drop(self.session(session)?);
+                    writer.send(&Message::Heartbeat)?;
+                }
+                Incoming::Message(_) => return Err(UNEXPECTED),
+            }
+        }
+    }
+
+    fn apply(
+        &self,
+        session: u64,
+        Batch { pages, progress }: Batch<Image>,
+        time: i64,
+    ) -> Result<()> {
+        if pages.contains_key(&SUPERBLOCK) {
+            return Err(RegionError::Protocol("the page of this region's own state"));
+        }
+        let image = |(page, image)| PageImage { page, bytes: Arc::unwrap_or_clone(image) };
+        let pages = pages.into_iter().map(image).collect();
+        let mut current = self.session(session)?;
+        let time = if matches!(progress, Progress::At(_)) { Some(time) } else { current.time };
+        let state = current.machine.apply(progress)?;
+        self.store(&mut current, pages, state, time)
+    }
+
+    fn take_over(&self, session: u64, handover: Handover) -> Result<()> {
+        let mut current = self.session(session)?;
+        let (state, time) = (current.machine.take_over(handover)?, current.time);
+        self.store(&mut current, Vec::new(), state, time)
+    }
+
+    /// Locks the region, unless `session` has been ended.
+    fn session(&self, session: u64) -> Result<MutexGuard<'_, Current>> {
+        Some(lock(&self.current)).filter(|it| it.session == session).ok_or(RegionError::Replaced)
+    }
+}
+
+/// Passes a refusal on to the other region too.
+fn tell_refusal<T>(writer: &mut Writer, outcome: Result<T>) -> Result<T> {
+    if let Err(RegionError::Refused(refusal)) = outcome {
+        let _ = writer.send(&Message::Refused(refusal));
+    }
+    outcome
+}

@@ -1,0 +1,82 @@
+//! A handle to an open volume that does not keep it open.
+
+use std::sync::Arc;
+
+use quorate_core::epoch::VolumeEpoch;
+use quorate_core::id::PageId;
+use quorate_core::lsn::Lsn;
+use quorate_runtime::answer::answer;
+use quorate_runtime::env::Waker;
+use quorate_runtime::env::real::RealWaker;
+use quorate_runtime::frontier::Frontier;
+use quorate_runtime::mailbox::Mailbox;
+use quorate_wire::consistency::Consistency;
+
+use super::feed::{Feed, Subscriber};
+use super::{Command, Commit, PageImage, PageRead, VolumeError};
+
+/// Reads and writes a [`super::Volume`] until that is dropped.
+#[derive(Clone, Debug)]
+pub struct VolumeHandle {
+    pub(super) commands: Arc<Mailbox<Command>>,
+    pub(super) frontier: Arc<Frontier>,
+    pub(super) feed: Arc<Feed>,
+    pub(super) waker: RealWaker,
+}
+
+impl VolumeHandle {
+    /// As [`super::Volume::write`].
+    ///
+    /// # Errors
+    /// [`VolumeError::Closed`] if the event loop has stopped.
+    pub fn write(&self, pages: Vec<PageImage>) -> Result<Commit, VolumeError> {
+        let (reply, answer) = answer();
+        self.ask(Command::Write { pages, reply })?;
+        Ok(Commit { answer })
+    }
+
+    /// As [`super::Volume::read`].
+    ///
+    /// # Errors
+    /// [`VolumeError::Closed`] if the event loop has stopped.
+    pub fn read(&self, page: PageId, consistency: Consistency) -> Result<PageRead, VolumeError> {
+        let (reply, answer) = answer();
+        self.ask(Command::Read { page, consistency, reply })?;
+        Ok(PageRead { answer })
+    }
+
+    /// As [`super::Volume::vdl`].
+    #[must_use]
+    pub fn vdl(&self) -> Lsn {
+        self.frontier.vdl()
+    }
+
+    /// Creates a subscriber at the VDL, which gets every later write of `epoch` until it is
+    /// dropped. Returns `None` if that epoch has ended.
+    pub fn subscribe<S: Subscriber + 'static>(
+        &self,
+        epoch: VolumeEpoch,
+        create: impl FnOnce(Lsn) -> S,
+    ) -> Option<Arc<S>> {
+        self.feed.lock().subscribe(epoch, create)
+    }
+
+    /// Keeps the versions at `lsn`, for as long as a pin could. It replaces the previous hold, and
+    /// cannot restore what has been collected.
+    pub fn hold(&self, lsn: Option<Lsn>) {
+        self.feed.lock().hold = lsn;
+    }
+
+    pub(super) fn ask(&self, command: Command) -> Result<(), VolumeError> {
+        let is_asleep = self.commands.post(command).map_err(|_| VolumeError::Closed)?;
+        if is_asleep {
+            self.waker.wake();
+        }
+        Ok(())
+    }
+
+    pub(super) fn close(&self) {
+        self.commands.close();
+        self.waker.wake();
+    }
+}
