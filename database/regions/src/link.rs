@@ -227,7 +227,7 @@ mod tests {
     #[test]
     fn batches_arrive_whole_and_in_order() {
         let (mut writer, mut reader, _back) = pair();
-        let mut image: Vec<u8> = (0..PAGE_BYTES_MAX).map(|at| (at * at % 251) as u8).collect();
+        let mut image: Vec<u8> = (0..251).cycle().take(PAGE_BYTES_MAX).collect();
         for length in [PAGE_BYTES_MAX, PAGE_BYTES_MAX, 5000, 0, 17] {
             image.resize(length, 7);
             image.iter_mut().step_by(1000).for_each(|byte| *byte = byte.wrapping_add(1));
