@@ -76,7 +76,8 @@ impl Site {
 
     fn is_copying(&self) -> bool {
         let is_partial = |it| matches!(it, Progress::Copying { below, .. } if below.get() > 1);
-        matches!(self.region.status().role, Role::Secondary { progress, .. } if is_partial(progress))
+        let role = self.region.status().role;
+        matches!(role, Role::Secondary { progress, .. } if is_partial(progress))
     }
 }
 
