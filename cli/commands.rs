@@ -34,6 +34,7 @@ mod operation;
 mod pg;
 mod read;
 mod reader;
+mod region;
 mod repair;
 #[cfg(feature = "trials")]
 mod replay;
@@ -55,7 +56,7 @@ mod writer;
 /// The headings of `quorate --help` and their commands, with everyday commands first.
 const SECTIONS: [(&str, &[&str]); 7] = [
     ("Cluster", &["up", "down", "configure", "serve", "status", "top"]),
-    ("PostgreSQL", &["pg", "backup"]),
+    ("PostgreSQL", &["pg", "backup", "region"]),
     ("Volume data", &["read", "write", "load", "cat", "mount", "umount", "backtrack"]),
     ("Repair and administration", &["members", "repair", "scrub", "certify"]),
     ("Server processes", &["node", "writer", "reader", "steward"]),
@@ -103,6 +104,7 @@ pub(crate) enum Command {
     Pg(pg::Pg),
     Read(read::Read),
     Reader(reader::ReaderArguments),
+    Region(region::Region),
     Repair(repair::Repair),
     #[cfg(feature = "trials")]
     Replay(replay::Replay),
@@ -169,6 +171,7 @@ impl Command {
             Self::Pg(pg) => pg.execute(),
             Self::Read(read) => read.execute(),
             Self::Reader(reader) => reader.execute(),
+            Self::Region(region) => region.execute(),
             Self::Repair(repair) => repair.execute(),
             #[cfg(feature = "trials")]
             Self::Replay(replay) => return replay.execute().map(exit_code),

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Args, ValueHint};
 use quorate_cluster::Result;
+use quorate_cluster::database::PASSWORD_FILE;
 use quorate_cluster::locate::{ClusterDir, DEFAULT_DIRECTORY, Target};
 use quorate_local::api::Session;
 use quorate_machine::config::ClusterConfig;
@@ -41,6 +42,17 @@ impl Cluster {
         match self {
             Self::Local(dir) => Ok(Session::local(dir)),
             Self::Machines(config) => config.session(),
+        }
+    }
+
+    pub(crate) const fn is_local(&self) -> bool {
+        matches!(self, Self::Local(_))
+    }
+
+    pub(crate) fn password_file(&self) -> PathBuf {
+        match self {
+            Self::Local(dir) => dir.directory.join(PASSWORD_FILE),
+            Self::Machines(config) => config.password_file(),
         }
     }
 

@@ -169,6 +169,11 @@ fn render(WithMachines { status, machines }: &WithMachines<ClusterStatus>) -> St
         lines.extend(outage.map(|outage| format!("  {outage}")));
         lines.extend(database.replicas.iter().map(|replica| format!("  {replica}")));
     }
+    if let Some(region) = &status.region {
+        lines.push(format!("  {region}"));
+        let warnings = super::region::status::warnings(region);
+        lines.extend(warnings.iter().map(|warning| format!("    warning: {warning}")));
+    }
     lines.extend(status.backtrack.iter().map(|window| format!("  {window}")));
     if let Some(archive) = &status.archive {
         lines.push(format!("  {archive}"));

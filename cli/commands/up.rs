@@ -87,6 +87,9 @@ pub(crate) struct Up {
     /// The same as `--postgres=PORT`; takes precedence if both are given
     #[arg(long, value_name = "PORT")]
     port: Option<u16>,
+    /// Create no database, and wait for `quorate region add`; implies `--postgres`
+    #[arg(long, conflicts_with = "plain")]
+    secondary: bool,
     /// The number of read replicas, which share the primary's storage [default: unchanged]
     #[arg(long, value_name = "COUNT")]
     readers: Option<usize>,
@@ -178,7 +181,8 @@ impl Up {
             backup: self.backup.changes(),
             no_standby: self.no_standby,
             no_repair: self.no_repair,
-            postgres: self.postgres.is_some() || self.port.is_some(),
+            postgres: self.postgres.is_some() || self.port.is_some() || self.secondary,
+            secondary: self.secondary,
             port: self.port.or(self.postgres.flatten()),
             read_only_port: self.readers_port,
             replicas: self.readers,
@@ -364,6 +368,12 @@ fn print_startup(
     }
     if let Some(primary) = file.postgres {
         writeln!(out, "\nPostgreSQL: {primary} (connections wait until the primary has started)")?;
+        if options.secondary && is_new {
+            writeln!(
+                out,
+                "            empty until `quorate region add` makes it a secondary region"
+            )?;
+        }
         if let Ok(Some(idle)) = DatabaseSettings::active(directory).map(|it| it.pause_after) {
             writeln!(out, "            pauses after {idle} without a connection")?;
         }

@@ -4,6 +4,7 @@
 use std::io::{Read, Write};
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
@@ -14,7 +15,7 @@ use quorate_core::global::{Progress, RegionRefusal, Role};
 use quorate_core::id::PageId;
 use quorate_core::lsn::Lsn;
 use quorate_fs::layout;
-use quorate_regions::{LocalRegion, Received, RegionError, SessionProgress};
+use quorate_regions::{LocalRegion, Received, RegionError, SessionHost, SessionProgress};
 use quorate_volume::volume::{PageImage, Volume, VolumeConfig};
 use quorate_volume::writer;
 use quorate_wire::consistency::Consistency;
@@ -89,7 +90,9 @@ fn open(cluster: &Cluster, first: Vec<PageImage>) -> (Volume, Arc<LocalRegion>) 
     if !first.is_empty() {
         volume.write(first).unwrap().wait(TIMEOUT).unwrap();
     }
-    let region = LocalRegion::open(&volume, cluster.access(), listen).unwrap();
+    let region =
+        LocalRegion::open(volume.handle(), volume.opened().epoch, cluster.access(), listen)
+            .unwrap();
     (volume, Arc::new(region))
 }
 
@@ -100,11 +103,29 @@ fn contents(page: u64, version: u64) -> Vec<u8> {
     bytes
 }
 
+/// A primary without PostgreSQL, which keeps the last report.
+#[derive(Default)]
+struct Host(Mutex<Option<SessionProgress>>);
+
+impl SessionHost for Host {
+    fn report(&self, progress: SessionProgress) {
+        *self.0.lock().unwrap() = Some(progress);
+    }
+
+    fn notice(&self) -> Arc<str> {
+        Arc::default()
+    }
+
+    fn socket(&self) -> PathBuf {
+        PathBuf::new()
+    }
+}
+
 /// A session through a link that counts the bytes from the source, and can stall.
 struct Session {
     sent: JoinHandle<Result<(), RegionError>>,
     received: JoinHandle<Result<Received, RegionError>>,
-    progress: Arc<Mutex<Option<SessionProgress>>>,
+    host: Arc<Host>,
     bytes: Arc<AtomicU64>,
     /// The link passes nothing more once `bytes` has reached this.
     limit: Arc<AtomicU64>,
@@ -122,17 +143,15 @@ impl Session {
         let (bytes, limit) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(limit)));
         forward(&near, &far, Arc::clone(&bytes), Arc::clone(&limit));
         forward(&far, &near, Arc::default(), Arc::new(AtomicU64::new(u64::MAX)));
-        let progress = Arc::new(Mutex::new(None));
-        let (primary, secondary, latest) =
-            (from.region.clone(), to.region.clone(), progress.clone());
-        let sent =
-            thread::spawn(move || primary.send(source, &|it| *latest.lock().unwrap() = Some(it)));
-        let received = thread::spawn(move || secondary.receive(target));
-        Self { sent, received, progress, bytes, limit, link: near }
+        let host = Arc::new(Host::default());
+        let (primary, secondary, own) = (from.region.clone(), to.region.clone(), host.clone());
+        let sent = thread::spawn(move || primary.send(source, &*own));
+        let received = thread::spawn(move || secondary.receive(target, &|_| ()));
+        Self { sent, received, host, bytes, limit, link: near }
     }
 
     fn reached(&self) -> Option<Lsn> {
-        self.progress.lock().unwrap().and_then(|progress| progress.reached)
+        self.host.0.lock().unwrap().and_then(|progress| progress.reached)
     }
 
     /// Waits until the target has everything, and returns the pages' worth of bytes sent so far.

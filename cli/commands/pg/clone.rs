@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use quorate_cluster::database::PASSWORD_FILE;
 use quorate_cluster::locate::ClusterDir;
 use quorate_local::api::OperationRequest;
 use quorate_local::clone::{self, CloneSource};
@@ -60,10 +59,11 @@ impl PgClone {
             }
             (cluster, Some(archive)) => {
                 // The files that the origin's settings name are on its machines.
-                let (archive, password) = match cluster {
-                    Cluster::Local(dir) => (archive.clone(), dir.directory.join(PASSWORD_FILE)),
-                    Cluster::Machines(config) => (config.backup()?, config.password_file()),
+                let archive = match &cluster {
+                    Cluster::Local(_) => archive.clone(),
+                    Cluster::Machines(config) => config.backup()?,
                 };
+                let password = cluster.password_file();
                 clone::create_from_archive(&archive, lsn, &password, &into, observe).map(|()| None)
             }
         };

@@ -6,6 +6,7 @@ use clap::Args;
 use quorate_admin::postgres_status::{PostgresStatus, ReplicaList};
 use quorate_api::route::Route;
 use quorate_backup::units::Period;
+use quorate_cluster::regions::RegionRole;
 use quorate_machine::remote::WithMachines;
 use quorate_postgres::USER;
 
@@ -49,9 +50,11 @@ impl PgStatus {
         WithMachines { status, machines }: &WithMachines<PostgresStatus>,
     ) -> io::Result<()> {
         let mut out = io::stdout().lock();
+        let is_secondary = status.region.as_ref().is_some_and(|it| it.role != RegionRole::Primary);
         let state = match &status.server {
             None if status.is_stopped => "stopped".into(),
             None => "no primary is accepting connections; new connections wait".into(),
+            Some(_) if is_secondary && status.answers => "forwarded to the primary region".into(),
             Some(server) if status.pause.is_some_and(|it| it.is_paused) => {
                 format!("paused on the active writer, `{server}`; the next connection resumes it")
             }
@@ -59,6 +62,7 @@ impl PgStatus {
             Some(server) => format!("the primary runs on the active writer, `{server}`"),
         };
         writeln!(out, "PostgreSQL at {}: {state}", endpoint(status.address, !machines.is_empty()))?;
+        status.region.iter().try_for_each(|region| writeln!(out, "{region}"))?;
         if let Some(pause) = status.pause {
             let idle = Period(pause.idle_seconds.try_into().unwrap_or(u32::MAX));
             writeln!(

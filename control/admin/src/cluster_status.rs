@@ -5,6 +5,7 @@ use std::thread;
 use std::time::Duration;
 
 use quorate_cluster::locate::missing_members;
+use quorate_cluster::regions::RegionReport;
 use quorate_cluster::restore::RestorePoint;
 use quorate_core::epoch::VolumeEpoch;
 use quorate_core::id::{PgId, Position, SegmentSet};
@@ -54,12 +55,15 @@ pub struct ClusterStatus {
     pub repairs_paused: bool,
     /// Without an active writer: a message that names the members missing from the configuration.
     pub outdated: Option<String>,
-    /// The database on the volume. [`crate::monitor::Monitor`] sets this field and the next three.
+    /// The database on the volume. [`crate::monitor::Monitor`] sets this field and those below.
     pub postgres: Option<DatabaseHealth>,
     /// How far the volume can be backtracked.
     pub backtrack: Option<BacktrackWindow>,
     /// Its backup, or its backtrack history.
     pub archive: Option<ArchiveReport>,
+    /// Its part in a global database.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub region: Option<RegionReport>,
     /// The oldest restore point of the database.
     #[serde(skip)]
     pub oldest: Option<RestorePoint>,
@@ -324,6 +328,7 @@ pub fn examine(file: &ClusterFile) -> ClusterStatus {
         postgres: None,
         backtrack: None,
         archive: None,
+        region: None,
         oldest: None,
     }
 }

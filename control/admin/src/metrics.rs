@@ -10,6 +10,7 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeGaugeValue, NoLabelSet, text};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
+use quorate_cluster::regions::{PeerReport, PeerState, RegionReport, RegionRole};
 use quorate_postgres::instance::InstanceStatus;
 use quorate_proxy::certificate::CERTIFICATE_FILE;
 use quorate_runtime::tls::{self, AUTHORITY_FILE};
@@ -48,6 +49,7 @@ impl Collector for Scrape {
         self.nodes(&mut out)?;
         self.groups(&mut out)?;
         self.database(&mut out)?;
+        self.regions(&mut out)?;
         self.writer(&mut out)
     }
 }
@@ -252,6 +254,34 @@ const HISTORY_GAUGES: &[Metric<ArchiveReport>] = &[
     ("backtrack_history_bytes", "Size of the backtrack history", |history| Some(history.bytes)),
 ];
 
+const REGION_GAUGES: &[Metric<RegionReport>] = &[
+    ("region_primary", "Whether this region is the primary", |region| {
+        Some((region.role == RegionRole::Primary).into())
+    }),
+    ("region_generation", "Promotions of a region so far", |region| Some(region.generation)),
+    ("region_following", "Whether this secondary region is connected to the primary", |region| {
+        (region.role != RegionRole::Primary).then(|| region.is_connected.into())
+    }),
+];
+
+const PEER_GAUGES: &[Metric<PeerReport, f64>] = &[
+    ("region_streaming", "Whether the secondary region receives each write", |peer| {
+        Some(u8::from(peer.state? == PeerState::Streaming).into())
+    }),
+    ("region_lag_seconds", "Age of the oldest commit that the secondary region lacks", |peer| {
+        Some(Duration::from_millis(peer.lag_ms?).as_secs_f64())
+    }),
+    ("region_missing_pages", "Pages left to copy to the secondary region", |peer| {
+        peer.state.map(|_| peer.missing_pages as f64)
+    }),
+    ("region_max_loss_seconds", "Bound on loss that holds for the secondary region", |peer| {
+        peer.state.and(peer.max_loss_seconds).filter(|_| peer.is_bounded).map(f64::from)
+    }),
+    ("region_blocking", "Whether a commit is waiting for the secondary region", |peer| {
+        peer.state.map(|_| u8::from(peer.blocks_commits).into())
+    }),
+];
+
 fn unlabelled(value: Option<u64>) -> impl Iterator<Item = (Labels, u64)> {
     value.map(|value| (Labels::new(), value)).into_iter()
 }
@@ -337,6 +367,20 @@ impl Scrape {
             }
         }
         Ok(())
+    }
+
+    fn regions(&self, out: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let region = self.0.region.as_ref();
+        for (name, help, value) in REGION_GAUGES {
+            gauges(out, name, help, unlabelled(region.and_then(value)))?;
+        }
+        let peers = || region.into_iter().flat_map(|region| &region.regions);
+        let labels = |peer: &PeerReport| vec![("region", peer.name.clone())];
+        for (name, help, value) in PEER_GAUGES {
+            gauges(out, name, help, peers().filter_map(|it| Some((labels(it), value(it)?))))?;
+        }
+        let sent = peers().filter(|it| it.state.is_some()).map(|it| (labels(it), it.sent_bytes));
+        counters(out, "region_sent_bytes", "Compressed bytes sent to the secondary region", sent)
     }
 
     fn writer(&self, out: &mut DescriptorEncoder<'_>) -> fmt::Result {

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_cluster::locate::{self, ClusterDir};
+use quorate_cluster::regions::{RegionReport, RegionRole};
 use quorate_cluster::replicas::{self, ReplicaSet};
 use quorate_cluster::restore::{RESTORE_POINTS_FILE, RestorePoint};
 use quorate_cluster::{Result, archive, clones, database};
@@ -150,6 +151,7 @@ impl Monitor {
                 RestorePoints::since(&directory.join(RESTORE_POINTS_FILE), Lsn::new(base))
             });
             status.archive = archive::status(&file).map(Into::into);
+            status.region = RegionReport::load(&file).filter(|_| status.writer.up);
         }
         let archived = status.archive.as_ref().and_then(|archive| archive.oldest);
         let points = oldest.map(RestorePoint::from).into_iter().chain(archived);
@@ -159,8 +161,12 @@ impl Monitor {
             available_lsns: vdl.saturating_sub(oldest.map_or(base, |(_, lsn)| lsn.get())),
             available_seconds: status.oldest.map(|oldest| oldest.seconds_ago),
         });
+        let is_volume_up = status.verdict.severity != Severity::Bad;
         if let Some(database) = &status.postgres {
             status.verdict = database.verdict(status.verdict);
+        }
+        if let Some(region) = status.region.as_ref().filter(|_| is_volume_up) {
+            status.verdict = region_verdict(region, status.verdict);
         }
         if let Some(reason) = status.archive.as_ref().and_then(ArchiveReport::degradation)
             && status.verdict.severity == Severity::Good
@@ -259,6 +265,23 @@ impl Monitor {
         let is_current = server.state == ServerState::Up && streaming && !is_behind;
         let healthy = is_current || server.state == ServerState::Paused;
         ReplicaHealth { name, server, streaming, lag_bytes, lag_ms, healthy }
+    }
+}
+
+/// Returns the verdict of a cluster that is a `region`, given the one that ignores that.
+fn region_verdict(region: &RegionReport, other: Verdict) -> Verdict {
+    let is_primary = region.role == RegionRole::Primary;
+    match (region.outage(), region.degradation(), other.severity) {
+        (Some(outage), ..) => Verdict::new(Severity::Bad, outage),
+        // A secondary region cannot do more without the primary, and its replicas serve reads.
+        (None, Some(cause), _) if !is_primary => Verdict::new(Severity::Warn, cause),
+        (None, Some(cause), Severity::Good) => {
+            Verdict::new(Severity::Warn, format!("PostgreSQL is up, but {cause}"))
+        }
+        (None, None, Severity::Good) if !is_primary => {
+            Verdict::new(Severity::Good, "secondary region, all nodes are up".into())
+        }
+        (None, ..) => other,
     }
 }
 

@@ -10,6 +10,7 @@ use quorate_cluster::compute::ComputeSettings;
 use quorate_cluster::database::{self, PASSWORD_FILE};
 use quorate_cluster::database_settings::DatabaseSettings;
 use quorate_cluster::locate::ClusterDir;
+use quorate_cluster::regions::RegionReport;
 use quorate_cluster::replicas::{self, ReplicaSet};
 use quorate_cluster::restore::RestorePoint;
 use quorate_cluster::usage::{UsageLog, UsageReport};
@@ -79,6 +80,9 @@ pub struct PostgresStatus {
     /// The storage that the database uses.
     #[serde(default)]
     pub storage: StorageReport,
+    /// The cluster's part in a global database.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub region: Option<RegionReport>,
     /// Why the database does not serve clients, if it does not.
     pub outage: Option<String>,
 }
@@ -215,7 +219,8 @@ impl PostgresStatus {
             instance: health.primary.instance.clone(),
             usage: UsageLog::load(directory).report(quorate_backup::now()),
             storage,
-            outage,
+            outage: outage.or_else(|| status.region.as_ref()?.outage()),
+            region: status.region,
         })
     }
 }

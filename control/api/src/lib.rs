@@ -2,14 +2,15 @@
 //!
 //! This crate is the transport. [`route`] lists the routes and their roles, [`server`] serves a
 //! [`server::Service`], and [`client`] calls one. [`operation`] runs long requests so that they can
-//! be repeated and watched. [`tunnel`] carries PostgreSQL connections between machines. The
-//! supervisors implement the routes.
+//! be repeated and watched. [`tunnel`] carries PostgreSQL connections between machines, and
+//! [`peering`] connects regions. The supervisors implement the routes.
 #![forbid(unsafe_code)]
 
 pub mod client;
 mod error;
 pub mod openapi;
 pub mod operation;
+pub mod peering;
 pub mod route;
 pub mod server;
 mod transport;

@@ -62,6 +62,8 @@ routes! {
     Replicas: Operator GET "/v1/replicas",
     /// The import, as in `quorate pg import status --json`.
     Import: Operator GET "/v1/import",
+    /// The regions of the global database, as in `quorate region status --json`.
+    Regions: Operator GET "/v1/regions",
     /// The running and recent operations.
     Operations: Operator GET "/v1/operations",
     /// Start an operation. Repeating the request with the same ID starts nothing new.

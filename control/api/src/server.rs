@@ -1,7 +1,6 @@
 //! The HTTPS server: it authenticates, authorizes and bounds each request, and passes it to a
 //! [`Service`].
 
-use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -25,8 +24,8 @@ use quorate_wire::config::VolumeId;
 use quorate_wire::identity::Identity;
 use serde_json::Value;
 use tokio::net::{TcpListener, TcpStream, UnixStream};
-use tokio::task::{self, JoinHandle};
-use tokio::time::{sleep, timeout};
+use tokio::task;
+use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
 use crate::client::Path;
@@ -37,17 +36,11 @@ use crate::{ApiError, ErrorCode, transport, tunnel};
 /// How long a TLS handshake, the headers or the body of a request may each take.
 const RECEIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The most connections that have not authenticated. The oldest is closed for a new one.
-const HANDSHAKES_MAX: usize = 256;
-
 /// The largest request line with its headers.
 const HEADER_BYTES_MAX: usize = 16 << 10;
 
 /// The longest ID of an operation.
 const ID_BYTES_MAX: usize = 64;
-
-/// The pause after a failed accept: the process may be out of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
 
 /// The listen backlog, which the kernel reduces to `net.core.somaxconn`.
 const BACKLOG: i32 = 4096;
@@ -77,7 +70,8 @@ pub fn serve(
     listener.set_nonblocking(true)?;
     let _entered = runtime.enter();
     let router = router(credentials.volume(), &service)?;
-    runtime.spawn(accept(TcpListener::from_std(listener)?, credentials, router));
+    let handshake = move |stream| authenticate(stream, credentials.clone(), router.clone());
+    runtime.spawn(transport::accept(TcpListener::from_std(listener)?, handshake));
     Ok(address)
 }
 
@@ -96,29 +90,6 @@ fn router(volume: VolumeId, service: &Arc<dyn Service>) -> io::Result<Router> {
     let no_route = ErrorCode::NotFound.error(format!("there is no such route. {hint}"));
     let no_method = ErrorCode::MethodNotAllowed.error(format!("unsupported method. {hint}"));
     Ok(router.fallback(no_route).method_not_allowed_fallback(no_method))
-}
-
-async fn accept(listener: TcpListener, credentials: Credentials, router: Router) {
-    let mut handshakes: VecDeque<JoinHandle<_>> = VecDeque::new();
-    loop {
-        let Ok((stream, _)) = listener.accept().await else {
-            sleep(ACCEPT_PAUSE).await;
-            continue;
-        };
-        handshakes.retain(|task| !task.is_finished());
-        if handshakes.len() >= HANDSHAKES_MAX
-            && let Some(oldest) = handshakes.pop_front()
-        {
-            oldest.abort();
-        }
-        handshakes.push_back(task::spawn(authenticate(
-            stream,
-            credentials.clone(),
-            router.clone(),
-        )));
-        // Lets the handshakes advance, so that a burst does not reach the limit.
-        task::yield_now().await;
-    }
 }
 
 /// Completes the TLS handshake, and then serves the connection on a task of its own.

@@ -1,5 +1,6 @@
 //! What the server and the client share: the runtime, TLS and socket options.
 
+use std::collections::VecDeque;
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -14,8 +15,9 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, CommonState, ServerConfig};
-use tokio::net::TcpStream;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Runtime};
+use tokio::task::{self, JoinHandle};
 
 /// The ALPN protocol of Quorate's own clients, which verify the server by its role.
 const OWN_PROTOCOL: &[u8] = b"quorate";
@@ -35,6 +37,12 @@ const KEEPALIVE: Duration = Duration::from_secs(5);
 /// How many unanswered probes close a connection.
 const KEEPALIVE_PROBES: u32 = 4;
 
+/// The most connections that have not authenticated. The oldest is closed for a new one.
+const HANDSHAKES_MAX: usize = 256;
+
+/// The pause after a failed accept: the process may be out of file descriptors.
+pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
+
 /// Returns the runtime that carries all API connections of this process.
 pub(crate) fn runtime() -> io::Result<&'static Runtime> {
     static RUNTIME: OnceLock<io::Result<Runtime>> = OnceLock::new();
@@ -43,6 +51,29 @@ pub(crate) fn runtime() -> io::Result<&'static Runtime> {
         Builder::new_multi_thread().worker_threads(threads).thread_name("api").enable_all().build()
     };
     RUNTIME.get_or_init(build).as_ref().map_err(|error| io::Error::other(error.to_string()))
+}
+
+/// Runs `handshake` for each connection to `listener`.
+pub(crate) async fn accept<F>(listener: TcpListener, handshake: impl Fn(TcpStream) -> F)
+where
+    F: Future<Output = io::Result<()>> + Send + 'static,
+{
+    let mut handshakes: VecDeque<JoinHandle<_>> = VecDeque::new();
+    loop {
+        let Ok((stream, _)) = listener.accept().await else {
+            tokio::time::sleep(ACCEPT_PAUSE).await;
+            continue;
+        };
+        handshakes.retain(|task| !task.is_finished());
+        if handshakes.len() >= HANDSHAKES_MAX
+            && let Some(oldest) = handshakes.pop_front()
+        {
+            oldest.abort();
+        }
+        handshakes.push_back(task::spawn(handshake(stream)));
+        // Lets the handshakes advance, so that a burst does not reach the limit.
+        task::yield_now().await;
+    }
 }
 
 pub(crate) fn configure(stream: &TcpStream) -> io::Result<()> {

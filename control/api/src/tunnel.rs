@@ -4,7 +4,6 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
@@ -22,9 +21,6 @@ pub(crate) const PROTOCOL: &str = "quorate-postgres";
 
 /// The size of the buffer in each direction: one TLS record.
 const BUFFER_BYTES: usize = 16 << 10;
-
-/// The pause after a failed accept: the process may be out of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
 
 /// The tunnels to and from one machine.
 #[derive(Debug)]
@@ -106,7 +102,7 @@ impl Tunnels {
         Ok(Listener(runtime.spawn(async move {
             loop {
                 let Ok((stream, _)) = listener.accept().await else {
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    tokio::time::sleep(transport::ACCEPT_PAUSE).await;
                     continue;
                 };
                 if stream.peer_cred().is_ok_and(|peer| users.contains(&peer.uid())) {

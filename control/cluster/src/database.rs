@@ -69,6 +69,18 @@ pub fn create_password(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Gives the password file `to` the contents of `from`, if it `may_replace` it. Otherwise fails if
+/// the two differ.
+pub fn share_password(from: &Path, to: &Path, may_replace: bool) -> Result<()> {
+    let password = fs::read_to_string(from).map_err(|it| format!("cannot read them: {it}"))?;
+    match fs::read_to_string(to) {
+        Ok(other) if other.trim() == password.trim() => Ok(()),
+        // This keeps the file's permissions.
+        Ok(_) if may_replace => Ok(fs::write(to, password)?),
+        Ok(_) | Err(_) => Err("the secondary cluster's password file differs".into()),
+    }
+}
+
 /// Sets the superuser's password to that of the password file, which is generated if missing.
 pub fn apply_password(dir: &ClusterDir) -> Result<()> {
     let (file, _) = running(dir)?;

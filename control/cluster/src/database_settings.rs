@@ -45,6 +45,9 @@ pub struct DatabaseSettings {
     /// How long the primary is idle before it pauses.
     #[serde(deserialize_with = "pause_after")]
     pub pause_after: Option<Period>,
+    /// Whether a new volume waits to become a secondary region, instead of getting a database.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub secondary: bool,
     /// The sizes of the servers, and the number of replicas.
     #[serde(skip_serializing_if = "ComputeSettings::is_empty")]
     pub compute: ComputeSettings,

@@ -15,6 +15,7 @@ pub mod direct;
 pub mod exit;
 pub mod locate;
 pub mod poll;
+pub mod regions;
 pub mod replicas;
 pub mod restore;
 pub mod usage;

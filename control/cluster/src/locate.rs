@@ -58,7 +58,8 @@ fn quoted(path: &Path) -> String {
 /// Returns the command line of the subcommand `words`, with an `option` that takes a path.
 fn with_option(words: &str, option: &str, path: &Path) -> String {
     // The option follows the subcommand, which may belong to one of these families.
-    let family = ["pg import ", "pg "].into_iter().find(|family| words.starts_with(family));
+    let family =
+        ["pg import ", "pg ", "region "].into_iter().find(|family| words.starts_with(family));
     let length = family.map_or(0, str::len);
     let end = words.get(length..).and_then(|rest| rest.find(' '));
     let (command, rest) = words.split_at(end.map_or(words.len(), |end| end + length));

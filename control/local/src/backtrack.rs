@@ -17,17 +17,22 @@ use quorate_backup::rewind::Rewind;
 use quorate_cluster::database::{self, START_TIMEOUT};
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::{Notify, notify_if_slow, poll_until};
+use quorate_cluster::regions::region_of;
 use quorate_cluster::restore::{RESTORE_POINTS_FILE, RestoreTarget, WallTime};
 use quorate_cluster::{Result, archive, clones};
+use quorate_core::global::Role;
 use quorate_core::lsn::Lsn;
 use quorate_fs::layout::SUPERBLOCK;
 use quorate_fs::pages::{MountedVolume, Pages};
 use quorate_postgres::restore_points::RestorePoints;
 use quorate_postgres::{State, is_run_by_first_release};
+use quorate_regions::stored_role;
 use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_volume::client::Client;
 use quorate_volume::cluster_file::ClusterFile;
 use quorate_volume::config_file::WriterFile;
-use quorate_volume::volume::{PageImage, Volume, VolumeConfig, VolumeError};
+use quorate_volume::volume::{PageImage, PageVersion, Volume, VolumeConfig, VolumeError};
+use quorate_wire::consistency::Consistency;
 use serde::{Deserialize, Serialize};
 
 use self::undo::Undo;
@@ -103,6 +108,10 @@ pub fn run(
     let step = "waiting for four of six nodes to respond; Ctrl-C leaves the database unchanged";
     let volume = notify_if_slow(notify, step, || quorate_volume::writer::open(config, listen))?;
     let volume = Arc::new(MountedVolume::new(volume));
+    // The role may have changed since it was checked.
+    let superblock = volume.volume().read(SUPERBLOCK, Consistency::Snapshot)?;
+    let on_nodes = if let Found::OnNodes(lsn) = found { Some(lsn) } else { None };
+    check_region(&file, &superblock.wait(BACKTRACK_TIMEOUT)?, on_nodes).map_err(unchanged)?;
     let left = undo.save(&volume, access, listen, notify).map_err(unchanged)?;
     if is_cancelled() {
         return Err(unchanged("the backtrack was cancelled".into()));
@@ -164,7 +173,11 @@ fn prepare(
     is_cancelled: &dyn Fn() -> bool,
     notify: Notify<'_>,
 ) -> Result<(Found, Undo)> {
-    let found = target::find(&request.target, file, &dir.directory, &|_| Ok(()))?;
+    // Without an active writer this is not known, and the backtrack is refused below.
+    let read = |mut client: Client| client.read_now(SUPERBLOCK, Consistency::Snapshot);
+    let superblock = file.connect(QUORUM_TIMEOUT).and_then(read).ok();
+    let is_usable = |lsn| superblock.iter().try_for_each(|it| check_region(file, it, Some(lsn)));
+    let found = target::find(&request.target, file, &dir.directory, &is_usable)?;
     let lsn = match &found {
         Found::OnNodes(lsn) => *lsn,
         Found::Archived(archived) => archived.point.point.lsn,
@@ -196,6 +209,19 @@ fn prepare(
     let undo = Undo::prepare(dir, file, request.no_undo, is_cancelled, notify)?;
     undo.check(lsn, is_cancelled, notify)?;
     Ok((found, undo))
+}
+
+/// Fails unless the volume with this `superblock` is the primary region's, and a backtrack on the
+/// nodes to `target` leaves the region's state as it is. A rewind from the archive keeps that.
+fn check_region(file: &ClusterFile, superblock: &PageVersion, target: Option<Lsn>) -> Result<()> {
+    match stored_role(region_of(file.volume()), &Rewind::superblock_after(&superblock.bytes))? {
+        None => Ok(()),
+        Some(Role::Primary { .. }) if target.is_none() || superblock.lsn <= target => Ok(()),
+        Some(Role::Primary { .. }) => {
+            Err("the storage nodes cannot return to before this region's last promotion".into())
+        }
+        Some(_) => Err("this is not the primary region".into()),
+    }
 }
 
 /// Reads the pages that the rewind will need, and protects them from retention.
@@ -246,9 +272,10 @@ fn start_rewind(
     // Replicas, clones and the WAL learn of a backtrack from the volume's history. Annulling a
     // write that changes nothing puts one there.
     let end = volume.volume().opened().recovery_point.lsn();
-    write(volume.read(&[SUPERBLOCK])?.concat())?;
+    let superblock = volume.read(&[SUPERBLOCK])?.concat();
+    write(superblock.clone())?;
     volume.volume().backtrack(end, BACKTRACK_TIMEOUT)?;
-    write(Rewind { target: archived.point.point, from }.superblock())?;
+    write(Rewind { target: archived.point.point, from }.superblock(&superblock))?;
     Ok(())
 }
 

@@ -1,16 +1,21 @@
-//! The protocol of the active writer's control socket, and its client.
+//! The protocol of the active writer's control sockets, their listener and their client.
 //!
-//! A connection carries one [`Request`] and then [`Reply`] values, each as a line of JSON.
+//! A connection carries one request and then [`Reply`] values, each as a line of JSON.
 
-use std::io::{self, BufRead, BufReader, ErrorKind, Write};
-use std::os::unix::net::UnixStream;
+use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::PathBuf;
 use std::time::Duration;
+use std::{fs, thread};
 
 use quorate_cluster::locate::ClusterDir;
-use quorate_cluster::poll::{Notify, retry};
+use quorate_cluster::poll::{Notify, POLL_INTERVAL, retry};
 use quorate_cluster::{Result, database};
+use quorate_postgres::pause::Hold;
 use quorate_postgres::{CONTROL_SOCKET, State};
 use quorate_volume::cluster_file::ClusterFile;
+use rustix::io::Errno;
+use rustix::net::Shutdown;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +27,12 @@ const WRITER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How often a waiting client checks that the writer is still the active one.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The longest request. A connection string is far shorter.
+const REQUEST_BYTES_MAX: u64 = 64 << 10;
+
+/// How long a client may take to send its request, or to accept a reply.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What the active writer is asked to do.
 #[derive(Debug, Deserialize, Serialize)]
@@ -51,11 +62,62 @@ pub(crate) fn send(mut stream: &UnixStream, message: &impl Serialize) -> io::Res
     stream.write_all((serde_json::to_string(message)? + "\n").as_bytes())
 }
 
-/// Returns the epoch of the active writer, and a connection to it.
-fn connect(file: &ClusterFile) -> io::Result<(u64, UnixStream)> {
+/// Reads the request of a client, which must be this process's user or root.
+pub(crate) fn receive<T: DeserializeOwned>(stream: &UnixStream) -> io::Result<T> {
+    let user = rustix::net::sockopt::socket_peercred(stream)?.uid;
+    if !user.is_root() && user != rustix::process::geteuid() {
+        return Err(io::Error::other("run this command as the user that runs the cluster"));
+    }
+    stream.set_read_timeout(Some(CLIENT_TIMEOUT))?;
+    stream.set_write_timeout(Some(CLIENT_TIMEOUT))?;
+    let mut line = String::new();
+    BufReader::new(stream.take(REQUEST_BYTES_MAX)).read_line(&mut line)?;
+    // The parser's message may quote a password.
+    serde_json::from_str(&line)
+        .map_err(|_| io::Error::other("the request is malformed or too long"))
+}
+
+/// A control socket, which is removed on drop.
+#[derive(Debug)]
+pub(crate) struct ControlListener(PathBuf, Option<UnixListener>);
+
+impl ControlListener {
+    /// Listens at `socket`. Returns its connections too, which end when it is dropped. A failure is
+    /// only logged, because the database can run without.
+    pub(crate) fn bind(socket: PathBuf) -> (Self, impl Iterator<Item = UnixStream> + use<>) {
+        let _ = fs::remove_file(&socket);
+        let bound = UnixListener::bind(&socket).and_then(|it| Ok((it.try_clone()?, it)));
+        let bound =
+            bound.inspect_err(|error| tracing::warn!(%error, "cannot open a control socket"));
+        let (own, accepting) = bound.ok().unzip();
+        let connections = std::iter::from_fn(move || {
+            loop {
+                match accepting.as_ref()?.accept() {
+                    Ok((stream, _)) => return Some(stream),
+                    Err(error) if Errno::from_io_error(&error) == Some(Errno::INVAL) => {
+                        return None;
+                    }
+                    Err(_) => thread::sleep(POLL_INTERVAL),
+                }
+            }
+        });
+        (Self(socket, own), connections)
+    }
+}
+
+impl Drop for ControlListener {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.0);
+        // This makes a waiting `accept` fail.
+        let _ = self.1.as_ref().map(|it| rustix::net::shutdown(it, Shutdown::Both));
+    }
+}
+
+/// Returns the epoch of the active writer, and a connection to its `socket`.
+fn connect(file: &ClusterFile, socket: &str) -> io::Result<(u64, UnixStream)> {
     let writers = database::all_sockets(file);
     let (state, sockets) = State::last(&writers).ok_or(ErrorKind::NotFound)?;
-    Ok((state.epoch, UnixStream::connect(sockets.with_file_name(CONTROL_SOCKET))?))
+    Ok((state.epoch, UnixStream::connect(sockets.with_file_name(socket))?))
 }
 
 /// Sends `request` to the active writer. Returns `None` if that exits or is fenced before it has
@@ -65,8 +127,25 @@ pub(crate) fn call<T: DeserializeOwned>(
     request: &Request,
     notify: Notify<'_>,
 ) -> Result<Option<T>> {
+    // Once the operation runs, it keeps the primary from pausing itself.
+    let hold = |file: &ClusterFile| {
+        let is_start = matches!(request, Request::StartImport(_) | Request::Upgrade(_));
+        let primary = database::primary(file).filter(|_| is_start);
+        primary.map_or(Ok(None), |writer| database::hold(&database::sockets(file, &writer)))
+    };
+    call_at(dir, CONTROL_SOCKET, request, &hold, notify)
+}
+
+/// Like [`call`], at any `socket` of the active writer. `hold` may resume a paused primary.
+pub(crate) fn call_at<T: DeserializeOwned>(
+    dir: &ClusterDir,
+    socket: &str,
+    request: &impl Serialize,
+    hold: &dyn Fn(&ClusterFile) -> Result<Option<Hold>>,
+    notify: Notify<'_>,
+) -> Result<Option<T>> {
     let (file, _) = database::running(dir)?;
-    let connected = retry(WRITER_TIMEOUT, |_| !dir.is_stopped(), || connect(&file));
+    let connected = retry(WRITER_TIMEOUT, |_| !dir.is_stopped(), || connect(&file, socket));
     let (epoch, stream) = connected.map_err(|error| {
         format!(
             "cannot reach an active writer on this machine: {error}. Hint: see `{}`, and run this \
@@ -74,10 +153,7 @@ pub(crate) fn call<T: DeserializeOwned>(
             dir.command("pg status")
         )
     })?;
-    // Once the operation runs, it keeps the primary from pausing itself.
-    let primary = database::primary(&file).map(|writer| database::sockets(&file, &writer));
-    let is_start = matches!(request, Request::StartImport(_) | Request::Upgrade(_));
-    let _hold = primary.filter(|_| is_start).map(|sockets| database::hold(&sockets)).transpose()?;
+    let _hold = hold(&file)?;
     stream.set_read_timeout(Some(CHECK_INTERVAL))?;
     if send(&stream, request).is_err() {
         return Ok(None);

@@ -4,7 +4,7 @@
 //!   PostgreSQL primary, [`replica`] a read replica, [`mount`] a mounted volume, and [`servers`] a
 //!   storage node or a reader.
 //! - Operations on a cluster: [`init`], [`shutdown`], [`switchover`], [`backtrack`], [`clone`],
-//!   [`backup`], [`settings`], [`import`] and [`upgrade`].
+//!   [`backup`], [`settings`], [`import`], [`upgrade`] and [`regions`].
 //! - [`api`] offers those operations through the admin API.
 //! - Support for server processes: [`signals`], [`priority`] and [`exit`].
 #![forbid(unsafe_code)]
@@ -25,6 +25,7 @@ pub mod init;
 pub mod mount;
 pub mod priority;
 mod progress;
+pub mod regions;
 pub mod replica;
 pub mod resize;
 mod restart_delay;

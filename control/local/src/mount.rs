@@ -11,19 +11,24 @@ use std::{fs, io, thread};
 use procfs::process::Process;
 use quorate_cluster::locate::{self, Target};
 use quorate_cluster::poll::{IDLE_INTERVAL, POLL_INTERVAL, poll_until};
+use quorate_cluster::regions::region_of;
 use quorate_cluster::{Result, cluster};
+use quorate_core::global::Role;
 use quorate_fs::files::{Reads, Syncs};
 use quorate_fs::fuse::{KernelCache, Users};
+use quorate_fs::layout::SUPERBLOCK;
 use quorate_fs::mounting::{self, MountOptions, Mounting};
 use quorate_fs::pages::Pages;
 use quorate_postgres::SOCKETS;
 use quorate_postgres::watchdog::{self, Watchdog};
+use quorate_regions::stored_role;
 use quorate_volume::client::Client;
 use quorate_volume::cluster_file::{ClusterFile, Member};
 use quorate_volume::config_file::{self, WriterFile};
 use quorate_volume::volume::{Volume, VolumeConfig};
 use quorate_volume::writer::{self, WriterError};
 use quorate_wire::config::VolumeId;
+use quorate_wire::consistency::Consistency;
 use rustix::io::Errno;
 
 use crate::signals::{self, Polled, StopSignal};
@@ -32,8 +37,15 @@ use crate::{priority, warn_if_plain};
 /// The timeout of the queries that precede a mount.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The timeout of the first read of an open volume.
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// How long the process of a mount may take to exit after an unmount.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Why a volume cannot be mounted for writing.
+pub(crate) const SECONDARY: &str =
+    "cannot mount the volume: it belongs to a region that is not the primary";
 
 /// How to mount a volume for use by programs.
 #[derive(Clone, Debug)]
@@ -109,6 +121,10 @@ fn serve(
         users: Users::Programs,
     };
     let Some(opened) = open_volume(config, listen, &stop)? else { return Ok(false) };
+    let superblock = opened.read(SUPERBLOCK, Consistency::Snapshot)?.wait(READ_TIMEOUT)?.bytes;
+    if !matches!(stored_role(region_of(volume), &superblock)?, None | Some(Role::Primary { .. })) {
+        return Err(SECONDARY.into());
+    }
     let mounting = priority::raised(|| Mounting::new(opened, None, &options))?;
     on_mounted(volume, mounting.at())?;
     let mut failure = None;

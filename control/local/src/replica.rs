@@ -17,17 +17,21 @@ use quorate_cluster::database_settings::{ComputeWatch, memory_share};
 use quorate_cluster::direct::replica_offsets;
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::{Notify, POLL_INTERVAL, poll_until};
+use quorate_cluster::regions::region_of;
 use quorate_cluster::replicas::{self, MOUNT_POINT, ReplicaSet};
+use quorate_core::global::{Progress, Role};
 use quorate_fs::files::{Reads, Syncs};
 use quorate_fs::fuse::{KernelCache, Users};
+use quorate_fs::layout::SUPERBLOCK;
 use quorate_fs::mounting::{MountOptions, Mounting};
-use quorate_fs::overlay::Overlay;
+use quorate_fs::overlay::{Overlay, Snapshot};
 use quorate_fs::pinned::Pinned;
 use quorate_fs::source::Source;
 use quorate_postgres::pause::{Hold, is_paused};
 use quorate_postgres::replica::{self, ReadReplica, ReplicaOptions, Upstream, Waiting};
-use quorate_postgres::state::is_importing;
-use quorate_postgres::{PostgresError, Programs, SOCKETS, ServerPaths, State, explain};
+use quorate_postgres::state::{self, is_importing};
+use quorate_postgres::{PostgresError, Programs, SOCKETS, ServerPaths, State, explain, ownership};
+use quorate_regions::stored_role;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::tls::FOLDER;
 use quorate_volume::cluster_file::ClusterFile;
@@ -361,7 +365,7 @@ impl ReplicaProcess<'_> {
             }
         };
         Waiting::Checkpoint.publish(&slot.join(SOCKETS));
-        let clock = Clock::start();
+        let (clock, lineage) = (Clock::start(), state::lineage(&leader.sockets));
         let directory = self.dir.directory.canonicalize()?;
         let has_failed_over =
             || State::last(&writers).is_some_and(|(state, _)| state.epoch != leader.epoch);
@@ -375,6 +379,10 @@ impl ReplicaProcess<'_> {
         let (epoch, home) = (pinned.epoch(), directory.join(self.name));
         if epoch.counter() != leader.epoch {
             return Err("a failover is in progress".into());
+        }
+        let role = stored_role(region_of(file.volume()), &pinned.read(&[SUPERBLOCK])?.concat())?;
+        if matches!(role, Some(Role::Secondary { progress: Progress::Copying { .. }, .. })) {
+            return Err("this region is catching up with the primary region".into());
         }
         fs::create_dir_all(&home)?;
         let memory = memory_share(&directory, file.volume());
@@ -398,6 +406,9 @@ impl ReplicaProcess<'_> {
             password: directory.join(PASSWORD_FILE),
         };
         let files = mounting.files();
+        if role.is_some() {
+            ownership::adopt(programs, files)?;
+        }
         publisher.watch(files, &memory);
         priority::raised(|| snapshot::keep_pinned(files, writers.clone()))?;
         snapshot::copy_when_old(files, self.limits.snapshot_age, &home, &places.sockets)?;
@@ -425,6 +436,8 @@ impl ReplicaProcess<'_> {
         let mut follower =
             ReadReplica::launch(programs, &places, files, leader.clone(), &replica, &is_over)?;
         follower.scale(scaling);
-        Ok((ReplicaServer::new(follower, watchdog, mounting, index, writers, clock), hold))
+        let server =
+            ReplicaServer::new(follower, watchdog, mounting, index, writers, lineage, clock);
+        Ok((server, hold))
     }
 }

@@ -69,6 +69,8 @@ pub struct SupervisorOptions {
     pub no_repair: bool,
     /// Run PostgreSQL. A cluster that has run it before always does.
     pub postgres: bool,
+    /// Create no database, and wait to become a secondary region.
+    pub secondary: bool,
     /// The port of the read-write endpoint.
     pub port: Option<u16>,
     /// The port of the read-only endpoint.
@@ -107,6 +109,7 @@ impl SupervisorOptions {
             memory: self.memory.unwrap_or(saved.memory),
             direct: self.direct.unwrap_or(saved.direct),
             pause_after: self.pause_after.unwrap_or(saved.pause_after),
+            secondary: self.secondary || saved.secondary,
             compute: self.compute.apply_to(&saved.compute),
             backtrack_window: self.backtrack_period.or(saved.backtrack_window),
             backtrack_budget: self.backtrack_budget.or(saved.backtrack_budget),
@@ -207,6 +210,10 @@ pub fn run(directory: &Path, options: &SupervisorOptions, observe: Observer<'_>)
         let saved = DatabaseSettings::load(directory)?;
         let settings = options.apply_to(&saved)?;
         settings.idle_time()?;
+        if settings.secondary != saved.secondary && !is_new {
+            let hint = "a secondary region needs a new one: choose another --dir";
+            return Err(format!("{} holds a volume. Hint: {hint}", directory.display()).into());
+        }
         settings.compute.check_locally().map_err(|error| {
             format!(
                 "{error}. Hint: set `--size` and `--replica-size`, or `[compute]` in database.toml"

@@ -51,11 +51,10 @@ pub fn run(
     timeouts::check()?;
     let (file, _) = database::running(dir)?;
     let from = database::require_primary(&file)?;
-    let pid = file.writers().find(|writer| writer.name == from).and_then(|writer| writer.pid);
-    let pid = pid.and_then(|pid| Pid::from_raw(pid.cast_signed()));
-    let pid = pid.ok_or("the pid of the active writer is unknown")?;
+    let pid = writer_pid(&file, &from)?;
     let _hold = database::hold(&database::sockets(&file, &from))?;
-    prepare(&file, &from, pid, drain, notify)?;
+    check_standby(&file, notify)?;
+    prepare_shutdown(&file, &from, drain, notify)?;
     let current = database::primary_with_epoch(&file).filter(|(_, writer)| *writer == from);
     let (epoch, _) = current.ok_or(FAILED_OVER)?;
     if is_cancelled() {
@@ -88,14 +87,14 @@ pub fn run(
     Ok(Switchover { from, to, downtime_seconds })
 }
 
-/// Performs the steps during which the primary on the writer `name` keeps running.
-fn prepare(
-    file: &ClusterFile,
-    name: &str,
-    pid: Pid,
-    drain: Duration,
-    notify: Notify<'_>,
-) -> Result<()> {
+fn writer_pid(file: &ClusterFile, name: &str) -> Result<Pid> {
+    let pid = file.writers().find(|writer| writer.name == name).and_then(|writer| writer.pid);
+    let pid = pid.and_then(|pid| Pid::from_raw(pid.cast_signed()));
+    Ok(pid.ok_or("the pid of the active writer is unknown")?)
+}
+
+/// Fails unless a standby writer can take over.
+fn check_standby(file: &ClusterFile, notify: Notify<'_>) -> Result<()> {
     if file.all_writers().len() < 2 {
         return Err("there is no standby writer: `quorate up` starts one".into());
     }
@@ -104,7 +103,17 @@ fn prepare(
         return Err(format!("{}. The primary is unchanged", verdict.message).into());
     }
     let step = format!("waiting up to {START_TIMEOUT:?} for a standby writer to respond");
-    notify_if_slow(notify, &step, || database::wait_standby(file))?;
+    notify_if_slow(notify, &step, || database::wait_standby(file))
+}
+
+/// Performs the steps during which the primary on the writer `name` keeps running.
+pub(crate) fn prepare_shutdown(
+    file: &ClusterFile,
+    name: &str,
+    drain: Duration,
+    notify: Notify<'_>,
+) -> Result<()> {
+    let pid = writer_pid(file, name)?;
     // This keeps the shutdown checkpoint short.
     let sockets = database::sockets(file, name);
     let step = "writing a checkpoint while clients continue";

@@ -26,6 +26,7 @@ pub(crate) mod archive;
 mod mounted;
 mod operations;
 mod primary;
+mod regions;
 mod server_control;
 
 /// How to run a writer.

@@ -10,6 +10,7 @@ use quorate_cluster::Result;
 use quorate_cluster::archive::RESTORE_FILE;
 use quorate_cluster::database::PASSWORD_FILE;
 use quorate_cluster::database_settings::{DatabaseSettings, parse_memory};
+use quorate_cluster::regions::RegionList;
 use quorate_cluster::replicas::{ReplicaSet, set_draining};
 use quorate_cluster::restore::RESTORE_POINTS_FILE;
 use quorate_local::settings::{self, PENDING_FILE};
@@ -121,6 +122,7 @@ impl Directory {
         }
         WalHistory::share(&self.path, &metadata.wal_marks)?;
         self.write_resets(metadata)?;
+        self.write_regions(metadata)?;
         if self.discarded != metadata.discarded {
             RestorePoints::merge(
                 &self.path.join(RESTORE_POINTS_FILE),
@@ -151,6 +153,16 @@ impl Directory {
         }
         let mut replicas = metadata.replicas.iter();
         Ok(replicas.try_for_each(|it| set_draining(&self.path, &it.name, it.is_draining))?)
+    }
+
+    /// The active writer changes the file first, so a higher revision there is left alone.
+    fn write_regions(&self, metadata: &Metadata) -> Result<()> {
+        let Some(shared) = &metadata.regions else { return Ok(()) };
+        let own = RegionList::load(&self.path).unwrap_or_default();
+        if own.revision <= shared.revision && own != *shared {
+            shared.save(&self.path)?;
+        }
+        Ok(())
     }
 
     fn write_resets(&mut self, metadata: &Metadata) -> Result<()> {

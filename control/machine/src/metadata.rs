@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use quorate_api::operation::Record;
 use quorate_cluster::compute::ComputeSettings;
+use quorate_cluster::regions::RegionList;
 use quorate_core::id::SEGMENTS_MAX;
 use quorate_runtime::hosts::Host;
 use serde::{Deserialize, Serialize};
@@ -35,6 +36,9 @@ pub(crate) struct Metadata {
     pub(crate) operations: Vec<Record>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) resize: Option<Resize>,
+    /// The regions of a global database.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) regions: Option<RegionList>,
     /// The fields of later versions, which an update during a rolling upgrade must keep.
     #[serde(flatten)]
     unknown: serde_json::Map<String, serde_json::Value>,

@@ -11,7 +11,7 @@ use quorate_api::route::Call;
 use quorate_api::tunnel::Listener;
 use quorate_backup::status::STATUS_FILE;
 use quorate_postgres::pause::{self, HOLD_SOCKET, PauseState};
-use quorate_postgres::{SOCKETS, State, instance, socket};
+use quorate_postgres::{REGION_FILE, SOCKETS, State, instance, socket, state};
 use serde::{Deserialize, Serialize};
 
 use crate::peers::Peer;
@@ -20,9 +20,11 @@ use crate::peers::Peer;
 pub(crate) const LAG: &str = "lag";
 
 /// The files that are mirrored. `state` is last, because its readers rely on the others.
-const FILES: [&str; 13] = [
+const FILES: [&str; 15] = [
     "kept",
     "version",
+    state::LINEAGE,
+    REGION_FILE,
     "problem",
     "direct-problem",
     "copying",

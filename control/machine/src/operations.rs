@@ -132,6 +132,15 @@ impl Operator {
                 self.check_installed(upgrade)?;
                 self.executor.execute(request, task)
             }
+            OperationRequest::JoinRegions(_)
+            | OperationRequest::AddRegion(_)
+            | OperationRequest::SetRegion(_)
+            | OperationRequest::RemoveRegion { .. }
+            | OperationRequest::RegionFailover {} => {
+                let result = self.executor.execute(request, task)?;
+                // The next writer needs the list, whichever machine runs it.
+                maintenance::share_local_state(context).map(|()| result)
+            }
             OperationRequest::Stop {} => to_json(self.stop_database(task)?),
             OperationRequest::Start {} => {
                 context.update(&|metadata| metadata.is_stopped = false)?;

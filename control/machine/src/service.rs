@@ -53,7 +53,7 @@ impl Operator {
                 "machine": context.own.name,
                 IS_STOPPED: context.metadata().is_ok_and(|metadata| metadata.is_stopped),
             })),
-            Route::Description => self.executor.query(route),
+            Route::Description | Route::Regions => self.executor.query(route),
             Route::Status | Route::Members | Route::Postgres | Route::Replicas => self.query(route),
             Route::Import => match context.peer(context.coordinator()) {
                 Some(peer) if !call.is_forwarded => Ok(forward(peer, route, call)?),

@@ -41,14 +41,34 @@ impl Rewind {
     /// Returns the rewind that a volume with this `superblock` is in the middle of.
     #[must_use]
     pub fn pending(superblock: &[u8]) -> Option<Self> {
-        let decoded: Option<([u8; 8], Self)> = layout::decode(SUPERBLOCK, superblock).ok();
-        decoded.filter(|(magic, _)| *magic == MAGIC).map(|(_, rewind)| rewind)
+        Self::decode(superblock).map(|(rewind, _)| rewind)
     }
 
-    /// Returns the superblock of a volume during this rewind.
+    /// Returns the superblock during this rewind of a volume that has the `current` one. It keeps
+    /// the state of a region, which no backtrack may revert.
     #[must_use]
-    pub fn superblock(self) -> Vec<u8> {
-        layout::encode(&(MAGIC, self)).unwrap_or_default()
+    pub fn superblock(self, current: &[u8]) -> Vec<u8> {
+        let after = Self::superblock_after(current);
+        let encoded = match layout::region_state(&after) {
+            Some(_) => layout::encode(&(MAGIC, self, after)),
+            None => layout::encode(&(MAGIC, self)),
+        };
+        encoded.unwrap_or_default()
+    }
+
+    /// Returns the superblock that a volume with the `current` one has after a rewind.
+    #[must_use]
+    pub fn superblock_after(current: &[u8]) -> Vec<u8> {
+        let kept = Self::decode(current).map_or_else(|| current.to_vec(), |(_, kept)| kept);
+        if layout::region_state(&kept).is_some() { kept } else { layout::superblock() }
+    }
+
+    fn decode(superblock: &[u8]) -> Option<(Self, Vec<u8>)> {
+        let plain =
+            |_| layout::decode(SUPERBLOCK, superblock).map(|(magic, it)| (magic, it, Vec::new()));
+        let (magic, rewind, kept): ([u8; 8], _, _) =
+            layout::decode(SUPERBLOCK, superblock).or_else(plain).ok()?;
+        (magic == MAGIC).then_some((rewind, kept))
     }
 
     /// Opens the target, and finds the pages that may differ.
@@ -119,7 +139,8 @@ impl Rewriter {
         let link =
             Layer::new(self.target, end, Timing { previous: Lsn::ZERO, first: now, last: now });
         Upload::new(&self.repository, link, &|_| false)?.finish(Kind::Link)?;
-        journal.add(volume.write(vec![(SUPERBLOCK, layout::superblock())])?);
+        let superblock = Rewind::superblock_after(&volume.read(&[SUPERBLOCK])?.concat());
+        journal.add(volume.write(vec![(SUPERBLOCK, superblock)])?);
         Ok(journal.sync()?)
     }
 }

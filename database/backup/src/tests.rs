@@ -126,7 +126,7 @@ impl World {
     /// Rewinds the volume to `target`, whose pages are `state`. The first attempt is interrupted.
     fn rewind(&mut self, target: Point, state: &State) {
         let rewind = Rewind { target, from: Some(self.head) };
-        drop(self.volume.write(vec![(SUPERBLOCK, rewind.superblock())]));
+        drop(self.volume.write(vec![(SUPERBLOCK, rewind.superblock(&[]))]));
         for is_interrupted in [true, false] {
             let Some(rewind) = Rewind::pending(&self.volume.read(&[SUPERBLOCK]).unwrap()[0]) else {
                 break;

@@ -13,23 +13,19 @@ use quorate_core::epoch::VolumeEpoch;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_volume::volume::{Volume, VolumeError};
 use quorate_wire::config::VolumeId;
-use quorate_wire::consistency::Consistency;
 use rustix::fs::{AtFlags, CWD, StatxFlags};
 use rustix::mount::UnmountFlags;
 
 use crate::copying::{BackgroundCopy, Copying};
 use crate::files::{self, Files, FilesError, PendingSyncs, Reads, Syncs};
 use crate::fuse::{KernelCache, Mounted, THREADS, Users};
-use crate::layout::{Origin, SUPERBLOCK};
+use crate::layout::Origin;
 use crate::pages::{MountedVolume, Pages};
 use crate::source::{Source, SourceError};
 use crate::tree::Ownership;
 
 /// How far the kernel reads ahead in a cached file: enough to keep six nodes busy.
 const READ_AHEAD_KIB: u32 = 4096;
-
-/// How long to wait for a fenced volume to return its error.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
 
 /// The pause before a failed copy is retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -316,11 +312,11 @@ impl Mounting {
     #[must_use]
     pub fn failed(&self) -> Option<VolumeError> {
         let volume = self.files.pages().own().volume();
-        if self.files.failed().is_none() && volume.is_overtaken() {
+        if self.files.failed().is_none()
+            && let Some(error) = volume.handle().fenced()
+        {
             // Fail current waiters now, instead of at the next write.
-            let asked = volume.read(SUPERBLOCK, Consistency::Snapshot);
-            let answer = asked.and_then(|asked| asked.wait(ANSWER_MAX));
-            self.files.fail(answer.err().unwrap_or(VolumeError::Closed));
+            self.files.fail(error);
         }
         self.files.failed()
     }

@@ -1,6 +1,7 @@
 //! The file system's view of a volume: atomic multi-page writes, and page reads.
 
 use std::fmt;
+use std::panic::RefUnwindSafe;
 use std::pin::Pin;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
@@ -85,10 +86,19 @@ pub trait Sparse: Pages {
     fn find(&self, pages: &[PageId]) -> Result<Vec<Option<Vec<u8>>>, VolumeError>;
 }
 
+/// Delays the completion of durable writes. To the file system, that is like a lost write quorum.
+pub trait CommitGate: fmt::Debug + RefUnwindSafe + Send + Sync {
+    /// Polls whether the durable write that ends at `cpl` may complete. Writes are polled in order.
+    fn poll(&self, cpl: Lsn, context: &mut Context<'_>) -> Poll<Result<(), VolumeError>>;
+}
+
 /// A write to a [`Volume`].
 #[derive(Debug)]
 pub struct VolumeCommit {
     commit: Commit,
+    /// Its consistency point, once it is durable.
+    cpl: Option<Lsn>,
+    gate: Option<Arc<dyn CommitGate>>,
     pages: Vec<PageId>,
     changes: Arc<ChangeLog>,
 }
@@ -97,10 +107,16 @@ impl Future for VolumeCommit {
     type Output = Result<(), VolumeError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let committed = ready!(Pin::new(&mut self.commit).poll(context))?;
-        // A journal polls its writes in order, before it reports them durable.
-        self.changes.record(&self.pages, committed.cpl, files::now().milliseconds());
-        Poll::Ready(Ok(()))
+        let cpl = match self.cpl {
+            Some(cpl) => cpl,
+            None => {
+                let cpl = ready!(Pin::new(&mut self.commit).poll(context))?.cpl;
+                // A journal polls its writes in order, before it reports them durable.
+                self.changes.record(&self.pages, cpl, files::now().milliseconds());
+                *self.cpl.insert(cpl)
+            }
+        };
+        self.gate.as_ref().map_or(Poll::Ready(Ok(())), |gate| gate.poll(cpl, context))
     }
 }
 
@@ -111,6 +127,7 @@ pub struct MountedVolume {
     geometry: Mutex<VolumeGeometry>,
     /// Lazy, so that the constructor can be `const`.
     changes: LazyLock<Arc<ChangeLog>>,
+    gate: Option<Arc<dyn CommitGate>>,
 }
 
 impl MountedVolume {
@@ -118,7 +135,13 @@ impl MountedVolume {
     #[must_use]
     pub const fn new(volume: Volume) -> Self {
         let geometry = Mutex::new(volume.opened().geometry);
-        Self { volume, geometry, changes: LazyLock::new(Arc::default) }
+        Self { volume, geometry, changes: LazyLock::new(Arc::default), gate: None }
+    }
+
+    /// Makes every later write wait for `gate`.
+    #[must_use]
+    pub fn with_gate(self, gate: Arc<dyn CommitGate>) -> Self {
+        Self { gate: Some(gate), ..self }
     }
 
     /// Returns the volume.
@@ -159,7 +182,8 @@ impl Pages for MountedVolume {
         let written = pages.iter().map(|(page, _)| *page).collect();
         let images = pages.into_iter().map(|(page, bytes)| PageImage { page, bytes });
         let commit = self.volume.write(images.collect())?;
-        Ok(VolumeCommit { commit, pages: written, changes: Arc::clone(&self.changes) })
+        let (gate, changes) = (self.gate.clone(), Arc::clone(&self.changes));
+        Ok(VolumeCommit { commit, cpl: None, gate, pages: written, changes })
     }
 
     fn is_new(&self) -> bool {

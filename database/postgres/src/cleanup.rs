@@ -6,7 +6,8 @@ use std::{fs, io};
 use quorate_fs::mounting;
 
 use crate::{
-    CONTROL_SOCKET, datadir, direct, instance, pause, replica, shutdown, state, temporary,
+    CONTROL_SOCKET, REGION_FILE, REGION_SOCKET, datadir, direct, instance, pause, replica,
+    shutdown, state, temporary,
 };
 
 /// Removes the runtime files next to the mount point `files` after the server's process has exited.
@@ -30,7 +31,8 @@ pub fn tidy(files: &Path) {
         let pause = [pause::HOLD_SOCKET, pause::STATE_FILE, "pause.new"];
         let sized =
             [instance::STATUS_FILE, instance::STORED_FILE, instance::KILLED_FILE, "instance.new"];
-        for name in names.chain(pause).chain(sized).chain(direct::FILES) {
+        let region = [REGION_FILE, "region.new", REGION_SOCKET, state::LINEAGE];
+        for name in names.chain(pause).chain(sized).chain(region).chain(direct::FILES) {
             let _ = fs::remove_file(home.join(name));
         }
         // The last server also removes the volume's runtime directory.

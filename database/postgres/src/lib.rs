@@ -15,6 +15,7 @@ mod error;
 mod fail_stop;
 #[cfg(test)]
 mod fault_matrix;
+pub mod forwarded;
 mod guard;
 mod history;
 mod host;
@@ -58,7 +59,9 @@ pub use history::WalHistory;
 pub use host::{READY, SERVER_POLL, chown, progress, signal};
 use host::{prepend, put, replace, store};
 pub use mounted::MountedDatabase;
-pub use paths::{CONTROL_SOCKET, DATA, PORT, SOCKETS, ServerPaths, socket};
+pub use paths::{
+    CONTROL_SOCKET, DATA, PORT, REGION_FILE, REGION_SOCKET, SOCKETS, ServerPaths, socket,
+};
 use paths::{PROCESS, STANDBY};
 pub use primary::Launch;
 pub use programs::Programs;

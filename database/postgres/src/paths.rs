@@ -11,6 +11,12 @@ pub const SOCKETS: &str = "sockets";
 /// The socket next to that directory, at which the active writer accepts imports and upgrades.
 pub const CONTROL_SOCKET: &str = "control";
 
+/// The socket next to it at which the active writer accepts changes of its regions.
+pub const REGION_SOCKET: &str = "region-control";
+
+/// The file next to it in which the active writer publishes the status of its region.
+pub const REGION_FILE: &str = "region";
+
 /// The file in which a server records its pid and status.
 pub(crate) const PROCESS: &str = "postmaster.pid";
 

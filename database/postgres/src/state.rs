@@ -70,6 +70,25 @@ pub fn is_backtracked_since(writers: &[PathBuf], epoch: u64) -> bool {
     State::last(writers).is_some_and(|(_, sockets)| kept_since(sockets) > epoch)
 }
 
+/// The file next to a server's sockets that has its [`lineage`].
+pub const LINEAGE: &str = "lineage";
+
+/// Returns what identifies the WAL history of the open server whose sockets are in `directory`,
+/// among those of several regions. A read replica cannot follow a server with another lineage.
+#[must_use]
+pub fn lineage(directory: &Path) -> String {
+    fs::read_to_string(directory.with_file_name(LINEAGE)).unwrap_or_default()
+}
+
+/// Publishes the [`lineage`] of a server that is not open yet.
+pub fn save_lineage(directory: &Path, lineage: &str) -> std::io::Result<()> {
+    // A disk that is full must not keep a database without regions down.
+    if self::lineage(directory) == lineage {
+        return Ok(());
+    }
+    fs::write(directory.with_file_name(LINEAGE), lineage)
+}
+
 /// The file next to a server's sockets that describes its database. The lines are the major
 /// version, the system identifier and, during an import, the role of Quorate's sessions.
 pub(super) const VERSION: &str = "version";

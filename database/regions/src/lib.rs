@@ -2,10 +2,13 @@
 //!
 //! The active writer of each region has a [`LocalRegion`]. A session runs over any connection that
 //! the caller has authenticated: the primary calls [`LocalRegion::send`] on its end, and the other
-//! region [`LocalRegion::receive`].
+//! region [`LocalRegion::receive`]. A session also carries [`Channels`] to the primary's PostgreSQL.
+//! The primary's [`LagGate`] delays commits while a region is too far behind.
 #![forbid(unsafe_code)]
 
+mod channels;
 mod error;
+mod gate;
 mod link;
 mod outbox;
 mod receiving;
@@ -14,10 +17,13 @@ mod sending;
 mod state_page;
 mod storage;
 
+pub use channels::Channels;
 pub use error::RegionError;
-pub use receiving::Received;
+pub use gate::{LagGate, RegionLag};
+pub use receiving::{Received, Upstream};
 pub use region::{LocalRegion, RegionStatus};
-pub use sending::SessionProgress;
+pub use sending::{SessionHost, SessionProgress};
+pub use state_page::stored_role;
 
 type Result<T, E = RegionError> = std::result::Result<T, E>;
 

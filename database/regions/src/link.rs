@@ -11,7 +11,8 @@
 use std::io::{self, BufReader, Read, Write};
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_core::global::{Batch, Handover, Offer, Plan, Point, Progress, RegionRefusal};
@@ -21,7 +22,8 @@ use quorate_wire::wire::{self, ENVELOPE_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 use zstd::stream::{Decoder, Encoder};
 
-use crate::{RegionError, Result};
+use crate::channels::{ChannelEvent, Channels};
+use crate::{RegionError, Result, lock};
 
 mod bases;
 
@@ -71,6 +73,10 @@ pub(crate) enum Message {
     Handover(Handover),
     /// The target is the primary now.
     TookOver,
+    /// What the primary's process has to say to the target's. It replaces the previous notice.
+    Notice(String),
+    /// An event of the channel with this number.
+    Channel(u64, ChannelEvent),
 }
 
 /// What a peer has sent.
@@ -82,14 +88,37 @@ pub(crate) enum Incoming {
 
 /// The sending half of a connection. Dropping it ends both.
 pub(crate) struct Writer {
-    stream: Encoder<'static, UnixStream>,
+    sink: Arc<Sink>,
     bases: Bases,
+}
+
+/// The compressed stream, which the pages share with the channels. The WAL is in both, and so is
+/// mostly sent once.
+pub(crate) struct Sink {
+    stream: Mutex<Encoder<'static, Counted>>,
+    socket: UnixStream,
+    sent: Arc<AtomicU64>,
+}
+
+/// A socket that counts the bytes written to it.
+struct Counted(UnixStream, Arc<AtomicU64>);
+
+impl Write for Counted {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write(bytes).inspect(|count| _ = self.1.fetch_add(*count as u64, Ordering::Relaxed))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
 }
 
 /// The receiving half of a connection.
 pub(crate) struct Reader {
     stream: BufReader<Decoder<'static, BufReader<UnixStream>>>,
     bases: Bases,
+    /// Set once the session has been admitted.
+    pub(crate) channels: Option<Arc<Channels>>,
 }
 
 /// Exchanges the preambles.
@@ -104,41 +133,73 @@ pub(crate) fn open(mut stream: UnixStream) -> Result<(Reader, Writer)> {
     }
     let mut decoder = Decoder::new(stream.try_clone()?)?;
     decoder.window_log_max(WINDOW_LOG)?;
-    let mut encoder = Encoder::new(stream, COMPRESSION_LEVEL)?;
+    let sent = Arc::default();
+    let counted = Counted(stream.try_clone()?, Arc::clone(&sent));
+    let mut encoder = Encoder::new(counted, COMPRESSION_LEVEL)?;
     encoder.window_log(WINDOW_LOG)?;
-    let reader = Reader { stream: BufReader::new(decoder), bases: Bases::default() };
-    Ok((reader, Writer { stream: encoder, bases: Bases::default() }))
+    let sink = Arc::new(Sink { stream: Mutex::new(encoder), socket: stream, sent });
+    let reader =
+        Reader { stream: BufReader::new(decoder), bases: Bases::default(), channels: None };
+    Ok((reader, Writer { sink, bases: Bases::default() }))
+}
+
+impl Sink {
+    /// Sends `frames` without any other between them. A failure ends the connection.
+    pub(crate) fn send<P: AsRef<[u8]>>(
+        &self,
+        frames: impl IntoIterator<Item = (Message, P)>,
+    ) -> io::Result<()> {
+        let mut stream = lock(&self.stream);
+        let sent = frames.into_iter().try_for_each(|(message, payload)| {
+            let message = wire::encode_value(&message).map_err(io::Error::other)?;
+            let parts = [&message[..], payload.as_ref()];
+            for part in parts {
+                let length = u32::try_from(part.len()).map_err(io::Error::other)?;
+                stream.write_all(&length.to_le_bytes())?;
+            }
+            parts.iter().try_for_each(|part| stream.write_all(part))
+        });
+        sent.and_then(|()| stream.flush()).inspect_err(|_| self.close())
+    }
+
+    /// Returns the number of bytes that were sent, after compression.
+    pub(crate) fn sent_bytes(&self) -> u64 {
+        self.sent.load(Ordering::Relaxed)
+    }
+
+    fn close(&self) {
+        let _ = self.socket.shutdown(Shutdown::Both);
+    }
 }
 
 impl Writer {
-    pub(crate) fn send(&mut self, message: &Message) -> io::Result<()> {
-        self.frame(message, &[])?;
-        self.stream.flush()
+    pub(crate) fn sink(&self) -> Arc<Sink> {
+        Arc::clone(&self.sink)
+    }
+
+    pub(crate) fn send(&self, message: &Message) -> io::Result<()> {
+        self.sink.send([(message.clone(), [])])
     }
 
     pub(crate) fn send_batch(&mut self, batch: Batch<Image>, time: i64) -> io::Result<()> {
-        for (page, image) in batch.pages {
+        let pages = batch.pages.into_iter().map(|(page, image)| {
             let delta = self.bases.encode(page, &image);
             let message = Message::Page { page, is_delta: delta.is_some() };
-            self.frame(&message, delta.as_deref().unwrap_or(&image))?;
-        }
-        self.send(&Message::Commit(batch.progress, time))
-    }
-
-    fn frame(&mut self, message: &Message, payload: &[u8]) -> io::Result<()> {
-        let message = wire::encode_value(message).map_err(io::Error::other)?;
-        for part in [&message[..], payload] {
-            let length = u32::try_from(part.len()).map_err(io::Error::other)?;
-            self.stream.write_all(&length.to_le_bytes())?;
-        }
-        self.stream.write_all(&message)?;
-        self.stream.write_all(payload)
+            (message, delta.unwrap_or_else(|| image.to_vec()))
+        });
+        self.sink.send(pages.chain([(Message::Commit(batch.progress, time), Vec::new())]))
     }
 }
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        let _ = self.stream.get_ref().shutdown(Shutdown::Both);
+        self.sink.close();
+    }
+}
+
+impl Drop for Reader {
+    fn drop(&mut self) {
+        self.channels.iter().for_each(|channels| channels.close());
     }
 }
 
@@ -146,9 +207,14 @@ impl Reader {
     /// Returns the next whole batch, or other message.
     pub(crate) fn receive(&mut self) -> Result<Incoming> {
         let mut pages = std::collections::BTreeMap::new();
-        for _ in 0..=PAGES_MAX {
+        let mut count = 0;
+        while count <= PAGES_MAX {
             match self.frame()? {
+                (Message::Channel(number, event), payload) => {
+                    self.channels.as_ref().ok_or(UNEXPECTED)?.handle(number, event, payload)?;
+                }
                 (Message::Page { page, is_delta }, payload) => {
+                    count += 1;
                     let image = self.bases.decode(page, is_delta, payload);
                     pages.insert(page, image.ok_or(RegionError::Protocol("an invalid delta"))?);
                 }
@@ -195,7 +261,7 @@ impl Reader {
 pub(crate) const UNEXPECTED: RegionError = RegionError::Protocol("an unexpected message");
 
 /// Runs `work`, which may take minutes, and sends heartbeats meanwhile.
-pub(crate) fn keep_alive<T>(writer: &mut Writer, work: impl FnOnce() -> T) -> T {
+pub(crate) fn keep_alive<T>(writer: &Writer, work: impl FnOnce() -> T) -> T {
     let (done, is_done) = std::sync::mpsc::channel::<()>();
     std::thread::scope(|scope| {
         scope.spawn(move || {
@@ -243,15 +309,15 @@ mod tests {
     #[test]
     fn a_peer_that_breaks_the_protocol_is_refused() {
         let page = |is_delta| Message::Page { page: PageId::new(1), is_delta };
-        let cases: [&[(Message, &[u8])]; 3] = [
+        let cases: [&[(Message, &[u8])]; 4] = [
+            &[(Message::Channel(0, ChannelEvent::Open), &[])],
             &[(page(false), &[0; PAGE_BYTES_MAX + 1])],
             &[(page(true), &[0; 20])],
             &[(page(false), &[1]), (Message::TookOver, &[])],
         ];
         for frames in cases {
-            let (mut writer, mut reader, _back) = pair();
-            frames.iter().for_each(|(message, payload)| writer.frame(message, payload).unwrap());
-            writer.stream.flush().unwrap();
+            let (writer, mut reader, _back) = pair();
+            writer.sink.send(frames.iter().cloned()).unwrap();
             assert!(matches!(reader.receive(), Err(RegionError::Protocol(_))));
         }
         let (near, mut far) = UnixStream::pair().unwrap();

@@ -13,6 +13,7 @@ use quorate_fs::files;
 use quorate_fs::layout::SUPERBLOCK;
 use quorate_volume::volume::PageImage;
 
+use crate::channels::Channels;
 use crate::link::{self, HEARTBEAT, Image, Incoming, Message, UNEXPECTED, Writer};
 use crate::outbox::BATCH_PAGES_MAX;
 use crate::region::Current;
@@ -35,16 +36,29 @@ pub enum Received {
     Superseded(Offer),
 }
 
+/// What a secondary region's process knows about the primary's.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Upstream {
+    /// Its latest [notice](crate::SessionHost::notice).
+    pub notice: String,
+    /// Whether this region has been consistent in this session.
+    pub has_caught_up: bool,
+    /// The connections to its [socket](crate::SessionHost::socket).
+    pub channels: Arc<Channels>,
+}
+
 impl LocalRegion {
-    /// Follows the primary region at the other end of `stream`. This ends any earlier session.
+    /// Follows the primary region at the other end of `stream`, and calls `observe` with each change
+    /// of what is known about it. This ends any earlier session.
     ///
     /// # Errors
     /// If this region refuses, or the session fails. The primary may start another.
-    pub fn receive(&self, stream: UnixStream) -> Result<Received> {
-        let (mut reader, mut writer) = link::open(stream)?;
+    pub fn receive(&self, stream: UnixStream, observe: &dyn Fn(&Upstream)) -> Result<Received> {
+        let (mut reader, writer) = link::open(stream)?;
         let Message::Offer(offer) = reader.message()? else { return Err(UNEXPECTED) };
-        let outcome = link::keep_alive(&mut writer, || self.follow(&offer));
-        let Some((session, plan, changed)) = tell_refusal(&mut writer, outcome)? else {
+        let outcome = link::keep_alive(&writer, || self.follow(&offer));
+        let Some((session, plan, changed)) = tell_refusal(&writer, outcome)? else {
             return Ok(Received::Superseded(offer));
         };
         let changed: Vec<PageId> = changed.iter().collect();
@@ -52,6 +66,9 @@ impl LocalRegion {
             writer.send(&Message::Changed(pages.to_vec()))?;
         }
         writer.send(&Message::Follow(self.id, plan))?;
+        let channels = Channels::new(writer.sink(), None);
+        reader.channels = Some(Arc::clone(&channels));
+        let upstream = Upstream { notice: String::new(), has_caught_up: false, channels };
         let (decoded, incoming) = mpsc::sync_channel(WAITING_MAX);
         thread::scope(|scope| {
             scope.spawn(move || {
@@ -64,9 +81,9 @@ impl LocalRegion {
                 }
             });
             // Dropping the writer and the channel ends that thread.
-            let (mut writer, incoming) = (writer, incoming);
-            let outcome = self.apply_all(session, &incoming, &mut writer);
-            tell_refusal(&mut writer, outcome)
+            let (writer, incoming) = (writer, incoming);
+            let outcome = self.apply_all(session, &incoming, &writer, (upstream, observe));
+            tell_refusal(&writer, outcome)
         })
     }
 
@@ -108,7 +125,8 @@ impl LocalRegion {
         &self,
         session: u64,
         incoming: &Receiver<Result<Incoming>>,
-        writer: &mut Writer,
+        writer: &Writer,
+        (mut upstream, observe): (Upstream, &dyn Fn(&Upstream)),
     ) -> Result<Received> {
         let mut held = None;
         loop {
@@ -132,7 +150,11 @@ impl LocalRegion {
                             Err(_) => break,
                         }
                     }
+                    let is_consistent = matches!(batch.progress, Progress::At(_));
                     self.apply(session, batch, time)?;
+                    if is_consistent && !std::mem::replace(&mut upstream.has_caught_up, true) {
+                        observe(&upstream);
+                    }
                     let position = self.status().position;
                     writer.send(
                         &position.map_or(Message::Heartbeat, |(it, _)| Message::Reached(it)),
@@ -143,6 +165,11 @@ impl LocalRegion {
                     // The old primary also learns it from this region's offer.
                     let _ = writer.send(&Message::TookOver);
                     return Ok(Received::TookOver);
+                }
+                Incoming::Message(Message::Notice(notice)) => {
+                    drop(self.session(session)?);
+                    upstream.notice = notice;
+                    observe(&upstream);
                 }
                 Incoming::Message(Message::Heartbeat) => {
                     drop(self.session(session)?);
@@ -183,7 +210,7 @@ impl LocalRegion {
 }
 
 /// Passes a refusal on to the other region too.
-fn tell_refusal<T>(writer: &mut Writer, outcome: Result<T>) -> Result<T> {
+fn tell_refusal<T>(writer: &Writer, outcome: Result<T>) -> Result<T> {
     if let Err(RegionError::Refused(refusal)) = outcome {
         let _ = writer.send(&Message::Refused(refusal));
     }

@@ -3,12 +3,13 @@
 use std::net::SocketAddr;
 use std::sync::Mutex;
 
+use quorate_core::epoch::VolumeEpoch;
 use quorate_core::global::{Point, Region, RegionState, Role};
 use quorate_core::id::{PageId, RegionId};
 use quorate_core::lsn::Lsn;
 use quorate_fs::layout::SUPERBLOCK;
 use quorate_runtime::tls::Access;
-use quorate_volume::volume::{PageImage, Volume};
+use quorate_volume::volume::{PageImage, VolumeHandle};
 use quorate_wire::consistency::Consistency;
 
 use crate::state_page::StatePage;
@@ -38,8 +39,12 @@ pub(crate) struct Current {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct RegionStatus {
+    /// The global database, which is named after its first region.
+    pub database: RegionId,
     /// Its role.
     pub role: Role,
+    /// The highest generation that it has had or followed.
+    pub generation: u64,
     /// Its last consistent state as a secondary region, and the LSN of that in its own volume.
     pub position: Option<(Point, Lsn)>,
     /// When that state became durable in the primary region, in Unix milliseconds.
@@ -49,19 +54,27 @@ pub struct RegionStatus {
 impl Current {
     fn status(&self) -> RegionStatus {
         let position = self.machine.position().map(|anchor| (anchor.point, anchor.local));
-        RegionStatus { role: self.machine.state().role, position, time: self.time }
+        let (state, time) = (self.machine.state(), self.time);
+        let (database, role, generation) = (state.database, state.role, state.generation());
+        RegionStatus { database, role, generation, position, time }
     }
 }
 
 impl LocalRegion {
-    /// Reads the region's state from a volume whose writer accepts clients at `listen`. This must
-    /// follow the opening within its grace period, before any garbage is collected.
+    /// Reads the region's state from a volume whose writer of `epoch` accepts clients at `listen`.
+    /// In a secondary region this must follow the opening within its grace period, before any
+    /// garbage is collected.
     ///
     /// # Errors
     /// If the volume fails, or holds something other than a whole file system or nothing.
-    pub fn open(volume: &Volume, access: Access, listen: SocketAddr) -> Result<Self> {
-        let (id, epoch) = (RegionId::new(access.volume.get()), volume.opened().epoch);
-        let storage = Storage { volume: volume.handle().clone(), epoch, access, listen };
+    pub fn open(
+        volume: &VolumeHandle,
+        epoch: VolumeEpoch,
+        access: Access,
+        listen: SocketAddr,
+    ) -> Result<Self> {
+        let id = RegionId::new(access.volume.get());
+        let storage = Storage { volume: volume.clone(), epoch, access, listen };
         let read = storage.read(&[SUPERBLOCK], Consistency::Snapshot)?.pop();
         let (bytes, lsn) = read.map(|page| (page.bytes, page.lsn)).unwrap_or_default();
         let StatePage { state, time } = StatePage::decode(id, &bytes, volume.vdl() == Lsn::ZERO)?;

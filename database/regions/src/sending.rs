@@ -1,7 +1,10 @@
 //! The primary region's side of a session.
 
 use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::thread;
+use std::time::Duration;
 
 use quorate_core::global::{Plan, RegionRefusal, Term};
 use quorate_core::id::RegionId;
@@ -9,12 +12,29 @@ use quorate_core::lsn::Lsn;
 use quorate_core::page_set::PageSet;
 use quorate_core::rules::Sound;
 use quorate_fs::layout::SUPERBLOCK;
+use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_volume::volume::{Subscriber, VolumeError};
 use quorate_wire::consistency::Consistency;
 
+use crate::channels::Channels;
 use crate::link::{self, HEARTBEAT, Message, Reader, UNEXPECTED, Writer};
 use crate::outbox::{Outbox, Work};
 use crate::{LocalRegion, RegionError, Result, lock};
+
+/// How often an idle session checks for a new notice.
+const NOTICE_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The primary's process, as a session sees it.
+pub trait SessionHost: Sync {
+    /// Takes the other region's progress, after each of its writes and heartbeats.
+    fn report(&self, progress: SessionProgress);
+
+    /// Returns the text for the other region's process. It is sent whenever it has changed.
+    fn notice(&self) -> Arc<str>;
+
+    /// Returns the Unix socket at which the other region's channels end.
+    fn socket(&self) -> PathBuf;
+}
 
 /// What the primary knows about a secondary region.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -28,39 +48,44 @@ pub struct SessionProgress {
     pub durable: Lsn,
     /// The number of pages that are left to copy.
     pub missing_pages: u64,
+    /// The bytes that this session has sent, after compression.
+    pub sent_bytes: u64,
 }
 
 impl LocalRegion {
-    /// Replicates to the region at the other end of `stream`, and passes its progress to `report`
-    /// after each of its writes and heartbeats. Returns once that region has taken over.
+    /// Replicates to the region at the other end of `stream`. Returns once it has taken over.
     ///
     /// # Errors
     /// If the session ends in any other way. The caller may start another.
-    pub fn send(
-        &self,
-        stream: UnixStream,
-        report: &(dyn Fn(SessionProgress) + Sync),
-    ) -> Result<()> {
+    pub fn send(&self, stream: UnixStream, host: &dyn SessionHost) -> Result<()> {
         let outbox = self.storage.volume.subscribe(self.storage.epoch, Outbox::new);
         let outbox = outbox.ok_or(VolumeError::Closed)?;
         let offer = lock(&self.current).machine.offer(outbox.backlog().0);
         let offer = offer.ok_or(RegionRefusal::WrongRole)?;
-        let (term, (mut reader, mut writer)) = (offer.term(), link::open(stream)?);
+        let (term, (mut reader, writer)) = (offer.term(), link::open(stream)?);
         writer.send(&Message::Offer(offer))?;
-        let region = link::keep_alive(&mut writer, || {
+        let region = link::keep_alive(&writer, || {
             let (region, plan, mut differing) = receive_plan(&mut reader)?;
             let is_needed = |record: &_| plan.needs_of_source(Sound, record);
             differing.merge(&self.storage.changes(plan.source, is_needed)?);
             outbox.begin(&differing);
             Ok::<_, RegionError>(region)
         })?;
+        let sink = writer.sink();
+        reader.channels = Some(Channels::new(writer.sink(), Some(host.socket())));
         thread::scope(|scope| {
             let reports = scope.spawn(|| {
-                let outcome = receive_reports(reader, (term, region), &outbox, report);
+                let outcome = receive_reports(reader, term, &|reached| {
+                    let ((durable, missing_pages), sent_bytes) =
+                        (outbox.backlog(), sink.sent_bytes());
+                    let progress =
+                        SessionProgress { region, reached, durable, missing_pages, sent_bytes };
+                    host.report(progress);
+                });
                 outbox.close();
                 outcome
             });
-            let sent = self.stream(writer, (term, region), &outbox);
+            let sent = self.stream(writer, (term, region), &outbox, host);
             let received = reports.join().unwrap_or(Err(RegionError::Replaced));
             // Each half ends the other by closing the connection, so this prefers the real cause.
             match (sent, received) {
@@ -78,9 +103,15 @@ impl LocalRegion {
         mut writer: Writer,
         (term, to): (Term, RegionId),
         outbox: &Outbox,
+        host: &dyn SessionHost,
     ) -> Result<()> {
-        let mut has_sent = false;
+        let (mut has_sent, mut notice, mut heartbeat) = (false, Arc::default(), Clock::start());
         loop {
+            let next = host.notice();
+            if next != notice {
+                writer.send(&Message::Notice(next.to_string()))?;
+                notice = next;
+            }
             let work = outbox.next(std::mem::take(&mut has_sent));
             // This follows the work: after a change of role, that may be another region's pages.
             let handover = {
@@ -100,8 +131,11 @@ impl LocalRegion {
                     if let Some(handover) = handover.filter(|handover| handover.lsn <= lsn) {
                         writer.send(&Message::Handover(handover))?;
                     }
-                    if !outbox.wait(lsn, HEARTBEAT) {
+                    if !outbox.wait(lsn, NOTICE_INTERVAL)
+                        && heartbeat.now() >= Timestamp::new(HEARTBEAT)
+                    {
                         writer.send(&Message::Heartbeat)?;
+                        heartbeat = Clock::start();
                     }
                 }
                 Work::Closed => return Ok(()),
@@ -124,12 +158,7 @@ fn receive_plan(reader: &mut Reader) -> Result<(RegionId, Plan, PageSet)> {
 }
 
 /// Returns when the target has taken over.
-fn receive_reports(
-    mut reader: Reader,
-    (term, region): (Term, RegionId),
-    outbox: &Outbox,
-    report: &dyn Fn(SessionProgress),
-) -> Result<()> {
+fn receive_reports(mut reader: Reader, term: Term, report: &dyn Fn(Option<Lsn>)) -> Result<()> {
     let mut reached = None;
     loop {
         match reader.receive()? {
@@ -144,7 +173,6 @@ fn receive_reports(
             }
             link::Incoming::Message(_) | link::Incoming::Batch(..) => return Err(UNEXPECTED),
         }
-        let (durable, missing_pages) = outbox.backlog();
-        report(SessionProgress { region, reached, durable, missing_pages });
+        report(reached);
     }
 }

@@ -1,9 +1,19 @@
 //! A region's state, as it is stored after the superblock of the file system.
 
-use quorate_core::global::RegionState;
+use quorate_core::global::{RegionState, Role};
 use quorate_core::id::RegionId;
 use quorate_fs::layout::{self, LayoutError, SUPERBLOCK};
 use serde::{Deserialize, Serialize};
+
+/// Returns the role that the `superblock` of the volume of `region` records. A volume that has never
+/// changed its role records none.
+///
+/// # Errors
+/// If the region's state is damaged.
+pub fn stored_role(region: RegionId, superblock: &[u8]) -> Result<Option<Role>, LayoutError> {
+    let decode = |_| StatePage::decode(region, superblock, false).map(|page| page.state.role);
+    layout::region_state(superblock).map(decode).transpose()
+}
 
 /// What a region stores.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]

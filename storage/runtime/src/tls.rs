@@ -217,7 +217,7 @@ impl Credentials {
         {
             return Ok(loaded.settings.clone());
         }
-        match (self.load(&own, &authorities), &mut *loaded) {
+        match (self.load(&own, &authorities, None), &mut *loaded) {
             (Ok(settings), loaded) => {
                 *loaded = Some(Loaded { stamps, settings: settings.clone() });
                 Ok(settings)
@@ -230,6 +230,14 @@ impl Credentials {
             }
             (Err(error), None) => Err(error),
         }
+    }
+
+    /// Returns settings that present this process's certificate, and trust only the authorities in
+    /// the PEM text `peers`. Those belong to other volumes.
+    pub fn trusting(&self, peers: &str) -> Result<Settings, CredentialsError> {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(CertificateDer::pem_slice_iter(peers.as_bytes()).flatten());
+        self.load(&self.path(), &self.folder.join(AUTHORITY_FILE), Some(roots))
     }
 
     /// Returns the certificate directory.
@@ -248,7 +256,12 @@ impl Credentials {
         self.folder.join(format!("{}.pem", self.identity.role))
     }
 
-    fn load(&self, own: &Path, authorities: &Path) -> Result<Settings, CredentialsError> {
+    fn load(
+        &self,
+        own: &Path,
+        authorities: &Path,
+        peers: Option<RootCertStore>,
+    ) -> Result<Settings, CredentialsError> {
         let wrong = |path: &Path, problem: String| {
             let path = path.to_path_buf();
             CredentialsError::File { path, problem }
@@ -280,6 +293,8 @@ impl Credentials {
             return Err(CredentialsError::Identity { path, found, expected });
         }
 
+        let roots = peers.map_or(roots, Arc::new);
+        let verifier = Verifier { roots: Arc::clone(&roots), ..verifier };
         let at_own = |error: rustls::Error| wrong(own, error.to_string());
         let versions = [&rustls::version::TLS13];
         let callers = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider))
@@ -342,6 +357,14 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Credentials
         return Err(wrong("it contains no certificate".into()));
     }
     Ok(read)
+}
+
+/// Returns whether the PEM `text` holds at least one authority, and no invalid one.
+#[must_use]
+pub fn has_authorities(text: &str) -> bool {
+    let mut roots = RootCertStore::empty();
+    let mut found = CertificateDer::pem_slice_iter(text.as_bytes());
+    found.all(|it| it.is_ok_and(|it| roots.add(it).is_ok())) && !roots.is_empty()
 }
 
 /// Returns the identity in a DER certificate, if `bytes` are one.

@@ -67,12 +67,15 @@ function duration(seconds) {
 
 // Summary
 
-function primaryState({ writer, postgres }) {
+const hasPrimary = ({ postgres, region }) => postgres && (!region || region.role === "primary");
+
+function primaryState({ writer, postgres, region }) {
   if (!writer.up) return state("bad", "no active writer");
   if (!writer.takes_writes) return state("bad", "writes blocked");
   if (!postgres) return state("good", "accepting writes");
   if (postgres.waits_for_origin) return state("bad", "waiting for the clone's origin");
   const { up, state: name } = postgres.primary;
+  if (region && region.role !== "primary") return up ? state("good", "forwards to " + region.primary) : state("warn", "no primary region");
   return state(!up ? "bad" : name === "up" || name === "paused" ? "good" : "warn", name);
 }
 
@@ -81,7 +84,7 @@ function drawSummary({ status, machine, time_ms }) {
   const tile = (title, value, detail) =>
     element("div", "card", element("h3", "", title), element("p", "value", value), soft(detail));
   const count = (items, isGood) => `${items.filter(isGood).length} of ${items.length}`;
-  const tiles = [tile(postgres ? "Primary" : "Active writer", writer.up ? writer.name : "None", primaryState(status))];
+  const tiles = [tile(hasPrimary(status) ? "Primary" : "Active writer", writer.up ? writer.name : "None", primaryState(status))];
   const standbys = others.filter(it => it.stands_by).length;
   tiles.push(tile("Standby writers", String(standbys),
     standbys ? state("good", "ready to take over") : state("warn", "no failover")));
@@ -164,7 +167,7 @@ function drawServers({ status, machine }) {
   const connections = server => server?.connections == null ? null : number(server.connections);
   const load = ({ instance: it } = {}) => it?.size &&
     `${number(it.used_cpus)} of ${number(it.cpus)} CPUs, ${bytes(it.used_memory_bytes)} of ${bytes(it.memory_bytes)}`;
-  const rows = [[named(writer.name, !writer.up ? "writer" : postgres ? "primary" : "active writer"),
+  const rows = [[named(writer.name, !writer.up ? "writer" : hasPrimary(status) ? "primary" : "active writer"),
     [primaryState(status), soft(writer.problem ?? postgres?.primary.problem)], connections(postgres?.primary), null, load(postgres?.primary)]];
   for (const it of others) {
     const standing = it.stands_by ? state("good", "ready to take over") : [state("warn", "unavailable"), soft(it.problem)];
@@ -179,6 +182,26 @@ function drawServers({ status, machine }) {
   }
   const columns = !postgres ? 2 : rows.some(it => it[4]) ? 5 : 4;
   fill("servers", [table(["Name", "State", "Connections", "Lag", "Load and capacity"].slice(0, columns), rows.map(it => it.slice(0, columns)))]);
+}
+
+function drawRegions({ status: { region } }) {
+  $("regions").parentElement.hidden = !region;
+  if (!region) return;
+  const bound = (seconds, holds) => seconds == null ? "none" : duration(seconds) + (holds ? "" : ", once caught up");
+  const isWell = region.role === "primary" || (region.role === "secondary" && region.is_connected);
+  const own = [state(isWell ? "good" : "warn", region.role.replace("_", " ")), soft(region.problem),
+    soft(region.last_commit && "has all commits up to " + date(region.last_commit))];
+  const peerState = it => {
+    if (it.state == null && it.name !== region.primary) return "secondary";
+    if (it.state == null) return region.is_connected ? state("good", "primary") : state("warn", "primary, disconnected");
+    const detail = it.state === "copying" ? number(it.missing_pages) + " pages left" : it.problem;
+    if (it.state === "streaming") return state("good", "streaming");
+    return [it.blocks_commits ? state("bad", it.state + ", commits wait") : state("warn", it.state), soft(detail)];
+  };
+  const rows = region.regions.map(it => [strong(it.name), peerState(it), it.lag_ms == null ? null : milliseconds(it.lag_ms),
+    it.state == null ? null : bytes(it.sent_bytes), bound(it.max_loss_seconds, it.is_bounded)]);
+  rows.unshift([[strong(region.name ?? "unnamed"), " ", element("span", "soft", "this region")], own, null, null, bound(region.max_loss_seconds, true)]);
+  fill("regions", [table(["Name", "State", "Lag", "Sent", "Max loss"], rows)]);
 }
 
 function drawMachines({ machine }) {
@@ -242,7 +265,7 @@ function draw(data) {
   const hasSizes = data.history.some(it => it.capacity_cpus > 0);
   const charts = [...status.postgres ? DATABASE_CHARTS : [], ...VOLUME_CHARTS, ...hasSizes ? CAPACITY_CHARTS : []];
   fill("charts", charts.map(it => chart(it, data, windowSeconds * 1000)));
-  for (const part of [drawSummary, drawServers, drawMachines, drawStorage, drawEvents]) part(data);
+  for (const part of [drawSummary, drawServers, drawRegions, drawMachines, drawStorage, drawEvents]) part(data);
   updated = Date.now();
 }
 

@@ -22,6 +22,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::request::{AddedReplica, OperationRequest, RepairOptions};
+use crate::regions::{self, RegionRequest};
 use crate::resize::{self, ResizeRequest};
 use crate::{backtrack, backup, clone, import, replica, settings, switchover, upgrade};
 
@@ -79,6 +80,7 @@ impl Executor {
             Route::Import => {
                 to_json(import::status(&self.dir, &import::StatusRequest {}, &|_| ())?)
             }
+            Route::Regions => to_json(regions::status(&self.dir)?),
             Route::Replicas => {
                 let list = ReplicaList::collect(&replica::configured(&self.dir)?.0, directory);
                 to_json(list.ok_or("cannot read the list of replicas")?)
@@ -91,6 +93,10 @@ impl Executor {
     pub fn execute(&self, request: OperationRequest, task: &Task) -> Result<Value> {
         let (dir, notify) = (&self.dir, &|message: &str| task.notify(message));
         let is_cancelled = &|| task.cancellation().load(Ordering::Relaxed);
+        let change_regions = |request| to_json(regions::request(dir, &request).map(drop)?);
+        if request.needs_primary_region() {
+            regions::require_primary(dir)?;
+        }
         match request {
             OperationRequest::Switchover { to: None, drain_seconds } => {
                 let (_turn, drain) = (self.turn()?, Duration::from_secs(drain_seconds.into()));
@@ -132,6 +138,18 @@ impl Executor {
                 let _turn = self.turn()?;
                 to_json(upgrade::run(dir, &request, notify)?)
             }
+            OperationRequest::DescribeRegion { name, port } => {
+                to_json(regions::describe(dir, name, port)?)
+            }
+            OperationRequest::JoinRegions(request) => change_regions(RegionRequest::Join(request)),
+            OperationRequest::AddRegion(request) => change_regions(RegionRequest::Add(request)),
+            OperationRequest::SetRegion(request) => change_regions(RegionRequest::Set(request)),
+            OperationRequest::RemoveRegion { name } => change_regions(RegionRequest::Remove(name)),
+            OperationRequest::RegionSwitchover { to, drain_seconds } => {
+                let (_turn, drain) = (self.turn()?, Duration::from_secs(drain_seconds.into()));
+                to_json(regions::switch_over(dir, &to, drain, is_cancelled, notify)?)
+            }
+            OperationRequest::RegionFailover {} => to_json(regions::fail_over(dir, notify)?),
             OperationRequest::Repair(options) => self.repair(options, task),
             OperationRequest::PauseRepairs { paused } => {
                 dir.running()?;

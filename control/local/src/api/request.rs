@@ -1,12 +1,14 @@
 //! The requests that start operations.
 
 use quorate_backup::markers::SnapshotName;
+use quorate_cluster::regions::parse_name;
 use quorate_cluster::restore::{RestoreTarget, wal_position};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::backtrack::BacktrackRequest;
 use crate::import::{CancelRequest, FinishRequest, StartRequest};
+use crate::regions::{AddRegion, SetRegion};
 use crate::resize::ResizeRequest;
 use crate::upgrade::UpgradeRequest;
 
@@ -64,6 +66,34 @@ pub enum OperationRequest {
     CancelImport(CancelRequest),
     /// Upgrade the database to a new major version of PostgreSQL.
     Upgrade(UpgradeRequest),
+    /// Describe this cluster for `join_regions` and `add_region`. Nothing changes.
+    DescribeRegion {
+        /// Its name as a region, unless it has one.
+        name: String,
+        /// The port at which it is to accept other regions.
+        port: Option<u16>,
+    },
+    /// In a new secondary region: trust the primary region.
+    JoinRegions(AddRegion),
+    /// In the primary region: replicate to a region that has joined.
+    AddRegion(AddRegion),
+    /// In the primary region: change a region's bound on loss, or its addresses.
+    SetRegion(SetRegion),
+    /// Remove a secondary region, in the primary region or in itself.
+    RemoveRegion {
+        /// Its name.
+        name: String,
+    },
+    /// In the primary region: make another one the primary, without losing a commit.
+    RegionSwitchover {
+        /// Its name.
+        to: String,
+        /// How long to wait for open transactions.
+        #[serde(default = "default_drain")]
+        drain_seconds: u32,
+    },
+    /// Make this region the primary, with the commits that it has.
+    RegionFailover {},
     /// Replace a storage node.
     Repair(RepairOptions),
     /// Pause or resume automatic repairs.
@@ -197,12 +227,37 @@ impl OperationRequest {
         request.check().map_err(invalid).map(|()| request)
     }
 
+    /// Returns whether it reads or changes the database, which a secondary region cannot do.
+    pub(super) const fn needs_primary_region(&self) -> bool {
+        matches!(
+            self,
+            Self::Switchover { .. }
+                | Self::Backtrack(_)
+                | Self::PrepareClone(_)
+                | Self::CreateSnapshot { .. }
+                | Self::ResetSetting { .. }
+                | Self::ApplyPassword {}
+                | Self::StartImport(_)
+                | Self::FinishImport(_)
+                | Self::CancelImport(_)
+                | Self::Upgrade(_)
+        )
+    }
+
     #[expect(clippy::wildcard_enum_match_arm, reason = "the types constrain the other requests")]
     fn check(&self) -> Result<(), String> {
         match self {
             Self::Backtrack(options) => options.request().map(drop),
             Self::PrepareClone(options) => options.target().map(drop),
             Self::Resize(request) => request.changes().map(drop),
+            Self::DescribeRegion { port: Some(0), .. } => Err("`port` must not be 0".into()),
+            Self::DescribeRegion { name, .. }
+            | Self::SetRegion(SetRegion { name, .. })
+            | Self::RemoveRegion { name }
+            | Self::RegionSwitchover { to: name, .. } => parse_name(name).map(drop),
+            Self::JoinRegions(it) | Self::AddRegion(it) => {
+                it.primary.check().and_then(|()| it.secondary.check())
+            }
             Self::ResetSetting { name, value } => {
                 crate::settings::parse_name(name)?;
                 value.as_deref().map(crate::settings::parse_value).transpose().map(drop)

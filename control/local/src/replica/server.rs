@@ -9,7 +9,7 @@ use quorate_fs::overlay::Overlay;
 use quorate_fs::source::{Source, SourceError};
 use quorate_postgres::pause;
 use quorate_postgres::replica::{ReadReplica, Upstream};
-use quorate_postgres::state::{is_backtracked_since, is_replaced};
+use quorate_postgres::state::{is_backtracked_since, is_replaced, lineage};
 use quorate_postgres::watchdog::Watchdog;
 use quorate_postgres::{PostgresError, Programs, SOCKETS, State};
 use quorate_runtime::clock::{Clock, Timestamp};
@@ -32,6 +32,8 @@ pub(super) struct ReplicaServer {
     pub(super) slot: usize,
     /// The socket directories of all writers.
     writers: Vec<PathBuf>,
+    /// The lineage of the primary that it started with.
+    lineage: String,
     /// Measures the time since the server began to start.
     clock: Clock,
     /// When it last received WAL, or had a reason not to.
@@ -56,6 +58,7 @@ impl ReplicaServer {
         mounting: Mounting<Overlay<Source>>,
         slot: usize,
         writers: Vec<PathBuf>,
+        lineage: String,
         clock: Clock,
     ) -> Self {
         Self {
@@ -64,6 +67,7 @@ impl ReplicaServer {
             mounting,
             slot,
             writers,
+            lineage,
             clock,
             streamed: clock.now(),
             compared: clock.now(),
@@ -150,6 +154,9 @@ impl ReplicaServer {
             priority::raise_replay(programs, self.sockets());
         }
         let primary = self.primary();
+        if primary.as_ref().is_some_and(|it| lineage(&it.sockets) != self.lineage) {
+            return Err("the primary region has changed, or was backtracked".into());
+        }
         // Without a primary there is no WAL to receive.
         if is_paused || primary.as_ref().is_none_or(|it| streaming == Some(it.epoch)) {
             self.streamed = now;

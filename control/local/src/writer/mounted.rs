@@ -22,7 +22,7 @@ use quorate_fs::mounting::{self, MountError, MountOptions, Mounting, WritableVol
 use quorate_fs::pages::MountedVolume;
 use quorate_fs::source::{Source, SourceError};
 use quorate_postgres::direct::DirectListener;
-use quorate_postgres::pause::Pauser;
+use quorate_postgres::pause::{Hold, Pauser};
 use quorate_postgres::restore_points::RestorePoints;
 use quorate_postgres::shutdown::{self, ShutdownReport};
 use quorate_postgres::watchdog::{LEASE, Watchdog};
@@ -40,6 +40,7 @@ use quorate_wire::consistency::Consistency;
 use super::archive::{Archiving, Restore, Unmounted};
 use super::operations::Operations;
 use super::primary::Primary;
+use super::regions::{self, Change, RegionSetup, Regions};
 use super::{WriterOptions, log_opened, return_to_standby};
 use crate::caches::MountCaches;
 use crate::clone::CopyMonitor;
@@ -49,6 +50,17 @@ use crate::{mount, priority};
 
 /// How often binding this process's previous address is retried: for ten seconds.
 const LISTEN_RETRIES: u32 = 500;
+
+/// How an epoch has ended.
+#[derive(Debug)]
+pub(super) enum Ending {
+    /// This process must stop.
+    Stopped,
+    /// This writer has lost the volume.
+    Lost(VolumeError),
+    /// The region's role has changed, which takes a new epoch.
+    Reopen,
+}
 
 /// Opens, mounts and serves the volume, and returns to standby whenever it is lost.
 pub(super) fn serve(
@@ -76,14 +88,14 @@ pub(super) fn serve(
     // After the volume is lost, the previous listener may stay open for a moment.
     let mut retries = 0;
     loop {
-        let lost = match mount::open_volume(config.clone(), listen, &stop) {
-            Ok(None) => None,
+        let ending = match mount::open_volume(config.clone(), listen, &stop) {
+            Ok(None) => Ending::Stopped,
             Ok(Some(volume)) => {
                 log_opened(&config, listen, volume.opened());
                 retries = LISTEN_RETRIES;
                 serve_epoch((&config, listen), volume, mount, options, programs.as_ref(), &stop)?
             }
-            Err(WriterError::Volume(error)) => Some(error),
+            Err(WriterError::Volume(error)) => Ending::Lost(error),
             Err(WriterError::Listen { .. }) if retries > 0 => {
                 retries -= 1;
                 thread::sleep(POLL_INTERVAL);
@@ -91,8 +103,12 @@ pub(super) fn serve(
             }
             Err(error) => return Err(error.into()),
         };
-        let Some(error) = lost else { return Ok(()) };
-        return_to_standby(&mut config, error)?;
+        match ending {
+            Ending::Stopped => return Ok(()),
+            Ending::Reopen if stop.is_over() => return Ok(()),
+            Ending::Lost(error) => return_to_standby(&mut config, error)?,
+            Ending::Reopen => config.takes_over = true,
+        }
     }
 }
 
@@ -159,8 +175,7 @@ fn mount_volume(
     Mounting::copying(pages, options)
 }
 
-/// Serves an open volume until this process must stop, or until the volume is lost. In that case
-/// it returns the cause.
+/// Serves an open volume until its epoch ends.
 fn serve_epoch(
     (config, listen): (&VolumeConfig, SocketAddr),
     volume: Volume,
@@ -168,7 +183,7 @@ fn serve_epoch(
     writer: &WriterOptions,
     programs: Option<&Programs>,
     stop: &Arc<StopSignal>,
-) -> Result<Option<VolumeError>> {
+) -> Result<Ending> {
     let (id, opened_at) = (config.volume, quorate_backup::now());
     let options = mount_options(id, mount, programs);
     let opened = *volume.opened();
@@ -180,7 +195,7 @@ fn serve_epoch(
         // A killed server may have left a state file that says it accepts connections.
         quorate_postgres::expect(&sockets, epoch, kept_since);
     }
-    let (settings, _) = find_settings(writer)?;
+    let (settings, offset) = find_settings(writer)?;
     // A mistake in the settings must not prevent a failover.
     let policy =
         archive::policy(&settings).inspect_err(|error| tracing::error!(%error, "cannot archive"));
@@ -197,19 +212,42 @@ fn serve_epoch(
     };
     let restore = match unmounted.settle() {
         Ok(restore) => restore,
-        Err(lost) => return Ok(Some(lost).filter(|_| !stop.is_over())),
+        Err(_) if stop.is_over() => return Ok(Ending::Stopped),
+        Err(lost) => return Ok(Ending::Lost(lost)),
     };
+    let setup = RegionSetup {
+        volume: volume.volume().handle().clone(),
+        opened,
+        access: config.access(),
+        listen,
+        offset,
+        directory: settings.clone(),
+        sockets: sockets.clone(),
+        has_postgres: mount.postgres,
+    };
+    let regions = match Regions::start(setup, &volume) {
+        Err(_) if let Some(lost) = volume.volume().handle().fenced() => {
+            return Ok(Ending::Lost(lost));
+        }
+        started => started.inspect_err(|error| explain(&sockets, Some(&error.to_string())))?,
+    };
+    let report = programs.map(|_| ShutdownReport::new(home, &sockets, epoch));
+    if !regions.is_primary() {
+        let ending = regions::follow(&regions, programs.ok_or(mount::SECONDARY)?, stop)?;
+        report.iter().for_each(|report| report.finish(None));
+        return Ok(ending);
+    }
+    let volume = volume.with_gate(regions.gate());
     let is_rewound = volume.changes().oldest().is_some();
     let open = || mount_volume(volume, origin.as_ref(), restore.as_ref(), &options);
     let mounting = match priority::raised(open) {
         // Another writer may have opened the volume in the meantime.
-        Err(error) if let Some(lost) = lost_volume(&error) => return Ok(Some(lost)),
+        Err(error) if let Some(lost) = lost_volume(&error) => return Ok(Ending::Lost(lost)),
         mounted => mounted.inspect_err(|error| explain(&sockets, Some(&error.to_string())))?,
     };
     let file = ClusterFile::load(&cluster)?.filter(|it| it.volume() == id);
     let writers = file.as_ref().map(database::all_sockets).unwrap_or_default();
     let watchdog = programs.and_then(|_| mount::start_watchdog(&mounting, &sockets, &writers));
-    let report = programs.map(|_| ShutdownReport::new(home, &sockets, epoch));
     let (files, watched) = (Arc::downgrade(mounting.files()), Arc::clone(stop));
     let reported = report.clone();
     thread::spawn(move || supervise_shutdown(&files, &watched, reported.as_ref()));
@@ -219,23 +257,25 @@ fn serve_epoch(
         log: home.join("postgres.log"),
         password: cluster.join(PASSWORD_FILE),
     };
-    let is_over = || stop.is_over() || mounting.failed().is_some();
+    let is_over = || stop.is_over() || mounting.failed().is_some() || regions.change().is_some();
     let (is_copy, is_restore) = (origin.is_some() || restore.is_some(), restore.is_some());
     let mut copy = CopyMonitor::new(&cluster, &places.sockets, is_copy, restore);
     let isolate = if is_copy { replication_settings::cut } else { replication_settings::upgrade };
+    let is_foreign = is_restore || regions.generation() > 0;
     let adopt =
-        |programs| if is_restore { ownership::adopt(programs, mounting.files()) } else { Ok(()) };
+        |programs| if is_foreign { ownership::adopt(programs, mounting.files()) } else { Ok(()) };
     if let Some(programs) = programs
         && let Err(error) = adopt(programs).and_then(|()| isolate(programs, &places.files, id))
+        && mounting.failed().is_none()
     {
-        return mounting.failed().map(Some).ok_or_else(|| error.into());
+        return Err(error.into());
     }
     let points = cluster.join(RESTORE_POINTS_FILE);
     let mut restore_points = RestorePoints::open(&points)?;
     let start = opened.recovery_point.lsn();
     let reached = restore_points.last().filter(|(_, lsn)| *lsn == start);
     let start = (start, reached.map_or(opened_at, |(time, _)| time));
-    let setup = policy.map(|policy| (policy, config.access(), listen));
+    let setup = policy.clone().map(|policy| (policy, config.access(), listen));
     let mut archiving =
         Archiving::new(setup, (!is_copy && !is_rewound).then_some(start), &places.sockets);
     // Without an endpoint, the server is reached only through its socket.
@@ -257,7 +297,10 @@ fn serve_epoch(
             .with_pauser(start_pauser(&settings, &places.sockets))
     });
     copy.poll(&mounting, &places.sockets)?;
+    let mut awake = None;
     while !is_over() {
+        // The replicas of other regions cannot resume a paused primary.
+        awake = regions.has_others().then(|| awake.or_else(|| hold(&places.sockets))).flatten();
         if let Some(primary) = &mut primary
             && let Err(error) = primary.poll(mounting.files(), &is_over)
         {
@@ -275,6 +318,25 @@ fn serve_epoch(
         }
         primary.as_mut().map_or_else(|| thread::sleep(POLL_INTERVAL), Primary::wait);
     }
+    let files = Arc::clone(mounting.files());
+    match regions.change().filter(|_| !stop.is_over()) {
+        Some(Change::StepDown(offer)) => {
+            files.fail(VolumeError::Closed);
+            drop((primary, archiving));
+            let _ = mounting.end();
+            ArchiveStatus::withdraw(&places.sockets);
+            return Ok(regions::step_down(&regions, &offer, &files, policy.as_ref(), stop));
+        }
+        Some(Change::HandOver(to)) if mounting.failed().is_none() => {
+            if let Err(error) = primary.map_or(Ok(()), Primary::stop) {
+                tracing::warn!(%error, "the next start of PostgreSQL is a crash recovery");
+            }
+            let ending = regions::hand_over(&regions, to, || mounting.end());
+            archiving.finish();
+            return Ok(ending);
+        }
+        Some(_) | None => {}
+    }
     if let Some(error) = mounting.failed().filter(|_| !stop.is_orphaned()) {
         // Kill PostgreSQL first: its buffers may be stale.
         drop(primary);
@@ -284,15 +346,14 @@ fn serve_epoch(
             // The requested shutdown was not clean, so this process must not exit with success.
             return Err(error.into());
         }
-        return Ok(Some(error));
+        return Ok(Ending::Lost(error));
     }
-    let files = Arc::clone(mounting.files());
     if stop.is_orphaned() {
         // This is equivalent to a power failure, which committed transactions survive.
         drop(primary);
         files.fail(VolumeError::Closed);
         let _ = mounting.end();
-        return Ok(None);
+        return Ok(Ending::Stopped);
     }
     let stopped = primary.map_or(Ok(()), Primary::stop);
     let synced = mounting.end();
@@ -303,7 +364,11 @@ fn serve_epoch(
     if let Some(report) = report {
         report.finish(outcome.as_ref().err().map(ToString::to_string).as_deref());
     }
-    outcome.map(|()| None)
+    outcome.map(|()| Ending::Stopped)
+}
+
+fn hold(sockets: &Path) -> Option<Hold> {
+    Hold::request(sockets).ok().flatten()
 }
 
 /// Returns the pauser of a primary that is to pause. A failure only keeps the primary running.

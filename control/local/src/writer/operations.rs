@@ -1,34 +1,25 @@
 //! Serves the active writer's control socket, and runs the operations that replace the database.
 
-use std::io::{self, BufRead, BufReader, Read};
-use std::os::unix::net::{UnixListener, UnixStream};
-use std::path::PathBuf;
+use std::os::unix::net::UnixStream;
+use std::sync;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
-use std::{fs, sync};
 
 use quorate_cluster::Result;
-use quorate_cluster::poll::{POLL_INTERVAL, poll_until};
+use quorate_cluster::poll::poll_until;
 use quorate_postgres::import::ImportRecord;
 use quorate_postgres::{CONTROL_SOCKET, MountedDatabase, ServerPaths};
 use quorate_wire::config::VolumeId;
-use rustix::net::Shutdown;
 use serde::Serialize;
 
 use self::importer::Importer;
 use super::server_control::ServerControl;
-use crate::control_socket::{Reply, Request, send};
+use crate::control_socket::{ControlListener, Reply, Request, receive, send};
 
 mod importer;
 mod upgrader;
-
-/// The longest request. A connection string is far shorter.
-const REQUEST_BYTES_MAX: u64 = 64 << 10;
-
-/// How long a client may take to send its request, or to accept a reply.
-const CLIENT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long an operation waits for the previous one to remove its files.
 const TURN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -37,8 +28,7 @@ const TURN_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(super) struct Operations {
     context: Arc<Context>,
-    socket: PathBuf,
-    listener: Option<Arc<UnixListener>>,
+    listener: Option<ControlListener>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -60,14 +50,10 @@ impl Operations {
         let (server, importer, turn, is_closed) = Default::default();
         let context = Arc::new(Context { database, volume, server, importer, turn, is_closed });
         let socket = places.sockets.with_file_name(CONTROL_SOCKET);
-        let _ = fs::remove_file(&socket);
-        let listener = UnixListener::bind(&socket).map(Arc::new);
-        let listener = listener
-            .inspect_err(|error| tracing::warn!(%error, "cannot open the control socket"))
-            .ok();
-        let (shared, accepting) = (Arc::clone(&context), listener.clone());
-        let thread = Some(thread::spawn(move || shared.run(accepting.as_deref())));
-        Self { context, socket, listener, thread }
+        let (shared, (listener, connections)) =
+            (Arc::clone(&context), ControlListener::bind(socket));
+        let thread = Some(thread::spawn(move || shared.run(connections)));
+        Self { context, listener: Some(listener), thread }
     }
 
     pub(super) fn server(&self) -> &ServerControl {
@@ -83,9 +69,7 @@ impl Operations {
 impl Drop for Operations {
     fn drop(&mut self) {
         self.context.is_closed.store(true, Ordering::SeqCst);
-        let _ = fs::remove_file(&self.socket);
-        // This makes a waiting `accept` fail.
-        let _ = self.listener.as_deref().map(|it| rustix::net::shutdown(it, Shutdown::Both));
+        self.listener = None;
         let _ = self.thread.take().map(JoinHandle::join);
     }
 }
@@ -95,7 +79,7 @@ impl Context {
         self.is_closed.load(Ordering::SeqCst) || self.database.is_lost()
     }
 
-    fn run(&self, listener: Option<&UnixListener>) {
+    fn run(&self, connections: impl Iterator<Item = UnixStream>) {
         thread::scope(|scope| {
             scope.spawn(|| {
                 let _turn = self.turn.lock();
@@ -105,11 +89,8 @@ impl Context {
                     self.sweep();
                 }
             });
-            while let Some(listener) = listener.filter(|_| !self.is_closed.load(Ordering::SeqCst)) {
-                match listener.accept() {
-                    Ok((stream, _)) => drop(scope.spawn(move || self.serve(&stream))),
-                    Err(_) => thread::sleep(POLL_INTERVAL),
-                }
+            for stream in connections.take_while(|_| !self.is_closed.load(Ordering::SeqCst)) {
+                scope.spawn(move || self.serve(&stream));
             }
         });
     }
@@ -195,19 +176,4 @@ impl Context {
             tracing::warn!(%error, "cannot remove the files of an import or upgrade");
         }
     }
-}
-
-/// Reads the request of a client, which must be this process's user or root.
-fn receive(stream: &UnixStream) -> io::Result<Request> {
-    let user = rustix::net::sockopt::socket_peercred(stream)?.uid;
-    if !user.is_root() && user != rustix::process::geteuid() {
-        return Err(io::Error::other("run this command as the user that runs the cluster"));
-    }
-    stream.set_read_timeout(Some(CLIENT_TIMEOUT))?;
-    stream.set_write_timeout(Some(CLIENT_TIMEOUT))?;
-    let mut line = String::new();
-    BufReader::new(stream.take(REQUEST_BYTES_MAX)).read_line(&mut line)?;
-    // The parser's message may quote a password.
-    serde_json::from_str(&line)
-        .map_err(|_| io::Error::other("the request is malformed or too long"))
 }

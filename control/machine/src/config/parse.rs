@@ -72,6 +72,7 @@ struct DatabaseText {
     memory: Option<Spanned<String>>,
     direct: Option<Spanned<String>>,
     pause_after: Option<Spanned<String>>,
+    secondary: bool,
     allow: Vec<Spanned<String>>,
     deny: Vec<Spanned<String>>,
 }
@@ -120,6 +121,10 @@ pub(super) fn config(path: &Path, text: &str) -> Result<ClusterConfig> {
     repositories.for_each(|settings| settings.anchor(&base));
     if let Some((table, restore)) = file.restore.as_ref().zip(restore.as_ref()) {
         restore.target().map_err(|cause| source.error(table.span(), &cause, "correct it"))?;
+        if database.secondary {
+            let cause = "a secondary region gets its data from the primary region";
+            return Err(source.error(table.span(), cause, "remove `[restore]` or `secondary`"));
+        }
         if database.backup.as_ref().is_some_and(|backup| backup.url == restore.from.url) {
             let cause = "the cluster would back up to the repository that it is restored from";
             return Err(source.error(table.span(), cause, "give `[backup]` a new prefix"));
@@ -214,6 +219,7 @@ impl Source<'_> {
         let settings = DatabaseSettings {
             memory: text.memory.as_ref().map(memory).transpose()?.flatten(),
             direct: text.direct.as_ref().map(direct).transpose()?.flatten(),
+            secondary: text.secondary,
             allow: ranges(&text.allow, "allow")?,
             deny: ranges(&text.deny, "deny")?,
             ..DatabaseSettings::default()

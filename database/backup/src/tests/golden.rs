@@ -72,6 +72,13 @@ fn the_superblock_of_a_rewind_is_stable() {
     let number = |number: u64| number.to_le_bytes().to_vec();
     let bytes =
         [b"rewind1\n".to_vec(), number(1), number(2), vec![1], number(3), number(4)].concat();
-    assert_eq!((Rewind::pending(&bytes), rewind.superblock()), (Some(rewind), bytes));
-    assert_eq!(Rewind::pending(&quorate_fs::layout::superblock()), None);
+    let plain = quorate_fs::layout::superblock();
+    assert_eq!((Rewind::pending(&bytes), &rewind.superblock(&plain)), (Some(rewind), &bytes));
+    assert_eq!((Rewind::pending(&plain), Rewind::superblock_after(&bytes)), (None, plain));
+
+    let region = quorate_fs::layout::region_superblock(b"state");
+    let bytes = [bytes, number(region.len() as u64), region.clone()].concat();
+    // A rewind may replace an unfinished one.
+    assert_eq!([&rewind.superblock(&region), &rewind.superblock(&bytes)], [&bytes; 2]);
+    assert_eq!((Rewind::pending(&bytes), Rewind::superblock_after(&bytes)), (Some(rewind), region));
 }

@@ -1,6 +1,7 @@
 //! A handle to an open volume that does not keep it open.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_core::epoch::VolumeEpoch;
 use quorate_core::id::PageId;
@@ -14,6 +15,9 @@ use quorate_wire::consistency::Consistency;
 
 use super::feed::{Feed, Subscriber};
 use super::{Command, Commit, PageImage, PageRead, VolumeError};
+
+/// How long a fenced event loop may take to refuse a read.
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Reads and writes a [`super::Volume`] until that is dropped.
 #[derive(Clone, Debug)]
@@ -49,6 +53,15 @@ impl VolumeHandle {
     #[must_use]
     pub fn vdl(&self) -> Lsn {
         self.frontier.vdl()
+    }
+
+    /// Returns the error with which a newer writer has fenced this one, if any.
+    #[must_use]
+    pub fn fenced(&self) -> Option<VolumeError> {
+        self.frontier.is_overtaken().then(|| {
+            let read = self.read(PageId::new(0), Consistency::Snapshot);
+            read.and_then(|read| read.wait(REFUSAL_TIMEOUT)).err().unwrap_or(VolumeError::Closed)
+        })
     }
 
     /// Creates a subscriber at the VDL, which gets every later write of `epoch` until it is

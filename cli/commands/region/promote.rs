@@ -1,0 +1,77 @@
+//! `quorate region switchover` and `quorate region failover`.
+
+use std::io::{self, Write};
+
+use clap::Args;
+use quorate_cluster::regions::parse_name;
+use quorate_local::api::OperationRequest;
+use quorate_local::regions::Promotion;
+
+use crate::Outcome;
+use crate::commands::args::ClusterArgs;
+use crate::commands::operation;
+use crate::ui::print_json;
+
+/// Make another region the primary, without losing a commit.
+///
+/// Run this in the primary region. Open transactions get time to finish, and PostgreSQL then shuts
+/// down and starts in the other region. This region becomes a secondary one. If the switchover is
+/// interrupted, repeat the command.
+#[derive(Args, Debug)]
+#[command(after_help = "Example: quorate region switchover west")]
+pub(super) struct Switchover {
+    /// The region that is to be the primary
+    #[arg(value_parser = parse_name)]
+    name: String,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+    /// How long to wait for open transactions
+    #[arg(long, value_name = "SECONDS", default_value_t = 10)]
+    drain: u32,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+impl Switchover {
+    pub(super) fn execute(self) -> Outcome {
+        let Self { name, cluster, drain, json } = self;
+        let request = OperationRequest::RegionSwitchover { to: name, drain_seconds: drain };
+        print(&operation::run(&cluster.select()?, &request)?, json)
+    }
+}
+
+/// Make this region the primary, even if the current one is unreachable.
+///
+/// Run this in the secondary region that is to take over. Commits that it has not received are
+/// lost to it, and the command prints the time up to which it has all. The old primary accepts
+/// writes until the two can reach each other. It then saves its state in a snapshot, and rejoins
+/// as a secondary region.
+#[derive(Args, Debug)]
+#[command(after_help = "Example: quorate region failover --dir ./west")]
+pub(super) struct Failover {
+    #[command(flatten)]
+    cluster: ClusterArgs,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+impl Failover {
+    pub(super) fn execute(self) -> Outcome {
+        let request = OperationRequest::RegionFailover {};
+        print(&operation::run(&self.cluster.select()?, &request)?, self.json)
+    }
+}
+
+fn print(promotion: &Promotion, json: bool) -> Outcome {
+    if json {
+        return print_json(promotion);
+    }
+    let (Promotion { primary, last_commit, seconds }, mut out) = (promotion, io::stdout().lock());
+    match primary {
+        Some(name) => writeln!(out, "`{name}` is the primary region, after {seconds:.2} s")?,
+        None => writeln!(out, "this cluster is a database of its own, after {seconds:.2} s")?,
+    }
+    Ok(last_commit.iter().try_for_each(|time| writeln!(out, "it has all commits up to {time}"))?)
+}

@@ -1,0 +1,79 @@
+//! `quorate region status`.
+
+use std::io::{self, Write};
+
+use clap::Args;
+use quorate_api::route::Route;
+use quorate_backup::units::{self, Period};
+use quorate_cluster::regions::{LostCommits, PeerReport, PeerState, RegionReport};
+
+use crate::Outcome;
+use crate::commands::args::ClusterArgs;
+use crate::ui::print_json;
+use crate::ui::table::{self, cell};
+
+/// Show this region's role, and in the primary region the lag of the others.
+#[derive(Args, Debug)]
+#[command(after_help = "Example: quorate region status")]
+pub(super) struct Status {
+    #[command(flatten)]
+    cluster: ClusterArgs,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+impl Status {
+    pub(super) fn execute(self) -> Outcome {
+        let cluster = self.cluster.select()?;
+        let report: Option<RegionReport> = cluster.session()?.query(Route::Regions)?;
+        if self.json {
+            return print_json(&report);
+        }
+        let mut out = io::stdout().lock();
+        let Some(report) = report else {
+            let add = cluster.command("region add NAME SECONDARY");
+            return Ok(writeln!(out, "this database has one region; `{add}` adds another")?);
+        };
+        writeln!(out, "{report}")?;
+        if let Some(time) = report.last_commit {
+            writeln!(out, "a failover to this region keeps all commits up to {time}")?;
+        }
+        if let Some(bound) = report.max_loss_seconds {
+            writeln!(out, "max loss of a failover to this region: {}", Period(bound))?;
+        }
+        if !report.regions.is_empty() {
+            let headings = ["region", "state", ">lag", ">sent", "max loss", "addresses"];
+            writeln!(out, "\n{}\n", table::render(headings, report.regions.iter().map(row)))?;
+        }
+        warnings(&report).iter().try_for_each(|warning| writeln!(out, "warning: {warning}"))?;
+        if let Some(LostCommits { repository, snapshot }) = &report.lost_commits {
+            writeln!(
+                out,
+                "this region's state before the last failover away from it is in a snapshot:\n  \
+                 quorate backup restore ./lost --from {repository} --snapshot {snapshot}"
+            )?;
+        }
+        Ok(())
+    }
+}
+
+fn row(peer: &PeerReport) -> [String; 6] {
+    let state = match peer.state {
+        Some(PeerState::Copying) => format!("copying, {} pages left", peer.missing_pages),
+        state => cell(state),
+    };
+    let lag = cell(peer.lag_ms.map(|lag| format!("{lag} ms")));
+    let sent = cell(peer.state.map(|_| units::size(peer.sent_bytes)));
+    [peer.name.clone(), state, lag, sent, peer.bound(), peer.addresses.join(",")]
+}
+
+/// Returns a line for each problem.
+pub(in crate::commands) fn warnings(report: &RegionReport) -> Vec<String> {
+    let of_peer = |it: &PeerReport| Some(format!("region `{}`: {}", it.name, it.problem.as_ref()?));
+    let outage = report.outage().map(|outage| {
+        format!("{outage}. Hint: `quorate region set NAME --max-loss off` lifts a region's bound")
+    });
+    let peers = report.regions.iter().filter_map(of_peer);
+    report.problem.clone().into_iter().chain(outage).chain(peers).collect()
+}

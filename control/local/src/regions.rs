@@ -1,0 +1,349 @@
+//! Operations on the regions of a global database. The active writer carries them out.
+
+use std::fs;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::time::Duration;
+
+use quorate_backup::units::Period;
+use quorate_cluster::cluster::{STANDBY, WRITER};
+use quorate_cluster::locate::ClusterDir;
+use quorate_cluster::poll::{Notify, notify_if_slow, poll_until};
+use quorate_cluster::regions::{PeerState, RegionList, RegionMember, RegionReport, RegionRole};
+use quorate_cluster::restore::WallTime;
+use quorate_cluster::{Result, database, direct};
+use quorate_postgres::REGION_SOCKET;
+use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_runtime::env::real::random;
+use quorate_runtime::hosts;
+use quorate_runtime::tls::AUTHORITY_FILE;
+use quorate_volume::cluster_file::ClusterFile;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+pub use self::adding::{AddOptions, add, wait_until_seeded};
+use crate::{control_socket, switchover};
+
+mod adding;
+
+/// The port for other regions in a cluster of several machines.
+const MACHINE_PORT: u16 = 7444;
+
+/// The ports from which a local cluster takes two. They are below those of its processes.
+const LOCAL_PORTS: std::ops::Range<u64> = 10_000..20_000;
+
+/// How long the status may be missing, while the writer opens the volume again.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a switchover waits for the other region to catch up.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The most lag with which a switchover starts. Writes pause for as long as it takes to catch up.
+const LAG_MS_MAX: u64 = 1000;
+
+/// What the active writer is asked to do.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) enum RegionRequest {
+    Join(AddRegion),
+    Add(AddRegion),
+    Set(SetRegion),
+    Remove(String),
+    HandOver(String),
+    Promote,
+}
+
+/// How a cluster would take part in a global database.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct RegionDescription {
+    /// Its entry in the list of regions.
+    pub region: RegionMember,
+    /// The port at which it listens.
+    pub port: u16,
+    /// The database that it holds.
+    pub database: String,
+    /// Whether it is the primary region of that.
+    pub is_primary: bool,
+    /// Its current list.
+    pub regions: Vec<RegionMember>,
+}
+
+/// The two regions that are to be connected, from their descriptions.
+#[derive(Clone, Debug, Deserialize, JsonSchema, Serialize)]
+#[serde(deny_unknown_fields)]
+pub struct AddRegion {
+    /// The primary region's database.
+    pub database: String,
+    /// The primary region.
+    pub primary: RegionMember,
+    /// Its port.
+    pub primary_port: u16,
+    /// The new region.
+    pub secondary: RegionMember,
+    /// Its port.
+    pub secondary_port: u16,
+}
+
+/// A change of a region's settings.
+#[derive(Clone, Debug, Deserialize, JsonSchema, Serialize)]
+#[serde(deny_unknown_fields)]
+pub struct SetRegion {
+    /// The region.
+    pub name: String,
+    /// The most that a failover to it may lose, such as `5s`, or `off`.
+    #[schemars(with = "Option<String>")]
+    pub max_loss: Option<MaxLoss>,
+    /// Where the other regions reach its writers, each as `HOST:PORT`.
+    #[serde(default)]
+    pub addresses: Vec<String>,
+}
+
+/// A bound on loss, or none.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+#[serde(into = "String", try_from = "String")]
+pub struct MaxLoss(pub Option<Period>);
+
+impl std::str::FromStr for MaxLoss {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text.trim() {
+            "off" => Ok(Self(None)),
+            "0" => Ok(Self(Some(Period(0)))),
+            text => text.parse().map(|it| Self(Some(it))).map_err(|_| {
+                format!(
+                    "{text:?} is neither a duration in whole seconds, such as 0s or 5s, nor off"
+                )
+            }),
+        }
+    }
+}
+
+impl TryFrom<String> for MaxLoss {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        text.parse()
+    }
+}
+
+impl From<MaxLoss> for String {
+    fn from(bound: MaxLoss) -> Self {
+        bound.0.map_or_else(|| "off".into(), |bound| bound.to_string())
+    }
+}
+
+/// A completed switchover or failover.
+#[derive(Debug, Deserialize, Serialize)]
+pub struct Promotion {
+    /// The new primary region, unless it is the only one.
+    pub primary: Option<String>,
+    /// After a failover: it has all commits up to this time, by the old primary's clock.
+    pub last_commit: Option<WallTime>,
+    /// The time from the request until PostgreSQL accepted connections through this region.
+    pub seconds: f64,
+}
+
+/// Returns the status of the cluster's region, or `None` if it is the only one of its database.
+pub fn status(dir: &ClusterDir) -> Result<Option<RegionReport>> {
+    let (file, _) = database::running(dir)?;
+    let is_listed = !RegionList::load(&dir.directory)?.regions.is_empty();
+    let mut report = None;
+    let is_known = poll_until(STATUS_TIMEOUT, || {
+        report = RegionReport::load(&file);
+        report.is_some() || (!is_listed && database::primary(&file).is_some())
+    });
+    if is_known && file.connect(STATUS_TIMEOUT).is_ok() {
+        return Ok(report);
+    }
+    Err(format!(
+        "the cluster has no active writer, or it is starting. Hint: see `{}`",
+        dir.command("status")
+    )
+    .into())
+}
+
+/// Fails if the cluster is a region that accepts no writes.
+pub(crate) fn require_primary(dir: &ClusterDir) -> Result<()> {
+    let report = dir.running().ok().and_then(|file| RegionReport::load(&file));
+    match report.filter(|report| report.role != RegionRole::Primary) {
+        Some(report) => {
+            Err(format!("{report}. Hint: run this command in the primary region").into())
+        }
+        None => Ok(()),
+    }
+}
+
+/// Describes the cluster as a region. It keeps the name, the port and the addresses that it has.
+pub(crate) fn describe(
+    dir: &ClusterDir,
+    name: String,
+    port: Option<u16>,
+) -> Result<RegionDescription> {
+    let ((file, _), report) = (database::running(dir)?, status(dir)?);
+    let folder = file.transport.folder();
+    let folder = folder.ok_or("regions need TLS. Hint: restart the cluster without `--plain`")?;
+    let list = RegionList::load(&dir.directory)?;
+    let earlier = list.regions.iter().find(|region| region.volume == file.volume);
+    let port = match port.or(earlier.map(|_| list.port)) {
+        Some(port) => port,
+        None if dir.is_machine() => MACHINE_PORT,
+        None => free_ports()?,
+    };
+    let addresses = match earlier.filter(|_| port == list.port) {
+        Some(earlier) => earlier.addresses.clone(),
+        None => addresses(dir, &file, port)?,
+    };
+    let region = RegionMember {
+        name: earlier.map_or(name, |earlier| earlier.name.clone()),
+        volume: file.volume.clone(),
+        addresses,
+        authority: fs::read_to_string(folder.join(AUTHORITY_FILE))?,
+        max_loss_seconds: earlier.and_then(|earlier| earlier.max_loss_seconds),
+        is_catching_up: false,
+    };
+    let is_primary = report.as_ref().is_none_or(|report| report.role == RegionRole::Primary);
+    let database = report.map_or(file.volume, |report| report.database);
+    Ok(RegionDescription { region, port, database, is_primary, regions: list.regions })
+}
+
+/// Returns where the writers of the cluster accept other regions, given its `port`.
+fn addresses(dir: &ClusterDir, file: &ClusterFile, port: u16) -> Result<Vec<String>> {
+    let writers: Vec<_> = if dir.is_machine() {
+        file.all_writers().into_iter().map(|it| (it.name, it.address.ip())).collect()
+    } else {
+        // A later start may have a standby, even if this one has none.
+        [WRITER, STANDBY].map(|name| (name.into(), file.writer.address.ip())).into()
+    };
+    let addresses = writers.into_iter().map(|(name, ip)| {
+        direct::address(SocketAddr::new(ip, port), direct::writer_offset(&name)).map(hosts::display)
+    });
+    Ok(addresses.collect::<Result<_, _>>()?)
+}
+
+/// Returns the first of two free ports. It is random, because a stopped cluster's look free too.
+fn free_ports() -> Result<u16> {
+    let is_free = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
+    let first = LOCAL_PORTS.start + random()? % (LOCAL_PORTS.end - LOCAL_PORTS.start);
+    let mut ports = (first..=LOCAL_PORTS.end).chain(LOCAL_PORTS).flat_map(u16::try_from);
+    Ok(ports.find(|port| is_free(*port) && is_free(port + 1)).ok_or("no port is free")?)
+}
+
+/// Has the active writer carry out `request`. Returns the time of the last commit of a promotion.
+pub(crate) fn request(dir: &ClusterDir, request: &RegionRequest) -> Result<Option<WallTime>> {
+    control_socket::call_at(dir, REGION_SOCKET, request, &|_| Ok(None), &|_| ())?.ok_or_else(|| {
+        let hint =
+            format!("see `{}`, and repeat the command if necessary", dir.command("region status"));
+        format!("the active writer was lost, and the change may have taken effect. Hint: {hint}")
+            .into()
+    })
+}
+
+/// Makes the region `to` the primary, after waiting up to `drain` for open transactions. Continues
+/// a switchover to it that was interrupted.
+pub(crate) fn switch_over(
+    dir: &ClusterDir,
+    to: &str,
+    drain: Duration,
+    is_cancelled: &dyn Fn() -> bool,
+    notify: Notify<'_>,
+) -> Result<Promotion> {
+    let (file, _) = database::running(dir)?;
+    RegionList::load(&dir.directory)?.named(to)?;
+    let before = status(dir)?.ok_or("this cluster has no other regions")?;
+    let is_started = before.primary.as_deref() == Some(to);
+    if !is_started {
+        require_primary(dir)?;
+        wait_for_catch_up(&file, to, is_cancelled, notify)?;
+        switchover::prepare_shutdown(&file, &database::require_primary(&file)?, drain, notify)?;
+        wait_for_catch_up(&file, to, is_cancelled, notify)?;
+    }
+    let clock = Clock::start();
+    if !is_started {
+        request(dir, &RegionRequest::HandOver(to.into()))?;
+    }
+    let has_ended = |it: &RegionReport| it.epoch > before.epoch || is_started;
+    let step = format!("waiting for `{to}` to take over");
+    let report = notify_if_slow(notify, &step, || wait_until_open(dir, &file, has_ended));
+    let primary = report.and_then(|report| report.primary).ok_or_else(|| {
+        let (status, failover) = (dir.command("region status"), dir.command("region failover"));
+        format!(
+            "`{to}` does not accept connections yet. No commit is lost. Hint: see `{status}`, and \
+             repeat this command. If `{to}` is lost, `{failover}` makes this region the primary again"
+        )
+    })?;
+    if primary != to {
+        let hint = "see the writer's log for the cause, and repeat the command";
+        return Err(format!(
+            "the switchover was abandoned, and `{primary}` is the primary region. Hint: {hint}"
+        )
+        .into());
+    }
+    Ok(Promotion { primary: Some(primary), last_commit: None, seconds: seconds(clock) })
+}
+
+fn wait_for_catch_up(
+    file: &ClusterFile,
+    name: &str,
+    is_cancelled: &dyn Fn() -> bool,
+    notify: Notify<'_>,
+) -> Result<()> {
+    let peer = || RegionReport::load(file)?.peer(name).cloned();
+    let is_close = || {
+        peer().is_some_and(|it| {
+            it.state == Some(PeerState::Streaming) && it.lag_ms.is_some_and(|it| it <= LAG_MS_MAX)
+        })
+    };
+    let step = format!("waiting up to {CATCH_UP_TIMEOUT:?} for `{name}` to catch up");
+    let has_caught_up = notify_if_slow(notify, &step, || {
+        poll_until(CATCH_UP_TIMEOUT, || is_close() || is_cancelled())
+    });
+    let cause = match peer().and_then(|peer| peer.problem) {
+        _ if is_cancelled() => "the switchover was cancelled".into(),
+        _ if has_caught_up => return Ok(()),
+        Some(problem) => format!("region `{name}` is disconnected: {problem}"),
+        None => format!("region `{name}` has not caught up"),
+    };
+    Err(format!("{cause}. The primary is unchanged").into())
+}
+
+/// Promotes the cluster's region, and waits until its PostgreSQL accepts connections.
+pub(crate) fn fail_over(dir: &ClusterDir, notify: Notify<'_>) -> Result<Promotion> {
+    let (clock, (file, _)) = (Clock::start(), database::running(dir)?);
+    let before = status(dir)?.ok_or("this cluster is not a secondary region")?;
+    let promote = || request(dir, &RegionRequest::Promote);
+    let last_commit = notify_if_slow(notify, "promoting this region", promote)?;
+    let is_open = || {
+        let is_new = |(epoch, _)| epoch > before.epoch || before.role == RegionRole::Primary;
+        database::primary_with_epoch(&file).is_some_and(is_new)
+    };
+    let problem = || database::problems(&file).into_values().next();
+    let is_over = || is_open() || problem().is_some() || dir.is_stopped();
+    notify_if_slow(notify, "waiting for PostgreSQL to recover", || {
+        poll_until(database::START_TIMEOUT, is_over)
+    });
+    if is_open() {
+        return Ok(Promotion { primary: before.name, last_commit, seconds: seconds(clock) });
+    }
+    let kept = last_commit.map(|it| format!(", with all commits up to {it}")).unwrap_or_default();
+    let cause = problem()
+        .map_or_else(|| "has not started yet".into(), |it| format!("does not start: {it}"));
+    Err(format!("this is the primary region now{kept}, but PostgreSQL {cause}").into())
+}
+
+/// Waits until PostgreSQL is open through this region with a status that `is_final`.
+fn wait_until_open(
+    dir: &ClusterDir,
+    file: &ClusterFile,
+    is_final: impl Fn(&RegionReport) -> bool,
+) -> Option<RegionReport> {
+    let mut report = None;
+    poll_until(database::START_TIMEOUT, || {
+        let epoch = database::primary_with_epoch(file).map(|(epoch, _)| epoch);
+        report = RegionReport::load(file).filter(|it| Some(it.epoch) == epoch && is_final(it));
+        report.is_some() || dir.is_stopped()
+    });
+    report
+}
+
+fn seconds(clock: Clock) -> f64 {
+    clock.now().since(Timestamp::default()).as_secs_f64()
+}

@@ -1,0 +1,84 @@
+//! The connections from other regions: their offers, and the session that this region follows.
+
+use std::io;
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+
+use quorate_api::peering::Acceptor;
+use quorate_cluster::regions::region_of;
+use quorate_regions::{Received, RegionError, Upstream};
+use quorate_runtime::tls::Settings;
+use quorate_volume::volume::VolumeError;
+use quorate_wire::config::VolumeId;
+
+use super::{Change, Following, Notice, Shared, lock};
+
+impl Acceptor for Shared {
+    fn settings(&self) -> io::Result<Settings> {
+        self.trusting(&self.others())
+    }
+
+    fn admit(&self, volume: VolumeId) -> Option<u64> {
+        let is_listed = self.others().iter().any(|region| region.volume() == volume);
+        (is_listed && !self.is_closed()).then(|| self.generation())
+    }
+
+    fn serve(&self, volume: VolumeId, stream: UnixStream) {
+        let (Some(region), Ok(own)) = (self.region.get(), stream.try_clone().map(Arc::new)) else {
+            return;
+        };
+        self.state().inbound.push((region_of(volume), Arc::clone(&own)));
+        // The region may have been removed before its stream was registered.
+        let receive = |_| region.receive(stream, &|upstream| self.observe(upstream, &own));
+        let outcome = self.admit(volume).map(receive);
+        let mut state = self.state();
+        state.inbound.retain(|(_, other)| !Arc::ptr_eq(other, &own));
+        let was_followed = state.following.take_if(|it| Arc::ptr_eq(&it.stream, &own)).is_some();
+        match outcome {
+            Some(Ok(Received::Superseded(offer))) => {
+                if state.change.replace(Change::StepDown(offer)).is_none() {
+                    tracing::warn!(%volume, "another region has become the primary");
+                }
+                self.gate.fail(VolumeError::Closed);
+            }
+            // The region can take no step while the outcome of its write is unknown.
+            Some(Err(RegionError::Volume(error))) => state.change = Some(Change::Lost(error)),
+            Some(Err(error)) if was_followed && !self.is_closed() => {
+                tracing::warn!(%error, "disconnected from the primary region");
+            }
+            Some(Ok(_) | Err(_)) | None => {}
+        }
+    }
+}
+
+impl Shared {
+    /// Takes what the session on `stream` has learned about the primary region.
+    fn observe(&self, upstream: &Upstream, stream: &Arc<UnixStream>) {
+        let Ok(Notice { regions, primary }) = serde_json::from_str(&upstream.notice) else {
+            return;
+        };
+        let changing = lock(&self.changing);
+        // A promotion or a removal has ended the session.
+        if self.has_term() || self.others().is_empty() {
+            return;
+        }
+        let (stream, channels) = (Arc::clone(stream), Arc::clone(&upstream.channels));
+        let (mut primary, mut state) = (primary.filter(|_| upstream.has_caught_up), self.state());
+        // A replica must not receive the WAL of another lineage through the socket of this epoch.
+        let mut is_first = |it: &String| it == state.lineage.get_or_insert_with(|| it.clone());
+        if primary.take_if(|primary| !is_first(&primary.lineage)).is_some() {
+            state.change.get_or_insert(Change::Lineage);
+        }
+        if state.following.replace(Following { stream, channels, primary }).is_none() {
+            tracing::info!("following the primary region");
+        }
+        drop(state);
+        let copied = self.update(&changing, |list| {
+            list.regions = regions;
+            Ok(())
+        });
+        if let Err(error) = copied {
+            tracing::warn!(%error, "cannot store the list of regions");
+        }
+    }
+}

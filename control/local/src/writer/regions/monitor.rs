@@ -1,0 +1,165 @@
+//! The thread that keeps the listener and the links in line with the list, and publishes the status.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use quorate_api::peering::{self, Listener};
+use quorate_cluster::regions::{
+    PeerReport, PeerState, RegionList, RegionMember, RegionReport, RegionRole,
+};
+use quorate_cluster::restore::WallTime;
+use quorate_cluster::{Result, direct};
+use quorate_core::global::Role;
+use quorate_postgres::forwarded::RemotePrimary;
+use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_runtime::hosts;
+use quorate_wire::config::VolumeId;
+
+use super::{Change, Notice, RegionSetup, Shared, State};
+
+/// The time between two rounds. A secondary region learns this much later that PostgreSQL is open.
+const INTERVAL: Duration = Duration::from_millis(50);
+
+/// The same, without regions.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often the list is read again. Another machine's writer may have changed it last.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often a status is published in which only the figures have changed.
+const PUBLISH_INTERVAL: Duration = Duration::from_millis(200);
+
+/// A region with at most this lag has caught up, so that its bound starts to apply.
+const CAUGHT_UP: Duration = Duration::from_secs(1);
+
+pub(super) fn run(shared: &Arc<Shared>) {
+    let (clock, mut listener) = (Clock::start(), None);
+    let (mut reloaded, mut published) = (clock.now(), (None, Timestamp::default()));
+    while !shared.is_closed() {
+        let now = clock.now();
+        // The main thread may be waiting for a commit.
+        shared.setup.volume.fenced().into_iter().for_each(|error| shared.gate.fail(error));
+        let is_reload_due = now.since(reloaded) >= RELOAD_INTERVAL;
+        reloaded = if is_reload_due { now } else { reloaded };
+        let problem = shared.maintain_list(is_reload_due).and(shared.listen(&mut listener)).err();
+        if shared.has_term() {
+            shared.refresh_notice();
+            shared.start_links();
+        }
+        let report = shared.report(problem.map(|problem| problem.to_string()));
+        let (before, at) = &published;
+        let role = |it: &Option<RegionReport>| it.as_ref().map(|it| (it.role, it.regions.len()));
+        let is_due = now.since(*at) >= PUBLISH_INTERVAL || role(before) != role(&report);
+        if report != *before && is_due {
+            let _ = RegionReport::publish(report.as_ref(), &shared.setup.sockets);
+            published = (report, now);
+        }
+        thread::park_timeout(if published.0.is_some() { INTERVAL } else { IDLE_INTERVAL });
+    }
+}
+
+impl Shared {
+    /// Takes over a newer list, and starts to apply the bounds of regions that have caught up.
+    fn maintain_list(&self, is_reload_due: bool) -> Result<()> {
+        let Ok(changing) = self.changing.try_lock() else { return Ok(()) };
+        if is_reload_due {
+            let stored = RegionList::load(&self.setup.directory)?;
+            if stored.revision > self.state().list.revision {
+                self.open_region()?;
+                self.activate(stored);
+            }
+        }
+        self.update(&changing, |list| {
+            for region in list.regions.iter_mut().filter(|it| it.is_catching_up) {
+                region.is_catching_up =
+                    self.gate.lag(region.id()).lag.is_none_or(|lag| lag > CAUGHT_UP);
+            }
+            Ok(())
+        })
+    }
+
+    /// Keeps the port for other regions open while there are any.
+    fn listen(self: &Arc<Self>, listener: &mut Option<(u16, Listener)>) -> Result<()> {
+        let port = (!self.others().is_empty()).then(|| self.state().list.port);
+        listener.take_if(|(bound, _)| Some(*bound) != port);
+        let Some(port) = port.filter(|_| listener.is_none()) else { return Ok(()) };
+        let RegionSetup { listen, offset, .. } = self.setup;
+        let address = direct::address(SocketAddr::new(listen.ip(), port), offset)?;
+        let bound = peering::listen(address, Arc::clone(self) as _).map_err(|error| {
+            format!("cannot listen for other regions at {}: {error}", hosts::display(address))
+        })?;
+        *listener = Some((port, bound));
+        Ok(())
+    }
+
+    fn refresh_notice(&self) {
+        let RegionSetup { sockets, opened, .. } = &self.setup;
+        let lineage = format!("{}.{}", self.generation(), opened.kept_since.counter());
+        let primary = RemotePrimary::describe(sockets, lineage);
+        let mut state = self.state();
+        let notice = Notice { regions: state.list.regions.clone(), primary };
+        let notice = serde_json::to_string(&notice).unwrap_or_default();
+        if *state.notice != notice {
+            state.notice = notice.into();
+        }
+    }
+
+    /// Returns the status, unless this is the only region of its database.
+    fn report(&self, problem: Option<String>) -> Option<RegionReport> {
+        let (status, state) = (self.region.get()?.status(), self.state());
+        let (role, primary) = match (status.role, &state.change) {
+            (Role::Primary { .. }, Some(Change::StepDown(offer))) => {
+                (RegionRole::SteppingDown, Some(offer.term().region))
+            }
+            (Role::Primary { .. }, _) if state.list.regions.is_empty() => return None,
+            (Role::Primary { .. }, _) => (RegionRole::Primary, Some(self.id)),
+            (Role::HandingOver { to, .. }, _) => (RegionRole::HandingOver, Some(to)),
+            (Role::Secondary { source, .. }, _) if status.position.is_some() => {
+                (RegionRole::Secondary, Some(source.region))
+            }
+            (Role::Secondary { source, .. }, _) => (RegionRole::Seeding, Some(source.region)),
+            (Role::Empty, _) => (RegionRole::Empty, None),
+        };
+        let own = state.list.get(self.id);
+        let others = state.list.regions.iter().filter(|region| region.id() != self.id);
+        Some(RegionReport {
+            name: own.map(|own| own.name.clone()),
+            database: VolumeId::new(status.database.get()).to_string(),
+            epoch: self.setup.opened.epoch.counter(),
+            role,
+            generation: status.generation,
+            primary: primary.map(|primary| state.list.name_of(primary)),
+            is_connected: state.following.is_some(),
+            last_commit: status.time.filter(|_| role == RegionRole::Secondary).map(WallTime),
+            max_loss_seconds: own.and_then(|own| own.max_loss_seconds),
+            problem: state.problem.clone().or(problem),
+            lost_commits: state.list.lost_commits.clone(),
+            regions: others.map(|region| self.report_peer(&state, region)).collect(),
+        })
+    }
+
+    fn report_peer(&self, state: &State, region: &RegionMember) -> PeerReport {
+        let lag = self.gate.lag(region.id());
+        let listed = PeerReport {
+            name: region.name.clone(),
+            addresses: region.addresses.clone(),
+            max_loss_seconds: region.max_loss_seconds,
+            is_bounded: region.max_loss_seconds.is_some()
+                && !region.is_catching_up
+                && !lag.lacks_unbounded,
+            ..PeerReport::default()
+        };
+        let Some(link) = state.links.get(&region.id()) else { return listed };
+        PeerReport {
+            state: Some(link.state()),
+            lag_ms: lag.lag.and_then(|lag| lag.as_millis().try_into().ok()),
+            missing_pages: link.progress.map_or(0, |it| it.missing_pages),
+            sent_bytes: link.sent_before + link.progress.map_or(0, |it| it.sent_bytes),
+            blocks_commits: lag.blocks,
+            problem: link.problem.clone().filter(|_| link.state() == PeerState::Disconnected),
+            ..listed
+        }
+    }
+}

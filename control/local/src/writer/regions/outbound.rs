@@ -1,0 +1,146 @@
+//! The primary region's connection to each of the others.
+
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use quorate_api::peering;
+use quorate_cluster::Result;
+use quorate_cluster::regions::{PeerState, RegionMember};
+use quorate_core::global::RegionRefusal;
+use quorate_core::id::RegionId;
+use quorate_postgres::forwarded::RemotePrimary;
+use quorate_regions::{RegionError, SessionHost, SessionProgress};
+
+use super::Shared;
+
+/// The first pause before a connection is retried. The other region may only be reopening its
+/// volume, while commits wait for it.
+const RETRY_MIN: Duration = Duration::from_millis(50);
+
+/// The longest such pause. An old primary that returns accepts writes until it is reached.
+const RETRY_MAX: Duration = Duration::from_millis(500);
+
+/// The connection to one region.
+#[derive(Debug, Default)]
+pub(super) struct Link {
+    pub(super) stream: Option<UnixStream>,
+    /// The last report of the current session.
+    pub(super) progress: Option<SessionProgress>,
+    /// The bytes of earlier sessions.
+    pub(super) sent_before: u64,
+    pub(super) problem: Option<String>,
+    /// Whether it knows a primary that has the same generation as this one, or a higher one.
+    pub(super) is_superseding: bool,
+    pub(super) has_taken_over: bool,
+}
+
+impl Link {
+    pub(super) fn state(&self) -> PeerState {
+        match self.progress {
+            None => PeerState::Disconnected,
+            Some(it) if it.missing_pages > 0 || it.reached.is_none() => PeerState::Copying,
+            Some(_) => PeerState::Streaming,
+        }
+    }
+}
+
+struct Session<'a>(&'a Shared, RegionId);
+
+impl SessionHost for Session<'_> {
+    fn report(&self, progress: SessionProgress) {
+        let Self(shared, id) = *self;
+        shared.gate.advance(id, progress.reached);
+        shared.with_link(id, |link| {
+            if link.progress.replace(progress).is_none() {
+                tracing::info!(region = %id, pages = progress.missing_pages, "region connected");
+            }
+            (link.problem, link.is_superseding) = (None, false);
+        });
+    }
+
+    fn notice(&self) -> Arc<str> {
+        Arc::clone(&self.0.state().notice)
+    }
+
+    fn socket(&self) -> PathBuf {
+        RemotePrimary::socket(&self.0.setup.sockets, self.0.setup.opened.epoch.counter())
+    }
+}
+
+impl Shared {
+    /// Starts to replicate to each region that has no link yet.
+    pub(super) fn start_links(self: &Arc<Self>) {
+        for id in self.others().iter().map(RegionMember::id) {
+            let (mut state, own) = (self.state(), Arc::clone(self));
+            let spawn = || thread::Builder::new().name("region".into()).spawn(move || own.run(id));
+            if !state.links.contains_key(&id) && spawn().is_ok() {
+                state.links.insert(id, Link::default());
+            }
+        }
+    }
+
+    /// Connects to `region`, and returns its generation too.
+    pub(super) fn connect(&self, region: &RegionMember) -> std::io::Result<(u64, UnixStream)> {
+        let settings = self.trusting(std::slice::from_ref(region))?;
+        peering::connect(&region.addresses, &settings, region.volume())
+    }
+
+    fn run(&self, id: RegionId) {
+        let wanted = || {
+            let region = self.state().list.get(id).cloned();
+            region.filter(|_| self.has_term() && !self.is_closed())
+        };
+        let mut delay = RETRY_MIN;
+        while let Some(region) = wanted() {
+            let outcome = self.replicate(&region);
+            let problem = outcome.as_ref().err().map(ToString::to_string);
+            self.with_link(id, |link| {
+                if let Some(progress) = link.progress.take() {
+                    (link.sent_before, delay) = (link.sent_before + progress.sent_bytes, RETRY_MIN);
+                }
+                if link.problem.is_none() && !self.is_closed() {
+                    problem.iter().for_each(|problem| {
+                        tracing::warn!(region = region.name, %problem, "region disconnected");
+                    });
+                }
+                link.has_taken_over |= outcome.is_ok();
+                (link.stream, link.problem) = (None, problem);
+            });
+            thread::sleep(delay);
+            delay = delay.mul_f32(1.25).min(RETRY_MAX);
+        }
+        self.state().links.remove(&id);
+    }
+
+    /// Runs one session. It ends without an error if `region` has taken over.
+    fn replicate(&self, region: &RegionMember) -> Result<()> {
+        let (id, (generation, stream)) = (region.id(), self.connect(region)?);
+        let registered = stream.try_clone()?;
+        self.with_link(id, |link| {
+            link.stream = Some(registered);
+            link.is_superseding |= generation > self.generation();
+        });
+        // Whatever has changed while it connected has not ended this stream.
+        if self.is_closed() || self.state().list.get(id) != Some(region) {
+            return Err("its settings have changed".into());
+        }
+        let outcome = self.open_region()?.send(stream, &Session(self, id));
+        if matches!(outcome, Err(RegionError::RefusedByPeer(RegionRefusal::Conflict))) {
+            self.with_link(id, |link| link.is_superseding = true);
+        }
+        Ok(outcome?)
+    }
+
+    fn with_link(&self, id: RegionId, change: impl FnOnce(&mut Link)) {
+        let mut state = self.state();
+        let Some(link) = state.links.get_mut(&id) else { return };
+        let was_superseding = link.is_superseding;
+        change(link);
+        if link.is_superseding != was_superseding {
+            self.apply_bounds(&state);
+        }
+    }
+}

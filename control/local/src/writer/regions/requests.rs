@@ -1,0 +1,200 @@
+//! Carries out an operator's changes of the regions.
+
+use std::os::unix::net::UnixStream;
+use std::sync::{Arc, MutexGuard, mpsc};
+use std::thread;
+use std::time::Duration;
+
+use quorate_cluster::Result;
+use quorate_cluster::regions::{PeerState, RegionList, RegionMember};
+use quorate_cluster::restore::WallTime;
+use quorate_core::global::Role;
+use quorate_regions::RegionStatus;
+use quorate_wire::config::VolumeId;
+
+use super::{Change, Shared, lock};
+use crate::control_socket::{Reply, receive, send};
+use crate::regions::{AddRegion, RegionRequest, SetRegion};
+
+/// How long a failover waits to learn the generations of the other regions.
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(super) fn serve(shared: &Arc<Shared>, stream: &UnixStream) {
+    let outcome = receive(stream).map_err(Into::into).and_then(|it| shared.handle(it));
+    // A client that gets no answer turns to the next writer.
+    if outcome.is_ok() || !shared.is_closed() {
+        let _ = send(stream, &outcome.map_or_else(|it| Reply::Failed(it.to_string()), Reply::Done));
+    }
+}
+
+/// A request in progress.
+struct Handler<'a> {
+    shared: &'a Arc<Shared>,
+    changing: MutexGuard<'a, ()>,
+    status: RegionStatus,
+}
+
+impl Shared {
+    /// Returns the time of the last commit, if the request has promoted this region.
+    fn handle(self: &Arc<Self>, request: RegionRequest) -> Result<Option<WallTime>> {
+        let changing = lock(&self.changing);
+        let handler = Handler { status: self.open_region()?.status(), shared: self, changing };
+        if self.is_closed() || self.state().change.is_some() {
+            return Err(
+                "this region is changing its role. Hint: see `quorate region status`".into()
+            );
+        }
+        match request {
+            RegionRequest::Join(request) => handler.join(request),
+            RegionRequest::Add(request) => handler.add(request),
+            RegionRequest::Set(request) => handler.set(request),
+            RegionRequest::Remove(name) => handler.remove(&name),
+            RegionRequest::HandOver(name) => handler.hand_over(&name),
+            RegionRequest::Promote => return handler.promote(),
+        }
+        .map(|()| None)
+    }
+}
+
+impl Handler<'_> {
+    fn update(&self, change: impl FnOnce(&mut RegionList) -> Result<()>) -> Result<()> {
+        self.shared.update(&self.changing, change)
+    }
+
+    fn require_primary(&self) -> Result<()> {
+        if matches!(self.status.role, Role::Primary { .. }) {
+            return Ok(());
+        }
+        Err("this is not the primary region. Hint: run the command there".into())
+    }
+
+    /// Makes this cluster trust the primary region of `request`.
+    fn join(&self, request: AddRegion) -> Result<()> {
+        let RegionStatus { role, database, .. } = self.status;
+        let is_listed = self.shared.others().iter().any(|it| it.id() == request.primary.id());
+        let is_own = VolumeId::new(database.get()).to_string() == request.database;
+        let cause = match role {
+            Role::Empty => None,
+            Role::Secondary { .. } if is_own => None,
+            Role::Secondary { .. } => Some("is a region of another database"),
+            Role::Primary { .. } | Role::HandingOver { .. } if is_own && is_listed => None,
+            Role::Primary { .. } | Role::HandingOver { .. } => Some("holds a database"),
+        };
+        if let Some(cause) = cause {
+            let hint = "start a new one with `quorate up --secondary`, or with `secondary = true` \
+                        under `[database]` in its quorate.toml";
+            return Err(format!("the secondary cluster {cause}. Hint: {hint}").into());
+        }
+        self.insert(
+            request.secondary_port,
+            [request.secondary, request.primary],
+            role == Role::Empty,
+        )
+    }
+
+    fn add(&self, request: AddRegion) -> Result<()> {
+        self.require_primary()?;
+        self.insert(request.primary_port, [request.primary, request.secondary], false)
+    }
+
+    fn insert(&self, port: u16, [own, other]: [RegionMember; 2], is_new: bool) -> Result<()> {
+        if own.id() != self.shared.id {
+            return Err(format!("the region `{}` is not this cluster", own.name).into());
+        }
+        self.shared.trusting(std::slice::from_ref(&other))?;
+        self.update(|list| {
+            list.port = port;
+            list.regions.retain(|_| !is_new);
+            Ok(list.insert(own).and_then(|()| list.insert(other))?)
+        })
+    }
+
+    fn set(&self, SetRegion { name, max_loss, addresses }: SetRegion) -> Result<()> {
+        // A region that is handing over may need the new address of its successor.
+        if !self.shared.has_term() {
+            self.require_primary()?;
+        }
+        self.update(|list| {
+            let region = list.named(&name)?;
+            if let Some(bound) = max_loss {
+                // A new bound must not stop all commits for as long as a region is down.
+                let is_new = region.max_loss_seconds.is_none() && region.id() != self.shared.id;
+                region.is_catching_up |= is_new;
+                region.max_loss_seconds = bound.0.map(|bound| bound.0);
+            }
+            if !addresses.is_empty() {
+                region.addresses = addresses;
+            }
+            Ok(region.check()?)
+        })
+    }
+
+    fn remove(&self, name: &str) -> Result<()> {
+        self.update(|list| {
+            let id = list.named(name)?.id();
+            if id != self.shared.id {
+                self.require_primary()?;
+                list.regions.retain(|region| region.id() != id);
+            } else if self.shared.has_term() {
+                let hint = "remove the other regions, or switch over to one of them first";
+                return Err(format!("cannot remove the primary region. Hint: {hint}").into());
+            }
+            if id == self.shared.id || list.regions.len() == 1 {
+                list.regions.clear();
+            }
+            Ok(())
+        })
+    }
+
+    fn hand_over(&self, name: &str) -> Result<()> {
+        self.require_primary()?;
+        let mut state = self.shared.state();
+        let to = state.list.named(name)?.id();
+        if state.links.get(&to).is_none_or(|link| link.state() != PeerState::Streaming) {
+            return Err(format!("region `{name}` is not streaming. Nothing has changed").into());
+        }
+        state.change.get_or_insert(Change::HandOver(to));
+        Ok(())
+    }
+
+    fn promote(&self) -> Result<Option<WallTime>> {
+        let (shared, RegionStatus { role, position, .. }) = (self.shared, self.status);
+        let is_contested = shared.state().links.values().any(|link| link.is_superseding);
+        match role {
+            Role::Primary { .. } if !is_contested => {
+                let hint = "run this command in the region that is to take over";
+                return Err(format!("this is already the primary region. Hint: {hint}").into());
+            }
+            Role::Empty | Role::Secondary { .. } if position.is_none() => {
+                return Err("this region has no complete copy of the database yet, so it cannot \
+                            be promoted. Nothing has changed"
+                    .into());
+            }
+            Role::Empty
+            | Role::Primary { .. }
+            | Role::HandingOver { .. }
+            | Role::Secondary { .. } => {}
+        }
+        let status = shared.open_region()?.promote(self.highest_generation())?;
+        tracing::warn!(generation = status.generation, "promoted to the primary region");
+        shared.state().links.values_mut().for_each(|link| link.is_superseding = false);
+        // The other regions may be lost, and must not keep this one from committing.
+        self.update(|list| {
+            list.regions.iter_mut().for_each(|it| it.is_catching_up = it.id() != shared.id);
+            Ok(())
+        })?;
+        shared.apply_bounds(&shared.state());
+        Ok(status.time.filter(|_| matches!(role, Role::Secondary { .. })).map(WallTime))
+    }
+
+    /// Returns the highest generation among the other regions that respond in time.
+    fn highest_generation(&self) -> u64 {
+        let (sender, generations) = mpsc::channel();
+        for region in self.shared.others() {
+            let (sender, shared) = (sender.clone(), Arc::clone(self.shared));
+            thread::spawn(move || shared.connect(&region).map(|(it, _)| sender.send(it)).is_ok());
+        }
+        drop(sender);
+        std::iter::from_fn(|| generations.recv_timeout(SURVEY_TIMEOUT).ok()).max().unwrap_or(0)
+    }
+}

@@ -1,0 +1,170 @@
+//! What the writer's main thread does in a secondary region, and when it stops being the primary.
+
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_backup::archiver::{self, LiveVolume};
+use quorate_backup::repository::Repository;
+use quorate_backup::settings::{ArchivePolicy, BackupSettings, Location, RETENTION};
+use quorate_cluster::Result;
+use quorate_cluster::poll::{POLL_INTERVAL, poll_until};
+use quorate_cluster::regions::{LostCommits, PeerState};
+use quorate_core::global::{Offer, Role};
+use quorate_core::id::RegionId;
+use quorate_fs::files::Files;
+use quorate_fs::mounting::WritableVolume;
+use quorate_postgres::forwarded::ForwardedPrimary;
+use quorate_postgres::{Programs, explain};
+
+use super::{Change, Link, RegionSetup, Regions, Shared, lock};
+use crate::signals::StopSignal;
+use crate::writer::mounted::Ending;
+
+/// How long an old primary keeps its epoch for the session that carries its handover. The next
+/// epoch would have to connect again.
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The pause after the last state of an old primary could not be saved.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+
+/// The directory of a cluster that takes that state if no archive does.
+const LOST_DIRECTORY: &str = "lost.commits";
+
+/// Serves a region that accepts no writes, until the epoch must end.
+pub(in crate::writer) fn follow(
+    regions: &Regions,
+    programs: &Programs,
+    stop: &StopSignal,
+) -> Result<Ending> {
+    let (shared, own) = (&regions.shared, Arc::clone(&regions.shared));
+    let RegionSetup { volume, opened, sockets, .. } = &shared.setup;
+    let forward = Arc::new(move |stream: UnixStream| {
+        if let Some(following) = own.state().following.as_ref().filter(|it| it.primary.is_some()) {
+            following.channels.open(stream);
+        }
+    });
+    let mut forwarded =
+        ForwardedPrimary::listen(programs, sockets, opened.epoch.counter(), &(forward as _))?;
+    explain(sockets, None);
+    let region = shared.open_region()?;
+    while !stop.wait(POLL_INTERVAL) {
+        let (primary, change) = {
+            let state = shared.state();
+            (state.following.as_ref().and_then(|it| it.primary.clone()), state.change.clone())
+        };
+        match (volume.fenced(), change) {
+            (Some(error), _) | (None, Some(Change::Lost(error))) => return Ok(Ending::Lost(error)),
+            (None, Some(_)) => return Ok(Ending::Reopen),
+            (None, None) => {}
+        }
+        if matches!(region.status().role, Role::Primary { .. }) {
+            return Ok(Ending::Reopen);
+        }
+        // Clients wait for the next round.
+        let _ = forwarded.publish(primary);
+    }
+    Ok(Ending::Stopped)
+}
+
+/// Continues a switchover to the region `to`, once PostgreSQL has stopped. `unmount` must end all
+/// writes. If that region has been lost meanwhile, this one stays the primary.
+pub(in crate::writer) fn hand_over(
+    regions: &Regions,
+    to: RegionId,
+    unmount: impl FnOnce() -> std::io::Result<()>,
+) -> Ending {
+    let shared = &regions.shared;
+    let link_has = |test: fn(&Link) -> bool| shared.state().links.get(&to).is_some_and(test);
+    // No client is left to be told of a commit.
+    shared.gate.set_bounds(&[].into());
+    let attempt = || -> Result<()> {
+        unmount()?;
+        if !link_has(|link| link.state() != PeerState::Disconnected) {
+            return Err("the other region was disconnected".into());
+        }
+        shared.open_region()?.hand_over(to)?;
+        tracing::info!(%to, "handing over to another region");
+        poll_until(TAKEOVER_TIMEOUT, || link_has(|it| it.has_taken_over) || !shared.has_term());
+        Ok(())
+    };
+    shared.ending(attempt())
+}
+
+/// Saves the state of `files`, which nothing writes any more, and makes this region follow `offer`.
+/// Its lost commits must not be overwritten, so this retries until they are saved.
+pub(in crate::writer) fn step_down(
+    regions: &Regions,
+    offer: &Offer,
+    files: &Arc<Files<WritableVolume>>,
+    policy: Option<&ArchivePolicy>,
+    stop: &StopSignal,
+) -> Ending {
+    let shared = &regions.shared;
+    while let Err(error) = shared.save_lost_commits(files, policy) {
+        let problem = format!("cannot save the commits that the failover has lost: {error}");
+        tracing::error!(%problem, "cannot step down");
+        shared.state().problem = Some(problem);
+        if stop.wait(RETRY_DELAY) || shared.setup.volume.fenced().is_some() {
+            return shared.ending(Ok(()));
+        }
+    }
+    shared.ending(shared.open_region().and_then(|region| Ok(region.step_down(offer)?)))
+}
+
+impl Shared {
+    /// Ends the epoch after an attempt to change the role. The next one reads what was stored.
+    fn ending(&self, attempt: Result<()>) -> Ending {
+        if let Err(error) = attempt {
+            tracing::warn!(%error, "the change of role was abandoned");
+        }
+        self.setup.volume.fenced().map_or(Ending::Reopen, Ending::Lost)
+    }
+
+    /// Saves the volume in the archive of `policy`, or else in the cluster directory.
+    fn save_lost_commits(
+        &self,
+        files: &Arc<Files<WritableVolume>>,
+        policy: Option<&ArchivePolicy>,
+    ) -> Result<()> {
+        let archived = policy.and_then(|policy| {
+            let saved = self.save_state(files, policy);
+            saved.inspect_err(|error| tracing::warn!(%error, "cannot archive the last state")).ok()
+        });
+        let directory = self.setup.directory.canonicalize()?.join(LOST_DIRECTORY);
+        let settings = BackupSettings::new(Location::Directory(directory));
+        let fallback = ArchivePolicy { settings, retention: RETENTION, budget: None };
+        let lost = archived.map_or_else(|| self.save_state(files, &fallback), Ok)?;
+        tracing::warn!(lost.repository, lost.snapshot, "last state saved; stepping down");
+        self.update(&lock(&self.changing), |list| {
+            list.lost_commits = Some(lost);
+            Ok(())
+        })
+    }
+
+    /// Archives the volume by `policy`, and names its state.
+    fn save_state(
+        &self,
+        files: &Arc<Files<WritableVolume>>,
+        policy: &ArchivePolicy,
+    ) -> Result<LostCommits> {
+        let (RegionSetup { volume, opened, access, listen, .. }, files) =
+            (&self.setup, Arc::clone(files));
+        let live = LiveVolume {
+            volume: Box::new(move |act| act(files.pages().own())),
+            changes: Arc::default(),
+            start: volume.vdl(),
+            start_time: quorate_backup::now(),
+            epoch: opened.epoch,
+            access: access.clone(),
+            listen: *listen,
+        };
+        let lsn = archiver::flush(policy.clone(), live)?.lsn;
+        let (repository, name) = (Repository::open(&policy.settings)?, format!("lost-{lsn}"));
+        // An earlier attempt may have failed after this step.
+        if repository.snapshot(&name.parse()?).is_err() {
+            repository.create_snapshot(name.parse()?, repository.catalog()?.at_lsn(lsn)?)?;
+        }
+        Ok(LostCommits { repository: repository.location().to_string(), snapshot: name })
+    }
+}

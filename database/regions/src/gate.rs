@@ -1,0 +1,215 @@
+//! Measures the lag of the secondary regions, and delays commits while one exceeds its bound.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Mutex;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use quorate_core::id::RegionId;
+use quorate_core::lsn::Lsn;
+use quorate_fs::pages::CommitGate;
+use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_volume::volume::VolumeError;
+
+use crate::lock;
+
+/// The most times of writes that are kept. Beyond it, neighbours share the earlier time.
+const WRITES_MAX: usize = 4096;
+
+/// The gate of the primary's commits, for one epoch.
+///
+/// A commit passes if every region with a bound either has it, or lacks only commits that are
+/// younger than the bound. A new writer does not know the age of earlier commits, so it waits until
+/// such a region has them all.
+#[derive(Debug)]
+pub struct LagGate {
+    clock: Clock,
+    state: Mutex<State>,
+}
+
+/// How far a region is behind.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct RegionLag {
+    /// The age of the oldest commit that it lacks, if that is known.
+    pub lag: Option<Duration>,
+    /// Whether it still lacks commits that passed before it had its bound.
+    pub lacks_unbounded: bool,
+    /// Whether a commit is waiting for it.
+    pub blocks: bool,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// The times of the writes up to this LSN are not known.
+    start: Lsn,
+    /// The writes above `start`, each with a time at or before its commit.
+    writes: VecDeque<(Lsn, Timestamp)>,
+    regions: BTreeMap<RegionId, Follower>,
+    waiting: Vec<Waker>,
+    failed: Option<VolumeError>,
+}
+
+#[derive(Debug, Default)]
+struct Follower {
+    /// The bound, and the last write before it applied.
+    bound: Option<(Duration, Lsn)>,
+    reached: Option<Lsn>,
+}
+
+impl State {
+    fn end(&self) -> Lsn {
+        self.writes.back().map_or(self.start, |(lsn, _)| *lsn)
+    }
+
+    fn record(&mut self, cpl: Lsn, now: Timestamp) {
+        if cpl > self.end() {
+            self.writes.push_back((cpl, now));
+        }
+        let needed = self.regions.values().filter_map(|it| it.reached).min().unwrap_or(cpl);
+        while let Some((lsn, _)) = self.writes.pop_front_if(|(lsn, _)| *lsn <= needed) {
+            self.start = lsn;
+        }
+        if self.writes.len() > WRITES_MAX {
+            let pairs = self.writes.make_contiguous().chunks(2);
+            self.writes = pairs.filter_map(|it| Some((it.last()?.0, it.first()?.1))).collect();
+        }
+    }
+
+    fn lag(&self, region: &Follower, now: Timestamp) -> Option<Duration> {
+        let reached = region.reached.filter(|reached| *reached >= self.start)?;
+        let oldest = self.writes.get(self.writes.partition_point(|(lsn, _)| *lsn <= reached));
+        Some(oldest.map_or(Duration::ZERO, |(_, time)| now.since(*time)))
+    }
+
+    fn blocks(&self, region: &Follower, cpl: Lsn, now: Timestamp) -> bool {
+        let is_exceeded = |(bound, _)| self.lag(region, now).is_none_or(|lag| lag >= bound);
+        region.reached < Some(cpl) && region.bound.is_some_and(is_exceeded)
+    }
+}
+
+impl LagGate {
+    /// Returns an open gate for a volume whose VDL is `start`.
+    #[must_use]
+    pub fn new(start: Lsn) -> Self {
+        Self { clock: Clock::start(), state: Mutex::new(State { start, ..State::default() }) }
+    }
+
+    /// Sets the secondary regions and their bounds.
+    pub fn set_bounds(&self, bounds: &BTreeMap<RegionId, Option<Duration>>) {
+        self.change(|state| {
+            let end = state.end();
+            state.regions.retain(|region, _| bounds.contains_key(region));
+            for (region, bound) in bounds {
+                let own = &mut state.regions.entry(*region).or_default().bound;
+                *own = bound.map(|bound| own.filter(|it| it.0 == bound).unwrap_or((bound, end)));
+            }
+        });
+    }
+
+    /// Records that a failover to `region` keeps all writes up to `reached`.
+    pub fn advance(&self, region: RegionId, reached: Option<Lsn>) {
+        self.change(|state| {
+            state.regions.entry(region).and_modify(|it| it.reached = it.reached.max(reached));
+        });
+    }
+
+    /// Fails all waiting and later commits.
+    pub fn fail(&self, error: VolumeError) {
+        self.change(|state| _ = state.failed.get_or_insert(error));
+    }
+
+    /// Returns how far `region` is behind.
+    #[must_use]
+    pub fn lag(&self, region: RegionId) -> RegionLag {
+        let (state, now) = (lock(&self.state), self.clock.now());
+        state.regions.get(&region).map_or_else(RegionLag::default, |region| RegionLag {
+            lag: state.lag(region, now),
+            lacks_unbounded: region.bound.zip(region.reached).is_some_and(|(it, at)| at < it.1),
+            blocks: !state.waiting.is_empty() && state.blocks(region, state.end(), now),
+        })
+    }
+
+    /// Applies `change`, and has the waiting commits polled again. Time alone never lets one pass.
+    fn change(&self, change: impl FnOnce(&mut State)) {
+        let mut state = lock(&self.state);
+        change(&mut state);
+        let waiting = std::mem::take(&mut state.waiting);
+        drop(state);
+        waiting.into_iter().for_each(Waker::wake);
+    }
+}
+
+impl CommitGate for LagGate {
+    fn poll(&self, cpl: Lsn, context: &mut Context<'_>) -> Poll<Result<(), VolumeError>> {
+        let (mut state, now) = (lock(&self.state), self.clock.now());
+        state.failed.map_or(Ok(()), Err)?;
+        state.record(cpl, now);
+        if !state.regions.values().any(|region| state.blocks(region, cpl, now)) {
+            return Poll::Ready(Ok(()));
+        }
+        state.waiting.push(context.waker().clone());
+        Poll::Pending
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    const REGION: RegionId = RegionId::new(1);
+
+    fn at(seconds: u64) -> Timestamp {
+        Timestamp::new(Duration::from_secs(seconds))
+    }
+
+    #[test]
+    fn a_bound_of_zero_is_synchronous() {
+        let gate = LagGate::new(Lsn::new(10));
+        let poll = |cpl| gate.poll(Lsn::new(cpl), &mut Context::from_waker(Waker::noop()));
+        assert_eq!(poll(11), Poll::Ready(Ok(())));
+        gate.set_bounds(&[(REGION, Some(Duration::ZERO))].into());
+        gate.advance(REGION, Some(Lsn::new(10)));
+        assert!(poll(12).is_pending() && gate.lag(REGION).lacks_unbounded);
+        gate.advance(REGION, Some(Lsn::new(11)));
+        assert!(poll(12).is_pending() && gate.lag(REGION).blocks);
+        gate.advance(REGION, Some(Lsn::new(12)));
+        assert_eq!((poll(12), poll(13)), (Poll::Ready(Ok(())), Poll::Pending));
+        gate.set_bounds(&[(REGION, None)].into());
+        assert_eq!(poll(13), Poll::Ready(Ok(())));
+        gate.fail(VolumeError::Closed);
+        assert_eq!(poll(14), Poll::Ready(Err(VolumeError::Closed)));
+    }
+
+    #[test]
+    fn commits_wait_while_the_oldest_missing_one_is_too_old_or_of_unknown_age() {
+        let mut state = State { start: Lsn::new(10), ..State::default() };
+        let mut waits = |reached: Option<u64>, cpl, second| {
+            let bound = Some((Duration::from_secs(5), Lsn::ZERO));
+            state.regions.insert(REGION, Follower { bound, reached: reached.map(Lsn::new) });
+            state.record(Lsn::new(cpl), at(second));
+            state.blocks(state.regions.get(&REGION).unwrap(), Lsn::new(cpl), at(second))
+        };
+        assert!(waits(None, 11, 0) && waits(Some(9), 11, 0));
+        assert!(!waits(Some(11), 11, 1));
+        assert!(!waits(Some(11), 12, 100), "idle time is not lag");
+        assert!(!waits(Some(11), 13, 104));
+        assert!(waits(Some(11), 14, 105));
+        assert!(!waits(Some(12), 14, 106));
+    }
+
+    #[test]
+    fn a_long_outage_needs_little_memory_and_never_understates_the_lag() {
+        let mut state = State::default();
+        state.regions.insert(REGION, Follower { bound: None, reached: Some(Lsn::ZERO) });
+        let end = 10 * WRITES_MAX as u64;
+        (1..=end).for_each(|lsn| state.record(Lsn::new(lsn), at(lsn)));
+        assert!(state.writes.len() <= WRITES_MAX);
+        for reached in [0, 1, end / 2, end - 1] {
+            let region = Follower { bound: None, reached: Some(Lsn::new(reached)) };
+            assert!(state.lag(&region, at(end)).unwrap().as_secs() >= end - reached - 1);
+        }
+    }
+}
