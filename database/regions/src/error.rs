@@ -25,7 +25,7 @@ pub enum RegionError {
     #[error("the other region sent {0}")]
     Protocol(&'static str),
     /// The connection has failed.
-    #[error("the connection to the other region failed: {0}")]
+    #[error("{}", link_failure(.0))]
     Link(#[from] io::Error),
     /// A promotion cannot undo the copy that was in progress.
     #[error("cannot return to the last consistent state of this region: {0}")]
@@ -47,6 +47,17 @@ pub enum RegionError {
 impl From<RegionRefusal> for RegionError {
     fn from(refusal: RegionRefusal) -> Self {
         Self::Refused(refusal)
+    }
+}
+
+fn link_failure(error: &io::Error) -> String {
+    use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof, WouldBlock};
+    if [BrokenPipe, ConnectionReset, UnexpectedEof].contains(&error.kind()) {
+        "the connection to the other region was closed".into()
+    } else if error.kind() == WouldBlock {
+        format!("the other region has not responded for {:?}", crate::link::TIMEOUT)
+    } else {
+        format!("the connection to the other region failed: {error}")
     }
 }
 

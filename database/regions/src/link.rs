@@ -36,7 +36,7 @@ const PREAMBLE: &[u8; 16] = b"quorate-region 1";
 pub(crate) const HEARTBEAT: Duration = Duration::from_secs(1);
 
 /// How long the other side may be silent, or accept nothing.
-const TIMEOUT: Duration = Duration::from_secs(15);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The fastest regular level. The link is compressed on the path of a synchronous commit.
 const COMPRESSION_LEVEL: i32 = 1;

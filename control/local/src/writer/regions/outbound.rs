@@ -47,15 +47,19 @@ impl Link {
     }
 }
 
-struct Session<'a>(&'a Shared, RegionId);
+struct Session<'a>(&'a Shared, &'a RegionMember);
 
 impl SessionHost for Session<'_> {
     fn report(&self, progress: SessionProgress) {
-        let Self(shared, id) = *self;
+        let (shared, region, id) = (self.0, self.1, self.1.id());
         shared.gate.advance(id, progress.reached);
         shared.with_link(id, |link| {
             if link.progress.replace(progress).is_none() {
-                tracing::info!(region = %id, pages = progress.missing_pages, "region connected");
+                tracing::info!(
+                    region = region.name,
+                    pages = progress.missing_pages,
+                    "region connected"
+                );
             }
             (link.problem, link.is_superseding) = (None, false);
         });
@@ -127,7 +131,7 @@ impl Shared {
         if self.is_closed() || self.state().list.get(id) != Some(region) {
             return Err("its settings have changed".into());
         }
-        let outcome = self.open_region()?.send(stream, &Session(self, id));
+        let outcome = self.open_region()?.send(stream, &Session(self, region));
         if matches!(outcome, Err(RegionError::RefusedByPeer(RegionRefusal::Conflict))) {
             self.with_link(id, |link| link.is_superseding = true);
         }

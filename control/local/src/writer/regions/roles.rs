@@ -84,7 +84,8 @@ pub(in crate::writer) fn hand_over(
             return Err("the other region was disconnected".into());
         }
         shared.open_region()?.hand_over(to)?;
-        tracing::info!(%to, "handing over to another region");
+        let region = shared.state().list.name_of(to);
+        tracing::info!(region, "handing over");
         poll_until(TAKEOVER_TIMEOUT, || link_has(|it| it.has_taken_over) || !shared.has_term());
         Ok(())
     };
