@@ -33,6 +33,7 @@ mod memory;
 mod output;
 mod pg;
 mod reader;
+mod regions;
 mod repair;
 mod replicas;
 mod resize;
@@ -129,6 +130,7 @@ enum Benchmark {
     Memory(memory::Memory),
     Pg(pg::Pg),
     Reader(reader::Reader),
+    Regions(regions::Regions),
     Repair(repair::Repair),
     Replicas(replicas::Replicas),
     Slow(slow::Slow),
@@ -160,6 +162,7 @@ impl Bench {
             Some(Benchmark::Memory(it)) => it.execute(),
             Some(Benchmark::Pg(it)) => it.execute(),
             Some(Benchmark::Reader(it)) => it.execute(),
+            Some(Benchmark::Regions(it)) => it.execute(),
             Some(Benchmark::Repair(it)) => it.execute(),
             Some(Benchmark::Replicas(it)) => it.execute(),
             Some(Benchmark::Slow(it)) => it.execute(),

@@ -17,7 +17,8 @@ use crate::ui::print_json;
 ///
 /// The demo first model-checks the protocol and shows how a seeded bug breaks it. It then stores a
 /// file on six storage nodes, kills nodes, backtracks, replaces a lost disk and fails over the
-/// writer. Finally it reads back every acknowledged byte.
+/// writer. It reads back every acknowledged byte. Finally it kills a whole region, and fails over
+/// to another.
 ///
 /// Exits with 0 only if every check passes.
 #[derive(Args, Debug)]

@@ -9,6 +9,7 @@ use std::time::Duration;
 use quorate_checks::source::CORE;
 use quorate_runtime::recording::Recording;
 use quorate_sim::campaign::{self, Totals};
+use quorate_sim::regions;
 use quorate_sim::simulation::{self, Failure, Mutant, Options, Report, SECONDS_MAX};
 use quorate_trials::results::build_id;
 
@@ -46,6 +47,9 @@ pub(crate) struct SimulateArguments {
     /// timeouts are exercised
     #[arg(long)]
     calm: bool,
+    /// Simulate three regions of a global database, with switchovers and failovers
+    #[arg(long, conflicts_with_all = ["blackouts", "calm", "shrink", "only", "record", "resume"])]
+    regions: bool,
     /// Run with a seeded bug from `quorate check list`, or with LyingDisk
     #[arg(long, value_name = "NAME", value_parser = parse_mutant)]
     mutant: Option<Mutant>,
@@ -76,8 +80,13 @@ impl SimulateArguments {
     pub(crate) fn execute(&self) -> Result<bool, Box<dyn Error>> {
         let mut results = lab::results::<Totals>(self.resume.as_deref())?;
         let next = results.runs().iter().map(|row| row.seed + row.runs).max().unwrap_or(1);
-        let runs =
-            campaign::run(self.options(self.seed.unwrap_or(next)), self.seeds, self.only.clone());
+        let (has_regions, only) = (self.regions, self.only.clone());
+        let simulate = move |options: &Options| match &only {
+            _ if has_regions => regions::run(options),
+            Some(faults) => simulation::run_only(options, faults),
+            None => simulation::run(options),
+        };
+        let runs = campaign::run(self.options(self.seed.unwrap_or(next)), self.seeds, simulate);
         let (mut row, line) = (Totals::default(), progress::line());
         for (done, (result, wall)) in (1..).zip(runs) {
             let report = match result {
@@ -134,6 +143,7 @@ impl SimulateArguments {
         }
         let mut command = format!("quorate simulate --seed {seed} --seconds {}", self.seconds);
         command += &(flag("blackouts", self.blackouts) + &flag("calm", self.calm));
+        command += &flag("regions", self.regions);
         if self.shrink || self.only.is_some() {
             let faults: Vec<String> = failure.faults.iter().map(ToString::to_string).collect();
             command += &format!(

@@ -71,6 +71,7 @@ fn the_demo_survives_killed_nodes_and_a_fenced_writer() {
         "Undid the backtrack",
         "Writes pause",
         "caught up in",
+        "Killed the whole first region",
     ];
     for part in parts.into_iter().chain(["It refused", "No acknowledged write was lost"]) {
         assert!(unwrapped.contains(part), "nothing about {part:?} in:\n{printed}");

@@ -23,6 +23,28 @@ pub(super) fn start_service(machine: &Machine) -> Service {
     machine.start("serve", &command.split(' ').collect::<Vec<_>>())
 }
 
+/// Creates the bundles of a cluster in the operator's directory `into`, with further `tables`.
+pub(super) fn configure(operator: &Machine, into: &str, machines: &[Machine; 3], tables: &str) {
+    let hosts = machines.each_ref().map(Machine::host).join(" ");
+    operator.run(&format!("quorate configure --into {into} {hosts}"));
+    for bundle in ["server", "operator"] {
+        let path = operator.path(into).join(bundle).join("quorate.toml");
+        fs::write(&path, fs::read_to_string(&path).unwrap() + tables).unwrap();
+    }
+}
+
+/// Copies the server bundle in `from` to the machines, and starts their services.
+pub(super) fn install(
+    operator: &Machine,
+    from: &str,
+    machines: &[Machine; 3],
+) -> [Option<Service>; 3] {
+    machines.each_ref().map(|machine| {
+        operator.copy(&format!("{from}/server"), machine, "/etc/quorate");
+        Some(start_service(machine))
+    })
+}
+
 pub(super) struct Deployment {
     pub(super) network: Network,
     pub(super) machines: [Machine; 3],
@@ -42,16 +64,8 @@ impl Deployment {
         let mut network = runs_long_tests(name).then(|| Network::new(name, family))??;
         let machines = ["db1", "db2", "db3"].map(|name| network.add(name));
         let operator = network.add("operator");
-        let hosts = machines.each_ref().map(Machine::host).join(" ");
-        operator.run(&format!("quorate configure --into cluster {hosts}"));
-        for bundle in ["cluster/server", BUNDLE] {
-            let path = operator.path(bundle).join("quorate.toml");
-            fs::write(&path, fs::read_to_string(&path).unwrap() + tables).unwrap();
-        }
-        let services = machines.each_ref().map(|machine| {
-            operator.copy("cluster/server", machine, "/etc/quorate");
-            Some(start_service(machine))
-        });
+        configure(&operator, "cluster", &machines, tables);
+        let services = install(&operator, "cluster", &machines);
         let deployment = Self { network, machines, services, operator };
         deployment.wait_until_healthy();
         Some(deployment)

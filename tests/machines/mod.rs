@@ -9,4 +9,5 @@ mod manual;
 mod network;
 mod outages;
 mod pause;
+mod regions;
 mod scaling;

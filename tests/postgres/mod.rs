@@ -11,6 +11,7 @@ mod lifecycle;
 mod major_upgrade;
 mod outages;
 mod pause;
+mod regions;
 mod remote_clients;
 mod replicas;
 mod safety;

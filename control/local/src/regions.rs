@@ -34,6 +34,9 @@ const LOCAL_PORTS: std::ops::Range<u64> = 10_000..20_000;
 /// How long the status may be missing, while the writer opens the volume again.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long a request waits for a change of role that is in progress.
+const ROLE_CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
+
 /// How long a switchover waits for the other region to catch up.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -49,6 +52,15 @@ pub(crate) enum RegionRequest {
     Remove(String),
     HandOver(String),
     Promote,
+}
+
+/// The active writer's answer.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) enum RegionReply {
+    /// With the time of the last commit, after a promotion.
+    Done(Option<WallTime>),
+    /// Nothing has changed. The next epoch can take the request.
+    ChangingRole,
 }
 
 /// How a cluster would take part in a global database.
@@ -229,12 +241,18 @@ fn free_ports() -> Result<u16> {
 
 /// Has the active writer carry out `request`. Returns the time of the last commit of a promotion.
 pub(crate) fn request(dir: &ClusterDir, request: &RegionRequest) -> Result<Option<WallTime>> {
-    control_socket::call_at(dir, REGION_SOCKET, request, &|_| Ok(None), &|_| ())?.ok_or_else(|| {
-        let hint =
-            format!("see `{}`, and repeat the command if necessary", dir.command("region status"));
-        format!("the active writer was lost, and the change may have taken effect. Hint: {hint}")
-            .into()
-    })
+    let mut reply = Ok(None);
+    poll_until(ROLE_CHANGE_TIMEOUT, || {
+        reply = control_socket::call_at(dir, REGION_SOCKET, request, &|_| Ok(None), &|_| ());
+        !matches!(reply, Ok(Some(RegionReply::ChangingRole)))
+    });
+    let cause = match reply? {
+        Some(RegionReply::Done(last_commit)) => return Ok(last_commit),
+        Some(RegionReply::ChangingRole) => "this region is still changing its role",
+        None => "the active writer was lost, and the change may have taken effect",
+    };
+    let status = dir.command("region status");
+    Err(format!("{cause}. Hint: see `{status}`, and repeat the command if necessary").into())
 }
 
 /// Makes the region `to` the primary, after waiting up to `drain` for open transactions. Continues

@@ -1,6 +1,7 @@
 //! Simulation runs over a range of seeds, on all cores.
 
 use std::collections::BTreeMap;
+use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -9,7 +10,7 @@ use std::{panic, thread};
 use quorate_runtime::clock::{Clock, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use crate::simulation::{self, Failure, Options, Report};
+use crate::simulation::{Failure, Options, Report};
 
 /// The totals of runs with consecutive seeds.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -72,8 +73,8 @@ impl Totals {
     }
 }
 
-/// Runs `count` seeds from `options.seed` on, and yields each result in seed order with its
-/// wall-clock time. `only` restricts the runs to the faults with those numbers.
+/// Calls `simulate` for `count` seeds from `options.seed` on, and yields each result in seed order
+/// with its wall-clock time.
 ///
 /// No new seed starts after a failure. Runs that are in progress when the iterator is dropped
 /// continue in the background.
@@ -83,22 +84,19 @@ impl Totals {
 pub fn run(
     options: Options,
     count: u64,
-    only: Option<Vec<u64>>,
+    simulate: impl Fn(&Options) -> Result<Report, Box<Failure>> + Clone + Send + 'static,
 ) -> impl Iterator<Item = (Result<Report, Box<Failure>>, Duration)> {
     let next = Arc::new(AtomicU64::new(0));
     let (sender, finished) = mpsc::channel();
     let cores = thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
     for _ in 0..cores.min(count) {
-        let (next, sender, only) = (Arc::clone(&next), sender.clone(), only.clone());
+        let (next, sender, simulate) = (Arc::clone(&next), sender.clone(), simulate.clone());
         thread::spawn(move || {
             let indices = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
             indices.take_while(|index| *index < count).try_for_each(|index| {
                 let clock = Clock::start();
                 let options = Options { seed: options.seed.wrapping_add(index), ..options };
-                let result = panic::catch_unwind(|| match &only {
-                    Some(faults) => simulation::run_only(&options, faults),
-                    None => simulation::run(&options),
-                });
+                let result = panic::catch_unwind(AssertUnwindSafe(|| simulate(&options)));
                 if result.is_err() {
                     tracing::error!(seed = options.seed, "simulation panicked");
                 }

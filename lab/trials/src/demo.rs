@@ -1,5 +1,6 @@
 //! The demo: a file is stored in a real cluster and survives node failures, a lost disk and a
-//! writer failover. It uses real processes, disks, signals and sockets.
+//! writer failover. Then one region takes over from another. It uses real processes, disks, signals
+//! and sockets.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -28,6 +29,7 @@ use crate::torture::session::Session;
 mod backtrack;
 mod file;
 mod narrator;
+mod regions;
 mod repair;
 mod takeover;
 
@@ -280,6 +282,12 @@ fn run_in(
         // If a node has exited, its error is the better explanation.
         cluster.check_alive()?;
     }
+    drop(cluster);
+    // The regions' writers run in this process, which has no seeded bug.
+    if measured.is_ok() && options.mutant.is_none() {
+        let failover = regions::fail_over(&options.executable, directory, narrator);
+        failover.map_err(io::Error::other).map_err(at(directory))?;
+    }
     measured
 }
 
@@ -446,7 +454,7 @@ impl Scenario<'_, '_> {
         self.measured.pages_verified = pages;
         self.measured.verify_ms = millis(time);
         self.cluster.check_alive()?;
-        self.narrator.step("All checks passed. No acknowledged write was lost")?;
+        self.narrator.step("No acknowledged write was lost")?;
         Ok(self.narrator.detail(&format!(
             "Read everything back through the new writer in {}. The file has the correct SHA-256, \
              and all {pages} pages written during the failures are intact.",

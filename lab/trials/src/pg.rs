@@ -19,6 +19,7 @@ mod lag;
 mod machines;
 mod patroni;
 mod prefix;
+pub mod regions;
 pub mod replicas;
 pub mod resize;
 pub mod resume;

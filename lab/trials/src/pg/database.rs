@@ -125,6 +125,19 @@ impl Database {
         Ok(started)
     }
 
+    /// Starts a new cluster that waits to become a secondary region.
+    pub(super) fn start_secondary(site: &Site) -> Result<Self> {
+        Self::launch(ClusterOptions::default().command(site).arg("--secondary"), site)
+    }
+
+    /// Makes its clients use the `password` of the database that it has received.
+    pub(super) fn use_password(&mut self, password: &str) -> Result {
+        let address = self.file.postgres.ok_or("the cluster does not run PostgreSQL")?;
+        (self.host, self.password) =
+            (Host::tcp(&self.programs, &[address], password), password.into());
+        Ok(())
+    }
+
     /// Shuts the cluster down, and starts it again with `options`. Its endpoints change.
     pub(super) fn restart(&mut self, options: ClusterOptions) -> Result {
         self.restart_by(&mut options.command(&self.site))
@@ -148,9 +161,7 @@ impl Database {
         command.args(["backup", "restore", "--json", "--leashed", "--port=0", "--readers-port=0"]);
         command.arg(&site.directory).arg("--from").arg(repository).arg(format!("--to={lsn}"));
         let mut restored = Self::launch(&mut command, site)?;
-        let address = restored.file.postgres.ok_or("the cluster does not run PostgreSQL")?;
-        restored.host = Host::tcp(&restored.programs, &[address], password);
-        Ok(restored)
+        restored.use_password(password).map(|()| restored)
     }
 
     fn restart_by(&mut self, command: &mut Command) -> Result {
@@ -189,6 +200,13 @@ impl Database {
     /// Runs `quorate pg` with `arguments` on this cluster.
     pub(super) fn run(&self, arguments: &[&str]) -> Result {
         Ok(process::output(&mut self.command(arguments)).map(drop)?)
+    }
+
+    /// Runs `quorate region` with `arguments` on this cluster, and returns its output.
+    pub(super) fn run_region(&self, arguments: &[&str]) -> Result<String> {
+        let mut command = Command::new(&self.site.executable);
+        command.arg("region").args(arguments).arg("--dir").arg(&self.site.directory);
+        Ok(process::output(&mut command)?)
     }
 
     /// Waits for a standby writer, and keeps the crash-loop backoff from delaying its takeover.

@@ -23,6 +23,12 @@ const NO_TRANSACTIONS: &str = "number of transactions actually processed: 0";
 const WARM_UP: &str = "set enable_seqscan = off; set enable_bitmapscan = off; \
     select sum(abalance) from pgbench_accounts where aid > 0";
 
+/// Whether the four sums that every `pgbench` transaction changes are equal.
+const IS_BALANCED: &str = "select (select sum(abalance) from pgbench_accounts) = a.sum and \
+    (select sum(tbalance) from pgbench_tellers) = a.sum and \
+    (select coalesce(sum(delta), 0) from pgbench_history) = a.sum \
+    from (select sum(bbalance) from pgbench_branches) a";
+
 /// The address of a server and the credentials for it.
 #[derive(Clone, Debug)]
 pub(super) struct Host {
@@ -110,6 +116,18 @@ impl Host {
     /// Reads the `pgbench` accounts into the server's caches, as far as they fit.
     pub(super) fn warm(&self) -> Result {
         self.query(WARM_UP).map(drop)
+    }
+
+    /// Checks that no `pgbench` transaction is partially applied. With `amcheck`, whose extension
+    /// must be installed, also verifies all tables and indexes.
+    pub(super) fn check_integrity(&self, amcheck: bool) -> Result {
+        if self.query(IS_BALANCED)? != "t" {
+            return Err("the pgbench balances differ: a transaction is partially applied".into());
+        }
+        if amcheck {
+            process::output(self.command("pg_amcheck").args(["--heapallindexed", "-d", USER]))?;
+        }
+        Ok(())
     }
 
     /// Runs `pgbench` with the space-separated `arguments`, and returns its standard output.

@@ -27,7 +27,7 @@ const PRIMARY: &str = "s0";
 pub struct Stock {
     processes: Vec<Child>,
     home: PathBuf,
-    /// The TCP address of a server without standbys, if it has one.
+    /// The TCP address of the primary, if it has one.
     address: Option<SocketAddr>,
 }
 
@@ -133,6 +133,21 @@ impl Stock {
         wait(|| host.query(streaming).is_ok_and(|found| found == count.to_string()))
     }
 
+    /// Starts a standby that streams from `address`, which leads to the primary. Returns it.
+    pub(super) fn add_remote_standby(
+        &mut self,
+        programs: &Programs,
+        address: SocketAddr,
+        password: &str,
+    ) -> super::Result<Host> {
+        let (data, ip, port) = (self.home.join("s1"), address.ip(), address.port());
+        self.back_up(programs, &data, Some("s1"))?;
+        let source = format!("host={ip} port={port} user={USER} password={password}");
+        fs::write(data.join("postgresql.auto.conf"), format!("primary_conninfo = '{source}'\n"))?;
+        self.run(programs, &data)?;
+        Ok(self.socket_host(programs).at_socket_of_port(&self.standby_sockets(), self.port()))
+    }
+
     /// Changes settings of the primary, which applies them shortly afterwards.
     pub(super) fn configure(
         &self,
@@ -221,7 +236,8 @@ impl Stock {
         let log = log.map_err(doing("opening a log"))?;
         let mut command = programs.command("postgres");
         command.arg("-D").arg(data).arg("-p").arg(self.port().to_string());
-        let listen = self.address.map(|address| address.ip().to_string()).unwrap_or_default();
+        let address = self.address.filter(|_| name == PRIMARY);
+        let listen = address.map(|address| address.ip().to_string()).unwrap_or_default();
         command.arg("-c").arg(format!("listen_addresses={listen}"));
         command.arg("-c").arg(format!("unix_socket_directories={}", sockets.display()));
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn();

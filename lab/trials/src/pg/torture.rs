@@ -12,8 +12,8 @@ use quorate_cluster::poll::poll_until;
 use quorate_cluster::restore::RESTORE_POINTS_FILE;
 use quorate_core::lsn::Lsn;
 use quorate_fs::pinned::Pinned;
+use quorate_postgres::PostgresError;
 use quorate_postgres::restore_points::RestorePoints;
-use quorate_postgres::{PostgresError, USER};
 use quorate_runtime::clock::Clock;
 use quorate_volume::client::ClientError;
 use quorate_wire::wire::client::ClientRefusal;
@@ -25,7 +25,6 @@ use super::inserter::{Inserter, OUTAGE_MAX};
 use super::prefix::Prefix;
 use super::sql::{Host, Session};
 use super::{Result, Site, in_parallel, lag};
-use crate::process;
 use crate::timing::elapsed;
 
 /// The `pgbench` arguments of the load.
@@ -37,12 +36,6 @@ const LOAD_MS: Range<u64> = 1_500..3_500;
 /// The maximum checkpoint interval of a load whose prefixes are checked, in milliseconds. The
 /// hardest prefixes end in the middle of a checkpoint.
 const CHECKPOINT_MS: u64 = 1_000;
-
-/// Whether the four sums that every `pgbench` transaction changes are equal.
-const IS_BALANCED: &str = "select (select sum(abalance) from pgbench_accounts) = a.sum and \
-    (select sum(tbalance) from pgbench_tellers) = a.sum and \
-    (select coalesce(sum(delta), 0) from pgbench_history) = a.sum \
-    from (select sum(bbalance) from pgbench_branches) a";
 
 /// The timeout for a read replica to catch up.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -349,13 +342,7 @@ impl Torture {
     /// `amcheck`, also verifies all tables and indexes.
     fn check(&self, host: &Host, last: u64, amcheck: bool) -> Result {
         self.inserter.check(host, last)?;
-        if host.query(IS_BALANCED)? != "t" {
-            return Err("the pgbench balances differ: a transaction is partially applied".into());
-        }
-        if amcheck {
-            process::output(host.command("pg_amcheck").args(["--heapallindexed", "-d", USER]))?;
-        }
-        Ok(())
+        host.check_integrity(amcheck)
     }
 }
 

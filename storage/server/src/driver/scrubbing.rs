@@ -13,6 +13,7 @@ use quorate_core::id::{PageId, Position};
 use quorate_core::lsn::Lsn;
 use quorate_core::record::Record;
 use quorate_core::rules::Rules;
+use quorate_core::truncation::History;
 use quorate_runtime::clock::Timestamp;
 use quorate_runtime::env::{Environment, Token};
 use quorate_store::store::StoreError;
@@ -86,6 +87,11 @@ impl<E: Environment, R: Rules> Node<E, R> {
     /// Returns the newest record of each page.
     pub fn newest(&self) -> BTreeMap<PageId, Record> {
         self.host.durable().records().iter().map(|record| (record.page, *record)).collect()
+    }
+
+    /// Returns the durable history.
+    pub fn history(&self) -> &History {
+        self.host.durable().history()
     }
 
     /// Verifies the payloads that are due, and requests copies of damaged ones.

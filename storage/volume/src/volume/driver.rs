@@ -522,6 +522,11 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         Arc::clone(&self.frontier)
     }
 
+    /// As [`super::VolumeHandle::hold`].
+    pub fn hold_for_region(&self, lsn: Option<Lsn>) {
+        self.feed.lock().hold = lsn;
+    }
+
     pub(super) fn feed(&self) -> Arc<Feed> {
         Arc::clone(&self.feed)
     }

@@ -14,7 +14,7 @@ use quorate_wire::config::VolumeId;
 
 use super::{Change, Shared, lock};
 use crate::control_socket::{Reply, receive, send};
-use crate::regions::{AddRegion, RegionRequest, SetRegion};
+use crate::regions::{AddRegion, RegionReply, RegionRequest, SetRegion};
 
 /// How long a failover waits to learn the generations of the other regions.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -35,14 +35,11 @@ struct Handler<'a> {
 }
 
 impl Shared {
-    /// Returns the time of the last commit, if the request has promoted this region.
-    fn handle(self: &Arc<Self>, request: RegionRequest) -> Result<Option<WallTime>> {
+    fn handle(self: &Arc<Self>, request: RegionRequest) -> Result<RegionReply> {
         let changing = lock(&self.changing);
         let handler = Handler { status: self.open_region()?.status(), shared: self, changing };
         if self.is_closed() || self.state().change.is_some() {
-            return Err(
-                "this region is changing its role. Hint: see `quorate region status`".into()
-            );
+            return Ok(RegionReply::ChangingRole);
         }
         match request {
             RegionRequest::Join(request) => handler.join(request),
@@ -50,9 +47,9 @@ impl Shared {
             RegionRequest::Set(request) => handler.set(request),
             RegionRequest::Remove(name) => handler.remove(&name),
             RegionRequest::HandOver(name) => handler.hand_over(&name),
-            RegionRequest::Promote => return handler.promote(),
+            RegionRequest::Promote => return handler.promote().map(RegionReply::Done),
         }
-        .map(|()| None)
+        .map(|()| RegionReply::Done(None))
     }
 }
 
