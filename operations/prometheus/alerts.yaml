@@ -146,6 +146,25 @@ groups:
         annotations:
           summary: Expired layers of the backup are not being deleted
 
+      - alert: QuorateRegionBlocksCommits
+        expr: >-
+          max without (instance, pod) (quorate_region_blocking) == 1
+          and min without (instance, pod) (quorate_region_streaming) == 0
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: Commits wait for region {{ $labels.region }}, which has a bound on loss
+
+      - alert: QuorateRegionBehind
+        expr: >-
+          (max without (instance, pod) (quorate_region_lag_seconds) > 60
+          or min without (instance, pod) (quorate_region_streaming) == 0)
+          unless max without (instance, pod) (quorate_region_blocking) == 1
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: Region {{ $labels.region }} is not streaming, or more than a minute behind
+
       - alert: QuorateNoMargin
         expr: max without (instance, pod) (sum without (node, zone) (quorate_node_up)) <= 4
         for: 2m

@@ -202,6 +202,26 @@ tests:
     alert_rule_test:
       - { eval_time: 4m, alertname: QuorateBackupBehind, exp_alerts: [] }
 
+  - name: a region is down, down with a bound, slow, or synchronous and healthy
+    interval: 1m
+    input_series:
+      - { series: 'quorate_region_streaming{region="down", instance="a"}', values: "0x10" }
+      - { series: 'quorate_region_streaming{region="down", instance="b"}', values: "0x10" }
+      - { series: 'quorate_region_blocking{region="down", instance="a"}', values: "0x10" }
+      - { series: 'quorate_region_streaming{region="bound"}', values: "0x10" }
+      - { series: 'quorate_region_blocking{region="bound"}', values: "1x10" }
+      - { series: 'quorate_region_streaming{region="slow"}', values: "1x10" }
+      - { series: 'quorate_region_lag_seconds{region="slow"}', values: "90x10" }
+      - { series: 'quorate_region_streaming{region="healthy"}', values: "1x10" }
+      - { series: 'quorate_region_blocking{region="healthy"}', values: "1x10" }
+    promql_expr_test:
+      - expr: count by (alertname, region) (ALERTS{alertstate="firing", region!=""})
+        eval_time: 8m
+        exp_samples:
+          - { labels: '{alertname="QuorateRegionBehind", region="down"}', value: 1 }
+          - { labels: '{alertname="QuorateRegionBehind", region="slow"}', value: 1 }
+          - { labels: '{alertname="QuorateRegionBlocksCommits", region="bound"}', value: 1 }
+
   - name: a disk is full for a minute
     interval: 15s
     input_series:

@@ -45,6 +45,7 @@ fn the_configuration_is_valid_and_lists_exactly_the_pods() {
         ("restore.url=s3://b/old,restore.snapshot=last,backup.secret=s,backup.region=eu-1", 9),
         ("database.pauseAfter=5m,database.instanceSize=1cpu/1GB..2cpu/3GB", 9),
         ("replica.instanceSize=1cpu/1GB,replica.autoscale=1..3", 9),
+        ("database.secondary=true", 9),
         ("zones={US_West.1,us-west-2,westus-3}", 9),
     ] {
         let objects = render(values);
@@ -75,6 +76,7 @@ fn the_configuration_is_valid_and_lists_exactly_the_pods() {
             let set = values.split(',').find_map(|it| it.strip_prefix(value)?.strip_prefix('='));
             assert_eq!(file[table].get(key).and_then(toml::Value::as_str), set);
         }
+        assert_eq!(file["database"].get("secondary").is_some(), values.contains("secondary"));
         let machines = file["machine"].as_array().unwrap().iter();
         let hosts: Vec<&str> = machines.map(|it| it["host"].as_str().unwrap()).collect();
         assert_eq!(hosts, pods, "{values}");

@@ -79,6 +79,8 @@ database:
   count: 2
   # Stops PostgreSQL after this long without a connection, such as "5m". The pods keep running.
   pauseAfter: ""
+  # Creates no database, and waits for `quorate region add`.
+  secondary: false
   # PostgreSQL's size within the pod's limits: "2cpu,3GB", or a range "0.5cpu,1GB..2cpu,3GB".
   instanceSize: ""
   # For the server log and the pod's state. The database is on the storage pods.

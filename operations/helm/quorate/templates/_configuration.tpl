@@ -25,6 +25,9 @@ deny = {{ .Values.clients.deny | toJson }}
 {{- with .Values.database.pauseAfter }}
 pause_after = {{ toJson . }}
 {{- end }}
+{{- if .Values.database.secondary }}
+secondary = true
+{{- end }}
 
 [compute]
 {{- with .Values.database.instanceSize }}
