@@ -369,10 +369,8 @@ fn print_startup(
     if let Some(primary) = file.postgres {
         writeln!(out, "\nPostgreSQL: {primary} (connections wait until the primary has started)")?;
         if options.secondary && is_new {
-            writeln!(
-                out,
-                "            empty until `quorate region add` makes it a secondary region"
-            )?;
+            let add = format!("quorate region add NAME {}", directory.display());
+            writeln!(out, "            empty until you run `{add}` in the primary region")?;
         }
         if let Ok(Some(idle)) = DatabaseSettings::active(directory).map(|it| it.pause_after) {
             writeln!(out, "            pauses after {idle} without a connection")?;

@@ -13,6 +13,7 @@ use quorate_postgres::USER;
 use super::capacity;
 use crate::Outcome;
 use crate::commands::args::{Cluster, ClusterArgs};
+use crate::commands::region::status::warnings as region_warnings;
 use crate::commands::status::{endpoint, machine_table};
 use crate::error::Failure;
 use crate::ui::print_json;
@@ -62,7 +63,10 @@ impl PgStatus {
             Some(server) => format!("the primary runs on the active writer, `{server}`"),
         };
         writeln!(out, "PostgreSQL at {}: {state}", endpoint(status.address, !machines.is_empty()))?;
-        status.region.iter().try_for_each(|region| writeln!(out, "{region}"))?;
+        if let Some(region) = &status.region {
+            writeln!(out, "{region}")?;
+            region_warnings(region).iter().try_for_each(|it| writeln!(out, "warning: {it}"))?;
+        }
         if let Some(pause) = status.pause {
             let idle = Period(pause.idle_seconds.try_into().unwrap_or(u32::MAX));
             writeln!(

@@ -9,6 +9,7 @@ use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::regions::parse_name;
 use quorate_local::regions::{self, AddOptions, MaxLoss};
 use quorate_machine::config::ClusterConfig;
+use quorate_volume::cluster_file::ClusterFile;
 
 use crate::Outcome;
 use crate::commands::args::{Cluster, ClusterArgs};
@@ -23,7 +24,7 @@ use crate::ui::{notice, on_interrupt};
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Example: quorate region add west ./west --primary-name east
-Example: quorate region add west west/quorate.toml --config east/quorate.toml --max-loss 5s")]
+Example: quorate region add west west/operator/quorate.toml --config east/operator/quorate.toml")]
 pub(super) struct Add {
     /// The name of the new region
     #[arg(value_parser = parse_name)]
@@ -59,8 +60,12 @@ impl Add {
         let primary = self.cluster.select()?;
         let secondary = if self.secondary.is_file() {
             Cluster::Machines(Box::new(ClusterConfig::load(&self.secondary)?))
-        } else {
+        } else if ClusterFile::load(&self.secondary)?.is_some() {
             Cluster::Local(ClusterDir::new(self.secondary))
+        } else {
+            let path = self.secondary.display();
+            let hint = format!("start one with `quorate up --secondary --dir {path}`");
+            return Err(format!("there is no cluster in {path}. Hint: {hint}").into());
         };
         let options = AddOptions { name, primary_name, port, primary_port, max_loss };
         let (session, name) = (primary.session()?, &options.name);

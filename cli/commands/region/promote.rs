@@ -68,8 +68,10 @@ fn print(promotion: &Promotion, json: bool) -> Outcome {
     if json {
         return print_json(promotion);
     }
-    let (Promotion { primary, last_commit, seconds }, mut out) = (promotion, io::stdout().lock());
+    let (Promotion { primary, was_primary, last_commit, seconds }, mut out) =
+        (promotion, io::stdout().lock());
     match primary {
+        Some(name) if *was_primary => writeln!(out, "`{name}` is already the primary region")?,
         Some(name) => writeln!(out, "`{name}` is the primary region, after {seconds:.2} s")?,
         None => writeln!(out, "this cluster is a database of its own, after {seconds:.2} s")?,
     }

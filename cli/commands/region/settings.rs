@@ -36,8 +36,10 @@ impl Set {
     pub(super) fn execute(self) -> Outcome {
         let Self { name, cluster, max_loss, addresses } = self;
         let request = SetRegion { name: name.clone(), max_loss, addresses };
-        operation::run::<()>(&cluster.select()?, &OperationRequest::SetRegion(request))?;
-        Ok(writeln!(io::stdout(), "changed `{name}`")?)
+        let cluster = cluster.select()?;
+        operation::run::<()>(&cluster, &OperationRequest::SetRegion(request))?;
+        let status = cluster.command("region status");
+        Ok(writeln!(io::stdout(), "changed `{name}`; `{status}` shows what is in effect")?)
     }
 }
 
@@ -58,8 +60,13 @@ pub(super) struct Remove {
 
 impl Remove {
     pub(super) fn execute(self) -> Outcome {
-        let request = OperationRequest::RemoveRegion { name: self.name.clone() };
-        operation::run::<()>(&self.cluster.select()?, &request)?;
-        Ok(writeln!(io::stdout(), "removed `{}`; its cluster keeps its data", self.name)?)
+        let Self { name, cluster } = self;
+        let request = OperationRequest::RemoveRegion { name: name.clone() };
+        operation::run::<()>(&cluster.select()?, &request)?;
+        Ok(writeln!(
+            io::stdout(),
+            "removed `{name}` from this cluster's regions. No data was deleted.\nTo remove it for \
+             good, run this command both in the primary region and in `{name}`."
+        )?)
     }
 }

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use clap::Args;
 use quorate_api::route::Route;
 use quorate_backup::units::{self, Period};
-use quorate_cluster::regions::{LostCommits, PeerReport, PeerState, RegionReport};
+use quorate_cluster::regions::{LostCommits, PeerReport, PeerState, RegionReport, RegionRole};
 
 use crate::Outcome;
 use crate::commands::args::ClusterArgs;
@@ -40,27 +40,34 @@ impl Status {
             writeln!(out, "a failover to this region keeps all commits up to {time}")?;
         }
         if let Some(bound) = report.max_loss_seconds {
-            writeln!(out, "max loss of a failover to this region: {}", Period(bound))?;
+            let is_current = report.is_connected || report.role == RegionRole::Primary;
+            let note =
+                if is_current { "" } else { ", unless it has changed since the disconnection" };
+            writeln!(out, "max loss of a failover to this region: {}{note}", Period(bound))?;
         }
         if !report.regions.is_empty() {
+            let rows = report.regions.iter().map(|peer| row(peer, &report));
             let headings = ["region", "state", ">lag", ">sent", "max loss", "addresses"];
-            writeln!(out, "\n{}\n", table::render(headings, report.regions.iter().map(row)))?;
+            writeln!(out, "\n{}\n", table::render(headings, rows))?;
         }
         warnings(&report).iter().try_for_each(|warning| writeln!(out, "warning: {warning}"))?;
         if let Some(LostCommits { repository, snapshot }) = &report.lost_commits {
             writeln!(
                 out,
-                "this region's state before the last failover away from it is in a snapshot:\n  \
-                 quorate backup restore ./lost --from {repository} --snapshot {snapshot}"
+                "this region saved its state when a failover last replaced it. To restore or \
+                 delete that snapshot:\n  \
+                 quorate backup restore ./lost --from {repository} --snapshot {snapshot}\n  \
+                 quorate backup delete-snapshot {snapshot} --from {repository}"
             )?;
         }
         Ok(())
     }
 }
 
-fn row(peer: &PeerReport) -> [String; 6] {
+fn row(peer: &PeerReport, report: &RegionReport) -> [String; 6] {
     let state = match peer.state {
         Some(PeerState::Copying) => format!("copying, {} pages left", peer.missing_pages),
+        None if report.primary.as_ref() == Some(&peer.name) => "primary".into(),
         state => cell(state),
     };
     let lag = cell(peer.lag_ms.map(|lag| format!("{lag} ms")));
@@ -71,8 +78,9 @@ fn row(peer: &PeerReport) -> [String; 6] {
 /// Returns a line for each problem.
 pub(in crate::commands) fn warnings(report: &RegionReport) -> Vec<String> {
     let of_peer = |it: &PeerReport| Some(format!("region `{}`: {}", it.name, it.problem.as_ref()?));
-    let outage = report.outage().map(|outage| {
-        format!("{outage}. Hint: `quorate region set NAME --max-loss off` lifts a region's bound")
+    let bounded = report.awaited().filter(|peer| peer.max_loss_seconds.is_some());
+    let outage = report.outage().zip(bounded).map(|(outage, PeerReport { name, .. })| {
+        format!("{outage}. Hint: `quorate region set {name} --max-loss off` releases them")
     });
     let peers = report.regions.iter().filter_map(of_peer);
     report.problem.clone().into_iter().chain(outage).chain(peers).collect()

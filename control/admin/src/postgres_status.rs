@@ -219,7 +219,7 @@ impl PostgresStatus {
             instance: health.primary.instance.clone(),
             usage: UsageLog::load(directory).report(quorate_backup::now()),
             storage,
-            outage: outage.or_else(|| status.region.as_ref()?.outage()),
+            outage: status.region.as_ref().and_then(RegionReport::outage).or(outage),
             region: status.region,
         })
     }

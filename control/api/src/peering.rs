@@ -1,8 +1,8 @@
 //! Connections between regions: mutual TLS between the writers of two volumes, each with its own
 //! certificate authority.
 //!
-//! After the handshake, the accepting side sends its generation as 64 bits, little-endian. That also
-//! tells the other side that its certificate was accepted. Each side's caller then gets a Unix
+//! After the handshake, the accepting side sends its generation as 64 bits, little-endian. That
+//! also tells the other side that its certificate was accepted. Each side's caller then gets a Unix
 //! socket, which it can read and write from different threads.
 
 use std::io;
@@ -92,8 +92,8 @@ pub fn connect(
     volume: VolumeId,
 ) -> io::Result<(u64, UnixStream)> {
     let (sender, outcomes) = mpsc::channel();
-    for address in addresses.iter().cloned() {
-        let (sender, settings) = (sender.clone(), settings.clone());
+    for address in addresses {
+        let (address, sender, settings) = (address.clone(), sender.clone(), settings.clone());
         thread::Builder::new().name("connect".into()).spawn(move || {
             let outcome = connect_to(&address, &settings, volume);
             let _ = sender.send(outcome.map_err(|it| format!("{address}: {}", describe(&it))));
@@ -131,7 +131,6 @@ fn connect_to(
     transport::runtime()?.block_on(async { timeout(CONNECT_TIMEOUT, handshake).await })?
 }
 
-#[expect(clippy::wildcard_enum_match_arm, reason = "the other errors describe themselves")]
 fn describe(error: &io::Error) -> String {
     let hint = "If its certificate authority was replaced, add the region again";
     match error.get_ref().and_then(|it| it.downcast_ref()).map(TlsError::of) {

@@ -181,3 +181,19 @@ impl RegionList {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    #[test]
+    fn the_golden_list_loads() {
+        let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden");
+        let mut list = RegionList::load(&golden).unwrap();
+        assert!(list.regions.len() == 2 && list.regions.iter().all(|it| it.check().is_ok()));
+        assert_eq!(list.named("west").unwrap().max_loss_seconds, Some(0));
+        assert!(list.lost_commits.is_some_and(|lost| lost.snapshot.starts_with("lost-")));
+    }
+}

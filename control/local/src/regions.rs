@@ -46,6 +46,8 @@ const LAG_MS_MAX: u64 = 1000;
 /// What the active writer is asked to do.
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) enum RegionRequest {
+    /// Changes nothing.
+    Describe,
     Join(AddRegion),
     Add(AddRegion),
     Set(SetRegion),
@@ -57,10 +59,18 @@ pub(crate) enum RegionRequest {
 /// The active writer's answer.
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) enum RegionReply {
-    /// With the time of the last commit, after a promotion.
-    Done(Option<WallTime>),
+    Done(RegionFacts),
     /// Nothing has changed. The next epoch can take the request.
     ChangingRole,
+}
+
+/// What a region was when it took a request. A database with one region publishes no report.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct RegionFacts {
+    pub(crate) database: String,
+    pub(crate) generation: u64,
+    /// After a promotion: the time of the last commit.
+    pub(crate) last_commit: Option<WallTime>,
 }
 
 /// How a cluster would take part in a global database.
@@ -72,7 +82,9 @@ pub struct RegionDescription {
     pub port: u16,
     /// The database that it holds.
     pub database: String,
-    /// Whether it is the primary region of that.
+    /// The number of promotions that it knows of.
+    pub generation: u64,
+    /// Whether it is the primary region of that database.
     pub is_primary: bool,
     /// Its current list.
     pub regions: Vec<RegionMember>,
@@ -84,6 +96,8 @@ pub struct RegionDescription {
 pub struct AddRegion {
     /// The primary region's database.
     pub database: String,
+    /// Its generation.
+    pub generation: u64,
     /// The primary region.
     pub primary: RegionMember,
     /// Its port.
@@ -148,6 +162,8 @@ impl From<MaxLoss> for String {
 pub struct Promotion {
     /// The new primary region, unless it is the only one.
     pub primary: Option<String>,
+    /// Whether it already was, so that nothing has changed.
+    pub was_primary: bool,
     /// After a failover: it has all commits up to this time, by the old primary's clock.
     pub last_commit: Option<WallTime>,
     /// The time from the request until PostgreSQL accepted connections through this region.
@@ -213,8 +229,8 @@ pub(crate) fn describe(
         is_catching_up: false,
     };
     let is_primary = report.as_ref().is_none_or(|report| report.role == RegionRole::Primary);
-    let database = report.map_or(file.volume, |report| report.database);
-    Ok(RegionDescription { region, port, database, is_primary, regions: list.regions })
+    let RegionFacts { database, generation, .. } = request(dir, &RegionRequest::Describe)?;
+    Ok(RegionDescription { region, port, database, generation, is_primary, regions: list.regions })
 }
 
 /// Returns where the writers of the cluster accept other regions, given its `port`.
@@ -239,15 +255,15 @@ fn free_ports() -> Result<u16> {
     Ok(ports.find(|port| is_free(*port) && is_free(port + 1)).ok_or("no port is free")?)
 }
 
-/// Has the active writer carry out `request`. Returns the time of the last commit of a promotion.
-pub(crate) fn request(dir: &ClusterDir, request: &RegionRequest) -> Result<Option<WallTime>> {
+/// Has the active writer carry out `request`.
+pub(crate) fn request(dir: &ClusterDir, request: &RegionRequest) -> Result<RegionFacts> {
     let mut reply = Ok(None);
     poll_until(ROLE_CHANGE_TIMEOUT, || {
         reply = control_socket::call_at(dir, REGION_SOCKET, request, &|_| Ok(None), &|_| ());
         !matches!(reply, Ok(Some(RegionReply::ChangingRole)))
     });
     let cause = match reply? {
-        Some(RegionReply::Done(last_commit)) => return Ok(last_commit),
+        Some(RegionReply::Done(facts)) => return Ok(facts),
         Some(RegionReply::ChangingRole) => "this region is still changing its role",
         None => "the active writer was lost, and the change may have taken effect",
     };
@@ -285,7 +301,8 @@ pub(crate) fn switch_over(
         let (status, failover) = (dir.command("region status"), dir.command("region failover"));
         format!(
             "`{to}` does not accept connections yet. No commit is lost. Hint: see `{status}`, and \
-             repeat this command. If `{to}` is lost, `{failover}` makes this region the primary again"
+             repeat this command. If `{to}` is lost, `{failover}` makes this region the primary \
+             again"
         )
     })?;
     if primary != to {
@@ -295,7 +312,13 @@ pub(crate) fn switch_over(
         )
         .into());
     }
-    Ok(Promotion { primary: Some(primary), last_commit: None, seconds: seconds(clock) })
+    let was_primary = is_started && before.role != RegionRole::HandingOver;
+    Ok(Promotion {
+        primary: Some(primary),
+        was_primary,
+        last_commit: None,
+        seconds: seconds(clock),
+    })
 }
 
 fn wait_for_catch_up(
@@ -328,7 +351,7 @@ pub(crate) fn fail_over(dir: &ClusterDir, notify: Notify<'_>) -> Result<Promotio
     let (clock, (file, _)) = (Clock::start(), database::running(dir)?);
     let before = status(dir)?.ok_or("this cluster is not a secondary region")?;
     let promote = || request(dir, &RegionRequest::Promote);
-    let last_commit = notify_if_slow(notify, "promoting this region", promote)?;
+    let last_commit = notify_if_slow(notify, "promoting this region", promote)?.last_commit;
     let is_open = || {
         let is_new = |(epoch, _)| epoch > before.epoch || before.role == RegionRole::Primary;
         database::primary_with_epoch(&file).is_some_and(is_new)
@@ -339,7 +362,8 @@ pub(crate) fn fail_over(dir: &ClusterDir, notify: Notify<'_>) -> Result<Promotio
         poll_until(database::START_TIMEOUT, is_over)
     });
     if is_open() {
-        return Ok(Promotion { primary: before.name, last_commit, seconds: seconds(clock) });
+        let (primary, seconds) = (before.name, seconds(clock));
+        return Ok(Promotion { primary, was_primary: false, last_commit, seconds });
     }
     let kept = last_commit.map(|it| format!(", with all commits up to {it}")).unwrap_or_default();
     let cause = problem()

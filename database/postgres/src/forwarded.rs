@@ -50,7 +50,7 @@ pub struct ForwardedPrimary {
 }
 
 impl ForwardedPrimary {
-    /// Listens in `sockets` as the server of `epoch` would, and passes each connection to `forward`.
+    /// Listens in `sockets` like the server of `epoch`, and passes each connection to `forward`.
     ///
     /// The primary trusts these connections as it does its own writer. So only root, this process's
     /// user and the user of `programs` are admitted.

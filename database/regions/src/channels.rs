@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::link::{Message, Sink, UNEXPECTED};
 use crate::{RegionError, Result, lock};
 
-/// The most bytes of one direction that are in flight or buffered: 26 MB/s at a round trip of 80 ms.
+/// The most bytes of one direction that are in flight or buffered: 26 MB/s at an 80 ms round trip.
 const WINDOW_BYTES: usize = 2 << 20;
 
 /// The most channels of a session. Each has two threads on both sides.

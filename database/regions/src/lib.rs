@@ -2,13 +2,15 @@
 //!
 //! The active writer of each region has a [`LocalRegion`]. A session runs over any connection that
 //! the caller has authenticated: the primary calls [`LocalRegion::send`] on its end, and the other
-//! region [`LocalRegion::receive`]. A session also carries [`Channels`] to the primary's PostgreSQL.
+//! region [`LocalRegion::receive`]. A session also carries [`Channels`] to PostgreSQL.
 //! The primary's [`LagGate`] delays commits while a region is too far behind.
 #![forbid(unsafe_code)]
 
 mod channels;
 mod error;
 mod gate;
+#[cfg(test)]
+mod golden;
 mod link;
 mod outbox;
 mod receiving;

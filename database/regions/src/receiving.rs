@@ -49,7 +49,7 @@ pub struct Upstream {
 }
 
 impl LocalRegion {
-    /// Follows the primary region at the other end of `stream`, and calls `observe` with each change
+    /// Follows the primary region at the end of `stream`, and calls `observe` with each change
     /// of what is known about it. This ends any earlier session.
     ///
     /// # Errors

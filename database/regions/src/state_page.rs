@@ -5,8 +5,8 @@ use quorate_core::id::RegionId;
 use quorate_fs::layout::{self, LayoutError, SUPERBLOCK};
 use serde::{Deserialize, Serialize};
 
-/// Returns the role that the `superblock` of the volume of `region` records. A volume that has never
-/// changed its role records none.
+/// Returns the role that the `superblock` of the volume of `region` records. A volume that has
+/// never changed its role records none.
 ///
 /// # Errors
 /// If the region's state is damaged.

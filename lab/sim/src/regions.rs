@@ -189,7 +189,11 @@ impl Simulation {
                 "link cut"
             }
             8..10 => {
-                self.sessions.iter_mut().filter(|it| it.to == region).for_each(Session::shed);
+                let until = self.now + self.random.between(1, 200);
+                self.sessions
+                    .iter_mut()
+                    .filter(|it| it.to == region)
+                    .for_each(|it| it.stall(until));
                 "queue shed"
             }
             10..14 if site.writer.as_mut().is_some_and(|it| it.hand_over(other)) => "switchover",
@@ -267,7 +271,7 @@ mod tests {
     fn the_guarantees_hold_under_every_fault_and_a_seed_repeats_its_run() {
         let report =
             |seed| run(&options(seed, None)).unwrap_or_else(|it| panic!("seed {seed}: {it}"));
-        let reports: Vec<Report> = (1..=4).map(report).collect();
+        let reports: Vec<Report> = (1..=6).map(report).collect();
         let faults = reports.iter().flat_map(|it| &it.faults).map(|(name, _)| *name);
         assert_eq!(faults.collect::<BTreeSet<_>>().len(), 7, "{reports:?}");
         assert_eq!(Some(&report(1)), reports.first());

@@ -22,18 +22,18 @@ fn clusters_that_do_not_belong_are_refused_and_unchanged() {
     let lists = || [&east, &other, &west].map(|it| fs::read(it.home.join(REGIONS_FILE)).ok());
     east.refuses(&["region", "add", "x", text(&other.home)], "holds a database");
     east.refuses(&["region", "add", "x", text(&east.home)], "the same cluster");
-    east.refuses(&["region", "add", "main", text(&west.home)], "is another cluster");
+    east.refuses(&["region", "add", "main", text(&west.home)], "is called `main` too");
     east.refuses(&["region", "switchover", "west"], "there is no region `west`");
     east.refuses(&["region", "failover"], "not a secondary region");
     west.refuses(&["region", "failover"], "no complete copy");
     assert_eq!(lists(), [None, None, None]);
 
-    east.add("west", &west, &[]);
+    east.add("west", &west, &["--primary-name", "east"]);
     let before = lists();
     other.refuses(&["region", "add", "x", text(&west.home)], "a region of another database");
     west.refuses(&["region", "add", "x", text(&other.home)], "not the primary region");
-    west.refuses(&["region", "remove", "main"], "not the primary region");
-    east.refuses(&["region", "remove", "main"], "cannot remove the primary region");
+    west.refuses(&["region", "remove", "east"], "not the primary region");
+    east.refuses(&["region", "remove", "east"], "cannot remove the primary region");
     east.refuses(&["region", "failover"], "already the primary region");
     east.refuses(&["region", "set", "west", "--addresses", "nowhere"], "the port is missing");
     assert_eq!(lists(), before);
@@ -58,14 +58,14 @@ fn clusters_that_do_not_belong_are_refused_and_unchanged() {
     east.query("insert into t values (2)");
     east.add("west", &west, &[]);
     assert!(east.wait_until_caught_up("west")["sent_bytes"].as_u64().unwrap() < 1 << 20);
-    for region in [&east, &west] {
-        region.run(&["region", "remove", "west"]);
-    }
+    east.run(&["region", "remove", "west"]);
     west.run(&["region", "failover"]);
     west.query("insert into t values (3)");
+    east.refuses(&["region", "add", "west", text(&west.home)], "has been promoted");
+    west.run(&["region", "remove", "east"]);
     assert_eq!([east.query(ROWS), west.query(ROWS)], ["1 2", "1 2 3"]);
     assert!(east.status().is_null() && west.status().is_null());
-    east.refuses(&["region", "add", "west", text(&west.home)], "holds a database");
+    east.refuses(&["region", "add", "west", text(&west.home)], "has been promoted");
 }
 
 /// Deletes the directory of a node, and waits until the supervisor has replaced it.

@@ -152,4 +152,10 @@ fn an_interrupted_switchover_is_completed_or_taken_back() {
     east.wait_until_caught_up("west");
     assert_eq!(west.query(ROWS), "1 2 3");
     assert_eq!(east.status()["role"], "primary");
+
+    // A region that is not the database's first takes its only other region back.
+    east.run(&["region", "switchover", "west"]);
+    west.run(&["region", "remove", "main"]);
+    west.add("main", &east, &[]);
+    assert_eq!(west.status()["name"], "west");
 }

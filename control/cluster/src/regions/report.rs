@@ -15,6 +15,9 @@ use crate::restore::WallTime;
 /// A region that is further behind degrades the cluster's status.
 const LAG_MS_MAX: u64 = 30_000;
 
+/// Commits have stopped, and are not only delayed, once a region's lag exceeds its bound by this.
+const STALL_MS: u64 = 3000;
+
 /// What a region does.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -125,19 +128,25 @@ impl RegionReport {
         self.regions.iter().find(|region| region.name == name)
     }
 
+    /// Returns a region that keeps this one from committing.
+    #[must_use]
+    pub fn awaited(&self) -> Option<&PeerReport> {
+        self.regions.iter().find(|peer| peer.stops_commits())
+    }
+
     /// Returns why the regions keep this one from committing, if they do.
     #[must_use]
     pub fn outage(&self) -> Option<String> {
-        let is_stuck = |it: &&PeerReport| {
-            it.blocks_commits && (it.is_behind() || it.state != Some(PeerState::Streaming))
-        };
-        Some(format!("commits wait for region `{}`", self.regions.iter().find(is_stuck)?.name))
+        Some(format!("commits wait for region `{}`", self.awaited()?.name))
     }
 
     /// Returns why the replication needs attention, if it does.
     #[must_use]
     pub fn degradation(&self) -> Option<String> {
         let of_peer = |peer: &PeerReport| match peer.state? {
+            PeerState::Streaming if peer.blocks_commits && peer.max_loss_seconds > Some(0) => {
+                Some(format!("region `{}` is at its bound on loss, and delays commits", peer.name))
+            }
             PeerState::Streaming if !peer.is_behind() => None,
             PeerState::Streaming => Some(format!("region `{}` is behind", peer.name)),
             state @ (PeerState::Disconnected | PeerState::Copying) => {
@@ -160,6 +169,12 @@ impl RegionReport {
 impl PeerReport {
     fn is_behind(&self) -> bool {
         self.lag_ms.is_some_and(|lag| lag > LAG_MS_MAX)
+    }
+
+    fn stops_commits(&self) -> bool {
+        let limit = u64::from(self.max_loss_seconds.unwrap_or(0)) * 1000 + STALL_MS;
+        let is_silent = self.lag_ms.is_some_and(|lag| lag > limit);
+        self.blocks_commits && (is_silent || self.state != Some(PeerState::Streaming))
     }
 
     /// Describes its bound on loss.
@@ -210,5 +225,23 @@ impl fmt::Display for RegionReport {
             }
             Some(_) | None => Ok(()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_connected_region_stops_commits_once_it_is_well_past_its_bound() {
+        let peer = |bound, lag| PeerReport {
+            max_loss_seconds: Some(bound),
+            state: Some(PeerState::Streaming),
+            lag_ms: Some(lag),
+            blocks_commits: true,
+            ..PeerReport::default()
+        };
+        assert!(!peer(0, 80).stops_commits() && !peer(60, 61_000).stops_commits());
+        assert!(peer(2, 8000).stops_commits());
     }
 }

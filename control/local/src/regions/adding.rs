@@ -62,6 +62,14 @@ pub fn add(primary: &Session, secondary: &Session, options: &AddOptions) -> Resu
     if name.is_some_and(|name| name != old.region.name) {
         return Err(format!("the primary region is already called `{}`", old.region.name).into());
     }
+    // A primary forgets its name with its last secondary region, which may be the one that returns.
+    let remembered = new.regions.iter().find(|region| region.id() == old.region.id());
+    if let Some(remembered) = remembered.filter(|_| name.is_none() && old.regions.is_empty()) {
+        old.region.name.clone_from(&remembered.name);
+    }
+    if old.region.name == options.name {
+        return Err(format!("the primary region is called `{}` too", options.name).into());
+    }
     let mut list = RegionList { regions: old.regions, ..RegionList::default() };
     let earlier = list.get(new.region.id()).cloned();
     new.region.name.clone_from(&options.name);
@@ -77,6 +85,7 @@ pub fn add(primary: &Session, secondary: &Session, options: &AddOptions) -> Resu
     list.insert(old.region.clone()).and_then(|()| list.insert(new.region.clone()))?;
     let request = AddRegion {
         database: old.database,
+        generation: old.generation,
         primary: old.region,
         primary_port: old.port,
         secondary: new.region,

@@ -361,6 +361,10 @@ fn serve_epoch(
     let outcome: Result<()> = stopped.map_err(Into::into).and_then(|()| {
         synced.map_err(|error| files.failed().map_or_else(|| error.into(), Into::into))
     });
+    let outcome = outcome.map_err(|error| match regions.awaited() {
+        Some(name) => format!("region `{name}` has a bound on loss, and is not streaming").into(),
+        None => error,
+    });
     if let Some(report) = report {
         report.finish(outcome.as_ref().err().map(ToString::to_string).as_deref());
     }

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use quorate_cluster::Result;
 use quorate_cluster::database_settings::DatabaseSettings;
-use quorate_cluster::regions::{RegionList, RegionMember, region_of};
+use quorate_cluster::regions::{PeerState, RegionList, RegionMember, region_of};
 use quorate_core::global::{Offer, Role};
 use quorate_core::id::RegionId;
 use quorate_fs::layout::SUPERBLOCK;
@@ -189,6 +189,18 @@ impl Regions {
 
     pub(super) fn has_others(&self) -> bool {
         !self.shared.state().list.regions.is_empty()
+    }
+
+    /// Returns the name of a region that has a bound, and does not confirm writes.
+    pub(super) fn awaited(&self) -> Option<String> {
+        let state = self.shared.state();
+        let is_awaited = |it: &&RegionMember| {
+            let is_down = |link: &Link| link.state() != PeerState::Streaming;
+            it.max_loss_seconds.is_some()
+                && !it.is_catching_up
+                && state.links.get(&it.id()).is_some_and(is_down)
+        };
+        state.list.regions.iter().find(is_awaited).map(|region| region.name.clone())
     }
 
     pub(super) fn change(&self) -> Option<Change> {

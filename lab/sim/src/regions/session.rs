@@ -44,6 +44,7 @@ pub(super) struct Session {
     /// The numbers of the receiving writer and of this session there, once it follows.
     target: Option<(u64, u64)>,
     is_handed_over: bool,
+    stalled_until: Option<u64>,
 }
 
 impl Session {
@@ -68,6 +69,7 @@ impl Session {
             plan: None,
             target: None,
             is_handed_over: false,
+            stalled_until: None,
         })
     }
 
@@ -75,8 +77,9 @@ impl Session {
         (self.from, self.to) == (from, to) && self.source.is_some()
     }
 
-    pub(super) fn shed(&mut self) {
-        self.sender.shed();
+    /// Sends no batch until the tick `until`, at which the queue overflows.
+    pub(super) fn stall(&mut self, until: u64) {
+        self.stalled_until = Some(until);
     }
 
     /// Takes a write of any `writer` that has become durable.
@@ -112,8 +115,12 @@ impl Session {
                 self.copying = writer.read(&pages, Consistency::Snapshot);
             }
         }
+        if self.stalled_until.take_if(|until| *until <= now).is_some() {
+            self.sender.shed();
+        }
         // A link that is full lets the queue grow.
-        while self.messages.len() as u64 <= self.delay / 4
+        while self.stalled_until.is_none()
+            && self.messages.len() as u64 <= self.delay / 4
             && let Some(batch) = self.sender.pop(BATCH_PAGES_MAX)
         {
             self.messages.push_back((due, Message::Batch(batch)));

@@ -44,6 +44,9 @@ pub(super) type Pending<T> = Answer<Result<T, VolumeError>>;
 /// The images of pages. Each is the number of the commit that wrote it.
 pub(super) type Images = Vec<(PageId, Vec<u8>)>;
 
+/// A write, with its commit if it is a client's.
+type InFlight = (Pending<Committed>, Option<(Commit, Images)>);
+
 /// Reads in flight, and those that have been answered.
 #[derive(Debug, Default)]
 pub(super) struct Reads(VecDeque<Pending<PageVersion>>, Vec<PageVersion>);
@@ -88,7 +91,7 @@ pub(super) struct Writer {
     /// The last commit that it has started, if it has opened as the primary.
     head: Option<Commit>,
     /// Its writes in flight, with the commits of those that are not the region's.
-    writes: VecDeque<(Pending<Committed>, Option<(Commit, Images)>)>,
+    writes: VecDeque<InFlight>,
     rollback: Option<Rollback>,
     /// The pages that a promotion is about to write back.
     restoring: Option<Reads>,

@@ -1,4 +1,4 @@
-//! The thread that keeps the listener and the links in line with the list, and publishes the status.
+//! The thread that adapts the listener and the links to the list, and publishes the status.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -122,6 +122,14 @@ impl Shared {
             (Role::Secondary { source, .. }, _) => (RegionRole::Seeding, Some(source.region)),
             (Role::Empty, _) => (RegionRole::Empty, None),
         };
+        let rival = state.links.iter().find(|(_, link)| link.is_superseding).map(|(id, _)| {
+            format!(
+                "region `{}` knows another primary region, so this one commits nothing. Hint: if \
+                 that lasts, run `quorate region failover` in the one that is to stay",
+                state.list.name_of(*id)
+            )
+        });
+        let rival = rival.filter(|_| role == RegionRole::Primary);
         let own = state.list.get(self.id);
         let others = state.list.regions.iter().filter(|region| region.id() != self.id);
         Some(RegionReport {
@@ -134,7 +142,7 @@ impl Shared {
             is_connected: state.following.is_some(),
             last_commit: status.time.filter(|_| role == RegionRole::Secondary).map(WallTime),
             max_loss_seconds: own.and_then(|own| own.max_loss_seconds),
-            problem: state.problem.clone().or(problem),
+            problem: state.problem.clone().or(rival).or(problem),
             lost_commits: state.list.lost_commits.clone(),
             regions: others.map(|region| self.report_peer(&state, region)).collect(),
         })

@@ -14,7 +14,7 @@ use quorate_wire::config::VolumeId;
 
 use super::{Change, Shared, lock};
 use crate::control_socket::{Reply, receive, send};
-use crate::regions::{AddRegion, RegionReply, RegionRequest, SetRegion};
+use crate::regions::{AddRegion, RegionFacts, RegionReply, RegionRequest, SetRegion};
 
 /// How long a failover waits to learn the generations of the other regions.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -41,15 +41,18 @@ impl Shared {
         if self.is_closed() || self.state().change.is_some() {
             return Ok(RegionReply::ChangingRole);
         }
+        let RegionStatus { database, generation, .. } = handler.status;
+        let (database, mut last_commit) = (VolumeId::new(database.get()).to_string(), None);
         match request {
+            RegionRequest::Describe => Ok(()),
             RegionRequest::Join(request) => handler.join(request),
             RegionRequest::Add(request) => handler.add(request),
             RegionRequest::Set(request) => handler.set(request),
             RegionRequest::Remove(name) => handler.remove(&name),
             RegionRequest::HandOver(name) => handler.hand_over(&name),
-            RegionRequest::Promote => return handler.promote().map(RegionReply::Done),
-        }
-        .map(|()| RegionReply::Done(None))
+            RegionRequest::Promote => handler.promote().map(|time| last_commit = time),
+        }?;
+        Ok(RegionReply::Done(RegionFacts { database, generation, last_commit }))
     }
 }
 
@@ -67,11 +70,20 @@ impl Handler<'_> {
 
     /// Makes this cluster trust the primary region of `request`.
     fn join(&self, request: AddRegion) -> Result<()> {
-        let RegionStatus { role, database, .. } = self.status;
+        let RegionStatus { role, database, generation, .. } = self.status;
         let is_listed = self.shared.others().iter().any(|it| it.id() == request.primary.id());
         let is_own = VolumeId::new(database.get()).to_string() == request.database;
         let cause = match role {
             Role::Empty => None,
+            // It would replace the region that adds it, and undo that region's commits.
+            Role::Primary { .. } | Role::HandingOver { .. }
+                if is_own && generation >= request.generation =>
+            {
+                Some("has been promoted, and has commits of its own")
+            }
+            Role::Secondary { .. } if is_own && generation > request.generation => {
+                Some("follows a newer primary region")
+            }
             Role::Secondary { .. } if is_own => None,
             Role::Secondary { .. } => Some("is a region of another database"),
             Role::Primary { .. } | Role::HandingOver { .. } if is_own && is_listed => None,
