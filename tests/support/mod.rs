@@ -67,6 +67,11 @@ pub(crate) fn wait_long_until(what: &str, condition: impl FnMut() -> bool) {
     poll(what, 4 * TIMEOUT, Duration::from_millis(200), condition);
 }
 
+/// Like [`wait_long_until`], for a step that may copy gigabytes.
+pub(crate) fn wait_for_copy(what: &str, condition: impl FnMut() -> bool) {
+    poll(what, 20 * TIMEOUT, Duration::from_secs(1), condition);
+}
+
 fn poll(what: &str, timeout: Duration, interval: Duration, mut condition: impl FnMut() -> bool) {
     let clock = Clock::start();
     while !condition() {

@@ -6,7 +6,7 @@ use quorate_cluster::regions::{REGIONS_FILE, RegionList};
 
 use super::{ROWS, Region};
 use crate::support::postgres::{can_run_postgres, client};
-use crate::support::{runs_long_tests, signal, text, wait_long_until};
+use crate::support::{runs_long_tests, signal, text, wait_for_copy, wait_long_until};
 
 const CHECKSUM: &str = "select count(*), sum(hashtext(a::text)::bigint) from pgbench_accounts a";
 
@@ -74,7 +74,7 @@ fn lose_disk(region: &Region) {
     signal("-STOP", node.pid);
     fs::remove_dir_all(region.home.join(&node.name)).unwrap();
     signal("-KILL", node.pid);
-    wait_long_until("the node is replaced", || {
+    wait_for_copy("the node is replaced", || {
         let status = region.up.status();
         let nodes = status["nodes"].as_array().unwrap();
         let is_new = |it: &serde_json::Value| it["up"] == true && it["name"] != node.name;
