@@ -142,6 +142,16 @@ impl Command {
         }
     }
 
+    /// Returns the log level of a command without logging options. The demo runs writers in its own
+    /// process, whose routine events would interrupt its narration.
+    pub(crate) const fn interactive_level(&self) -> tracing::Level {
+        #[cfg(feature = "trials")]
+        if matches!(self, Self::Demo(_)) {
+            return tracing::Level::WARN;
+        }
+        tracing::Level::INFO
+    }
+
     pub(crate) fn execute(self) -> Result<ExitCode, Box<dyn Error>> {
         #[cfg(feature = "trials")]
         replay::record_if_asked(matches!(self, Self::Simulate(_)))?;

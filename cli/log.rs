@@ -58,8 +58,9 @@ impl LogLevel {
     }
 }
 
-/// Installs the logger. Interactive commands have no options, and log without timestamps.
-pub(crate) fn init(log: Option<Log>) {
+/// Installs the logger. Interactive commands have no options, and log events of `interactive` level
+/// without timestamps.
+pub(crate) fn init(log: Option<Log>, interactive: Level) {
     let is_colored = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
     let lines = fmt()
         .with_writer(io::stderr)
@@ -69,7 +70,7 @@ pub(crate) fn init(log: Option<Log>) {
         .log_internal_errors(false);
     // No other subscriber is ever set.
     let _ = match log {
-        None => set_global_default(lines.without_time().finish()),
+        None => set_global_default(lines.with_max_level(interactive).without_time().finish()),
         Some(Log { level, format: Format::Text }) => {
             set_global_default(lines.with_max_level(level.level()).finish())
         }

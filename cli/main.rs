@@ -20,7 +20,7 @@ fn main() -> ExitCode {
     let matches = commands::definition().get_matches();
     let Quorate { command } = Quorate::from_arg_matches(&matches).unwrap_or_else(|it| it.exit());
     let log = command.log();
-    log::init(log);
+    log::init(log, command.interactive_level());
     command.execute().unwrap_or_else(|error| {
         match log {
             // A server's stderr may be parsed, so its last message is a log line too.

@@ -109,7 +109,8 @@ struct Host(Mutex<Option<SessionProgress>>);
 
 impl SessionHost for Host {
     fn report(&self, progress: SessionProgress) {
-        *self.0.lock().unwrap() = Some(progress);
+        let is_first = self.0.lock().unwrap().replace(progress).is_none();
+        assert!(!is_first || progress.reached.is_none(), "the session was not reported at once");
     }
 
     fn notice(&self) -> Arc<str> {

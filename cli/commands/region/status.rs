@@ -66,7 +66,9 @@ impl Status {
 
 fn row(peer: &PeerReport, report: &RegionReport) -> [String; 6] {
     let state = match peer.state {
-        Some(PeerState::Copying) => format!("copying, {} pages left", peer.missing_pages),
+        Some(PeerState::Copying) if peer.missing_pages > 0 => {
+            format!("copying, {} pages left", peer.missing_pages)
+        }
         None if report.primary.as_ref() == Some(&peer.name) => "primary".into(),
         state => cell(state),
     };

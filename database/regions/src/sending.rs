@@ -26,7 +26,7 @@ const NOTICE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The primary's process, as a session sees it.
 pub trait SessionHost: Sync {
-    /// Takes the other region's progress, after each of its writes and heartbeats.
+    /// Takes the other region's progress: when it follows, and after each write and heartbeat.
     fn report(&self, progress: SessionProgress);
 
     /// Returns the text for the other region's process. It is sent whenever it has changed.
@@ -64,24 +64,24 @@ impl LocalRegion {
         let offer = offer.ok_or(RegionRefusal::WrongRole)?;
         let (term, (mut reader, writer)) = (offer.term(), link::open(stream)?);
         writer.send(&Message::Offer(offer))?;
+        let sink = writer.sink();
+        let report = |region, reached| {
+            let ((durable, missing_pages), sent_bytes) = (outbox.backlog(), sink.sent_bytes());
+            host.report(SessionProgress { region, reached, durable, missing_pages, sent_bytes });
+        };
         let region = link::keep_alive(&writer, || {
             let (region, plan, mut differing) = receive_plan(&mut reader)?;
+            // Listing the changes of a large volume takes long, and must not look like an outage.
+            report(region, None);
             let is_needed = |record: &_| plan.needs_of_source(Sound, record);
             differing.merge(&self.storage.changes(plan.source, is_needed)?);
             outbox.begin(&differing);
             Ok::<_, RegionError>(region)
         })?;
-        let sink = writer.sink();
         reader.channels = Some(Channels::new(writer.sink(), Some(host.socket())));
         thread::scope(|scope| {
             let reports = scope.spawn(|| {
-                let outcome = receive_reports(reader, term, &|reached| {
-                    let ((durable, missing_pages), sent_bytes) =
-                        (outbox.backlog(), sink.sent_bytes());
-                    let progress =
-                        SessionProgress { region, reached, durable, missing_pages, sent_bytes };
-                    host.report(progress);
-                });
+                let outcome = receive_reports(reader, term, &|reached| report(region, reached));
                 outbox.close();
                 outcome
             });

@@ -55,11 +55,7 @@ impl SessionHost for Session<'_> {
         shared.gate.advance(id, progress.reached);
         shared.with_link(id, |link| {
             if link.progress.replace(progress).is_none() {
-                tracing::info!(
-                    region = region.name,
-                    pages = progress.missing_pages,
-                    "region connected"
-                );
+                tracing::info!(region = region.name, "region connected");
             }
             (link.problem, link.is_superseding) = (None, false);
         });
