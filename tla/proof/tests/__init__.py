@@ -1,0 +1,1 @@
+"""Tests of the prover, and concrete runs of the proved actions."""
