@@ -19,6 +19,8 @@ pub mod hosts;
 #[cfg(test)]
 #[allow(clippy::duplicate_mod, reason = "once with loom's types")]
 mod interleavings;
+#[doc(hidden)]
+pub mod internal;
 pub mod link;
 pub mod mailbox;
 pub mod recording;

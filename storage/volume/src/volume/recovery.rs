@@ -1,13 +1,17 @@
 //! Opening a volume: the choice of the epoch, and retries after a refusal.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_core::epoch::VolumeEpoch;
-use quorate_core::id::InstanceId;
+use quorate_core::id::{InstanceId, PgId, Position};
 use quorate_runtime::clock::Timestamp;
 
 use super::reply::Waiter;
 use super::{Opened, VolumeError};
+
+#[cfg(test)]
+mod tests;
 
 /// The base delay before the next epoch is tried. The delay is random and grows with every attempt,
 /// so that two writers do not fence each other for ever.
@@ -17,7 +21,7 @@ const RETRY: Duration = Duration::from_millis(20);
 #[derive(Debug)]
 pub(super) struct Recovery {
     pub(super) instance: InstanceId,
-    /// When to give up.
+    /// When to give up, unless a segment catches up further.
     pub(super) until: Timestamp,
     /// The highest epoch seen.
     pub(super) heard: VolumeEpoch,
@@ -26,6 +30,8 @@ pub(super) struct Recovery {
     pub(super) attempts: u32,
     /// When the current attempt started.
     pub(super) tried: Timestamp,
+    /// The number of records that each segment has last reported in the current attempt.
+    records: BTreeMap<(PgId, Position), u64>,
     reply: Waiter<Opened>,
 }
 
@@ -37,7 +43,24 @@ impl Recovery {
         reply: Waiter<Opened>,
     ) -> Self {
         let heard = VolumeEpoch::ZERO;
-        Self { instance, until, heard, next: Some(now), attempts: 0, tried: now, reply }
+        Self {
+            instance,
+            until,
+            heard,
+            next: Some(now),
+            attempts: 0,
+            tried: now,
+            records: BTreeMap::new(),
+            reply,
+        }
+    }
+
+    /// Postpones the timeout to `until` if `segment` has more `records` than before. It must have
+    /// promised this attempt's epoch, so that new records come from its peers, not from a writer.
+    pub(super) fn observe(&mut self, segment: (PgId, Position), records: u64, until: Timestamp) {
+        if self.records.insert(segment, records).is_some_and(|before| before < records) {
+            self.until = self.until.max(until);
+        }
     }
 
     /// Remembers that `epoch` exists.
@@ -51,6 +74,7 @@ impl Recovery {
         self.heard = epoch;
         self.next = None;
         self.tried = now;
+        self.records.clear();
         self.attempts = self.attempts.saturating_add(1);
         Some(epoch)
     }

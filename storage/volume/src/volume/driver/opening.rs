@@ -34,17 +34,26 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
     }
 
     pub(super) fn tick_recovery(&mut self, now: Timestamp) {
-        let Phase::Recovering(recovery) = &self.phase else { return };
+        let Phase::Recovering(recovery) = &mut self.phase else { return };
+        let own = self.writer.as_ref().map(Writer::epoch);
+        for peer in &self.peers {
+            if let Some((_, status)) = peer.link.status()
+                && Some(status.promised) == own
+            {
+                let until = now.after(self.config.patience);
+                recovery.observe((peer.group, peer.position), status.records, until);
+            }
+        }
         if recovery.until <= now {
             let error = VolumeError::Unavailable(self.unavailable());
             return self.give_up(error);
         }
         let (attempts, tried) = (recovery.attempts, recovery.tried);
-        match recovery.next {
+        let next = recovery.next;
+        match next {
             // The missing segments may never respond, and those that have responded send no further
             // refusal.
             None if self.going.is_none() && now.since(tried) >= TRY_MAX => {
-                let own = self.writer.as_ref().map(Writer::epoch);
                 let told = self.peers.iter().filter_map(|peer| peer.link.status());
                 let heard = told.map(|(_, status)| status.heard).max();
                 if let Some(by) = heard.filter(|heard| own.is_some_and(|own| own < *heard)) {
