@@ -16,6 +16,8 @@ pub mod copying;
 pub mod directory;
 pub mod files;
 pub mod fuse;
+#[doc(hidden)]
+pub mod internal;
 pub mod journal;
 pub mod layout;
 pub mod mounting;

@@ -248,6 +248,7 @@ impl MountedVolume {
             // The last answer tends to arrive last, so waiting for it first saves wake-ups.
             let versions = asked.into_iter().rev().map(|page| page.wait(timeouts::read(READ_MAX)));
             let versions: Vec<_> = versions.collect::<Result<_, _>>()?;
+            crate::internal::count_read(pages.len());
             read.extend(versions.into_iter().rev().map(|it| it.lsn.is_some().then_some(it.bytes)));
         }
         Ok(read)

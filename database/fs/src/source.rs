@@ -18,6 +18,7 @@ use quorate_wire::config::VolumeId;
 use quorate_wire::wire::client::ClientRefusal;
 
 use crate::copying::CloneError;
+use crate::internal::count_read;
 use crate::layout::Origin;
 use crate::overlay::Snapshot;
 use crate::pinned::Pinned;
@@ -301,12 +302,14 @@ impl Snapshot for Source {
             return Ok(Vec::new());
         }
         if let Some(archived) = &self.archived {
-            return archived.read(pages);
+            return archived.read(pages).inspect(|read| count_read(read.len()));
         }
         let clock = Clock::start();
         while !self.is_lost() && !self.is_released() {
             match self.pinned().map(|pinned| pinned.read(pages)) {
-                Some(outcome @ (Ok(_) | Err(VolumeError::Damaged { .. }))) => return outcome,
+                Some(outcome @ (Ok(_) | Err(VolumeError::Damaged { .. }))) => {
+                    return outcome.inspect(|read| count_read(read.len()));
+                }
                 Some(Err(_)) | None => thread::sleep(RETRY_INTERVAL),
             }
             if clock.now() > Timestamp::new(timeouts::read(READ_MAX)) {

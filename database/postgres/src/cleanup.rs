@@ -5,6 +5,7 @@ use std::{fs, io};
 
 use quorate_fs::mounting;
 
+use crate::internal::activity;
 use crate::{
     CONTROL_SOCKET, REGION_FILE, REGION_SOCKET, datadir, direct, instance, pause, replica,
     shutdown, state, temporary,
@@ -28,6 +29,7 @@ pub fn tidy(files: &Path) {
         let writer = [state::PROGRAMS, "version.new", CONTROL_SOCKET];
         let backup = ["archive", "archive.new", "copy-problem"];
         let names = progress.into_iter().chain(others).chain(newer).chain(writer).chain(backup);
+        let names = names.chain([activity::FILE, activity::NEW_FILE, activity::COPIED_PAGES_FILE]);
         let pause = [pause::HOLD_SOCKET, pause::STATE_FILE, "pause.new"];
         let sized =
             [instance::STATUS_FILE, instance::STORED_FILE, instance::KILLED_FILE, "instance.new"];

@@ -21,6 +21,8 @@ mod history;
 mod host;
 pub mod import;
 pub mod instance;
+#[doc(hidden)]
+pub mod internal;
 pub mod internal_role;
 mod job;
 mod logs;

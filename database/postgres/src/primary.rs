@@ -14,6 +14,7 @@ use crate::guard::RecoveryGuard;
 use crate::history::WalHistory;
 use crate::import::{ImportRecord, NoEarlyPromotion};
 use crate::instance::{MemorySettings, SizeRange};
+use crate::internal::activity;
 use crate::memory::MemoryShare;
 use crate::offline::Offline;
 use crate::overrides::Role;
@@ -138,12 +139,21 @@ impl Server {
         launch: &Launch,
         is_over: &dyn Fn() -> bool,
     ) -> Result<Self, PostgresError> {
+        let reading = activity::reading("starting PostgreSQL");
+        let replaying = activity::replaying();
+        let progress =
+            || format!("{}, {} durable writes{}", reading(), files.durable_writes(), replaying());
+        let run = |launch: &Launch| {
+            activity::publish_during(&places.sockets, progress, || {
+                Self::run(programs, places, files, launch, is_over)
+            })
+        };
         if launch.direct.is_some() && replication_settings::has_attached_subscriptions(places)? {
             // A direct client could connect before they are detached.
             let closed = launch.clone().with_direct(None);
-            Self::run(programs, places, files, &closed, is_over)?.end()?;
+            run(&closed)?.end()?;
         }
-        let mut server = Self::run(programs, places, files, launch, is_over)?;
+        let mut server = run(launch)?;
         server.memory = launch.memory_settings();
         server.open()?;
         Ok(server)

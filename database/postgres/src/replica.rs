@@ -6,12 +6,14 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use std::{fs, thread};
 
 use quorate_fs::files::Files;
 use quorate_fs::pages::Pages;
 use quorate_runtime::clock::Timestamp;
+use quorate_runtime::internal::stall::StallTimer;
 
 use self::monitor::{Monitor, Sample};
 use self::waiting::Diagnosis;
@@ -21,10 +23,10 @@ use crate::control::ControlFile;
 use crate::direct::DirectListener;
 use crate::guard::NoPromotion;
 use crate::instance::{MemorySettings, Scaling, SizeRange};
+use crate::internal::activity;
 use crate::memory::MemoryShare;
 use crate::overrides::{self, Role};
 use crate::server::{self, Spawn};
-use crate::shutdown::Stall;
 use crate::sql::Session;
 use crate::storage::Storage;
 use crate::wal::{self, Position};
@@ -522,22 +524,37 @@ fn wait<P: Pages>(
     is_over: &dyn Fn() -> bool,
     poll: &mut dyn FnMut() -> Result<Progress, PostgresError>,
 ) -> Result<(), PostgresError> {
-    let mut stall = Stall::new(STALL_MAX);
-    loop {
-        server.check_running()?;
-        if is_over() {
-            return Err(PostgresError::Ended);
-        }
-        match poll()? {
-            Progress::Done => return Ok(()),
-            Progress::Replaying(replayed) => {
-                let progress = files.read_count().wrapping_add(replayed);
-                stall.check(progress).map_err(|_| PostgresError::Late(STALL_MAX))?;
+    let mut stall = StallTimer::new(STALL_MAX);
+    let sockets = server.places.sockets.clone();
+    let position = AtomicU64::new(0);
+    let reading = activity::reading("starting a replica");
+    let progress = || match position.load(Ordering::Relaxed) {
+        0 => reading(),
+        replayed => format!("{}, WAL replayed to {}", reading(), Position(replayed)),
+    };
+    activity::publish_during(&sockets, progress, || {
+        loop {
+            server.check_running()?;
+            if is_over() {
+                return Err(PostgresError::Ended);
             }
-            Progress::Blocked => stall = Stall::new(STALL_MAX),
+            match poll()? {
+                Progress::Done => return Ok(()),
+                Progress::Replaying(replayed) => {
+                    position.store(replayed, Ordering::Relaxed);
+                    // Retried reads count, because a restart does not help while storage is down.
+                    let attempts =
+                        format!("{} reads, WAL at {}", files.read_count(), Position(replayed));
+                    stall.check(Some(attempts)).map_err(|stalled| {
+                        tracing::warn!(%stalled, "the replica does not start");
+                        PostgresError::Late(STALL_MAX)
+                    })?;
+                }
+                Progress::Blocked => stall.restart(),
+            }
+            thread::sleep(SERVER_POLL);
         }
-        thread::sleep(SERVER_POLL);
-    }
+    })
 }
 
 #[cfg(test)]

@@ -10,20 +10,21 @@ use quorate_fs::files::Files;
 use quorate_fs::pages::Pages;
 use quorate_fs::timeouts;
 use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_runtime::internal::stall::StallTimer;
 use rustix::process::{Pid, Signal};
 
 use crate::control::ControlFile;
 use crate::direct::{self, DirectListener};
 use crate::import::NoEarlyPromotion;
 use crate::instance::{InstanceStatus, MemorySettings, Scaler, Scaling};
+use crate::internal::activity;
 use crate::logs::ServerLog;
 use crate::overrides::{self, Role};
-use crate::shutdown::Stall;
 use crate::storage::Storage;
 use crate::temporary::Temporary;
 use crate::{
     DATA, PostgresError, Programs, SERVER_POLL, ServerPaths, State, chown, datadir, doing,
-    fail_stop, internal_role, orphans,
+    fail_stop, internal_role, orphans, shutdown,
 };
 
 /// How long a shutdown waits for replication consumers. A logical one that does not confirm blocks
@@ -231,13 +232,20 @@ impl Server {
     }
 
     pub(super) fn shut_down(mut self, timeout: Duration) -> Result<(), PostgresError> {
-        let unclean = |cause: String| doing("no shutdown checkpoint")(io::Error::other(cause));
         let storage = self.storage.upgrade().ok_or(PostgresError::Ended)?;
+        let sockets = self.places.sockets.clone();
+        let progress = || shutdown::progress(storage.durable_writes());
+        activity::publish_during(&sockets, progress, || self.stop(&*storage, timeout))
+    }
+
+    fn stop(&mut self, storage: &dyn Storage, timeout: Duration) -> Result<(), PostgresError> {
+        let unclean = |cause: String| doing("no shutdown checkpoint")(io::Error::other(cause));
         self.close();
         if self.ended()?.is_none() {
             self.signal(Signal::INT);
         }
-        let (clock, mut stall) = (Clock::start(), Stall::new(timeout));
+        let clock = Clock::start();
+        let mut stall = StallTimer::new(timeout);
         let mut checked = clock.now();
         loop {
             let has_exited = self.ended()?.is_some();
@@ -246,7 +254,7 @@ impl Server {
             }
             if has_exited || clock.now().since(checked) > FAREWELL_MAX {
                 checked = clock.now();
-                if ControlFile::read(&*storage)?.has_stopped() {
+                if ControlFile::read(storage)?.has_stopped() {
                     return Ok(());
                 }
                 if has_exited {
@@ -256,7 +264,7 @@ impl Server {
                     orphans::terminate(self.pid(), orphans::WAL_SENDER);
                 }
             }
-            if let Err(stalled) = stall.check(storage.durable_writes()) {
+            if let Err(stalled) = stall.check(Some(shutdown::progress(storage.durable_writes()))) {
                 return Err(unclean(stalled.to_string()));
             }
             thread::sleep(SERVER_POLL);

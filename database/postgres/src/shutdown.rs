@@ -12,7 +12,7 @@ use std::{fs, thread};
 use quorate_fs::files::Files;
 use quorate_fs::pages::Pages;
 use quorate_fs::timeouts;
-use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_runtime::internal::stall::StallTimer;
 use quorate_volume::cluster_file::ClusterFile;
 use quorate_volume::volume::VolumeError;
 
@@ -24,31 +24,9 @@ const OUTCOME: &str = "shutdown";
 
 const POLL: Duration = Duration::from_millis(20);
 
-/// A shutdown that wrote nothing for too long.
-#[derive(Clone, Copy, Debug, thiserror::Error)]
-#[error("no write became durable for {} s", .0.as_secs_f64())]
-pub(super) struct Stalled(Duration);
-
-/// Detects that a counter has stopped moving.
-#[derive(Debug)]
-pub(super) struct Stall {
-    timeout: Duration,
-    clock: Clock,
-    last: (u64, Timestamp),
-}
-
-impl Stall {
-    pub(super) fn new(timeout: Duration) -> Self {
-        Self { timeout, clock: Clock::start(), last: (0, Timestamp::default()) }
-    }
-
-    pub(super) fn check(&mut self, counter: u64) -> Result<(), Stalled> {
-        let now = self.clock.now();
-        if counter != self.last.0 {
-            self.last = (counter, now);
-        }
-        if now.since(self.last.1) > self.timeout { Err(Stalled(self.timeout)) } else { Ok(()) }
-    }
+/// Returns the progress of a shutdown.
+pub(super) fn progress(durable_writes: u64) -> String {
+    format!("shutting down: {durable_writes} durable writes")
 }
 
 /// The writer's side of a shutdown.
@@ -81,10 +59,10 @@ impl ShutdownReport {
 /// Watches a shutdown until `files` are dropped. If no write becomes durable for the shutdown
 /// timeout, fails the files: without a write quorum their users would wait forever.
 pub fn supervise<P: Pages>(files: &Weak<Files<P>>, report: Option<&ShutdownReport>) {
-    let mut stall = Stall::new(timeouts::shutdown());
+    let mut stall = StallTimer::new(timeouts::shutdown());
     for beat in 0_u64.. {
         let Some(files) = files.upgrade().filter(|files| files.failed().is_none()) else { return };
-        if let Err(stalled) = stall.check(files.durable_writes()) {
+        if let Err(stalled) = stall.check(Some(progress(files.durable_writes()))) {
             tracing::error!(%stalled, "shutdown forced");
             report.inspect(|report| report.finish(Some(&stalled.to_string())));
             return files.fail(VolumeError::TimedOut);
