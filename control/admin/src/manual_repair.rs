@@ -51,7 +51,7 @@ pub struct RepairRequest {
     pub lost: Vec<String>,
     /// The addresses of running replacement nodes. A local cluster starts its own.
     pub replacements: Vec<SocketAddr>,
-    /// How long the repair may take.
+    /// How long the repair may make no progress.
     pub timeout: Duration,
 }
 
@@ -283,6 +283,10 @@ impl RunningNodes {
 }
 
 impl NodeProvisioner for RunningNodes {
+    fn access(&self) -> Option<Access> {
+        Some(self.access.clone())
+    }
+
     fn connect(&mut self) -> Result<Client, ClientError> {
         Client::connect_any(&self.writers, &self.access, RESPONSE_TIMEOUT)
     }

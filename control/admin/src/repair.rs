@@ -16,18 +16,24 @@ use quorate_core::lsn::Lsn;
 use quorate_core::membership::{Membership, Step, StepRefusal};
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::hosts;
-use quorate_runtime::tls::TlsError;
+use quorate_runtime::internal::stall::StallTimer;
+use quorate_runtime::tls::{Access, TlsError};
 use quorate_volume::client::{Client, ClientError};
 use quorate_volume::membership::{Change, in_flight};
 use quorate_wire::placement::{Place, SegmentAddress};
+use quorate_wire::wire::HelloRefusal;
 use quorate_wire::wire::members::{GroupMembers, Stepped};
 use serde::Serialize;
 
+mod backlog;
 mod groups;
 mod local;
 mod planner;
 mod rebuilding;
+#[cfg(test)]
+mod tests;
 
+use backlog::Backlog;
 pub use local::{LocalProvisioner, RepairControl};
 pub use planner::{left_behind, run_all};
 pub use rebuilding::is_short;
@@ -108,9 +114,9 @@ pub enum ReplacementError {
         /// Their positions.
         positions: Vec<Position>,
     },
-    /// The change did not complete within the timeout.
+    /// The change made no progress for the timeout.
     #[error(
-        "the membership change did not complete within {0:?}. Hint: run the repair again to \
+        "the membership change made no progress for {0:?}. Hint: run the repair again to \
          resume the change, or revert it"
     )]
     TimedOut(Duration),
@@ -148,6 +154,12 @@ pub trait NodeProvisioner {
     /// [`ReplacementError`] when that fails.
     fn retire(&mut self, keep: &[SegmentId]) -> Result<(), ReplacementError>;
 
+    /// Returns the credentials for querying nodes. Without them, the repair sees the progress of a
+    /// replacement node only when its SCL advances.
+    fn access(&self) -> Option<Access> {
+        None
+    }
+
     /// Returns whether the repair must stop before its next step.
     fn is_cancelled(&self) -> bool {
         false
@@ -161,7 +173,7 @@ pub struct Task {
     pub group: PgId,
     /// The goal in that group.
     pub goal: Goal,
-    /// The timeout.
+    /// How long the repair may make no progress.
     pub patience: Duration,
 }
 
@@ -256,11 +268,15 @@ pub fn run(
         unreached: None,
         unsettled: None,
     };
+    let mut timer = StallTimer::new(task.patience);
+    let mut backlog = Backlog::new();
     loop {
         if steward.hands.is_cancelled() {
             return Err(ClusterError::Said { words: "the repair was cancelled".into() }.into());
         }
-        match steward.go_on() {
+        let group = steward.look();
+        let progress = group.as_ref().ok().map(|group| backlog.measure(group, steward.hands));
+        match group.and_then(|group| steward.go_on(group)) {
             Ok(Some(outcome)) => return Ok(outcome),
             Ok(None) => {}
             // A writer may be taking over.
@@ -273,11 +289,21 @@ pub fn run(
             }
             Err(error) => return Err(error),
         }
-        if steward.waited() > task.patience {
-            return Err(ReplacementError::TimedOut(task.patience));
-        }
+        check_progress(&mut timer, progress, task.patience)?;
         thread::sleep(POLL);
     }
+}
+
+/// Fails if `progress` has not changed for the `timeout` of `timer`.
+fn check_progress(
+    timer: &mut StallTimer,
+    progress: Option<String>,
+    timeout: Duration,
+) -> Result<(), ReplacementError> {
+    timer.check(progress).map_err(|stalled| {
+        tracing::warn!(%stalled, "repair stalled");
+        ReplacementError::TimedOut(timeout)
+    })
 }
 
 /// Returns whether the error is transient: a retry or another writer may succeed.
@@ -286,6 +312,7 @@ const fn is_passing(error: &ClientError) -> bool {
         ClientError::Connect { .. }
         | ClientError::Connection(_)
         | ClientError::Distrust(TlsError::HungUp)
+        | ClientError::Hello(HelloRefusal::Standby)
         | ClientError::Refused(_)
         | ClientError::TimedOut(_) => true,
         ClientError::Credentials(_)
@@ -330,9 +357,8 @@ impl RepairController<'_> {
         self.clock.now().since(self.start)
     }
 
-    /// Polls the group and takes the next step. Returns the outcome once the task is complete.
-    fn go_on(&mut self) -> Result<Option<Outcome>, ReplacementError> {
-        let group = self.look()?;
+    /// Takes the next step in `group`. Returns the outcome once the task is complete.
+    fn go_on(&mut self, group: GroupMembers) -> Result<Option<Outcome>, ReplacementError> {
         if !group.is_settled {
             let now = self.clock.now();
             if now.since(*self.unsettled.get_or_insert(now)) > REPORT_AFTER {

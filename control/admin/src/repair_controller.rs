@@ -252,6 +252,10 @@ impl Controller {
 }
 
 impl NodeProvisioner for Controller {
+    fn access(&self) -> Option<Access> {
+        Some(self.access.clone())
+    }
+
     fn connect(&mut self) -> Result<Client, ClientError> {
         Client::connect_any(&self.writers, &self.access, RESPONSE_TIMEOUT)
     }

@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 
 use quorate_core::geometry::Added;
 use quorate_core::id::{PgId, Position, SegmentId};
+use quorate_runtime::tls::Access;
 use quorate_volume::client::{Client, ClientError};
 use quorate_wire::config::FIRST;
 use quorate_wire::placement::Place;
@@ -147,6 +148,10 @@ fn address_of(hands: &mut dyn NodeProvisioner, position: Position) -> Option<Soc
 struct First<'a>(&'a mut dyn NodeProvisioner);
 
 impl NodeProvisioner for First<'_> {
+    fn access(&self) -> Option<Access> {
+        self.0.access()
+    }
+
     fn is_cancelled(&self) -> bool {
         self.0.is_cancelled()
     }
@@ -183,6 +188,10 @@ struct Further<'a> {
 }
 
 impl NodeProvisioner for Further<'_> {
+    fn access(&self) -> Option<Access> {
+        self.hands.access()
+    }
+
     fn is_cancelled(&self) -> bool {
         self.hands.is_cancelled()
     }

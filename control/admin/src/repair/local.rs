@@ -10,6 +10,7 @@ use quorate_cluster::cluster::lock::RepairLock;
 use quorate_cluster::cluster::request::{Answer, Disk, Request, Signalled, Supervisor, request};
 use quorate_cluster::cluster::{ClusterError, doing};
 use quorate_core::id::{Incarnation, Position, SEGMENTS_MAX, SegmentId};
+use quorate_runtime::tls::Access;
 use quorate_volume::client::{Client, ClientError};
 use quorate_volume::cluster_file::{ClusterFile, Member};
 use quorate_wire::placement::Place;
@@ -108,6 +109,10 @@ fn counted(file: &ClusterFile, members: &VolumeMembers) -> impl Iterator<Item = 
 }
 
 impl NodeProvisioner for LocalProvisioner {
+    fn access(&self) -> Option<Access> {
+        Some(self.file().ok()?.access())
+    }
+
     fn is_cancelled(&self) -> bool {
         self.control.is_cancelled.load(Ordering::Relaxed)
     }

@@ -6,6 +6,7 @@
 
 use quorate_core::geometry::Added;
 use quorate_core::id::{PgId, Position, SegmentId};
+use quorate_runtime::tls::Access;
 use quorate_volume::client::{Client, ClientError};
 use quorate_wire::config::FIRST;
 use quorate_wire::placement::Place;
@@ -106,6 +107,10 @@ fn has_short_group(hands: &mut dyn NodeProvisioner) -> Result<bool, ReplacementE
 struct NoNewNodes<'a>(&'a mut dyn NodeProvisioner);
 
 impl NodeProvisioner for NoNewNodes<'_> {
+    fn access(&self) -> Option<Access> {
+        self.0.access()
+    }
+
     fn is_cancelled(&self) -> bool {
         self.0.is_cancelled()
     }

@@ -2,6 +2,7 @@
 //! reduced it to the survivors, all of which must acknowledge each write. New disks then join
 //! together, at the positions of the lost ones.
 
+use std::collections::BTreeMap;
 use std::thread;
 use std::time::Duration;
 
@@ -13,14 +14,15 @@ use quorate_core::membership::{Membership, Step, StepRefusal};
 use quorate_core::quorum::QuorumSet;
 use quorate_core::rules::Sound;
 use quorate_runtime::clock::Clock;
+use quorate_runtime::internal::stall::StallTimer;
 use quorate_volume::client::ClientError;
 use quorate_wire::config::FIRST;
 use quorate_wire::placement::SegmentAddress;
 use quorate_wire::wire::members::{GroupMembers, Stepped};
 
 use super::{
-    Goal, NodeProvisioner, Outcome, POLL, Progress, REPORT_AFTER, RepairController,
-    ReplacementError, concerned, in_flight, is_passing,
+    Backlog, Goal, NodeProvisioner, Outcome, POLL, Progress, REPORT_AFTER, RepairController,
+    ReplacementError, check_progress, concerned, in_flight, is_passing,
 };
 
 impl RepairController<'_> {
@@ -113,34 +115,39 @@ pub(super) fn secure(
 ) -> Result<(), ReplacementError> {
     let clock = Clock::start();
     let start = clock.now();
+    let mut timer = StallTimer::new(patience);
+    let mut backlogs = BTreeMap::new();
     loop {
         let waited = clock.now().since(start);
+        let mut progress = None;
         match secure_more(hands) {
-            Ok(true) => return Ok(()),
-            Ok(false) => {}
+            Ok(insecure) if insecure.is_empty() => return Ok(()),
+            Ok(insecure) => {
+                let each = insecure.iter().map(|group| {
+                    backlogs.entry(group.group).or_insert_with(Backlog::new).measure(group, hands)
+                });
+                progress = Some(each.collect::<Vec<_>>().join("; "));
+            }
             Err(error) if !is_passing(&error) => return Err(error.into()),
             Err(_) if waited > REPORT_AFTER => tell(FIRST, Progress::NoWriter),
             // A writer is about to open the volume.
             Err(_) => {}
         }
-        if waited > patience {
-            return Err(ReplacementError::TimedOut(patience));
-        }
+        check_progress(&mut timer, progress, patience)?;
         thread::sleep(POLL);
     }
 }
 
-/// Takes the steps of [`secure`] that are possible now, and returns whether none remain.
-fn secure_more(hands: &mut dyn NodeProvisioner) -> Result<bool, ClientError> {
+/// Takes the steps of [`secure`] that are possible now, and returns the groups that needed one.
+fn secure_more(hands: &mut dyn NodeProvisioner) -> Result<Vec<GroupMembers>, ClientError> {
     let mut client = hands.connect()?;
-    let groups = client.members()?.groups;
-    let mut insecure = groups.iter().filter(|group| is_insecure(&group.membership)).peekable();
-    let is_done = insecure.peek().is_none();
-    for group in insecure {
+    let mut insecure = client.members()?.groups;
+    insecure.retain(|group| is_insecure(&group.membership));
+    for group in &insecure {
         // The step is refused until the survivors have exchanged all their records.
         client.step(group.group, Step::Finish(Half::Older), Vec::new())?;
     }
-    Ok(is_done)
+    Ok(insecure)
 }
 
 /// Returns whether every survivor is still needed for a read quorum.
