@@ -64,7 +64,7 @@ pub(crate) struct Repair {
     /// With --config: the protection group, if the volume was created with several
     #[arg(long, value_name = "GROUP", default_value_t = 0, requires = "config")]
     group: u32,
-    /// The timeout for the whole repair
+    /// How long the repair may make no progress
     #[arg(long, alias = "patience", value_name = "SECONDS", default_value_t = 3600)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=604_800))]
     timeout: u64,

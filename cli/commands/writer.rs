@@ -32,7 +32,7 @@ Configuration keys:
   members                Segments that joined later
   writers                The addresses of the other writers, where commands find the active one
   standby                If true, wait while another writer is active
-  patience_seconds       The timeout of the recovery [default: 60]
+  patience_seconds       How long the recovery may make no progress [default: 60]
   backtrack_window_lsns  How far the volume can be backtracked
   certificates           The directory of the TLS certificates
   plain                  If true, disable TLS

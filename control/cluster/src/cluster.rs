@@ -14,6 +14,7 @@ use quorate_core::rules::Bug;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::config_file::ConfigFileError;
 use quorate_runtime::env::real::random;
+use quorate_runtime::internal::stall::StallTimer;
 use quorate_runtime::tls::Access;
 use quorate_volume::backoff;
 use quorate_volume::cluster_file::{self, CLUSTER_FILE, ClusterFile, Member, NAMES};
@@ -23,12 +24,14 @@ use quorate_wire::config::{ConfigError, GROUP_PAGES, VolumeId};
 use quorate_wire::wire::Status;
 
 use crate::exit::ExitReason;
+use crate::internal::{process_work, waiting};
 
 mod address;
 mod configuring;
 mod error;
 pub mod lock;
 mod member;
+pub(crate) mod node_start;
 pub mod process;
 mod repair;
 pub mod request;
@@ -41,13 +44,14 @@ pub use error::doing;
 use lock::{ClusterLock, VolumeLock};
 pub use lock::{Stopped, is_being_repaired, running, stop};
 use member::LocalNode;
+use node_start::NodeStart;
 use process::{Running, last_words};
 pub use repair::has_no_log;
 pub use request::{Answered, pause_repairs};
 pub use starting::StartOptions;
 
-/// How long a process may take to answer its first request.
-const READY_MAX: Duration = Duration::from_secs(20);
+/// How long a process may make no progress before it answers its first request.
+const START_STALL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The timeout for one request.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
@@ -290,6 +294,13 @@ impl Cluster {
     /// # Errors
     /// Returns [`ClusterError`] if its log is missing or it does not become ready.
     pub fn restart(&mut self, position: Position) -> Result<Status, ClusterError> {
+        self.respawn(position)?;
+        let status = self.wait_ready(position)?;
+        self.record_processes();
+        Ok(status)
+    }
+
+    fn respawn(&mut self, position: Position) -> Result<(), ClusterError> {
         self.kill(position)?;
         let directory = self.directory.clone();
         let seat = self.seat_mut(position)?;
@@ -297,10 +308,7 @@ impl Cluster {
         if seat.is_lost {
             return Err(ClusterError::DiskLost { name: seat.name.clone() });
         }
-        self.spawn(ProcessRole::Node(position))?;
-        let status = self.wait_ready(position)?;
-        self.record_processes();
-        Ok(status)
+        self.spawn(ProcessRole::Node(position))
     }
 
     /// Kills the node at `position` with SIGKILL, so that it cannot write anything more.
@@ -314,7 +322,7 @@ impl Cluster {
         }
     }
 
-    /// Stops all processes, the writers first, and waits for them. Processes still running after
+    /// Stops all processes, the writers first, and waits for them. Processes that stall for
     /// the timeout `patience` are killed, and their names are returned.
     ///
     /// # Errors
@@ -333,8 +341,6 @@ impl Cluster {
         timeout: Duration,
         mut is_progressing: impl FnMut() -> bool,
     ) -> Result<Vec<String>, ClusterError> {
-        let clock = Clock::start();
-        let mut deadline = Timestamp::new(timeout);
         let mut stubborn = Vec::new();
         let named = |name: &str, process| (name.to_string(), process);
         // The standby goes first, or it would take over.
@@ -346,18 +352,24 @@ impl Cluster {
         }
         let nodes = self.nodes.iter_mut();
         let nodes = nodes.filter_map(|node| Some((node.name.clone(), node.running.take()?)));
-        for mut processes in [first, second, nodes.collect()] {
+        for (mut processes, are_nodes) in [(first, false), (second, false), (nodes.collect(), true)]
+        {
+            let mut timer = StallTimer::new(timeout);
             processes.iter_mut().for_each(|(_, process)| process.ask_to_end());
             while !processes.is_empty() {
                 if is_progressing() {
-                    deadline = clock.now().after(timeout);
+                    timer.restart();
                 }
+                let pids = processes.iter().map(|(_, process)| process.id());
+                let is_stalled =
+                    timer.check(are_nodes.then(|| process_work::node_stop(pids))).is_err();
+                timer.take_report().into_iter().for_each(waiting::log);
                 let mut left = Vec::new();
                 for (name, mut process) in processes {
                     if process.ended().map_err(doing("polling a process"))?.is_some() {
                         continue;
                     }
-                    if clock.now() > deadline {
+                    if is_stalled {
                         process.kill().map_err(doing("killing a process"))?;
                         stubborn.push(name);
                     } else {
@@ -458,20 +470,10 @@ impl Cluster {
     }
 
     fn wait_ready(&mut self, position: Position) -> Result<Status, ClusterError> {
-        let clock = Clock::start();
+        let mut start = NodeStart::new(position);
         loop {
-            self.check_node(position)?;
-            match self.status(position) {
-                Ok(status) => {
-                    self.record_start(position)?;
-                    return Ok(status);
-                }
-                Err(error) => {
-                    let waited = clock.now().since(Timestamp::default());
-                    if waited > READY_MAX {
-                        return Err(ClusterError::NotReady { position, waited, error });
-                    }
-                }
+            if let Some(status) = start.poll(self)? {
+                return Ok(status);
             }
             thread::sleep(POLL);
         }

@@ -1,5 +1,6 @@
 //! The state of a local cluster's PostgreSQL primary, and its superuser password.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Write};
@@ -8,22 +9,24 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use quorate_postgres::internal::activity;
 use quorate_postgres::pause::{Hold, is_paused};
 use quorate_postgres::{Programs, SOCKETS, State, explanation, internal_role, replica};
-use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::env::real::random;
+use quorate_runtime::internal::stall::StallTimer;
 use quorate_volume::client::{Client, ClientError};
 use quorate_volume::cluster_file::{ClusterFile, Member};
 use quorate_wire::wire::HelloRefusal;
 
 use crate::Result;
+use crate::internal::waiting;
 use crate::locate::ClusterDir;
 use crate::poll::poll_until;
 
 /// The file in a cluster directory that holds the password of the PostgreSQL superuser.
 pub const PASSWORD_FILE: &str = "postgres.password";
 
-/// How long PostgreSQL may take to start, including the creation of a new database.
+/// How long PostgreSQL may make no progress in starting.
 pub const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The timeout of one attempt to connect to a standby writer.
@@ -133,8 +136,12 @@ pub fn require_primary(file: &ClusterFile) -> Result<String> {
 /// Resumes the primary in `sockets` if it is paused, and keeps it running until the result is
 /// dropped.
 pub fn hold(sockets: &Path) -> Result<Option<Hold>> {
-    let clock = Clock::start();
-    let hold = Hold::acquire(sockets, &|| clock.now() > Timestamp::new(START_TIMEOUT));
+    let timer = RefCell::new(StallTimer::new(START_TIMEOUT));
+    let check = || timer.borrow_mut().check(activity::load(sockets));
+    let hold = Hold::acquire(sockets, &|| check().is_err()).map_err(|error| match check() {
+        Ok(()) => error.to_string(),
+        Err(stalled) => format!("cannot resume the primary: {stalled}"),
+    });
     Ok(hold.map_err(|error| format!("{error}. Hint: see `quorate pg status`"))?)
 }
 
@@ -148,7 +155,7 @@ pub fn prepare_copy(sockets: &Path, is_over: &dyn Fn() -> bool) -> Result<()> {
     Ok(replica::prepare(&Programs::find()?, sockets, is_over)?)
 }
 
-const NO_PRIMARY: &str = "no primary accepts connections. Hint: see `quorate pg status`";
+pub(crate) const NO_PRIMARY: &str = "no primary accepts connections. Hint: see `quorate pg status`";
 
 /// Returns the epoch counter and the name of the writer that [`primary`] returns.
 #[must_use]
@@ -167,8 +174,7 @@ pub fn wait(condition: impl FnMut() -> bool, otherwise: &str) -> Result<()> {
 
 /// Waits until PostgreSQL accepts connections.
 pub fn wait_open(file: &ClusterFile) -> Result<()> {
-    let is_open = |sockets: &PathBuf| State::load(sockets).is_some_and(|state| state.is_open);
-    wait(|| all_sockets(file).iter().any(is_open), NO_PRIMARY)
+    waiting::until_open(file, &waiting::log)
 }
 
 /// Waits until there is a standby writer.

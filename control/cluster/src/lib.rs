@@ -13,6 +13,8 @@ pub mod database;
 pub mod database_settings;
 pub mod direct;
 pub mod exit;
+#[doc(hidden)]
+pub mod internal;
 pub mod locate;
 pub mod poll;
 pub mod regions;

@@ -4,6 +4,8 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
+use crate::internal::waiting;
+
 /// The time between two polls.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -18,18 +20,10 @@ pub type Notify<'a> = &'a (dyn Fn(&str) + Sync);
 
 /// Polls `is_done` and returns whether it held within `timeout`.
 ///
-/// Only time spent sleeping counts, so a process that was suspended together with its cluster does
-/// not time out when it resumes.
-pub fn poll_until(timeout: Duration, mut is_done: impl FnMut() -> bool) -> bool {
-    let mut left = timeout;
-    while !is_done() {
-        if left.is_zero() {
-            return false;
-        }
-        thread::sleep(POLL_INTERVAL);
-        left = left.saturating_sub(POLL_INTERVAL);
-    }
-    true
+/// One poll uses up at most a quarter of the timeout, so a process that was suspended together with
+/// its cluster does not time out when it resumes.
+pub fn poll_until(timeout: Duration, is_done: impl FnMut() -> bool) -> bool {
+    waiting::while_progressing(timeout, &|_| (), || None, is_done).is_ok()
 }
 
 /// Repeats `attempt` for up to `timeout` while it fails with a transient error.

@@ -15,8 +15,9 @@ use quorate_backup::layer::Point;
 use quorate_backup::markers::Lease;
 use quorate_backup::rewind::Rewind;
 use quorate_cluster::database::{self, START_TIMEOUT};
+use quorate_cluster::internal::waiting;
 use quorate_cluster::locate::ClusterDir;
-use quorate_cluster::poll::{Notify, notify_if_slow, poll_until};
+use quorate_cluster::poll::{Notify, notify_if_slow};
 use quorate_cluster::regions::region_of;
 use quorate_cluster::restore::{RESTORE_POINTS_FILE, RestoreTarget, WallTime};
 use quorate_cluster::{Result, archive, clones};
@@ -41,8 +42,11 @@ use crate::target::{self, ArchivedPoint, Found, describe};
 
 mod undo;
 
-/// The timeout of the backtrack of the volume.
-const BACKTRACK_TIMEOUT: Duration = Duration::from_secs(30);
+/// The timeout of one read or write.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The backtrack of the volume is a recovery, which the writer itself abandons if it stalls.
+const BACKTRACK_TIMEOUT: Duration = Duration::MAX;
 
 /// How long to wait for a write quorum before giving up without a change.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
@@ -111,7 +115,7 @@ pub fn run(
     // The role may have changed since it was checked.
     let superblock = volume.volume().read(SUPERBLOCK, Consistency::Snapshot)?;
     let on_nodes = if let Found::OnNodes(lsn) = found { Some(lsn) } else { None };
-    check_region(&file, &superblock.wait(BACKTRACK_TIMEOUT)?, on_nodes).map_err(unchanged)?;
+    check_region(&file, &superblock.wait(PAGE_TIMEOUT)?, on_nodes).map_err(unchanged)?;
     let left = undo.save(&volume, access, listen, notify).map_err(unchanged)?;
     if is_cancelled() {
         return Err(unchanged("the backtrack was cancelled".into()));
@@ -146,13 +150,15 @@ pub fn run(
     let is_open = || state().is_some_and(|state| state.epoch > before && state.is_open);
     let problem = || database::new_problem(&file, &earlier);
     let is_over = || is_open() || dir.is_stopped() || problem().is_some();
-    let progress = || archive::status(&file)?.progress.map(|progress| progress.percent);
-    let (mut shown, mut last) = (Percentage::new("rewriting pages", notify), None);
-    while poll_until(START_TIMEOUT, || is_over() || progress() != last) && !is_over() {
-        last = progress();
-        last.into_iter().for_each(|percent| shown.show(percent));
-    }
-    if dir.is_stopped() {
+    let progress = || {
+        let rewriting = archive::status(&file).and_then(|status| status.progress);
+        let rewriting = rewriting.map(|done| format!("rewriting pages: {} %", done.percent));
+        let parts = rewriting.into_iter().chain(waiting::primary_progress(&file));
+        parts.reduce(|percentage, detail| format!("{percentage} ({detail})"))
+    };
+    if let Err(stalled) = waiting::while_progressing(START_TIMEOUT, notify, progress, is_over) {
+        failed(format!("PostgreSQL has not started: {stalled}. Hint: see `quorate pg status`"))
+    } else if dir.is_stopped() {
         failed(format!("the cluster was stopped. Hint: start it with `{up}`"))
     } else if is_open() {
         let was_idle = matches!((&request.target, time),
@@ -267,7 +273,7 @@ fn start_rewind(
     from: Option<Point>,
 ) -> Result<()> {
     let write = |bytes| {
-        volume.volume().write(vec![PageImage { page: SUPERBLOCK, bytes }])?.wait(BACKTRACK_TIMEOUT)
+        volume.volume().write(vec![PageImage { page: SUPERBLOCK, bytes }])?.wait(PAGE_TIMEOUT)
     };
     // Replicas, clones and the WAL learn of a backtrack from the volume's history. Annulling a
     // write that changes nothing puts one there.

@@ -17,6 +17,7 @@ use quorate_core::lsn::Lsn;
 use quorate_fs::layout::Origin;
 use quorate_fs::mounting::Mounting;
 use quorate_fs::pinned::Pinned;
+use quorate_postgres::internal::activity;
 use quorate_postgres::{explain, explanation};
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_volume::cluster_file::{ClusterFile, Member};
@@ -275,6 +276,8 @@ impl<'a> CopyMonitor<'a> {
         self.restore.iter_mut().for_each(|restore| restore.lease.renew());
         let percent = copied.saturating_mul(COMPLETE) / all.max(1);
         clones::publish_progress(sockets, percent.min(COMPLETE - 1))?;
+        // One percent of a large volume takes longer than a shutdown waits for progress.
+        let _ = fs::write(sockets.with_file_name(activity::COPIED_PAGES_FILE), copied.to_string());
         let problem = source.problem();
         if let Some(problem) = problem.as_ref().filter(|problem| problem.is_final()) {
             explain(sockets, Some(&problem.to_string()));

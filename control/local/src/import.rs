@@ -6,6 +6,7 @@
 use std::time::Duration;
 use std::{fmt, thread};
 
+use quorate_cluster::internal::waiting;
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::{Notify, POLL_INTERVAL};
 use quorate_cluster::{Result, database};
@@ -340,7 +341,7 @@ pub fn cancel(dir: &ClusterDir, _: &CancelRequest, notify: Notify<'_>) -> Result
         let status = call(dir, &Request::CancelImport, notify)?;
         match status.phase {
             ImportPhase::Idle => {
-                database::wait_open(&database::running(dir)?.0)?;
+                waiting::until_open(&database::running(dir)?.0, notify)?;
                 if was_in_progress {
                     notify("the import is cancelled, and the previous database runs again");
                 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quorate_backup::units::Period;
 use quorate_cluster::cluster::{STANDBY, WRITER};
+use quorate_cluster::internal::waiting;
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::{Notify, notify_if_slow, poll_until};
 use quorate_cluster::regions::{PeerState, RegionList, RegionMember, RegionReport, RegionRole};
@@ -15,6 +16,7 @@ use quorate_postgres::REGION_SOCKET;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::env::real::random;
 use quorate_runtime::hosts;
+use quorate_runtime::internal::stall::Remaining;
 use quorate_runtime::tls::AUTHORITY_FILE;
 use quorate_volume::cluster_file::ClusterFile;
 use schemars::JsonSchema;
@@ -37,7 +39,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a request waits for a change of role that is in progress.
 const ROLE_CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// How long a switchover waits for the other region to catch up.
+/// How long the other region may come no closer before a switchover fails.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The most lag with which a switchover starts. Writes pause for as long as it takes to catch up.
@@ -296,7 +298,7 @@ pub(crate) fn switch_over(
     }
     let has_ended = |it: &RegionReport| it.epoch > before.epoch || is_started;
     let step = format!("waiting for `{to}` to take over");
-    let report = notify_if_slow(notify, &step, || wait_until_open(dir, &file, has_ended));
+    let report = notify_if_slow(notify, &step, || wait_until_open(dir, &file, notify, has_ended));
     let primary = report.and_then(|report| report.primary).ok_or_else(|| {
         let (status, failover) = (dir.command("region status"), dir.command("region failover"));
         format!(
@@ -333,15 +335,25 @@ fn wait_for_catch_up(
             it.state == Some(PeerState::Streaming) && it.lag_ms.is_some_and(|it| it <= LAG_MS_MAX)
         })
     };
-    let step = format!("waiting up to {CATCH_UP_TIMEOUT:?} for `{name}` to catch up");
-    let has_caught_up = notify_if_slow(notify, &step, || {
-        poll_until(CATCH_UP_TIMEOUT, || is_close() || is_cancelled())
+    let mut pages = Remaining::default();
+    let mut lag = Remaining::default();
+    let progress = || {
+        let peer = peer()?;
+        // No pages are missing while the changes are still being listed.
+        let pages = pages.least(Some(peer.missing_pages).filter(|pages| *pages > 0)).unwrap_or(0);
+        let lag = lag.least(peer.lag_ms).map(|lag| format!(", lowest lag {lag} ms"));
+        Some(format!("catching up: {pages} pages left{}", lag.unwrap_or_default()))
+    };
+    let waited = notify_if_slow(notify, &format!("waiting for `{name}` to catch up"), || {
+        waiting::while_progressing(CATCH_UP_TIMEOUT, notify, progress, || {
+            is_close() || is_cancelled()
+        })
     });
-    let cause = match peer().and_then(|peer| peer.problem) {
+    let cause = match (waited, peer().and_then(|peer| peer.problem)) {
         _ if is_cancelled() => "the switchover was cancelled".into(),
-        _ if has_caught_up => return Ok(()),
-        Some(problem) => format!("region `{name}` is disconnected: {problem}"),
-        None => format!("region `{name}` has not caught up"),
+        (Ok(()), _) => return Ok(()),
+        (Err(_), Some(problem)) => format!("region `{name}` is disconnected: {problem}"),
+        (Err(stalled), None) => format!("region `{name}` has not caught up: {stalled}"),
     };
     Err(format!("{cause}. The primary is unchanged").into())
 }
@@ -358,8 +370,8 @@ pub(crate) fn fail_over(dir: &ClusterDir, notify: Notify<'_>) -> Result<Promotio
     };
     let problem = || database::problems(&file).into_values().next();
     let is_over = || is_open() || problem().is_some() || dir.is_stopped();
-    notify_if_slow(notify, "waiting for PostgreSQL to recover", || {
-        poll_until(database::START_TIMEOUT, is_over)
+    let waited = notify_if_slow(notify, "waiting for PostgreSQL to recover", || {
+        waiting::for_primary(&file, notify, is_over)
     });
     if is_open() {
         let (primary, seconds) = (before.name, seconds(clock));
@@ -367,6 +379,7 @@ pub(crate) fn fail_over(dir: &ClusterDir, notify: Notify<'_>) -> Result<Promotio
     }
     let kept = last_commit.map(|it| format!(", with all commits up to {it}")).unwrap_or_default();
     let cause = problem()
+        .or(waited.err().map(|stalled| stalled.to_string()))
         .map_or_else(|| "has not started yet".into(), |it| format!("does not start: {it}"));
     Err(format!("this is the primary region now{kept}, but PostgreSQL {cause}").into())
 }
@@ -375,14 +388,16 @@ pub(crate) fn fail_over(dir: &ClusterDir, notify: Notify<'_>) -> Result<Promotio
 fn wait_until_open(
     dir: &ClusterDir,
     file: &ClusterFile,
+    notify: Notify<'_>,
     is_final: impl Fn(&RegionReport) -> bool,
 ) -> Option<RegionReport> {
     let mut report = None;
-    poll_until(database::START_TIMEOUT, || {
+    waiting::for_primary(file, notify, || {
         let epoch = database::primary_with_epoch(file).map(|(epoch, _)| epoch);
         report = RegionReport::load(file).filter(|it| Some(it.epoch) == epoch && is_final(it));
         report.is_some() || dir.is_stopped()
-    });
+    })
+    .unwrap_or_else(|stalled| notify(&stalled.to_string()));
     report
 }
 

@@ -15,8 +15,9 @@ use quorate_cluster::Result;
 use quorate_cluster::database::{self, PASSWORD_FILE};
 use quorate_cluster::database_settings::{ComputeWatch, memory_share};
 use quorate_cluster::direct::replica_offsets;
+use quorate_cluster::internal::waiting;
 use quorate_cluster::locate::ClusterDir;
-use quorate_cluster::poll::{Notify, POLL_INTERVAL, poll_until};
+use quorate_cluster::poll::{Notify, POLL_INTERVAL};
 use quorate_cluster::regions::region_of;
 use quorate_cluster::replicas::{self, MOUNT_POINT, ReplicaSet};
 use quorate_core::global::{Progress, Role};
@@ -27,6 +28,7 @@ use quorate_fs::mounting::{MountOptions, Mounting};
 use quorate_fs::overlay::{Overlay, Snapshot};
 use quorate_fs::pinned::Pinned;
 use quorate_fs::source::Source;
+use quorate_postgres::internal::activity;
 use quorate_postgres::pause::{Hold, is_paused};
 use quorate_postgres::replica::{self, ReadReplica, ReplicaOptions, Upstream, Waiting};
 use quorate_postgres::state::{self, is_importing};
@@ -43,7 +45,7 @@ use crate::autoscaler::Fleet;
 use crate::caches::MountCaches;
 use crate::direct::DirectServer;
 use crate::signals::{self, Polled, StopSignal};
-use crate::{mount, priority};
+use crate::{mount, priority, switchover};
 
 mod server;
 mod slots;
@@ -53,7 +55,7 @@ mod working_set;
 /// The timeout of requests to the writer.
 const WRITER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long [`add`] waits for the new replica.
+/// How long [`add`] waits for a new replica that makes no progress.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The delay after a failed start.
@@ -160,7 +162,8 @@ pub fn wait_until_open(
     let primary = database::primary(&file).map(|writer| database::sockets(&file, &writer));
     let _hold = primary.map(|sockets| Hold::request(&sockets));
     let (clock, mut reported) = (Clock::start(), None);
-    poll_until(START_TIMEOUT, || {
+    let progress = || start_progress(&file, &name);
+    let waited = waiting::while_progressing(START_TIMEOUT, notify, progress, || {
         if clock.now() > Timestamp::new(NOTICE_DELAY)
             && replicas::problem(&file, &name).is_none()
             && let Some(waiting) = replicas::waiting(&file, &name)
@@ -178,6 +181,7 @@ pub fn wait_until_open(
     if is_open() {
         return Ok((name, set.address));
     }
+    waited.unwrap_or_else(|stalled| notify(&stalled.to_string()));
     let hint = format!("Hint: see `{}`", dir.command("pg status"));
     let state = match (replicas::problem(&file, &name), replicas::waiting(&file, &name)) {
         (Some(problem), _) => format!("retrying: {problem}. {hint}"),
@@ -185,6 +189,19 @@ pub fn wait_until_open(
         (None, None) => format!("starting. {hint}"),
     };
     Err(format!("{name} was added, but does not accept connections yet. It keeps {state}").into())
+}
+
+/// Returns the progress of the work that the starting replica `name` waits for.
+fn start_progress(file: &ClusterFile, name: &str) -> Option<String> {
+    match replicas::waiting(file, name).filter(|_| replicas::problem(file, name).is_none())? {
+        Waiting::Primary => waiting::primary_progress(file),
+        Waiting::Checkpoint => switchover::checkpoint_progress(file),
+        Waiting::Replay => {
+            let slots = replicas::slots(&replicas::home(file), name);
+            slots.iter().find_map(|slot| activity::load(&slot.join(SOCKETS)))
+        }
+        Waiting::Transactions(_) => None,
+    }
 }
 
 /// Removes a replica and waits until it has stopped.
@@ -398,7 +415,10 @@ impl ReplicaProcess<'_> {
         };
         let source = Source::follow(pinned, file.volume(), directory.clone());
         let overlay = Overlay::new(source, &home)?;
-        let mounting = priority::raised(|| Mounting::over(overlay, epoch, &options))?;
+        let progress = activity::reading("mounting the snapshot");
+        let mounting = activity::publish_during(&slot.join(SOCKETS), progress, || {
+            priority::raised(|| Mounting::over(overlay, epoch, &options))
+        })?;
         let places = ServerPaths {
             files: mounting.at().to_path_buf(),
             sockets: slot.join(SOCKETS),

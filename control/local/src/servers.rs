@@ -3,10 +3,12 @@
 use std::path::Path;
 
 use quorate_cluster::Result;
+use quorate_cluster::internal::process_work;
 use quorate_core::rules::{Bug, Rules};
 use quorate_runtime::env::Environment;
 use quorate_runtime::env::real::RealEnvironment;
 use quorate_runtime::hosts;
+use quorate_runtime::internal::stall::report_during;
 use quorate_server::config_file::NodeFile;
 use quorate_server::node::{NodeProcess, Started};
 use quorate_volume::config_file::ReaderFile;
@@ -35,7 +37,11 @@ fn serve_node<R: Rules + Send + 'static>(
     let environment = RealEnvironment::over(config.transport.clone())?;
     let stop = signals::watch(exits_with_parent, environment.waker())?;
     let (listen, volume) = (config.listen, config.volume);
-    let (mut node, started) = NodeProcess::start_under(rules, environment, config)?;
+    let (mut node, started) = report_during(
+        || process_work::node_start(std::process::id()),
+        |progress| tracing::info!(progress, "node starting"),
+        || NodeProcess::start_under(rules, environment, config),
+    )?;
     for Started { position, replay, status } in started {
         tracing::info!(
             %volume,

@@ -10,9 +10,9 @@ use std::path::Path;
 use std::process::Stdio;
 
 use quorate_cluster::Result;
-use quorate_cluster::database::{self, START_TIMEOUT};
+use quorate_cluster::database;
+use quorate_cluster::internal::waiting;
 use quorate_cluster::locate::ClusterDir;
-use quorate_cluster::poll::poll_until;
 use quorate_postgres::settings::SettingReset;
 use quorate_postgres::{Programs, State, internal_role};
 use serde::{Deserialize, Serialize};
@@ -129,11 +129,12 @@ pub fn reset(
         return Ok(ResetOutcome::Pending);
     }
     let is_open = || database::primary(&file).is_some();
-    if !poll_until(START_TIMEOUT, || {
+    waiting::for_primary(&file, &waiting::log, || {
         pending(&dir.directory).is_empty() && (is_open() || !database::problems(&file).is_empty())
-    }) {
-        return Err("no writer has tried to start PostgreSQL. Hint: see `quorate status`".into());
-    }
+    })
+    .map_err(|stalled| {
+        format!("PostgreSQL has not started: {stalled}. Hint: see `quorate status`")
+    })?;
     if !is_open() {
         let problems = database::problems(&file).into_values().collect::<Vec<_>>().join("; ");
         return Err(format!("PostgreSQL still does not start after the reset: {problems}").into());

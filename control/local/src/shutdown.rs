@@ -1,5 +1,6 @@
 //! Stops a running cluster from another process.
 
+use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
@@ -7,11 +8,15 @@ use std::time::Duration;
 use quorate_cluster::archive::RESTORE_FILE;
 use quorate_cluster::clones::{self, IncompleteClone};
 use quorate_cluster::cluster::{self, Stopped};
+use quorate_cluster::internal::{process_work, waiting};
 use quorate_cluster::locate::ClusterDir;
-use quorate_cluster::poll::{Notify, poll_until};
+use quorate_cluster::poll::{IDLE_INTERVAL, Notify, poll_until};
 use quorate_cluster::{Result, database};
+use quorate_postgres::internal::activity;
 use quorate_postgres::shutdown::ShutdownWatch;
+use quorate_runtime::internal::stall::StallTimer;
 use quorate_volume::cluster_file::ClusterFile;
+use rustix::process::{Pid, test_kill_process};
 use serde::Serialize;
 
 use crate::api::{OperationRequest, Session};
@@ -51,24 +56,28 @@ pub fn stop(directory: &Path, now: bool, notify: Notify<'_>) -> Result<StoppedCl
     let mut shutdown = file.as_ref().map(|it| ShutdownWatch::new(it, directory));
     let failed = |cause| format!("cannot stop the cluster in {}: {cause}", directory.display());
     let supervisor = cluster::running(directory).ok().flatten();
-    let requested = supervisor.filter(|_| request_stop(&ClusterDir::new(directory)));
+    let mut requested = supervisor.filter(|_| request_stop(&ClusterDir::new(directory)));
+    let mut timer = StallTimer::new(STOP_TIMEOUT);
     let pid = loop {
         let stopped = match requested {
-            Some(pid) => cluster::lock::wait_until_stopped(directory, pid, STOP_TIMEOUT),
-            None => cluster::stop(directory, STOP_TIMEOUT),
+            Some(pid) => cluster::lock::wait_until_stopped(directory, pid, IDLE_INTERVAL),
+            None => cluster::stop(directory, IDLE_INTERVAL),
         };
-        let is_progressing = shutdown.as_mut().is_some_and(ShutdownWatch::is_progressing);
+        if shutdown.as_mut().is_some_and(ShutdownWatch::is_progressing) {
+            timer.restart();
+        }
         let cause = match stopped {
             Ok(Stopped::Ended(pid)) => break Some(pid),
             Ok(Stopped::NotRunning) => break None,
-            Ok(Stopped::StillRunning(_)) if is_progressing => {
-                notify("PostgreSQL is still shutting down");
-                continue;
+            Ok(Stopped::StillRunning(pid)) => {
+                requested = Some(pid);
+                let Err(stalled) = timer.check(file.as_ref().and_then(stop_progress)) else {
+                    timer.take_report().into_iter().for_each(notify);
+                    continue;
+                };
+                let hint = format!("check with `ps {pid}` whether it is suspended");
+                format!("process {pid} has not exited: {stalled}. Hint: {hint}")
             }
-            Ok(Stopped::StillRunning(pid)) => format!(
-                "process {pid} has not exited within {STOP_TIMEOUT:?}. Hint: check with `ps {pid}` \
-                 whether it is suspended"
-            ),
             Err(error) if error.kind() == ErrorKind::PermissionDenied => {
                 "it belongs to another user. Hint: run this command as that user".into()
             }
@@ -85,6 +94,16 @@ pub fn stop(directory: &Path, now: bool, notify: Notify<'_>) -> Result<StoppedCl
     Ok(StoppedCluster { was_running: pid.is_some(), pid, clones })
 }
 
+/// Returns the progress of a cluster's shutdown. While a writer runs, the nodes' writes may be
+/// those of clients.
+fn stop_progress(file: &ClusterFile) -> Option<String> {
+    let mut writers = file.writers().filter_map(|writer| Pid::from_raw(writer.pid?.cast_signed()));
+    waiting::primary_progress(file).or_else(|| {
+        let nodes = file.nodes.iter().filter_map(|node| node.pid);
+        writers.all(|pid| test_kill_process(pid).is_err()).then(|| process_work::node_stop(nodes))
+    })
+}
+
 /// Asks the supervisor to stop, through the admin API. Returns whether that worked. On one machine
 /// of several, the API would stop the database instead.
 fn request_stop(dir: &ClusterDir) -> bool {
@@ -94,19 +113,25 @@ fn request_stop(dir: &ClusterDir) -> bool {
 
 /// Waits until the cluster, if it is a running clone, has copied all pages.
 fn wait_until_copied(file: &ClusterFile, directory: &Path, notify: Notify<'_>) -> Result<()> {
-    let copied = || clones::progress(&database::sockets(file, &database::primary(file)?));
-    let Some(mut last) = copied() else { return Ok(()) };
-    notify(&format!("waiting for the clone to finish copying: {last} % of its pages are copied"));
-    while poll_until(COPY_TIMEOUT, || copied() != Some(last)) {
-        match copied() {
-            Some(more) => last = more,
-            None => return Ok(()),
-        }
-    }
+    let sockets = || Some(database::sockets(file, &database::primary(file)?));
+    let copied = || clones::progress(&sockets()?);
+    let Some(first) = copied() else { return Ok(()) };
+    notify(&format!("waiting for the clone to finish copying: {first} % of its pages are copied"));
+    let progress = || {
+        let pages = match fs::read_to_string(sockets()?.with_file_name(activity::COPIED_PAGES_FILE))
+        {
+            // The file is empty while it is rewritten.
+            Ok(pages) => format!(", {} pages", pages.parse::<u64>().ok()?),
+            Err(_) => String::new(),
+        };
+        Some(format!("copying: {} %{pages}", copied()?))
+    };
+    let waited = waiting::while_progressing(COPY_TIMEOUT, notify, progress, || copied().is_none());
+    let Err(stalled) = waited else { return Ok(()) };
     Err(format!(
-        "the clone in {} was not stopped: its copy is stalled at {last} %. A stopped clone is lost \
-         once its source discards the missing pages. Hint: start the source cluster, or stop the \
-         clone anyway with `--now`",
+        "the clone in {} was not stopped: {stalled}. A stopped clone is lost once its source \
+         discards the missing pages. Hint: start the source cluster, or stop the clone anyway \
+         with `--now`",
         directory.display()
     )
     .into())

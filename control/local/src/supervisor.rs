@@ -15,6 +15,7 @@ use quorate_cluster::cluster::{Answered, Cluster, Ended, StartOptions};
 use quorate_cluster::compute::ComputeChanges;
 use quorate_cluster::database_settings::{BackupChanges, DatabaseSettings, RuleChanges};
 use quorate_cluster::exit::{ExitReason, may_be_fenced};
+use quorate_cluster::internal::waiting;
 use quorate_cluster::locate::{self, ClusterDir, REQUEST_TIMEOUT};
 use quorate_fs::layout::LayoutError;
 use quorate_postgres::memory::MemorySize;
@@ -48,6 +49,9 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long the writes to a mounted volume may take to become durable during a shutdown.
 const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How often the progress of starting processes is polled while restarts are paused.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How to run a cluster. A setting that is `None` keeps its previous value, or gets its default in
 /// a new cluster.
@@ -278,11 +282,14 @@ pub fn run(directory: &Path, options: &SupervisorOptions, observe: Observer<'_>)
     thread::spawn(move || {
         signals.forever().all(|signal| sender.send(Message::Signal(signal)).is_ok())
     });
+    let mut logged = None;
     loop {
-        let message = match restarts.next_wakeup() {
-            Some(delay) => received.recv_timeout(delay),
-            None => received.recv().map_err(Into::into),
-        };
+        let progress = waiting::primary_progress(&file);
+        if progress != logged {
+            progress.as_deref().into_iter().for_each(waiting::log);
+            logged = progress;
+        }
+        let message = received.recv_timeout(restarts.next_wakeup().unwrap_or(PROGRESS_INTERVAL));
         let outcome = match message {
             Ok(Message::Signal(SIGCHLD)) => {
                 handle_exits(&mut cluster, &mut restarts, options, observe)
@@ -324,6 +331,7 @@ pub fn run(directory: &Path, options: &SupervisorOptions, observe: Observer<'_>)
     if let Some(replicas) = replicas {
         replicas.stop();
     }
+    restarts.abort_starts(&mut cluster);
     let mut shutdown = ShutdownWatch::new(&file, directory);
     let killed = cluster.end_while(STOP_TIMEOUT, || shutdown.is_progressing())?;
     if file.postgres.is_some() {
@@ -335,9 +343,10 @@ pub fn run(directory: &Path, options: &SupervisorOptions, observe: Observer<'_>)
     }
     if !killed.is_empty() {
         let names = killed.join(", ");
-        return Err(
-            format!("{names} did not stop within {STOP_TIMEOUT:?} and had to be killed").into()
-        );
+        return Err(format!(
+            "{names} did not stop, stalled for {STOP_TIMEOUT:?} and had to be killed"
+        )
+        .into());
     }
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! Planned switchover of the PostgreSQL primary to the standby writer.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::path::Path;
 use std::thread;
 use std::time::Duration;
@@ -9,12 +9,14 @@ use quorate_admin::cluster_status::{ClusterStatus, examine};
 use quorate_cluster::Result;
 use quorate_cluster::cluster::request::Supervisor;
 use quorate_cluster::database::{self, START_TIMEOUT};
+use quorate_cluster::internal::waiting;
 use quorate_cluster::locate::ClusterDir;
-use quorate_cluster::poll::{Notify, notify_if_slow, poll_until};
+use quorate_cluster::poll::{IDLE_INTERVAL, Notify, notify_if_slow, poll_until};
 use quorate_fs::timeouts;
 use quorate_postgres::shutdown::ShutdownWatch;
 use quorate_postgres::{PostgresError, internal_role};
 use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_runtime::internal::stall::StallTimer;
 use quorate_volume::cluster_file::ClusterFile;
 use quorate_volume::switchover_notice::SwitchoverNotice;
 use rustix::process::{Pid, test_kill_process};
@@ -25,6 +27,9 @@ const DRAIN_POLL: Duration = Duration::from_millis(100);
 
 /// How long a writer that shuts down may send no heartbeat.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long the active writer may take to report its status.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 const FAILED_OVER: &str = "the primary exited before the switchover, and a failover replaces it";
 
@@ -77,7 +82,10 @@ pub fn run(
     shutdown.verdict()?;
     let next = || database::primary_with_epoch(&file).filter(|(next, _)| *next > epoch);
     let problem = || database::new_problem(&file, &earlier);
-    poll_until(START_TIMEOUT, || next().is_some() || problem().is_some() || dir.is_stopped());
+    let is_over = || next().is_some() || problem().is_some() || dir.is_stopped();
+    waiting::for_primary(&file, notify, is_over).map_err(|stalled| {
+        format!("no new primary has started: {stalled}. Hint: see `quorate status`")
+    })?;
     let (_, to) = next().ok_or_else(|| match problem() {
         Some((writer, why)) => format!("PostgreSQL does not start on `{writer}`: {why}"),
         None if dir.is_stopped() => "the cluster was stopped: `quorate up` starts it".into(),
@@ -117,7 +125,7 @@ pub(crate) fn prepare_shutdown(
     // This keeps the shutdown checkpoint short.
     let sockets = database::sockets(file, name);
     let step = "writing a checkpoint while clients continue";
-    notify_if_slow(notify, step, || checkpoint(file, &sockets)).map_err(|error| {
+    notify_if_slow(notify, step, || checkpoint(file, &sockets, notify)).map_err(|error| {
         if test_kill_process(pid).is_err() {
             return FAILED_OVER.to_string();
         }
@@ -151,20 +159,27 @@ fn drain_transactions(sockets: &Path, timeout: Duration) -> Result<bool, Postgre
 }
 
 /// Runs a checkpoint, and gives up if nothing is written to the volume for the shutdown timeout.
-fn checkpoint(file: &ClusterFile, sockets: &Path) -> Result<(), PostgresError> {
-    let (clock, timeout) = (Clock::start(), timeouts::shutdown());
-    let last = Cell::new((examine(file).writer.vdl, clock.now()));
+fn checkpoint(file: &ClusterFile, sockets: &Path, notify: Notify<'_>) -> Result<()> {
+    let timer = RefCell::new(StallTimer::new(timeouts::shutdown()));
+    let sampled = Cell::new(Clock::start());
+    let stalled = RefCell::new(None);
     let is_stalled = || {
-        let (before, since) = last.get();
-        if clock.now().since(since) < timeout {
-            return false;
+        if sampled.get().now() >= Timestamp::new(IDLE_INTERVAL) {
+            let mut timer = timer.borrow_mut();
+            stalled.replace(timer.check(checkpoint_progress(file)).err());
+            timer.take_report().into_iter().for_each(notify);
+            sampled.set(Clock::start());
         }
-        let vdl = examine(file).writer.vdl;
-        last.set((vdl, clock.now()));
-        vdl == before
+        stalled.borrow().is_some()
     };
-    match internal_role::query_while(sockets, "checkpoint", &is_stalled) {
-        Err(PostgresError::Ended) => Err(PostgresError::Late(timeout)),
-        outcome => outcome.map(drop),
+    match (internal_role::query_while(sockets, "checkpoint", &is_stalled), stalled.take()) {
+        (Err(PostgresError::Ended), Some(stalled)) => Err(stalled.into()),
+        (outcome, _) => Ok(outcome.map(drop)?),
     }
+}
+
+/// Returns the progress of a checkpoint on the primary. Its writes look like those of clients.
+pub(crate) fn checkpoint_progress(file: &ClusterFile) -> Option<String> {
+    let vdl = file.connect(STATUS_TIMEOUT).ok()?.status().ok()?.vdl.lsn();
+    Some(format!("writing a checkpoint: the volume is at LSN {vdl}"))
 }

@@ -5,9 +5,10 @@
 use std::path::PathBuf;
 
 use quorate_cluster::Result;
-use quorate_cluster::database::{self, START_TIMEOUT};
+use quorate_cluster::database;
+use quorate_cluster::internal::waiting;
 use quorate_cluster::locate::ClusterDir;
-use quorate_cluster::poll::{Notify, poll_until};
+use quorate_cluster::poll::Notify;
 use quorate_postgres::state::major_version;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -62,7 +63,11 @@ pub fn run(
     notify("the active writer was lost; waiting for the next one");
     let (epoch, from) = before.unwrap_or_default();
     let next = || running().filter(|(next, _)| *next > epoch).map(|(_, version)| version);
-    poll_until(START_TIMEOUT, || next().is_some() || dir.is_stopped());
+    if let Err(stalled) =
+        waiting::for_primary(&file, notify, || next().is_some() || dir.is_stopped())
+    {
+        notify(&stalled.to_string());
+    }
     match next() {
         Some(to) if to != from => {
             Ok(UpgradeOutcome { from, to, upgraded: true, downtime_ms: None, notes: Vec::new() })

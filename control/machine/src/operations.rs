@@ -7,8 +7,10 @@ use std::time::Duration;
 use quorate_api::ApiError;
 use quorate_api::operation::{Journal, Operation, Task};
 use quorate_api::route::{Call, Route};
+use quorate_cluster::internal::waiting;
 use quorate_cluster::poll::{notify_if_slow, poll_until};
 use quorate_cluster::{Result, database};
+use quorate_fs::timeouts;
 use quorate_local::api::{Executor, OperationRequest, to_json};
 use quorate_local::settings;
 use quorate_local::switchover::Switchover;
@@ -28,8 +30,8 @@ const STANDBY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a machine may take to look for PostgreSQL's programs.
 const PROGRAMS_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How long a shutdown may show no progress.
-const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the servers may take to exit after the shutdown timeout.
+const STOP_MARGIN: Duration = Duration::from_secs(30);
 
 /// Starts operations on this machine.
 #[derive(Clone, Debug)]
@@ -209,21 +211,27 @@ impl Operator {
 
     fn stop_database(&self, task: &Task) -> Result<()> {
         let context = &*self.context;
-        let mut shutdown = ShutdownWatch::new(&context.dir.running()?, &context.dir.directory);
+        let file = context.dir.running()?;
+        let shutdown = ShutdownWatch::new(&file, &context.dir.directory);
         context.update(&|metadata| metadata.is_stopped = true)?;
         let is_stopped = || {
             let mut states =
                 context.config.machines.iter().filter_map(|it| context.state_of(&it.name));
             states.all(|state| !state.writer.is_running() && state.servers.is_empty())
         };
-        notify_if_slow(&|it| task.notify(it), "waiting for PostgreSQL to shut down", || {
-            while !is_stopped()
-                && poll_until(STOP_TIMEOUT, || is_stopped() || shutdown.is_progressing())
-            {
-            }
+        let notify = &|message: &str| task.notify(message);
+        // The writer forces a stalled shutdown first, which the verdict then explains.
+        let timeout = timeouts::shutdown().saturating_add(STOP_MARGIN);
+        let waited = notify_if_slow(notify, "waiting for PostgreSQL to shut down", || {
+            waiting::while_progressing(
+                timeout,
+                notify,
+                || waiting::primary_progress(&file),
+                is_stopped,
+            )
         });
         shutdown.verdict()?;
-        if is_stopped() { Ok(()) } else { Err("a server has not stopped yet".into()) }
+        Ok(waited.map_err(|stalled| format!("a server has not stopped yet: {stalled}"))?)
     }
 }
 

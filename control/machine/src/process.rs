@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use quorate_cluster::cluster::process::Running;
 use quorate_cluster::exit::ExitReason;
+use quorate_cluster::internal::process_work;
 use quorate_runtime::clock::Timestamp;
+use quorate_runtime::internal::stall::StallTimer;
 
 /// The first delay before a restart. It doubles with each further failure.
 const DELAY_MIN: Duration = Duration::from_millis(200);
@@ -25,8 +27,8 @@ pub(crate) struct Process {
     name: String,
     running: Option<Running>,
     started: Timestamp,
-    /// When it is killed, if it has been asked to stop.
-    deadline: Option<Timestamp>,
+    /// Runs once it has been asked to stop.
+    stopping: Option<StallTimer>,
     /// The earliest time of the next start.
     due: Timestamp,
     failures: u32,
@@ -35,7 +37,7 @@ pub(crate) struct Process {
 impl Process {
     pub(crate) fn new(name: &str) -> Self {
         let (name, zero) = (name.into(), Timestamp::default());
-        Self { name, running: None, started: zero, deadline: None, due: zero, failures: 0 }
+        Self { name, running: None, started: zero, stopping: None, due: zero, failures: 0 }
     }
 
     pub(crate) fn pid(&self) -> Option<u32> {
@@ -44,7 +46,7 @@ impl Process {
 
     /// Returns for how long it has been running, unless it is stopping or has exited.
     pub(crate) fn uptime(&self, now: Timestamp) -> Option<Duration> {
-        (self.running.is_some() && self.deadline.is_none()).then(|| now.since(self.started))
+        (self.running.is_some() && self.stopping.is_none()).then(|| now.since(self.started))
     }
 
     pub(crate) fn may_start(&self, now: Timestamp) -> bool {
@@ -74,28 +76,32 @@ impl Process {
     }
 
     /// Asks the process to stop. Repeating that with `is_progressing` gives it more time.
-    pub(crate) fn stop(&mut self, now: Timestamp, is_progressing: bool) {
+    pub(crate) fn stop(&mut self, is_progressing: bool) {
         let Some(running) = &mut self.running else { return };
         running.ask_to_end();
-        if self.deadline.is_none() || is_progressing {
-            self.deadline = Some(now.after(STOP_TIMEOUT));
+        if self.stopping.is_none() || is_progressing {
+            self.stopping = Some(StallTimer::new(STOP_TIMEOUT));
         }
     }
 
     pub(crate) fn is_stopping(&self) -> bool {
-        self.deadline.is_some()
+        self.stopping.is_some()
     }
 
     /// Notices the exit of the process, and then returns the reason that it reported, if any.
     pub(crate) fn reap(&mut self, now: Timestamp) -> Option<Option<ExitReason>> {
         let running = self.running.as_mut()?;
-        if self.deadline.is_some_and(|deadline| now > deadline) {
-            tracing::warn!(process = self.name, "killing a process that does not stop");
+        // A node finishes its checkpoint before it exits.
+        if let Some(timer) = &mut self.stopping
+            && let Err(stalled) =
+                timer.check(Some(process_work::writing("stopping", [running.id()])))
+        {
+            tracing::warn!(process = self.name, %stalled, "killing a process that does not stop");
             let _ = running.kill();
         }
         let (status, reason) = (running.ended().ok()??, running.exit_reason());
         self.running = None;
-        if self.deadline.take().is_none() {
+        if self.stopping.take().is_none() {
             tracing::warn!(process = self.name, %status, "process exited");
             self.back_off(now);
         }

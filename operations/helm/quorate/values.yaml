@@ -109,3 +109,7 @@ replica:
     limits: { memory: 4Gi }
   nodeSelector: {}
   tolerations: []
+
+# Time for the primary's shutdown checkpoint. Kubernetes then kills the pod even if it is making
+# progress. That loses no commit, but empties unlogged tables.
+terminationGracePeriodSeconds: 300

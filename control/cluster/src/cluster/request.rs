@@ -22,7 +22,7 @@ use super::{Cluster, ClusterError, POLL, doing};
 const REQUEST_FILE: &str = "request.toml";
 const ANSWER_FILE: &str = "answer.toml";
 
-/// How long the supervisor may take to answer. Longer than a node may take to become ready.
+/// How long the supervisor may take to answer. Longer than the start of a node may stall.
 const ANSWER_MAX: Duration = Duration::from_secs(30);
 
 /// What operations need from the supervisor of their cluster.

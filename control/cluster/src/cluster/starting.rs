@@ -8,15 +8,17 @@ use quorate_core::id::Position;
 use quorate_core::quorum::QuorumSet;
 use quorate_core::rules::Bug;
 use quorate_runtime::clock::{Clock, Timestamp};
-use quorate_volume::client::Client;
+use quorate_runtime::internal::stall::StallTimer;
+use quorate_volume::client::{Client, ClientError};
 use quorate_wire::wire::Status;
 use quorate_wire::wire::client::GroupStatus;
 
 use super::{
     ANSWER_MAX, Absent, Cluster, ClusterError, ClusterFile, Ended, Need, POLL, ProcessRole,
-    READY_MAX, STARTS_MAX, cluster_file,
+    START_STALL_TIMEOUT, STARTS_MAX, cluster_file,
 };
 use crate::exit::ExitReason;
+use crate::internal::{NodeStart, process_work, waiting};
 
 /// The size of a write quorum.
 const NODES_MIN: usize = 4;
@@ -165,15 +167,16 @@ impl Cluster {
         }
         // A mount process that outlived its nodes remains the writer: programs use its files.
         let is_mounted = self.is_mounted();
-        if has_writer && !is_mounted {
-            self.spawn(ProcessRole::Writer)?;
-        }
         for position in self.positions() {
             if let Some(status) = self.wait_ready_or_absent(position)?
                 && status.impaired
             {
                 self.impaired.push(self.name(ProcessRole::Node(position)));
             }
+        }
+        // Not earlier: the writer cannot see the progress of starting nodes, and would time out.
+        if has_writer && !is_mounted {
+            self.spawn(ProcessRole::Writer)?;
         }
         self.record()?;
         if has_writer && is_mounted {
@@ -272,7 +275,7 @@ impl Cluster {
 
     /// Waits until the node at `position` responds or has exited.
     fn wait_ready_or_absent(&mut self, position: Position) -> Result<Option<Status>, ClusterError> {
-        let clock = Clock::start();
+        let mut start = NodeStart::new(position);
         loop {
             self.take_absent()?;
             let (has_none, is_elsewhere) = {
@@ -288,8 +291,7 @@ impl Cluster {
                     return Ok(Some(status));
                 }
                 Err(error) => {
-                    let waited = clock.now().since(Timestamp::default());
-                    if is_elsewhere && waited > ANSWER_MAX {
+                    if is_elsewhere && start.elapsed() > ANSWER_MAX {
                         let why = format!(
                             "another process has locked its directory but does not respond at \
                              its address ({error}). Hint: stop that process"
@@ -298,9 +300,7 @@ impl Cluster {
                         self.check_absent()?;
                         return Ok(None);
                     }
-                    if waited > READY_MAX {
-                        return Err(ClusterError::NotReady { position, waited, error });
-                    }
+                    start.check_progress(self, &error)?;
                 }
             }
             thread::sleep(POLL);
@@ -320,7 +320,8 @@ impl Cluster {
         };
         let is_well =
             |mut client: Client| client.status().ok()?.groups.iter().all(reaches).then_some(());
-        while self.ask_mount(is_well).is_none() && clock.now() < Timestamp::new(READY_MAX) {
+        while self.ask_mount(is_well).is_none() && clock.now() < Timestamp::new(START_STALL_TIMEOUT)
+        {
             thread::sleep(POLL);
         }
     }
@@ -331,6 +332,7 @@ impl Cluster {
     }
 
     pub(super) fn wait_for_writer(&mut self) -> Result<(), ClusterError> {
+        let mut timer = StallTimer::new(START_STALL_TIMEOUT);
         let clock = Clock::start();
         loop {
             self.take_absent()?;
@@ -340,9 +342,21 @@ impl Cluster {
                 Err(_) if self.is_mounted() => return Ok(()),
                 Err(error) => {
                     let waited = clock.now().since(Timestamp::default());
-                    if waited > READY_MAX || !Client::is_temporary(&error) {
+                    // A recovering writer is silent until a write quorum of nodes has caught up.
+                    let is_recovering =
+                        !matches!(error, ClientError::Connect { .. } | ClientError::Hello(_));
+                    let pids =
+                        self.nodes.iter().filter_map(|node| Some(node.running.as_ref()?.id()));
+                    let verdict = timer.check(
+                        is_recovering.then(|| process_work::writing("opening the volume", pids)),
+                    );
+                    if let Err(stalled) = &verdict {
+                        tracing::warn!(%stalled, "the writer has not opened the volume");
+                    }
+                    if verdict.is_err() || !Client::is_temporary(&error) {
                         return Err(ClusterError::NoWriter { waited, error });
                     }
+                    timer.take_report().into_iter().for_each(waiting::log);
                 }
             }
             thread::sleep(POLL);

@@ -14,7 +14,9 @@ use quorate_volume::config_file::WriterFile;
 
 use super::error::doing;
 use super::process::{Running, last_words};
-use super::{Cluster, ClusterError, ProcessRole, READY_MAX, WRITER, free_addresses, member};
+use super::{
+    Cluster, ClusterError, ProcessRole, START_STALL_TIMEOUT, WRITER, free_addresses, member,
+};
 use crate::exit::ExitReason;
 
 /// The polling interval. It is short compared with a takeover.
@@ -100,7 +102,7 @@ impl WriterChild {
                 Ok(client) => return Ok(client),
                 Err(error) => {
                     let waited = clock.now().since(Timestamp::default());
-                    if waited > READY_MAX || !Client::is_temporary(&error) {
+                    if waited > START_STALL_TIMEOUT || !Client::is_temporary(&error) {
                         return Err(ClusterError::NoWriter { waited, error });
                     }
                 }

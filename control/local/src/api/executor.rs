@@ -15,6 +15,7 @@ use quorate_api::route::Route;
 use quorate_api::{ErrorCode, openapi};
 use quorate_cluster::cluster::request::Supervisor;
 use quorate_cluster::compute::ComputeSettings;
+use quorate_cluster::internal::waiting;
 use quorate_cluster::locate::{ClusterDir, Target};
 use quorate_cluster::{Result, database};
 use quorate_wire::config::FIRST;
@@ -157,7 +158,9 @@ impl Executor {
             }
             OperationRequest::Scrub {} => to_json(scrub::run(&self.target())?),
             OperationRequest::Stop {} => to_json(self.supervisor.stop()?),
-            OperationRequest::Start {} => to_json(database::wait_open(&database::running(dir)?.0)?),
+            OperationRequest::Start {} => {
+                to_json(waiting::until_open(&database::running(dir)?.0, notify)?)
+            }
             OperationRequest::Switchover { to: Some(name), .. }
             | OperationRequest::AddReplica { machine: Some(name) } => {
                 Err(format!("there is no machine `{name}`: a local cluster has none").into())

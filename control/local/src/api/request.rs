@@ -150,7 +150,7 @@ pub struct RepairOptions {
     pub revert: bool,
     /// Discard these permanently lost nodes, when fewer than four are left.
     pub lost: Vec<String>,
-    /// The timeout for the whole repair.
+    /// How long the repair may make no progress.
     #[schemars(range(min = 1, max = REPAIR_SECONDS_MAX))]
     pub timeout_seconds: u64,
 }

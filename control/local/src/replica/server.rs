@@ -8,7 +8,7 @@ use quorate_fs::mounting::Mounting;
 use quorate_fs::overlay::Overlay;
 use quorate_fs::source::{Source, SourceError};
 use quorate_postgres::pause;
-use quorate_postgres::replica::{ReadReplica, Upstream};
+use quorate_postgres::replica::{Lag, ReadReplica, Upstream};
 use quorate_postgres::state::{is_backtracked_since, is_replaced, lineage};
 use quorate_postgres::watchdog::Watchdog;
 use quorate_postgres::{PostgresError, Programs, SOCKETS, State};
@@ -38,6 +38,8 @@ pub(super) struct ReplicaServer {
     clock: Clock,
     /// When it last received WAL, or had a reason not to.
     streamed: Timestamp,
+    /// The highest WAL position that it has replayed.
+    replayed: u64,
     /// When its settings were last compared with those of the primary.
     compared: Timestamp,
     has_same_settings: bool,
@@ -70,6 +72,7 @@ impl ReplicaServer {
             lineage,
             clock,
             streamed: clock.now(),
+            replayed: 0,
             compared: clock.now(),
             has_same_settings: true,
             streaming: None,
@@ -147,7 +150,13 @@ impl ReplicaServer {
         }
         let (now, epoch) = (self.clock.now(), self.source().epoch().counter());
         self.replica.join(epoch).map_err(|error| error.to_string())?;
-        let (is_following, is_paused) = (self.replica.lag().is_following, self.replica.is_paused());
+        let Lag { is_following, applied, .. } = self.replica.lag();
+        let is_paused = self.replica.is_paused();
+        // PostgreSQL reconnects only after it has replayed the WAL that it has.
+        if applied > self.replayed {
+            self.replayed = applied;
+            self.streamed = now;
+        }
         let followed = self.replica.leader().epoch;
         let streaming = is_following.then_some(followed);
         if std::mem::replace(&mut self.streaming, streaming) != streaming && is_following {

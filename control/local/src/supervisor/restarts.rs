@@ -13,6 +13,7 @@ use std::time::Duration;
 use quorate_admin::repair::is_short;
 use quorate_cluster::Result;
 use quorate_cluster::cluster::{Cluster, ClusterError, STANDBY, WRITER, is_being_repaired};
+use quorate_cluster::internal::NodeStart;
 use quorate_cluster::poll::poll_until;
 use quorate_core::quorum::QuorumSet;
 use quorate_runtime::clock::{Clock, Timestamp};
@@ -119,6 +120,8 @@ struct FailedProcess {
     due: Option<Timestamp>,
     /// When it was last restarted.
     started: Timestamp,
+    /// The start of a node that is still loading its data.
+    start: Option<NodeStart>,
     is_disk_lost: bool,
     needs_replacement: bool,
 }
@@ -126,7 +129,35 @@ struct FailedProcess {
 impl FailedProcess {
     fn new(name: &str, started: Timestamp) -> Self {
         let (name, is_disk_lost, needs_replacement) = (name.to_string(), false, false);
-        Self { name, restarts: 0, due: None, started, is_disk_lost, needs_replacement }
+        Self { name, restarts: 0, due: None, started, start: None, is_disk_lost, needs_replacement }
+    }
+
+    /// Restarts the process. Returns whether it is still part of the cluster.
+    fn revive(&mut self, cluster: &mut Cluster) -> Result<bool, ClusterError> {
+        if cluster.address_of(&self.name).is_none() {
+            return cluster.revive(&self.name);
+        }
+        self.start = NodeStart::revive(cluster, &self.name)?;
+        Ok(true)
+    }
+
+    /// Polls a slow start, and returns its outcome once it has one.
+    fn poll_start(&mut self, cluster: &mut Cluster, now: Timestamp) -> Option<RestartEvent> {
+        // The node may have been replaced in the meantime.
+        let mut start = self.start.take().filter(|_| cluster.address_of(&self.name).is_some())?;
+        // Loading is no uptime, or a node that always crashes at its end would never be replaced.
+        self.started = now;
+        match start.poll(cluster) {
+            Ok(None) => {
+                self.start = Some(start);
+                None
+            }
+            Ok(Some(_)) => Some(RestartEvent::Restarted(self.name.clone())),
+            Err(error) => {
+                self.due = Some(now.after(self.delay()));
+                Some(RestartEvent::Failed(self.name.clone(), error))
+            }
+        }
     }
 
     fn delay(&self) -> Duration {
@@ -193,6 +224,15 @@ impl RestartScheduler {
         }
     }
 
+    /// Kills the nodes that are still loading their data, and so would not react to a shutdown.
+    pub(super) fn abort_starts(&mut self, cluster: &mut Cluster) {
+        for mut process in self.failed.drain(..) {
+            process.poll_start(cluster, self.clock.now());
+            // If this fails, the shutdown reports the node.
+            let _ = process.start.map(|start| start.abort(cluster));
+        }
+    }
+
     /// Forgets the failures of `name`, for example because a new node reuses the name.
     pub(super) fn forget(&mut self, name: &str) {
         self.failed.retain(|process| process.name != name);
@@ -205,6 +245,7 @@ impl RestartScheduler {
             Some(index) => self.failed.swap_remove(index),
             None => FailedProcess::new(name, now),
         };
+        process.start = None;
         process.is_disk_lost |= is_disk_lost;
         if now.since(process.started) >= HEALTHY_AFTER {
             process.restarts = 0;
@@ -250,6 +291,8 @@ impl RestartScheduler {
         let mut events = Vec::new();
         let now = self.clock.now();
         self.reap_repair(now)?;
+        events
+            .extend(self.failed.iter_mut().filter_map(|process| process.poll_start(cluster, now)));
         if self.is_paused {
             return Ok(events);
         }
@@ -305,12 +348,14 @@ impl RestartScheduler {
             process.restarts = process.restarts.saturating_add(1);
             process.started = now;
             process.due = None;
-            match cluster.revive(&process.name) {
+            match process.revive(cluster) {
                 // It was replaced in the meantime.
                 Ok(false) => return false,
                 Ok(true) => {
                     process.is_disk_lost = false;
-                    events.push(RestartEvent::Restarted(process.name.clone()));
+                    if process.start.is_none() {
+                        events.push(RestartEvent::Restarted(process.name.clone()));
+                    }
                 }
                 Err(ClusterError::DiskLost { .. }) if is_quorum_lost && process.is_disk_lost => {
                     process.restarts = 0;

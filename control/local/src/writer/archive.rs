@@ -16,6 +16,7 @@ use quorate_backup::snapshot::BackupSnapshot;
 use quorate_backup::status::{ArchiveStatus, Progress, Task};
 use quorate_cluster::Result;
 use quorate_cluster::archive::RestoreSource;
+use quorate_cluster::internal::process_work;
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::poll_until;
 use quorate_cluster::restore::RestoreTarget;
@@ -24,6 +25,7 @@ use quorate_fs::layout::{self, LayoutError, Origin, SUPERBLOCK};
 use quorate_fs::mounting::Mounting;
 use quorate_fs::pages::{MountedVolume, Pages};
 use quorate_postgres::explain;
+use quorate_postgres::internal::activity;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::tls::Access;
 use quorate_volume::volume::VolumeError;
@@ -66,7 +68,12 @@ impl Unmounted<'_> {
     pub(super) fn settle(&self) -> std::result::Result<Option<Restore>, VolumeError> {
         let mut reported = None;
         while !(self.is_over)() {
-            match self.attempt(&self.volume.read(&[SUPERBLOCK])?.concat()) {
+            let superblock = self.volume.read(&[SUPERBLOCK])?.concat();
+            // The archive's index is loaded before any page is read.
+            let reading = activity::reading("applying the archive");
+            let loading = || process_work::loading("writer", std::process::id());
+            let progress = || format!("{}; {}", reading(), loading().unwrap_or_default());
+            match activity::publish_during(self.sockets, progress, || self.attempt(&superblock)) {
                 Ok(restore) => {
                     reported.inspect(|_| explain(self.sockets, None));
                     return Ok(restore);

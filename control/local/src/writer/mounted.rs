@@ -22,6 +22,7 @@ use quorate_fs::mounting::{self, MountError, MountOptions, Mounting, WritableVol
 use quorate_fs::pages::MountedVolume;
 use quorate_fs::source::{Source, SourceError};
 use quorate_postgres::direct::DirectListener;
+use quorate_postgres::internal::activity;
 use quorate_postgres::pause::{Hold, Pauser};
 use quorate_postgres::restore_points::RestorePoints;
 use quorate_postgres::shutdown::{self, ShutdownReport};
@@ -240,7 +241,8 @@ fn serve_epoch(
     let volume = volume.with_gate(regions.gate());
     let is_rewound = volume.changes().oldest().is_some();
     let open = || mount_volume(volume, origin.as_ref(), restore.as_ref(), &options);
-    let mounting = match priority::raised(open) {
+    let progress = activity::reading("mounting the volume");
+    let mounting = match activity::publish_during(&sockets, progress, || priority::raised(open)) {
         // Another writer may have opened the volume in the meantime.
         Err(error) if let Some(lost) = lost_volume(&error) => return Ok(Ending::Lost(lost)),
         mounted => mounted.inspect_err(|error| explain(&sockets, Some(&error.to_string())))?,

@@ -9,11 +9,14 @@ use std::{io, thread};
 
 use quorate_cluster::Result;
 use quorate_cluster::exit::ExitReason;
+use quorate_cluster::internal::waiting;
 use quorate_cluster::locate::HOSTS_FILE;
 use quorate_local::supervisor::{own_executable, watch_stuck_mounts};
 use quorate_postgres::instance::Capacity;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::hosts;
+use quorate_runtime::internal::stall::StallTimer;
+use quorate_volume::cluster_file::ClusterFile;
 
 use super::ServeOptions;
 use super::servers::LocalServers;
@@ -32,7 +35,7 @@ const INTERVAL: Duration = Duration::from_millis(40);
 /// How long the other machines may take to learn that this one is shutting down.
 const NOTICE_TIME: Duration = Duration::from_millis(300);
 
-/// How long the storage nodes wait for the primary of another machine that is shutting down too.
+/// How long the storage nodes wait for the stalled shutdown of a primary on another machine.
 const LINGER_MAX: Duration = Duration::from_secs(60);
 
 /// A node that has run for this long counts as up.
@@ -53,6 +56,8 @@ pub(super) struct Supervisor<'a> {
     problem: Arc<Mutex<Option<String>>>,
     /// Since when it is shutting down.
     leaving: Option<Timestamp>,
+    /// Whether its shutdown still waits for servers that need its storage nodes.
+    may_linger: bool,
     has_mirror_error: bool,
 }
 
@@ -77,6 +82,7 @@ impl<'a> Supervisor<'a> {
             capacity: Capacity::of_machine(),
             problem,
             leaving: None,
+            may_linger: true,
             has_mirror_error: false,
         };
         supervisor.publish(&Orders::default(), Timestamp::default());
@@ -85,6 +91,7 @@ impl<'a> Supervisor<'a> {
 
     /// Runs until `is_over`, and then stops the processes in order.
     pub(super) fn run(&mut self, is_over: &dyn Fn() -> bool) -> Result<()> {
+        let mut linger = None;
         loop {
             let now = self.clock.now();
             let mut orders = {
@@ -96,6 +103,10 @@ impl<'a> Supervisor<'a> {
             };
             if orders.leave {
                 orders.leave = now.since(*self.leaving.get_or_insert(now)) > NOTICE_TIME;
+                let timer = linger.get_or_insert_with(|| StallTimer::new(LINGER_MAX));
+                let file = ClusterFile::load(&self.context.dir.directory).ok().flatten();
+                self.may_linger &=
+                    timer.check(file.as_ref().and_then(waiting::primary_progress)).is_ok();
             }
             if let Some(entry) = self.context.store.chosen() {
                 self.step(&entry.value, &orders, now);
@@ -111,11 +122,7 @@ impl<'a> Supervisor<'a> {
     }
 
     fn has_servers(&self) -> bool {
-        self.writer.pid().is_some() || (self.servers.has_replicas() && self.may_linger())
-    }
-
-    fn may_linger(&self) -> bool {
-        self.leaving.is_none_or(|since| self.clock.now().since(since) < LINGER_MAX)
+        self.writer.pid().is_some() || (self.servers.has_replicas() && self.may_linger)
     }
 
     fn step(&mut self, metadata: &Metadata, orders: &Orders, now: Timestamp) {
@@ -136,7 +143,7 @@ impl<'a> Supervisor<'a> {
         }
         let mut others = context.peers.iter().filter_map(|peer| peer.state());
         let is_needed = self.has_servers()
-            || (self.may_linger() && others.any(|it| it.is_leaving && it.writer.is_running()));
+            || (self.may_linger && others.any(|it| it.is_leaving && it.writer.is_running()));
         if is_written {
             self.update_nodes(metadata, !orders.leave || is_needed, now);
         }
@@ -157,7 +164,7 @@ impl<'a> Supervisor<'a> {
                 return false;
             }
             if !usable.iter().any(|node| node.name == *name && node.revision == *revision) {
-                process.stop(now, false);
+                process.stop(false);
                 return process.pid().is_some();
             }
             if process.may_start(now) {

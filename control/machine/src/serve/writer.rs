@@ -88,7 +88,7 @@ impl Writer {
         }
         if self.process.is_stopping() {
             let is_progressing = self.shutdown.as_mut().is_some_and(ShutdownWatch::is_progressing);
-            self.process.stop(now, is_progressing);
+            self.process.stop(is_progressing);
             if self.hands_over {
                 self.process.postpone(now.after(SWITCHOVER_DELAY));
             }
@@ -134,7 +134,7 @@ impl Writer {
                 || is_prepared
                 || now.since(self.allowed) > PREPARE_TIMEOUT
             {
-                self.stop(context, now);
+                self.stop(context);
             }
             return;
         }
@@ -144,7 +144,7 @@ impl Writer {
         self.is_taking_over &= self.pid().is_some() && situation.active != Some(own);
         let is_needed = self.takes_over || self.is_taking_over || situation.needs(own);
         if orders.hand_over || orders.take_over || !is_needed {
-            self.stop(context, now);
+            self.stop(context);
         } else if is_informed && self.process.may_start(now) {
             let mut command = command();
             self.is_taking_over = std::mem::take(&mut self.takes_over);
@@ -155,12 +155,12 @@ impl Writer {
         }
     }
 
-    fn stop(&mut self, context: &Context, now: Timestamp) {
+    fn stop(&mut self, context: &Context) {
         if self.pid().is_some() {
             let directory = &context.dir.directory;
             let file = ClusterFile::load(directory).ok().flatten();
             self.shutdown = file.map(|file| ShutdownWatch::new(&file, directory));
-            self.process.stop(now, false);
+            self.process.stop(false);
         }
     }
 }

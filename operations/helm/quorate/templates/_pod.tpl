@@ -10,8 +10,7 @@
 automountServiceAccountToken: false
 # The variables of a Service named quorate-... would look like Quorate's own settings.
 enableServiceLinks: false
-# Time for the primary's shutdown checkpoint. A kill loses no commit.
-terminationGracePeriodSeconds: 300
+terminationGracePeriodSeconds: {{ .root.Values.terminationGracePeriodSeconds }}
 {{- with $image.pullSecrets }}
 imagePullSecrets:
   {{- range . }}

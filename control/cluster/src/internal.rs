@@ -1,0 +1,6 @@
+//! Items that only Quorate's own crates share. They may change in any release.
+
+pub mod process_work;
+pub mod waiting;
+
+pub use crate::cluster::node_start::NodeStart;
