@@ -1,4 +1,4 @@
-# Runs .ci/run for every change, and .ci/long on request. It adds no checks of its own.
+# Runs .ci/run for every change, and .ci/long weekly and on request. It adds no checks of its own.
 name: ci
 
 on:
@@ -6,12 +6,15 @@ on:
     branches: [main]
   pull_request:
   workflow_dispatch:
+  schedule:
+    - cron: '17 2 * * 0'
 
 permissions:
   contents: read
 
 concurrency:
-  group: ci-${{ github.ref }}
+  # By event, so that a push does not cancel the long checks.
+  group: ci-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: true
 
 env:
@@ -29,9 +32,9 @@ jobs:
       # As root, because the tests mount volumes and create namespaces. sudo resets PATH.
       - run: sudo --preserve-env env "PATH=$PATH" .ci/run
   long:
-    if: github.event_name == 'workflow_dispatch'
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-24.04
-    timeout-minutes: 300
+    timeout-minutes: 360
     steps:
       - uses: actions/checkout@v4
         with:

@@ -40,6 +40,7 @@ fn both_granularities_hold() {
 }
 
 #[test]
+#[ignore = "long: searches twice for every seeded bug"]
 fn split_model_detects_every_bug_that_the_fused_model_does() {
     // Run in parallel: most searches are exhaustive, and each uses only one core.
     let next = AtomicUsize::new(0);

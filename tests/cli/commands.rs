@@ -1,12 +1,12 @@
 //! The volume commands, run against a real cluster as a user runs them.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic, missing_docs)]
 
+use std::fs;
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
-use std::{fs, thread};
 
 use quorate_cluster::cluster;
 use quorate_core::id::PageId;
@@ -272,12 +272,9 @@ fn commits_survive_a_killed_node_and_a_killed_writer() {
     up.down();
 }
 
-/// Returns whether a process has opened a socket. Without `/proc`, waits a second instead.
+/// Returns whether a process has opened a socket.
 fn has_socket(process: u32) -> bool {
-    let Ok(files) = fs::read_dir(format!("/proc/{process}/fd")) else {
-        thread::sleep(Duration::from_secs(1));
-        return true;
-    };
+    let files = fs::read_dir(format!("/proc/{process}/fd")).unwrap();
     let mut targets = files.flatten().filter_map(|file| fs::read_link(file.path()).ok());
     targets.any(|target| target.to_string_lossy().starts_with("socket:"))
 }
@@ -496,6 +493,7 @@ fn a_node_that_fails_to_start_is_reported() {
 
 /// Writes above the limit wait at the client.
 #[test]
+#[ignore = "system: fills the memory of a writer"]
 fn a_writer_without_a_quorum_bounds_its_memory() {
     let directory = directory("memory");
     let up = Up::start(&directory);
@@ -510,11 +508,10 @@ fn a_writer_without_a_quorum_bounds_its_memory() {
     let status = fs::read_to_string(format!("/proc/{}/status", file.writer.pid.unwrap()));
     pids.iter().for_each(|pid| signal("-CONT", *pid));
     assert!((8..24).contains(&taken), "{taken} writes of 8 MiB are in the writer's memory");
-    if let Ok(status) = status {
-        let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
-        let kilobytes: u64 = resident.trim().trim_end_matches(" kB").trim().parse().unwrap();
-        assert!(kilobytes < 400 << 10, "{resident}");
-    }
+    let status = status.unwrap();
+    let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
+    let kilobytes: u64 = resident.trim().trim_end_matches(" kB").trim().parse().unwrap();
+    assert!(kilobytes < 400 << 10, "{resident}");
     drop(client);
     up.client().write_now(&[image(1, b"after")]).unwrap();
     up.down();

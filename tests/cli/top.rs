@@ -6,7 +6,7 @@ use std::io::Write;
 use std::process::{Child, Command, Stdio};
 
 use crate::support::cluster::Up;
-use crate::support::{PROGRAM, directory, fail, signal, skip, text, wait_until};
+use crate::support::{PROGRAM, directory, fail, require, signal, text, wait_until};
 
 /// A pseudo-terminal that is closed on drop.
 struct Terminal(Child);
@@ -26,15 +26,12 @@ fn running() -> Option<u32> {
 
 /// A terminal that is left in raw mode does not echo input.
 #[test]
+#[ignore = "system: needs script and pgrep"]
 fn top_shows_the_cluster_and_restores_the_terminal() {
     let printed = fail(&["top", "--dir", "nowhere"]);
     assert!(printed.contains("quorate status --watch"), "no terminal: {printed}");
-    // Only util-linux's `script` has `--version`, and the options that are used below.
-    let version = Command::new("script").arg("--version").output();
-    if !version.is_ok_and(|output| output.status.success()) {
-        skip("top", "there is no `script`, which gives a program a terminal");
-        return;
-    }
+    require::program("script");
+    require::program("pgrep");
     let up = Up::start(&directory("top"));
     let dir = text(&up.directory);
     for end in ["q", "\u{3}", "TERM", "closed", "closed, ignoring SIGHUP"] {

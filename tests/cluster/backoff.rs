@@ -5,12 +5,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_cluster::cluster::{self, Cluster};
+use quorate_cluster::cluster::Cluster;
 use quorate_runtime::clock::Clock;
 use quorate_volume::client::Client;
 use quorate_volume::config_file::WriterFile;
 
-use crate::support::{PROGRAM, Process, directory, text, wait_until};
+use crate::support::{PROGRAM, Process, directory, free_port, text, wait_until};
 
 /// The openings that a writer makes without delay.
 const BURST: usize = 32;
@@ -26,7 +26,7 @@ struct Writer {
 
 impl Writer {
     fn configure(cluster: &Cluster, home: &Path, standby: bool) -> Self {
-        let listen = cluster::free_addresses(1).unwrap()[0];
+        let listen = free_port();
         let file = WriterFile::new(cluster.volume(), listen, vec![cluster.addresses().to_vec()]);
         let config = home.join("writer.toml");
         fs::create_dir(home).unwrap();
@@ -61,6 +61,7 @@ fn assert_backs_off(mut open: impl FnMut()) {
 }
 
 #[test]
+#[ignore = "system: waits for back-off delays"]
 fn a_writer_in_a_crash_loop_backs_off() {
     let root = directory("backoff-crash");
     let cluster = Cluster::start(PROGRAM.as_ref(), &root).unwrap();
@@ -74,6 +75,7 @@ fn a_writer_in_a_crash_loop_backs_off() {
 
 /// No process restarts here: the fenced writer becomes a standby and takes over again.
 #[test]
+#[ignore = "system: waits for back-off delays"]
 fn a_standby_that_is_fenced_in_a_loop_backs_off() {
     let root = directory("backoff-fenced");
     let cluster = Cluster::start(PROGRAM.as_ref(), &root).unwrap();

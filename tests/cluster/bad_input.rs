@@ -18,7 +18,7 @@ use quorate_volume::volume::{PageImage, Volume, VolumeConfig};
 use quorate_wire::consistency::Consistency;
 use quorate_wire::wire::{self, Decoded, Envelope, HelloRefusal};
 
-use crate::support::{PROGRAM, TIMEOUT, skip, succeed, text, unused_path, wait_until};
+use crate::support::{PROGRAM, TIMEOUT, require, succeed, text, unused_path, wait_until};
 
 fn first() -> Position {
     Position::new(0).unwrap()
@@ -235,11 +235,11 @@ fn commands_without_a_cluster_suggest_starting_one() {
 
 /// The node reports the condition and keeps answering. It catches up when space is available.
 #[test]
+#[ignore = "system: needs root"]
 fn a_full_disk_stalls_one_node_and_loses_nothing() {
     let directory = unused_path("bad-input-full");
-    let Ok(disk) = SmallDisk::mount(&directory.join("a1"), 6 << 20) else {
-        return skip("a full disk", "this user cannot mount a file system");
-    };
+    require::root();
+    let disk = SmallDisk::mount(&directory.join("a1"), 6 << 20).unwrap();
     let mut cluster = Cluster::start(PROGRAM.as_ref(), &directory).unwrap();
     let volume = open(&cluster);
     let mut pages = 0;
@@ -272,11 +272,11 @@ fn a_full_disk_stalls_one_node_and_loses_nothing() {
 
 /// Failing to store a group's addresses must not stop the node.
 #[test]
+#[ignore = "system: needs root"]
 fn a_node_with_a_full_disk_stores_addresses_later() {
     let directory = unused_path("bad-input-full-book");
-    let Ok(_disk) = SmallDisk::mount(&directory.join("a1"), 32 << 20) else {
-        return skip("a full disk", "this user cannot mount a file system");
-    };
+    require::root();
+    let _disk = SmallDisk::mount(&directory.join("a1"), 32 << 20).unwrap();
     let cluster = Cluster::start_growing(PROGRAM.as_ref(), &directory, 16).unwrap();
     let volume = open(&cluster);
     write(&volume, 0, b"before");
@@ -296,13 +296,12 @@ fn a_node_with_a_full_disk_stores_addresses_later() {
 
 /// Reads continue, and the writes complete when space is available.
 #[test]
+#[ignore = "system: needs root"]
 fn writes_wait_while_all_disks_are_full() {
     let directory = unused_path("bad-input-all-full");
     let names = ["a1", "a2", "b1", "b2", "c1", "c2"];
-    let disks = names.map(|name| SmallDisk::mount(&directory.join(name), 6 << 20));
-    if disks.iter().any(Result::is_err) {
-        return skip("a full disk", "this user cannot mount a file system");
-    }
+    require::root();
+    let disks = names.map(|name| SmallDisk::mount(&directory.join(name), 6 << 20).unwrap());
     let cluster = Cluster::start(PROGRAM.as_ref(), &directory).unwrap();
     let volume = open(&cluster);
     write(&volume, 0, b"before");
@@ -322,7 +321,7 @@ fn writes_wait_while_all_disks_are_full() {
     let statuses = || Position::first(names.len()).map(status);
     wait_until("all disks are full", || statuses().all(|status| status.is_full));
     assert_eq!(read(&volume, 0), b"before");
-    for disk in disks.iter().flatten() {
+    for disk in &disks {
         disk.resize(512 << 20).unwrap();
     }
     for commit in commits {

@@ -12,7 +12,7 @@ use quorate_volume::client::Client;
 use quorate_volume::volume::PageImage;
 use quorate_wire::consistency::Consistency;
 
-use crate::support::{PROGRAM, TIMEOUT, directory, skip, text, wait_until};
+use crate::support::{PROGRAM, TIMEOUT, directory, require, text, wait_until};
 
 /// A btrfs file system on a loop device, unmounted on drop.
 struct Btrfs(PathBuf);
@@ -61,7 +61,10 @@ fn image(page: u64) -> PageImage {
 
 /// On btrfs, overwriting a preallocated block needs new space, so any write can fail.
 #[test]
+#[ignore = "long: needs root, a loop device and btrfs"]
 fn a_node_on_a_full_btrfs_stays_up_and_resumes() {
+    require::root();
+    require::program("mkfs.btrfs");
     let root = directory("btrfs");
     let mut cluster = Cluster::start_with_writer(PROGRAM.as_ref(), &root.join("data")).unwrap();
     let node = Position::new(0).unwrap();
@@ -69,10 +72,7 @@ fn a_node_on_a_full_btrfs_stays_up_and_resumes() {
     cluster.kill(node).unwrap();
     fs::rename(&home, &moved).unwrap();
     fs::create_dir(&home).unwrap();
-    let disk = match Btrfs::mount(&root.join("disk"), &home) {
-        Ok(disk) => disk,
-        Err(why) => return skip("a full btrfs (needs root and btrfs-progs)", &why),
-    };
+    let disk = Btrfs::mount(&root.join("disk"), &home).unwrap();
     run("cp", &["-a", text(&moved.join(".")), text(&home)]).unwrap();
     cluster.restart(node).unwrap();
     let mut client = Client::connect(cluster.writer_address(), &cluster.access(), TIMEOUT).unwrap();

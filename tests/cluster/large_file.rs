@@ -13,7 +13,7 @@ use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_volume::client::Client;
 use sha2::{Digest, Sha256};
 
-use crate::support::{PROGRAM, directory, position, skip};
+use crate::support::{PROGRAM, directory, position};
 
 /// Larger than any buffer, log file or cache, and not a multiple of the page size.
 const FILE_BYTES: u64 = 200_000_123;
@@ -47,13 +47,12 @@ fn generate(path: &Path) -> [u8; 32] {
 }
 
 #[test]
+#[ignore = "long: needs 2 GB of disk space"]
 fn a_large_file_survives_two_dead_nodes_and_a_restart() {
     let directory = directory("large");
     let disk = rustix::fs::statvfs(&directory).unwrap();
     let room = disk.f_bavail.saturating_mul(disk.f_frsize);
-    if room < ROOM_BYTES {
-        return skip("a large file", &format!("it needs {ROOM_BYTES} free bytes, not {room}"));
-    }
+    assert!(room >= ROOM_BYTES, "this test needs {ROOM_BYTES} free bytes, not {room}");
     let path = directory.join("file");
     let digest = generate(&path);
     let home = directory.join("cluster");

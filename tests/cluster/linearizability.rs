@@ -60,6 +60,7 @@ fn work(own: u64, file: &ClusterFile, history: &Mutex<History>, is_done: &Atomic
 
 /// Each client's own history can be consistent although a page goes back in time across clients.
 #[test]
+#[ignore = "system: waits for the failure detector"]
 fn clients_see_a_linearizable_history_across_failovers() {
     let up = Up::start_supervised(&directory("histories"));
     let file = up.file();

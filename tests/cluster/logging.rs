@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use quorate_cluster::cluster::Cluster;
 use serde_json::Value;
 
-use crate::support::{PROGRAM, directory, fail, skip, succeed, text, wait_until};
+use crate::support::{PROGRAM, directory, fail, succeed, text, wait_until};
 
 /// Starts six nodes and a writer.
 fn cluster(name: &str) -> (Cluster, PathBuf) {
@@ -52,9 +52,7 @@ fn a_fatal_error_is_logged_as_json_if_requested() {
 fn a_node_survives_a_full_log_destination() {
     let (cluster, directory) = cluster("logs-full");
     drop(cluster);
-    let Ok(full) = OpenOptions::new().write(true).open("/dev/full") else {
-        return skip("a full log destination", "there is no /dev/full");
-    };
+    let full = OpenOptions::new().write(true).open("/dev/full").unwrap();
     let config = directory.join("a1/node.toml");
     let mut node = Command::new(PROGRAM)
         .args(["node", "--config", text(&config)])

@@ -9,8 +9,8 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::support::cluster::Up;
-use crate::support::mount::{Mounted, can_mount};
-use crate::support::{PROGRAM, directory, fail, signal, succeed, text, wait_until};
+use crate::support::mount::Mounted;
+use crate::support::{PROGRAM, directory, fail, require, signal, succeed, text, wait_until};
 
 /// Exercises the file operations that databases, editors and shells rely on.
 fn use_it(at: &Path) {
@@ -66,10 +66,9 @@ fn use_it(at: &Path) {
 
 /// Files must be unchanged after a crash of the mount process, and after a takeover.
 #[test]
+#[ignore = "system: needs FUSE"]
 fn files_survive_the_mount_process() {
-    if !can_mount() {
-        return;
-    }
+    require::fuse();
     let up = Up::start_with_standby(&directory("mount"));
     let at = directory("mounted");
     let mut mounted = Mounted::new(&up, &at);
@@ -156,13 +155,12 @@ fn files_survive_the_mount_process() {
 /// PostgreSQL runs without full-page writes, so it could not repair a torn page. The kernel's page
 /// cache would split some writes in two.
 #[test]
+#[ignore = "system: needs FUSE"]
 fn a_kill_never_tears_a_write() {
     /// Parts of three blocks.
     const BYTES: usize = 2 * 8192;
     const OFFSET: u64 = 3200;
-    if !can_mount() {
-        return;
-    }
+    require::fuse();
     let up = Up::start_with_standby(&directory("mount-torn"));
     let at = directory("torn");
     let mut mounted = Mounted::new(&up, &at);
@@ -187,10 +185,10 @@ fn a_kill_never_tears_a_write() {
 }
 
 #[test]
+#[ignore = "system: needs FUSE and root"]
 fn mount_refuses_to_hide_or_overwrite_data() {
-    if !can_mount() {
-        return;
-    }
+    require::root();
+    require::fuse();
     let up = Up::start(&directory("mount-over"));
     let home = text(&up.directory).to_string();
     let full = directory("full");
@@ -210,29 +208,25 @@ fn mount_refuses_to_hide_or_overwrite_data() {
     mounted.unmount();
     other.down();
     assert_eq!(epoch(), before);
-    if rustix::process::geteuid().is_root() {
-        // Simulate a kernel without the `fuse` module.
-        let without = "mount --bind /dev/null /dev/fuse && exec \"$@\"";
-        let mut command = Command::new("unshare");
-        command.args(["--mount", "sh", "-c", without, "sh", PROGRAM]);
-        command.args(["mount", text(&directory("nowhere")), "--dir", &home]);
-        let printed = String::from_utf8(command.output().unwrap().stderr).unwrap();
-        assert!(printed.contains("requires the `fuse` kernel module"), "{printed}");
-    }
+    // Simulate a kernel without the `fuse` module.
+    let without = "mount --bind /dev/null /dev/fuse && exec \"$@\"";
+    let mut command = Command::new("unshare");
+    command.args(["--mount", "sh", "-c", without, "sh", PROGRAM]);
+    command.args(["mount", text(&directory("nowhere")), "--dir", &home]);
+    let printed = String::from_utf8(command.output().unwrap().stderr).unwrap();
+    assert!(printed.contains("requires the `fuse` kernel module"), "{printed}");
     up.down();
 
-    if rustix::process::geteuid().is_root() {
-        // Simulate a user who may not open the device.
-        let closed = "mount -t tmpfs none /dev && install -m 0 /proc/version /dev/fuse && \
+    // Simulate a user who may not open the device.
+    let closed = "mount -t tmpfs none /dev && install -m 0 /proc/version /dev/fuse && \
                       exec setpriv --bounding-set=-all --inh-caps=-all \"$@\"";
-        let up = Up::start(&directory("mount-closed"));
-        let mut command = Command::new("unshare");
-        command.args(["--mount", "sh", "-c", closed, "sh", PROGRAM]);
-        command.args(["mount", text(&directory("nowhere")), "--dir", text(&up.directory)]);
-        let printed = String::from_utf8(command.output().unwrap().stderr).unwrap();
-        assert!(printed.contains("Permission denied") && printed.contains("`fuse3`"), "{printed}");
-        up.down();
-    }
+    let up = Up::start(&directory("mount-closed"));
+    let mut command = Command::new("unshare");
+    command.args(["--mount", "sh", "-c", closed, "sh", PROGRAM]);
+    command.args(["mount", text(&directory("nowhere")), "--dir", text(&up.directory)]);
+    let printed = String::from_utf8(command.output().unwrap().stderr).unwrap();
+    assert!(printed.contains("Permission denied") && printed.contains("`fuse3`"), "{printed}");
+    up.down();
 
     let up = Up::start(&directory("mount-pages"));
     let home = text(&up.directory).to_string();
@@ -250,10 +244,9 @@ fn mount_refuses_to_hide_or_overwrite_data() {
 }
 
 #[test]
+#[ignore = "system: needs FUSE"]
 fn a_mount_survives_a_cluster_restart() {
-    if !can_mount() {
-        return;
-    }
+    require::fuse();
     // The writer of the cluster neither takes the volume, nor keeps the cluster from starting.
     for start in [Up::start, Up::start_with_standby] {
         let home = directory("mount-outlives");
@@ -275,10 +268,9 @@ fn a_mount_survives_a_cluster_restart() {
 
 /// A mount that was frozen sees waiting reads before it learns that it was fenced.
 #[test]
+#[ignore = "system: needs FUSE"]
 fn a_strict_read_is_never_answered_from_the_cache_alone() {
-    if !can_mount() {
-        return;
-    }
+    require::fuse();
     let up = Up::start(&directory("mount-strict"));
     let (home, at, next) = (text(&up.directory), directory("strict"), directory("strict-next"));
     let first = Mounted::run(&["mount", text(&at), "--strict", "--dir", home], &at);

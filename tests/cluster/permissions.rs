@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::panic, clippy::wildcard_enum_match_arm, missing_docs)]
 
 use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -27,7 +27,6 @@ use quorate_core::message::{
 use quorate_core::quorum::QuorumSet;
 use quorate_core::record::{Payload, Record};
 use quorate_core::truncation::{History, TruncationRange};
-use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::connection::{Connection, ConnectionError};
 use quorate_runtime::tls::{self, AUTHORITY_FILE, Credentials, FOLDER, TlsError, Transport};
 use quorate_volume::client::Client;
@@ -41,7 +40,7 @@ use quorate_wire::wire::client::{ClientRequest, Question};
 use quorate_wire::wire::scrub::Scrub;
 use quorate_wire::wire::{self, Envelope, Hello, HelloRefusal, Role};
 
-use crate::support::{PROGRAM, TIMEOUT, unused_path, wait_until};
+use crate::support::{PROGRAM, TIMEOUT, idle, unused_path, wait_until};
 
 /// The recipient of a request.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -431,9 +430,18 @@ fn every_request_is_denied_without_the_right_certificate() {
     let elsewhere = fixture.folder_beside("elsewhere");
     tls::issue(&elsewhere, other, &CertifiedRole::ALL, long).unwrap();
     let short = fixture.folder_beside("short");
-    tls::issue(&short, volume, &CertifiedRole::ALL, Duration::from_secs(2)).unwrap();
-    // Load these now: a process does not present a certificate that it knows has expired.
-    let expired = CertifiedRole::ALL.map(|role| (role, credentials(&short, volume, role)));
+    // A process does not load a certificate that has expired, so the lifetime grows until the
+    // certificates are loaded within it.
+    let expired = (1..8).find_map(|exponent| {
+        let lifetime = Duration::from_secs(1 << exponent);
+        tls::issue(&short, volume, &CertifiedRole::ALL, lifetime).unwrap();
+        let load = |role| {
+            let transport = Transport::Tls(Credentials::new(short.clone(), volume, role));
+            transport.check().is_ok().then_some((role, transport))
+        };
+        CertifiedRole::ALL.into_iter().map(load).collect::<Option<Vec<_>>>()
+    });
+    let expired = expired.unwrap();
     let expired = |role| &expired.iter().find(|(of, _)| *of == role).unwrap().1;
     let observer = fixture.hello(Role::Observer);
     wait_until("certificates expire", || {
@@ -527,17 +535,10 @@ fn idle_connections_do_not_lock_out_authenticated_clients() {
     let access = fixture.cluster.access();
     for to in [To::Node, To::Writer, To::Reader] {
         let address = fixture.address(to);
-        let knocking: Vec<TcpStream> =
-            (0..300).map(|_| TcpStream::connect(address).unwrap()).collect();
-        let clock = Clock::start();
-        match to {
+        idle::assert_served_first(address, b"", || match to {
             To::Node => assert!(fixture.cluster.status(Position::new(0).unwrap()).is_ok()),
             To::Reader | To::Writer => drop(Client::connect(address, &access, TIMEOUT).unwrap()),
-        }
-        // Less than the timeout of the idle connections.
-        let took = clock.now().since(Timestamp::default());
-        assert!(took < Duration::from_secs(4), "{to:?}: {took:?}");
-        drop(knocking);
+        });
     }
 }
 

@@ -9,7 +9,7 @@ use std::process::Command;
 use serde_json::Value;
 
 use crate::support::cluster::Up;
-use crate::support::{PROGRAM, directory, fail, succeed, text, wait_until};
+use crate::support::{PROGRAM, directory, fail, random, succeed, text, wait_until};
 
 const NODES: [&str; 6] = ["a1", "a2", "b1", "b2", "c1", "c2"];
 
@@ -53,7 +53,8 @@ fn corruption_is_repaired_or_reported() {
         succeed(&["write", page, words, "--dir", dir]);
     }
     // The last block of a log is rewritten from memory, so push the records out of it.
-    let filling: String = std::iter::repeat_with(fastrand::alphanumeric).take(8000).collect();
+    let mut random = random();
+    let filling: String = std::iter::repeat_with(|| random.alphanumeric()).take(8000).collect();
     for page in ["9", "109"] {
         succeed(&["write", page, &filling, "--dir", dir]);
     }

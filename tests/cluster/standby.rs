@@ -2,10 +2,9 @@
 #![allow(clippy::unwrap_used, clippy::indexing_slicing)]
 
 use std::path::Path;
-use std::thread;
-use std::time::Duration;
 
 use crate::support::cluster::{Up, has_standby};
+use crate::support::http::get;
 use crate::support::{Process, directory, fail, signal, succeed, text, wait_until};
 
 fn write(directory: &Path, words: &str) {
@@ -22,8 +21,15 @@ fn epoch(up: &Up) -> u64 {
     up.status()["writer"]["epoch"]["counter"].as_u64().unwrap()
 }
 
+/// Waits for a standby, and returns its name. On a host that stalls, it may be either writer.
+fn standby_name(up: &Up) -> String {
+    wait_until("there is a standby writer", || has_standby(up));
+    up.status()["others"][0]["name"].as_str().unwrap().to_owned()
+}
+
 /// No operator is involved: the next command finds the new writer.
 #[test]
+#[ignore = "system: waits for the failure detector"]
 fn a_killed_or_frozen_writer_fails_over() {
     let up = Up::start_with_standby(&directory("standby"));
     let home = up.directory.clone();
@@ -58,34 +64,34 @@ fn a_killed_or_frozen_writer_fails_over() {
     up.down();
 }
 
+/// A host that stalls the writer causes a legitimate takeover. That these faults alone cause none
+/// is checked in simulated time, by `a_standby_does_not_replace_a_healthy_writer`.
 #[test]
-fn a_standby_does_not_replace_a_healthy_writer() {
+#[ignore = "system: waits for the failure detector"]
+fn a_standby_outlasts_a_freeze_and_a_lost_quorum() {
     let up = Up::start_with_standby(&directory("needless"));
     let home = up.directory.clone();
-    wait_until("there is a standby writer", || has_standby(&up));
     let file = up.file();
-    let standby = file.standby.clone().unwrap();
-    // The standby misses heartbeats for a while, and a zone fails as well.
+    let name = standby_name(&up);
+    let standby = file.writers().find(|writer| writer.name == name).unwrap();
     signal("-STOP", standby.pid);
-    thread::sleep(Duration::from_secs(1));
     signal("-KILL", file.nodes[0].pid);
     signal("-KILL", file.nodes[1].pid);
     signal("-CONT", standby.pid);
-    thread::sleep(Duration::from_secs(1));
     write(&home, "still here");
-    assert_eq!((read(&home).as_str(), epoch(&up)), ("still here", 1));
-    // Without a write quorum neither can do anything.
+    assert_eq!(read(&home), "still here");
     signal("-STOP", file.nodes[2].pid);
-    thread::sleep(Duration::from_secs(1));
+    wait_until("the quorum is lost", || get(&up.page(), "/health").0 == 503);
     signal("-CONT", file.nodes[2].pid);
     write(&home, "and now");
-    assert_eq!((read(&home).as_str(), epoch(&up)), ("and now", 1));
+    assert_eq!(read(&home), "and now");
     // A client that connects to the standby is told that it is one.
-    let config = home.join("standby").join("writer.toml");
+    let standby = home.join(standby_name(&up));
+    let config = standby.join("writer.toml");
     let lonely = std::fs::read_to_string(&config).unwrap();
     let lonely: String =
         lonely.lines().filter(|line| !line.starts_with("writers")).collect::<Vec<_>>().join("\n");
-    let alone = home.join("standby").join("alone.toml");
+    let alone = standby.join("alone.toml");
     std::fs::write(&alone, lonely).unwrap();
     let printed = fail(&["read", "1", "--config", text(&alone)]);
     assert!(printed.contains("standby writer"), "{printed}");
@@ -93,6 +99,7 @@ fn a_standby_does_not_replace_a_healthy_writer() {
 }
 
 #[test]
+#[ignore = "system: waits for the failure detector"]
 fn a_load_continues_after_a_failover() {
     let up = Up::start_with_standby(&directory("load-on"));
     let home = up.directory.clone();

@@ -4,7 +4,6 @@
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 use std::{fs, thread};
 
 use quorate_volume::config_file::WriterFile;
@@ -12,7 +11,8 @@ use serde_json::Value;
 
 use crate::support::cluster::Up;
 use crate::support::{
-    PROGRAM, Process, directory, fail, free_port, run, signal, succeed, text, wait_until,
+    PROGRAM, Process, directory, fail, free_port, run, signal, succeed, text, wait_long_until,
+    wait_until,
 };
 
 /// Returns the kind and subject of the next event, skipping repair progress.
@@ -31,6 +31,16 @@ fn next(up: &Up) -> (String, String) {
 
 fn pair(event: &str, name: &str) -> (String, String) {
     (event.into(), name.into())
+}
+
+/// Kills the node `a1`, and returns the events that precede its restart.
+fn restart_a1(up: &Up) -> Vec<(String, String)> {
+    let killed = up.file().nodes[0].pid;
+    signal("-KILL", killed);
+    let events = std::iter::repeat_with(|| next(up));
+    let events = events.take_while(|event| *event != pair("started", "a1")).collect();
+    wait_until("the new process is listed", || ![None, killed].contains(&up.file().nodes[0].pid));
+    events
 }
 
 fn is_caught_up(up: &Up) -> bool {
@@ -169,12 +179,13 @@ fn requests_do_not_kill_a_starting_cluster() {
 
 /// Nodes that crash together have a common cause, and no repair can succeed without them.
 #[test]
+#[ignore = "system: waits for back-off delays"]
 fn nodes_that_repeatedly_crash_together_are_restarted() {
     let up = Up::start_as(&directory("together"), &["--no-standby"]);
     let home = text(&up.directory).to_string();
     succeed(&["write", "1", "before", "--dir", &home]);
     let (mut last, mut ended) = ([None; 3], [0; 3]);
-    while ended != [7; 3] {
+    wait_long_until("each node has crashed seven times", || {
         let file = up.file();
         for (index, (last, ended)) in last.iter_mut().zip(&mut ended).enumerate() {
             let pid = file.nodes[2 * index].pid;
@@ -183,8 +194,8 @@ fn nodes_that_repeatedly_crash_together_are_restarted() {
                 (*last, *ended) = (pid, *ended + 1);
             }
         }
-        thread::sleep(Duration::from_millis(50));
-    }
+        ended == [7; 3]
+    });
     wait_until("they are back", || is_caught_up(&up));
     succeed(&["write", "1", "after", "--dir", &home]);
     let names: Vec<String> = up.file().nodes.into_iter().map(|node| node.name).collect();
@@ -204,7 +215,8 @@ fn a_fenced_writer_is_not_restarted() {
     fs::write(&config, toml::to_string(&second).unwrap()).unwrap();
     let _second = Process::start(&["writer", "--leashed", "--config", text(&config)]);
     assert_eq!(next(&up), pair("ended", "writer"));
-    thread::sleep(Duration::from_secs(2));
+    // Restarts with equal delays happen in the order of the exits.
+    assert_eq!(restart_a1(&up), [pair("ended", "a1")]);
     succeed(&["write", "1", "mine", "--config", text(&config)]);
     up.down();
 }
@@ -248,6 +260,7 @@ fn a_closed_output_does_not_cut_the_shutdown_short() {
 }
 
 #[test]
+#[ignore = "system: waits for back-off delays"]
 fn a_manually_finished_repair_is_not_restarted() {
     let up = Up::start_supervised(&directory("finished"));
     let home = text(&up.directory).to_string();
@@ -258,13 +271,11 @@ fn a_manually_finished_repair_is_not_restarted() {
         succeed(&["repair", "c2", "--dir", &home]);
     }
     succeed(&["repair", "--resume", "--dir", &home]);
-    // Longer than the delay before a failed repair is retried.
-    thread::sleep(Duration::from_secs(12));
-    signal("-KILL", up.file().nodes[0].pid);
-    let mut printed = next(&up);
-    while printed != pair("ended", "a1") {
-        assert_ne!(printed, pair("replacing", "c2"));
-        printed = next(&up);
+    // The delays of these restarts add up to 12.6 s on the supervisor's own clock, which is longer
+    // than its delay before it retries a repair.
+    for _ in 0..6 {
+        let events = restart_a1(&up);
+        assert!(!events.contains(&pair("replacing", "c2")), "{events:?}");
     }
     up.down();
 }

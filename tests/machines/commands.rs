@@ -6,7 +6,7 @@ use std::fs;
 use super::deployment::{BUNDLE, Deployment, HOST_NAME};
 use crate::support::help::Help;
 use crate::support::machines::Family;
-use crate::support::{skip, wait_long_until};
+use crate::support::{require, wait_long_until};
 
 /// It creates a cluster of its own on the machine that runs it.
 const LOCAL_ONLY: [&str; 1] = ["pg torture"];
@@ -168,11 +168,7 @@ impl Tour {
     }
 
     fn upgrade(&self) {
-        let is_other = |bin: &String| std::env::var("QUORATE_POSTGRES_BIN").as_ref() != Ok(bin);
-        let Some(bin) = std::env::var("QUORATE_TEST_NEWER_POSTGRES").ok().filter(is_other) else {
-            self.note("pg upgrade");
-            return skip("pg upgrade from another machine", "it needs QUORATE_TEST_NEWER_POSTGRES");
-        };
+        let bin = require::newer_postgres();
         let version = || self.query("show server_version_num").parse::<u32>().unwrap();
         let before = version();
         self.run(&format!("pg upgrade --bin {}", fs::canonicalize(bin).unwrap().display()));
@@ -182,8 +178,9 @@ impl Tour {
 }
 
 #[test]
+#[ignore = "long: needs PostgreSQL 15 and 18, FUSE, root and dnsmasq"]
 fn every_pg_command_works_from_a_fourth_machine() {
-    let Some(deployment) = Deployment::start("machines-commands", Family::V4) else { return };
+    let deployment = Deployment::start("machines-commands", Family::V4);
     let tour = Tour { deployment, remaining: leaves(&["pg".into()]).into() };
     tour.run("pg init");
     tour.run("pg status");

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::support::machines::{Family, Machine, Network, Service, output_of};
 use crate::support::workload::{SqlClient, Workload};
-use crate::support::{read_file, runs_long_tests, wait_long_until};
+use crate::support::{read_file, wait_long_until};
 
 /// The operator's bundle on the fourth machine.
 pub(super) const BUNDLE: &str = "cluster/operator";
@@ -54,21 +54,21 @@ pub(super) struct Deployment {
 }
 
 impl Deployment {
-    /// Starts a healthy cluster for a long test, or reports a skip.
-    pub(super) fn start(name: &str, family: Family) -> Option<Self> {
+    /// Starts a healthy cluster.
+    pub(super) fn start(name: &str, family: Family) -> Self {
         Self::start_with(name, family, "")
     }
 
     /// The same, with further `tables` in `quorate.toml`.
-    pub(super) fn start_with(name: &str, family: Family, tables: &str) -> Option<Self> {
-        let mut network = runs_long_tests(name).then(|| Network::new(name, family))??;
+    pub(super) fn start_with(name: &str, family: Family, tables: &str) -> Self {
+        let mut network = Network::start(name, family);
         let machines = ["db1", "db2", "db3"].map(|name| network.add(name));
         let operator = network.add("operator");
         configure(&operator, "cluster", &machines, tables);
         let services = install(&operator, "cluster", &machines);
         let deployment = Self { network, machines, services, operator };
         deployment.wait_until_healthy();
-        Some(deployment)
+        deployment
     }
 
     /// Returns a shell command on the operator's machine.

@@ -32,8 +32,9 @@ fn recover(deployment: &Deployment, [erased, damaged]: [usize; 2]) {
 }
 
 #[test]
+#[ignore = "long: needs PostgreSQL, FUSE, root and dnsmasq"]
 fn three_lost_disks_are_replaced_while_postgresql_is_stopped() {
-    let Some(mut deployment) = Deployment::start("machines-stopped", Family::V4) else { return };
+    let mut deployment = Deployment::start("machines-stopped", Family::V4);
     deployment.client().query("create table kept as select 7 id");
     let [erased, damaged] = others(&deployment);
     let node = format!("{}.1", deployment.machines[damaged].name);
@@ -44,8 +45,9 @@ fn three_lost_disks_are_replaced_while_postgresql_is_stopped() {
 }
 
 #[test]
+#[ignore = "long: needs PostgreSQL, FUSE, root and dnsmasq"]
 fn a_forced_recovery_cancels_a_stalled_automatic_repair() {
-    let Some(mut deployment) = Deployment::start("machines-stalled", Family::V4) else { return };
+    let mut deployment = Deployment::start("machines-stalled", Family::V4);
     deployment.client().query("create table kept as select 7 id");
     let [erased, damaged] = others(&deployment);
     let node = format!("{}.1", deployment.machines[damaged].name);

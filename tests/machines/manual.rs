@@ -15,8 +15,9 @@ fn scripts(heading: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "system: needs PostgreSQL, FUSE, root and dnsmasq"]
 fn the_manual_leads_from_empty_machines_to_psql() {
-    let Some(mut network) = Network::new("machines-manual", Family::V4) else { return };
+    let mut network = Network::start("machines-manual", Family::V4);
     let machines = ["db1", "db2", "db3"].map(|name| network.add(name));
     let operator = network.add("operator");
     let [configure, install, connect] = &scripts("Start on three machines")[..] else {

@@ -11,8 +11,9 @@ use crate::support::wait_long_until;
 const DNS_OUTAGE: Duration = Duration::from_secs(300);
 
 #[test]
+#[ignore = "long: needs PostgreSQL, FUSE, root and dnsmasq"]
 fn a_partition_of_each_zone_loses_nothing() {
-    let Some(deployment) = Deployment::start("machines-partition", Family::V4) else { return };
+    let deployment = Deployment::start("machines-partition", Family::V4);
     let workload = deployment.start_workload();
     for (index, machine) in deployment.machines.iter().enumerate() {
         let role = if deployment.primary() == index { "the primary" } else { "no primary" };
@@ -28,7 +29,7 @@ fn a_partition_of_each_zone_loses_nothing() {
 }
 
 fn change_each_address(name: &str, family: Family) {
-    let Some(mut deployment) = Deployment::start(name, family) else { return };
+    let mut deployment = Deployment::start(name, family);
     let workload = deployment.start_workload();
     for index in 0..3 {
         let role = if deployment.primary() == index { "the primary" } else { "no primary" };
@@ -44,19 +45,22 @@ fn change_each_address(name: &str, family: Family) {
 }
 
 #[test]
+#[ignore = "long: needs PostgreSQL, FUSE, root and dnsmasq"]
 fn new_addresses_fail_no_commit() {
     change_each_address("machines-addresses", Family::V4);
 }
 
 #[test]
+#[ignore = "long: needs PostgreSQL, FUSE, root and dnsmasq"]
 fn machines_with_only_ipv6_survive_new_addresses() {
     change_each_address("machines-ipv6", Family::V6);
 }
 
 /// No reset reaches the primary, and a response in flight disables TCP's keepalive probes.
 #[test]
+#[ignore = "long: needs PostgreSQL, FUSE, root and dnsmasq"]
 fn sessions_that_are_cut_off_release_their_locks() {
-    let Some(mut deployment) = Deployment::start("machines-locks", Family::V4) else { return };
+    let mut deployment = Deployment::start("machines-locks", Family::V4);
     let primary = deployment.primary();
     let other = (primary + 2) % 3;
     let observer = deployment.client_of(&[(primary + 1) % 3], 5432);
@@ -86,8 +90,9 @@ fn stop_dns(deployment: &Deployment) {
 }
 
 #[test]
+#[ignore = "long: is slow, and needs PostgreSQL, FUSE, root and dnsmasq"]
 fn five_minutes_without_dns_disturb_no_connection() {
-    let Some(deployment) = Deployment::start("machines-dns", Family::V4) else { return };
+    let deployment = Deployment::start("machines-dns", Family::V4);
     let workload = deployment.start_workload();
     stop_dns(&deployment);
     thread::sleep(DNS_OUTAGE);
@@ -101,10 +106,9 @@ fn five_minutes_without_dns_disturb_no_connection() {
 
 /// The second failover goes to a writer that was started while DNS was down.
 #[test]
+#[ignore = "long: needs PostgreSQL, FUSE, root and dnsmasq"]
 fn failovers_do_not_need_dns() {
-    let Some(mut deployment) = Deployment::start("machines-dns-failover", Family::V4) else {
-        return;
-    };
+    let mut deployment = Deployment::start("machines-dns-failover", Family::V4);
     let workload = deployment.start_workload();
     stop_dns(&deployment);
     for _ in 0..2 {

@@ -5,8 +5,9 @@ use crate::support::machines::Family;
 use crate::support::wait_long_until;
 
 #[test]
+#[ignore = "system: needs PostgreSQL, FUSE, root and dnsmasq"]
 fn losing_the_machine_of_the_primary_loses_nothing() {
-    let Some(mut deployment) = Deployment::start("machines-loss", Family::V4) else { return };
+    let mut deployment = Deployment::start("machines-loss", Family::V4);
     let workload = deployment.start_workload();
     for _ in 0..2 {
         let lost = deployment.primary();
@@ -22,8 +23,9 @@ fn losing_the_machine_of_the_primary_loses_nothing() {
 
 /// The procedure of `docs/operating/upgrading.md`, with the same binary before and after.
 #[test]
+#[ignore = "long: needs PostgreSQL, FUSE, root and dnsmasq"]
 fn machines_restart_one_at_a_time() {
-    let Some(mut deployment) = Deployment::start("machines-restart", Family::V4) else { return };
+    let mut deployment = Deployment::start("machines-restart", Family::V4);
     let workload = deployment.start_workload();
     let primary = deployment.primary();
     for index in [(primary + 1) % 3, (primary + 2) % 3, primary] {
@@ -39,8 +41,9 @@ fn machines_restart_one_at_a_time() {
 }
 
 #[test]
+#[ignore = "long: needs PostgreSQL, FUSE, root and dnsmasq"]
 fn a_machine_can_be_started_to_take_over() {
-    let Some(mut deployment) = Deployment::start("machines-take", Family::V4) else { return };
+    let mut deployment = Deployment::start("machines-take", Family::V4);
     let other = (deployment.primary() + 2) % 3;
     deployment.services[other].take().unwrap().stop();
     let command = ["quorate", "serve", "--take-over"];
@@ -50,8 +53,9 @@ fn a_machine_can_be_started_to_take_over() {
 }
 
 #[test]
+#[ignore = "system: needs PostgreSQL, FUSE, root and dnsmasq"]
 fn a_machine_with_an_empty_disk_votes_only_after_a_repair() {
-    let Some(mut deployment) = Deployment::start("machines-disk", Family::V4) else { return };
+    let mut deployment = Deployment::start("machines-disk", Family::V4);
     let workload = deployment.start_workload();
     let members = |deployment: &Deployment| -> Vec<(String, bool)> {
         let groups = deployment.json("members");
@@ -97,8 +101,9 @@ fn a_machine_with_an_empty_disk_votes_only_after_a_repair() {
 }
 
 #[test]
+#[ignore = "long: needs PostgreSQL, FUSE, root and dnsmasq"]
 fn metadata_survives_a_backtrack_and_the_loss_of_a_machine() {
-    let Some(mut deployment) = Deployment::start("machines-metadata", Family::V4) else { return };
+    let mut deployment = Deployment::start("machines-metadata", Family::V4);
     let (client, lost) = (deployment.client(), deployment.primary());
     let survivor = (lost + 2) % 3;
     let host = deployment.machines[survivor].name.clone();
@@ -140,8 +145,9 @@ fn metadata_survives_a_backtrack_and_the_loss_of_a_machine() {
 
 /// Its writer, nodes and PostgreSQL keep running, but its endpoints and its admin API hang.
 #[test]
+#[ignore = "long: needs PostgreSQL, FUSE, root and dnsmasq"]
 fn a_frozen_supervisor_beside_the_primary_does_not_block_the_cluster() {
-    let Some(deployment) = Deployment::start("machines-frozen", Family::V4) else { return };
+    let deployment = Deployment::start("machines-frozen", Family::V4);
     let workload = deployment.start_workload();
     let frozen = deployment.primary();
     deployment.service(frozen).signal("STOP");

@@ -1,19 +1,19 @@
 //! A database that pauses, with clients and a replica on other machines.
 
-use std::thread;
 use std::time::Duration;
 
 use super::deployment::Deployment;
 use crate::support::machines::Family;
-use crate::support::wait_long_until;
+use crate::support::{check_throughout, wait_long_until};
+
+/// Longer than a machine waits before it takes over from an unreachable primary.
+const BEYOND_TAKEOVER: Duration = Duration::from_secs(15);
 
 #[test]
+#[ignore = "long: needs PostgreSQL, FUSE, root and dnsmasq"]
 fn the_endpoint_of_any_machine_resumes_the_primary() {
     let settings = "[database]\npause_after = \"2s\"";
-    let Some(mut deployment) = Deployment::start_with("machines-pause", Family::V4, settings)
-    else {
-        return;
-    };
+    let mut deployment = Deployment::start_with("machines-pause", Family::V4, settings);
     let wait_until_paused = |deployment: &Deployment| {
         wait_long_until("it is paused", || {
             deployment.json("pg status")["pause"]["is_paused"] == true
@@ -33,11 +33,12 @@ fn the_endpoint_of_any_machine_resumes_the_primary() {
     // A paused primary must not look like a lost one.
     wait_until_paused(&deployment);
     let before = deployment.json("status");
-    thread::sleep(Duration::from_secs(15));
-    let after = deployment.json("status");
-    assert_eq!(after["verdict"]["mood"], "good", "{after}");
-    assert_eq!(after["postgres"]["pause"], before["postgres"]["pause"]);
-    assert_eq!(after["writer"]["epoch"], before["writer"]["epoch"]);
+    check_throughout(BEYOND_TAKEOVER, || {
+        let after = deployment.json("status");
+        assert_eq!(after["verdict"]["mood"], "good", "{after}");
+        assert_eq!(after["postgres"]["pause"], before["postgres"]["pause"]);
+        assert_eq!(after["writer"]["epoch"], before["writer"]["epoch"]);
+    });
 
     deployment.machines[primary].power_off();
     assert_eq!(ask(&deployment, (primary + 1) % 3, 5432, "table rows"), "7");

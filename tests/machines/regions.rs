@@ -8,8 +8,9 @@ use crate::support::workload::{SqlClient, Workload};
 const WEST: &str = "--config west/operator/quorate.toml";
 
 #[test]
+#[ignore = "long: needs PostgreSQL, FUSE, root and dnsmasq"]
 fn a_region_of_several_machines_survives_a_lost_machine_and_takes_over() {
-    let Some(mut east) = Deployment::start("machines-regions", Family::V4) else { return };
+    let mut east = Deployment::start("machines-regions", Family::V4);
     let mut west = ["west1", "west2", "west3"].map(|name| east.network.add(name));
     configure(&east.operator, "west", &west, "[database]\nsecondary = true");
     east.operator

@@ -5,12 +5,10 @@ use crate::support::machines::Family;
 use crate::support::wait_long_until;
 
 #[test]
+#[ignore = "long: needs PostgreSQL, FUSE, root and dnsmasq"]
 fn a_resize_outlasts_a_failover() {
     let settings = "[compute]\nsize = \"1cpu,1GB\"";
-    let Some(mut deployment) = Deployment::start_with("machines-scaling", Family::V4, settings)
-    else {
-        return;
-    };
+    let mut deployment = Deployment::start_with("machines-scaling", Family::V4, settings);
     let buffers = |deployment: &Deployment, index| {
         deployment.client_of(&[index], 5432).try_query("show shared_buffers").unwrap()
     };

@@ -8,15 +8,7 @@ use std::process::Command;
 use quorate_postgres::restore_points::now;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyPair, date_time_ymd};
 
-use crate::support::{directory, skip, succeed, text};
-
-fn has_openssl() -> bool {
-    let is_found = Command::new("openssl").arg("version").output().is_ok();
-    if !is_found {
-        skip("the authority's lifetime", "there is no openssl");
-    }
-    is_found
-}
+use crate::support::{directory, require, succeed, text};
 
 /// Runs `quorate certify`, and returns whether it reports a renewed authority.
 fn certify(folder: &Path, options: &[&str]) -> bool {
@@ -31,10 +23,9 @@ fn verifies(folder: &Path, authority: &str, certificate: &str, in_years: i64) ->
 }
 
 #[test]
+#[ignore = "system: needs openssl"]
 fn no_certificate_outlives_its_authority() {
-    if !has_openssl() {
-        return;
-    }
+    require::program("openssl");
     let folder = directory("authority-outlived");
     assert!(!certify(&folder, &["--postgres", "db.example.com", "--days", "7300"]));
     assert!(verifies(&folder, "ca.pem", "postgres.pem", 19));
@@ -50,10 +41,9 @@ fn no_certificate_outlives_its_authority() {
 }
 
 #[test]
+#[ignore = "system: needs openssl"]
 fn an_expired_authority_is_renewed_in_place() {
-    if !has_openssl() {
-        return;
-    }
+    require::program("openssl");
     let expired = |name: &str| {
         let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
         params.distinguished_name.push(DnType::CommonName, name);

@@ -5,18 +5,10 @@ use std::process::{Command, Output};
 
 use serde_json::Value;
 
-use super::{find_program, read};
-use crate::support::{directory, repository, skip, succeed, text};
+use super::read;
+use crate::support::{directory, repository, require, succeed, text};
 
 const REQUIRED: &str = "zones={x,y,z},fuse.resource=example.com/fuse";
-
-fn has_helm() -> bool {
-    let has = find_program("helm").is_some();
-    if !has {
-        skip("the Helm chart", "there is no helm");
-    }
-    has
-}
 
 fn template(release: &str, values: &[&str]) -> Output {
     let mut helm = Command::new("helm");
@@ -32,10 +24,9 @@ fn render(values: &str) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "system: needs Helm"]
 fn the_configuration_is_valid_and_lists_exactly_the_pods() {
-    if !has_helm() {
-        return;
-    }
+    require::program("helm");
     for (values, count) in [
         ("replica.count=0", 8),
         ("replica.count=15,database.count=3", 24),
@@ -85,10 +76,9 @@ fn the_configuration_is_valid_and_lists_exactly_the_pods() {
 }
 
 #[test]
+#[ignore = "system: needs Helm"]
 fn pods_use_the_version_and_the_user_of_the_image() {
-    if !has_helm() {
-        return;
-    }
+    require::program("helm");
     let image = format!("quorate:{}", env!("CARGO_PKG_VERSION"));
     let containerfile = read("Containerfile");
     let objects = render("replica.count=1");
@@ -103,10 +93,9 @@ fn pods_use_the_version_and_the_user_of_the_image() {
 }
 
 #[test]
+#[ignore = "system: needs Helm"]
 fn bad_values_are_refused_by_name() {
-    if !has_helm() {
-        return;
-    }
+    require::program("helm");
     let too_long = "x".repeat(29);
     for (release, values, cause) in [
         ("db", "zones={x,y}", "zones has 2 entries"),

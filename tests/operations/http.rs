@@ -2,22 +2,18 @@
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::print_stderr)]
 
 use std::collections::BTreeSet;
-use std::io::Write;
-use std::net::TcpStream;
 use std::os::unix::fs::{MetadataExt, symlink};
 use std::process::Command;
-use std::time::Duration;
 
 use quorate_admin::http::{MachineSummary, MachineView, serve_machine};
 use quorate_cluster::replicas::ReplicaSet;
 use quorate_postgres::restore_points::now;
-use quorate_runtime::clock::{Clock, Timestamp};
 use serde_json::Value;
 
 use crate::support::cluster::Up;
 use crate::support::http::get;
-use crate::support::postgres::{Psql, can_run_postgres, kill_primary, query, restore_point};
-use crate::support::{directory, free_port, signal, skip, succeed, text, wait_until};
+use crate::support::postgres::{Psql, kill_primary, query, restore_point};
+use crate::support::{directory, free_port, idle, require, signal, succeed, text, wait_until};
 
 /// Monitoring must see that writes have stopped, and must not see stale values.
 #[test]
@@ -45,16 +41,9 @@ fn metrics_and_health_report_the_current_state() {
 
     // Incomplete requests must not delay a health check.
     let address = page.trim_start_matches("http://").trim_end_matches('/');
-    let idle = |_| {
-        let mut stream = TcpStream::connect(address).unwrap();
-        stream.write_all(b"GET /").unwrap();
-        stream
-    };
-    let idle: Vec<TcpStream> = (0..300).map(idle).collect();
-    let clock = Clock::start();
-    assert_eq!(get(&page, "/health").0, 200);
-    assert!(clock.now() < Timestamp::new(Duration::from_secs(5)));
-    drop(idle);
+    idle::assert_served_first(address.parse().unwrap(), b"GET /", || {
+        assert_eq!(get(&page, "/health").0, 200);
+    });
 
     for node in [1, 3, 4] {
         signal("-KILL", up.file().nodes[node].pid);
@@ -88,10 +77,9 @@ fn wait_event(page: &str, component: &str, change: &str) {
 }
 
 #[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
 fn the_console_reports_load_and_events_without_query_text() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let up = Up::start_as(&directory("console-events"), &["--postgres"]);
     let (home, page) = (up.directory.clone(), up.page());
     let has_point = |is_it: &dyn Fn(&Value) -> bool| {
@@ -124,12 +112,13 @@ fn the_console_reports_load_and_events_without_query_text() {
     up.down();
 }
 
-/// Returns the DOM of `page` after its script has run, or `None` without a browser.
-fn render(page: &str) -> Option<String> {
+/// Returns the DOM of `page` after its script has run.
+fn render(page: &str) -> String {
     let options = "--headless --disable-gpu --disable-quic --no-first-run --disable-sync \
                    --disable-background-networking --disable-component-update \
                    --virtual-time-budget=1000 --dump-dom";
-    let name = format!("console-browser-{}", page.rsplit(':').next()?.trim_end_matches('/'));
+    let name =
+        format!("console-browser-{}", page.rsplit(':').next().unwrap().trim_end_matches('/'));
     let profile = format!("--user-data-dir={}", directory(&name).display());
     let is_root = std::fs::metadata("/proc/self").is_ok_and(|it| it.uid() == 0);
     let output = ["chromium", "chromium-browser", "google-chrome"].into_iter().find_map(|name| {
@@ -138,11 +127,13 @@ fn render(page: &str) -> Option<String> {
         command.arg("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1");
         command.args([&profile, page]).output().ok()
     });
-    Some(String::from_utf8(output?.stdout).unwrap())
+    let output = output.unwrap_or_else(|| panic!("this test needs Chromium"));
+    String::from_utf8(output.stdout).unwrap()
 }
 
 /// No other test runs the page's JavaScript.
 #[test]
+#[ignore = "system: needs Chromium"]
 fn a_browser_renders_the_console_with_names_as_text() {
     let hostile = |what: &str| format!("\"'><img src=x onerror=alert(1)>{what}");
     // The page reads a copy of the cluster's files, in which everything has such a name.
@@ -161,9 +152,7 @@ fn a_browser_renders_the_console_with_names_as_text() {
     };
     let address = serve_machine(([127, 0, 0, 1], 0).into(), &copy, move || machine.clone());
     let page = format!("http://{}/", address.unwrap());
-    let Some(empty) = render(&page) else {
-        return skip("the console", "Chromium is not installed");
-    };
+    let empty = render(&page);
     assert!(empty.contains("Status unknown") && empty.contains("503: no cluster yet"), "{empty}");
 
     let up = Up::start(&directory("console-page"));
@@ -182,7 +171,7 @@ fn a_browser_renders_the_console_with_names_as_text() {
     signal("-KILL", file.nodes[3].pid);
     wait_event(&page, "node", "down");
 
-    let seen = render(&page).unwrap();
+    let seen = render(&page);
     assert!(!seen.contains("<img"), "{seen}");
     let names = "own problem machine host place version replica node zone writer".split(' ');
     let names = names.chain(["node is down"]);
@@ -191,7 +180,7 @@ fn a_browser_renders_the_console_with_names_as_text() {
     for expected in names.chain(labels.map(String::from)) {
         assert!(seen.contains(&expected), "no {expected} in {seen}");
     }
-    let seen = render(&up.page()).unwrap();
+    let seen = render(&up.page());
     for expected in ["Accepting writes, 1 of 6 nodes down", "caught up", "Durable LSN (VDL)"] {
         assert!(seen.contains(expected), "no {expected} in {seen}");
     }

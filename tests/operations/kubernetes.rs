@@ -12,7 +12,7 @@ use self::pod::{Pod, string};
 use super::{page, unprivileged};
 use crate::support::machines::Network;
 use crate::support::markdown::code_blocks;
-use crate::support::{runs_long_tests, wait_long_until};
+use crate::support::wait_long_until;
 
 /// The zones of the documented values, and one that the chart must not use.
 const ZONES: [&str; 4] = ["west-1a", "west-1b", "west-1c", "west-1d"];
@@ -26,15 +26,15 @@ fn documented(words: &str) -> String {
     blocks.into_iter().find(|block| block.contains(words)).unwrap()
 }
 
-/// Installs the chart as documented, or reports a skip.
-fn install(name: &str) -> Option<(Network, ControlPlane)> {
-    let mut network = runs_long_tests(name).then(|| unprivileged::network(name))??;
-    let control_plane = ControlPlane::start(&mut network)?;
+/// Installs the chart as documented.
+fn install(name: &str) -> (Network, ControlPlane) {
+    let mut network = unprivileged::network(name);
+    let control_plane = ControlPlane::start(&mut network);
     control_plane.add_nodes(&ZONES, FUSE);
     control_plane.0.write("values.yaml", &code_blocks(&page("kubernetes"), "yaml")[0]);
     control_plane.0.run(&documented("helm install"));
     control_plane.0.run(&documented("create secret"));
-    Some((network, control_plane))
+    (network, control_plane)
 }
 
 fn selects(selector: &Value, pod: &Value) -> bool {
@@ -46,8 +46,9 @@ fn selects(selector: &Value, pod: &Value) -> bool {
 }
 
 #[test]
+#[ignore = "long: needs PostgreSQL, FUSE, root, dnsmasq, Helm and Kubernetes"]
 fn the_api_server_accepts_the_chart_and_the_scheduler_spreads_it() {
-    let Some((_network, control_plane)) = install("kubernetes-api") else { return };
+    let (_network, control_plane) = install("kubernetes-api");
     let run = |script: &str| control_plane.0.run(script);
     let pods = control_plane.scheduled_pods("default", 9);
     let configuration = control_plane.get("configmap quorate");
@@ -164,8 +165,9 @@ impl Release {
 }
 
 #[test]
+#[ignore = "long: needs PostgreSQL, FUSE, root, dnsmasq, Helm and Kubernetes"]
 fn the_pods_of_the_chart_serve_queries() {
-    let Some((mut network, control_plane)) = install("kubernetes-pods") else { return };
+    let (mut network, control_plane) = install("kubernetes-pods");
     let pods = control_plane.scheduled_pods("default", 9).into_iter();
     let pods = pods.map(|object| Pod::new(&mut network, object)).collect();
     let mut release = Release { pods, control_plane };

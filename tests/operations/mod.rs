@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use quorate_core::geometry::Limits;
@@ -16,7 +16,7 @@ use crate::support::http::get;
 use crate::support::machines::{Login, output_of};
 use crate::support::markdown::code_blocks;
 use crate::support::shell::quorate_commands;
-use crate::support::{PROGRAM, directory, read_file, repository, skip, text};
+use crate::support::{PROGRAM, directory, read_file, repository, require, text};
 
 mod certificates;
 mod chart;
@@ -39,12 +39,6 @@ fn page(name: &str) -> String {
 /// Returns the documents of a file in YAML.
 fn yaml(path: &str) -> Vec<Value> {
     serde_saphyr::from_multiple(&read(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
-}
-
-/// Returns where `program` is on the `PATH`.
-fn find_program(program: &str) -> Option<PathBuf> {
-    let path = std::env::var_os("PATH")?;
-    std::env::split_paths(&path).map(|it| it.join(program)).find(|it| it.is_file())
 }
 
 /// Copies `operations/` to the working directory of a machine.
@@ -132,6 +126,7 @@ fn every_series_in_alerts_and_dashboards_is_served() {
 
 /// Every machine reports the whole cluster, and one Prometheus may hold several clusters.
 #[test]
+#[ignore = "system: needs promtool"]
 fn every_panel_shows_one_volume_once() {
     let dashboard: Value = serde_json::from_str(&read("grafana/quorate.json")).unwrap();
     let (mut series, mut checks) = (Vec::new(), Vec::new());
@@ -165,9 +160,11 @@ fn every_panel_shows_one_volume_once() {
     let test = json!({ "interval": "1m", "input_series": series, "promql_expr_test": checks });
     let path = directory("operations-dashboard").join("test.yaml");
     fs::write(&path, json!({ "tests": [test] }).to_string()).unwrap();
-    let Ok(output) = Command::new("promtool").args(["test", "rules"]).arg(path).output() else {
-        return skip("the dashboard's queries", "there is no promtool");
-    };
+    let output = Command::new(require::program("promtool"))
+        .args(["test", "rules"])
+        .arg(path)
+        .output()
+        .unwrap();
     let printed = [output.stdout, output.stderr].concat();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&printed));
 }
@@ -194,16 +191,18 @@ fn every_alert_is_documented() {
 }
 
 #[test]
+#[ignore = "system: needs promtool"]
 fn alerts_pass_their_promtool_tests() {
     let folder = directory("operations-alerts");
     for file in ["alerts.yaml", "alerts_test.yaml"] {
         fs::write(folder.join(file), read(&format!("prometheus/{file}"))).unwrap();
     }
     for command in [["check", "rules", "alerts.yaml"], ["test", "rules", "alerts_test.yaml"]] {
-        let output = Command::new("promtool").args(command).current_dir(&folder).output();
-        let Ok(output) = output else {
-            return skip("alerts", "there is no promtool (on Debian: apt-get install prometheus)");
-        };
+        let output = Command::new(require::program("promtool"))
+            .args(command)
+            .current_dir(&folder)
+            .output()
+            .unwrap();
         let printed = [output.stdout, output.stderr].concat();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&printed));
     }
@@ -211,11 +210,9 @@ fn alerts_pass_their_promtool_tests() {
 
 /// systemd ignores an invalid line and starts the unit anyway.
 #[test]
+#[ignore = "system: needs systemd-analyze"]
 fn systemd_accepts_the_units() {
-    if Command::new("systemd-analyze").arg("--version").output().is_err() {
-        skip("units", "there is no systemd-analyze");
-        return;
-    }
+    require::program("systemd-analyze");
     let directory = directory("operations-units");
     for unit in UNITS.iter().chain(&["quorate"]) {
         // A unit's own drop-in overrides the shared one, which does not apply to `quorate`.

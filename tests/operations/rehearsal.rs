@@ -3,7 +3,6 @@
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
-use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -13,8 +12,7 @@ use serde_json::Value;
 
 use super::{commands, page, read};
 use crate::support::markdown::code_blocks;
-use crate::support::postgres::can_run_postgres;
-use crate::support::{PROGRAM, directory, free_port, signal, skip, text, wait_until};
+use crate::support::{PROGRAM, directory, free_port, require, signal, text, wait_until};
 
 /// The section that has the configuration files.
 const START: &str = "Start on three machines";
@@ -61,23 +59,16 @@ impl Drop for Deployment {
 }
 
 impl Deployment {
-    /// Creates a deployment in its own loopback subnet, or returns `None` if that is unavailable.
-    fn new(name: &str, network: u32) -> Option<Self> {
+    /// Creates a deployment in its own loopback subnet.
+    fn new(name: &str, network: u32) -> Self {
         // All of 127.0.0.0/8 is local. The pid keeps concurrent test runs apart.
         let network = format!("127.{}.", (std::process::id() * 5 + network) % 250 + 1);
-        if TcpListener::bind(format!("{network}1.1:0")).is_err() {
-            skip(
-                "the documented procedures",
-                "this machine has no address but 127.0.0.1 of its own",
-            );
-            return None;
-        }
         let directory = directory(name);
         for folder in ["etc", "var/writer", "var/second"] {
             fs::create_dir_all(directory.join(folder)).unwrap();
         }
         let run = std::env::temp_dir().join(format!("quorate-{network}run"));
-        Some(Self { directory, run, network, processes: Vec::new(), status_options: Vec::new() })
+        Self { directory, run, network, processes: Vec::new(), status_options: Vec::new() }
     }
 
     /// Replaces the documented paths and addresses with those of this deployment.
@@ -261,7 +252,7 @@ impl Deployment {
 
 #[test]
 fn the_documented_procedures_work() {
-    let Some(mut deployment) = Deployment::new("operations-rehearsal", 0) else { return };
+    let mut deployment = Deployment::new("operations-rehearsal", 0);
     deployment.start_nodes();
     deployment.write_writers("");
     let [first, second] = WRITERS;
@@ -323,11 +314,10 @@ fn the_documented_procedures_work() {
 }
 
 #[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
 fn postgresql_fails_over_as_documented() {
-    if !can_run_postgres() {
-        return;
-    }
-    let Some(mut deployment) = Deployment::new("operations-postgres", 1) else { return };
+    require::postgres();
+    let mut deployment = Deployment::new("operations-postgres", 1);
     deployment.start_nodes();
     let steps = section("Run PostgreSQL");
     deployment.run(&commands(&steps)[0]);
@@ -363,8 +353,9 @@ fn postgresql_fails_over_as_documented() {
 
 /// The steward also survives being killed, and does not replace a node that only restarts.
 #[test]
+#[ignore = "long: waits for the repair controller"]
 fn the_steward_replaces_a_zone_as_documented() {
-    let Some(mut deployment) = Deployment::new("operations-steward", 2) else { return };
+    let mut deployment = Deployment::new("operations-steward", 2);
     deployment.start_all();
     // In a second group.
     deployment.give("write 1048577 hello");
@@ -413,7 +404,7 @@ fn the_steward_replaces_a_zone_as_documented() {
 /// Otherwise the remaining groups would stay at five copies.
 #[test]
 fn an_interrupted_replacement_can_be_repeated() {
-    let Some(mut deployment) = Deployment::new("operations-again", 3) else { return };
+    let mut deployment = Deployment::new("operations-again", 3);
     deployment.start_all();
     // In a fourth group.
     deployment.give("write 3145729 hello --grow");
@@ -434,7 +425,7 @@ fn an_interrupted_replacement_can_be_repeated() {
 /// make an operator discard healthy disks.
 #[test]
 fn commands_name_the_members_that_their_configuration_lacks() {
-    let Some(mut deployment) = Deployment::new("operations-outdated", 4) else { return };
+    let mut deployment = Deployment::new("operations-outdated", 4);
     deployment.start_all();
     deployment.lose_three();
     let lost = &commands(&section("Three disks lost"))[0];

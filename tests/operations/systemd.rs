@@ -7,7 +7,7 @@ use std::process::Command;
 use super::unprivileged::{network, provide_fuse};
 use super::{copy_operations, read};
 use crate::support::machines::{HOME, Machine, output_of};
-use crate::support::{runs_long_tests, skip, text, wait_long_until};
+use crate::support::{text, wait_long_until};
 
 const SYSTEMD: &str = "/lib/systemd/systemd";
 
@@ -36,8 +36,9 @@ fn copy_repository(machine: &Machine) {
 }
 
 #[test]
+#[ignore = "system: needs PostgreSQL, FUSE, root and dnsmasq"]
 fn install_refuses_before_it_changes_anything_and_can_be_repeated() {
-    let Some(mut network) = network("operations-install") else { return };
+    let mut network = network("operations-install");
     let machine = network.add("db1");
     machine.run("quorate configure --into a db1 db2 db3; quorate configure --into b db1 db2 db3");
     copy_repository(&machine);
@@ -123,14 +124,11 @@ impl Booted {
 }
 
 #[test]
+#[ignore = "long: needs PostgreSQL, FUSE, root, dnsmasq, systemd and cgroup2"]
 fn the_commands_of_install_start_a_cluster_under_systemd() {
-    if !runs_long_tests("a cluster under systemd") {
-        return;
-    }
-    let Some(mut network) = network("operations-systemd") else { return };
-    let Some(group) = ControlGroup::create().filter(|_| Path::new(SYSTEMD).exists()) else {
-        return skip("a cluster under systemd", "it needs systemd and a writable cgroup2");
-    };
+    let mut network = network("operations-systemd");
+    assert!(Path::new(SYSTEMD).exists(), "this test needs {SYSTEMD}");
+    let Some(group) = ControlGroup::create() else { panic!("this test needs a writable cgroup2") };
     let operator = network.add("operator");
     operator.run("quorate configure --into cluster db1 db2 db3");
     let script = read("install");

@@ -2,17 +2,13 @@
 
 use serde_json::Value;
 
-use super::find_program;
 use crate::support::machines::{Family, Login, Network};
-use crate::support::{skip, wait_long_until};
+use crate::support::{require, wait_long_until};
 
-/// Returns a network of machines on which `fusermount3` is installed, or reports a skip.
-pub(super) fn network(name: &str) -> Option<Network> {
-    if find_program("fusermount3").is_none() {
-        skip(name, "there is no fusermount3 (on Debian: apt-get install fuse3)");
-        return None;
-    }
-    Network::new(name, Family::V4)
+/// Returns a network of machines on which `fusermount3` is installed.
+pub(super) fn network(name: &str) -> Network {
+    require::program("fusermount3");
+    Network::start(name, Family::V4)
 }
 
 /// Gives the machine a `/dev/fuse` of its own with this mode. On a real machine, udev sets 666.
@@ -21,8 +17,9 @@ pub(super) fn provide_fuse(machine: &Login, mode: &str) {
 }
 
 #[test]
+#[ignore = "system: needs PostgreSQL, FUSE, root and dnsmasq"]
 fn postgresql_runs_and_fails_over_without_root() {
-    let Some(mut network) = network("operations-unprivileged") else { return };
+    let mut network = network("operations-unprivileged");
     let machine = network.add("laptop");
     provide_fuse(&machine, "666");
     machine.run("useradd --uid 7000 --user-group owner; install -d -o owner -m 700 /var/lib/own");

@@ -5,18 +5,18 @@ use std::fs;
 
 use crate::support::cluster::Up;
 use crate::support::postgres::{
-    Psql, active_writer, can_run_postgres, client, kill_primary, query, query_replica,
-    restore_point, status,
+    Psql, active_writer, client, kill_primary, query, query_replica, restore_point, status,
 };
-use crate::support::{Process, directory, fail, signal, skip, succeed, text, wait_until};
+use crate::support::{
+    Process, directory, fail, free_port, require, signal, succeed, text, wait_until,
+};
 
 /// Extensions have their own index types and WAL records, which must recover without full-page
 /// images.
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn contrib_extensions_survive_a_failover() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let up = Up::start_as(&directory("pg-contrib"), &["--postgres", "--readers", "1"]);
     let home = up.directory.clone();
     // Only contrib: other installed extensions may need `shared_preload_libraries`.
@@ -60,10 +60,9 @@ fn contrib_extensions_survive_a_failover() {
 
 /// Internal sessions are superusers, so a user-defined operator would run with their privileges.
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn user_objects_and_settings_do_not_affect_internal_sessions() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let up = Up::start_as(&directory("pg-own"), &["--postgres"]);
     let home = up.directory.clone();
     let trap = "create role app; grant create on schema public to app; set role app; \
@@ -81,10 +80,9 @@ fn user_objects_and_settings_do_not_affect_internal_sessions() {
 /// The server sees proxied clients as local, so a `trust` line would admit anyone who reaches the
 /// port. Replicas must also pick up changed rules.
 #[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
 fn trust_rules_do_not_admit_proxied_clients() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let up = Up::start_as(&directory("pg-rules"), &["--postgres", "--readers", "1"]);
     let home = up.directory.clone();
     query(&home, "create role trusted login");
@@ -105,10 +103,9 @@ fn trust_rules_do_not_admit_proxied_clients() {
 
 /// Otherwise it would write to the original's archive and consume its publications.
 #[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
 fn a_clone_disables_archiving_and_replication() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let first = Up::start_as(&directory("pg-connected"), &["--postgres"]);
     let (home, into) = (first.directory.clone(), directory("pg-unconnected"));
     query(&home, "alter system set archive_mode = on");
@@ -116,9 +113,11 @@ fn a_clone_disables_archiving_and_replication() {
     let moment = restore_point(&home, "create table noted(); drop table noted");
     let printed = succeed(&["pg", "backtrack", "--to", &moment, "--dir", text(&home)]);
     query(&home, "select pg_create_physical_replication_slot('standby')");
-    let arguments = ["pg", "clone", text(&into), "--port=6551", "--json", "--dir", text(&home)];
+    let port = free_port().port();
+    let port_flag = format!("--port={port}");
+    let arguments = ["pg", "clone", text(&into), &port_flag, "--json", "--dir", text(&home)];
     let clone = Up::run(&into, &arguments);
-    assert_eq!(clone.file().postgres.unwrap().port(), 6551);
+    assert_eq!(clone.file().postgres.unwrap().port(), port);
     let ties = "select current_setting('archive_mode'), \
         current_setting('max_logical_replication_workers'), count(*) from pg_replication_slots";
     assert_eq!([query(&home, ties), query(&into, ties)], ["on|4|1", "off|0|0"]);
@@ -132,10 +131,9 @@ fn a_clone_disables_archiving_and_replication() {
 }
 
 #[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
 fn a_switchover_drains_transactions_up_to_a_timeout() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let up = Up::start_as(&directory("pg-drain"), &["--postgres"]);
     let home = up.directory.clone();
     let mut psql = Psql::connect(&home);
@@ -155,10 +153,9 @@ fn a_switchover_drains_transactions_up_to_a_timeout() {
 
 /// While a node hangs, the old writer can restart before the standby has taken over.
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn a_switchover_finishes_when_a_process_hangs() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let up = Up::start_as(&directory("pg-handover"), &["--postgres"]);
     let home = up.directory.clone();
     let switch_without = |frozen| {
@@ -185,21 +182,20 @@ fn a_switchover_finishes_when_a_process_hangs() {
 
 /// `pg init` must never touch an existing database.
 #[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
 fn pg_init_start_and_stop_work() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let home = directory("pg-init");
     assert!(fail(&["pg", "status", "--dir", text(&home)]).contains("--postgres"));
-    succeed(&["pg", "init", "--port=6541", "--readers-port=6542", "--dir", text(&home)]);
+    let address = free_port();
+    let port = format!("--port={}", address.port());
+    let readers_port = format!("--readers-port={}", free_port().port());
+    succeed(&["pg", "init", &port, &readers_port, "--dir", text(&home)]);
     let printed = fail(&["pg", "init", "--dir", text(&home)]);
     assert!(printed.contains("pg start"), "{printed}");
-    let _up = Up::run(
-        &home,
-        &["pg", "start", "--postgres", "--port=6541", "--json", "--dir", text(&home)],
-    );
+    let _up = Up::run(&home, &["pg", "start", "--postgres", &port, "--json", "--dir", text(&home)]);
     assert_eq!(query(&home, "select 1"), "1");
-    assert_eq!(status(&home)["address"], "127.0.0.1:6541");
+    assert_eq!(status(&home)["address"], address.to_string());
     let printed = fail(&["pg", "backtrack", "--to=2999-01-01T00:00:00Z", "--dir", text(&home)]);
     assert!(printed.contains("is in the future"), "{printed}");
     assert!(fail(&["backtrack", "--to=9", "--dir", text(&home)]).contains("pg backtrack"));
@@ -211,10 +207,9 @@ fn pg_init_start_and_stop_work() {
 /// A large temporary table would use up the backtrack window. Unlogged tables stay on the volume,
 /// because they survive a clean shutdown.
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn temporary_tables_stay_off_the_volume() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let up = Up::start_as(&directory("pg-temporary"), &["--postgres"]);
     let home = up.directory.clone();
     let vdl = || up.status()["writer"]["vdl"].as_u64().unwrap();
@@ -244,10 +239,10 @@ fn temporary_tables_stay_off_the_volume() {
 /// One WAL sender must keep up with all writing clients. A writer leads its own session, and must
 /// still exit if it is frozen when its cluster is killed.
 #[test]
+#[ignore = "long: needs PostgreSQL, FUSE and root"]
 fn wal_senders_and_writers_get_scheduling_priority() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::root();
+    require::postgres();
     let up = Up::start_as(&directory("pg-priority"), &["--postgres", "--readers", "1"]);
     let home = up.directory.clone();
     // Returns a field of `/proc/PID/stat`, counted from the state.
@@ -255,16 +250,11 @@ fn wal_senders_and_writers_get_scheduling_priority() {
         let words = fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
         Some(words.rsplit_once(") ")?.1.split(' ').nth(index)?.to_string())
     };
-    let may = std::thread::spawn(|| rustix::process::setpriority_process(None, -10).is_ok());
-    if may.join().unwrap() {
-        let sender = "select coalesce(max(pid), 0) from pg_stat_replication";
-        let goes_first = || field(&query(&home, sender), 16).as_deref() == Some("-10");
-        wait_until("the WAL sender has priority", goes_first);
-        kill_primary(&up);
-        wait_until("the new WAL sender has priority", goes_first);
-    } else {
-        skip("priorities", "this user can't raise them");
-    }
+    let sender = "select coalesce(max(pid), 0) from pg_stat_replication";
+    let goes_first = || field(&query(&home, sender), 16).as_deref() == Some("-10");
+    wait_until("the WAL sender has priority", goes_first);
+    kill_primary(&up);
+    wait_until("the new WAL sender has priority", goes_first);
     query(&home, "select 1");
     let (file, name) = (up.file(), active_writer(&home).unwrap());
     let writer = file.writers().find(|writer| writer.name == name).unwrap().pid;

@@ -7,8 +7,7 @@ use std::process::Output;
 
 use serde_json::Value;
 
-use crate::support::postgres::can_run_postgres;
-use crate::support::{PROGRAM, Process, fail, run, signal, succeed, text, unused_path};
+use crate::support::{PROGRAM, Process, fail, require, run, signal, succeed, text, unused_path};
 
 fn arguments<'a>(directory: &'a Path, workloads: &'a str) -> Vec<&'a str> {
     let tiny = "bench pg --json --scale 1 --turns 1 --clients 2 --dir".split(' ');
@@ -21,10 +20,9 @@ fn rows(output: &Output) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn selected_workloads_are_compared_and_released_rows_remain() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let directory = unused_path("bench-pg");
     let mut arguments = arguments(&directory, "load,reads,standbys,memory");
     arguments.extend(["--seconds", "1"]);
@@ -52,10 +50,9 @@ fn selected_workloads_are_compared_and_released_rows_remain() {
 }
 
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn a_signal_stops_the_servers_and_removes_their_files() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let directory = unused_path("bench-pg-signal");
     let mut arguments = arguments(&directory, "load,reads");
     arguments.extend(["--seconds", "3600"]);

@@ -4,18 +4,17 @@
 use std::path::Path;
 
 use crate::support::cluster::Up;
-use crate::support::postgres::{RESERVED_PORTS, can_run_postgres, kill_primary, query, status};
-use crate::support::{directory, fail, succeed, text};
+use crate::support::postgres::{kill_primary, query, reserved_ports, status};
+use crate::support::{directory, fail, require, succeed, text};
 
 fn sum(home: &Path) -> String {
     query(home, "select count(*), sum(hashtext(rows::text)::bigint) from rows")
 }
 
 #[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
 fn a_clone_is_an_independent_snapshot() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let first = Up::start_as(&directory("cloned"), &["--postgres"]);
     let (home, into) = (first.directory.clone(), directory("clone"));
     // Long incompressible rows, so that copying takes a while.
@@ -59,7 +58,7 @@ fn a_clone_is_an_independent_snapshot() {
     assert_eq!(sum(&into), expected);
     succeed(&["down", "--dir", text(&into)]);
     drop(clone);
-    let again = Up::start_as(&into, &RESERVED_PORTS[3]);
+    let again = Up::start_as(&into, &reserved_ports().each_ref().map(String::as_str));
     assert_eq!(sum(&into), expected);
     let printed = fail(&["pg", "clone", text(&into), "--dir", text(&home)]);
     assert!(printed.contains("is not running"), "{printed}");

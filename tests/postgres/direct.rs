@@ -8,16 +8,13 @@ use std::sync::{Arc, RwLock};
 use std::{fs, thread};
 
 use crate::support::cluster::{Up, has_standby};
-use crate::support::postgres::{
-    Psql, active_writer, can_run_postgres, client, query, restore_point, status,
+use crate::support::postgres::{Psql, active_writer, client, query, restore_point, status};
+use crate::support::{
+    Process, directory, free_port, free_ports, require, signal, succeed, text, wait_until,
 };
-use crate::support::{Process, directory, free_port, signal, succeed, text, wait_until};
 
-/// Returns the first of six free ports. Each test has a range that no cluster or kernel assigns.
-fn free_ports(from: u16) -> u16 {
-    let is_free = |port| TcpListener::bind(("127.0.0.1", port)).is_ok();
-    (from..from + 990).step_by(6).find(|first| (*first..first + 6).all(is_free)).unwrap()
-}
+/// The ports of the servers of two writers and the replicas.
+const DIRECT_PORTS: u16 = 6;
 
 /// Returns a `psql` with the connection string `kind` of `pg status`, followed by `options`.
 fn psql(up: &Up, kind: &str, options: &str) -> Command {
@@ -79,11 +76,10 @@ fn relay(node: SocketAddr, partition: &Arc<RwLock<()>>) -> String {
 }
 
 #[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
 fn servers_listen_themselves_with_tls_and_host_rules() {
-    if !can_run_postgres() {
-        return;
-    }
-    let first = free_ports(7000);
+    require::postgres();
+    let first = free_ports(DIRECT_PORTS);
     let direct = format!("--direct={first}");
     let up = Up::start_as(&directory("pg-direct"), &["--postgres", "--readers=1", &direct]);
     let home = up.directory.clone();
@@ -133,11 +129,10 @@ fn servers_listen_themselves_with_tls_and_host_rules() {
 }
 
 #[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
 fn a_primary_that_may_be_fenced_stops_answering() {
-    if !can_run_postgres() {
-        return;
-    }
-    let first = free_ports(8100);
+    require::postgres();
+    let first = free_ports(DIRECT_PORTS);
     let direct = format!("--direct={first}");
     let up = Up::start_as(&directory("pg-lease"), &["--postgres", "--no-repair", &direct]);
     let (home, file) = (up.directory.clone(), up.file());

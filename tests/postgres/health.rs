@@ -5,28 +5,21 @@ use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
 use quorate_postgres::temporary;
-use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_volume::config_file::{MountFile, WriterFile};
 use serde_json::Value;
 
 use crate::support::cluster::Up;
 use crate::support::http::get;
-use crate::support::postgres::{active_writer, can_run_postgres, query, query_replica, status};
-use crate::support::{Process, directory, free_port, signal, succeed, text, wait_until};
+use crate::support::postgres::{active_writer, query, query_replica, status};
+use crate::support::{Process, directory, free_port, require, signal, succeed, text, wait_until};
 
 const PRIMARY_UP: &str = "quorate_postgres_primary_up";
 
-/// Prometheus's default scrape timeout.
-const SCRAPE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Scrapes `page`, which must answer in time, and returns the value of one series.
+/// Scrapes `page`, and returns the value of one series.
 fn metric(page: &str, series: &str) -> Option<f64> {
-    let clock = Clock::start();
     let (_, metrics) = get(page, "/metrics");
-    assert!(clock.now() < Timestamp::new(SCRAPE_TIMEOUT), "the scrape took {}", clock.now());
     metrics.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok())
 }
 
@@ -80,10 +73,9 @@ impl Drop for Suspended {
 }
 
 #[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
 fn a_frozen_or_restarted_primary_is_reported_without_log_noise() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let up = Up::start_as(&directory("health-frozen"), &["--postgres"]);
     let (home, page) = (up.directory.clone(), up.page());
     for setting in ["log_statement = 'all'", "log_disconnections = on", "log_checkpoints = off"] {
@@ -123,10 +115,9 @@ fn a_frozen_or_restarted_primary_is_reported_without_log_noise() {
 }
 
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn a_primary_that_hangs_or_fails_at_start_is_reported() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let up = Up::start_as(&directory("health-start"), &["--postgres"]);
     let (home, page) = (up.directory.clone(), up.page());
     wait_healthy(&page);
@@ -164,10 +155,9 @@ fn a_primary_that_hangs_or_fails_at_start_is_reported() {
 }
 
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn a_stalled_or_frozen_replica_is_reported() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let up = Up::start_as(&directory("health-replica"), &["--postgres"]);
     let (home, page) = (up.directory.clone(), up.page());
     query(&home, "create table rows(id int)");
@@ -210,10 +200,9 @@ fn a_stalled_or_frozen_replica_is_reported() {
 }
 
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn the_backtrack_window_follows_the_oldest_restore_point() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let up = Up::start_as(&directory("health-window"), &["--postgres", "--backtrack-window=2000"]);
     let (home, page) = (up.directory.clone(), up.page());
     query(&home, "create table rows(padding text)");
@@ -249,10 +238,9 @@ fn a_volume_without_a_database_has_no_postgres_series() {
 }
 
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn a_primary_on_another_machine_is_probed_without_a_password() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let up = Up::start(&directory("health-remote"));
     let home = up.directory.clone();
     fs::write(home.join("postgres.password"), "a password").unwrap();

@@ -12,12 +12,10 @@ use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 use crate::support::cluster::{Up, has_standby};
-use crate::support::postgres::{
-    Psql, can_run_postgres, client, query, query_replica, restore_point,
-};
+use crate::support::postgres::{Psql, client, query, query_replica, restore_point};
 use crate::support::{
-    PROGRAM, Process, directory, fail, free_port, runs_long_tests, signal, succeed, text,
-    unused_path, wait_until,
+    PROGRAM, Process, directory, fail, free_port, require, signal, succeed, text, unused_path,
+    wait_until,
 };
 
 const PASSWORD: &str = r"s3:cr'et\ 7";
@@ -205,10 +203,9 @@ fn assert_password_is_hidden(home: &Path) {
 }
 
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn an_import_is_checked_first_and_can_be_cancelled() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let (source, up) = (Source::create("import-cancel"), cluster("import-cancel"));
     let home = &up.directory;
     query(home, "create table mine ()");
@@ -253,10 +250,9 @@ fn an_import_is_checked_first_and_can_be_cancelled() {
 }
 
 #[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
 fn an_import_cuts_over_only_after_a_clean_shutdown() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let (source, up) = (Source::create("import-finish"), cluster("import-finish"));
     let (home, dir) = (&up.directory, text(&up.directory));
     succeed(&["pg", "reader", "add", "--dir", dir]);
@@ -308,10 +304,9 @@ fn an_import_cuts_over_only_after_a_clean_shutdown() {
 }
 
 #[test]
+#[ignore = "long: is slow, and needs PostgreSQL and FUSE"]
 fn an_import_survives_a_failover_in_every_phase() {
-    if !runs_long_tests("failovers during an import") || !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let (source, up) = (Source::create("import-kills"), cluster("import-kills"));
     source.run("pgbench", &["--initialize", "--scale=4"]);
     let insert = || source.query("insert into rows default values");
@@ -361,10 +356,9 @@ fn an_import_survives_a_failover_in_every_phase() {
 
 /// `QUORATE_TEST_IMPORT_SCALE` is pgbench's scale. The default makes a database of 2 GB.
 #[test]
+#[ignore = "long: is slow, and needs PostgreSQL and FUSE"]
 fn a_large_import_under_load_loses_nothing() {
-    if !runs_long_tests("an import under load") || !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let scale = env::var("QUORATE_TEST_IMPORT_SCALE").unwrap_or_else(|_| "137".into());
     let (source, up) = (Source::create("import-load"), cluster("import-load"));
     source.run("pgbench", &["--initialize", "--scale", &scale]);

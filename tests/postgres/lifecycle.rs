@@ -9,17 +9,17 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 
 use quorate_cluster::cluster;
-use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_volume::cluster_file;
 use serde_json::Value;
 
 use crate::support::cluster::{Up, has_standby};
 use crate::support::mount::Mounted;
 use crate::support::postgres::{
-    Psql, RESERVED_PORTS, active_writer, can_run_postgres, query, query_replica, restore_point,
-    status,
+    Psql, active_writer, query, query_replica, reserved_ports, restore_point, status,
 };
-use crate::support::{PROGRAM, Process, directory, fail, signal, succeed, text, wait_until};
+use crate::support::{
+    PROGRAM, Process, directory, fail, require, signal, succeed, text, wait_until,
+};
 
 /// Returns each replica's name, and whether it accepts connections.
 fn readers(home: &Path) -> Vec<(String, bool)> {
@@ -44,10 +44,9 @@ fn signal_reader(how: &str, home: &Path, name: &str) {
 /// Backends notice a dead postmaster only between statements. One that kept committing would
 /// corrupt the next server's files.
 #[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
 fn a_killed_postmaster_leaves_no_backend_running() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let up = Up::start_as(&directory("postgres-orphans"), &["--postgres"]);
     let home = up.directory.clone();
     query(&home, "create table rows(id int)");
@@ -85,11 +84,10 @@ fn a_killed_postmaster_leaves_no_backend_running() {
 }
 
 #[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
 fn committed_rows_survive_failovers() {
-    if !can_run_postgres() {
-        return;
-    }
-    let up = Up::start_as(&directory("postgres"), &RESERVED_PORTS[0]);
+    require::postgres();
+    let up = Up::start_as(&directory("postgres"), &reserved_ports().each_ref().map(String::as_str));
     let home = up.directory.clone();
     query(&home, "create table rows(id bigint primary key, padding text)");
     let (is_done, count) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
@@ -170,16 +168,15 @@ fn committed_rows_survive_failovers() {
 }
 
 #[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
 fn a_database_backtracks_to_just_before_a_mistake() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let up = Up::start_as(&directory("postgres-mistake"), &["--postgres"]);
     let home = up.directory.clone();
     query(&home, "create table rows(id int)");
     let drop_it = || {
         // Wait for a restore point at which the table exists.
-        thread::sleep(std::time::Duration::from_millis(300));
+        restore_point(&home, "select txid_current()");
         let before = query(&home, "select clock_timestamp()");
         query(&home, "drop table rows");
         before
@@ -206,17 +203,16 @@ fn a_database_backtracks_to_just_before_a_mistake() {
 
 /// They only lose their connection. A read error would suggest corruption.
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn clients_see_no_io_errors_during_a_backtrack() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let up = Up::start_as(&directory("postgres-lost"), &["--postgres"]);
     let home = up.directory.clone();
     // The table exceeds `shared_buffers`, so each query reads files.
     query(&home, "alter system set shared_buffers = '1MB'");
     query(&home, "create table rows as select repeat('x', 1000) x from generate_series(1, 5000)");
-    thread::sleep(std::time::Duration::from_secs(2));
-    succeed(&["pg", "backtrack", "--ago", "1", "--dir", text(&home)]);
+    let point = restore_point(&home, "select txid_current()");
+    succeed(&["pg", "backtrack", "--to", &point, "--dir", text(&home)]);
     assert_eq!(query(&home, "show shared_buffers"), "1MB");
 
     let is_done = AtomicBool::new(false);
@@ -251,12 +247,11 @@ fn clients_see_no_io_errors_during_a_backtrack() {
 
 /// The writer must not wait forever for the dead nodes.
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn initialization_stops_when_the_cluster_is_killed() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let home = directory("postgres-making");
-    let up = Up::start_as(&home, &RESERVED_PORTS[4]);
+    let up = Up::start_as(&home, &reserved_ports().each_ref().map(String::as_str));
     let writer = up.file().writer.pid.unwrap();
     let making = home.join("writer/messages.txt");
     wait_until("the volume is open", || {
@@ -269,12 +264,11 @@ fn initialization_stops_when_the_cluster_is_killed() {
 
 /// `pg password` makes the database accept the password in the file.
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn a_lost_password_can_be_reset() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let home = directory("postgres-password");
-    let up = Up::start_as(&home, &RESERVED_PORTS[5]);
+    let up = Up::start_as(&home, &reserved_ports().each_ref().map(String::as_str));
     // Wait until the database is up.
     assert_eq!(query(&home, "select 6"), "6");
     let secret = home.join("postgres.password");
@@ -291,10 +285,9 @@ fn a_lost_password_can_be_reset() {
 
 /// A killed cluster also leaves no process or mount behind.
 #[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
 fn refused_commands_explain_why_and_change_nothing() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let home = directory("postgres-wrong");
     // A volume with raw pages is refused, and keeps them.
     let pages = directory("postgres-pages");
@@ -323,7 +316,7 @@ fn refused_commands_explain_why_and_change_nothing() {
     mounted.unmount();
     up.down();
 
-    let up = Up::start_as(&home, &RESERVED_PORTS[1]);
+    let up = Up::start_as(&home, &reserved_ports().each_ref().map(String::as_str));
     query(&home, "create table rows(id int)");
     wait_until("there is a restore point", || status(&home)["oldest"]["lsn"].as_u64().is_some());
     let mut client = Psql::connect(&home);
@@ -342,12 +335,14 @@ fn refused_commands_explain_why_and_change_nothing() {
     // When the supervisor is killed, the writers exit at once. The next start recovers.
     let file = up.file();
     let writers: Vec<u32> = file.writers().filter_map(|writer| writer.pid).collect();
-    let clock = Clock::start();
+    let log = home.join(active_writer(&home).unwrap()).join("postgres.log");
+    let logged_before = std::fs::read_to_string(&log).unwrap().len();
     signal("-KILL", cluster::running(&home).unwrap().map(i32::cast_unsigned));
     let is_there = |pid: &u32| Path::new("/proc").join(pid.to_string()).join("exe").exists();
     wait_until("the writers have ended", || !writers.iter().any(is_there));
-    let seconds = clock.now().since(Timestamp::default()).as_secs();
-    assert!(seconds < 5, "the writers went on for {seconds} s");
+    // A clean shutdown would wait for the nodes, which have exited too.
+    let logged = std::fs::read_to_string(&log).unwrap().split_off(logged_before);
+    assert!(!logged.contains("fast shutdown request"), "{logged}");
     drop(up);
     let up = Up::start_as(&home, &[]);
     assert_eq!(query(&home, "select count(*) from rows"), "0");
@@ -359,12 +354,12 @@ fn refused_commands_explain_why_and_change_nothing() {
 /// Without a backtrack history, nothing keeps an abandoned point. Silently choosing another one
 /// would discard the data that the user wants back.
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn a_backtrack_to_an_abandoned_point_is_refused() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let windows = ["--backtrack-window", "400000", "--backtrack-window", "0s"];
-    let options = [&RESERVED_PORTS[2][..], &windows].concat();
+    let ports = reserved_ports();
+    let options = [&ports.each_ref().map(String::as_str)[..], &windows].concat();
     let up = Up::start_as(&directory("postgres-left"), &options);
     let home = up.directory.clone();
     assert_eq!(up.file().backtrack_window_lsns, 400_000);
@@ -417,10 +412,9 @@ fn up_address(home: &Path) -> String {
 /// SQL cannot change it any more. Retries must not reopen the volume, which would use up the
 /// backtrack window.
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn a_setting_that_prevents_startup_can_be_reset() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let up = Up::start_as(&directory("postgres-setting"), &["--postgres"]);
     let home = up.directory.clone();
     query(&home, "alter system set shared_preload_libraries = 'nowhere'");
@@ -463,10 +457,9 @@ fn a_setting_that_prevents_startup_can_be_reset() {
 }
 
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn a_version_mismatch_names_the_version_to_install() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let up = Up::start_as(&directory("postgres-version"), &["--postgres"]);
     let home = up.directory.clone();
     query(&home, "create table rows(id int)");
@@ -486,10 +479,9 @@ fn a_version_mismatch_names_the_version_to_install() {
 
 /// A replica must never show abandoned rows, or accept writes.
 #[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
 fn replicas_follow_failovers_and_backtracks() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let up = Up::start_as(&directory("pg-readers"), &["--postgres", "--readers", "1"]);
     let home = up.directory.clone();
     let sees = |expected: &str| {
@@ -564,10 +556,9 @@ fn replicas_follow_failovers_and_backtracks() {
 
 /// Otherwise a changed password or timeout would stop replication at the next failover.
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn changes_to_the_postgres_role_do_not_affect_replicas() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let up = Up::start_as(&directory("pg-role"), &["--postgres", "--readers", "1"]);
     let home = up.directory.clone();
     query(&home, "create table rows(id bigint)");
@@ -601,10 +592,9 @@ fn changes_to_the_postgres_role_do_not_affect_replicas() {
 /// A replica keeps changes in a local overlay on a pinned snapshot. It reinitializes when the
 /// overlay fills up.
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn a_replica_reinitializes_without_downtime() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let up = Up::start_as(&directory("pg-anew"), &["--postgres"]);
     let home = up.directory.clone();
     query(&home, "create table rows(id bigint primary key, padding text)");

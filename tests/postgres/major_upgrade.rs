@@ -11,11 +11,9 @@ use quorate_runtime::clock::{Clock, Timestamp};
 use serde_json::Value;
 
 use crate::support::cluster::{Up, has_standby};
-use crate::support::postgres::{
-    can_run_postgres, kill_primary, query, query_replica, restore_point, status,
-};
+use crate::support::postgres::{kill_primary, query, query_replica, restore_point, status};
 use crate::support::{
-    PROGRAM, Process, directory, fail, runs_long_tests, signal, skip, succeed, text, wait_until,
+    PROGRAM, Process, directory, fail, random, require, signal, succeed, text, wait_until,
 };
 
 const VERSION: &str = "select current_setting('server_version_num')::int / 10000";
@@ -39,27 +37,18 @@ fn start(home: &Path) -> Up {
 }
 
 impl Database {
-    fn create(name: &str) -> Option<Self> {
-        let Ok(bin) = env::var("QUORATE_TEST_NEWER_POSTGRES") else {
-            skip("a major upgrade", "QUORATE_TEST_NEWER_POSTGRES names no bin directory");
-            return None;
-        };
-        if !can_run_postgres() {
-            return None;
-        }
+    fn create(name: &str) -> Self {
+        let bin = require::newer_postgres();
+        require::postgres();
         let printed = Command::new(Path::new(&bin).join("postgres")).arg("-V").output().unwrap();
         let printed = String::from_utf8(printed.stdout).unwrap();
         let new = printed.split([' ', '.']).nth(2).unwrap().to_string();
         let home = directory(name);
         let (up, old) = (start(&home), query(&home, VERSION));
-        if old != "15" {
-            skip("a major upgrade", "the system's PostgreSQL is not version 15");
-            up.down();
-            return None;
-        }
+        assert_eq!(old, "15", "this test needs PostgreSQL 15 as the system's version");
         let rows = "select n, md5(n::text) from generate_series(1, 20000) n";
         query(&home, &format!("create table rows as {rows}; alter table rows add primary key (n)"));
-        Some(Self { up, home, bin, old, new })
+        Self { up, home, bin, old, new }
     }
 
     fn upgrade<'a>(&'a self, more: &[&'a str]) -> Vec<&'a str> {
@@ -96,8 +85,9 @@ impl Database {
 }
 
 #[test]
+#[ignore = "system: needs PostgreSQL 15 and 18, and FUSE"]
 fn an_upgrade_keeps_data_and_settings_and_can_be_backtracked() {
-    let Some(db) = Database::create("major-upgrade") else { return };
+    let db = Database::create("major-upgrade");
     let (home, dir) = (&db.home, text(&db.home));
     assert!(fail(&["pg", "upgrade", "--to", "99", "--dir", dir]).contains("99"));
     db.query("alter system set work_mem = '7MB'");
@@ -130,11 +120,9 @@ fn an_upgrade_keeps_data_and_settings_and_can_be_backtracked() {
 }
 
 #[test]
+#[ignore = "long: is slow, and needs PostgreSQL 15 and 18, and FUSE"]
 fn a_refused_or_failed_upgrade_leaves_the_old_version() {
-    if !runs_long_tests("failing major upgrades") {
-        return;
-    }
-    let Some(db) = Database::create("major-upgrade-failed") else { return };
+    let db = Database::create("major-upgrade-failed");
     let state = "select pg_postmaster_start_time(), count(*) from pg_db_role_setting";
     let (contents, unchanged) = (db.query(CONTENTS), db.query(state));
     db.query("alter system set vacuum_defer_cleanup_age = 1");
@@ -170,17 +158,16 @@ fn a_refused_or_failed_upgrade_leaves_the_old_version() {
 }
 
 #[test]
+#[ignore = "long: is slow, and needs PostgreSQL 15 and 18, and FUSE"]
 fn an_upgrade_that_is_killed_leaves_one_complete_version() {
     const KILLS: u32 = 10;
     // The switch is so late that a random kill rarely follows it.
     const KILLS_AFTER_SWITCH: u32 = 2;
-    if !runs_long_tests("killed major upgrades") {
-        return;
-    }
-    let Some(mut db) = Database::create("major-upgrade-killed") else { return };
+    let mut db = Database::create("major-upgrade-killed");
     let (mut point, clock) = (db.restore_point(), Clock::start());
     succeed(&db.upgrade(&[]));
     let duration = clock.now().since(Timestamp::default());
+    let mut random = random();
     let mut outcomes = Vec::new();
     for round in 0..KILLS + KILLS_AFTER_SWITCH {
         if db.query(VERSION) == db.new {
@@ -201,7 +188,7 @@ fn an_upgrade_that_is_killed_leaves_one_complete_version() {
             assert!(steps.any(|step| step.unwrap().contains("starting PostgreSQL")));
         } else {
             // One random point in each tenth of the upgrade.
-            thread::sleep((duration * round + duration.mul_f64(fastrand::f64())) / KILLS);
+            thread::sleep((duration * round + duration.mul_f64(random.f64())) / KILLS);
         }
         let delay = clock.now().since(Timestamp::default());
         if round % 2 == 0 {

@@ -6,16 +6,15 @@ use std::{fs, thread};
 use quorate_fs::mounting::mounts;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::cluster::Up;
-use crate::support::postgres::{Psql, can_run_postgres, client, kill_primary, query, status};
-use crate::support::{directory, fail, signal, skip, text, wait_until};
+use crate::support::cluster::{Up, has_standby};
+use crate::support::postgres::{Psql, active_writer, client, kill_primary, query, status};
+use crate::support::{directory, fail, require, signal, text, wait_long_until, wait_until};
 
 /// No transaction may fail, and a failover must work with the remaining nodes.
 #[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
 fn pgbench_continues_through_the_loss_of_a_zone() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let up = Up::start_as(&directory("pg-zone"), &["--postgres", "--no-repair"]);
     let made = client(&up, "pgbench").args(["-i", "-q"]).output().unwrap();
     assert!(made.status.success(), "{made:?}");
@@ -37,10 +36,9 @@ fn pgbench_continues_through_the_loss_of_a_zone() {
 /// Settings and replication slots are not in the WAL. They must wait too, or the next primary would
 /// lack acknowledged changes.
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn changes_wait_without_a_write_quorum_and_it_is_reported() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let up = Up::start_as(&directory("postgres-quorum"), &["--postgres", "--no-repair"]);
     let home = up.directory.clone();
     query(&home, "create table rows(id int)");
@@ -73,10 +71,9 @@ fn changes_wait_without_a_write_quorum_and_it_is_reported() {
 /// Until then, a promoted server's control file claims consistency at the promotion point. Recovery
 /// in standby mode would treat pages that were dropped since as corruption.
 #[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
 fn a_primary_fails_before_its_first_checkpoint() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let up = Up::start_as(&directory("pg-twice"), &["--postgres"]);
     let home = up.directory.clone();
     query(&home, "create table dropped as select generate_series(1, 20000) id");
@@ -94,30 +91,36 @@ fn a_primary_fails_before_its_first_checkpoint() {
 /// A process that is killed while it waits for its own FUSE mount can hang forever, which leaves no
 /// standby.
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn a_writer_killed_during_server_startup_exits() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let up = Up::start_as(&directory("pg-stuck"), &["--postgres"]);
     query(&up.directory, "create table rows as select 7 id");
+    // The window is short. Every kill must end the writer, and one of them must hit the window.
+    wait_long_until("a writer is killed while it waits for its mount", || kill_next_writer(&up));
+    up.down();
+}
+
+/// Kills the writer that takes over, and returns whether it was waiting for its own mount.
+fn kill_next_writer(up: &Up) -> bool {
+    wait_long_until("there is a standby writer", || has_standby(up));
     let file = up.file();
-    let next = file.standby.as_ref().unwrap().pid.unwrap();
+    let active = active_writer(&up.directory).unwrap();
+    let next = file.writers().find(|writer| writer.name != active).unwrap().pid.unwrap();
     let nodes = |how| {
         let processes = file.nodes.iter().map(|node| node.pid.unwrap().cast_signed());
         processes.for_each(|it| kill_process(Pid::from_raw(it).unwrap(), how).unwrap());
     };
-    kill_primary(&up);
+    kill_primary(up);
     // Poll without sleeping: the writer reads its files within milliseconds.
     let has_mounted = || mounts(file.volume()).unwrap().iter().any(|(_, it)| *it == next);
     wait_until("the next one has its files", || (0..10_000).any(|_| has_mounted()));
     nodes(Signal::STOP);
     let waits = || fs::read_to_string(format!("/proc/{next}/wchan")).unwrap().contains("request");
-    if !(0..100_000).any(|_| waits()) {
-        skip("a kill between question and answer", "the writer had read its files already");
-    }
+    let was_waiting = (0..100_000).any(|_| waits());
     signal("-KILL", Some(next));
     nodes(Signal::CONT);
     wait_until("it has ended", || fs::metadata(format!("/proc/{next}")).is_err());
     assert_eq!(query(&up.directory, "select id from rows"), "7");
-    up.down();
+    was_waiting
 }

@@ -9,14 +9,14 @@ use std::{fs, thread};
 use quorate_cluster::database;
 use quorate_postgres::pause::{PauseState, is_paused};
 use quorate_postgres::{State, socket};
-use quorate_runtime::clock::{Clock, Timestamp};
 
 use crate::support::cluster::{Up, has_standby};
 use crate::support::postgres::{
-    Psql, active_writer, can_run_postgres, client, kill_primary, query, query_replica, status,
+    Psql, active_writer, client, kill_primary, query, query_replica, status,
 };
 use crate::support::{
-    directory, fail, http, runs_long_tests, succeed, text, unused_path, wait_long_until,
+    check_throughout, directory, fail, http, random, require, succeed, text, unused_path,
+    wait_long_until,
 };
 
 /// Several times the idle time.
@@ -53,11 +53,10 @@ fn wait_until_paused(up: &Up) -> PauseState {
 }
 
 fn stays_running(up: &Up) {
-    let (before, clock) = (state(up), Clock::start());
-    while clock.now() < Timestamp::new(LONG) {
+    let before = state(up);
+    check_throughout(LONG, || {
         assert!(!before.is_paused && state(up) == before && servers(up) > 0);
-        thread::sleep(Duration::from_millis(100));
-    }
+    });
 }
 
 fn quorate(up: &Up, arguments: &[&str]) -> String {
@@ -66,10 +65,9 @@ fn quorate(up: &Up, arguments: &[&str]) -> String {
 }
 
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn only_clients_keep_the_servers_running() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let up = start("pause-clients", &[]);
     let home = &up.directory;
     query(home, "create unlogged table kept as select 7");
@@ -121,10 +119,9 @@ fn only_clients_keep_the_servers_running() {
 }
 
 #[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
 fn operations_work_while_paused() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let up = start("pause-operations", &[]);
     let (home, count) = (&up.directory, || query(&up.directory, "select count(*) from rows"));
     let prepare = || {
@@ -172,16 +169,26 @@ fn operations_work_while_paused() {
 }
 
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn clients_that_arrive_at_random_lose_nothing() {
-    if !can_run_postgres() {
-        return;
-    }
-    let wanted = if runs_long_tests("500 pauses") { 500 } else { 8 };
-    let up = start("pause-arrivals", &[]);
+    arrive_at_random(8);
+}
+
+#[test]
+#[ignore = "long: is slow, and needs PostgreSQL and FUSE"]
+fn five_hundred_pauses_lose_nothing() {
+    arrive_at_random(500);
+}
+
+/// Sends clients at random times until the database has paused `wanted` times.
+fn arrive_at_random(wanted: u64) {
+    require::postgres();
+    let mut random = random();
+    let up = start(&format!("pause-arrivals-{wanted}"), &[]);
     let (sockets, mut commits, mut during_shutdown) = (sockets(&up), 0, 0);
     while state(&up).pauses < wanted {
         // The shutdown begins shortly after the idle time. The first client ends the pause.
-        let first = fastrand::u64(950..1500);
+        let first = random.u64(950..1500);
         let arrive = |(delay, mut psql): (u64, Command)| {
             thread::sleep(Duration::from_millis(delay));
             let is_stopping = delay == first && is_paused(&sockets) && socket(&sockets).exists();
@@ -189,7 +196,7 @@ fn clients_that_arrive_at_random_lose_nothing() {
             assert!(output.status.success(), "{output:?}");
             usize::from(is_stopping)
         };
-        let delays = [first, first + fastrand::u64(1..100), first + fastrand::u64(1..300)];
+        let delays = [first, first + random.u64(1..100), first + random.u64(1..300)];
         during_shutdown += thread::scope(|scope| {
             let clients = delays
                 .map(|it| (it, client(&up, "psql")))
@@ -198,7 +205,7 @@ fn clients_that_arrive_at_random_lose_nothing() {
         });
         commits += delays.len();
         // On a slow machine, every client may come before the pause.
-        if fastrand::u8(..8) == 0 {
+        if random.u8(..8) == 0 {
             wait_long_until("it is paused", || state(&up).is_paused);
         }
     }

@@ -11,9 +11,9 @@ use quorate_postgres::{Programs, temporary};
 use quorate_volume::config_file::{MountFile, WriterFile};
 
 use crate::support::cluster::Up;
-use crate::support::postgres::{can_run_postgres, client, query};
+use crate::support::postgres::{client, query};
 use crate::support::{
-    PROGRAM, Process, directory, fail, free_port, run, signal, succeed, text, wait_until,
+    PROGRAM, Process, directory, fail, free_port, require, run, signal, succeed, text, wait_until,
 };
 
 /// A loopback address that a listener on 127.0.0.1 does not serve.
@@ -44,10 +44,9 @@ fn say(mut command: Command, words: &str) -> Output {
 }
 
 #[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
 fn remote_clients_must_use_tls() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let printed = fail(&["up", "--listen", ELSEWHERE, "--dir", text(&directory("remote-none"))]);
     assert!(printed.contains("--postgres"), "{printed}");
     let up = Up::start_as(&directory("remote"), &["--postgres", "--listen", ELSEWHERE]);
@@ -108,10 +107,9 @@ fn remote_clients_must_use_tls() {
 
 /// With writers on several machines there is no single endpoint, so clients use a libpq host list.
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn clients_find_the_primary_among_several_hosts() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let up = Up::start(&directory("remote-several"));
     let home = up.directory.clone();
     fs::write(home.join("postgres.password"), "a password").unwrap();
@@ -336,10 +334,9 @@ fn a_dump_that_changes_the_password_is_restored(endpoints: &Endpoints) {
 }
 
 #[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
 fn the_endpoints_behave_like_a_server() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let home = directory("endpoints");
     let options = ["--readers=1", "--allow=127.0.0.1,fd00::/8", "--memory=512MB"];
     let endpoints = Endpoints::start(&home, &options);

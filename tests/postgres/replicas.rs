@@ -11,10 +11,11 @@ use serde_json::json;
 
 use crate::support::cluster::Up;
 use crate::support::postgres::{
-    Psql, active_writer, can_run_postgres, kill_primary, query, query_replica, restore_point,
-    status,
+    Psql, active_writer, kill_primary, query, query_replica, restore_point, status,
 };
-use crate::support::{PROGRAM, Process, TIMEOUT, directory, signal, succeed, text, wait_until};
+use crate::support::{
+    PROGRAM, Process, TIMEOUT, directory, require, signal, succeed, text, wait_until,
+};
 
 /// Kills a backend, and waits until its server has been started again.
 fn crash_backend(home: &Path, options: &[&str]) {
@@ -28,10 +29,9 @@ fn crash_backend(home: &Path, options: &[&str]) {
 }
 
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn crashes_are_not_delayed_and_a_waiting_replica_is_explained() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let up = Up::start_as(&directory("pg-waiting"), &["--postgres", "--no-standby"]);
     let home = up.directory.clone();
     query(&home, "create table rows(id int)");
@@ -60,10 +60,9 @@ fn crashes_are_not_delayed_and_a_waiting_replica_is_explained() {
 }
 
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn a_transaction_outlives_the_replacement_and_the_snapshot_of_its_server() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let up = Up::start_as(&directory("pg-draining"), &["--postgres"]);
     let home = up.directory.clone();
     query(&home, "create table cold as select generate_series(1, 100000) id");
@@ -117,10 +116,9 @@ fn a_transaction_outlives_the_replacement_and_the_snapshot_of_its_server() {
 }
 
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn a_new_primary_loads_the_working_set_of_a_replica() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let up = Up::start_as(&directory("pg-working-set"), &["--postgres"]);
     let home = up.directory.clone();
     for table in ["hot", "cold"] {

@@ -3,22 +3,36 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::process::Command;
 
 use quorate_postgres::instance::Capacity;
 use serde_json::Value;
 
 use crate::support::cluster::{Up, has_standby};
-use crate::support::postgres::{
-    Psql, active_writer, can_run_postgres, query, query_replica, status,
+use crate::support::postgres::{Psql, active_writer, query, query_replica, status};
+use crate::support::{
+    PROGRAM, directory, fail, http, require, run, signal, succeed, text, wait_long_until,
 };
-use crate::support::{directory, fail, http, run, signal, skip, succeed, text, wait_long_until};
 
 /// Uses one CPU until its session is terminated, or the test has failed.
 const SPIN: &str = "do $$ begin while clock_timestamp() < now() + '2 min' loop end loop; end $$";
 
+/// Returns a command for the binary. With cgroup v2, it sets limits only in a cgroup of its own.
+fn with_own_cgroup() -> Command {
+    if !fs::exists("/sys/fs/cgroup/cgroup.controllers").unwrap() {
+        return Command::new(PROGRAM);
+    }
+    let mut command = Command::new(require::program("systemd-run"));
+    command.args(["--quiet", "--scope", "--property=Delegate=yes", PROGRAM]);
+    command
+}
+
 fn start(name: &str, options: &[&str]) -> Up {
-    let up =
-        Up::start_as(&directory(name), &[&["--postgres=0", "--readers-port=0"], options].concat());
+    let home = directory(name);
+    let mut command = with_own_cgroup();
+    command.args(["up", "--json", "--postgres=0", "--readers-port=0", "--dir", text(&home)]);
+    command.args(options);
+    let up = Up::spawn(&home, command);
     wait_long_until("the primary has its size", || !instance(&up).is_null());
     up
 }
@@ -50,20 +64,15 @@ fn limit_file(pid: &str) -> PathBuf {
         .unwrap()
 }
 
-fn is_enforced(up: &Up) -> bool {
+fn require_cgroup(up: &Up) {
     let instance = instance(up);
-    if instance["is_enforced"] == false {
-        assert!(instance["problem"].as_str().unwrap().contains("not enforced"));
-        skip("the limits of an instance", "no cgroup is delegated");
-    }
-    instance["is_enforced"] == true
+    assert_eq!(instance["is_enforced"], true, "this test needs a delegated cgroup: {instance}");
 }
 
 #[test]
+#[ignore = "system: needs PostgreSQL, FUSE and a delegated cgroup"]
 fn a_resize_restarts_only_for_shared_buffers() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let up = start("scaling-resize", &["--size=1cpu,1GB", "--readers=1"]);
     let (home, first) = (&up.directory, active_writer(&up.directory));
     let settings =
@@ -71,13 +80,12 @@ fn a_resize_restarts_only_for_shared_buffers() {
     let mut session = Psql::connect(home);
     assert_eq!(session.query(settings).as_deref(), Some("256MB|768MB"));
     let pid = session.query("select pg_backend_pid()").unwrap();
-    let limit = is_enforced(&up).then(|| limit_file(&pid));
-    let limit_is = |bytes: u64| {
-        limit.as_ref().is_none_or(|it| fs::read_to_string(it).unwrap().trim() == bytes.to_string())
-    };
+    require_cgroup(&up);
+    let limit = limit_file(&pid);
+    let limit_is = |bytes: u64| fs::read_to_string(&limit).unwrap().trim() == bytes.to_string();
     assert!(limit_is(1 << 30));
     let writer = up.file().writers().find(|it| Some(&it.name) == first.as_ref()).unwrap().pid;
-    assert!(limit.is_none() || cgroup(&pid) != cgroup(&writer.unwrap().to_string()));
+    assert!(cgroup(&pid) != cgroup(&writer.unwrap().to_string()));
 
     let saved = fs::read_to_string(home.join("database.toml")).unwrap();
     let too_many = format!("{}cpu,1GB", Capacity::of_machine().cpus() + 1.0);
@@ -111,7 +119,7 @@ fn a_resize_restarts_only_for_shared_buffers() {
         with (fillfactor = 10); insert into big select repeat('x', 800) \
         from generate_series(1, 30000)";
     session.query(&format!("{fill}; drop table big; select 1")).unwrap();
-    assert!(limit.is_none() || !limit_is(256 << 20));
+    assert!(!limit_is(256 << 20));
 
     wait_long_until("there is a standby", || has_standby(&up));
     let resized = resize(&up, &["1cpu,512MB", "--replica-size=reader1=1cpu,2GB"]);
@@ -119,7 +127,7 @@ fn a_resize_restarts_only_for_shared_buffers() {
     assert_eq!(resized["primary"]["needs_restart"], false);
     assert_eq!(query(home, &format!("{settings}, count(*) from rows")), "128MB|384MB|1");
     wait_long_until("the replica is replaced", || query_replica(home, settings) == "512MB|1536MB");
-    wait_long_until("the old cgroup is gone", || limit.as_ref().is_none_or(|it| !it.exists()));
+    wait_long_until("the old cgroup is gone", || !limit.exists());
 
     query(home, "alter system set shared_buffers = '128MB'");
     assert_eq!(resize(&up, &["1cpu,1GB"])["primary"]["needs_restart"], false);
@@ -139,10 +147,9 @@ fn a_resize_restarts_only_for_shared_buffers() {
 
 /// With cgroup v1, a limit at the current capacity would kill this session.
 #[test]
+#[ignore = "long: needs PostgreSQL, FUSE and a delegated cgroup"]
 fn a_burst_raises_the_capacity_and_drops_no_session() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let up = start("scaling-burst", &["--size=0.1cpu,256MB..1cpu,2GB", "--no-standby"]);
     let mut session = Psql::connect(&up.directory);
     let grow = "select length(set_config('test.big', repeat('x', 300000000), false))";
@@ -155,21 +162,19 @@ fn a_burst_raises_the_capacity_and_drops_no_session() {
 
     // Beyond the maximum, the status must say why the server has restarted.
     drop(session);
-    if is_enforced(&up) {
-        resize(&up, &["1cpu,512MB"]);
-        assert_eq!(Psql::connect(&up.directory).query(&grow.replace("300", "900")), None);
-        wait_long_until("it is reported", || {
-            instance(&up)["problem"].as_str().is_some_and(|it| it.contains("out of memory"))
-        });
-    }
+    require_cgroup(&up);
+    resize(&up, &["1cpu,512MB"]);
+    assert_eq!(Psql::connect(&up.directory).query(&grow.replace("300", "900")), None);
+    wait_long_until("it is reported", || {
+        instance(&up)["problem"].as_str().is_some_and(|it| it.contains("out of memory"))
+    });
     up.down();
 }
 
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn replicas_are_added_for_load_and_drained_before_their_removal() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let options = ["--size=1cpu,1GB", "--replica-size=0.1cpu,512MB", "--replica-count=1..2"];
     let up = start("scaling-replicas", &options);
     let home = &up.directory;

@@ -5,6 +5,7 @@ mod dependencies;
 mod documentation;
 mod protocol;
 mod source;
+mod tiers;
 mod tooling;
 
 use std::collections::BTreeSet;

@@ -143,13 +143,6 @@ fn rust_lines_fit_the_column_limit() {
     assert_no_violations(&format!("lines longer than {COLUMNS_MAX} columns"), long);
 }
 
-#[test]
-fn no_test_is_ignored() {
-    let mut files = text_files();
-    files.retain(|file| file.is_rust() && file.content.contains(concat!("#[ig", "nore")));
-    assert_no_violations("files with ignored tests", files.into_iter().map(|file| file.path));
-}
-
 /// The system libraries may use `deny`, which permits an exception that states its reason.
 #[test]
 fn unsafe_code_is_forbidden() {

@@ -17,7 +17,7 @@ fn ci_runs_the_commands_of_the_readme() {
         assert!(readme.lines().any(is_shown), "README.md lacks {command}");
         let is_run = |line: &str| line.starts_with("stage ") && line.ends_with(command);
         assert!(read_file(script).lines().any(is_run), "{script} lacks {command}");
-        // Without root, the PostgreSQL tests are skipped.
+        // The system and long tiers need root.
         let is_step = |line: &str| line.contains("- run: sudo ") && line.ends_with(script);
         assert!(workflow.lines().any(is_step), "no workflow runs {script} as root");
         let mode = fs::metadata(repository().join(script)).unwrap().permissions().mode();

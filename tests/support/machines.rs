@@ -15,8 +15,7 @@ use std::sync::Arc;
 
 use quorate_postgres::Programs;
 
-use super::postgres::can_run_postgres;
-use super::{PROGRAM, directory, skip, text, wait_until};
+use super::{PROGRAM, directory, require, text, wait_until};
 
 /// The machine `db1` is `db1.example.com`. The DNS server forwards no query.
 pub(crate) const DOMAIN: &str = "example.com";
@@ -250,34 +249,28 @@ pub(crate) struct Network {
 }
 
 impl Network {
-    /// Creates an empty network in the scratch directory `name`, or reports a skip.
     pub(crate) fn new(name: &str, family: Family) -> Option<Self> {
-        if !can_run_postgres() {
-            return None;
-        }
-        let created = Self::create(directory(name), family);
-        created.inspect_err(|why| skip(&format!("{name}, on several machines"), why)).ok()
+        Some(Self::start(name, family))
     }
 
-    fn create(directory: PathBuf, family: Family) -> Result<Self, String> {
-        let needs = "it needs root, namespaces, overlayfs, iproute2 and dnsmasq-base";
-        let namespaces = Namespaces::create(&directory.join("switch"), "switch");
-        let namespaces = namespaces.map_err(|error| format!("{needs}: {}", error.trim()))?;
+    /// Creates an empty network in the scratch directory `name`.
+    pub(crate) fn start(name: &str, family: Family) -> Self {
+        require::root();
+        require::postgres();
+        let directory = directory(name);
+        let namespaces = Namespaces::create(&directory.join("switch"), "switch").unwrap();
         let script = format!(
             "dnsmasq --version; mkdir /run/hosts; ip link add bridge0 address 02:00:00:00:00:ff \
              type bridge mcast_snooping 0; ip address add {}; ip link set bridge0 up",
             assignment(family.address(0, 1), "bridge0")
         );
-        let output = namespaces.login.shell(&script).output().unwrap();
-        if !output.status.success() {
-            return Err(format!("{needs}: {}", String::from_utf8_lossy(&output.stderr).trim()));
-        }
+        namespaces.login.run(&script);
         let dnsmasq = "dnsmasq --keep-in-foreground --conf-file=/dev/null --log-facility=- \
                        --no-resolv --no-hosts --local=/#/ --addn-hosts=/run/hosts --user=root";
         let words: Vec<&str> = dnsmasq.split(' ').collect();
         let dns = namespaces.login.start(&directory.join("switch/dnsmasq.log"), &words);
         wait_until("the DNS server has started", || dns.log().contains("started"));
-        Ok(Self { switch: Arc::new(Switch { namespaces, dns, family }), directory, machines: 0 })
+        Self { switch: Arc::new(Switch { namespaces, dns, family }), directory, machines: 0 }
     }
 
     /// Starts an empty machine with this build in `/usr/local/bin`. The machine that is added as

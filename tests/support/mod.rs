@@ -4,17 +4,20 @@
 pub(crate) mod cluster;
 pub(crate) mod help;
 pub(crate) mod http;
+pub(crate) mod idle;
 pub(crate) mod machines;
 pub(crate) mod markdown;
 pub(crate) mod mount;
+mod ports;
 pub(crate) mod postgres;
+pub(crate) mod released;
+pub(crate) mod require;
 pub(crate) mod s3;
 mod scratch;
 pub(crate) mod shell;
 pub(crate) mod workload;
 
 use std::io::{self, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
@@ -24,6 +27,7 @@ use quorate_core::id::{PageId, Position};
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_volume::volume::PageImage;
 
+pub(crate) use self::ports::{free_port, free_ports};
 pub(crate) use self::scratch::{directory, unused_path};
 
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_quorate");
@@ -70,6 +74,15 @@ pub(crate) fn wait_long_until(what: &str, condition: impl FnMut() -> bool) {
 /// Like [`wait_long_until`], for a step that may copy gigabytes.
 pub(crate) fn wait_for_copy(what: &str, condition: impl FnMut() -> bool) {
     poll(what, 20 * TIMEOUT, Duration::from_secs(1), condition);
+}
+
+/// Runs `check` throughout `period`, which outlasts a timer of the product that must not fire.
+pub(crate) fn check_throughout(period: Duration, mut check: impl FnMut()) {
+    let clock = Clock::start();
+    while clock.now() < Timestamp::new(period) {
+        thread::sleep(Duration::from_millis(100));
+        check();
+    }
 }
 
 fn poll(what: &str, timeout: Duration, interval: Duration, mut condition: impl FnMut() -> bool) {
@@ -127,8 +140,10 @@ pub(crate) fn signal(name: &str, pid: Option<u32>) {
     assert!(status.success());
 }
 
-pub(crate) fn free_port() -> SocketAddr {
-    TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap().local_addr().unwrap()
+/// Returns a generator with the seed `QUORATE_TEST_SEED`, by default 1.
+pub(crate) fn random() -> fastrand::Rng {
+    let seed = std::env::var("QUORATE_TEST_SEED").map_or(1, |seed| seed.parse().unwrap());
+    fastrand::Rng::with_seed(seed)
 }
 
 pub(crate) fn position(index: usize) -> Position {

@@ -10,17 +10,12 @@ use serde_json::Value;
 
 use super::cluster::Up;
 use super::mount::can_mount;
-use super::{PROGRAM, signal, skip, succeed, text, wait_until};
+use super::{PROGRAM, free_port, signal, skip, succeed, text, wait_until};
 
-/// Ports for clusters that restart and must find them free. Other tests do not use them.
-pub(crate) const RESERVED_PORTS: [[&str; 2]; 6] = [
-    ["--postgres=6501", "--readers-port=6502"],
-    ["--postgres=6511", "--readers-port=6512"],
-    ["--postgres=6521", "--readers-port=6522"],
-    ["--postgres=6531", "--readers-port=6532"],
-    ["--postgres=6541", "--readers-port=6542"],
-    ["--postgres=6551", "--readers-port=6552"],
-];
+/// Returns the port flags for a cluster that restarts, and must then find its ports free.
+pub(crate) fn reserved_ports() -> [String; 2] {
+    ["--postgres", "--readers-port"].map(|flag| format!("{flag}={}", free_port().port()))
+}
 
 /// Returns whether PostgreSQL can run on a volume, and reports a skip if not.
 pub(crate) fn can_run_postgres() -> bool {

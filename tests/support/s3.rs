@@ -5,12 +5,11 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicU8, Ordering};
 
 use quorate_backup::repository::Repository;
 use quorate_backup::settings::BackupSettings;
 
-use super::{Process, directory, signal, skip, text, wait_long_until};
+use super::{Process, directory, free_port, require, signal, text, wait_long_until};
 
 pub(crate) const ACCESS_KEY: &str = "test-access-key";
 pub(crate) const SECRET_KEY: &str = "test-secret-key";
@@ -25,16 +24,12 @@ pub(crate) struct S3 {
 }
 
 impl S3 {
-    /// Starts a server with the bucket `backups`, or reports a skip.
-    pub(crate) fn start(name: &str) -> Option<Self> {
-        // Each server gets an address of its own, where its ports are free. The ports differ too,
-        // because SeaweedFS names its Unix sockets in /tmp after them.
-        static COUNT: AtomicU8 = AtomicU8::new(1);
-        let process = u16::try_from(std::process::id() % 128).unwrap();
-        let count = u16::from(COUNT.fetch_add(1, Ordering::Relaxed));
-        let host = format!("127.77.{process}.{count}");
-        let [master, volume, filer, s3] =
-            [0, 1, 2, 3].map(|n| 10_000 + process * 64 + count * 4 + n);
+    /// Starts a server with the bucket `backups`.
+    pub(crate) fn start(name: &str) -> Self {
+        let host = "127.0.0.1";
+        let [master, volume, filer, s3] = [(); 4].map(|()| free_port().port());
+        let grpc_ports = ["master", "volume", "filer", "s3"]
+            .map(|service| format!("-{service}.port.grpc={}", free_port().port()));
         let home = directory(name);
         let file = |name: &str, contents: String| {
             fs::write(home.join(name), contents).unwrap();
@@ -45,7 +40,7 @@ impl S3 {
             serde_json::json!({"name": "test", "credentials": keys, "actions": ["Admin"]});
         file("s3.json", serde_json::json!({"identities": [identity]}).to_string());
         let log = File::create(home.join("log")).unwrap();
-        let spawned = Command::new("weed")
+        let child = Command::new(require::program("weed"))
             .current_dir(&home)
             .args(["server", "-dir=.", &format!("-ip={host}"), &format!("-ip.bind={host}")])
             .args([format!("-master.port={master}"), format!("-volume.port={volume}")])
@@ -53,14 +48,12 @@ impl S3 {
             .args(["-master.peers=none", "-master.telemetry=false", "-volume.max=0"])
             .args(["-master.volumeSizeLimitMB=1024", "-filer.localSocket=filer.socket"])
             .args(["-s3", "-s3.config=s3.json", "-s3.port.iceberg=0", "-s3.localSocket=s3.socket"])
+            .args(grpc_ports)
             .stdin(Stdio::null())
             .stdout(log.try_clone().unwrap())
             .stderr(log)
-            .spawn();
-        let Ok(child) = spawned else {
-            skip(name, "it needs `weed`, from conda-forge's package seaweedfs");
-            return None;
-        };
+            .spawn()
+            .unwrap();
         let server = Self {
             process: Process(child),
             endpoint: format!("http://{host}:{s3}"),
@@ -68,10 +61,10 @@ impl S3 {
             key: file("key", "0123456789abcdef".repeat(4)),
         };
         wait_long_until("the bucket accepts objects", || {
-            create_bucket(&host, filer);
+            create_bucket(host, filer);
             Repository::check(&server.settings("probe"), None).is_ok()
         });
-        Some(server)
+        server
     }
 
     fn settings(&self, prefix: &str) -> BackupSettings {

@@ -39,6 +39,7 @@ fn torture_detects_a_missing_fence() {
 }
 
 #[test]
+#[ignore = "long: runs until a race shows the fault"]
 fn the_reader_benchmark_detects_a_stale_read() {
     let options = |name: &str, mutant| {
         let directory = unused_path(&format!("seeded-{name}"));
@@ -97,6 +98,7 @@ fn a_failed_demo_exits_with_1() {
 
 /// A run without a takeover proves nothing unless a takeover would be detected.
 #[test]
+#[ignore = "long: runs until a race shows the fault"]
 fn long_network_interruptions_cause_a_takeover() {
     let options = blips::Options {
         executable: PROGRAM.into(),

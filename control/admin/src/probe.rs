@@ -353,11 +353,13 @@ mod tests {
     #[test]
     fn a_silent_server_gets_one_connection_and_delays_one_caller() {
         let (listener, sockets, targets) = mock("silent");
-        let (mut prober, clock) = (Prober::new(), Clock::start());
-        for _ in 0..20 {
+        // Prometheus's default scrape timeout is 10 s.
+        const { assert!(REPLY_TIMEOUT.as_secs() < 10) };
+        let mut prober = Prober::new();
+        // If each call waited, the connection would be abandoned and a second one opened.
+        for _ in 0..2 * ABANDON_AFTER.as_secs() / REPLY_TIMEOUT.as_secs() {
             assert_eq!(prober.probe(&targets, 1)[&targets[0]], Reply::Timeout);
         }
-        assert!(clock.now() < Timestamp::new(REPLY_TIMEOUT * 2));
         listener.set_nonblocking(true).unwrap();
         assert_eq!(listener.incoming().map_while(Result::ok).count(), 1);
         std::fs::remove_dir_all(sockets).unwrap();

@@ -23,7 +23,7 @@ use quorate_fs::fuse::Users;
 use quorate_fs::pages::Pages;
 use rustix::io::Errno;
 
-use self::rig::{CLEAN, CRASHED, CRASHED_MINIMAL, Primary, Rig, can_run};
+use self::rig::{CLEAN, CRASHED, CRASHED_MINIMAL, Primary, Rig, require_postgres};
 use crate::control::ControlFile;
 use crate::wal::{self, Position, WalFile};
 
@@ -147,10 +147,9 @@ fn unreadable_wal() -> impl Iterator<Item = Cell> {
 }
 
 #[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
 fn no_fault_loses_a_commit() {
-    if !can_run() {
-        return;
-    }
+    require_postgres();
     let all = Cell::all(seed());
     let cells: Vec<Cell> = match env::var("QUORATE_TEST_MATRIX").as_deref() {
         Ok("full") => all,
@@ -180,10 +179,9 @@ fn no_fault_loses_a_commit() {
 
 /// The matrix would prove nothing if it could not find the loss that it is there for.
 #[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
 fn without_protection_an_unreadable_wal_page_loses_commits() {
-    if !can_run() {
-        return;
-    }
+    require_postgres();
     for cell in unreadable_wal().filter(|cell| cell.fault != Fault::Stall) {
         let mut rig = Rig::new().after_crash();
         (rig.users, rig.is_guarded) = (Users::Programs, false);
@@ -199,10 +197,9 @@ fn without_protection_an_unreadable_wal_page_loses_commits() {
 
 /// The guard has to hold by itself, for a promotion and for a crash recovery.
 #[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
 fn the_guard_alone_prevents_that_loss() {
-    if !can_run() {
-        return;
-    }
+    require_postgres();
     let cell = unreadable_wal().next().unwrap();
     for (image, backtrack_epoch) in [(&CRASHED, 0), (&CRASHED_MINIMAL, 0), (&CRASHED, 2)] {
         let mut rig = Rig::new().after_crash();
@@ -229,10 +226,9 @@ impl<P: Pages> Gate<P> for FailedWrites {
 /// The kernel may keep the bytes of a failed write. If recovery read them, it would skip the WAL
 /// records of a page that the volume never received.
 #[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
 fn a_failed_write_in_the_kernels_cache_does_not_mislead_recovery() {
-    if !can_run() {
-        return;
-    }
+    require_postgres();
     let mut rig = Rig::new();
     rig.users = Users::Programs;
     let mut primary = rig.mount(CLEAN.clone());
@@ -268,10 +264,9 @@ fn invert(primary: &Primary, position: u64) {
 
 /// Corruption raises no error at all: PostgreSQL sees a bad CRC, which is how its WAL always ends.
 #[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
 fn a_corrupt_wal_record_is_not_taken_for_the_end() {
-    if !can_run() {
-        return;
-    }
+    require_postgres();
     let rig = Rig::new().after_crash();
     let mut primary = rig.mount(CRASHED.clone());
     let corrupt = ControlFile::read(&**primary.files()).unwrap().redo.0 / 8192 * 8192 + 20_000;
@@ -287,10 +282,9 @@ fn a_corrupt_wal_record_is_not_taken_for_the_end() {
 
 /// A bound that is too low leaves commits unguarded, and one that is too high blocks a recovery.
 #[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
 fn the_durable_end_of_the_wal_is_where_postgres_flushed_to() {
-    if !can_run() {
-        return;
-    }
+    require_postgres();
     let rig = Rig::new();
     let mut primary = rig.mount(CLEAN.clone());
     rig.start(&mut primary).unwrap();
@@ -315,10 +309,9 @@ fn the_durable_end_of_the_wal_is_where_postgres_flushed_to() {
 
 /// Abandoning a start after a clean shutdown would be a crash, which empties unlogged tables.
 #[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
 fn a_stop_request_during_a_clean_start_is_a_clean_shutdown() {
-    if !can_run() {
-        return;
-    }
+    require_postgres();
     let rig = Rig::new();
     let (primary, places) = (rig.mount(CLEAN.clone()), rig.places("primary"));
     let server = crate::Server::start(rig.programs, places, primary.files(), 1, &|| true);

@@ -168,10 +168,9 @@ mod tests {
 
     /// A new PostgreSQL version may add a setting with which a copy acts on its original.
     #[test]
+    #[ignore = "system: needs PostgreSQL"]
     fn every_setting_that_reaches_outside_is_decided() {
-        let Ok(programs) = Programs::find() else {
-            return eprintln!("!!! SKIPPED the review of settings: PostgreSQL is not installed");
-        };
+        let programs = Programs::find().unwrap();
         let described = programs.command("postgres").arg("--describe-config").output().unwrap();
         let described = String::from_utf8(described.stdout).unwrap();
         let settings: Vec<&str> =

@@ -337,11 +337,9 @@ mod tests {
     /// A program that kept this process's privileges could read files that the server's user must
     /// not. This must also hold without `setpriv`.
     #[test]
+    #[ignore = "system: needs root"]
     fn a_program_runs_with_only_its_users_privileges() {
-        if !rustix::process::geteuid().is_root() {
-            eprintln!("SKIPPED: only root can run programs as another user");
-            return;
-        }
+        assert!(rustix::process::geteuid().is_root(), "this test needs root");
         let run = |mut command: Command| {
             let output = command.args(["-c", "id -u; id -G"]).output().unwrap();
             String::from_utf8(output.stdout).unwrap()

@@ -163,13 +163,9 @@ mod tests {
     /// A writer that reaches no segment must stop at its timeout, although no event wakes it.
     #[test]
     fn a_writer_that_cannot_open_the_volume_times_out() {
-        let held: Vec<TcpListener> =
-            (0..7).map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap()).collect();
-        let addresses: Vec<SocketAddr> =
-            held.iter().map(|listener| listener.local_addr().unwrap()).collect();
-        drop(held);
-        let (listen, segments) = addresses.split_first().unwrap();
-        let (listen, segments) = (*listen, vec![segments.to_vec()]);
+        let listen = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+        let silent = [(); 6].map(|()| TcpListener::bind(listen).unwrap());
+        let segments = vec![silent.iter().map(|listener| listener.local_addr().unwrap()).collect()];
         let patience = Duration::from_millis(300);
         let (sender, outcome) = mpsc::channel();
         thread::spawn(move || {

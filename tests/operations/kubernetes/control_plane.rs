@@ -5,9 +5,9 @@ use std::os::unix::fs::symlink;
 
 use serde_json::{Value, json};
 
-use crate::operations::{copy_operations, find_program};
+use crate::operations::copy_operations;
 use crate::support::machines::{Machine, Network};
-use crate::support::{skip, wait_long_until};
+use crate::support::{require, wait_long_until};
 
 pub(super) const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 
@@ -47,14 +47,10 @@ const SCHEDULER: &str =
 pub(super) struct ControlPlane(pub(super) Machine);
 
 impl ControlPlane {
-    /// Starts the control plane, or reports a skip.
-    pub(super) fn start(network: &mut Network) -> Option<Self> {
+    pub(super) fn start(network: &mut Network) -> Self {
         let machine = network.add("control-plane");
         for program in PROGRAMS {
-            let Some(path) = find_program(program) else {
-                skip("the chart on Kubernetes", &format!("there is no {program}"));
-                return None;
-            };
+            let path = require::program(program);
             symlink(path, machine.path(&format!("/usr/local/bin/{program}"))).unwrap();
         }
         copy_operations(&machine);
@@ -75,7 +71,7 @@ impl ControlPlane {
             machine.shell("sleep 1; kubectl get --raw /readyz").output().unwrap().status.success()
         });
         [CONTROLLERS, SCHEDULER].into_iter().for_each(start);
-        Some(Self(machine))
+        Self(machine)
     }
 
     /// Adds two nodes to each zone, with a device plugin's resource, and enough disks.

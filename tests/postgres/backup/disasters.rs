@@ -6,9 +6,9 @@ use std::{fs, thread};
 use quorate_runtime::clock::{Clock, Timestamp};
 
 use super::{Database, URL};
-use crate::support::postgres::{Psql, can_run_postgres};
+use crate::support::postgres::Psql;
 use crate::support::s3::S3;
-use crate::support::{runs_long_tests, signal, wait_long_until};
+use crate::support::{random, require, signal, wait_long_until};
 
 /// The time of the last commit, in seconds.
 const LAST_COMMIT: &str = "select extract(epoch from max(mtime)::timestamptz) from pgbench_history";
@@ -18,15 +18,17 @@ const IS_CONSISTENT: &str = "select (select sum(abalance) from pgbench_accounts)
     and (select sum(bbalance) from pgbench_branches) = sum(delta) from pgbench_history";
 
 #[test]
+#[ignore = "long: is slow, and needs PostgreSQL, FUSE and SeaweedFS"]
 fn the_loss_of_all_disks_loses_at_most_two_seconds() {
-    let is_run = can_run_postgres() && runs_long_tests("the loss of all disks");
-    let Some(s3) = is_run.then(|| S3::start("backup-disks-s3")).flatten() else { return };
+    require::postgres();
+    let s3 = S3::start("backup-disks-s3");
+    let mut random = random();
     for run in 0..10 {
         let url = format!("{URL}{run}");
         let database = Database::with_backup("disks", &s3, &url, &[]);
         database.initialize(5);
         let _load = database.load();
-        thread::sleep(Duration::from_millis(fastrand::u64(5000..12_000)));
+        thread::sleep(Duration::from_millis(random.u64(5000..12_000)));
         let file = database.up.file();
         // Nothing commits after this, and the writer uploads nothing more.
         let pids = file.writers().chain(&file.nodes).map(|it| it.pid);
@@ -47,9 +49,10 @@ fn the_loss_of_all_disks_loses_at_most_two_seconds() {
 }
 
 #[test]
+#[ignore = "long: is slow, and needs PostgreSQL, FUSE and SeaweedFS"]
 fn five_minutes_without_the_bucket_stop_no_commit() {
-    let is_run = can_run_postgres() && runs_long_tests("five minutes without the bucket");
-    let Some(s3) = is_run.then(|| S3::start("backup-outage-s3")).flatten() else { return };
+    require::postgres();
+    let s3 = S3::start("backup-outage-s3");
     let database = Database::with_backup("outage", &s3, URL, &[]);
     database.initialize(5);
     let (mut load, mut session) = (database.load(), Psql::connect(&database.home));

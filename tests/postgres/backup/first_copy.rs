@@ -7,14 +7,12 @@ use quorate_backup::repository::Repository;
 use quorate_backup::settings::{BackupSettings, Location};
 
 use super::{CHECKSUM, Database};
-use crate::support::postgres::can_run_postgres;
-use crate::support::{directory, fail, text};
+use crate::support::{directory, fail, require, text};
 
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn a_first_copy_is_resumed_and_the_time_without_a_backup_is_a_gap() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let (path, database) = (directory("backup-first-repository"), Database::start("first", &[]));
     database.fill(20_000);
     let database = database.restart(&["--backup", text(&path)]);

@@ -13,8 +13,8 @@ use quorate_cluster::archive;
 use quorate_runtime::clock::Clock;
 
 use super::{CHECKSUM, Database};
-use crate::support::postgres::{can_run_postgres, query_replica, status};
-use crate::support::{Process, fail, runs_long_tests, signal, text, wait_long_until, wait_until};
+use crate::support::postgres::{query_replica, status};
+use crate::support::{Process, fail, require, signal, text, wait_long_until, wait_until};
 
 fn history(home: &Path) -> BackupSettings {
     BackupSettings::new(Location::Directory(home.join("history")))
@@ -42,10 +42,9 @@ fn objects(directory: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
 fn a_backtrack_by_72_hours_survives_a_kill_and_is_undone() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let first = Database::start("history", &["--backtrack-window=4d"]);
     first.fill(20_000);
     let before = first.query(CHECKSUM);
@@ -137,10 +136,9 @@ fn damage_is_found_before_anything_changes(
 }
 
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn the_budget_shortens_the_window_and_verify_finds_a_corrupt_index() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let database = Database::start("budget", &["--backtrack-budget=32MB"]);
     database.fill(2000);
     wait_long_until("the window is shortened", || {
@@ -190,10 +188,9 @@ fn the_budget_shortens_the_window_and_verify_finds_a_corrupt_index() {
 }
 
 #[test]
+#[ignore = "long: is slow, and needs PostgreSQL and FUSE"]
 fn a_wrong_update_of_a_large_database_is_undone_with_the_defaults() {
-    if !can_run_postgres() || !runs_long_tests("a wrong UPDATE of 1.5 GB") {
-        return;
-    }
+    require::postgres();
     let database = Database::start("update", &[]);
     database.initialize(100);
     let balance = || database.query("select sum(abalance) from pgbench_accounts");

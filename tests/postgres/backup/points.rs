@@ -3,9 +3,9 @@
 use std::fs;
 
 use super::{CHECKSUM, Database, URL};
-use crate::support::postgres::{can_run_postgres, status};
+use crate::support::postgres::status;
 use crate::support::s3::{self, ACCESS_KEY, S3, SECRET_KEY};
-use crate::support::{fail, http, runs_long_tests, signal, text, unused_path, wait_long_until};
+use crate::support::{fail, http, random, require, signal, text, unused_path, wait_long_until};
 
 /// What happens between two points.
 #[derive(Clone, Copy, Debug)]
@@ -67,10 +67,10 @@ fn assert_restore(s3: &S3, name: &str, [time, checksum]: &[String; 2]) {
 }
 
 #[test]
+#[ignore = "system: needs PostgreSQL, FUSE and SeaweedFS"]
 fn points_restore_across_a_failover_and_a_backtrack() {
-    let Some(s3) = can_run_postgres().then(|| S3::start("backup-points-s3")).flatten() else {
-        return;
-    };
+    require::postgres();
+    let s3 = S3::start("backup-points-s3");
     let database = Database::with_backup("points", &s3, URL, &[]);
     let events = [Event::KilledUpload, Event::Backtrack];
     let points = record(&database, &s3, &events, &mut fastrand::Rng::with_seed(1));
@@ -174,18 +174,18 @@ fn assert_refusals(s3: &S3) {
 }
 
 #[test]
+#[ignore = "long: is slow, and needs PostgreSQL, FUSE and SeaweedFS"]
 fn a_hundred_random_points_restore() {
-    let is_run = can_run_postgres() && runs_long_tests("a restore to 100 points");
-    let Some(s3) = is_run.then(|| S3::start("backup-hundred-s3")).flatten() else { return };
+    require::postgres();
+    let s3 = S3::start("backup-hundred-s3");
     // With so short a window, the backtracks use both the nodes and the backup.
     let database = Database::with_backup("hundred", &s3, URL, &["--backtrack-window=40000"]);
-    let seed = fastrand::u64(..);
-    let mut random = fastrand::Rng::with_seed(seed);
+    let mut random = random();
     let faults = [Event::Failover, Event::KilledUpload, Event::Backtrack];
     let events: Vec<Event> = (1..100)
         .map(|_| faults.get(random.usize(..9)).copied().unwrap_or(Event::Nothing))
         .collect();
-    println!("seed {seed}: {events:?}");
+    println!("{events:?}");
     let points = record(&database, &s3, &events, &mut random);
     database.succeed(&["backup", "verify", "--all"]);
     database.up.down();

@@ -5,16 +5,15 @@ use std::fs;
 use quorate_cluster::regions::{REGIONS_FILE, RegionList};
 
 use super::{ROWS, Region};
-use crate::support::postgres::{can_run_postgres, client};
-use crate::support::{runs_long_tests, signal, text, wait_for_copy, wait_long_until};
+use crate::support::postgres::client;
+use crate::support::{require, signal, text, wait_for_copy, wait_long_until};
 
 const CHECKSUM: &str = "select count(*), sum(hashtext(a::text)::bigint) from pgbench_accounts a";
 
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn clusters_that_do_not_belong_are_refused_and_unchanged() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let options = ["--no-standby"];
     let (east, other) =
         (Region::primary("refuse-east", &options), Region::primary("refuse-other", &options));
@@ -133,15 +132,15 @@ fn join_and_survive(name: &str, scale: u32, group_pages: &str) {
 }
 
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn a_region_survives_growth_lost_disks_and_a_long_outage() {
-    if can_run_postgres() {
-        join_and_survive("join", 1, "2048");
-    }
+    require::postgres();
+    join_and_survive("join", 1, "2048");
 }
 
 #[test]
+#[ignore = "long: is slow, and needs PostgreSQL and FUSE"]
 fn a_region_joins_a_database_of_two_gigabytes() {
-    if can_run_postgres() && runs_long_tests("a region of 2 GB") {
-        join_and_survive("large", 160, "32768");
-    }
+    require::postgres();
+    join_and_survive("large", 160, "32768");
 }

@@ -7,14 +7,13 @@ use serde_json::Value;
 
 use super::{ROWS, Region};
 use crate::support::cluster::Up;
-use crate::support::postgres::{Psql, can_run_postgres, query, restore_point};
-use crate::support::{PROGRAM, Process, http, signal, text, unused_path, wait_long_until};
+use crate::support::postgres::{Psql, query, restore_point};
+use crate::support::{PROGRAM, Process, http, require, signal, text, unused_path, wait_long_until};
 
 #[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
 fn three_regions_follow_a_backtrack_a_switchover_and_a_failover() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let east = Region::primary("three-east", &[]);
     let west = Region::empty("three-west", &["--no-standby"]);
     let north = Region::empty("three-north", &["--no-standby", "--readers=1"]);
@@ -73,10 +72,9 @@ fn three_regions_follow_a_backtrack_a_switchover_and_a_failover() {
 }
 
 #[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
 fn with_a_bound_of_zero_commits_wait_and_a_failover_loses_none() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let (east, west) = (Region::primary("bound-east", &[]), Region::empty("bound-west", &[]));
     east.add("west", &west, &["--max-loss", "0s"]);
     let west = west.down();
@@ -119,10 +117,9 @@ fn with_a_bound_of_zero_commits_wait_and_a_failover_loses_none() {
 }
 
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn an_interrupted_switchover_is_completed_or_taken_back() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let east = Region::primary("resume-east", &[]);
     let west = Region::empty("resume-west", &["--no-standby"]);
     east.add("west", &west, &[]);

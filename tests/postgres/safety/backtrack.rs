@@ -3,18 +3,17 @@
 use std::fs;
 use std::process::Command;
 
-use super::{Database, Other, Shared, stderr};
+use super::{Database, Frozen, Other, Shared, stderr};
 use crate::support::cluster::Up;
-use crate::support::postgres::{can_run_postgres, query, restore_point};
-use crate::support::{directory, fail, text, wait_until};
+use crate::support::postgres::{query, restore_point};
+use crate::support::{directory, fail, require, text, wait_until};
 
 const TOUCH: &str = "select txid_current()";
 
 #[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
 fn a_subscriber_fails_instead_of_skipping_commits() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let (db, subscriber) = (Database::start("subscriber"), Other::start());
     db.configure(&["wal_level = logical"]);
     let table = "create table orders (id int primary key)";
@@ -59,10 +58,9 @@ fn a_subscriber_fails_instead_of_skipping_commits() {
 }
 
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn no_archived_file_name_is_used_twice() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let (db, archive) = (Database::start("archive"), Shared::new());
     let path = text(&archive.0);
     let command = format!("archive_command = 'test ! -f {path}/%f && cp %p {path}/%f'");
@@ -98,12 +96,28 @@ fn no_archived_file_name_is_used_twice() {
     db.up.down();
 }
 
+/// The effects that the command reports must not depend on whether anything was written since.
+#[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
+fn a_backtrack_to_the_last_write_also_drops_the_slots() {
+    require::postgres();
+    let db = Database::start("last-write");
+    restore_point(&db.home, TOUCH);
+    let background =
+        db.query("select pid from pg_stat_activity where wait_event ~ 'Main$|Hibernate'");
+    let _frozen = Frozen::new(background.lines().map(|pid| pid.parse().unwrap()));
+    db.query("select from pg_create_physical_replication_slot('standby')");
+    let end = db.up.status()["writer"]["vdl"].to_string();
+    db.succeed(&["pg", "backtrack", "--to", &end]);
+    assert_eq!(db.query("select count(*) from pg_replication_slots"), "0");
+    db.up.down();
+}
+
 /// No client can end a prepared transaction before the server is up.
 #[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
 fn a_locked_subscription_does_not_keep_the_database_down() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let db = Database::start("locked");
     db.configure(&["max_prepared_transactions = 1"]);
     db.query("alter database template1 rename to renamed");
@@ -120,10 +134,9 @@ fn a_locked_subscription_does_not_keep_the_database_down() {
 }
 
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn the_server_log_survives_a_backtrack() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let db = Database::start("collector");
     db.configure(&["logging_collector = on", "log_directory = 'pg_log'", "log_statement = ddl"]);
     db.query("create table precious ()");
@@ -145,10 +158,9 @@ fn the_server_log_survives_a_backtrack() {
 
 /// These errors are raised after the server has left standard error for its own destination.
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn a_startup_error_is_reported_wherever_the_server_logs() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let (db, logs) = (Database::start("startup"), Shared::new());
     db.query(&format!("alter system set log_directory = '{}'", text(&logs.0)));
     for (collector, destination) in [("on", "stderr"), ("on", "csvlog"), ("off", "syslog")] {
@@ -163,10 +175,9 @@ fn a_startup_error_is_reported_wherever_the_server_logs() {
 }
 
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn a_backtrack_without_a_standby_asks_for_a_restart() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let (home, options) = (directory("backtrack-no-standby"), ["--postgres", "--no-standby"]);
     let up = Up::start_as(&home, &options);
     query(&home, "create table kept as select 7");

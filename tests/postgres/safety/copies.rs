@@ -5,8 +5,8 @@ use std::process::Command;
 
 use super::{Database, Shared};
 use crate::support::cluster::Up;
-use crate::support::postgres::{can_run_postgres, query_replica};
-use crate::support::{PROGRAM, directory, signal, skip, text, wait_until};
+use crate::support::postgres::query_replica;
+use crate::support::{PROGRAM, directory, require, signal, text, wait_until};
 
 /// Starts a clone of `db` with these environment variables.
 pub(super) fn clone(db: &Database, name: &str, variables: &[(&str, &str)]) -> Database {
@@ -19,10 +19,9 @@ pub(super) fn clone(db: &Database, name: &str, variables: &[(&str, &str)]) -> Da
 
 /// Settings that are there for the user's own standbys applied to replicas and to failovers.
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn recovery_settings_run_nothing() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let (db, shared) = (Database::start("commands"), Shared::new());
     let path = text(&shared.0);
     db.configure(&[
@@ -48,10 +47,9 @@ fn recovery_settings_run_nothing() {
 
 /// A promoted replica would acknowledge commits that are discarded when it restarts.
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn a_replica_has_its_own_port_and_cannot_be_promoted() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let db = Database::start("promote");
     db.succeed(&["pg", "reader", "add"]);
     assert_eq!(query_replica(&db.home, "select pg_promote()"), "");
@@ -63,10 +61,9 @@ fn a_replica_has_its_own_port_and_cannot_be_promoted() {
 }
 
 #[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
 fn a_clone_cannot_drop_the_slots_of_its_original() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let db = Database::start("original");
     db.query(
         "create subscription own connection 'host=/nowhere' publication p with (connect = false)",
@@ -82,18 +79,15 @@ fn a_clone_cannot_drop_the_slots_of_its_original() {
 }
 
 #[test]
+#[ignore = "long: needs PostgreSQL, pg_cron and FUSE"]
 fn cron_jobs_of_a_clone_do_not_run_in_its_original() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     // pg_cron finds the password in the server's home directory.
     let (home, user) = (directory("safety-cron"), Shared::new());
     let variables = [("HOME", text(&user.0))];
     let db = Database::start_in(&home, &variables);
-    if db.query("select count(*) from pg_available_extensions where name = 'pg_cron'") == "0" {
-        db.up.down();
-        return skip("pg_cron in a clone", "it is not installed (Debian: postgresql-15-cron)");
-    }
+    let available = db.query("select count(*) from pg_available_extensions where name = 'pg_cron'");
+    assert_eq!(available, "1", "this test needs pg_cron");
     let password = fs::read_to_string(home.join("postgres.password")).unwrap();
     let file = user.0.join(".pgpass").display().to_string();
     db.query(&format!("copy (select '*:*:*:*:{password}') to program 'umask 077; cat > {file}'"));

@@ -6,14 +6,13 @@ use std::path::Path;
 use std::process::Command;
 
 use super::{Database, Other, Shared, stderr};
-use crate::support::postgres::{can_run_postgres, query_replica};
-use crate::support::{PROGRAM, directory, skip, text, wait_until};
+use crate::support::postgres::query_replica;
+use crate::support::{PROGRAM, directory, require, text, wait_until};
 
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn pgservice_redirects_nothing() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let (other, shared) = (Other::start(), Shared::new());
     let services = shared.0.join("services");
     let sockets = other.server.sockets();
@@ -38,10 +37,9 @@ fn pgservice_redirects_nothing() {
 }
 
 #[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
 fn a_password_reaches_no_log() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let db = Database::start("password");
     db.configure(&["log_statement = 'all'", "log_min_duration_statement = 0"]);
     db.succeed(&["pg", "password"]);
@@ -64,10 +62,9 @@ fn a_password_reaches_no_log() {
 }
 
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn the_users_timeouts_do_not_apply_to_internal_sessions() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let db = Database::start("timeouts");
     let timeouts = "select name from pg_settings where name like '%timeout' and context = 'user' \
                     and name not like 'tcp%' and name not like 'wal%'";
@@ -85,10 +82,9 @@ fn the_users_timeouts_do_not_apply_to_internal_sessions() {
 
 /// The health probe has to fail as clients do, and the commands that repair it must not.
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn a_missing_session_library_is_reported_and_can_be_reset() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let db = Database::start("library");
     db.configure(&["session_preload_libraries = 'missing'"]);
     assert_eq!(db.run(&["pg", "status"]).status.code(), Some(1));
@@ -99,15 +95,11 @@ fn a_missing_session_library_is_reported_and_can_be_reset() {
 }
 
 #[test]
+#[ignore = "long: needs PostgreSQL 15 and 18, FUSE and root"]
 fn a_replica_starts_after_a_newer_postgres_is_installed() {
-    if !can_run_postgres() {
-        return;
-    }
-    let newer = std::env::var("QUORATE_TEST_NEWER_POSTGRES").ok();
-    let Some(newer) = newer.filter(|_| rustix::process::geteuid().is_root()) else {
-        let why = "it takes root, and QUORATE_TEST_NEWER_POSTGRES naming a bin directory";
-        return skip("a replica next to a newer PostgreSQL", why);
-    };
+    require::postgres();
+    require::root();
+    let newer = require::newer_postgres();
     let home = directory("safety-version");
     let quorate = |program: &str| {
         let mut command = Command::new(program);

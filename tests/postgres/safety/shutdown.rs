@@ -7,8 +7,8 @@ use std::{fs, thread};
 use quorate_runtime::clock::{Clock, Timestamp};
 
 use super::{Database, Frozen, stderr};
-use crate::support::postgres::{Psql, active_writer, can_run_postgres};
-use crate::support::{Process, directory, wait_until};
+use crate::support::postgres::{Psql, active_writer};
+use crate::support::{Process, directory, require, wait_until};
 
 const UNLOGGED: &str = "create unlogged table staging as select generate_series(1, 1000)";
 
@@ -21,10 +21,9 @@ fn block_shutdown(db: &Database) -> (Frozen, Psql) {
 }
 
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn a_stalled_replication_consumer_does_not_make_a_switchover_a_crash() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let db = Database::start("consumer");
     db.configure(&["wal_level = logical", "wal_sender_timeout = 0"]);
     db.query(UNLOGGED);
@@ -44,10 +43,9 @@ fn a_stalled_replication_consumer_does_not_make_a_switchover_a_crash() {
 
 /// The shutdown outlasts the writer's timeout and that of `quorate up`, and writes all the time.
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn a_slow_shutdown_is_waited_for() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let home = directory("safety-slow");
     let db = Database::start_in(&home, &[("QUORATE_SHUTDOWN_TIMEOUT", "8")]);
     db.query(UNLOGGED);
@@ -70,10 +68,9 @@ fn a_slow_shutdown_is_waited_for() {
 }
 
 #[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
 fn a_forced_shutdown_is_reported_as_a_failure() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let db = Database::start_in(&directory("safety-forced"), &[("QUORATE_SHUTDOWN_TIMEOUT", "2")]);
     db.query("create table kept as select 7");
     for command in [&["pg", "switch"][..], &["down"]] {
@@ -86,10 +83,9 @@ fn a_forced_shutdown_is_reported_as_a_failure() {
 }
 
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn a_switchover_gives_up_on_a_stuck_checkpoint() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let timeout = [("QUORATE_SHUTDOWN_TIMEOUT", "3")];
     let db = Database::start_in(&directory("safety-checkpoint"), &timeout);
     let checkpointer = "select pid from pg_stat_activity where backend_type = 'checkpointer'";

@@ -3,8 +3,8 @@
 use std::fs;
 
 use super::{Database, Frozen, stderr};
-use crate::support::postgres::{active_writer, can_run_postgres};
-use crate::support::{directory, signal, wait_until};
+use crate::support::postgres::active_writer;
+use crate::support::{directory, require, signal, wait_until};
 
 /// Returns the child of `parent` whose command line contains `title`.
 fn child(parent: u32, title: &str) -> Option<u32> {
@@ -19,10 +19,9 @@ fn child(parent: u32, title: &str) -> Option<u32> {
 
 /// A WAL read that timed out ended the recovery early, and later commits were lost.
 #[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
 fn recovery_waits_for_nodes_that_do_not_respond() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let db = Database::start_in(&directory("safety-outage"), &[("QUORATE_READ_TIMEOUT", "0.3")]);
     db.query("create table rows (batch int, id int) with (autovacuum_enabled = off)");
     db.configure(&["checkpoint_timeout = '1h'"]);
@@ -60,10 +59,9 @@ fn recovery_waits_for_nodes_that_do_not_respond() {
 
 /// A client that is told of a disk error reports a damaged database, and does not reconnect.
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn a_client_of_a_killed_writer_only_loses_its_connection() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let db = Database::start("killed");
     db.query("create table rows (id int)");
     let (writer, mut session) = (db.writer(), crate::support::postgres::Psql::connect(&db.home));
@@ -89,10 +87,9 @@ fn a_client_of_a_killed_writer_only_loses_its_connection() {
 
 /// An external standby on an ordinary disk needs full-page images to survive a torn page.
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
 fn full_page_writes_can_be_enabled() {
-    if !can_run_postgres() {
-        return;
-    }
+    require::postgres();
     let db = Database::start("full-pages");
     assert_eq!(db.query("show full_page_writes"), "off");
     let in_backups = "select count(*) from pg_file_settings where name = 'full_page_writes' and \

@@ -158,10 +158,9 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "system: needs tzdata"]
     fn a_named_zone_must_have_one_meaning() {
-        if tz::db().get("Europe/Berlin").is_err() {
-            return eprintln!("\n!!! SKIPPED named time zones: tzdata is not installed");
-        }
+        assert!(tz::db().get("Europe/Berlin").is_ok(), "this test needs tzdata");
         let winter = ["2026-02-08 13:08:06 CET", "2026-02-08 13:08:06 Europe/Berlin"];
         assert_parsed("2026-02-08T12:08:06Z", &winter);
         // The clocks show this time twice.

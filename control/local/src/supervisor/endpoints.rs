@@ -282,6 +282,9 @@ mod tests {
             next.port() > address.port() && (next.port() - address.port()).is_multiple_of(2),
             "{next}"
         );
+        // An accepted connection keeps the kernel from assigning the port to another test.
+        let _client = std::net::TcpStream::connect(address).unwrap();
+        let _accepted = other.accept().unwrap();
         drop(other);
         assert_eq!(
             listen(None, Some(address), PORT, "", None).unwrap().local_addr().unwrap(),

@@ -1,6 +1,5 @@
 //! A real PostgreSQL on a FUSE mount of a volume in memory, and the checks of what it stored.
 
-use std::io::Write;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, LazyLock};
@@ -80,15 +79,10 @@ fn crash(image: Image) -> Image {
     primary.crash()
 }
 
-/// Returns whether PostgreSQL can run here, and says loudly if not.
-pub(super) fn can_run() -> bool {
-    let found = Programs::find().map(drop).map_err(|error| error.to_string());
-    let problem = found.and_then(|()| mounting::check().map_err(|error| error.to_string())).err();
-    if let Some(problem) = &problem {
-        // Past the capture of the test harness.
-        let _ = std::io::stderr().write_all(format!("!!! SKIPPED faults: {problem}\n").as_bytes());
-    }
-    problem.is_none()
+/// Panics unless PostgreSQL can run on a mount.
+pub(super) fn require_postgres() {
+    Programs::find().unwrap();
+    mounting::check().unwrap();
 }
 
 pub(super) fn wait_until(what: &str, mut is_so: impl FnMut() -> bool) {

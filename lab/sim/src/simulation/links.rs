@@ -93,6 +93,34 @@ fn nodes_that_hung_do_not_report_their_writer_as_failed() {
     }
 }
 
+#[test]
+fn a_standby_does_not_replace_a_healthy_writer() {
+    for seed in 1..=8 {
+        let mut steady = Steady::start(seed);
+        let opening = steady.stand_by();
+        steady.run_for(Duration::from_secs(1));
+        // The standby misses heartbeats for a while, and a zone fails as well.
+        let standby = steady.other.as_ref().unwrap().0;
+        steady.world.with(|state| state.freeze(standby, false));
+        steady.run_for(Duration::from_secs(1));
+        for node in [0, 1] {
+            let (process, _) = steady.nodes.remove(&node).unwrap();
+            steady.world.with(|state| state.crash(process, Crash::Kill));
+        }
+        steady.world.with(|state| state.thaw(standby));
+        steady.run_for(Duration::from_secs(1));
+        // Without a write quorum, neither writer can do anything.
+        let third = steady.nodes[&2].0;
+        steady.world.with(|state| state.freeze(third, false));
+        steady.run_for(Duration::from_secs(1));
+        steady.world.with(|state| state.thaw(third));
+        steady.run_for(Duration::from_secs(1));
+        let written = steady.write(1, b"data");
+        steady.run_until(BOUND, |_| matches!(written.take(), Outcome::Given(Ok(_))));
+        assert!(matches!(opening.take(), Outcome::NotYet), "with seed {seed}");
+    }
+}
+
 /// A volume whose writer has failed cannot be opened while three disks are full. The standby must
 /// not keep trying, because each attempt uses an entry of the bounded history.
 #[test]

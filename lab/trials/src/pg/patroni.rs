@@ -176,10 +176,9 @@ mod tests {
 
     /// Few test machines have Patroni, so nothing else would detect a wrong path.
     #[test]
+    #[ignore = "system: needs PostgreSQL"]
     fn the_configuration_names_the_postgresql_programs() {
-        let Ok(programs) = Programs::find() else {
-            return eprintln!("!!! SKIPPED Patroni's configuration: PostgreSQL is not installed");
-        };
+        let programs = Programs::find().unwrap();
         let address = SocketAddr::from(([127, 0, 0, 1], 1));
         let settings = configuration(&programs, Path::new("/"), address, address, &[]);
         assert_eq!(settings.pointer("/restapi/listen"), Some(&json!("127.0.0.1:1")));

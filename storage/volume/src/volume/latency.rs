@@ -321,7 +321,7 @@ mod tests {
     #[test]
     fn a_segment_is_silent_only_when_another_one_answers() {
         let mut latencies = Latencies::default();
-        let [hung, other, _] = positions()[..] else { return };
+        let [hung, other, _] = positions()[..] else { unreachable!() };
         latencies.asked((GROUP, hung), Ticket::new(1), Reason::Read, at(0));
         assert_eq!(latencies.deadline(), Some(at(0).after(SILENCE)));
         assert_eq!(latencies.fallen_silent(at(500)), []);
@@ -338,7 +338,7 @@ mod tests {
     #[test]
     fn a_slow_segment_is_probed_until_it_recovers() {
         let mut latencies = Latencies::default();
-        let [slow, others @ ..] = &positions()[..] else { return };
+        let [slow, others @ ..] = &positions()[..] else { unreachable!() };
         answer(&mut latencies, *slow, 1, 0, 900);
         others.iter().for_each(|fast| answer(&mut latencies, *fast, 2, 0, 1));
         let mut now = at(1000);

@@ -1,7 +1,6 @@
 //! A volume in memory behind a real mount.
 
 use std::fs::{self, File};
-use std::io::Write as _;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
@@ -25,12 +24,8 @@ struct Mount {
 }
 
 impl Mount {
-    fn new(name: &str, users: Users) -> Option<Self> {
-        if let Err(error) = mounting::check() {
-            // Past the capture of the test harness.
-            let _ = writeln!(std::io::stderr(), "!!! SKIPPED {name}: {error}");
-            return None;
-        }
+    fn new(name: &str, users: Users) -> Self {
+        mounting::check().unwrap();
         let home = std::env::temp_dir().join(format!("quorate-{name}-{}", std::process::id()));
         let (memory, at) = (Memory::default(), home.join("files"));
         let options = MountOptions {
@@ -52,7 +47,7 @@ impl Mount {
         if users == Users::Server {
             mount.files().cache_relations();
         }
-        Some(mount)
+        mount
     }
 
     fn files(&self) -> &Files<Memory> {
@@ -94,8 +89,9 @@ impl Drop for Mount {
 }
 
 #[test]
+#[ignore = "system: needs FUSE"]
 fn a_second_read_does_not_leave_the_kernel() {
-    let Some(mount) = Mount::new("cached", Users::Server) else { return };
+    let mount = Mount::new("cached", Users::Server);
     mount.first_page();
     let reads = mount.files().read_count();
     assert_eq!(mount.first_page(), "8192 x 1, ");
@@ -103,8 +99,9 @@ fn a_second_read_does_not_leave_the_kernel() {
 }
 
 #[test]
+#[ignore = "system: needs FUSE"]
 fn a_shrunk_cache_keeps_only_the_files_that_fit() {
-    let Some(mount) = Mount::new("shrunk", Users::Server) else { return };
+    let mount = Mount::new("shrunk", Users::Server);
     let is_cached_within = |bytes: usize| {
         mount.first_page();
         mount.files().shrink_kernel_cache(bytes as u64).unwrap();
@@ -117,8 +114,9 @@ fn a_shrunk_cache_keeps_only_the_files_that_fit() {
 
 /// The next server must not find the half page in the kernel's cache either.
 #[test]
+#[ignore = "system: needs FUSE"]
 fn half_a_page_from_a_dead_backend_is_discarded() {
-    let Some(mount) = Mount::new("torn", Users::Server) else { return };
+    let mount = Mount::new("torn", Users::Server);
     let pages = || [mount.first_page(), mount.recovered_page()];
     assert_eq!(pages(), ["8192 x 1, "; 2]);
     let write = |count| format!("if=/dev/zero of=FILE conv=notrunc bs=2048 count={count}");
@@ -133,8 +131,9 @@ fn half_a_page_from_a_dead_backend_is_discarded() {
 }
 
 #[test]
+#[ignore = "system: needs FUSE"]
 fn a_damaged_page_stops_only_a_server_that_needs_it() {
-    let Some(mount) = Mount::new("damaged", Users::Server) else { return };
+    let mount = Mount::new("damaged", Users::Server);
     let id = mount.id();
     let pages = mount.files().look(|tree| tree.pages_of(id, 1, 1)).unwrap();
     mount.memory.log().damaged = pages[0];
@@ -145,8 +144,9 @@ fn a_damaged_page_stops_only_a_server_that_needs_it() {
 
 /// Some kernels keep the data of a write that failed.
 #[test]
+#[ignore = "system: needs FUSE"]
 fn a_fenced_mount_accepts_no_write_and_serves_no_new_server() {
-    let Some(mount) = Mount::new("fenced", Users::Server) else { return };
+    let mount = Mount::new("fenced", Users::Server);
     let file = File::options().read(true).write(true).open(&mount.file).unwrap();
     mount.first_page();
     mount.files().fail(VolumeError::Overtaken { by: VolumeEpoch::ZERO });
@@ -157,8 +157,9 @@ fn a_fenced_mount_accepts_no_write_and_serves_no_new_server() {
 }
 
 #[test]
+#[ignore = "system: needs FUSE"]
 fn a_process_that_waits_for_a_quorum_can_be_killed() {
-    let Some(mount) = Mount::new("killed", Users::Programs) else { return };
+    let mount = Mount::new("killed", Users::Programs);
     mount.memory.set_lag(usize::MAX);
     let mut program = mount.backend("if=/dev/zero of=FILE conv=notrunc,fsync bs=8k count=1");
     while mount.files().pending_syncs().is_empty() {
@@ -175,8 +176,9 @@ fn a_process_that_waits_for_a_quorum_can_be_killed() {
 }
 
 #[test]
+#[ignore = "system: needs FUSE"]
 fn fallocate_allocates_and_frees_blocks() {
-    let Some(mount) = Mount::new("fallocate", Users::Server) else { return };
+    let mount = Mount::new("fallocate", Users::Server);
     let file = File::options().write(true).open(&mount.file).unwrap();
     let blocks = || file.metadata().map(|it| (it.len() >> 13, it.blocks() >> 4)).unwrap();
     mount.first_page();
@@ -192,8 +194,9 @@ fn fallocate_allocates_and_frees_blocks() {
 }
 
 #[test]
+#[ignore = "system: needs FUSE"]
 fn extended_attributes_are_stored() {
-    let Some(mount) = Mount::new("xattrs", Users::Programs) else { return };
+    let mount = Mount::new("xattrs", Users::Programs);
     let (file, mut buffer) = (&mount.file, [0; 64]);
     let set = |name: &str, value: &[u8], flags| setxattr(file, name, value, flags);
     assert_eq!(set("user.a", b"red", XattrFlags::REPLACE), Err(Errno::NODATA));

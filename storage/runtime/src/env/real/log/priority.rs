@@ -59,10 +59,11 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "system: needs root"]
     fn a_checkpoint_has_lower_priority_than_a_database() {
         let work = || {
-            // This needs privileges; without them the test covers less.
             set_priority(-10);
+            assert_eq!(priority(), Some(-10), "this test needs root");
             let courtesy = BackgroundPriority::begin();
             assert_eq!(priority(), Some(BEHIND_OWN));
             courtesy.look();

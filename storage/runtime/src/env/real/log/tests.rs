@@ -160,12 +160,11 @@ fn mount(path: &Path, options: &str) -> bool {
 /// A full disk must be reported in advance, block writes when the space runs out, and lose nothing
 /// acknowledged. The blocked writes must complete once there is space.
 #[test]
+#[ignore = "system: needs root"]
 fn a_really_full_disk_loses_nothing() {
     // The first file and a half of the second one.
-    let Some(disk) = Mounted::new(directory("full"), "size=2m") else {
-        eprintln!("!!! SKIPPED: no file system can be mounted here, so no real disk is full");
-        return;
-    };
+    let disk = Mounted::new(directory("full"), "size=2m");
+    let disk = disk.unwrap_or_else(|| panic!("this test needs root, to mount a tmpfs"));
     let directory = disk.0.join("segment");
     let mut real = Real::open(&directory);
     real.submit(1);

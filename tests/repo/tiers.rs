@@ -1,0 +1,111 @@
+//! Every test belongs to a tier that CI runs, and no test passes without running.
+
+use super::{TextFile, assert_no_violations, text_files};
+use crate::support::read_file;
+
+/// The tiers of ignored tests, and the scripts that run them.
+const TIERS: [(&str, &str); 2] = [("system", ".ci/run"), ("long", ".ci/long")];
+
+fn indentation(line: &str) -> usize {
+    line.len() - line.trim_start().len()
+}
+
+/// Returns the numbered lines in the body of each test. It relies on the layout of rustfmt.
+fn test_bodies(file: &TextFile) -> Vec<Vec<(usize, &str)>> {
+    let attributes = file.lines().filter(|(_, line)| line.trim() == "#[test]");
+    let body = |(number, attribute): (usize, &str)| {
+        let end = attribute.replace("#[test]", "}");
+        let lines = file.lines().skip(number).skip_while(|(_, line)| !line.ends_with('{')).skip(1);
+        let is_code = |line: &str| !line.is_empty() && !line.trim_start().starts_with("//");
+        lines.take_while(|(_, line)| *line != end).filter(|(_, line)| is_code(line)).collect()
+    };
+    attributes.map(body).collect()
+}
+
+/// Returns whether the last of `lines` is inside a closure.
+fn is_in_closure(lines: &[(usize, &str)]) -> bool {
+    let mut depth = usize::MAX;
+    lines.iter().rev().any(|(_, line)| {
+        let encloses = indentation(line) < depth;
+        depth = depth.min(indentation(line));
+        encloses && ["| {", "| ->", "| match ", "| loop "].iter().any(|start| line.contains(start))
+    })
+}
+
+/// Returns the lines at which a test returns early, reports a skip, or ends with an optional part.
+fn skips(file: &TextFile) -> Vec<String> {
+    let mut found = Vec::new();
+    for body in test_bodies(file) {
+        for (index, (number, line)) in body.iter().enumerate() {
+            let outside_strings = line.split('"').step_by(2);
+            let mut words = outside_strings.flat_map(|code| code.split([' ', ';', ',']));
+            let returns = words.any(|word| word == "return") && !is_in_closure(&body[..=index]);
+            let reports = line.contains("print") && line.to_lowercase().contains("skipp");
+            let mut rest = body[index + 1..].iter().rev().skip(1);
+            let is_optional_end = line.trim_start().starts_with("if ")
+                && indentation(line) == indentation(body[0].1)
+                && rest.all(|(_, inner)| indentation(inner) > indentation(line));
+            if returns || reports || is_optional_end {
+                found.push(format!("{}:{number}: {}", file.path, line.trim()));
+            }
+        }
+    }
+    found
+}
+
+#[test]
+fn no_test_skips_itself() {
+    let files = text_files();
+    let violations = files.iter().filter(|file| file.is_rust()).flat_map(skips);
+    assert_no_violations("a test must fail without its prerequisite (CONTRIBUTING.md)", violations);
+}
+
+/// Bodies of tests, and whether they can pass without running.
+const EXAMPLES: [(&str, bool); 7] = [
+    ("if !is_root() {\n    return;\n}\ncheck();", true),
+    ("let Some(disk) = mount() else { return };\ncheck();", true),
+    ("start();\nif is_root() {\n    check();\n}", true),
+    ("eprintln!(\"SKIPPED\");", true),
+    ("wait(|| {\n    poll()\n});\nif !is_root() {\n    return Ok(());\n}\ncheck()", true),
+    ("wait(|| {\n    let Ok(text) = read() else { return false };\n    true\n});", false),
+    ("assert!(check(), \"it must return early\");", false),
+];
+
+#[test]
+fn each_form_of_skip_is_recognized() {
+    for (body, is_skip) in EXAMPLES {
+        let content = format!("#[test]\nfn example() {{\n    {}\n}}", body.replace('\n', "\n    "));
+        let file = TextFile { path: "example.rs".into(), content };
+        assert_eq!(!skips(&file).is_empty(), is_skip, "{body}");
+    }
+}
+
+#[test]
+fn every_ignored_test_names_its_tier_and_its_reason() {
+    let mut violations = Vec::new();
+    for file in text_files().iter().filter(|file| file.is_rust()) {
+        for (number, line) in file.lines() {
+            let line = line.trim();
+            let is_mark = ["#[ignore", "#[cfg_attr", "/// ```", "//! ```"]
+                .iter()
+                .any(|start| line.starts_with(start) && line.contains("ignore"));
+            let has_tier = TIERS.iter().any(|(tier, _)| {
+                let reason = line.strip_prefix(&format!("#[ignore = \"{tier}: "));
+                reason.is_some_and(|reason| reason.starts_with(char::is_alphabetic))
+            });
+            if is_mark && !has_tier {
+                violations.push(format!("{}:{number}: {line}", file.path));
+            }
+        }
+    }
+    assert_no_violations("expected \"system: REASON\" or \"long: REASON\"", violations);
+}
+
+#[test]
+fn ci_runs_every_tier_without_a_filter() {
+    for (tier, script) in TIERS {
+        let stage = format!("stage \"{tier} tests\" .ci/tier {tier}");
+        assert!(read_file(script).lines().any(|line| line == stage), "{script} lacks {stage}");
+    }
+    assert!(read_file(".github/workflows/ci.yml").contains("\n  schedule:\n"));
+}
