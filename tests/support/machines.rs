@@ -249,10 +249,6 @@ pub(crate) struct Network {
 }
 
 impl Network {
-    pub(crate) fn new(name: &str, family: Family) -> Option<Self> {
-        Some(Self::start(name, family))
-    }
-
     /// Creates an empty network in the scratch directory `name`.
     pub(crate) fn start(name: &str, family: Family) -> Self {
         require::root();

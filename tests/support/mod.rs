@@ -1,5 +1,5 @@
 //! Shared fixtures: running the binary, scratch directories, clusters, mounts and PostgreSQL.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::explicit_write)]
+#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
 
 pub(crate) mod cluster;
 pub(crate) mod help;
@@ -17,7 +17,6 @@ mod scratch;
 pub(crate) mod shell;
 pub(crate) mod workload;
 
-use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
@@ -45,20 +44,6 @@ pub(crate) fn repository() -> PathBuf {
 pub(crate) fn read_file(path: &str) -> String {
     let text = fs::read_to_string(repository().join(path));
     text.unwrap_or_else(|error| panic!("cannot read {path}: {error}"))
-}
-
-/// Reports a skipped check. It writes to stderr directly, to bypass the test harness's capture.
-pub(crate) fn skip(what: &str, why: &str) {
-    writeln!(io::stderr(), "\n!!! SKIPPED {what}: {why}").unwrap();
-}
-
-/// Returns whether long tests are to run, and reports a skip of `what` if not.
-pub(crate) fn runs_long_tests(what: &str) -> bool {
-    let runs = std::env::var_os("QUORATE_TEST_LONG").is_some_and(|value| value == "1");
-    if !runs {
-        skip(what, "it runs only with QUORATE_TEST_LONG=1");
-    }
-    runs
 }
 
 /// Polls `condition` until it holds, and panics after [`TIMEOUT`].

@@ -3,22 +3,9 @@
 use std::fs;
 use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use super::cluster::Up;
-use super::{Process, skip, succeed, text};
-
-/// Returns whether volumes can be mounted, and reports a skip if not.
-pub(crate) fn can_mount() -> bool {
-    let device = fs::OpenOptions::new().read(true).write(true).open("/dev/fuse");
-    let is_root = rustix::process::geteuid().is_root();
-    let has_helper = Command::new("fusermount3").arg("--version").output().is_ok();
-    let can = device.is_ok() && (is_root || has_helper);
-    if !can {
-        skip("mounting a volume", "it needs /dev/fuse, and root or fuse3");
-    }
-    can
-}
+use super::{Process, succeed, text};
 
 /// A running `quorate mount`.
 pub(crate) struct Mounted {

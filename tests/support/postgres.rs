@@ -9,24 +9,11 @@ use quorate_postgres::Programs;
 use serde_json::Value;
 
 use super::cluster::Up;
-use super::mount::can_mount;
-use super::{PROGRAM, free_port, signal, skip, succeed, text, wait_until};
+use super::{PROGRAM, free_port, signal, succeed, text, wait_until};
 
 /// Returns the port flags for a cluster that restarts, and must then find its ports free.
 pub(crate) fn reserved_ports() -> [String; 2] {
     ["--postgres", "--readers-port"].map(|flag| format!("{flag}={}", free_port().port()))
-}
-
-/// Returns whether PostgreSQL can run on a volume, and reports a skip if not.
-pub(crate) fn can_run_postgres() -> bool {
-    if !can_mount() {
-        return false;
-    }
-    let found = Programs::find();
-    if let Err(error) = &found {
-        skip("PostgreSQL", &error.to_string());
-    }
-    found.is_ok()
 }
 
 /// A `psql` session that runs one statement at a time.
