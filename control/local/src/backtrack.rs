@@ -122,6 +122,9 @@ pub fn run(
     }
     let (point, time) = match &found {
         Found::OnNodes(lsn) => {
+            if *lsn == volume.volume().opened().recovery_point.lsn() {
+                touch_superblock(&volume)?;
+            }
             let lsn = truncate(volume.volume(), *lsn, &points)?;
             let described =
                 (describe(&points, lsn), RestorePoints::of(&points, lsn).map(|it| it.0));
@@ -272,16 +275,22 @@ fn start_rewind(
     archived: &ArchivedPoint,
     from: Option<Point>,
 ) -> Result<()> {
-    let write = |bytes| {
-        volume.volume().write(vec![PageImage { page: SUPERBLOCK, bytes }])?.wait(PAGE_TIMEOUT)
-    };
-    // Replicas, clones and the WAL learn of a backtrack from the volume's history. Annulling a
-    // write that changes nothing puts one there.
     let end = volume.volume().opened().recovery_point.lsn();
-    let superblock = volume.read(&[SUPERBLOCK])?.concat();
-    write(superblock.clone())?;
+    let superblock = touch_superblock(volume)?;
     volume.volume().backtrack(end, BACKTRACK_TIMEOUT)?;
-    write(Rewind { target: archived.point.point, from }.superblock(&superblock))?;
+    write_superblock(volume, Rewind { target: archived.point.point, from }.superblock(&superblock))
+}
+
+/// Rewrites the superblock unchanged, and returns it. Replicas, clones and the WAL learn of a
+/// backtrack from the volume's history, which records one only if it annuls a write.
+fn touch_superblock(volume: &MountedVolume) -> Result<Vec<u8>> {
+    let superblock = volume.read(&[SUPERBLOCK])?.concat();
+    write_superblock(volume, superblock.clone())?;
+    Ok(superblock)
+}
+
+fn write_superblock(volume: &MountedVolume, bytes: Vec<u8>) -> Result<()> {
+    volume.volume().write(vec![PageImage { page: SUPERBLOCK, bytes }])?.wait(PAGE_TIMEOUT)?;
     Ok(())
 }
 
