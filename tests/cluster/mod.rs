@@ -16,6 +16,7 @@ mod readers;
 mod regions;
 mod repair;
 mod scrub;
+mod slow_start;
 mod snapshots;
 mod standby;
 mod storage_nodes;
