@@ -1,138 +1,201 @@
-//! Upgrades from a release: opens the stopped clusters that released builds recorded in
-//! `tests/golden/`, and replaces the processes of a running deployment.
-#![allow(clippy::unwrap_used, clippy::panic)]
+//! Upgrades from a release: opens what released builds recorded with `tests/golden/record`, and
+//! replaces the processes of a running deployment.
+#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
 
+mod recording;
 mod rolling;
 
 use std::fs;
-use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
-use std::process::Command;
 
-use quorate_postgres::Programs;
+use serde_json::Value;
 
-use crate::support::cluster::Up;
-use crate::support::postgres::{can_run_postgres, query};
-use crate::support::{directory, run, skip, succeed, text, wait_until};
+use self::recording::Recording;
+use crate::support::machines::Service;
+use crate::support::wait_long_until;
 
-const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden");
+const EVENTS: &str = "select count(*) from events";
 
-/// Runs a tool that must succeed.
-fn execute(command: &mut Command) {
-    let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
-    let printed = [output.stdout, output.stderr].concat();
-    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&printed));
-}
-
-/// Returns the `pg_amcheck` of PostgreSQL `version`, if that version is installed.
-fn find_amcheck(version: &str) -> Option<PathBuf> {
-    let debian = PathBuf::from(format!("/usr/lib/postgresql/{version}/bin"));
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let directories = [debian].into_iter().chain(std::env::split_paths(&path));
-    directories.map(|directory| directory.join("pg_amcheck")).find(|program| {
-        let output = Command::new(program).arg("--version").output();
-        output
-            .is_ok_and(|it| String::from_utf8_lossy(&it.stdout).contains(&format!(") {version}.")))
-    })
-}
-
-/// Starts the cluster in `home` on ports that the operating system chooses.
-fn start(home: &Path) -> Up {
-    Up::start_as(home, &["--postgres=0", "--readers-port=0"])
-}
-
-/// Gives the database's files to this machine's `postgres` user. The volume stores numeric owners,
-/// and that user's ID differs between machines.
-fn take_ownership(up: &Up) {
-    let cluster = up.file();
-    let mounted = || {
-        let mut mounts = cluster.writers().map(|writer| cluster.files_of(&writer.name));
-        mounts.find(|files| files.join("data").exists())
-    };
-    wait_until("the volume is mounted", || mounted().is_some());
-    let (files, owner) = (mounted().unwrap(), Programs::find().unwrap().owner());
-    if fs::metadata(files.join("data")).unwrap().uid() != owner.user {
-        let owner = format!("{}:{}", owner.user, owner.group);
-        execute(Command::new("chown").args(["-R", &owner]).arg(files));
-    }
-}
-
-fn checksums(home: &Path) -> String {
-    let script = format!("{GOLDEN}/checksums.sql");
-    let psql = ["pg", "psql", "--dir", text(home), "--", "-qAtX", "-v", "ON_ERROR_STOP=1"];
-    String::from_utf8(succeed(&[&psql[..], &["-f", &script]].concat()).stdout).unwrap()
-}
-
-/// Verifies every heap table, TOAST table and B-tree index.
-fn verify(amcheck: &Path, up: &Up) {
-    let address = up.file().postgres.unwrap();
-    let password = fs::read_to_string(up.directory.join("postgres.password")).unwrap();
-    execute(
-        Command::new(amcheck)
-            .env_clear()
-            .env("PGPASSWORD", password.trim())
-            .args(["--host", &address.ip().to_string(), "--port", &address.port().to_string()])
-            .args(["--username=postgres", "--install-missing", "--heapallindexed", "postgres"]),
-    );
-}
-
-fn open(recording: &Path) {
-    let name = recording.file_name().unwrap().to_str().unwrap();
-    let version = fs::read_to_string(recording.join("postgres-version")).unwrap();
-    let Some(amcheck) = find_amcheck(version.trim()) else {
-        let reason = format!("PostgreSQL {} is not installed", version.trim());
-        return skip(&format!("the recorded cluster {name}"), &reason);
-    };
-    let home = directory(&format!("released-{name}"));
-    execute(
-        Command::new("tar").arg("-xJf").arg(recording.join("cluster.tar.xz")).current_dir(&home),
-    );
-
-    let up = start(&home);
-    let nodes = up.status().get("nodes").unwrap().as_array().unwrap().clone();
-    let running = nodes.iter().filter(|node| node.get("up") == Some(&true.into()));
-    assert_eq!(running.count(), 6, "{nodes:?}");
-    take_ownership(&up);
-    // The recording has no password file, so the start created a new password.
-    let set_password = ["pg", "password", "--dir", text(&home)];
-    wait_until("the password is set", || run(&set_password).status.success());
-    let recorded = fs::read_to_string(recording.join("checksums.txt")).unwrap();
-    assert_eq!(checksums(&home), recorded, "{name}");
-    verify(&amcheck, &up);
-
-    query(
-        &home,
-        "insert into accounts (id, name) values (-1, 'new'); \
-         update documents set plain = plain || 'new' where id = 1; \
-         delete from events where id % 2 = 0; \
-         insert into events (phase) values ('new'); \
-         insert into scratchpad values (-1, 'new')",
-    );
-    let written = checksums(&home);
-    let unchanged = written.lines().filter(|line| recorded.lines().any(|old| old == *line));
-    assert_eq!(unchanged.count(), 0, "{written}");
-    up.down();
-
-    let up = start(&home);
-    assert_eq!(checksums(&home), written, "{name}");
-    verify(&amcheck, &up);
-    up.down();
-    fs::remove_dir_all(home).unwrap();
-}
-
-/// Data that a released build stored must stay readable and writable after an upgrade.
 #[test]
-fn recorded_clusters_open_with_their_data() {
-    if !can_run_postgres() {
-        return;
+#[ignore = "system: needs root, PostgreSQL and FUSE"]
+fn recorded_local_clusters_open_and_backtrack() {
+    for mut recording in Recording::all("cluster", "quorate-data") {
+        recording.write_password("quorate-data");
+        let up = recording.start("up", "quorate up --postgres");
+        recording.wait_until_healthy();
+        // The first release's recording has an unknown password, and no history.
+        recording.run("pg password");
+        recording.verify(&recording.file("checksums.txt").unwrap());
+        let written = recording.write();
+        up.stop();
+
+        let up = recording.start("up", "quorate up");
+        recording.wait_until_healthy();
+        recording.verify(&written);
+        if let Some(time) = recording.file("history-time") {
+            assert!(recording.observe("members").as_array().unwrap().len() > 1);
+            recording.run(&format!("pg backtrack --to '{time}'"));
+            recording.verify(&recording.file("history-checksums.txt").unwrap());
+        }
+        up.stop();
     }
-    if !rustix::process::geteuid().is_root() {
-        return skip("the recorded clusters", "only root can take ownership of their files");
+}
+
+#[test]
+#[ignore = "system: needs root, PostgreSQL and FUSE"]
+fn recorded_machines_open_and_switch_over() {
+    const PAGE: &str = "http://127.0.1.1:7400";
+    const API: &str = "--cacert cluster/certificates/ca.pem \
+                       --cert cluster/operator/certificates/operator.pem https://127.0.1.1:7443";
+    for mut recording in Recording::all("machines", ".") {
+        recording.write_password("cluster");
+        recording.run("configure --into cluster");
+        recording.target = "--config cluster/operator/quorate.toml";
+        let services = ["machine1", "machine2", "machine3"].map(|name| {
+            let command = format!(
+                "QUORATE_RUNTIME_DIR=/run/{name} quorate serve --machine {name} --dir {name} \
+                 --config cluster/server/quorate.toml"
+            );
+            recording.start(name, &command)
+        });
+        wait_long_until("the machines respond", || recording.try_run("pg start").status.success());
+        recording.wait_until_healthy();
+        recording.verify(&recording.file("machines-checksums.txt").unwrap());
+        let written = recording.write();
+        recording.run("pg switch --to machine2");
+        recording.wait_until_healthy();
+        recording.verify(&written);
+        recording.wait_for_replica(&recording.query(EVENTS));
+
+        recording.observe_when("pg status", |status| status["oldest"].is_object());
+        recording
+            .observe_when("status", |status| status["postgres"]["replicas"][0]["lag_ms"].is_u64());
+        for route in
+            ["import", "members", "missing", "operations", "regions", "replicas", "version"]
+        {
+            recording.observe_route(API, &format!("/v1/{route}"));
+        }
+        wait_long_until("the console has a history", || {
+            recording.query("insert into events (phase) values ('load')");
+            let console: Value = recording.observe_route(PAGE, "/console.json").parse().unwrap();
+            let fields =
+                ["transactions", "replica_transactions", "replica_lag_ms", "commit_p99_ms"];
+            let is_complete = |point: &Value| fields.iter().all(|field| point[field].is_number());
+            console["history"].as_array().unwrap().iter().any(is_complete)
+        });
+        recording.observe_route(PAGE, "/ready");
+        recording.observe("pg stop");
+        services.into_iter().for_each(Service::stop);
+        recording.interface.check("machines.txt");
     }
-    let entries = fs::read_dir(GOLDEN).unwrap().map(|entry| entry.unwrap().path());
-    let recordings: Vec<PathBuf> = entries.filter(|path| path.is_dir()).collect();
-    assert!(!recordings.is_empty());
-    for recording in recordings {
-        open(&recording);
+}
+
+/// The recording has no private keys. This gives each region a new certificate authority, and
+/// changes nothing else in what the regions know of each other.
+fn replace_authorities(recording: &Recording, regions: [&str; 2]) {
+    let read = |path: &str| fs::read_to_string(recording.machine.path(path)).unwrap();
+    for region in regions {
+        recording.run(&format!("certify --dir {region}"));
+    }
+    for region in regions {
+        let path = format!("{region}/regions.toml");
+        let mut text = read(&path);
+        let recorded: toml::Table = text.parse().unwrap();
+        for member in recorded["regions"].as_array().unwrap() {
+            let new = read(&format!("{}/certificates/ca.pem", member["name"].as_str().unwrap()));
+            text = text.replace(member["authority"].as_str().unwrap(), &new);
+        }
+        recording.machine.write(&path, &text);
+    }
+}
+
+#[test]
+#[ignore = "system: needs root, PostgreSQL and FUSE"]
+fn recorded_regions_resume_their_replication() {
+    for mut recording in Recording::all("regions", ".") {
+        replace_authorities(&recording, ["east", "west"]);
+        let [east, west] = [("east", 7400), ("west", 7401)].map(|(name, port)| {
+            recording.write_password(name);
+            recording.start(name, &format!("quorate up --dir {name} --page 127.0.0.1:{port}"))
+        });
+        recording.target = "--dir east";
+        recording.wait_until_healthy();
+        recording.verify(&recording.file("regions-checksums.txt").unwrap());
+        let written = recording.write();
+        let events = recording.query(EVENTS);
+        recording.run("region set west --max-loss 1m");
+        recording.observe_when("region status", |status| {
+            let peer = &status["regions"][0];
+            peer["state"] == "streaming" && peer["is_bounded"] == true && peer["lag_ms"].is_u64()
+        });
+        recording.observe("status");
+        wait_long_until("the metrics have the bound", || {
+            let metrics = recording.observe_route("http://127.0.0.1:7400", "/metrics");
+            metrics.contains("quorate_region_max_loss_seconds{")
+        });
+
+        recording.target = "--dir west";
+        recording.wait_for_replica(&events);
+        recording.observe_when("region status", |status| status["last_commit"].is_string());
+        recording.target = "--dir east";
+        recording.observe("region switchover west");
+        east.stop();
+        recording.target = "--dir west";
+        recording.verify(&written);
+        west.stop();
+        recording.interface.check("regions.txt");
+    }
+}
+
+/// Restores the recorded repository into the default cluster directory, and waits for all pages.
+fn restore(recording: &mut Recording, name: &str, point: &str) -> Service {
+    recording.machine.run("rm -rf quorate-data");
+    let command = format!("quorate backup restore quorate-data --from repository --json {point}");
+    let mut service = recording.start(name, command.trim_end());
+    wait_long_until("the restore is complete", || {
+        assert!(service.exit_status().is_none(), "{}", service.log());
+        let log = service.log();
+        log.contains(r#""whole""#) && log.contains(r#""open""#) && log.ends_with('\n')
+    });
+    for event in service.log().lines().filter(|line| line.starts_with('{')) {
+        recording.interface.json("backup restore", "$", &event.parse().unwrap());
+    }
+    recording.write_password("quorate-data");
+    recording.run("pg password");
+    service
+}
+
+#[test]
+#[ignore = "system: needs root, PostgreSQL and FUSE"]
+fn recorded_backups_restore() {
+    for mut recording in Recording::all("backup", "repository") {
+        recording.observe("backup list --from repository");
+        recording.observe("backup verify --from repository");
+        for (name, point) in [("snapshot", "--snapshot earlier"), ("backup", "")] {
+            let service = restore(&mut recording, name, point);
+            recording.verify(&recording.file(&format!("{name}-checksums.txt")).unwrap());
+            service.stop();
+        }
+
+        // These settings add fields and metrics that no other recording has.
+        let options = "--backup next --size 1cpu,1GB --pause-after 1h --page 127.0.0.1:7400";
+        let up = recording.start("up", &format!("quorate up {options}"));
+        recording.wait_until_healthy();
+        recording.write();
+        recording.observe_when("pg status", |status| {
+            [&status["archive"]["newest"], &status["instance"], &status["usage"]]
+                .into_iter()
+                .all(Value::is_object)
+        });
+        for command in
+            ["backup snapshot new", "backup delete-snapshot new", "pg resize 2cpu,1GB", "status"]
+        {
+            recording.observe(command);
+        }
+        wait_long_until("the metrics have the backup", || {
+            let metrics = recording.observe_route("http://127.0.0.1:7400", "/metrics");
+            metrics.contains("\nquorate_backup_available_seconds ")
+        });
+        up.stop();
+        recording.interface.check("backup.txt");
     }
 }

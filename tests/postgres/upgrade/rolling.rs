@@ -1,4 +1,4 @@
-//! A rolling upgrade under load from the binary of 0.1.0, in the layout of that release's runbook.
+//! A rolling upgrade under load from the binary of any release, with separate processes.
 #![allow(clippy::indexing_slicing)]
 
 use std::path::{Path, PathBuf};
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::support::machines::{Family, Machine, Network, Service};
 use crate::support::workload::{SqlClient, Workload};
-use crate::support::{PROGRAM, runs_long_tests, skip, wait_long_until};
+use crate::support::{PROGRAM, require, wait_long_until};
 
 const SEGMENTS: &str = r#"["10.0.1.1:7001", "10.0.1.1:7002", "10.0.2.1:7001", "10.0.2.1:7002",
     "10.0.3.1:7001", "10.0.3.1:7002"]"#;
@@ -138,15 +138,10 @@ impl Deployment {
 }
 
 #[test]
+#[ignore = "long: needs a released binary, root, PostgreSQL and FUSE"]
 fn a_rolling_upgrade_from_the_release_loses_nothing() {
-    const WHAT: &str = "the rolling upgrade";
-    if !runs_long_tests(WHAT) {
-        return;
-    }
-    let Some(released) = std::env::var_os("QUORATE_TEST_RELEASED").map(PathBuf::from) else {
-        return skip(WHAT, "QUORATE_TEST_RELEASED does not name the binary of commit a005357");
-    };
-    let Some(mut network) = Network::new("rolling-upgrade", Family::V4) else { return };
+    let released = PathBuf::from(require::variable("QUORATE_TEST_RELEASED"));
+    let mut network = Network::start("rolling-upgrade", Family::V4);
     let mut deployment = Deployment::start(&mut network, &released);
     let login = deployment.operator.clone();
     let client = SqlClient { login, connection: CONNECTION.into(), password: PASSWORD.into() };
