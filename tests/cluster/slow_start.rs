@@ -76,6 +76,10 @@ fn up_waits_for_a_node_that_loads_slowly() {
         let images: Vec<_> = (first..first + 50).map(|number| image(number, &page)).collect();
         client.write_now(&images).unwrap();
     }
+    wait_until("all nodes have the log", || {
+        let groups = client.status().unwrap().groups;
+        groups.iter().flat_map(|group| &group.segments).all(|segment| segment.behind == 0)
+    });
     up.down();
 
     let mut up = disk.run_slowly(&mut disk.up(), "loading segments", 22);
