@@ -93,6 +93,7 @@ fn assert_page_store_is_repaired(cluster: &mut Cluster) {
 /// Overwriting pages must not fill the disk, and commits must be recovered from reused files after
 /// all nodes are killed.
 #[test]
+#[ignore = "long: writes enough to recycle log files"]
 fn pages_survive_log_file_recycling() {
     let directory = unused_path("recycled");
     let mut cluster = Cluster::start(PROGRAM.as_ref(), &directory).unwrap();

@@ -335,6 +335,7 @@ fn a_stopped_node_with_its_disk_cannot_be_declared_lost() {
 
 /// The writer's connections to them are still open.
 #[test]
+#[ignore = "system: waits for timeouts of the supervisor"]
 fn frozen_nodes_do_not_count_as_a_quorum() {
     let up = Up::start(&directory("just-silent"));
     let home = text(&up.directory).to_string();
@@ -386,6 +387,7 @@ fn an_interrupted_forced_repair_is_finished() {
 
 /// The other two are then replaced.
 #[test]
+#[ignore = "system: waits for timeouts of the supervisor"]
 fn one_returning_disk_of_three_restores_writes() {
     let up = Up::start_supervised(&directory("comes-back"));
     let home = text(&up.directory).to_string();

@@ -165,7 +165,7 @@ impl Release {
 }
 
 #[test]
-#[ignore = "long: needs PostgreSQL, FUSE, root, dnsmasq, Helm and Kubernetes"]
+#[ignore = "long: needs PostgreSQL, root, dnsmasq, Helm, Kubernetes and a setuid fusermount3"]
 fn the_pods_of_the_chart_serve_queries() {
     let (mut network, control_plane) = install("kubernetes-pods");
     let pods = control_plane.scheduled_pods("default", 9).into_iter();

@@ -124,7 +124,7 @@ impl Booted {
 }
 
 #[test]
-#[ignore = "long: needs PostgreSQL, FUSE, root, dnsmasq, systemd and cgroup2"]
+#[ignore = "long: needs PostgreSQL, root, dnsmasq, systemd, cgroup2 and a setuid fusermount3"]
 fn the_commands_of_install_start_a_cluster_under_systemd() {
     let mut network = network("operations-systemd");
     assert!(Path::new(SYSTEMD).exists(), "this test needs {SYSTEMD}");

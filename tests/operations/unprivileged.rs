@@ -13,11 +13,12 @@ pub(super) fn network(name: &str) -> Network {
 
 /// Gives the machine a `/dev/fuse` of its own with this mode. On a real machine, udev sets 666.
 pub(super) fn provide_fuse(machine: &Login, mode: &str) {
+    require::setuid_fusermount();
     machine.run(&format!("mknod -m {mode} /run/fuse c 10 229; mount --bind /run/fuse /dev/fuse"));
 }
 
 #[test]
-#[ignore = "system: needs PostgreSQL, FUSE, root and dnsmasq"]
+#[ignore = "long: needs PostgreSQL, root, dnsmasq and a setuid fusermount3"]
 fn postgresql_runs_and_fails_over_without_root() {
     let mut network = network("operations-unprivileged");
     let machine = network.add("laptop");

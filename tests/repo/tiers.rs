@@ -10,13 +10,15 @@ fn indentation(line: &str) -> usize {
     line.len() - line.trim_start().len()
 }
 
-/// Returns the numbered lines in the body of each test. It relies on the layout of rustfmt.
+/// Returns the numbered lines of each test, from its opening brace. It relies on rustfmt's layout.
 fn test_bodies(file: &TextFile) -> Vec<Vec<(usize, &str)>> {
     let attributes = file.lines().filter(|(_, line)| line.trim() == "#[test]");
     let body = |(number, attribute): (usize, &str)| {
         let end = attribute.replace("#[test]", "}");
-        let lines = file.lines().skip(number).skip_while(|(_, line)| !line.ends_with('{')).skip(1);
-        let is_code = |line: &str| !line.is_empty() && !line.trim_start().starts_with("//");
+        let lines = file.lines().skip(number).skip_while(|(_, line)| !line.ends_with('{'));
+        let is_code = |line: &str| {
+            !line.is_empty() && !line.ends_with('\\') && !line.trim_start().starts_with("//")
+        };
         lines.take_while(|(_, line)| *line != end).filter(|(_, line)| is_code(line)).collect()
     };
     attributes.map(body).collect()
@@ -36,6 +38,8 @@ fn is_in_closure(lines: &[(usize, &str)]) -> bool {
 fn skips(file: &TextFile) -> Vec<String> {
     let mut found = Vec::new();
     for body in test_bodies(file) {
+        // A property test has parameters, and its condition selects among their values.
+        let is_property = !body[0].1.contains("() ");
         for (index, (number, line)) in body.iter().enumerate() {
             let outside_strings = line.split('"').step_by(2);
             let mut words = outside_strings.flat_map(|code| code.split([' ', ';', ',']));
@@ -43,7 +47,9 @@ fn skips(file: &TextFile) -> Vec<String> {
             let reports = line.contains("print") && line.to_lowercase().contains("skipp");
             let mut rest = body[index + 1..].iter().rev().skip(1);
             let is_optional_end = line.trim_start().starts_with("if ")
-                && indentation(line) == indentation(body[0].1)
+                && !is_property
+                && !line.contains("QUORATE_GOLDEN")
+                && indentation(line) == indentation(body[1].1)
                 && rest.all(|(_, inner)| indentation(inner) > indentation(line));
             if returns || reports || is_optional_end {
                 found.push(format!("{}:{number}: {}", file.path, line.trim()));

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::{env, fs};
 
 use quorate_postgres::Programs;
+use rustix::fs::Mode;
 
 #[track_caller]
 fn missing(prerequisite: &str) -> ! {
@@ -42,7 +43,16 @@ pub(crate) fn fuse() {
         missing(&format!("/dev/fuse: {error}"));
     }
     if !rustix::process::geteuid().is_root() {
-        program("fusermount3");
+        setuid_fusermount();
+    }
+}
+
+/// Checks that `fusermount3` can mount for users other than root.
+#[track_caller]
+pub(crate) fn setuid_fusermount() {
+    let mode = rustix::fs::stat(program("fusermount3")).unwrap().st_mode;
+    if !Mode::from_raw_mode(mode).contains(Mode::SUID) {
+        missing("a `fusermount3` that is setuid root");
     }
 }
 
