@@ -172,6 +172,8 @@ fn configuration(
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
+
     use super::*;
 
     /// Few test machines have Patroni, so nothing else would detect a wrong path.
