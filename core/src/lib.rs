@@ -17,7 +17,7 @@
 //!
 //! Modules in reading order: [`lsn`], [`id`], [`epoch`], [`quorum`], [`formula`], [`membership`],
 //! [`geometry`], [`hold`], [`consistency`], [`record`], [`truncation`], [`refusal`], [`message`],
-//! [`effect`], [`image`], [`checkpoint`], [`floor`], [`recovery`], [`segment`], [`writer`],
+//! [`effect`], [`image`], [`checkpoint`], [`floor`], [`recovery`], [`era`], [`segment`], [`writer`],
 //! [`reader`], [`clones`], [`changes`], [`global`], [`rules`]. [`list`] decodes the lists inside
 //! messages. [`region`] and [`relay`] are an alternative to [`global`] that no process uses.
 #![no_std]
@@ -33,6 +33,7 @@ pub mod clones;
 pub mod consistency;
 pub mod effect;
 pub mod epoch;
+pub mod era;
 pub mod floor;
 pub mod formula;
 pub mod geometry;

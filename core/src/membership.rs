@@ -233,6 +233,17 @@ impl Membership {
         self.quorums.with_replacement(old, new.position).ok_or(StepRefusal::Unsettled)
     }
 
+    /// Returns whether this is the joint membership with which a forced rebuild begins.
+    #[must_use]
+    pub fn is_forced(&self) -> bool {
+        matches!(self.quorums.terms(), [old, new] if *old == new.sealed_by_all())
+    }
+
+    /// Returns whether a forced rebuild has ever retired a disk of this group.
+    pub(crate) fn has_retired_disks(&self) -> bool {
+        self.burnt != Positions::default()
+    }
+
     fn is_burnt(&self, position: Position) -> bool {
         self.incarnations.at(position) < self.burnt.at(position)
     }

@@ -155,12 +155,7 @@ pub fn voters<R: Rules>(
     membership: &Membership,
     answers: &Answers<'_>,
 ) -> Option<SegmentSet> {
-    let mut present = SegmentSet::EMPTY;
-    for (position, answer) in answers.iter() {
-        if answer.is_some_and(|answer| membership.knows(position, answer.incarnation)) {
-            present.insert(position);
-        }
-    }
+    let present = responders(membership, answers);
     let short = u32::from(rules.has(Bug::ReadQuorumTooSmall));
     let quorums = membership.quorums();
     let reads = |term: &Term| {
@@ -183,6 +178,17 @@ pub fn voters<R: Rules>(
                 || (rules.has(Bug::CandidateJudgesHydration) && covers))
     });
     joined.map(|term| present.and(term.members()))
+}
+
+/// Returns the segments that have responded with the incarnation that `membership` records.
+pub(crate) fn responders(membership: &Membership, answers: &Answers<'_>) -> SegmentSet {
+    let mut responders = SegmentSet::EMPTY;
+    for (position, answer) in answers.iter() {
+        if answer.is_some_and(|answer| membership.knows(position, answer.incarnation)) {
+            responders.insert(position);
+        }
+    }
+    responders
 }
 
 /// Returns the recovery decision for `answers`, which must contain a read quorum of every group,

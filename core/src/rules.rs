@@ -6,6 +6,11 @@
 use core::fmt::Debug;
 use core::hash::{Hash, Hasher};
 
+#[doc(hidden)]
+pub mod internal;
+
+use internal::ExtraBug;
+
 macro_rules! bugs {
     ($($(#[doc = $doc:literal])+ $name:ident [$($edge:literal),*],)*) => {
         /// A seeded bug: one protocol rule that is deliberately disabled or implemented
@@ -363,6 +368,18 @@ bugs! {
 pub trait Rules: Clone + Copy + Debug + Eq + Hash + Send + Sync + 'static {
     /// Returns whether `bug` is enabled.
     fn has(self, bug: Bug) -> bool;
+
+    /// Returns whether no [`Bug`] is enabled. Otherwise segments skip the validation that would
+    /// stop a faulty peer's messages, so that the bug's consequences can be found.
+    fn is_strict(self) -> bool {
+        !Bug::ALL.iter().any(|bug| self.has(*bug))
+    }
+
+    #[doc(hidden)]
+    #[inline(always)]
+    fn has_extra(self, _bug: ExtraBug) -> bool {
+        false
+    }
 }
 
 /// The correct protocol, without seeded bugs.
@@ -374,6 +391,11 @@ impl Rules for Sound {
     fn has(self, _bug: Bug) -> bool {
         false
     }
+
+    #[inline(always)]
+    fn is_strict(self) -> bool {
+        true
+    }
 }
 
 /// The protocol with one seeded bug, for models and checks.
@@ -384,16 +406,23 @@ impl Rules for Seeded {
     fn has(self, bug: Bug) -> bool {
         self.0 == bug
     }
+
+    fn is_strict(self) -> bool {
+        false
+    }
 }
 
-/// [`Sound`] or [`Seeded`], selected at run time. The model checker and the simulator use this, so
-/// that the state machines are compiled once instead of twice.
+/// [`Sound`] or [`Seeded`], selected at run time. Without a bug it behaves exactly as [`Sound`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Selected(pub Option<Bug>);
 
 impl Rules for Selected {
     fn has(self, bug: Bug) -> bool {
         self.0 == Some(bug)
+    }
+
+    fn is_strict(self) -> bool {
+        self.0.is_none()
     }
 }
 

@@ -115,7 +115,7 @@ impl<R: Rules> Segment<R> {
             SegmentInput::Receive { from, message } => self.receive(from, message, effects),
         }
         #[cfg(debug_assertions)]
-        if size_of::<R>() == 0 {
+        if self.rules.is_strict() {
             self.assert_invariants();
         }
     }
@@ -204,7 +204,7 @@ impl<R: Rules> Segment<R> {
         // A machine with a seeded bug may still hit a conflict, and then stops.
         let epoch = self.durable.history.epoch();
         if self.durable.apply_under(self.rules, &pending.write).is_err() {
-            debug_assert!(size_of::<R>() != 0);
+            debug_assert!(!self.rules.is_strict());
             return;
         }
         if self.durable.history.epoch() != epoch {

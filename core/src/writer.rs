@@ -168,6 +168,9 @@ impl<R: Rules> Writer<R> {
     /// permanently lost. Their incarnations are retired.
     /// [`Step::Finish`](crate::membership::Step::Finish) then allows any single survivor to seal,
     /// and a reshape with new disks restores six segments.
+    ///
+    /// Take `epoch` from [`next_epoch`](crate::era::next_epoch). With any other, the lost disks
+    /// must never return.
     #[must_use]
     pub fn open_forced(
         rules: R,
@@ -195,7 +198,7 @@ impl<R: Rules> Writer<R> {
         let geometry = first.map_or(geometry, |(first, _)| geometry.grown(first.added()));
         let known = first.into_iter().chain(known).take(geometry.groups_count() as usize);
         let seals = known.map(|(membership, lost)| GroupSeal::new(membership, lost)).collect();
-        let phase = Phase::Sealing(Sealing::new(rules, seals, backtrack));
+        let phase = Phase::Sealing(Sealing::new(rules, epoch, seals, backtrack));
         let writer = Self { rules, epoch, geometry, phase };
         for group in geometry.groups() {
             writer.send_all(group, ToSegment::Seal(Seal { epoch, group, at: None }), effects);
@@ -360,7 +363,7 @@ impl<R: Rules> Writer<R> {
             }
             Phase::Sealing(_) if self.rules.has(Bug::SealNotResent) => {}
             Phase::Sealing(sealing) => {
-                let at = sealing.asked_at(self.rules, &self.geometry, group, to);
+                let at = sealing.asked_at(self.rules, self.epoch, &self.geometry, group, to);
                 let message = ToSegment::Seal(Seal { epoch: self.epoch, group, at });
                 effects.push(WriterEffect::Send { group, to: only, message });
             }

@@ -14,12 +14,18 @@ pub(crate) mod global;
 mod growth;
 mod list;
 mod readers;
+mod rebuilds;
 mod regions;
+mod replacements;
 mod scripts;
 mod splits;
 
 pub use list::ALL;
 pub use regions::Regions;
+
+/// The role of a segment that is unreachable once the script has run. The safety properties still
+/// include the read quorums that it would join if it returned.
+const DOWN: u8 = u8::MAX;
 
 /// How much happens in one step of a model.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -292,7 +298,14 @@ impl Configuration {
     #[must_use]
     pub fn has_changes(&self) -> bool {
         let changes_members = self.steps.iter().any(|step| *step != Step::Grow);
-        (self.steps_max > 0 && changes_members) || self.joining > 0 || self.losses > 0
+        (self.steps_max > 0 && changes_members)
+            || self.joining > 0
+            || self.losses > 0
+            || self.forced != 0
+    }
+
+    pub(crate) fn is_down(&self, position: usize) -> bool {
+        self.roles.get(position) == Some(&DOWN)
     }
 
     fn records_max(&self) -> u32 {
@@ -328,7 +341,7 @@ impl Configuration {
         {
             return fence;
         }
-        let counter = if self.one_counter { number.min(2) } else { number };
+        let counter = if self.one_counter { number.min(2) } else { self.counter(index) };
         VolumeEpoch::new(counter, InstanceId::new(number))
     }
 }

@@ -4,6 +4,7 @@
 //! checked by the abstract volume on every transition. Properties of states are checked here. Each
 //! file states its property, its name in the specification in `tla/`, and where it is evaluated.
 
+use quorate_core::era::ERA_EPOCHS;
 use quorate_core::geometry::{Added, VolumeGeometry};
 use quorate_core::id::PgId;
 use quorate_core::message::SealAnswer;
@@ -126,6 +127,7 @@ pub(crate) fn broken<R: Rules>(world: &World<R>, state: &State) -> Option<Proper
     if let Some(flaw) = state.flaw {
         return Some(Property::of_flaw(flaw));
     }
+    world.record_milestones(state);
     let of_slots = (0..world.slots_count()).find_map(|index| world.slot(state, index).broken);
     let kept = || (!garbage::is_kept(world, state)).then_some(Property::Garbage);
     of_slots
@@ -147,12 +149,16 @@ fn is_attached<R: Rules>(world: &World<R>, state: &State) -> bool {
 }
 
 /// Evaluates the properties of a single segment, once for each distinct one.
-pub(crate) fn of_slot<R: Rules>(slot: &Slot<R>, witnesses: &Witnesses) -> Option<Property> {
+pub(crate) fn of_slot<R: Rules>(
+    rules: R,
+    slot: &Slot<R>,
+    witnesses: &Witnesses,
+) -> Option<Property> {
     let image = slot.segment.durable();
     match hostile::refusals(&slot.segment) {
         // A machine with a seeded bug may accept an invalid message. The other properties detect
         // the consequences.
-        None if size_of::<R>() == 0 => return Some(Property::Hostile),
+        None if rules.is_strict() => return Some(Property::Hostile),
         None => {}
         Some(refusals) => {
             refusals.iter().for_each(|refusal| witnesses.saw(Witness::of_refusal(refusal)));
@@ -171,6 +177,7 @@ pub(crate) fn of_slot<R: Rules>(slot: &Slot<R>, witnesses: &Witnesses) -> Option
 /// reports and abstract volume.
 fn of_quorums<R: Rules>(world: &World<R>, state: &State) -> Option<Property> {
     let mut key = combine(world.seed, u64::from(state.volume));
+    key = combine(key, world.next_epoch(state).number() / ERA_EPOCHS);
     for group in 0..world.configuration.groups as usize {
         let mut reports = [u32::MAX; MEMBERS];
         for (position, report) in reports.iter_mut().enumerate().take(world.members()) {

@@ -23,6 +23,7 @@ mod intern;
 pub mod invariant;
 pub mod liveness;
 mod machine;
+mod operator;
 mod reader;
 mod region;
 mod script;
@@ -34,6 +35,9 @@ pub mod world;
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod symmetry;
+
+#[doc(hidden)]
+pub use witness::required::missed_witnesses;
 
 // The name of the first release.
 #[doc(hidden)]

@@ -17,6 +17,7 @@ use quorate_core::message::{Peer, ToSegment, ToWriter};
 use quorate_core::record::Record;
 use quorate_core::refusal::Refusal;
 use quorate_core::rules::Rules;
+use quorate_core::rules::internal::ExtraBug;
 use quorate_core::segment::Segment;
 use quorate_core::writer::PhaseName;
 
@@ -24,7 +25,7 @@ use crate::configuration::Granularity;
 use crate::intern::hash_of;
 use crate::step::position_of;
 use crate::volume_spec::Event;
-use crate::witness::Witness;
+use crate::witness::{Milestone, Witness};
 use crate::world::{Disk, Slot, SlotOutcome, World, WriterOutcome};
 
 impl<R: Rules> World<R> {
@@ -118,6 +119,8 @@ impl<R: Rules> World<R> {
         let has_less = after.records().len() < before.records().len();
         saw.saw_if(has_less && !has_base, Witness::Dropped);
         saw.saw_if(has_less && has_base, Witness::Discarded);
+        let gained = after.records().len().saturating_sub(before.records().len());
+        saw.reached_if(gained > 1, Milestone::BatchStored);
         let is_taken = has_base && after.base() > before.scl().lsn();
         saw.saw_if(is_taken, Witness::BaseTaken);
         let had_hole = before.records().last().is_some_and(|last| last.lsn > before.scl().lsn());
@@ -170,6 +173,7 @@ impl<R: Rules> World<R> {
                 let is_news = pulled.history.epoch() > slot.segment.durable().history().epoch();
                 self.witnesses.saw_if(is_news, Witness::GossipHistory);
                 self.witnesses.saw_if(!pulled.records.is_empty(), Witness::GossipRecord);
+                self.witnesses.reached_if(pulled.records.len() > 1, Milestone::BatchGossiped);
                 let last = pulled.records.last().map_or(pulled.base, |record| record.lsn);
                 self.witnesses.saw_if(last < pulled.base, Witness::BaseInParts);
             }
@@ -401,7 +405,7 @@ impl<R: Rules> World<R> {
         self.memos.local.get_or(key, || {
             let mut slot = self.slots.get(slot).slot.clone();
             let image = slot.segment.durable();
-            let floor = Some(Floor::of(image));
+            let floor = (!self.rules.has_extra(ExtraBug::DiskRolledBack)).then(|| Floor::of(image));
             // The log header with the segment's identity is intact, or the segment could not
             // restart.
             let (group, geometry) = (image.group(), *image.geometry());

@@ -276,7 +276,7 @@ impl<R: Rules> World<R> {
             // These configurations have no garbage collection, membership change or limit hit.
             RelayReport::Collected { .. }
             | RelayReport::Rejected { .. }
-            | RelayReport::Unsettled { .. } => node.is_wrong |= size_of::<R>() == 0,
+            | RelayReport::Unsettled { .. } => node.is_wrong |= self.rules.is_strict(),
         }
     }
 
@@ -405,7 +405,7 @@ impl<R: Rules> World<R> {
                     }
                     WriterEffect::SendReader { message, .. } => stream.push(message),
                     WriterEffect::Report(Report::Rejected { .. }) => {
-                        node.is_wrong |= size_of::<R>() == 0;
+                        node.is_wrong |= self.rules.is_strict();
                     }
                     WriterEffect::Report(_) => {}
                 }

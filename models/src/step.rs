@@ -2,11 +2,11 @@
 //! core's own machines.
 
 use quorate_core::effect::{WriterEffect, WriterInput};
-use quorate_core::epoch::VolumeEpoch;
-use quorate_core::id::{Incarnation, PageId, PgId, Position, SegmentSet, Ticket};
+use quorate_core::formula::Half;
+use quorate_core::id::{Incarnation, PageId, PgId, Position, Ticket};
 use quorate_core::image::SegmentImage;
 use quorate_core::lsn::Lsn;
-use quorate_core::membership::Membership;
+use quorate_core::membership::Step;
 use quorate_core::record::{Change, Payload};
 use quorate_core::rules::Rules;
 use quorate_core::segment::Segment;
@@ -15,12 +15,12 @@ use stateright::{Model, Property};
 
 pub use crate::action::{Action, RegionStep};
 pub use crate::clones::CloneStep;
-use crate::configuration::{Configuration, Granularity};
+use crate::configuration::Granularity;
 use crate::invariant;
 use crate::machine::writer_message;
 pub use crate::reader::ReaderStep;
 use crate::volume_spec::{EpochLog, Event, Volume};
-use crate::witness::Witness;
+use crate::witness::{Milestone, Witness};
 use crate::world::{
     Budget, Disk, SLOTS, Slot, State, VolumeOutcome, WRITERS, World, WriterOutcome,
 };
@@ -308,6 +308,8 @@ impl<R: Rules> World<R> {
                 if next.writer(usize::from(writer)) == before {
                     return None;
                 }
+                let is_newer = wanted == Step::Finish(Half::Newer);
+                self.witnesses.reached_if(is_newer, Milestone::NewerChangeFinished);
             }
             Action::Sync { group, position, index } => {
                 let outcome = self.sync(state.slot(at(group, position)), index);
@@ -347,10 +349,9 @@ impl<R: Rules> World<R> {
         let mut effects = Vec::new();
         let epoch = self.configuration.epoch(number);
         let geometry = self.configuration.geometry();
-        let machine = if number <= self.configuration.forced_writers {
-            self.open_forced(epoch, &mut effects)
-        } else {
-            Writer::open_under(self.rules, epoch, geometry, &mut effects)
+        let machine = match self.declared_lost(number) {
+            Some(lost) => self.open_forced(epoch, lost, &mut effects),
+            None => Writer::open_under(self.rules, epoch, geometry, &mut effects),
         };
         self.start_writer(next, machine, &effects);
     }
@@ -366,17 +367,6 @@ impl<R: Rules> World<R> {
         let writer = self.intern_writer(machine, Vec::new(), Vec::new(), effects);
         next.set_writer(usize::from(number), writer);
         next.budget.writers = number.saturating_add(1);
-    }
-
-    /// Returns a writer that an operator forces open after disks are permanently lost.
-    pub(crate) fn open_forced(
-        &self,
-        epoch: VolumeEpoch,
-        effects: &mut Vec<WriterEffect>,
-    ) -> Writer<R> {
-        let Configuration { quorums, forced, .. } = self.configuration;
-        let groups = [(Membership::genesis(quorums), SegmentSet::from_bits(forced))];
-        Writer::open_forced(self.rules, epoch, self.configuration.geometry(), &groups, effects)
     }
 
     pub(crate) fn changes(&self, mtr: u8) -> Option<Vec<Change>> {
@@ -409,7 +399,7 @@ impl<R: Rules> World<R> {
             if configuration.publish {
                 actions.push(Action::Publish { writer });
             }
-            if state.budget.strict_reads > 0 {
+            if state.budget.strict_reads > 0 && self.serves_clients(state, writer) {
                 actions.push(Action::Ask { writer });
             }
         }
@@ -420,6 +410,9 @@ impl<R: Rules> World<R> {
         for position in 0..as_u8(self.members()) {
             let index = self.slot_index(usize::from(group), usize::from(position));
             if self.configuration.symmetric && !is_first(&keys, usize::from(position)) {
+                continue;
+            }
+            if self.configuration.is_down(usize::from(position)) {
                 continue;
             }
             let slot = &self.slot(state, index).slot;
@@ -470,7 +463,7 @@ impl<R: Rules> World<R> {
         if !slot.inbox.is_empty() {
             actions.push(Action::Gossip { group, position });
         }
-        for from in 0..self.members() {
+        for from in (0..self.members()).filter(|from| !self.configuration.is_down(*from)) {
             let is_other = keys.get(from) != keys.get(usize::from(position));
             if is_other && (is_first(keys, from) || !self.configuration.symmetric) {
                 actions.push(Action::Pull { group, into: position, from: as_u8(from) });
@@ -518,7 +511,10 @@ impl<R: Rules> Model for World<R> {
     type Action = Action;
 
     fn init_states(&self) -> Vec<State> {
-        vec![self.play()]
+        let state = self.play();
+        // What only the script has reached is not explored.
+        self.witnesses.clear();
+        vec![state]
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {

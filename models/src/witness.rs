@@ -9,6 +9,11 @@ use quorate_core::refusal::Refusal;
 
 use crate::step::{Action, CloneStep, ReaderStep, RegionStep};
 
+mod milestone;
+pub(crate) mod required;
+
+pub(crate) use milestone::Milestone;
+
 macro_rules! witnesses {
     ($($(#[doc = $doc:literal])+ $name:ident,)*) => {
         /// A situation that an exploration must reach.
@@ -346,9 +351,28 @@ const _: () = assert!(Witness::ALL.len() <= 192);
 
 /// The situations that occurred.
 #[derive(Debug, Default)]
-pub struct Witnesses([AtomicU64; 3]);
+pub struct Witnesses {
+    words: [AtomicU64; 3],
+    milestones: AtomicU64,
+}
 
 impl Witnesses {
+    pub(crate) fn clear(&self) {
+        for word in self.words.iter().chain([&self.milestones]) {
+            word.store(0, Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn reached_if(&self, condition: bool, milestone: Milestone) {
+        if condition {
+            self.milestones.fetch_or(1 << milestone as u8, Ordering::Relaxed);
+        }
+    }
+
+    fn has_reached(&self, milestone: Milestone) -> bool {
+        self.milestones.load(Ordering::Relaxed) & (1 << milestone as u8) != 0
+    }
+
     pub(crate) fn saw(&self, witness: Witness) {
         // Most have been seen before: a load leaves the cache line shared.
         if !self.has(witness) {
@@ -369,7 +393,7 @@ impl Witnesses {
     }
 
     const fn word(&self, witness: Witness) -> &AtomicU64 {
-        let [low, middle, high] = &self.0;
+        let [low, middle, high] = &self.words;
         match witness as u8 / 64 {
             0 => low,
             1 => middle,

@@ -350,7 +350,7 @@ impl<R: Rules> World<R> {
         };
         let intern = |(_, message): &(_, ToWriter)| self.to_writer.intern(message.clone());
         let answers = slot.outbox.iter().map(intern).collect();
-        let broken = invariant::of_slot(&slot, &self.witnesses);
+        let broken = invariant::of_slot(self.rules, &slot, &self.witnesses);
         self.slots.intern(SlotNode { slot, report, answers, broken })
     }
 

@@ -74,7 +74,7 @@ impl<R: Rules> Segment<R> {
             return Err(Refusal::Oversized);
         }
         // A seeded bug may link to a record above the recovery point, and must pass this check.
-        let is_end_kept = install.end <= install.history.after() || size_of::<R>() != 0;
+        let is_end_kept = install.end <= install.history.after() || !self.rules.is_strict();
         let is_proposed = install.membership.epoch().volume == epoch
             || self.rules.has(Bug::AdoptWithoutRepropose);
         if epoch == VolumeEpoch::ZERO

@@ -10,6 +10,7 @@ use crate::lsn::Lsn;
 use crate::message::{Peer, Pull, Pulled, ToSegment};
 use crate::record::Record;
 use crate::refusal::Refusal;
+use crate::rules::internal::ExtraBug;
 use crate::rules::{Bug, Rules};
 use crate::truncation::History;
 
@@ -149,7 +150,7 @@ impl<R: Rules> Segment<R> {
         {
             return Err(Refusal::Oversized);
         }
-        let is_end_kept = pulled.end <= pulled.history.after() || size_of::<R>() != 0;
+        let is_end_kept = pulled.end <= pulled.history.after() || !self.rules.is_strict();
         if !is_end_kept {
             return Err(Refusal::Malformed);
         }
@@ -158,7 +159,9 @@ impl<R: Rules> Segment<R> {
         }
         // The membership must have the history's epoch. Otherwise gossip could carry it past the
         // fence.
-        let is_proposed = pulled.membership.epoch().volume == epoch || size_of::<R>() != 0;
+        let is_proposed = pulled.membership.epoch().volume == epoch
+            || !self.rules.is_strict()
+            || self.rules.has_extra(ExtraBug::GossipAnyMembership);
         if !is_proposed || !self.may_count(&pulled.membership) {
             return Err(Refusal::Malformed);
         }
@@ -193,7 +196,7 @@ impl<R: Rules> Segment<R> {
             if record.lsn > limit && !self.rules.has(Bug::AllocateBeyondLimit) {
                 return Err(Refusal::BeyondLimit { lsn: record.lsn, limit });
             }
-            if size_of::<R>() == 0 {
+            if self.rules.is_strict() {
                 self.check_against_own(record, &pulled.history)?;
             }
             last = record.lsn;

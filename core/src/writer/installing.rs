@@ -5,13 +5,14 @@ use core::hash::{Hash, Hasher};
 
 use super::open::{Acknowledged, Open};
 use super::{Phase, Ready, Writer};
-use crate::consistency::Scl;
+use crate::consistency::{Scl, Vdl};
 use crate::effect::{Report, WriterEffect};
 use crate::id::{Permutation, PgId, Position, Positions, SegmentSet};
 use crate::lsn::Lsn;
 use crate::membership::Membership;
 use crate::message::SealAnswer;
 use crate::recovery::Choice;
+use crate::rules::internal::ExtraBug;
 use crate::rules::{Bug, Rules};
 use crate::truncation::History;
 
@@ -167,6 +168,11 @@ impl<R: Rules> Writer<R> {
                 if progress.has_advanced {
                     effects.push(WriterEffect::Report(Report::Durable { vdl: open.vdl() }));
                     self.stream(&[], effects);
+                } else if self.rules.has_extra(ExtraBug::VdlFollowsLastAck) {
+                    let vdl = open.vdl().min(Vdl::stated(ack.scl.lsn()));
+                    if vdl > Vdl::ZERO {
+                        effects.push(WriterEffect::Report(Report::Durable { vdl }));
+                    }
                 }
                 if progress.has_news_of_step {
                     self.settle(group, effects);

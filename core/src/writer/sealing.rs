@@ -6,6 +6,8 @@ use core::hash::{Hash, Hasher};
 use super::installing::Installing;
 use super::{FIRST, Phase, Ready, Writer};
 use crate::effect::{CommandRefusal, Report, WriterEffect};
+use crate::epoch::VolumeEpoch;
+use crate::era;
 use crate::geometry::{Added, Limits, VolumeGeometry};
 use crate::id::{Permutation, PgId, Position, Positions, SegmentSet};
 use crate::lsn::Lsn;
@@ -50,14 +52,15 @@ impl GroupSeal {
     }
 
     /// Returns the newest membership and the segments whose responses count, if they suffice.
-    fn sealed<R: Rules>(&self, rules: R) -> Option<(Membership, SegmentSet)> {
+    fn sealed<R: Rules>(&self, rules: R, epoch: VolumeEpoch) -> Option<(Membership, SegmentSet)> {
         let (membership, voters) = sealed(rules, &self.known, &self.answers())?;
         let lost = self.lost_in(rules, &membership);
         if rules.has(Bug::SealOnWriteQuorum) && !membership.quorums().writes(voters, 0) {
             return None;
         }
         if lost.is_empty() {
-            return Some((membership, voters));
+            let is_current = era::rules_out_rebuild(rules, epoch, &membership, &self.answers());
+            return is_current.then_some((membership, voters));
         }
         // Every survivor must end up with every record, and any of them may hold the only copy of
         // one.
@@ -87,10 +90,11 @@ impl Sealing {
     /// Returns the initial state for the groups known so far.
     pub(super) fn new<R: Rules>(
         rules: R,
+        epoch: VolumeEpoch,
         groups: Vec<GroupSeal>,
         backtrack: Option<Backtrack>,
     ) -> Self {
-        let sealed = Ready::count(groups.iter().map(|group| group.sealed(rules).is_some()));
+        let sealed = Ready::count(groups.iter().map(|group| group.sealed(rules, epoch).is_some()));
         Self { groups, sealed, backtrack }
     }
 
@@ -119,13 +123,18 @@ impl Sealing {
 
     /// Returns the counted responses that do not show the segment's state at the target of a
     /// backtrack that it missed, each with that target (pitfall 57).
-    fn lacking<R: Rules>(&self, rules: R, geometry: &VolumeGeometry) -> Vec<(PgId, Position, Lsn)> {
+    fn lacking<R: Rules>(
+        &self,
+        rules: R,
+        epoch: VolumeEpoch,
+        geometry: &VolumeGeometry,
+    ) -> Vec<(PgId, Position, Lsn)> {
         if rules.has(Bug::PointNotAsked) {
             return Vec::new();
         }
         let mut voting = Vec::new();
         for (id, group) in self.counting(geometry) {
-            let voters = group.sealed(rules).map_or(SegmentSet::EMPTY, |(_, voters)| voters);
+            let voters = group.sealed(rules, epoch).map_or(SegmentSet::EMPTY, |(_, voters)| voters);
             let answers = group.answers.iter().filter(|(position, _)| voters.contains(*position));
             voting.extend(answers.filter_map(|(at, answer)| Some((id, at, answer.as_ref()?))));
         }
@@ -141,11 +150,12 @@ impl Sealing {
     pub(super) fn asked_at<R: Rules>(
         &self,
         rules: R,
+        epoch: VolumeEpoch,
         geometry: &VolumeGeometry,
         group: PgId,
         of: Position,
     ) -> Option<Lsn> {
-        let lacking = self.lacking(rules, geometry);
+        let lacking = self.lacking(rules, epoch, geometry);
         lacking.iter().find(|(id, at, _)| (*id, *at) == (group, of)).map(|(_, _, at)| *at)
     }
 
@@ -192,14 +202,14 @@ impl<R: Rules> Writer<R> {
         }
         let Some(of_group) = sealing.groups.get_mut(group.get() as usize) else { return };
         let asked = of_group.known.everyone().or(of_group.everyone(self.rules));
-        let was_sealed = of_group.sealed(self.rules).is_some();
+        let was_sealed = of_group.sealed(self.rules, self.epoch).is_some();
         let known = of_group.answers.at_mut(from);
         // A late response must not replace one that reports a requested point.
         if answer.anchor.is_some() || known.as_ref().is_none_or(|known| known.anchor.is_none()) {
             *known = Some(answer);
         }
         if self.geometry.has(group) {
-            sealing.sealed.change(was_sealed, of_group.sealed(self.rules).is_some());
+            sealing.sealed.change(was_sealed, of_group.sealed(self.rules, self.epoch).is_some());
         }
         // If a newer membership was found, extend the seal to its members.
         let more = of_group.everyone(self.rules).without(asked);
@@ -230,7 +240,8 @@ impl<R: Rules> Writer<R> {
             self.send_all(group, ToSegment::Seal(seal), effects);
         }
         let Phase::Sealing(sealing) = &mut self.phase else { return };
-        let sealed = sealing.counting(&geometry).map(|(_, group)| group.sealed(self.rules));
+        let sealed =
+            sealing.counting(&geometry).map(|(_, group)| group.sealed(self.rules, self.epoch));
         sealing.sealed = Ready::count(sealed.map(|sealed| sealed.is_some()));
     }
 
@@ -242,8 +253,9 @@ impl<R: Rules> Writer<R> {
             return;
         }
         let counting = sealing.counting(&self.geometry);
-        let sealed: Vec<_> = counting.map(|(_, group)| group.sealed(self.rules)).collect();
-        let lacking = sealing.lacking(self.rules, &self.geometry);
+        let sealed: Vec<_> =
+            counting.map(|(_, group)| group.sealed(self.rules, self.epoch)).collect();
+        let lacking = sealing.lacking(self.rules, self.epoch, &self.geometry);
         if !lacking.is_empty() {
             for (group, to, at) in lacking {
                 let seal = Seal { epoch: self.epoch, group, at: Some(at) };
@@ -254,15 +266,24 @@ impl<R: Rules> Writer<R> {
         }
         let mut answers = Vec::new();
         let mut memberships = Vec::new();
+        let mut needs_new_era = false;
         for ((id, group), sealed) in sealing.counting(&self.geometry).zip(sealed) {
             let all = group.answers();
             let (membership, voters) = sealed
                 .unwrap_or_else(|| (newest(self.rules, &group.known, &all), SegmentSet::EMPTY));
+            needs_new_era |= era::needs_new_era(self.rules, self.epoch, &membership, voters, &all);
             let voting = all.iter().filter(|(position, _)| voters.contains(*position));
             answers.extend(voting.filter_map(|(_, answer)| Some((id, (*answer)?))));
             let lost = group.lost_in(self.rules, &membership);
             let Some(membership) = self.adopt(&membership, lost, effects) else { return };
             memberships.push(if id == FIRST { self.with_groups(membership) } else { membership });
+        }
+        if needs_new_era {
+            // The driver retries above the epoch that fenced it.
+            let by = era::end(self.epoch);
+            self.phase = Phase::Fenced { by };
+            effects.push(WriterEffect::Report(Report::Overtaken { by }));
+            return;
         }
         let mut choice = choose_under(self.rules, &self.geometry, &answers);
         if let Some(backtrack) = &sealing.backtrack {

@@ -217,10 +217,6 @@ impl<R: Rules> Cluster<R> {
         }
     }
 
-    fn is_sound() -> bool {
-        size_of::<R>() == 0
-    }
-
     /// Returns the index of a segment.
     pub(crate) fn node(&self, group: PgId, position: Position) -> usize {
         group.get() as usize * self.geometry.quorums().members() + position.index()
@@ -318,7 +314,7 @@ impl<R: Rules> Cluster<R> {
                 }
             }
         }
-        if Self::is_sound() { self.check_writer(index) } else { Ok(()) }
+        if self.rules.is_strict() { self.check_writer(index) } else { Ok(()) }
     }
 
     /// Compares what a writer reports with the abstract volume.
@@ -425,7 +421,7 @@ impl<R: Rules> Cluster<R> {
                 SegmentEffect::Unusable(_) => {}
             }
         }
-        if !Self::is_sound() {
+        if !self.rules.is_strict() {
             return Ok(());
         }
         let machine = &self.nodes[index].machine;
@@ -436,7 +432,7 @@ impl<R: Rules> Cluster<R> {
 
     /// Checks that a segment acknowledges and promises nothing that a crash could undo.
     fn check_answer(&self, index: usize, message: &ToWriter) -> Outcome {
-        if !Self::is_sound() {
+        if !self.rules.is_strict() {
             return Ok(());
         }
         let Node { machine, disk, .. } = &self.nodes[index];
@@ -494,7 +490,7 @@ impl<R: Rules> Cluster<R> {
             if disk.apply_under(rules, write).is_err() {
                 return Err(Finding::Broken("a write that can't be applied"));
             }
-            if Self::is_sound() && restored(disk).as_ref() != Ok(&*disk) {
+            if self.rules.is_strict() && restored(disk).as_ref() != Ok(&*disk) {
                 return Err(Finding::Broken("a checkpoint that is not restored"));
             }
             log.pop_front();
@@ -521,7 +517,7 @@ impl<R: Rules> Cluster<R> {
             return Err(Finding::Broken("a segment that can't restart"));
         }
         *machine = Segment::recover_under(rules, disk.clone());
-        if Self::is_sound() { self.check_node(node) } else { Ok(()) }
+        if self.rules.is_strict() { self.check_node(node) } else { Ok(()) }
     }
 
     /// Lets the segment `into` ask the one at `from` of its group for what it lacks.

@@ -33,6 +33,8 @@ mod link_tests;
 #[cfg(test)]
 mod links;
 #[cfg(test)]
+mod lost_disks;
+#[cfg(test)]
 mod memory;
 mod oracle;
 #[cfg(test)]

@@ -9,7 +9,8 @@ use super::scripts::{
     TO_SINGLE_SMALL, replace, replace_by, to_degraded, to_four, to_full_and_tail,
 };
 use super::{
-    Configuration, Granularity, Tier, backtracks, clones, growth, readers, regions, splits,
+    Configuration, Granularity, Tier, backtracks, clones, growth, readers, rebuilds, regions,
+    replacements, splits,
 };
 
 pub(super) const SMALL: QuorumSet = match QuorumSet::new(4, 3, 2) {
@@ -240,10 +241,12 @@ pub const ALL: &[Configuration] = &[
         ..Configuration::EMPTY
     },
     readers::COLLECT_E2,
+    readers::COLLECT_SIX,
     readers::COLLECT_HOLD,
     readers::COLLECT_CHANGES,
     readers::READER_STREAM,
     readers::READER_E2,
+    readers::READER_SIX,
     readers::READER_BACKTRACK,
     readers::READER_ANNULLED,
     readers::READER_GARBAGE,
@@ -421,6 +424,14 @@ pub const ALL: &[Configuration] = &[
         script: FORCED_AND_BACK,
         ..Configuration::EMPTY
     },
+    rebuilds::FORCED_RETURN,
+    rebuilds::FORCED_SIX,
+    rebuilds::FORCED_INTERRUPTED,
+    rebuilds::FORCED_RETRIED,
+    rebuilds::FORCED_TIE,
+    rebuilds::FORCED_CHANGE,
+    replacements::REPLACE_SIX,
+    replacements::REPLACE_TWO,
     Configuration {
         name: "full-and-tail",
         purpose: "a recovery with three full segments and three tail segments",

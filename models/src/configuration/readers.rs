@@ -1,7 +1,7 @@
 //! Configurations with readers or garbage collection.
 
 use super::list::{SINGLE, SMALLEST};
-use super::{Configuration, Tier};
+use super::{Configuration, Scripted, Tier};
 
 pub(super) const COLLECT_E2: Configuration = Configuration {
     name: "collect-e2",
@@ -13,6 +13,34 @@ pub(super) const COLLECT_E2: Configuration = Configuration {
     mtrs: &[&[0], &[1]],
     publish: true,
     collect: true,
+    ..Configuration::EMPTY
+};
+
+/// Three versions of a page are committed. F has none.
+pub(super) const COLLECT_SIX: Configuration = Configuration {
+    name: "collect-six",
+    purpose: "garbage collection that one of six segments misses, and a recovery",
+    epochs: 2,
+    writes: 3,
+    collect: true,
+    seals_stop: true,
+    script: &[
+        Scripted::Write { writer: 0, mtr: 0 },
+        Scripted::Append { writer: 0, to: 0b01_1111 },
+        Scripted::Write { writer: 0, mtr: 0 },
+        Scripted::Append { writer: 0, to: 0b01_1111 },
+        Scripted::Write { writer: 0, mtr: 0 },
+        Scripted::Append { writer: 0, to: 0b01_1111 },
+    ],
+    ..Configuration::EMPTY
+};
+
+pub(super) const READER_SIX: Configuration = Configuration {
+    name: "reader-six",
+    purpose: "a reader that outlives its writer, on six segments",
+    epochs: 2,
+    gossip: false,
+    attaches: 2,
     ..Configuration::EMPTY
 };
 

@@ -53,11 +53,11 @@ pub(super) const fn to_four() -> Step {
     }
 }
 
-const fn step(step: u8) -> Scripted {
+pub(super) const fn step(step: u8) -> Scripted {
     Scripted::Step { writer: 0, step }
 }
 
-const fn install(writer: u8, to: u8) -> Scripted {
+pub(super) const fn install(writer: u8, to: u8) -> Scripted {
     Scripted::Install { writer, to }
 }
 

@@ -11,7 +11,7 @@ use quorate_core::geometry::Added;
 use quorate_core::id::{InstanceId, PgId, Ticket};
 use quorate_core::lsn::Lsn;
 use quorate_core::membership::Membership;
-use quorate_core::message::{Append, Install, Locate, Peer, Seal, ToSegment, ToWriter};
+use quorate_core::message::{Append, Install, Locate, Peer, Pulled, Seal, ToSegment, ToWriter};
 use quorate_core::record::Record;
 use quorate_core::refusal::Refusal;
 use quorate_core::rules::Rules;
@@ -38,11 +38,10 @@ fn refused<R: Rules>(
     effects: &[SegmentEffect],
 ) -> Option<Refusal> {
     match effects {
-        [SegmentEffect::SendWriter { message: ToWriter::Refused { refusal, .. }, .. }]
-            if after == before =>
-        {
-            Some(*refusal)
-        }
+        [
+            SegmentEffect::SendWriter { message: ToWriter::Refused { refusal, .. }, .. }
+            | SegmentEffect::Unusable(refusal),
+        ] if after == before => Some(*refusal),
         _ => None,
     }
 }
@@ -90,6 +89,9 @@ fn messages<R: Rules>(segment: &Segment<R>) -> Vec<ToSegment> {
         ToSegment::Seal(Seal { epoch, group: elsewhere, at: None }),
         ToSegment::Seal(Seal { epoch: ahead, group, at: None }),
     ];
+    let beyond = image.history().after().plus(1).unwrap_or(far.lsn);
+    messages.push(install(group, image.history().clone(), beyond, *image.membership()));
+    messages.extend(gossip(segment, beyond, above).into_iter().map(ToSegment::Pulled));
     // Only the first group records added groups, and only as many as the volume can have.
     let one = Added::NONE.next().unwrap_or_default();
     if group != PgId::new(0) || !image.geometry().can_have(one) {
@@ -116,6 +118,32 @@ fn messages<R: Rules>(segment: &Segment<R>) -> Vec<ToSegment> {
     messages
 }
 
+/// Returns invalid gossip responses: one whose end is `beyond` the recovery point, one whose
+/// membership has the epoch `above`, and one that contradicts a stored record.
+fn gossip<R: Rules>(segment: &Segment<R>, beyond: Lsn, above: VolumeEpoch) -> Vec<Pulled> {
+    let image = segment.durable();
+    let valid = Pulled {
+        group: image.group(),
+        history: image.history().clone(),
+        end: image.end(),
+        tip: None,
+        membership: *image.membership(),
+        vdl: image.vdl(),
+        base: Lsn::ZERO,
+        after: Lsn::ZERO,
+        records: Vec::new(),
+    };
+    let mut responses = vec![
+        Pulled { end: beyond, ..valid.clone() },
+        Pulled { membership: image.membership().adopted_by(above), ..valid.clone() },
+    ];
+    if let Some(mut other) = image.records().last().copied() {
+        other.payload.length = !other.payload.length;
+        responses.push(Pulled { records: vec![other], ..valid });
+    }
+    responses
+}
+
 /// Returns a record that may validly follow the segment's durable and in-flight records.
 fn next_record<R: Rules>(segment: &Segment<R>) -> Record {
     let image = segment.durable();
@@ -138,36 +166,30 @@ fn next_record<R: Rules>(segment: &Segment<R>) -> Record {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use quorate_core::rules::{Bug, Seeded, Sound};
+    use quorate_core::rules::internal::Checked;
+    use quorate_core::rules::{Selected, Sound};
+    use stateright::{Checker, Model};
 
     use super::*;
-    use crate::configuration::Configuration;
-    use crate::invariant::Property;
+    use crate::configuration::{Configuration, named};
     use crate::world::World;
 
-    /// Rules without a fence that look like production rules: like `Sound`, they are zero-sized.
-    #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
-    struct Unfenced;
-
-    impl Rules for Unfenced {
-        fn has(self, bug: Bug) -> bool {
-            bug == Bug::NoFence
-        }
+    /// Returns the counts of a search, and how each distinct segment answers each invalid message.
+    fn behaviour<R: Rules>(name: &str, rules: R) -> (usize, usize, Vec<Option<Vec<Refusal>>>) {
+        let explored = World::new(named(name).unwrap(), rules, 0).checker().spawn_dfs().join();
+        let slots = &explored.model().slots;
+        let answers = (0..).take(slots.len()).map(|id| refusals(&slots.get(id).slot.segment));
+        (explored.unique_state_count(), explored.state_count(), answers.collect())
     }
 
-    fn verdict<R: Rules>(rules: R) -> Option<Property> {
-        let world = World::new(&Configuration::EMPTY, rules, 0);
-        world.verdict(&world.start())
-    }
-
-    /// A segment that accepts an invalid message must be detected. This state violates nothing
-    /// else, so only the segment's responses are under test.
     #[test]
-    fn a_segment_that_accepts_what_is_forbidden_is_reported() {
-        assert_eq!(verdict(Unfenced), Some(Property::Hostile));
-        assert_eq!(verdict(Sound), None);
-        // With a seeded bug, the other properties check the consequences instead.
-        assert_eq!(verdict(Seeded(Bug::NoFence)), None);
+    fn the_checker_and_the_simulator_run_the_core_of_a_server() {
+        for name in ["backtrack-crash", "base-refused", "forced-again"] {
+            let server = behaviour(name, Sound);
+            assert!(server.2.iter().all(Option::is_some), "{name}");
+            assert!(behaviour(name, Checked(None)) == server, "the checker differs in {name}");
+            assert!(behaviour(name, Selected(None)) == server, "the simulator differs in {name}");
+        }
     }
 
     /// A segment does not count as refusing if it changes state, stays silent, or has other

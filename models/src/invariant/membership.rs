@@ -5,10 +5,10 @@
 //! [`ONE_IN`], chosen by fingerprint: a new writer recovers with all segments reachable, ends the
 //! change in both ways, and must settle with every acknowledged commit. In every state, P1, P3 and
 //! P9 are checked for each possible seal on any membership, and no member gains a vote before it
-//! has caught up.
+//! has caught up. No disk is retired unless an operator declared it lost.
 
 use quorate_core::effect::{Report, SegmentInput, WriterEffect, WriterInput};
-use quorate_core::epoch::VolumeEpoch;
+use quorate_core::era;
 use quorate_core::formula::Half;
 use quorate_core::geometry::Added;
 use quorate_core::id::{Incarnation, InstanceId, PgId, Position, SegmentSet, WriteId};
@@ -62,7 +62,12 @@ pub(crate) fn seals<R: Rules>(
         }
         answers
     };
-    let seal = |set: SegmentSet| sealed(rules, &known, &answers_of(set));
+    let epoch = world.next_epoch(state);
+    let seal = |set: SegmentSet| {
+        let answers = answers_of(set);
+        sealed(rules, &known, &answers)
+            .filter(|(found, _)| era::rules_out_rebuild(rules, epoch, found, &answers))
+    };
     let mut found: Vec<(Vec<u32>, Added)> = Vec::new();
     let mut seals = Vec::new();
     for bits in 0..=u8::MAX {
@@ -133,9 +138,21 @@ fn has_caught_up<R: Rules>(world: &World<R>, state: &State) -> bool {
     })
 }
 
+/// Returns whether a forced rebuild has retired a replacement. The operator declares only original
+/// disks lost.
+fn retires_replacement<R: Rules>(world: &World<R>, state: &State) -> bool {
+    let declared = SegmentSet::from_bits(world.configuration.forced);
+    world.started(state).filter_map(|(_, node)| node.machine.membership(PgId::new(0))).any(|next| {
+        next.is_forced() && declared.iter().any(|lost| next.incarnation(lost).get() > 0)
+    })
+}
+
 /// Follows one state in [`ONE_IN`] to the end of its change, both ways.
 pub(crate) fn broken<R: Rules>(world: &World<R>, state: &State) -> Option<Property> {
     if world.configuration.joining > 0 && !has_caught_up(world, state) {
+        return Some(Property::Membership);
+    }
+    if world.configuration.forced != 0 && retires_replacement(world, state) {
         return Some(Property::Membership);
     }
     let can_change = world.configuration.has_changes() || world.configuration.growing > 0;
@@ -175,9 +192,6 @@ impl<R: Rules> Continuation<R> {
             segment
         };
         let segments: Vec<Segment<R>> = (0..world.slots_count()).map(awake).collect();
-        let counter = segments.iter().map(|segment| segment.heard().counter()).max();
-        let last = counter.unwrap_or(0).max(u64::from(state.budget.writers)).saturating_add(1);
-        let epoch = VolumeEpoch::new(last, InstanceId::new(u64::MAX));
         let mut effects = Vec::new();
         let geometry = world.configuration.geometry();
         let forced = SegmentSet::from_bits(world.configuration.forced);
@@ -186,8 +200,14 @@ impl<R: Rules> Continuation<R> {
             let membership = segment.durable().membership();
             forced.iter().all(|lost| membership.knows(lost, Incarnation::new(0)))
         };
-        let writer = if !forced.is_empty() && segments.iter().all(counts_on_lost) {
-            world.open_forced(epoch, &mut effects)
+        let is_forced = !forced.is_empty() && segments.iter().all(counts_on_lost);
+        let known: Vec<_> =
+            segments.iter().map(|segment| *segment.durable().membership()).collect();
+        let last = world.configuration.epoch(state.budget.writers.saturating_sub(1));
+        let epoch =
+            era::next_epoch(last, InstanceId::new(u64::MAX), &known, is_forced).unwrap_or(last);
+        let writer = if is_forced {
+            world.open_forced(epoch, forced, &mut effects)
         } else {
             Writer::open_under(world.rules, epoch, geometry, &mut effects)
         };

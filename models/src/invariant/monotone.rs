@@ -63,8 +63,7 @@ mod tests {
         state
     }
 
-    /// A decreasing VDL would hide an acknowledged commit. No seeded bug causes one, so this test
-    /// shows that the property can fail.
+    /// A decreasing VDL would hide an acknowledged commit.
     #[test]
     fn a_vdl_that_goes_back_is_reported() {
         let world = World::new(&Configuration::EMPTY, Sound, 0);

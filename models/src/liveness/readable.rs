@@ -1,11 +1,13 @@
 //! L2, readable: while a read quorum of each group is available, an open writer can read all
 //! acknowledged data, each page from one segment. That is any three of six segments, which survives
 //! the loss of a zone and one more segment. Without a writer, a seal yields the recovery point,
-//! which is not reported until a write quorum has it.
+//! which is not reported until a write quorum has it. The exception is the first recovery after a
+//! forced rebuild, whose seal needs a write quorum.
 //!
 //! TLA+: none, because the specification has no reads. Evaluated from every state, for every
 //! maximal set of unreachable segments that leaves a read quorum.
 
+use quorate_core::era::may_follow_rebuild;
 use quorate_core::id::{PageId, PgId};
 use quorate_core::rules::Rules;
 use quorate_core::writer::PhaseName;
@@ -37,7 +39,7 @@ fn can_read<R: Rules>(fair: &Fair<'_, R>, page: PageId) -> bool {
 pub(super) fn seal<R: Rules>(fair: &mut Fair<'_, R>) -> Result<(), Waiting> {
     fair.until("a read quorum yields no recovery point", |fair| {
         let phase = fair.machine().map(quorate_core::writer::Writer::phase);
-        matches!(phase, Some(PhaseName::Installing | PhaseName::Open))
+        matches!(phase, Some(PhaseName::Installing | PhaseName::Open)) || enters_era(fair)
     })?;
     fair.quiesce()?;
     let may_open = (0..fair.groups()).all(|group| has_write_quorum(fair, group));
@@ -45,6 +47,21 @@ pub(super) fn seal<R: Rules>(fair: &mut Fair<'_, R>) -> Result<(), Waiting> {
         return Err("a writer opens without a write quorum");
     }
     Ok(())
+}
+
+/// Returns whether the last writer must hear from a write quorum to rule out a forced rebuild.
+fn enters_era<R: Rules>(fair: &Fair<'_, R>) -> bool {
+    fair.machine().is_some_and(|machine| {
+        (0..fair.groups()).any(|group| {
+            fair.segments(group).all(|(_, segment)| {
+                may_follow_rebuild(
+                    fair.world.rules,
+                    machine.epoch(),
+                    segment.durable().membership(),
+                )
+            })
+        })
+    })
 }
 
 fn has_write_quorum<R: Rules>(fair: &Fair<'_, R>, group: usize) -> bool {

@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 
 use quorate_core::effect::WriterInput;
 use quorate_core::epoch::VolumeEpoch;
+use quorate_core::era::next_epoch;
 use quorate_core::id::{InstanceId, PgId, SegmentSet};
 use quorate_core::image::SegmentImage;
 use quorate_core::lsn::Lsn;
@@ -144,10 +145,11 @@ impl<'w, R: Rules> Fair<'w, R> {
     /// Starts a new writer with a forced open. Each entry of `groups` gives a group's newest
     /// membership and its permanently lost members.
     pub(super) fn force(&mut self, groups: &[(Membership, SegmentSet)]) {
-        let of_group = |group| self.segments(group).map(|(_, segment)| segment.heard().counter());
-        let counters = (0..self.world.groups()).flat_map(of_group);
-        let counter = counters.max().unwrap_or(0).saturating_add(1);
-        self.start(VolumeEpoch::new(counter, InstanceId::new(FIRST_INSTANCE)), Some(groups));
+        let of_group = |group| self.segments(group).map(|(_, segment)| segment.heard());
+        let heard = (0..self.world.groups()).flat_map(of_group).max().unwrap_or_default();
+        if let Some(epoch) = next_epoch(heard, InstanceId::new(FIRST_INSTANCE), &[], true) {
+            self.start(epoch, Some(groups));
+        }
     }
 
     fn start(&mut self, epoch: VolumeEpoch, forced: Option<&[(Membership, SegmentSet)]>) {

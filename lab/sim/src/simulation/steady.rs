@@ -258,6 +258,19 @@ impl Steady {
         self.start_other(WRITER, |config| VolumeConfig { lost, ..config })
     }
 
+    /// Kills the additional writer process.
+    pub(super) fn kill_other(&mut self) {
+        let (process, _) = self.other.take().unwrap();
+        self.world.with(|state| state.crash(process, Crash::Kill));
+    }
+
+    /// Kills the writer process. The additional one receives the requests from now on.
+    pub(super) fn switch_to_other(&mut self) {
+        self.world.with(|state| state.crash(self.writer, Crash::Kill));
+        (self.writer, self.volume) = self.other.take().unwrap();
+        self.commands = self.others.pop().unwrap();
+    }
+
     /// Starts a standby writer, on the machine of a node in another zone.
     pub(super) fn stand_by(&mut self) -> Pending<Opened> {
         self.start_other(NODES - 1, |config| VolumeConfig { is_standby: true, ..config })
@@ -272,7 +285,6 @@ impl Steady {
         let (reply, opening) = answer();
         let segments = (0..NODES).map(address).collect();
         let config = configure(VolumeConfig::new(Access::plain(VOLUME), vec![segments], BOUND));
-        // It receives no commands.
         let commands = Arc::new(Mailbox::new(1));
         self.others.push(Arc::clone(&commands));
         let volume = VolumeDriver::start(environment, config, commands, reply).unwrap();

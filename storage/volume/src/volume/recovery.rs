@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_core::epoch::VolumeEpoch;
+use quorate_core::era::next_epoch;
 use quorate_core::id::{InstanceId, PgId, Position};
+use quorate_core::membership::Membership;
 use quorate_runtime::clock::Timestamp;
 
 use super::reply::Waiter;
@@ -68,9 +70,14 @@ impl Recovery {
         self.heard = self.heard.max(epoch);
     }
 
-    /// Returns the epoch to try now.
-    pub(super) fn attempt(&mut self, now: Timestamp) -> Option<VolumeEpoch> {
-        let epoch = self.heard.next(self.instance)?;
+    /// Returns the epoch to try now, given the `known` membership of each group.
+    pub(super) fn attempt(
+        &mut self,
+        now: Timestamp,
+        known: &[Membership],
+        is_forced: bool,
+    ) -> Option<VolumeEpoch> {
+        let epoch = next_epoch(self.heard, self.instance, known, is_forced)?;
         self.heard = epoch;
         self.next = None;
         self.tried = now;

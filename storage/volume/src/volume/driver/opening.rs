@@ -73,6 +73,9 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
             }
             Shape::Unknown => return,
         };
+        let known = self.known_memberships(&geometry);
+        let mut groups = (0..).map(PgId::new).zip(&known);
+        let is_forced = groups.any(|(group, known)| !self.lost_in(group, known).is_empty());
         let backoff = self.backoff.as_mut().filter(|_| self.going.is_none());
         let spares_reserve = backoff.is_some() && !self.config.takes_over;
         if is_history_full(&self.peers, &geometry)
@@ -92,7 +95,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
             }
             backoff.record();
         }
-        let Some(epoch) = recovery.attempt(now) else {
+        let Some(epoch) = recovery.attempt(now, &known, is_forced) else {
             return self.give_up(VolumeError::OutOfLsns);
         };
         if !self.config.lost.is_empty() {
@@ -102,7 +105,6 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         for peer in &mut self.peers {
             peer.catch_up(now);
         }
-        let known = self.known_memberships(&geometry);
         self.writer = Some(self.next_writer(epoch, geometry, &known));
         self.seat_peers();
         self.carry_out();

@@ -13,7 +13,7 @@ fn only_a_segment_that_catches_up_postpones_the_timeout() {
         recovery.observe(segment, records, at(proposed));
         assert_eq!(recovery.until, at(expected));
     }
-    recovery.attempt(at(5)).unwrap();
+    recovery.attempt(at(5), &[], false).unwrap();
     recovery.observe(segment, 100, at(65));
     assert_eq!(recovery.until, at(64), "another writer may have written between two attempts");
 }
