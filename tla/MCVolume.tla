@@ -45,4 +45,29 @@ SleeperInit ==
 \* This must be violated, which shows that SleeperInit is reachable.
 SleeperWitness == ~SleeperInit
 
+-----------------------------------------------------------------------------
+(* Faults for the properties that hold whichever rule is switched off.     *)
+
+\* A segment forgets the epoch that it has promised.
+ForgetPromise ==
+    \E g \in Groups, s \in Segments :
+        /\ segments' = [segments EXCEPT ![g][s].promised = 1]
+        /\ UNCHANGED <<writers, appends, written, told>>
+
+\* A writer announces a record without waiting for acknowledgements.
+AnnounceEarly ==
+    \E r \in written :
+        /\ told' = [told EXCEPT ![r.epoch] = r.lsn]
+        /\ UNCHANGED <<segments, writers, appends, written>>
+
+\* A segment stores a record as if it were the first of its group.
+LoseBacklink ==
+    \E r \in written, s \in Segments :
+        /\ segments' = [segments EXCEPT ![r.group][s].log = {[r EXCEPT !.prevGroup = 0]}]
+        /\ UNCHANGED <<writers, appends, written, told>>
+
+ForgetfulNext == Next \/ ForgetPromise
+EarlyNext == Next \/ AnnounceEarly
+UnlinkedNext == Next \/ LoseBacklink
+
 =============================================================================

@@ -65,7 +65,7 @@ standbys. A WAL archive needs a new base backup.";
 
 /// The same while the writers of an earlier release are running.
 const UNPROTECTED: &str = "\
-This cluster still runs Quorate 0.1.0, which reuses WAL positions and file names. Drop all \
+This cluster still runs release a005357, which reuses WAL positions and file names. Drop all \
 replication slots, disable subscriptions, rebuild external standbys and start a new WAL archive.";
 
 /// A completed backtrack.
@@ -211,7 +211,7 @@ fn prepare(
     crate::import::check_backtrack(file, matches!(found, Found::OnNodes(_)).then_some(lsn))?;
     if let Found::Archived(archived) = &found {
         if database::all_sockets(file).iter().any(|it| is_run_by_first_release(it)) {
-            return Err("a writer of Quorate 0.1.0 is running, which cannot use the archive".into());
+            return Err("a writer of release a005357 runs, which cannot use the archive".into());
         }
         check_archived(archived, is_cancelled, notify)?;
     }
