@@ -3,6 +3,9 @@
 //! A clone is an ordinary volume that starts empty. A page that the clone has not written is read
 //! from the parent at the clone point, so the parent must retain that version. [`Clones`] is the
 //! registry that the parent's driver maintains, and [`Lineage`] resolves a clone's reads.
+// The test harness would warn about each unit test of a deprecated module.
+#![cfg_attr(not(test), deprecated(note = "no process uses shared-storage clones"))]
+#![allow(deprecated, reason = "this is the deprecated code")]
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

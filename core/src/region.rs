@@ -3,6 +3,9 @@
 //! A [`crate::relay::Relay`] feeds a secondary region's volume. Positions in different regions are
 //! compared by epoch and LSN, never by LSN alone, because regions that diverge use the same LSNs
 //! for different records (pitfall 60).
+// The test harness would warn about each unit test of a deprecated module.
+#![cfg_attr(not(test), deprecated(note = "no process uses it; see `quorate_core::global`"))]
+#![allow(deprecated, reason = "this is the deprecated code")]
 
 use alloc::vec::Vec;
 

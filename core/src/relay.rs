@@ -1,5 +1,7 @@
 //! The relay: replicates this volume's durable log to a volume in another region (protocol:
 //! regions).
+#![deprecated(note = "no process uses it; see `quorate_core::global`")]
+#![allow(deprecated, reason = "this is the deprecated code")]
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

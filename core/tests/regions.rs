@@ -1,6 +1,7 @@
 //! Two regions of six segments each, for cases that the models' one-segment secondary region cannot
 //! cover.
 #![allow(clippy::unwrap_used, reason = "a test stops where something is not as it should be")]
+#![allow(deprecated, reason = "deprecated code is checked until it is removed")]
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,5 @@
 //! The model of a clone: its parent's clone registry and the related steps.
+#![allow(deprecated, reason = "deprecated code is checked until it is removed")]
 
 use std::fmt;
 

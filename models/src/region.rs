@@ -3,6 +3,7 @@
 //! The primary region is the model's own volume, with all its faults. The secondary region has one
 //! segment per group, because recovery from several segments is explored in other configurations.
 //! Messages to it may be delayed, reordered or lost, and it responds immediately.
+#![allow(deprecated, reason = "deprecated code is checked until it is removed")]
 
 use std::collections::VecDeque;
 

@@ -3,6 +3,7 @@
 //!
 //! TLA+: none, because the specification has no reads. Evaluated on every state of a configuration
 //! with a clone, for every open writer of the parent and every segment that serves it.
+#![allow(deprecated, reason = "deprecated code is checked until it is removed")]
 
 use quorate_core::clones::{Lineage, Lookup};
 use quorate_core::consistency::ReadPoint;

@@ -5,6 +5,7 @@
 //! TLA+: none, because the specification has one region. Evaluated on every state of a
 //! configuration with two regions and, for a reattached primary region, over each of its read
 //! quorums.
+#![allow(deprecated, reason = "deprecated code is checked until it is removed")]
 
 use quorate_core::lsn::Lsn;
 use quorate_core::message::SealAnswer;
