@@ -1,31 +1,35 @@
 //! Arguments and output of `quorate check`.
 
 use std::error::Error;
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, Write};
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
-use clap::{Args, Subcommand, ValueEnum};
+use clap::error::ErrorKind;
+use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use quorate_core::rules::Bug;
-use quorate_models::configuration::{self, Configuration, Tier};
-use quorate_models::global::Scenario;
-use quorate_models::invariant::Property;
+use quorate_models::configuration::{self, Tier};
 use quorate_models::witness::Witness;
 use serde::Serialize;
 
+use crate::memory::MemoryLimit;
 use crate::page::{self, Colour};
 use crate::progress::Screen;
 use crate::provenance::{Provenance, Stamped};
 use crate::resumed::{Entry, Resumed};
-use crate::run::{Outcome, Search, Verdict, run_with};
+use crate::run::{Search, Verdict, run_with};
 use crate::specification::EmbeddedSpecification;
 use crate::subject::Subject;
-use crate::suggest::{
-    parse_bug, parse_configuration, parse_jobs, parse_specification, parse_subject,
-};
-use crate::trace::{Replay as Replayed, Trace, Under, replay};
+use crate::suggest::{parse_bug, parse_jobs, parse_specification, parse_subject};
+use crate::trace::{Trace, Under, replay};
 use crate::workers::{self, WorkerEvent};
-use crate::{diagram, evidence, expected, explore, global, kill, live, pitfalls, tla};
+use crate::{evidence, expected, explore, kill, live, pitfalls, tla, unshipped};
+
+mod bounds;
+mod counterexample;
+
+use bounds::{BoundFlags, DEFAULT_CONFIGURATION};
+use counterexample::{run_mutant, run_replay};
 
 /// An error with a human-readable message.
 pub type Failure = Box<dyn Error + Send + Sync>;
@@ -68,6 +72,9 @@ enum Command {
     ///
     /// Exits with 0 if all checks pass and 1 otherwise. With --mutant, exits with 1 if the bug is
     /// detected.
+    ///
+    /// With bounds, explores the named configurations (default: zombie-e2r2) within those bounds,
+    /// compares no pinned counts, and prints a shortest counterexample if there is one.
     Run(Run),
     /// Check the TLA+ specification; also runs TLC if TLC_JAR is set to its jar file.
     Tla(Tla),
@@ -86,14 +93,16 @@ struct EdgesArguments {
 #[derive(Args, Debug)]
 struct Explore {
     /// The configuration to explore
-    #[arg(default_value = "zombie-e2r2", value_parser = parse_configuration)]
-    name: &'static Configuration,
+    #[arg(default_value = DEFAULT_CONFIGURATION, value_parser = parse_subject)]
+    name: Subject,
     /// Enable this seeded bug
     #[arg(long, value_name = "BUG", value_parser = parse_bug)]
     mutant: Option<Bug>,
     /// The loopback address to listen on
     #[arg(long, default_value = "127.0.0.1:3000")]
     address: String,
+    #[command(flatten)]
+    bounds: BoundFlags,
 }
 
 #[derive(Args, Debug)]
@@ -125,7 +134,7 @@ struct List {
 
 #[derive(Args, Debug)]
 struct Replay {
-    /// A trace file written by `run --mutant --trace`
+    /// A trace file written by `run --trace`
     file: PathBuf,
     /// Replay without the seeded bug, as a regression test: no property may be violated
     #[arg(long, conflicts_with = "mutant")]
@@ -142,12 +151,19 @@ struct Replay {
 }
 
 #[derive(Args, Debug, Default)]
+#[command(
+    group = ArgGroup::new("counterexample")
+        .arg("mutant")
+        .args(bounds::FLAGS)
+        .multiple(true)
+)]
 struct Run {
     /// The configurations to explore [default: all in the tier]
     #[arg(value_parser = parse_subject)]
     names: Vec<Subject>,
     /// The tier to run if no configuration is named; the full tier includes the quick tier
     #[arg(long, default_value = "quick", conflicts_with_all = ["mutant", "names"])]
+    #[arg(conflicts_with_all = bounds::FLAGS)]
     tier: TierName,
     /// Print one JSON object per configuration; with --mutant, print the counterexample as JSON
     #[arg(long)]
@@ -155,35 +171,41 @@ struct Run {
     /// Enable this seeded bug and print a shortest counterexample
     #[arg(long, value_name = "BUG", value_parser = parse_bug)]
     mutant: Option<Bug>,
-    /// With --mutant: save the counterexample to FILE for `replay`
-    #[arg(long, value_name = "FILE", requires = "mutant")]
+    /// With --mutant or bounds: save the counterexample to FILE for `replay`
+    #[arg(long, value_name = "FILE", requires = "counterexample")]
     trace: Option<PathBuf>,
-    /// With --mutant: write an SVG sequence diagram to FILE
-    #[arg(long, value_name = "FILE", requires = "mutant")]
+    /// With --mutant or bounds: write an SVG sequence diagram to FILE
+    #[arg(long, value_name = "FILE", requires = "counterexample")]
     svg: Option<PathBuf>,
     /// Number of configurations to explore in parallel [default: the number of cores]
-    #[arg(long, value_parser = parse_jobs, conflicts_with = "mutant")]
+    #[arg(long, value_parser = parse_jobs, conflicts_with = "mutant", conflicts_with_all = bounds::FLAGS)]
     jobs: Option<NonZeroUsize>,
     /// Seed for state fingerprints; different seeds have independent hash collisions
     #[arg(long, default_value_t = 0)]
     seed: u64,
     /// Append results to this file and skip configurations that it already covers for the same
     /// sources and seed
-    #[arg(long, value_name = "FILE", conflicts_with = "mutant")]
+    #[arg(long, value_name = "FILE", conflicts_with = "mutant", conflicts_with_all = bounds::FLAGS)]
     resume: Option<PathBuf>,
+    /// Stop a search as incomplete once it uses this much memory, such as 4GB; applies to each job
+    /// [default: with bounds, half of the available memory; otherwise no limit]
+    #[arg(long, value_name = "SIZE", value_parser = MemoryLimit::parse)]
+    max_memory: Option<MemoryLimit>,
+    #[command(flatten)]
+    bounds: BoundFlags,
 }
 
 #[derive(Args, Debug)]
 struct Tla {
     /// The configurations to check, such as MCVolume_tie [default: all except the largest]
-    #[arg(value_parser = parse_specification)]
-    names: Vec<&'static tla::Expected>,
+    names: Vec<String>,
     /// Print one JSON object per configuration
     #[arg(long)]
     json: bool,
     /// The directory that contains the specification
     ///
     /// If the default directory does not exist, the copy built into this program is checked.
+    /// New and edited .cfg files are checked without pinned counts.
     #[arg(long, default_value = TLA_DIRECTORY)]
     dir: PathBuf,
     /// Number of configurations to check in parallel [default: the number of cores]
@@ -199,6 +221,8 @@ struct Work {
     mutant: Option<Bug>,
     #[arg(long, default_value_t = 0)]
     seed: u64,
+    #[arg(long, value_parser = MemoryLimit::parse)]
+    max_memory: Option<MemoryLimit>,
 }
 
 #[derive(Clone, Copy, Debug, Default, ValueEnum)]
@@ -209,7 +233,8 @@ pub(crate) enum TierName {
 }
 
 impl Check {
-    /// Runs the command and returns whether all checks passed.
+    /// Runs the command and returns whether all checks passed. As in argument parsing, a usage
+    /// error exits the process with 2.
     ///
     /// # Errors
     /// Fails if the command cannot run, for example because a file cannot be read.
@@ -217,10 +242,7 @@ impl Check {
         match self.command.unwrap_or(Command::Run(Run::default())) {
             Command::Edges(arguments) => pitfalls::print(arguments.json),
             Command::Evidence => run_evidence(),
-            Command::Explore(explore) => {
-                explore::explore(explore.name, explore.mutant, &explore.address)?;
-                Ok(true)
-            }
+            Command::Explore(arguments) => run_explore(&arguments),
             Command::Kill(kill) => match &kill.summary {
                 None => run_kill(&kill),
                 Some(file) => summarise(file, kill.json),
@@ -228,13 +250,15 @@ impl Check {
             Command::Live(arguments) => live::command::run(&arguments),
             Command::List(list) => run_list(&list),
             Command::Replay(replay) => run_replay(&replay),
+            Command::Run(run) if !run.bounds.is_empty() => bounds::run(&run),
             Command::Run(run) => match run.mutant {
                 None => run_sound(&run),
                 Some(bug) => run_mutant(&run, bug),
             },
             Command::Tla(arguments) => run_tla(&arguments),
             Command::Work(work) => {
-                workers::work_on(work.name, work.mutant, work.seed)?;
+                let limit = work.max_memory.unwrap_or(MemoryLimit::NONE);
+                workers::work_on(work.name, work.mutant, work.seed, limit)?;
                 Ok(true)
             }
         }
@@ -253,12 +277,23 @@ fn run_evidence() -> Result<bool, Failure> {
     Ok(evidence::has_required_ledgers(folder))
 }
 
+fn run_explore(arguments: &Explore) -> Result<bool, Failure> {
+    let Explore { name, mutant, address, bounds } = arguments;
+    match *name {
+        base if !bounds.is_empty() => explore::explore(bounds.apply(base), *mutant, address)?,
+        Subject::Volume(configuration) => explore::explore(configuration, *mutant, address)?,
+        Subject::Global(scenario) => explore::global::explore(scenario, *mutant, address)?,
+    }
+    Ok(true)
+}
+
 fn run_list(list: &List) -> Result<bool, Failure> {
     let mut out = io::stdout().lock();
     let widest = |names: &mut dyn Iterator<Item = &str>| names.map(str::len).max().unwrap_or(0);
     let of_names = widest(&mut Subject::all().map(Subject::name));
     let of_bugs = widest(&mut Bug::ALL.iter().map(|bug| bug.name()));
     for c in Subject::all().map(Subject::summary) {
+        let is_shipped = !unshipped::has_configuration(c.name);
         let tier = if c.tier == Tier::Quick { "quick" } else { "full" };
         if list.json {
             let row = serde_json::json!({
@@ -266,24 +301,29 @@ fn run_list(list: &List) -> Result<bool, Failure> {
                 "segments": c.quorums.members(), "write_quorum": c.quorums.write(),
                 "read_quorum": c.quorums.read(), "groups": c.groups, "epochs": c.epochs,
                 "writes": c.writes, "crashes": c.crashes, "purpose": c.purpose,
+                "shipped": is_shipped,
             });
             writeln!(out, "{row}")?;
         } else {
+            let mark = unshipped::mark(is_shipped);
             let grain = c.granularity.name();
-            writeln!(out, "{:<of_names$} {tier:<6} {grain:<6} {}", c.name, c.purpose)?;
+            writeln!(out, "{:<of_names$} {tier:<6} {grain:<6} {mark}{}", c.name, c.purpose)?;
         }
     }
     if !list.json {
         writeln!(out)?;
     }
     for bug in Bug::ALL {
+        let is_shipped = !unshipped::has_bug(bug.name());
         if list.json {
             let row = serde_json::json!({
                 "bug": bug.name(), "edges": bug.edges(), "summary": bug.summary().trim(),
+                "shipped": is_shipped,
             });
             writeln!(out, "{row}")?;
         } else {
-            writeln!(out, "{:<of_bugs$} {}", bug.name(), bug.summary().trim())?;
+            let mark = unshipped::mark(is_shipped);
+            writeln!(out, "{:<of_bugs$} {mark}{}", bug.name(), bug.summary().trim())?;
         }
     }
     Ok(true)
@@ -300,6 +340,7 @@ fn run_sound(arguments: &Run) -> Result<bool, Failure> {
     let screen = Screen::new(arguments.json);
     screen.head()?;
     let (mut is_good, mut seen) = (true, Vec::<String>::new());
+    let mut rows = Vec::new();
     let resumed = Resumed::read(arguments.resume.as_deref(), arguments.seed)?;
     for entry in resumed.found() {
         let row = &entry.row;
@@ -308,16 +349,19 @@ fn run_sound(arguments: &Run) -> Result<bool, Failure> {
         if configurations.len() < before {
             is_good &= row.is_good();
             seen.extend(row.witnesses.iter().cloned());
+            rows.push(row.clone());
             screen.row(entry)?;
         }
     }
     expected::sort(&mut configurations);
     let (jobs, seed) = (jobs(arguments.jobs), arguments.seed);
-    workers::explore_subjects(&configurations, jobs, seed, |news| match news {
+    let limit = arguments.max_memory.unwrap_or(MemoryLimit::NONE);
+    workers::explore_subjects(&configurations, jobs, seed, limit, |news| match news {
         WorkerEvent::Done(row) => {
             is_good &= row.is_good();
             seen.extend(row.witnesses.iter().cloned());
             let entry = Entry::new(*row)?;
+            rows.push(entry.row.clone());
             resumed.add(&entry)?;
             screen.row(&entry)
         }
@@ -333,6 +377,7 @@ fn run_sound(arguments: &Run) -> Result<bool, Failure> {
         }
     })?;
     screen.clear();
+    screen.totals(&rows)?;
     if arguments.names.is_empty() {
         is_good &= all_reached(&seen);
     }
@@ -357,128 +402,6 @@ fn all_reached(seen: &[String]) -> bool {
         }
     }
     is_good
-}
-
-/// Returns the configurations to search for `bug`, starting with those known to detect it.
-fn candidate_configurations(arguments: &Run, bug: Bug) -> Vec<Subject> {
-    if !arguments.names.is_empty() {
-        return without_repeats(&arguments.names, |it| it.name());
-    }
-    let names = [expected::KILLERS, expected::GLOBAL_KILLERS].map(|it| expected::killers(it, bug));
-    let names = names.concat();
-    let mut quick: Vec<Subject> = Subject::quick().collect();
-    quick.sort_by_key(|it| names.iter().position(|name| *name == it.name()).unwrap_or(usize::MAX));
-    quick
-}
-
-/// Prints a shortest counterexample. A violation is expected here, but the exit code still reports
-/// it so that scripts can detect it.
-fn run_mutant(arguments: &Run, bug: Bug) -> Result<bool, Failure> {
-    for subject in candidate_configurations(arguments, bug) {
-        let configuration = match subject {
-            Subject::Volume(configuration) => configuration,
-            Subject::Global(scenario) if show_global(arguments, scenario, bug)? => {
-                return Ok(false);
-            }
-            Subject::Global(_) => continue,
-        };
-        let outcome: Outcome = run_with(configuration, Some(bug), Search::Breadth, arguments.seed);
-        let Verdict::Broken { property, actions } = &outcome.verdict else {
-            let (name, states) = (configuration.name, outcome.unique_states);
-            tell(&format!("{name}: no violation in {states} states"));
-            continue;
-        };
-        let trace =
-            Trace::record(configuration, Some(bug), arguments.seed, Some(*property), actions)?;
-        if let Some(file) = &arguments.trace {
-            trace.write(file)?;
-        }
-        show(&trace, arguments.svg.as_ref(), arguments.json)?;
-        return Ok(false);
-    }
-    let none = if arguments.names.is_empty() { "no configuration" } else { "none of these" };
-    let message = format!("{none} detects {}", bug.name());
-    if arguments.json {
-        tell(&message);
-    } else {
-        writeln!(io::stdout().lock(), "{message}")?;
-    }
-    Ok(true)
-}
-
-/// Prints a shortest counterexample in a global database, and returns whether there is one.
-fn show_global(arguments: &Run, scenario: &'static Scenario, bug: Bug) -> Result<bool, Failure> {
-    let outcome = global::hunt(scenario, bug, arguments.seed);
-    let Some(counterexample) = outcome.counterexample else {
-        tell(&format!("{}: no violation in {} states", scenario.name, outcome.size.unique_states));
-        return Ok(false);
-    };
-    if arguments.json {
-        writeln!(io::stdout().lock(), "{}", counterexample.to_json(bug))?;
-    } else {
-        write!(io::stdout().lock(), "{counterexample}")?;
-    }
-    if arguments.trace.is_some() || arguments.svg.is_some() {
-        return Err("--trace and --svg are not available for a global database".into());
-    }
-    Ok(true)
-}
-
-/// Prints the counterexample as recorded.
-fn show(trace: &Trace, svg: Option<&PathBuf>, json: bool) -> Result<(), Failure> {
-    let replay = replay(trace, Under::Recorded)?;
-    let mut out = io::stdout().lock();
-    if json {
-        writeln!(out, "{}", trace.to_json()?)?;
-    } else {
-        write_page(&mut out, &replay)?;
-    }
-    draw(&mut out, &replay, svg, json)
-}
-
-fn write_page(out: &mut impl Write, replay: &Replayed) -> io::Result<()> {
-    let colour = if io::stdout().is_terminal() { Colour::Coloured } else { Colour::Plain };
-    write!(out, "{}", page::page(replay, colour))
-}
-
-/// Writes the sequence diagram if requested, and prints its path unless the output is JSON.
-fn draw(
-    out: &mut impl Write,
-    replay: &Replayed,
-    svg: Option<&PathBuf>,
-    json: bool,
-) -> Result<(), Failure> {
-    let Some(file) = svg else { return Ok(()) };
-    std::fs::write(file, diagram::diagram(replay))
-        .map_err(|error| format!("cannot write the diagram to {}: {error}", file.display()))?;
-    if !json {
-        writeln!(out, "diagram written to {}", file.display())?;
-    }
-    Ok(())
-}
-
-fn run_replay(arguments: &Replay) -> Result<bool, Failure> {
-    let trace = Trace::read(&arguments.file)?;
-    let under = match arguments.mutant {
-        Some(bug) => Under::Seeded(bug),
-        None if arguments.sound => Under::Sound,
-        None => Under::Recorded,
-    };
-    let replay = replay(&trace, under)?;
-    let mut out = io::stdout().lock();
-    if arguments.json {
-        let row = serde_json::json!({
-            "configuration": replay.configuration.name, "bug": replay.bug.map(Bug::name),
-            "steps": replay.played.len(), "broken": replay.broken.map(Property::name),
-            "explanation": replay.explanation,
-        });
-        writeln!(out, "{row}")?;
-    } else {
-        write_page(&mut out, &replay)?;
-    }
-    draw(&mut out, &replay, arguments.svg.as_ref(), arguments.json)?;
-    // A recorded trace with an unexpected outcome has already returned an error.
-    Ok(under == Under::Recorded || replay.broken.is_none())
 }
 
 fn run_kill(arguments: &Kill) -> Result<bool, Failure> {
@@ -506,11 +429,14 @@ fn run_kill(arguments: &Kill) -> Result<bool, Failure> {
             is_good = false;
         }
     }
-    // Unique kills are known only if every configuration ran on every bug.
-    let killed = rows.iter().filter(|row| !row.killed_by.is_empty()).count();
     if !arguments.json {
-        writeln!(io::stdout().lock(), "{killed} of {} seeded bugs detected", rows.len())?;
+        for (code, rows) in unshipped::split(&rows, |row| unshipped::has_bug(&row.bug)) {
+            let killed = rows.iter().filter(|row| !row.killed_by.is_empty()).count();
+            let total = rows.len();
+            writeln!(io::stdout().lock(), "{killed} of {total} seeded bugs detected in {code}")?;
+        }
     }
+    // Unique kills are known only if every configuration ran on every bug.
     if arguments.all && arguments.bugs.is_empty() && !arguments.json {
         writeln!(io::stdout().lock())?;
         is_good &= show_unique(&rows, false)?;
@@ -559,16 +485,22 @@ fn run_tla(arguments: &Tla) -> Result<bool, Failure> {
         let folder = arguments.dir.display();
         return Err(format!("MCVolume.tla not found in {folder}. Hint: set --dir").into());
     }
-    let is_wanted = |e: &&tla::Expected| {
-        if arguments.names.is_empty() {
-            !e.is_large || jar.is_some()
-        } else {
-            arguments.names.iter().any(|named| named.name == e.name)
+    let known = tla::custom::configurations(directory)
+        .map_err(|error| format!("cannot list {}: {error}", directory.display()))?;
+    let named = arguments.names.iter().map(|name| parse_specification(name, &known));
+    let wanted = match named.collect::<Result<Vec<_>, _>>() {
+        Ok(named) if named.is_empty() => {
+            known.iter().filter(|expected| !expected.is_large || jar.is_some()).collect()
+        }
+        Ok(named) => without_repeats(&named, |expected| expected.name),
+        Err(message) => {
+            drop(embedded);
+            exit_with_usage_error(&message)
         }
     };
-    let wanted = tla::EXPECTED.iter().filter(is_wanted).collect();
+    let check = |expected: &_| tla::custom::check(directory, expected, jar.as_deref());
     let mut is_good = true;
-    tla::explore(directory, wanted, jar.as_deref(), jobs(arguments.jobs), |row| {
+    tla::explore_with(wanted, jobs(arguments.jobs), &check, |row| {
         is_good &= row.is_good;
         let mut out = io::stdout().lock();
         if arguments.json {
@@ -592,6 +524,11 @@ pub(crate) fn without_repeats<T: Copy>(named: &[T], name: impl Fn(&T) -> &'stati
         }
     }
     kept
+}
+
+/// Exits with 2, as clap does, for a value that is invalid only in view of other arguments.
+fn exit_with_usage_error(message: &str) -> ! {
+    clap::Error::raw(ErrorKind::ValueValidation, format!("{message}\n")).exit()
 }
 
 /// Prints a diagnostic to stderr, ignoring write errors.

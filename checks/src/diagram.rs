@@ -11,6 +11,8 @@ use crate::table::{Cell, GroupTable, Table};
 use crate::trace::{Played, Replay};
 use crate::verdict::promise;
 
+pub(crate) mod global;
+
 /// The x coordinate of the clients' lane.
 const CLIENTS: i64 = 96;
 /// Distance from the clients to the first writer, with room for reply labels.

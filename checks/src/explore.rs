@@ -22,6 +22,8 @@ use crate::table::Table;
 use crate::trace::retell;
 use crate::verdict::{explain, promise};
 
+pub(crate) mod global;
+
 /// An error that prevents the explorer from starting.
 #[derive(Debug, Error)]
 pub enum ExploreError {
@@ -50,14 +52,20 @@ pub fn explore(
     bug: Option<Bug>,
     address: &str,
 ) -> Result<(), ExploreError> {
+    let address = prepare(address)?;
+    serve(World::new(configuration, Selected(bug), 0), bug, address);
+    Ok(())
+}
+
+/// Returns the address to serve on, and prints its URL as soon as it accepts connections.
+fn prepare(address: &str) -> Result<SocketAddr, ExploreError> {
     let address = loopback(address)?;
     // The explorer panics if it cannot bind. Bind first to detect that, and to resolve port 0.
     let refused = |source| ExploreError::Address { address: address.to_string(), source };
     let address = TcpListener::bind(address).and_then(|free| free.local_addr());
     let address = address.map_err(refused)?;
     thread::spawn(move || announce(address));
-    serve(World::new(configuration, Selected(bug), 0), bug, address);
-    Ok(())
+    Ok(address)
 }
 
 /// Resolves `address` and returns the first result, provided that all results are loopback
@@ -107,8 +115,8 @@ struct Shown<R: Rules> {
 
 /// A step, with a label that describes it in its source state.
 #[derive(Clone, PartialEq)]
-struct Choice {
-    action: Action,
+struct Choice<A = Action> {
+    action: A,
     label: String,
 }
 
@@ -137,7 +145,7 @@ impl<R: Rules> fmt::Debug for Shown<R> {
     }
 }
 
-impl fmt::Debug for Choice {
+impl<A> fmt::Debug for Choice<A> {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(&self.label)
     }

@@ -1,14 +1,18 @@
-//! Explores the scenarios of a global database, and prints their counterexamples.
+//! Explores the scenarios of a global database.
 
 use std::convert::Infallible;
-use std::fmt;
 use std::time::Instant;
 
 use quorate_core::rules::{Bug, Selected};
-use quorate_models::global::{Regions, Scenario, Situation, Step, Violation};
+use quorate_models::global::{Regions, Scenario, Situation, Violation};
+use quorate_models::internal::GlobalView;
 use stateright::{Checker, Model};
 
+use self::trace::RecordedStep;
 use crate::run::{Progress, Search, join};
+
+pub(crate) mod narration;
+pub(crate) mod trace;
 
 /// The result of a finished search.
 #[derive(Clone, Debug)]
@@ -23,7 +27,7 @@ pub(crate) struct Outcome {
 pub(crate) struct Counterexample {
     scenario: &'static Scenario,
     pub(crate) violation: Violation,
-    pub(crate) steps: Vec<Step>,
+    pub(crate) steps: Vec<RecordedStep>,
 }
 
 /// Explores `scenario` exhaustively, and stops at the first violation.
@@ -54,29 +58,11 @@ fn outcome(
 ) -> Outcome {
     let counterexample = checker.discoveries().into_values().next().and_then(|path| {
         let violation = checker.model().verdict(path.last_state())?;
-        Some(Counterexample { scenario, violation, steps: path.into_actions() })
+        let steps = path.into_vec().into_iter().filter_map(|(state, step)| {
+            Some(RecordedStep::new(&GlobalView { model: checker.model(), state: &state }, step?))
+        });
+        Some(Counterexample { scenario, violation, steps: steps.collect() })
     });
     let situations = checker.model().situations().collect();
     Outcome { size: Progress::of(checker, start), counterexample, situations }
-}
-
-impl Counterexample {
-    pub(crate) fn to_json(&self, bug: Bug) -> serde_json::Value {
-        let steps: Vec<String> = self.steps.iter().map(Step::to_string).collect();
-        serde_json::json!({
-            "configuration": self.scenario.name, "bug": bug.name(),
-            "broken": self.violation.name(), "steps": steps,
-        })
-    }
-}
-
-impl fmt::Display for Counterexample {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { scenario, violation, steps } = self;
-        writeln!(out, "{} violates {}: {}", scenario.name, violation.name(), violation.promise())?;
-        writeln!(out, "\nThe regions are P, Q and R. P is the first primary. Setup:\n")?;
-        scenario.script().try_for_each(|step| writeln!(out, "     {step}"))?;
-        writeln!(out, "\nCounterexample:\n")?;
-        steps.iter().zip(1..).try_for_each(|(step, number)| writeln!(out, "{number:>3}. {step}"))
-    }
 }

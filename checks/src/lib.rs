@@ -11,6 +11,7 @@ mod global;
 pub mod kill;
 pub mod label;
 pub mod live;
+mod memory;
 pub mod narration;
 pub mod page;
 pub mod pitfalls;
@@ -25,6 +26,7 @@ mod suggest;
 pub mod table;
 pub mod tla;
 pub mod trace;
+mod unshipped;
 pub mod verdict;
 pub mod workers;
 

@@ -8,6 +8,8 @@ use crate::table::{Cell, GroupTable, Table, WriterRow};
 use crate::trace::{Played, Replay};
 use crate::verdict::promise;
 
+pub(crate) mod global;
+
 /// The maximum line length, in characters.
 pub const WIDTH: usize = 100;
 /// Where the text of a step starts.

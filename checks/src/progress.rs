@@ -5,6 +5,8 @@ use std::io::{self, IsTerminal, Write};
 use crate::resumed::Entry;
 use crate::run::Progress;
 use crate::subject::Subject;
+use crate::unshipped;
+use crate::workers::Row;
 
 pub(crate) struct Screen {
     json: bool,
@@ -58,6 +60,19 @@ impl Screen {
             row.collision_bound,
             row.verdict
         )
+    }
+
+    pub(crate) fn totals(&self, rows: &[Row]) -> io::Result<()> {
+        if self.json {
+            return Ok(());
+        }
+        let mut out = io::stdout().lock();
+        for (code, rows) in unshipped::split(rows, |row| unshipped::has_configuration(&row.name)) {
+            let states: usize = rows.iter().map(|row| row.unique_states).sum();
+            let noun = if rows.len() == 1 { "configuration" } else { "configurations" };
+            writeln!(out, "{states} states in {} {noun} of {code}", rows.len())?;
+        }
+        Ok(())
     }
 
     /// Updates the progress line. Write errors are ignored.

@@ -81,6 +81,13 @@ pub struct Outcome {
     pub interned: usize,
 }
 
+impl Outcome {
+    pub(crate) const fn size(&self) -> Progress {
+        let Self { unique_states, transitions, depth, elapsed, .. } = *self;
+        Progress { unique_states, transitions, depth, seconds: elapsed.as_secs_f64() }
+    }
+}
+
 /// Explores `configuration` under `rules` exhaustively, stopping at the first violation.
 ///
 /// `watch` is called about once per second. `seed` seeds the state fingerprints.

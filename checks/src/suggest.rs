@@ -27,10 +27,14 @@ pub(crate) fn parse_bug(name: &str) -> Result<Bug, String> {
     Bug::named(name).ok_or_else(|| unknown("bug", name, names()))
 }
 
-pub(crate) fn parse_specification(name: &str) -> Result<&'static tla::Expected, String> {
-    let names = || tla::EXPECTED.iter().map(|expected| expected.name);
-    let found = tla::EXPECTED.iter().find(|expected| expected.name == name);
-    found.ok_or_else(|| unknown("TLA+ configuration", name, names()))
+pub(crate) fn parse_specification<'a>(
+    name: &str,
+    known: &'a [tla::Expected],
+) -> Result<&'a tla::Expected, String> {
+    let name = name.strip_suffix(".cfg").unwrap_or(name);
+    let names = || known.iter().map(|expected| expected.name);
+    let found = known.iter().find(|expected| expected.name == name);
+    found.ok_or_else(|| unknown(&format!("TLA+ configuration {name}"), name, names()))
 }
 
 pub(crate) fn parse_jobs(text: &str) -> Result<NonZeroUsize, String> {
@@ -68,7 +72,7 @@ mod tests {
         assert!(near.is_err_and(|message| message.contains("did you mean NoFence?")));
         let far = parse_bug("completely-else").map(Bug::name);
         assert!(far.is_err_and(|message| !message.contains("did you mean")));
-        let tla = parse_specification("MCVolume_tye").map(|expected| expected.name);
+        let tla = parse_specification("MCVolume_tye", tla::EXPECTED).map(|expected| expected.name);
         assert!(tla.is_err_and(|message| message.contains("did you mean MCVolume_tie?")));
     }
 

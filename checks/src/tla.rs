@@ -19,6 +19,8 @@ use tla_checker::load::prepare_from_path;
 use crate::run::{Search, Verdict, run_with};
 use crate::source;
 
+pub(crate) mod custom;
+
 /// The expected result of one TLA+ configuration.
 #[derive(Clone, Copy, Debug)]
 pub struct Expected {
@@ -150,9 +152,19 @@ pub fn check(folder: &Path, expected: &Expected, jar: Option<&Path>) -> Vec<Row>
 /// Returns the first error from `tell`. Checks that are already running are not cancelled.
 pub fn explore(
     folder: &Path,
-    mut wanted: Vec<&Expected>,
+    wanted: Vec<&Expected>,
     jar: Option<&Path>,
     jobs: usize,
+    tell: impl FnMut(Row) -> io::Result<()>,
+) -> io::Result<()> {
+    explore_with(wanted, jobs, &|expected| check(folder, expected, jar), tell)
+}
+
+/// [`explore`], with the function that checks one configuration.
+pub(crate) fn explore_with(
+    mut wanted: Vec<&Expected>,
+    jobs: usize,
+    check: &(impl Fn(&Expected) -> Vec<Row> + Sync),
     tell: impl FnMut(Row) -> io::Result<()>,
 ) -> io::Result<()> {
     // Start the longest checks first, so that none of them finishes long after the rest.
@@ -166,7 +178,7 @@ pub fn explore(
                 loop {
                     let next = queue.lock().ok().and_then(|mut queue| queue.next());
                     let Some(expected) = next else { return };
-                    if check(folder, expected, jar).into_iter().any(|row| to.send(row).is_err()) {
+                    if check(expected).into_iter().any(|row| to.send(row).is_err()) {
                         return;
                     }
                 }

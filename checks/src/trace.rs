@@ -7,7 +7,8 @@ use quorate_core::epoch::VolumeEpoch;
 use quorate_core::id::{PgId, Position};
 use quorate_core::message::{ToReader, ToSegment, ToWriter};
 use quorate_core::rules::{Bug, Rules, Selected};
-use quorate_models::configuration::{self, Configuration};
+use quorate_models::configuration::Configuration;
+use quorate_models::global::Scenario;
 use quorate_models::invariant::Property;
 use quorate_models::step::{Action, ReaderStep, RegionStep};
 use quorate_models::world::{State, World};
@@ -193,10 +194,15 @@ impl Trace {
         #[derive(Deserialize)]
         struct Header {
             format: u64,
+            #[serde(default)]
+            configuration: serde_json::Value,
         }
-        let Header { format } = serde_json::from_str(text)?;
+        let Header { format, configuration } = serde_json::from_str(text)?;
         if format != u64::from(FORMAT) {
             return Err(TraceError::Format { found: format });
+        }
+        if configuration.as_str().and_then(Scenario::named).is_some() {
+            return Err(TraceError::Unrecordable("spans several regions"));
         }
         let trace: Self = serde_json::from_str(text)?;
         trace.configuration()?;
@@ -249,7 +255,7 @@ impl Trace {
     /// # Errors
     /// [`TraceError::UnknownConfiguration`].
     pub fn configuration(&self) -> Result<&'static Configuration, TraceError> {
-        configuration::named(&self.configuration)
+        quorate_models::internal::resolve(&self.configuration)
             .ok_or_else(|| TraceError::UnknownConfiguration(self.configuration.clone()))
     }
 

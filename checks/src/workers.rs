@@ -9,9 +9,11 @@ use std::thread;
 
 use quorate_core::rules::{Bug, Selected};
 use quorate_models::configuration::Configuration;
+use quorate_models::global::Scenario;
 use serde::{Deserialize, Serialize};
 
-use crate::run::{Outcome, Progress, Search, Verdict, collision_bound, try_run};
+use crate::memory::{Incomplete, MemoryLimit};
+use crate::run::{Progress, Search, Verdict, collision_bound, try_run};
 use crate::subject::Subject;
 use crate::{expected, global, source};
 
@@ -36,6 +38,7 @@ pub struct Row {
     pub depth: usize,
     /// `holds`, `broken: ` followed by the violated property, or `differs: ` if the counts do not
     /// match the pinned values. `vacuous: ` names a situation that a scenario has not reached.
+    /// `incomplete: ` means that the search stopped at its memory limit.
     pub verdict: String,
     /// Wall time.
     pub seconds: f64,
@@ -132,10 +135,25 @@ enum Line {
 /// # Errors
 /// Fails if stdout is closed. The parent is then gone, and the process should exit.
 pub fn work(configuration: &Configuration, bug: Option<Bug>, seed: u64) -> io::Result<()> {
-    let watch = |progress| print(&Line::Progress(progress));
-    let outcome = try_run(configuration, Selected(bug), Search::Depth, seed, watch)?;
-    let Outcome { unique_states, transitions, depth, elapsed, .. } = outcome;
-    let size = Progress { unique_states, transitions, depth, seconds: elapsed.as_secs_f64() };
+    work_on_volume(configuration, bug, seed, MemoryLimit::NONE)
+}
+
+/// Reports progress. The error wraps an [`Incomplete`] if the search has reached `limit`.
+fn watch(limit: MemoryLimit) -> impl Fn(Progress) -> io::Result<()> {
+    move |progress| {
+        limit.check(progress).map_err(io::Error::other)?;
+        print(&Line::Progress(progress))
+    }
+}
+
+fn work_on_volume(
+    configuration: &Configuration,
+    bug: Option<Bug>,
+    seed: u64,
+    limit: MemoryLimit,
+) -> io::Result<()> {
+    let outcome = try_run(configuration, Selected(bug), Search::Depth, seed, watch(limit))?;
+    let size = outcome.size();
     let problem = match outcome.verdict {
         Verdict::Broken { property, .. } => Some(format!("broken: {}", property.name())),
         Verdict::Holds => None,
@@ -145,14 +163,32 @@ pub fn work(configuration: &Configuration, bug: Option<Bug>, seed: u64) -> io::R
     print(&Line::Done(Box::new(row)))
 }
 
-/// [`work`] for any subject.
-pub(crate) fn work_on(subject: Subject, bug: Option<Bug>, seed: u64) -> io::Result<()> {
-    let scenario = match subject {
-        Subject::Volume(configuration) => return work(configuration, bug, seed),
-        Subject::Global(scenario) => scenario,
+/// [`work`] for any subject, within a memory limit.
+pub(crate) fn work_on(
+    subject: Subject,
+    bug: Option<Bug>,
+    seed: u64,
+    limit: MemoryLimit,
+) -> io::Result<()> {
+    let result = match subject {
+        Subject::Volume(configuration) => work_on_volume(configuration, bug, seed, limit),
+        Subject::Global(scenario) => work_on_scenario(scenario, bug, seed, limit),
     };
-    let watch = |progress| print(&Line::Progress(progress));
-    let outcome = global::try_run(scenario, bug, (Search::Depth, seed), watch)?;
+    let Err(error) = result else { return Ok(()) };
+    let incomplete = error.downcast::<Incomplete>()?;
+    let problem = Some(incomplete.to_string());
+    let row = Row::of(&subject.summary(), incomplete.progress, problem, (seed, bug));
+    print(&Line::Done(Box::new(row)))
+}
+
+fn work_on_scenario(
+    scenario: &'static Scenario,
+    bug: Option<Bug>,
+    seed: u64,
+    limit: MemoryLimit,
+) -> io::Result<()> {
+    let subject = Subject::Global(scenario);
+    let outcome = global::try_run(scenario, bug, (Search::Depth, seed), watch(limit))?;
     let missed = scenario.situations.iter().find(|it| !outcome.situations.contains(it));
     let problem = match (outcome.counterexample, missed.filter(|_| bug.is_none())) {
         (Some(found), _) => Some(format!("broken: {}", found.violation.name())),
@@ -204,7 +240,7 @@ pub fn explore(
     tell: impl FnMut(WorkerEvent) -> io::Result<()>,
 ) -> io::Result<()> {
     let subjects: Vec<Subject> = configurations.iter().copied().map(Subject::Volume).collect();
-    explore_subjects(&subjects, jobs, seed, tell)
+    explore_subjects(&subjects, jobs, seed, MemoryLimit::NONE, tell)
 }
 
 /// [`explore`] for any subjects.
@@ -212,6 +248,7 @@ pub(crate) fn explore_subjects(
     subjects: &[Subject],
     jobs: usize,
     seed: u64,
+    limit: MemoryLimit,
     mut tell: impl FnMut(WorkerEvent) -> io::Result<()>,
 ) -> io::Result<()> {
     let (to, news) = mpsc::channel();
@@ -224,7 +261,7 @@ pub(crate) fn explore_subjects(
                 loop {
                     let next = queue.lock().ok().and_then(|mut queue| queue.next());
                     let Some(subject) = next else { return };
-                    if run_worker(subject.name(), seed, &to).is_break() {
+                    if run_worker(subject.name(), seed, limit, &to).is_break() {
                         return;
                     }
                 }
@@ -239,10 +276,15 @@ pub(crate) fn explore_subjects(
 }
 
 /// Runs a worker on the subject `name` and forwards its events. Breaks if the receiver is gone.
-fn run_worker(name: &'static str, seed: u64, to: &mpsc::Sender<WorkerEvent>) -> ControlFlow<()> {
+fn run_worker(
+    name: &'static str,
+    seed: u64,
+    limit: MemoryLimit,
+    to: &mpsc::Sender<WorkerEvent>,
+) -> ControlFlow<()> {
     let send =
         |news: WorkerEvent| to.send(news).map_or(ControlFlow::Break(()), ControlFlow::Continue);
-    let mut worker = match start(name, seed) {
+    let mut worker = match start(name, seed, limit) {
         Ok(worker) => worker,
         Err(reason) => return send(WorkerEvent::Failed { name, reason }),
     };
@@ -263,10 +305,11 @@ fn run_worker(name: &'static str, seed: u64, to: &mpsc::Sender<WorkerEvent>) -> 
     }
 }
 
-fn start(name: &str, seed: u64) -> Result<Child, String> {
+fn start(name: &str, seed: u64, limit: MemoryLimit) -> Result<Child, String> {
     let executable = std::env::current_exe().map_err(|error| error.to_string())?;
     Command::new(executable)
         .args(["check", "work", name, "--seed", &seed.to_string()])
+        .args(["--max-memory", &format!("{}MB", limit.mib)])
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .spawn()

@@ -133,6 +133,30 @@ impl<'de> Deserialize<'de> for QuorumSet {
     }
 }
 
+/// For the model checker only. Not a stable interface.
+#[doc(hidden)]
+pub mod internal {
+    use super::{QuorumError, QuorumSet};
+
+    /// Like [`QuorumSet::new`], but accepts quorums that do not intersect, to show how they lose
+    /// commits. Such a value cannot be deserialized, so no peer accepts it.
+    ///
+    /// # Errors
+    /// [`QuorumError::OutOfRange`] if the sizes are out of range.
+    pub const fn without_intersection_check(
+        members: u8,
+        write: u8,
+        read: u8,
+    ) -> Result<QuorumSet, QuorumError> {
+        match QuorumSet::new(members, write, read) {
+            Err(QuorumError::OutOfRange) => Err(QuorumError::OutOfRange),
+            Ok(_) | Err(QuorumError::ReadMissesWrite | QuorumError::WriteMissesWrite) => {
+                Ok(QuorumSet { members, write, read })
+            }
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -275,11 +275,13 @@ impl Configuration {
     /// Panics if the configuration is inconsistent.
     #[must_use]
     pub fn geometry(&self) -> VolumeGeometry {
+        // The core requires room for one whole batch.
+        let batch = u32::from(crate::bounds::batch(self.name));
         let limits = Limits {
-            allocation_max: self.allocation_max,
-            batch_records_max: 1,
+            allocation_max: self.allocation_max.max(u64::from(batch)),
+            batch_records_max: batch,
             // Exactly as many as may be written, so that one more hits the limit.
-            log_records_max: self.records_max(),
+            log_records_max: self.records_max().max(batch),
             history_ranges_max: self.history_ranges_max,
             pending_writes_max: 2,
         };

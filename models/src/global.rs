@@ -21,6 +21,8 @@ use crate::intern::{Arena, combine, hash_of};
 use crate::world::{self, World};
 
 mod enabled;
+mod explanation;
+pub(crate) mod inspect;
 mod property;
 mod step;
 mod take;

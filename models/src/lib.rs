@@ -15,6 +15,7 @@
 
 mod action;
 pub mod backtrack;
+mod bounds;
 mod clones;
 pub mod configuration;
 pub mod global;
@@ -31,6 +32,13 @@ pub mod step;
 pub mod volume_spec;
 pub mod witness;
 pub mod world;
+
+/// Shared with `quorate-checks`. Not a stable interface.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::bounds::{Bound, BoundError, Bounds, derive, resolve};
+    pub use crate::global::inspect::{GlobalView, describe_script};
+}
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]

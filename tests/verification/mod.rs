@@ -1,5 +1,6 @@
 //! The verification tools: they must pass correct code, and detect seeded bugs.
 
+mod checker;
 mod evidence;
 mod fuzz;
 mod replay;

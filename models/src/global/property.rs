@@ -125,7 +125,7 @@ impl<R: Rules> Regions<R> {
         state.rest.violation.or_else(|| regions.find_map(|region| self.of_region(state, region)))
     }
 
-    fn of_region(&self, state: &State<R>, region: u8) -> Option<Violation> {
+    pub(super) fn of_region(&self, state: &State<R>, region: u8) -> Option<Violation> {
         let (world, volume) = self.volume(state, region);
         if let Some(property) = world.verdict(volume) {
             return Some(Violation::Volume(property));
@@ -204,7 +204,11 @@ impl<R: Rules> Regions<R> {
     }
 
     /// Returns the log in which `point` is a durable consistency point.
-    fn log_of<'a>(&'a self, state: &State<R>, Point { term, lsn }: Point) -> Option<&'a EpochLog> {
+    pub(super) fn log_of<'a>(
+        &'a self,
+        state: &State<R>,
+        Point { term, lsn }: Point,
+    ) -> Option<&'a EpochLog> {
         let region = u8::try_from(term.region.get()).ok()?;
         let log = self.log(state, region, self.setup(region).volume.number(term.epoch)?);
         let is_point = lsn == Lsn::ZERO || log.log.iter().any(|it| it.cpl && it.lsn == lsn);
@@ -247,6 +251,6 @@ impl<R: Rules> Regions<R> {
 }
 
 /// Returns the contents of `page` at `lsn`. A page that was never written is empty.
-fn image(log: &EpochLog, page: PageId, lsn: Lsn) -> Payload {
+pub(super) fn image(log: &EpochLog, page: PageId, lsn: Lsn) -> Payload {
     version(log, page, lsn).map(|record| record.payload).unwrap_or_default()
 }

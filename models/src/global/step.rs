@@ -2,10 +2,12 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 use crate::action::Action;
 
 /// A session, from a writer of one region to another region. Regions are numbered from zero.
-#[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
 pub struct Link {
     /// The source region.
     pub from: u8,
@@ -16,7 +18,7 @@ pub struct Link {
 }
 
 /// One step. One that names only a region is taken by its newest open writer.
-#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]
 pub enum Step {
     /// A step within a region's volume.
     Volume(u8, Action),
@@ -56,7 +58,7 @@ pub enum Step {
     TakeOver(u8),
 }
 
-fn name(region: u8) -> char {
+pub(super) fn name(region: u8) -> char {
     char::from(b'P'.saturating_add(region))
 }
 
@@ -76,7 +78,7 @@ impl fmt::Display for Step {
                 written.try_for_each(|bit| write!(out, " page {}", bit + 1))
             }
             Self::Connect(link) => write!(out, "{link}: the source offers a session"),
-            Self::Accept(link) => write!(out, "{link}: the target steps down, or follows"),
+            Self::Accept(link) => write!(out, "{link}: the target accepts the offer"),
             Self::Read(link) => write!(out, "{link}: the source reads a missing page"),
             Self::Copy(link) => write!(out, "{link}: the source queues a missing page"),
             Self::Shed(link) => write!(out, "{link}: the queue overflows"),

@@ -14,8 +14,7 @@ use crate::step::as_u8;
 use crate::world::World;
 
 impl<R: Rules> Regions<R> {
-    /// Returns the state after the scenario's script, in which every volume responds at once.
-    pub(super) fn start(&self) -> State<R> {
+    pub(super) fn before_script(&self) -> State<R> {
         let most = u8::MAX;
         let rest = Processes {
             agents: Vec::new(),
@@ -35,6 +34,12 @@ impl<R: Rules> Regions<R> {
         let volumes = self.worlds.iter().map(World::play).collect();
         let mut state = State { volumes, rest, fingerprint: 0 };
         self.react(&mut state);
+        state
+    }
+
+    /// Returns the state after the scenario's script, in which every volume responds at once.
+    pub(super) fn start(&self) -> State<R> {
+        let mut state = self.before_script();
         for step in self.scenario.script.iter().copied().flatten() {
             match self.after(&state, *step, true) {
                 Some(next) => state = next,
