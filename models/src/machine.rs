@@ -398,7 +398,7 @@ impl<R: Rules> World<R> {
 
     /// Damages a segment's log, leaving either its history, membership and first `kept` records, or
     /// nothing. Both are prefixes of a log that led to this state. The segment restarts with its
-    /// high-water mark. Valid only in fused configurations.
+    /// high-water mark.
     pub(crate) fn damage(&self, slot: u32, kept: Option<u8>) -> SlotOutcome {
         let name = kept.map_or(u64::from(u8::MAX), u64::from);
         let key = u64::from(slot) << 32 | name << 8 | 7;
@@ -431,6 +431,7 @@ impl<R: Rules> World<R> {
             }
             let mark = SegmentWrite { floor, ..SegmentWrite::default() };
             let _ = rest.apply_under(self.rules, &mark);
+            slot.disk = slot.disk.map(|_| Disk { image: rest.clone(), writes: Vec::new() });
             slot.segment = Segment::recover_under(self.rules, rest);
             SlotOutcome { slot: self.intern_slot(slot), replies: 0 }
         })
