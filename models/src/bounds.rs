@@ -184,8 +184,10 @@ fn allowed(base: &Configuration, bound: Bound, segments: u8) -> (RangeInclusive<
     let unchanged = bound.of(base)..=bound.of(base);
     let most = *bound.range().end();
     let is_scripted = !base.script.is_empty();
-    let names_segments =
-        is_scripted || base.forced != 0 || base.steps.iter().any(|step| *step != Step::Grow);
+    let names_segments = is_scripted
+        || base.forced != 0
+        || (0..MEMBERS).any(|position| base.is_down(position))
+        || base.steps.iter().any(|step| *step != Step::Grow);
     let must_stay_fused = base.granularity == Granularity::Fused
         && (is_scripted || base.attaches > 0 || base.clones > 0);
     let scripted =
@@ -193,7 +195,7 @@ fn allowed(base: &Configuration, bound: Bound, segments: u8) -> (RangeInclusive<
     match bound {
         _ if base.regions.is_some() => (unchanged, "the models of the relay have fixed bounds"),
         Bound::Segments | Bound::WriteQuorum | Bound::ReadQuorum if names_segments => {
-            (unchanged, "the configuration's script or membership steps name particular segments")
+            (unchanged, "the configuration's script or steps name particular segments")
         }
         Bound::Segments if base.groups > 1 => {
             let share = as_u8(SLOTS / base.groups as usize);

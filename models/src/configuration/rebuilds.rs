@@ -5,11 +5,12 @@ use quorate_core::era::ERA_EPOCHS;
 use super::list::SMALL;
 use super::scripts::{FINISH, install, replace, step};
 use super::{Configuration, DOWN, Scripted};
+use crate::bounds::base_name;
 
 impl Configuration {
     /// Returns whether the operator forces the writer `index` to open.
     pub(crate) fn is_forced(&self, index: u8) -> bool {
-        let is_competitor = self.name == FORCED_TIE.name && index == 1;
+        let is_competitor = base_name(self.name) == FORCED_TIE.name && index == 1;
         (1..=self.forced_writers).contains(&index) && !is_competitor
     }
 
@@ -17,7 +18,7 @@ impl Configuration {
     pub(super) fn counter(&self, index: u8) -> u64 {
         match index.min(self.forced_writers) {
             0 => u64::from(index) + 1,
-            _ if self.name == FORCED_TIE.name => ERA_EPOCHS,
+            _ if base_name(self.name) == FORCED_TIE.name => ERA_EPOCHS,
             eras => u64::from(eras) * ERA_EPOCHS + u64::from(index - eras),
         }
     }

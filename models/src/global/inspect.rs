@@ -116,7 +116,8 @@ fn session<R: Rules>(session: &Session<R>) -> String {
     let Session { link, sender, follower, .. } = session;
     let phase = if follower.is_some() { "open" } else { "offered" };
     let missing: Vec<u64> = sender.missing().iter().map(|page| page.get()).collect();
-    format!("{link}: session {phase}; queued pages: {}; to copy: {missing:?}", sender.queued())
+    let queue = if sender.queued() == 0 { "queue empty" } else { "batches queued" };
+    format!("{link}: session {phase}; {queue}; pages to copy: {missing:?}")
 }
 
 fn role(role: Role) -> String {
