@@ -178,7 +178,8 @@ struct Run {
     #[arg(long, value_name = "FILE", requires = "counterexample")]
     svg: Option<PathBuf>,
     /// Number of configurations to explore in parallel [default: the number of cores]
-    #[arg(long, value_parser = parse_jobs, conflicts_with = "mutant", conflicts_with_all = bounds::FLAGS)]
+    #[arg(long, value_parser = parse_jobs, conflicts_with = "mutant")]
+    #[arg(conflicts_with_all = bounds::FLAGS)]
     jobs: Option<NonZeroUsize>,
     /// Seed for state fingerprints; different seeds have independent hash collisions
     #[arg(long, default_value_t = 0)]
