@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use clap::error::ErrorKind;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use quorate_core::rules::Bug;
+use quorate_core::rules::internal::Mutant;
 use quorate_models::configuration::{self, Tier};
 use quorate_models::witness::Witness;
 use serde::Serialize;
@@ -97,7 +98,7 @@ struct Explore {
     name: Subject,
     /// Enable this seeded bug
     #[arg(long, value_name = "BUG", value_parser = parse_bug)]
-    mutant: Option<Bug>,
+    mutant: Option<Mutant>,
     /// The loopback address to listen on
     #[arg(long, default_value = "127.0.0.1:3000")]
     address: String,
@@ -109,7 +110,7 @@ struct Explore {
 struct Kill {
     /// The seeded bugs to check [default: all]
     #[arg(value_name = "BUG", value_parser = parse_bug)]
-    bugs: Vec<Bug>,
+    bugs: Vec<Mutant>,
     /// Run every quick configuration on every bug, not only those known to detect it
     #[arg(long)]
     all: bool,
@@ -141,7 +142,7 @@ struct Replay {
     sound: bool,
     /// Replay with this seeded bug instead of the recorded one
     #[arg(long, value_name = "BUG", value_parser = parse_bug)]
-    mutant: Option<Bug>,
+    mutant: Option<Mutant>,
     /// Write an SVG sequence diagram to FILE
     #[arg(long, value_name = "FILE")]
     svg: Option<PathBuf>,
@@ -170,7 +171,7 @@ struct Run {
     json: bool,
     /// Enable this seeded bug and print a shortest counterexample
     #[arg(long, value_name = "BUG", value_parser = parse_bug)]
-    mutant: Option<Bug>,
+    mutant: Option<Mutant>,
     /// With --mutant or bounds: save the counterexample to FILE for `replay`
     #[arg(long, value_name = "FILE", requires = "counterexample")]
     trace: Option<PathBuf>,
@@ -219,7 +220,7 @@ struct Work {
     #[arg(value_parser = parse_subject)]
     name: Subject,
     #[arg(long, value_parser = parse_bug)]
-    mutant: Option<Bug>,
+    mutant: Option<Mutant>,
     #[arg(long, default_value_t = 0)]
     seed: u64,
     #[arg(long, value_parser = MemoryLimit::parse)]
@@ -281,8 +282,8 @@ fn run_evidence() -> Result<bool, Failure> {
 fn run_explore(arguments: &Explore) -> Result<bool, Failure> {
     let Explore { name, mutant, address, bounds } = arguments;
     match *name {
-        base if !bounds.is_empty() => explore::explore(bounds.apply(base), *mutant, address)?,
-        Subject::Volume(configuration) => explore::explore(configuration, *mutant, address)?,
+        base if !bounds.is_empty() => explore::serve(bounds.apply(base), *mutant, address)?,
+        Subject::Volume(configuration) => explore::serve(configuration, *mutant, address)?,
         Subject::Global(scenario) => explore::global::explore(scenario, *mutant, address)?,
     }
     Ok(true)
@@ -292,7 +293,7 @@ fn run_list(list: &List) -> Result<bool, Failure> {
     let mut out = io::stdout().lock();
     let widest = |names: &mut dyn Iterator<Item = &str>| names.map(str::len).max().unwrap_or(0);
     let of_names = widest(&mut Subject::all().map(Subject::name));
-    let of_bugs = widest(&mut Bug::ALL.iter().map(|bug| bug.name()));
+    let of_bugs = widest(&mut Mutant::all().map(Mutant::name));
     for c in Subject::all().map(Subject::summary) {
         let is_shipped = !unshipped::has_configuration(c.name);
         let tier = if c.tier == Tier::Quick { "quick" } else { "full" };
@@ -314,7 +315,7 @@ fn run_list(list: &List) -> Result<bool, Failure> {
     if !list.json {
         writeln!(out)?;
     }
-    for bug in Bug::ALL {
+    for bug in Mutant::all() {
         let is_shipped = !unshipped::has_bug(bug.name());
         if list.json {
             let row = serde_json::json!({
@@ -407,14 +408,14 @@ fn all_reached(seen: &[String]) -> bool {
 
 fn run_kill(arguments: &Kill) -> Result<bool, Failure> {
     let named = without_repeats(&arguments.bugs, |bug| bug.name());
-    let bugs = if named.is_empty() { Bug::ALL } else { &named };
+    let bugs = if named.is_empty() { Mutant::all().collect() } else { named };
     let mut is_good = true;
     let mut rows = Vec::new();
     if !arguments.json {
         let mut out = io::stdout().lock();
         writeln!(out, "{:<22} {:>5} {:>8}  killed by", "bug", "steps", "seconds")?;
     }
-    kill::matrix(bugs, arguments.all, jobs(arguments.jobs), |row| {
+    kill::check_all(bugs, arguments.all, jobs(arguments.jobs), |row| {
         is_good &= row.is_good();
         rows.push(row.clone());
         let mut out = io::stdout().lock();

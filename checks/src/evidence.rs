@@ -7,12 +7,12 @@ use std::fmt::Write;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use quorate_core::rules::Bug;
+use quorate_core::rules::internal::Mutant;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use crate::resumed::Budgets;
-use crate::{expected, kill, live, subject, tla, workers};
+use crate::{kill, live, subject, tla, workers};
 
 mod acks;
 mod disks;
@@ -60,7 +60,7 @@ const KILL: ResultsFile = ResultsFile {
     file: "kill.jsonl",
     command: "quorate check kill --json >",
     when: When::Change,
-    subjects: || Bug::ALL.iter().map(|bug| bug.name()).collect(),
+    subjects: || Mutant::all().map(Mutant::name).collect(),
 };
 const KILL_ALL: ResultsFile = ResultsFile {
     file: "kill-all.jsonl",
@@ -433,20 +433,7 @@ fn render_kills(text: &mut String, folder: &Path) -> Result<(), String> {
          The others are known gaps.",
         kills.len()
     );
-    render_unbroken(text);
     Ok(())
-}
-
-/// Lists the properties that no seeded bug violates, and the tests that show they can fail.
-fn render_unbroken(text: &mut String) {
-    for unbroken in expected::UNBROKEN {
-        let (name, reason, test) = (unbroken.property.name(), unbroken.reason, unbroken.test);
-        let _ = writeln!(
-            text,
-            "\n> No seeded bug violates *{name}*: {reason}. The test `{test}` shows that a \
-             violation is detected."
-        );
-    }
 }
 
 /// Lists the bugs that only one quick configuration detects, if that was measured.

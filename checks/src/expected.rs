@@ -4,6 +4,7 @@
 use std::cmp::Reverse;
 
 use quorate_core::rules::Bug;
+use quorate_core::rules::internal::{ExtraBug, Mutant};
 use quorate_models::configuration::Tier;
 use quorate_models::invariant::Property;
 use quorate_models::witness::Witness;
@@ -300,7 +301,7 @@ pub const KILLERS: &[(Bug, &[&str])] = &[
     (Bug::AppendWithoutHistory, &["mtr-small", "two-groups-r2"]),
     (Bug::AsideNotReported, &["backtrack-small", "backtrack-forward"]),
     (Bug::BacklinkToAnnulled, &["mtr-e2", "two-groups"]),
-    (Bug::BaseWithoutScl, &["collect-e2", "change-collect"]),
+    (Bug::BaseWithoutScl, &["collect-e2", "change-collect", "collect-six"]),
     (Bug::CollectAboveVdl, &["collect-e2", "reader-garbage"]),
     (Bug::CollectAheadOfHold, &["collect-hold", "clone-collect"]),
     (Bug::CollectWhereToGo, &["backtrack-collect"]),
@@ -369,7 +370,7 @@ pub const KILLERS: &[(Bug, &[&str])] = &[
     (Bug::ReadThenFence, &["zombie-e2r2", "change-single"]),
     (Bug::ReadUnderFloorAnswered, &["collect-e2", "reader-garbage"]),
     (Bug::ReadWithoutEpoch, &["two-groups-r2"]),
-    (Bug::ReaderAppliesAboveVdl, &["reader-stream", "reader-e2"]),
+    (Bug::ReaderAppliesAboveVdl, &["reader-stream", "reader-e2", "reader-six"]),
     (Bug::ReaderAppliesHalfMtr, &["reader-stream", "reader-e2"]),
     (Bug::ReaderAppliesTwice, &["reader-stream", "reader-e2"]),
     (Bug::ReaderCachesStalePage, &["reader-stream", "reader-e2"]),
@@ -379,7 +380,7 @@ pub const KILLERS: &[(Bug, &[&str])] = &[
     (Bug::ReaderKeepsAboveNewVdl, &["reader-annulled"]),
     (Bug::ReaderNeedsNothing, &["reader-stream", "reader-e2"]),
     (Bug::ReattachByLsn, &["region-reattach"]),
-    (Bug::RecoverAtVcl, &["two-groups", "mtr-e2"]),
+    (Bug::RecoverAtVcl, &["two-groups", "mtr-e2", "batch-six"]),
     (Bug::RefusedBaseCounted, &["base-refused"]),
     (Bug::RegistrationNotAwaited, &["reader-garbage-e2"]),
     (Bug::RelayIgnoresCpls, &["region-groups"]),
@@ -399,7 +400,7 @@ pub const KILLERS: &[(Bug, &[&str])] = &[
     (Bug::StaleAckCounted, &["zombie-e2r2", "change-single"]),
     (Bug::SwitchBeforeDrained, &["region-switch"]),
     (Bug::TailOnlyQuorum, &["full-and-tail"]),
-    (Bug::TargetLostInRecovery, &["change-begin", "change-again"]),
+    (Bug::TargetLostInRecovery, &["change-begin", "change-again", "replace-six"]),
     (Bug::TargetRecomputed, &["change-begin", "change-again"]),
     (Bug::TornTailAccepted, &["crash-split"]),
     (Bug::UsedFromTarget, &["backtrack-limit"]),
@@ -409,6 +410,19 @@ pub const KILLERS: &[(Bug, &[&str])] = &[
     (Bug::VdlOfOldHistory, &["backtrack-split"]),
     (Bug::WalkFromRecoveryPoint, &["zombie-e2r2", "change-single"]),
     (Bug::WriteQuorumTooSmall, &["zombie-e2r2", "write-split"]),
+];
+
+/// [`KILLERS`] for the other seeded bugs.
+const EXTRA_KILLERS: &[(ExtraBug, &[&str])] = &[
+    (ExtraBug::DiskRolledBack, &["damage-e2", "damage-twice"]),
+    (ExtraBug::EraEnteredOnNewOnly, &["forced-change"]),
+    (ExtraBug::EraStartTrusted, &["forced-tie"]),
+    (ExtraBug::ForcedBesideWriter, &["forced-return"]),
+    (ExtraBug::ForcedOnBothSides, &["forced-six", "forced-return"]),
+    (ExtraBug::GossipAnyMembership, &["zombie-e2r2", "change-single"]),
+    (ExtraBug::RebuildResumedInEra, &["forced-interrupted"]),
+    (ExtraBug::RetiredDisksVote, &["forced-return", "forced-six"]),
+    (ExtraBug::VdlFollowsLastAck, &["zombie-e2r2", "mtr-e2"]),
 ];
 
 /// The scenarios of a global database that detect each seeded bug. A bug that is also in
@@ -455,22 +469,8 @@ pub struct Unbroken {
     pub reason: &'static str,
 }
 
-/// Properties that no seeded bug violates, with the tests that do.
-pub const UNBROKEN: &[Unbroken] = &[
-    Unbroken {
-        property: Property::Hostile,
-        test: "models/src/invariant/hostile.rs: \
-               a_segment_that_accepts_what_is_forbidden_is_reported",
-        reason: "refusals are checked only for machines without a seeded bug; if a seeded bug \
-            accepts an invalid message, the other properties detect the consequences",
-    },
-    Unbroken {
-        property: Property::Monotone,
-        test: "models/src/invariant/monotone.rs: a_vdl_that_goes_back_is_reported",
-        reason: "a VDL is computed from SCLs that a writer only ever raises, whichever rule is \
-            disabled; a regression between epochs violates P2 first",
-    },
-];
+/// Properties that no seeded bug violates. `quorate check kill` allows none.
+pub const UNBROKEN: &[Unbroken] = &[];
 
 /// Configurations that have no unique kill, with the reason for keeping them.
 pub const REDUNDANT: &[(&str, &str)] = &[
@@ -505,14 +505,27 @@ pub const REDUNDANT: &[(&str, &str)] = &[
     ),
     ("region-backtrack", "a secondary region follows a backtrack of the primary region"),
     ("resend-e2", "writers retransmit, and publish the VDL without writing"),
+    ("batch-six", "batches of several records; all others send one record at a time"),
+    ("collect-six", "garbage collection on six segments"),
+    ("reader-six", "a reader on six segments"),
+    ("forced-six", "lost disks return, on six segments"),
+    ("forced-retried", "a forced rebuild is repeated while the lost disks are back"),
+    ("replace-six", "the search finishes a replacement on six segments"),
+    ("replace-two", "the later of two replacements is finished first"),
 ];
 
 /// Witnesses that no quick configuration reaches, with the reason.
 pub const UNREACHED: &[(Witness, &str)] = &[];
 
 /// Returns the names that `killers` lists for `bug`.
-pub(crate) fn killers(killers: &[(Bug, &'static [&str])], bug: Bug) -> &'static [&'static str] {
-    killers.iter().find(|(of, _)| *of == bug).map_or(&[], |(_, names)| names)
+pub(crate) fn killers(killers: &[(Bug, &'static [&str])], bug: Mutant) -> &'static [&'static str] {
+    killers.iter().find(|(of, _)| Some(*of) == bug.released()).map_or(&[], |(_, names)| names)
+}
+
+/// Returns the configurations in which `bug` violates a safety property of a volume.
+pub(crate) fn volume_killers(bug: Mutant) -> &'static [&'static str] {
+    let extra = EXTRA_KILLERS.iter().find(|(of, _)| Mutant::Extra(*of) == bug);
+    extra.map_or_else(|| killers(KILLERS, bug), |(_, names)| names)
 }
 
 /// Returns the pinned liveness results of the configuration `name`.

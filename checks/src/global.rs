@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::time::Instant;
 
-use quorate_core::rules::{Bug, Selected};
+use quorate_core::rules::internal::{Checked, Mutant};
 use quorate_models::global::{Regions, Scenario, Situation, Violation};
 use quorate_models::internal::GlobalView;
 use stateright::{Checker, Model};
@@ -33,11 +33,11 @@ pub(crate) struct Counterexample {
 /// Explores `scenario` exhaustively, and stops at the first violation.
 pub(crate) fn try_run<E>(
     scenario: &'static Scenario,
-    bug: Option<Bug>,
+    bug: Option<Mutant>,
     (search, seed): (Search, u64),
     watch: impl FnMut(Progress) -> Result<(), E>,
 ) -> Result<Outcome, E> {
-    let (start, builder) = (Instant::now(), Regions::new(scenario, Selected(bug), seed).checker());
+    let (start, builder) = (Instant::now(), Regions::new(scenario, Checked(bug), seed).checker());
     Ok(match search {
         Search::Depth => outcome(scenario, &join(builder.spawn_dfs(), start, watch)?, start),
         Search::Breadth => outcome(scenario, &join(builder.spawn_bfs(), start, watch)?, start),
@@ -45,7 +45,7 @@ pub(crate) fn try_run<E>(
 }
 
 /// Searches breadth first, so that a counterexample is a shortest one.
-pub(crate) fn hunt(scenario: &'static Scenario, bug: Bug, seed: u64) -> Outcome {
+pub(crate) fn hunt(scenario: &'static Scenario, bug: Mutant, seed: u64) -> Outcome {
     let Ok(outcome) =
         try_run(scenario, Some(bug), (Search::Breadth, seed), |_| Ok::<(), Infallible>(()));
     outcome
@@ -53,7 +53,7 @@ pub(crate) fn hunt(scenario: &'static Scenario, bug: Bug, seed: u64) -> Outcome 
 
 fn outcome(
     scenario: &'static Scenario,
-    checker: &impl Checker<Regions<Selected>>,
+    checker: &impl Checker<Regions<Checked>>,
     start: Instant,
 ) -> Outcome {
     let counterexample = checker.discoveries().into_values().next().and_then(|path| {

@@ -6,12 +6,14 @@ use std::thread;
 use std::time::Instant;
 
 use quorate_core::rules::Bug;
+use quorate_core::rules::internal::{Checked, Mutant};
 use quorate_models::configuration::{self, Configuration, Tier};
 use quorate_models::global::{Scenario, Violation};
 use quorate_models::invariant::Property;
+use quorate_models::liveness::Liveness;
 use serde::{Deserialize, Serialize};
 
-use crate::run::{Outcome, Search, Verdict, run_with};
+use crate::run::{Outcome, Search, Verdict, run, run_with};
 use crate::{expected, global, live, source};
 
 /// The configurations that run by default on a bug that violates no safety property: a known gap or
@@ -98,8 +100,17 @@ pub fn matrix(
     jobs: usize,
     tell: impl FnMut(Row) -> io::Result<()>,
 ) -> io::Result<()> {
+    check_all(bugs.iter().copied().map(Mutant::from).collect(), every, jobs, tell)
+}
+
+/// [`matrix`] for any seeded bugs.
+pub(crate) fn check_all(
+    bugs: Vec<Mutant>,
+    every: bool,
+    jobs: usize,
+    tell: impl FnMut(Row) -> io::Result<()>,
+) -> io::Result<()> {
     let (to, rows) = mpsc::channel();
-    let bugs = bugs.to_vec();
     let queue = Arc::new(Mutex::new(bugs.into_iter()));
     // Scoped threads would block for minutes on running searches after the receiver is gone.
     for _ in 0..jobs.max(1) {
@@ -118,23 +129,20 @@ pub fn matrix(
     rows.iter().try_for_each(tell)
 }
 
-/// Checks, given the `rows` of all bugs, that each property is either broken by a bug or listed in
-/// [`expected::UNBROKEN`]. A property that nothing violates may be unable to fail.
+/// Checks, given the `rows` of all bugs, that some bug violates each property. A property that
+/// nothing violates may be unable to fail.
 pub(crate) fn property_problems(rows: &[Row]) -> Vec<String> {
-    let problem = |name: &str| {
-        let is_broken = rows.iter().flat_map(|row| &row.kills).any(|kill| kill.property == name);
-        let is_listed = expected::UNBROKEN.iter().any(|listed| listed.property.name() == name);
-        match (is_broken, is_listed) {
-            (false, false) => Some(format!("no seeded bug violates {name}")),
-            (true, true) => Some(format!("a seeded bug violates {name}: remove it from UNBROKEN")),
-            (true, false) | (false, true) => None,
-        }
-    };
-    property_names().filter_map(problem).collect()
+    let is_intact =
+        |name: &&str| rows.iter().flat_map(|row| &row.kills).all(|kill| kill.property != *name);
+    property_names()
+        .filter(is_intact)
+        .map(|name| format!("no seeded bug violates {name}"))
+        .collect()
 }
 
 fn property_names() -> impl Iterator<Item = &'static str> {
-    Property::ALL.map(Property::name).into_iter().chain(Violation::ALL.map(Violation::name))
+    let safety = Property::ALL.map(Property::name).into_iter();
+    safety.chain(Violation::ALL.map(Violation::name)).chain(Liveness::ALL.map(Liveness::name))
 }
 
 /// The bugs that one quick configuration detects and no other does.
@@ -192,11 +200,11 @@ impl Unique {
     }
 }
 
-fn configurations(bug: Bug, every: bool) -> Vec<&'static Configuration> {
-    let known = expected::KILLERS.iter().find(|(of, _)| *of == bug).map(|(_, names)| *names);
+fn configurations(bug: Mutant, every: bool) -> Vec<&'static Configuration> {
+    let known = Some(expected::volume_killers(bug)).filter(|names| !names.is_empty());
     // Use a fast configuration to confirm that a known gap survives.
-    let is_gap = expected::GAPS.iter().any(|(of, _)| *of == bug);
-    let is_live = expected::LIVE_KILLERS.iter().any(|(of, _)| *of == bug);
+    let is_gap = expected::GAPS.iter().any(|(of, _)| Some(*of) == bug.released());
+    let is_live = expected::LIVE_KILLERS.iter().any(|(of, _)| Some(*of) == bug.released());
     let known = if is_gap || is_live { Some(GAP_CONFIRMED_BY) } else { known };
     let is_global = !expected::killers(expected::GLOBAL_KILLERS, bug).is_empty();
     let known = known.or(is_global.then_some(&[]));
@@ -209,8 +217,8 @@ fn configurations(bug: Bug, every: bool) -> Vec<&'static Configuration> {
     configuration::ALL.iter().filter(is_asked).collect()
 }
 
-fn row(bug: Bug, configurations: &[&'static Configuration]) -> Row {
-    let gap = expected::GAPS.iter().find(|(of, _)| *of == bug);
+fn row(bug: Mutant, configurations: &[&'static Configuration]) -> Row {
+    let gap = expected::GAPS.iter().find(|(of, _)| Some(*of) == bug.released());
     let mut row = Row {
         bug: bug.name().to_owned(),
         kills: Vec::new(),
@@ -222,16 +230,17 @@ fn row(bug: Bug, configurations: &[&'static Configuration]) -> Row {
         core: source::CORE.to_owned(),
         models: source::LIVENESS.to_owned(),
     };
-    let live = expected::LIVE_KILLERS.iter().find(|(of, _)| *of == bug);
-    for name in live.map_or(&[][..], |(_, names)| *names) {
-        let Some(configuration) = configuration::named(name) else { continue };
+    for name in expected::killers(expected::LIVE_KILLERS, bug) {
+        let (Some(configuration), Some(bug)) = (configuration::named(name), bug.released()) else {
+            continue;
+        };
         let start = Instant::now();
         let found = live::kills(bug, configuration);
         row.seconds += start.elapsed().as_secs_f64();
         row.add(format!("live {name}"), found.map(|(property, steps)| (property.name(), steps)));
     }
     for configuration in configurations {
-        let outcome = hunt(bug, configuration);
+        let outcome = run(configuration, Checked(Some(bug)), Search::Breadth, 0, |_| {});
         let name = configuration.name.to_owned();
         if row.killed_by.is_empty() {
             row.seconds += outcome.elapsed.as_secs_f64();
@@ -257,8 +266,6 @@ fn row(bug: Bug, configurations: &[&'static Configuration]) -> Row {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
-
     use super::*;
 
     /// A bug that two configurations kill makes neither necessary. If it counted for both, every
@@ -269,7 +276,7 @@ mod tests {
         let row = |bug: Bug, killers: &[&str]| {
             let names = quick().map(|c| c.name.to_owned());
             let (killed_by, survived) = names.partition(|name| killers.contains(&name.as_str()));
-            Row { killed_by, survived, ..row(bug, &[]) }
+            Row { killed_by, survived, ..row(bug.into(), &[]) }
         };
         let mut rows = [
             row(Bug::NoFence, &["zombie-e2r2", "zombie-e3r1"]),
@@ -290,33 +297,16 @@ mod tests {
     }
 
     #[test]
-    fn each_property_is_either_broken_by_a_bug_or_listed() {
+    fn each_property_must_be_violated_by_a_bug() {
         let breaking = |property: &str| {
             let property = property.to_owned();
             let kill = Kill { configuration: String::new(), property, steps: 1 };
-            Row { kills: vec![kill], ..row(Bug::NoFence, &[]) }
+            Row { kills: vec![kill], ..row(Bug::NoFence.into(), &[]) }
         };
-        let is_listed = |name: &str| expected::UNBROKEN.iter().any(|it| it.property.name() == name);
-        let unlisted = property_names().filter(|property| !is_listed(property));
-        let mut rows: Vec<Row> = unlisted.map(breaking).collect();
+        let mut rows: Vec<Row> = property_names().map(breaking).collect();
         assert_eq!(property_problems(&rows), [""; 0]);
         rows.pop();
         assert_eq!(property_problems(&rows).len(), 1);
-        let rows: Vec<Row> = property_names().map(breaking).collect();
-        assert_eq!(property_problems(&rows).len(), expected::UNBROKEN.len());
-    }
-
-    /// A property that no seeded bug breaks relies on the test that its entry names.
-    #[test]
-    fn unbroken_properties_name_an_existing_test() {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-        for listed in expected::UNBROKEN {
-            assert!(!listed.reason.is_empty(), "{}", listed.property.name());
-            let (file, test) = listed.test.split_once(": ").unwrap_or_default();
-            let code = std::fs::read_to_string(root.join(file)).unwrap_or_default();
-            let exists = code.contains(&format!("    #[test]\n    fn {test}("));
-            assert!(exists, "there is no test {}", listed.test);
-        }
     }
 
     /// A bug with only one detecting configuration may go undetected if that configuration changes.

@@ -2,6 +2,8 @@
 
 use std::fmt::Write;
 
+use quorate_core::rules::internal::Mutant;
+
 use crate::label::{Names, Party};
 use crate::narration::{Beat, Scene, Tone};
 use crate::table::{Cell, GroupTable, Table, WriterRow};
@@ -59,9 +61,13 @@ impl Colour {
 /// Returns `replay` as text, no line of which is longer than [`WIDTH`].
 #[must_use]
 pub fn page(replay: &Replay, colour: Colour) -> String {
+    page_with(replay, replay.bug.map(Mutant::from), colour)
+}
+
+pub(crate) fn page_with(replay: &Replay, bug: Option<Mutant>, colour: Colour) -> String {
     let names = Names::of(&replay.configuration);
     let mut page = Page { text: String::new(), colour, names };
-    page.header(replay);
+    page.header(replay, bug);
     page.line(Style::Heading, "\nSteps");
     page.opening(&replay.start);
     for (number, played) in (1usize..).zip(&replay.played) {
@@ -94,13 +100,13 @@ struct Page {
 }
 
 impl Page {
-    fn header(&mut self, replay: &Replay) {
+    fn header(&mut self, replay: &Replay, mutant: Option<Mutant>) {
         let configuration = &replay.configuration;
-        let bug = replay.bug.map_or_else(String::new, |bug| format!(" with {}", bug.name()));
+        let bug = mutant.map_or_else(String::new, |bug| format!(" with {}", bug.name()));
         let kind = if replay.broken.is_some() { "Counterexample" } else { "Run" };
         self.line(Style::Heading, &format!("{kind}: {}{bug}", configuration.name));
         self.entry("model", Style::Plain, configuration.purpose);
-        if let Some(bug) = replay.bug {
+        if let Some(bug) = mutant {
             self.entry("bug", Style::Plain, bug.summary().trim());
         }
         match replay.broken {

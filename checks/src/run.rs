@@ -3,8 +3,10 @@
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
-use quorate_core::rules::{Bug, Rules, Selected};
+use quorate_core::rules::internal::{Checked, Mutant};
+use quorate_core::rules::{Bug, Rules};
 use quorate_models::configuration::Configuration;
+use quorate_models::internal::missed_witnesses;
 use quorate_models::invariant::Property;
 use quorate_models::step::Action;
 use quorate_models::witness::Witness;
@@ -117,7 +119,7 @@ pub fn run_with(
     search: Search,
     seed: u64,
 ) -> Outcome {
-    run(configuration, Selected(bug), search, seed, |_| {})
+    run(configuration, Checked(bug.map(Mutant::from)), search, seed, |_| {})
 }
 
 /// Like [`run`], but `watch` can fail.
@@ -132,6 +134,17 @@ pub fn try_run<R: Rules, E>(
     seed: u64,
     watch: impl FnMut(Progress) -> Result<(), E>,
 ) -> Result<Outcome, E> {
+    explore(configuration, rules, search, seed, watch).map(|(outcome, _)| outcome)
+}
+
+/// Like [`try_run`], and also returns the required witnesses that the search has missed.
+pub(crate) fn explore<R: Rules, E>(
+    configuration: &Configuration,
+    rules: R,
+    search: Search,
+    seed: u64,
+    watch: impl FnMut(Progress) -> Result<(), E>,
+) -> Result<(Outcome, Vec<String>), E> {
     let start = Instant::now();
     let builder = World::new(configuration, rules, seed).checker();
     match search {
@@ -146,11 +159,11 @@ pub(crate) fn join<M: Model, C: Checker<M>, E>(
     start: Instant,
     mut watch: impl FnMut(Progress) -> Result<(), E>,
 ) -> Result<C, E> {
-    let mut pause = Duration::from_millis(1);
+    let mut watched = Instant::now();
     while !checker.is_done() {
-        std::thread::sleep(pause);
-        pause = (pause * 2).min(Duration::from_secs(1));
-        if pause >= Duration::from_secs(1) {
+        std::thread::sleep(Duration::from_millis(5));
+        if watched.elapsed() >= Duration::from_secs(1) {
+            watched = Instant::now();
             watch(Progress::of(&checker, start))?;
         }
     }
@@ -162,7 +175,7 @@ fn finish<R: Rules, E>(
     checker: impl Checker<World<R>>,
     start: Instant,
     watch: impl FnMut(Progress) -> Result<(), E>,
-) -> Result<Outcome, E> {
+) -> Result<(Outcome, Vec<String>), E> {
     let checker = join(checker, start, watch)?;
     let world = checker.model();
     let verdict = match checker.discoveries().into_iter().next() {
@@ -174,7 +187,7 @@ fn finish<R: Rules, E>(
             Verdict::Broken { property, actions: path.into_actions() }
         }
     };
-    Ok(Outcome {
+    let outcome = Outcome {
         configuration: *configuration,
         unique_states: checker.unique_state_count(),
         transitions: checker.state_count(),
@@ -183,7 +196,8 @@ fn finish<R: Rules, E>(
         elapsed: start.elapsed(),
         witnesses: world.witnesses().seen().collect(),
         interned: world.interned(),
-    })
+    };
+    Ok((outcome, missed_witnesses(world)))
 }
 
 /// Returns n^2 / 2^65, an upper bound on the probability that two of `states` distinct states share

@@ -78,6 +78,11 @@ pub const EXPECTED: &[Expected] = &[
     fails("MCVolume_RecoverAtVcl", "PrefixInv", 9, 3),
     fails("MCVolume_LsnReused", "UniqueLsnInv", 729, 8),
     fails("MCVolume_AnswersUnfiltered", "DurabilityInv", 4_119, 11),
+    fails("MCVolume_AnnouncedEarly", "VdlInv", 0, 0),
+    fails("MCVolume_AnnouncedAndLost", "MonotoneInv", 0, 0),
+    fails("MCVolume_BacklinkLost", "CompletenessInv", 0, 0),
+    fails("MCVolume_PromiseBelowHistory", "TypeInv", 0, 0),
+    fails("MCVolume_PromiseForgotten", "MonotoneProp", 0, 0),
     fails("MCVolume_AdoptedWitness", "AdoptedWitness", 765, 8),
     fails("MCVolume_TruncatedWitness", "TruncatedWitness", 321, 7),
     fails("MCVolume_ZombieWitness", "ZombieWitness", 346, 7),
@@ -212,12 +217,13 @@ fn row(
             let counts = expected.violates.is_some() && engine == "TLC"
                 || states == expected.states && depth == expected.depth;
             let is_good = violated.as_deref() == expected.violates && counts;
-            let verdict = match (violated, counts) {
+            let verdict = match (violated, is_good) {
                 (None, true) => "holds".to_owned(),
                 (Some(name), true) => format!("violates {name}, as it must"),
                 (found, _) => format!(
-                    "{}; expected {} states, depth {}",
+                    "{}; expected {}, {} states, depth {}",
                     found.map_or("holds".to_owned(), |name| format!("violates {name}")),
+                    expected.violates.unwrap_or("no violation"),
                     expected.states,
                     expected.depth
                 ),

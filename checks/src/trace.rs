@@ -6,7 +6,8 @@ use std::path::Path;
 use quorate_core::epoch::VolumeEpoch;
 use quorate_core::id::{PgId, Position};
 use quorate_core::message::{ToReader, ToSegment, ToWriter};
-use quorate_core::rules::{Bug, Rules, Selected};
+use quorate_core::rules::internal::{Checked, Mutant};
+use quorate_core::rules::{Bug, Rules};
 use quorate_models::configuration::Configuration;
 use quorate_models::global::Scenario;
 use quorate_models::invariant::Property;
@@ -69,6 +70,13 @@ pub enum Under {
     Seeded(Bug),
     /// Without any bug. Steps that are not enabled are skipped.
     Sound,
+}
+
+/// [`Under`] for any seeded bug.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum ReplayRules {
+    Recorded,
+    Other(Option<Mutant>),
 }
 
 /// An error in reading, writing or replaying a trace.
@@ -172,6 +180,16 @@ impl Trace {
         broken: Option<Property>,
         actions: &[Action],
     ) -> Result<Self, TraceError> {
+        Self::record_with(configuration, bug.map(Mutant::from), seed, broken, actions)
+    }
+
+    pub(crate) fn record_with(
+        configuration: &Configuration,
+        bug: Option<Mutant>,
+        seed: u64,
+        broken: Option<Property>,
+        actions: &[Action],
+    ) -> Result<Self, TraceError> {
         let trace = Self {
             format: FORMAT,
             configuration: configuration.name.to_owned(),
@@ -206,7 +224,7 @@ impl Trace {
         }
         let trace: Self = serde_json::from_str(text)?;
         trace.configuration()?;
-        trace.bug()?;
+        trace.mutant()?;
         trace.broken()?;
         Ok(trace)
     }
@@ -264,8 +282,13 @@ impl Trace {
     /// # Errors
     /// [`TraceError::UnknownBug`].
     pub fn bug(&self) -> Result<Option<Bug>, TraceError> {
+        let unknown = |bug: Mutant| TraceError::UnknownBug(bug.name().to_owned());
+        self.mutant()?.map(|bug| bug.released().ok_or_else(|| unknown(bug))).transpose()
+    }
+
+    fn mutant(&self) -> Result<Option<Mutant>, TraceError> {
         let Some(name) = &self.bug else { return Ok(None) };
-        Bug::named(name).map(Some).ok_or_else(|| TraceError::UnknownBug(name.clone()))
+        Mutant::named(name).map(Some).ok_or_else(|| TraceError::UnknownBug(name.clone()))
     }
 
     /// Returns the property that the final state violates.
@@ -297,19 +320,30 @@ impl Trace {
 /// [`TraceError`] if the trace refers to an unknown name or, under its recorded rules, has a step
 /// that is not enabled or a different outcome.
 pub fn replay(trace: &Trace, under: Under) -> Result<Replay, TraceError> {
-    let configuration = trace.configuration()?;
-    let recorded = trace.bug()?;
-    let bug = match under {
-        Under::Recorded => recorded,
-        Under::Seeded(bug) => Some(bug),
-        Under::Sound => None,
+    let rules = match under {
+        Under::Recorded => ReplayRules::Recorded,
+        Under::Seeded(bug) => ReplayRules::Other(Some(bug.into())),
+        Under::Sound => ReplayRules::Other(None),
     };
-    let missing = if under == Under::Recorded { Missing::Stops } else { Missing::Skipped };
+    replay_with(trace, rules).map(|(replay, _)| replay)
+}
+
+/// Like [`replay`], and also returns the enabled bug, which [`Replay`] cannot always name.
+pub(crate) fn replay_with(
+    trace: &Trace,
+    rules: ReplayRules,
+) -> Result<(Replay, Option<Mutant>), TraceError> {
+    let configuration = trace.configuration()?;
+    let recorded = trace.mutant()?;
+    let (bug, missing) = match rules {
+        ReplayRules::Recorded => (recorded, Missing::Stops),
+        ReplayRules::Other(bug) => (bug, Missing::Skipped),
+    };
     let (_, replay) = play_under(configuration, bug, trace, missing)?;
-    if under == Under::Recorded {
+    if rules == ReplayRules::Recorded {
         expect(trace.broken()?, replay.broken)?;
     }
-    Ok(replay)
+    Ok((replay, bug))
 }
 
 /// What to do with a step that is not possible.
@@ -343,12 +377,17 @@ const fn bare(action: Action) -> Step {
 
 fn play_under(
     configuration: &Configuration,
-    bug: Option<Bug>,
+    bug: Option<Mutant>,
     trace: &Trace,
     missing: Missing,
 ) -> Result<(Vec<Step>, Replay), TraceError> {
     let Trace { seed, steps, .. } = trace;
-    play(&World::new(configuration, Selected(bug), *seed), bug, steps, missing)
+    play(
+        &World::new(configuration, Checked(bug), *seed),
+        bug.and_then(Mutant::released),
+        steps,
+        missing,
+    )
 }
 
 /// Runs `planned` and returns it with the messages that the steps carry.

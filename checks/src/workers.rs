@@ -7,13 +7,14 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
 use std::thread;
 
-use quorate_core::rules::{Bug, Selected};
+use quorate_core::rules::Bug;
+use quorate_core::rules::internal::{Checked, Mutant};
 use quorate_models::configuration::Configuration;
 use quorate_models::global::Scenario;
 use serde::{Deserialize, Serialize};
 
 use crate::memory::{Incomplete, MemoryLimit};
-use crate::run::{Progress, Search, Verdict, collision_bound, try_run};
+use crate::run::{self, Progress, Search, Verdict, collision_bound};
 use crate::subject::Subject;
 use crate::{expected, global, source};
 
@@ -37,7 +38,7 @@ pub struct Row {
     /// The longest path, in states.
     pub depth: usize,
     /// `holds`, `broken: ` followed by the violated property, or `differs: ` if the counts do not
-    /// match the pinned values. `vacuous: ` names a situation that a scenario has not reached.
+    /// match the pinned values. `vacuous: ` names required witnesses that were not reached.
     /// `incomplete: ` means that the search stopped at its memory limit.
     pub verdict: String,
     /// Wall time.
@@ -82,7 +83,7 @@ impl Row {
         configuration: &Configuration,
         size: Progress,
         problem: Option<String>,
-        (seed, bug): (u64, Option<Bug>),
+        (seed, bug): (u64, Option<Mutant>),
     ) -> Self {
         let Progress { unique_states, transitions, depth, seconds } = size;
         let verdict = problem.unwrap_or_else(|| match bug {
@@ -135,7 +136,7 @@ enum Line {
 /// # Errors
 /// Fails if stdout is closed. The parent is then gone, and the process should exit.
 pub fn work(configuration: &Configuration, bug: Option<Bug>, seed: u64) -> io::Result<()> {
-    work_on_volume(configuration, bug, seed, MemoryLimit::NONE)
+    work_on_volume(configuration, bug.map(Mutant::from), seed, MemoryLimit::NONE)
 }
 
 /// Reports progress. The error wraps an [`Incomplete`] if the search has reached `limit`.
@@ -148,15 +149,17 @@ fn watch(limit: MemoryLimit) -> impl Fn(Progress) -> io::Result<()> {
 
 fn work_on_volume(
     configuration: &Configuration,
-    bug: Option<Bug>,
+    bug: Option<Mutant>,
     seed: u64,
     limit: MemoryLimit,
 ) -> io::Result<()> {
-    let outcome = try_run(configuration, Selected(bug), Search::Depth, seed, watch(limit))?;
+    let (outcome, missed) =
+        run::explore(configuration, Checked(bug), Search::Depth, seed, watch(limit))?;
     let size = outcome.size();
     let problem = match outcome.verdict {
         Verdict::Broken { property, .. } => Some(format!("broken: {}", property.name())),
-        Verdict::Holds => None,
+        Verdict::Holds if missed.is_empty() || bug.is_some() => None,
+        Verdict::Holds => Some(format!("vacuous: never reached {}", missed.join(", "))),
     };
     let witnesses = outcome.witnesses.iter().map(|it| it.name().to_owned()).collect();
     let row = Row { witnesses, ..Row::of(configuration, size, problem, (seed, bug)) };
@@ -166,7 +169,7 @@ fn work_on_volume(
 /// [`work`] for any subject, within a memory limit.
 pub(crate) fn work_on(
     subject: Subject,
-    bug: Option<Bug>,
+    bug: Option<Mutant>,
     seed: u64,
     limit: MemoryLimit,
 ) -> io::Result<()> {
@@ -183,7 +186,7 @@ pub(crate) fn work_on(
 
 fn work_on_scenario(
     scenario: &'static Scenario,
-    bug: Option<Bug>,
+    bug: Option<Mutant>,
     seed: u64,
     limit: MemoryLimit,
 ) -> io::Result<()> {

@@ -46,3 +46,16 @@ fn every_configuration_is_expected() {
     expected.sort_unstable();
     assert_eq!(files, expected);
 }
+
+/// A property that no configuration violates may be unable to fail.
+#[test]
+fn every_checked_property_is_violated_somewhere() -> std::io::Result<()> {
+    for expected in EXPECTED {
+        let text = std::fs::read_to_string(folder().join(format!("{}.cfg", expected.name)))?;
+        let is_property = |line: &&str| line.ends_with("Inv") || line.ends_with("Prop");
+        for property in text.lines().map(str::trim).filter(is_property) {
+            assert!(EXPECTED.iter().any(|other| other.violates == Some(property)), "{property}");
+        }
+    }
+    Ok(())
+}

@@ -17,7 +17,7 @@ use crate::step::as_u8;
 use crate::world::{MEMBERS, SLOTS, WRITERS};
 
 /// The built-in configurations whose messages carry more than one record, and how many at most.
-const BATCHES: &[(&str, u8)] = &[];
+const BATCHES: &[(&str, u8)] = &[("batch-six", 2)];
 
 /// The limit of writes, crashes and the batch size. Actions store LSNs and indices in one byte,
 /// and the property "bad input" expects a batch of nine records to be refused.

@@ -38,14 +38,12 @@ pub mod world;
 pub mod internal {
     pub use crate::bounds::{Bound, BoundError, Bounds, derive, resolve};
     pub use crate::global::inspect::{GlobalView, describe_script};
+    pub use crate::witness::required::missed_witnesses;
 }
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod symmetry;
-
-#[doc(hidden)]
-pub use witness::required::missed_witnesses;
 
 // The name of the first release.
 #[doc(hidden)]

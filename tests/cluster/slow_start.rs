@@ -1,4 +1,5 @@
 //! Starts that outlast their timeouts on a slow disk, and starts that hang.
+#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
 
 use std::fs;
 use std::io::{BufRead, BufReader};

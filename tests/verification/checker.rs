@@ -165,3 +165,18 @@ fn unshipped_code_is_marked_and_counted_separately() {
         assert_eq!(printed(0, command, &[]).matches(total).count(), 2, "{command}");
     }
 }
+
+#[test]
+fn bad_input_a_falling_vdl_and_returning_disks_have_counterexamples() {
+    let file = directory("checker-extra-bugs").join("trace.json");
+    for (bug, property) in [
+        ("GossipAnyMembership", "bad input"),
+        ("VdlFollowsLastAck", "P5 monotone"),
+        ("RetiredDisksVote", "P1 durability"),
+    ] {
+        assert!(printed(1, "run --mutant", &[bug, "--trace", text(&file)]).contains(bug));
+        let replayed = row(0, "replay", &[text(&file)]);
+        assert_eq!([&replayed["bug"], &replayed["broken"]], [bug, property]);
+        check(0, "replay --sound", &[text(&file)]);
+    }
+}

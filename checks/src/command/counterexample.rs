@@ -4,7 +4,7 @@ use std::fs;
 use std::io::{self, IsTerminal, Write};
 use std::path::Path;
 
-use quorate_core::rules::{Bug, Selected};
+use quorate_core::rules::internal::{Checked, Mutant};
 use quorate_models::configuration::Configuration;
 use quorate_models::global::{Scenario, Violation};
 use quorate_models::invariant::Property;
@@ -17,16 +17,16 @@ use crate::memory::MemoryLimit;
 use crate::page::{self, Colour};
 use crate::run::{Search, Verdict, try_run};
 use crate::subject::Subject;
-use crate::trace::{self, Trace, TraceError, Under};
+use crate::trace::{self, ReplayRules, Trace, TraceError};
 use crate::{diagram, expected, global};
 
 /// Returns the configurations to search for `bug`, starting with those known to detect it.
-fn candidate_configurations(arguments: &Run, bug: Bug) -> Vec<Subject> {
+fn candidate_configurations(arguments: &Run, bug: Mutant) -> Vec<Subject> {
     if !arguments.names.is_empty() {
         return without_repeats(&arguments.names, |it| it.name());
     }
-    let names = [expected::KILLERS, expected::GLOBAL_KILLERS].map(|it| expected::killers(it, bug));
-    let names = names.concat();
+    let names =
+        [expected::volume_killers(bug), expected::killers(expected::GLOBAL_KILLERS, bug)].concat();
     let mut quick: Vec<Subject> = Subject::quick().collect();
     quick.sort_by_key(|it| names.iter().position(|name| *name == it.name()).unwrap_or(usize::MAX));
     quick
@@ -34,7 +34,7 @@ fn candidate_configurations(arguments: &Run, bug: Bug) -> Vec<Subject> {
 
 /// Prints a shortest counterexample. A violation is expected here, but the exit code still reports
 /// it so that scripts can detect it.
-pub(super) fn run_mutant(arguments: &Run, bug: Bug) -> Result<bool, Failure> {
+pub(super) fn run_mutant(arguments: &Run, bug: Mutant) -> Result<bool, Failure> {
     let limit = arguments.max_memory.unwrap_or(MemoryLimit::NONE);
     for subject in candidate_configurations(arguments, bug) {
         let is_detected = match subject {
@@ -59,17 +59,17 @@ pub(super) fn run_mutant(arguments: &Run, bug: Bug) -> Result<bool, Failure> {
 fn search_volume(
     arguments: &Run,
     configuration: &Configuration,
-    bug: Bug,
+    bug: Mutant,
     limit: MemoryLimit,
 ) -> Result<bool, Failure> {
     let seed = arguments.seed;
     let watch = |progress| limit.check(progress);
-    let outcome = try_run(configuration, Selected(Some(bug)), Search::Breadth, seed, watch)?;
+    let outcome = try_run(configuration, Checked(Some(bug)), Search::Breadth, seed, watch)?;
     let Verdict::Broken { property, actions } = &outcome.verdict else {
         tell(&format!("{}: no violation in {} states", configuration.name, outcome.unique_states));
         return Ok(false);
     };
-    let trace = Trace::record(configuration, Some(bug), seed, Some(*property), actions)?;
+    let trace = Trace::record_with(configuration, Some(bug), seed, Some(*property), actions)?;
     show(arguments, &trace)?;
     if arguments.json {
         writeln!(io::stdout().lock(), "{}", trace.to_json()?)?;
@@ -81,7 +81,7 @@ fn search_volume(
 fn search_global(
     arguments: &Run,
     scenario: &'static Scenario,
-    bug: Bug,
+    bug: Mutant,
     limit: MemoryLimit,
 ) -> Result<bool, Failure> {
     let watch = |progress| limit.check(progress);
@@ -94,7 +94,7 @@ fn search_global(
     if let Some(file) = &arguments.trace {
         trace.write(file)?;
     }
-    let rendered = Rendered::of_global(&trace.replay(Under::Recorded)?);
+    let rendered = Rendered::of_global(&trace.replay(ReplayRules::Recorded)?);
     rendered.write(arguments.svg.as_deref(), arguments.json)?;
     if arguments.json {
         writeln!(io::stdout().lock(), "{}", serde_json::to_string(&trace)?)?;
@@ -107,7 +107,7 @@ pub(super) fn show(arguments: &Run, trace: &Trace) -> Result<(), Failure> {
     if let Some(file) = &arguments.trace {
         trace.write(file)?;
     }
-    let rendered = Rendered::of_volume(&trace::replay(trace, Under::Recorded)?);
+    let rendered = Rendered::of_volume(trace, ReplayRules::Recorded)?;
     rendered.write(arguments.svg.as_deref(), arguments.json)
 }
 
@@ -116,20 +116,19 @@ pub(super) fn run_replay(arguments: &Replay) -> Result<bool, Failure> {
     let text =
         fs::read_to_string(&arguments.file).map_err(|source| TraceError::File { path, source })?;
     let under = match arguments.mutant {
-        Some(bug) => Under::Seeded(bug),
-        None if arguments.sound => Under::Sound,
-        None => Under::Recorded,
+        None if !arguments.sound => ReplayRules::Recorded,
+        bug => ReplayRules::Other(bug),
     };
     let rendered = match GlobalTrace::from_json(&text)? {
         Some(trace) => Rendered::of_global(&trace.replay(under)?),
-        None => Rendered::of_volume(&trace::replay(&Trace::from_json(&text)?, under)?),
+        None => Rendered::of_volume(&Trace::from_json(&text)?, under)?,
     };
     if arguments.json {
         writeln!(io::stdout().lock(), "{}", rendered.summary)?;
     }
     rendered.write(arguments.svg.as_deref(), arguments.json)?;
     // A recorded trace with an unexpected outcome has already returned an error.
-    Ok(under == Under::Recorded || !rendered.is_violation)
+    Ok(under == ReplayRules::Recorded || !rendered.is_violation)
 }
 
 /// A replay in each output format.
@@ -141,17 +140,18 @@ struct Rendered {
 }
 
 impl Rendered {
-    fn of_volume(replay: &trace::Replay) -> Self {
-        Self {
-            page: page::page(replay, colour()),
-            diagram: diagram::diagram(replay),
+    fn of_volume(trace: &Trace, under: ReplayRules) -> Result<Self, TraceError> {
+        let (replay, bug) = trace::replay_with(trace, under)?;
+        Ok(Self {
+            page: page::page_with(&replay, bug, colour()),
+            diagram: diagram::diagram_with(&replay, bug),
             summary: json!({
-                "configuration": replay.configuration.name, "bug": replay.bug.map(Bug::name),
+                "configuration": replay.configuration.name, "bug": bug.map(Mutant::name),
                 "steps": replay.played.len(), "broken": replay.broken.map(Property::name),
                 "explanation": replay.explanation,
             }),
             is_violation: replay.broken.is_some(),
-        }
+        })
     }
 
     fn of_global(replay: &GlobalReplay) -> Self {
@@ -159,7 +159,7 @@ impl Rendered {
             page: page::global::page(replay, colour()),
             diagram: diagram::global::diagram(replay),
             summary: json!({
-                "configuration": replay.scenario.name, "bug": replay.bug.map(Bug::name),
+                "configuration": replay.scenario.name, "bug": replay.bug.map(Mutant::name),
                 "steps": replay.steps.len(), "broken": replay.end.violation.map(Violation::name),
                 "explanation": replay.end.explanation,
             }),

@@ -4,7 +4,7 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-use quorate_core::rules::{Bug, Selected};
+use quorate_core::rules::internal::{Checked, Mutant};
 use quorate_models::global::{Regions, Scenario, State, Step};
 use quorate_models::internal::GlobalView;
 use stateright::{Model, Path, Property};
@@ -16,11 +16,11 @@ use crate::{diagram, page};
 /// Serves `scenario` on `address` until the process exits.
 pub(crate) fn explore(
     scenario: &'static Scenario,
-    bug: Option<Bug>,
+    bug: Option<Mutant>,
     address: &str,
 ) -> Result<(), ExploreError> {
     let address = prepare(address)?;
-    let model = Arc::new(Regions::new(scenario, Selected(bug), 0));
+    let model = Arc::new(Regions::new(scenario, Checked(bug), 0));
     let _ = GlobalDatabase { scenario, bug, model }.checker().serve(address);
     Ok(())
 }
@@ -28,19 +28,19 @@ pub(crate) fn explore(
 /// A model with human-readable states and steps. The browser displays this type's name.
 struct GlobalDatabase {
     scenario: &'static Scenario,
-    bug: Option<Bug>,
-    model: Arc<Regions<Selected>>,
+    bug: Option<Mutant>,
+    model: Arc<Regions<Checked>>,
 }
 
 /// A state that can print itself.
 #[derive(Clone)]
 struct Shown {
-    model: Arc<Regions<Selected>>,
-    state: State<Selected>,
+    model: Arc<Regions<Checked>>,
+    state: State<Checked>,
 }
 
 impl Shown {
-    fn view(&self) -> GlobalView<'_, Selected> {
+    fn view(&self) -> GlobalView<'_, Checked> {
         GlobalView { model: &self.model, state: &self.state }
     }
 }
@@ -64,7 +64,7 @@ impl fmt::Debug for Shown {
 }
 
 impl GlobalDatabase {
-    fn shown(&self, state: State<Selected>) -> Shown {
+    fn shown(&self, state: State<Checked>) -> Shown {
         Shown { model: Arc::clone(&self.model), state }
     }
 }

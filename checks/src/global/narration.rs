@@ -1,6 +1,6 @@
 //! Describes a run of a global database.
 
-use quorate_core::rules::{Bug, Selected};
+use quorate_core::rules::internal::{Checked, Mutant};
 use quorate_models::global::{Regions, Scenario, State, Step, Violation};
 use quorate_models::internal::{GlobalView, describe_script};
 use stateright::Model;
@@ -13,7 +13,7 @@ use crate::{page, verdict};
 /// A run from the initial state of a scenario.
 pub(crate) struct GlobalReplay {
     pub(crate) scenario: &'static Scenario,
-    pub(crate) bug: Option<Bug>,
+    pub(crate) bug: Option<Mutant>,
     /// The steps of the scenario's script.
     pub(crate) setup: Vec<String>,
     pub(crate) steps: Vec<NarratedStep>,
@@ -40,9 +40,9 @@ pub(crate) struct Snapshot {
 impl GlobalReplay {
     pub(crate) fn new(
         scenario: &'static Scenario,
-        bug: Option<Bug>,
+        bug: Option<Mutant>,
         steps: Vec<NarratedStep>,
-        end: &GlobalView<'_, Selected>,
+        end: &GlobalView<'_, Checked>,
     ) -> Self {
         Self { scenario, bug, setup: describe_script(end.model), steps, end: Snapshot::of(end) }
     }
@@ -55,7 +55,7 @@ impl GlobalReplay {
 }
 
 impl Snapshot {
-    pub(crate) fn of(view: &GlobalView<'_, Selected>) -> Self {
+    pub(crate) fn of(view: &GlobalView<'_, Checked>) -> Self {
         let volumes = view.volumes().map(|(region, world, volume)| {
             (region, Names::of(world.configuration()), Table::of(world, volume))
         });
@@ -86,10 +86,10 @@ impl Snapshot {
 
 /// Returns the state after `step` and its description, or `None` if the step changes nothing.
 pub(crate) fn narrate(
-    model: &Regions<Selected>,
-    state: &State<Selected>,
+    model: &Regions<Checked>,
+    state: &State<Checked>,
     step: Step,
-) -> Option<(State<Selected>, NarratedStep)> {
+) -> Option<(State<Checked>, NarratedStep)> {
     let after = model.next_state(state, step)?;
     let view = GlobalView { model, state };
     let mut effects = Vec::new();

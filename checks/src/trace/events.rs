@@ -7,7 +7,8 @@ use quorate_core::epoch::VolumeEpoch;
 use quorate_core::id::{PgId, Position, SegmentId};
 use quorate_core::image::SegmentImage;
 use quorate_core::lsn::Lsn;
-use quorate_core::rules::{Rules, Selected};
+use quorate_core::rules::Rules;
+use quorate_core::rules::internal::{Checked, Mutant};
 use quorate_core::segment::Segment;
 use quorate_models::step::Action;
 use quorate_models::world::{State, World};
@@ -38,7 +39,11 @@ pub fn happenings(trace: &Trace) -> Result<Vec<SegmentEvent>, TraceError> {
     if configuration.regions.is_some() {
         return Err(TraceError::Unrecordable("has a second region"));
     }
-    follow(&World::new(configuration, Selected(trace.bug()?), trace.seed), trace)
+    let bug = trace.mutant()?;
+    if matches!(bug, Some(Mutant::Extra(_))) {
+        return Err(TraceError::Unrecordable("has a bug that only the model checker knows"));
+    }
+    follow(&World::new(configuration, Checked(bug), trace.seed), trace)
 }
 
 fn follow<R: Rules>(world: &World<R>, trace: &Trace) -> Result<Vec<SegmentEvent>, TraceError> {

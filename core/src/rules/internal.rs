@@ -90,6 +90,15 @@ impl Mutant {
         }
     }
 
+    /// Returns the bug as the released interfaces name it, if they can.
+    #[must_use]
+    pub const fn released(self) -> Option<Bug> {
+        match self {
+            Self::Released(bug) => Some(bug),
+            Self::Extra(_) => None,
+        }
+    }
+
     /// Returns the numbers of the protocol pitfalls that this bug models.
     #[must_use]
     pub const fn edges(self) -> &'static [u8] {

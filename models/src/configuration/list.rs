@@ -74,6 +74,14 @@ pub const ALL: &[Configuration] = &[
         ..Configuration::EMPTY
     },
     Configuration {
+        name: "batch-six",
+        purpose: "three records in batches of two, in appends and in gossip, and a recovery",
+        epochs: 2,
+        mtrs: &[&[0, 1, 2]],
+        allocation_max: 3,
+        ..Configuration::EMPTY
+    },
+    Configuration {
         name: "mtr-small",
         purpose: "two-record mini-transactions before and after a recovery, on four segments",
         quorums: SMALL,

@@ -44,15 +44,11 @@ impl<R: Rules> Regions<R> {
             match self.after(&state, *step, true) {
                 Some(next) => state = next,
                 // A seeded bug may leave nothing for a step to do.
-                None => assert!(Self::has_bug(self.rules), "impossible step in the script: {step}"),
+                None => assert!(!self.rules.is_strict(), "impossible step in the script: {step}"),
             }
         }
         state.rest.budget = self.scenario.budget;
         self.sealed(state)
-    }
-
-    fn has_bug(rules: R) -> bool {
-        quorate_core::rules::Bug::ALL.iter().any(|bug| rules.has(*bug))
     }
 
     /// Returns the state after `step`, or `None` if it is not possible.
