@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use crate::resumed::Budgets;
-use crate::{kill, live, subject, tla, workers};
+use crate::{kill, live, subject, tla, unshipped, workers};
 
 mod acks;
 mod disks;
@@ -281,6 +281,10 @@ fn render_runs(
          reflects the size of the program.",
         runs.len()
     );
+    for (code, runs) in unshipped::split(&runs, |run| unshipped::has_configuration(&run.row.name)) {
+        let states: usize = runs.iter().map(|run| run.row.unique_states).sum();
+        let _ = writeln!(text, "\nIn {code}: {} configurations, {states} states.", runs.len());
+    }
     Ok(())
 }
 

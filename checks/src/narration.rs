@@ -420,13 +420,18 @@ impl<R: Rules> Narrator<'_, R> {
     }
 
     fn recover(&mut self) {
-        let index = self.writers.len();
+        let number = u8::try_from(self.writers.len()).unwrap_or(u8::MAX);
         let configuration = self.world.configuration();
-        let epoch = configuration.epoch(u8::try_from(index).unwrap_or(u8::MAX));
+        let epoch = configuration.epoch(number);
         let mut effects = Vec::new();
         let rules = self.world.rules();
         let writer = Writer::open_under(rules, epoch, configuration.geometry(), &mut effects);
-        self.start(writer, &effects, "");
+        // A forced rebuild starts with the same seals.
+        let lost = self.world.declared_lost(number).map(|lost| {
+            let lost: Vec<String> = lost.iter().map(|position| position.to_string()).collect();
+            format!("with {} declared lost, ", lost.join(","))
+        });
+        self.start(writer, &effects, &lost.unwrap_or_default());
     }
 
     fn start(&mut self, writer: Writer<R>, effects: &[WriterEffect], what: &str) {

@@ -13,7 +13,8 @@ use crate::world::{State, World};
 
 impl<R: Rules> World<R> {
     /// Returns the disks without which the writer `number` is forced to open, if it is.
-    pub(crate) fn declared_lost(&self, number: u8) -> Option<SegmentSet> {
+    #[must_use]
+    pub fn declared_lost(&self, number: u8) -> Option<SegmentSet> {
         let lost = SegmentSet::from_bits(self.configuration.forced);
         if self.configuration.is_forced(number) {
             return Some(lost);
