@@ -17,9 +17,10 @@
 //!
 //! Modules in reading order: [`lsn`], [`id`], [`epoch`], [`quorum`], [`formula`], [`membership`],
 //! [`geometry`], [`hold`], [`consistency`], [`record`], [`truncation`], [`refusal`], [`message`],
-//! [`effect`], [`image`], [`checkpoint`], [`floor`], [`recovery`], [`era`], [`segment`], [`writer`],
-//! [`reader`], [`clones`], [`changes`], [`global`], [`rules`]. [`list`] decodes the lists inside
-//! messages. [`region`] and [`relay`] are an alternative to [`global`] that no process uses.
+//! [`effect`], [`image`], [`checkpoint`], [`floor`], [`recovery`], [`era`], [`segment`],
+//! [`writer`], [`reader`], [`clones`], [`changes`], [`global`], [`rules`]. [`list`] decodes the
+//! lists inside messages. [`region`] and [`relay`] are an alternative to [`global`] that no process
+//! uses.
 #![no_std]
 #![forbid(unsafe_code)]
 

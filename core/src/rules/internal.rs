@@ -38,7 +38,7 @@ extra_bugs! {
     /// A recovery enters an era with a write quorum of the newest membership, but not of the
     /// previous one.
     EraEnteredOnNewOnly,
-    /// A recovery trusts a membership from an era's first counter, which a forced rebuild may share.
+    /// A recovery trusts a membership from an era's first counter, which a rebuild may share.
     EraStartTrusted,
     /// An operator forces a rebuild while the old writer still reaches the disks declared lost.
     ForcedBesideWriter,

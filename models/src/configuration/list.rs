@@ -335,7 +335,7 @@ pub const ALL: &[Configuration] = &[
     },
     Configuration {
         name: "change-repropose",
-        purpose: "a third writer finishes a change that the first partly finished and the \
+        purpose: "two recoveries after a change that the first writer partly finished and the \
             second partly reverted (pitfall 67)",
         quorums: SMALLEST,
         joining: 1,
