@@ -30,7 +30,9 @@ pub fn next_epoch(
     let heard = known.iter().map(|membership| membership.epoch().volume).fold(heard, Ord::max);
     // Releases without eras retired disks under any epoch.
     let is_unprotected = start(heard).is_none() && known.iter().any(Membership::has_retired_disks);
-    let starts_era = is_forced || is_unprotected || known.iter().any(begins_rebuild);
+    // A later attempt has not adopted the rebuild, so `needs_new_era` may have refused it.
+    let is_stuck = |found: &Membership| begins_rebuild(found) && found.epoch().volume < heard;
+    let starts_era = is_forced || is_unprotected || known.iter().any(is_stuck);
     if starts_era { end(heard) } else { heard }.next(instance)
 }
 
@@ -119,7 +121,8 @@ mod tests {
             (5, six, 5, true, 10_000, "a rebuild"),
             (9_999, six, 5, true, 10_000, "a rebuild at the end of an era"),
             (10_000, six, 5, true, 20_000, "a second attempt"),
-            (10_000, forced, 10_000, false, 20_000, "a rebuild that may be interrupted"),
+            (10_000, forced, 10_000, false, 10_001, "the recovery after a rebuild"),
+            (10_001, forced, 10_000, false, 20_000, "a rebuild that may be interrupted"),
             (10_001, forced, 10_001, false, 10_002, "a rebuild that has taken effect"),
             (5, forced, 5, false, 10_000, "a rebuild by a release without eras"),
         ] {

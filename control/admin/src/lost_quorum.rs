@@ -1,6 +1,6 @@
 //! Recovery of a protection group that has permanently lost its write quorum.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_cluster::Result;
@@ -8,7 +8,9 @@ use quorate_cluster::locate::{REQUEST_TIMEOUT, Target, missing_members};
 use quorate_core::id::{Incarnation, Position, SegmentId, SegmentSet};
 use quorate_core::membership::Membership;
 use quorate_core::rules::Sound;
+use quorate_runtime::addresses::AddressMap;
 use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_runtime::env::real::RealEnvironment;
 use quorate_runtime::hosts;
 use quorate_volume::cluster_file::{ClusterFile, Member};
 use quorate_volume::config_file::WriterFile;
@@ -110,6 +112,13 @@ pub(crate) fn open_without(target: &Target, named: &[String]) -> Result<bool> {
             .unwrap_or_else(|| unreachable_message(target, &file, named, unreachable)),
     })?;
     let (config, _) = WriterFile::load(&target.writer_file())?;
+    if let Some(home) = &config.home {
+        refuse_replaced(home, &there)?;
+    }
+    // The recovery knows lost nodes by address, which a replacement may have taken over.
+    lost.retain(|node| {
+        !query(&file, node).is_some_and(|(id, _)| newest.knows(id.position, id.incarnation))
+    });
     let config = VolumeConfig {
         lost: lost.iter().map(|node| node.address).collect(),
         home: None,
@@ -121,6 +130,29 @@ pub(crate) fn open_without(target: &Target, named: &[String]) -> Result<bool> {
     // The regular writers continue from the membership that this recovery stores.
     drop(Volume::open(config)?);
     Ok(true)
+}
+
+/// Fails if the address map in a writer's `home` knows a successor of one of the `survivors`. Disks
+/// that an earlier rebuild retired cannot tell that themselves.
+fn refuse_replaced(home: &Path, survivors: &[SegmentId]) -> Result<()> {
+    let Some(map) = AddressMap::kept(&mut RealEnvironment::new()?, home, FIRST)? else {
+        return Ok(());
+    };
+    for survivor in survivors {
+        let newer =
+            map.place(survivor.position).filter(|place| place.incarnation > survivor.incarnation);
+        if let Some(place) = newer {
+            return Err(format!(
+                "cannot rebuild from {survivor}: it may lack commits, because the address map in \
+                 {} has its replacement at {}. Hint: stop {survivor}, and list the current nodes \
+                 under `members` in the configuration",
+                home.display(),
+                hosts::display(place.address),
+            )
+            .into());
+        }
+    }
+    Ok(())
 }
 
 /// Returns the error message for unreachable nodes that are not among the `named`.
@@ -231,6 +263,7 @@ mod tests {
     use quorate_core::formula::Half;
     use quorate_core::membership::Step;
     use quorate_core::quorum::QuorumSet;
+    use quorate_wire::placement::Place;
 
     use super::*;
 
@@ -240,6 +273,22 @@ mod tests {
             incarnation: Incarnation::new(u32::from(*index == 6)),
         };
         positions.iter().map(disk).collect()
+    }
+
+    #[test]
+    fn a_disk_with_a_known_replacement_is_no_survivor() {
+        let home = std::env::temp_dir().join(format!("quorate-survivors-{}", std::process::id()));
+        std::fs::create_dir_all(&home).unwrap();
+        let address = "127.0.0.1:1".parse().unwrap();
+        let mut map = AddressMap::new(FIRST, &[address; 6], &[]);
+        map.learn(
+            Position::new(0).unwrap(),
+            Place { incarnation: Incarnation::new(1), revision: 0, address },
+        );
+        map.keep(&mut RealEnvironment::new().unwrap(), &home).unwrap();
+        assert!(refuse_replaced(&home, &disks(&[3, 4, 5])).is_ok());
+        assert!(refuse_replaced(&home, &disks(&[0, 1, 2])).is_err());
+        std::fs::remove_dir_all(&home).unwrap();
     }
 
     /// A discarded node can never return, and an unreachable one may be the only one with the

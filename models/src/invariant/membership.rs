@@ -203,7 +203,8 @@ impl<R: Rules> Continuation<R> {
         let is_forced = !forced.is_empty() && segments.iter().all(counts_on_lost);
         let known: Vec<_> =
             segments.iter().map(|segment| *segment.durable().membership()).collect();
-        let last = world.configuration.epoch(state.budget.writers.saturating_sub(1));
+        // This writer does not retry, so it starts as a driver's second attempt would.
+        let last = world.next_epoch(state);
         let epoch =
             era::next_epoch(last, InstanceId::new(u64::MAX), &known, is_forced).unwrap_or(last);
         let writer = if is_forced {

@@ -58,7 +58,7 @@ impl Recovery {
     }
 
     /// Postpones the timeout to `until` if `segment` has more `records` than before. It must have
-    /// promised this attempt's epoch, so that new records come from its peers, not from a writer.
+    /// promised this attempt's epoch or be under repair: others may gain records for ever.
     pub(super) fn observe(&mut self, segment: (PgId, Position), records: u64, until: Timestamp) {
         if self.records.insert(segment, records).is_some_and(|before| before < records) {
             self.until = self.until.max(until);

@@ -38,7 +38,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         let own = self.writer.as_ref().map(Writer::epoch);
         for peer in &self.peers {
             if let Some((_, status)) = peer.link.status()
-                && Some(status.promised) == own
+                && (Some(status.promised) == own || status.impaired)
             {
                 let until = now.after(self.config.patience);
                 recovery.observe((peer.group, peer.position), status.records, until);
