@@ -162,7 +162,7 @@ impl Canvas {
         self.text(EDGE, self.y + BASELINE, Anchor::Start, "q q-b", "0");
         for (index, row) in start.writers.iter().enumerate() {
             let at = Party::Writer(index);
-            let label = format!("is open at {} with an empty log", row.base.unwrap_or_default());
+            let label = row.initial_state();
             self.beat(&Beat::Note { at, label, tone: Tone::Plain }, None, lanes);
         }
         self.separator();

@@ -111,6 +111,7 @@ pub(crate) fn check_all(
     tell: impl FnMut(Row) -> io::Result<()>,
 ) -> io::Result<()> {
     let (to, rows) = mpsc::channel();
+    let expected = bugs.len();
     let queue = Arc::new(Mutex::new(bugs.into_iter()));
     // Scoped threads would block for minutes on running searches after the receiver is gone.
     for _ in 0..jobs.max(1) {
@@ -126,7 +127,13 @@ pub(crate) fn check_all(
         });
     }
     drop(to);
-    rows.iter().try_for_each(tell)
+    let mut finished = 0;
+    rows.iter().inspect(|_| finished += 1).try_for_each(tell)?;
+    if finished < expected {
+        let message = format!("a search crashed: {finished} of {expected} bugs have a result");
+        return Err(io::Error::other(message));
+    }
+    Ok(())
 }
 
 /// Checks, given the `rows` of all bugs, that some bug violates each property. A property that

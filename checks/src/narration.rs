@@ -12,6 +12,7 @@ use quorate_core::membership::Step;
 use quorate_core::message::{Peer, ToSegment, ToWriter};
 use quorate_core::record::{Change, Payload};
 use quorate_core::rules::Rules;
+use quorate_core::rules::internal::ExtraBug;
 use quorate_core::segment::Segment;
 use quorate_core::writer::{PhaseName, Writer};
 use quorate_models::configuration::Granularity;
@@ -224,7 +225,9 @@ impl<R: Rules> Narrator<'_, R> {
             }
             Action::Damage { group, position, kept: _ } => {
                 let Some((group, position, at)) = place(group, position) else { return };
-                self.note(at, "restarts with a damaged log".to_owned(), Tone::No);
+                let is_rolled_back = self.world.rules().has_extra(ExtraBug::DiskRolledBack);
+                let log = if is_rolled_back { "an older copy of its log" } else { "a damaged log" };
+                self.note(at, format!("restarts with {log}"), Tone::No);
                 self.after_restart(group, position, at);
             }
             Action::Deliver { writer, message, group, position } => {

@@ -125,10 +125,10 @@ impl Page {
     }
 
     fn opening(&mut self, start: &Table) {
-        let writers = start.writers.iter().map(|row| {
-            let base = row.base.unwrap_or_default();
-            format!("{} of {} is open at {base} with an empty log", row.name, row.epoch)
-        });
+        let writers = start
+            .writers
+            .iter()
+            .map(|row| format!("{} of {} {}", row.name, row.epoch, row.initial_state()));
         let writers: Vec<String> = writers.collect();
         let text = writers.join("; ");
         self.wrapped("   0  ", [(text, Style::Faint)], "");

@@ -127,6 +127,17 @@ pub struct Table {
     pub writers: Vec<WriterRow>,
 }
 
+impl WriterRow {
+    /// Describes the writer in the initial state, which a script may have prepared.
+    pub(crate) fn initial_state(&self) -> String {
+        match (self.vdl, self.log.last()) {
+            (None, _) => format!("is {}", self.phase),
+            (Some(vdl), None) => format!("is open at {vdl} with an empty log"),
+            (Some(vdl), Some(last)) => format!("has written {last}, and its VDL is {vdl}"),
+        }
+    }
+}
+
 impl Table {
     /// Returns the table of `state`.
     #[must_use]

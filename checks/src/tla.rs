@@ -13,7 +13,7 @@ use std::time::Instant;
 use quorate_core::quorum::QuorumSet;
 use quorate_models::configuration::Configuration;
 use serde::{Deserialize, Serialize};
-use tla_checker::checker::{CheckResult, CheckStats};
+use tla_checker::checker::{CheckResult, CheckStats, PrepareSpecError};
 use tla_checker::load::prepare_from_path;
 
 use crate::run::{Search, Verdict, run_with};
@@ -314,6 +314,12 @@ fn describe(result: &CheckResult) -> String {
         }
         CheckResult::InvariantError(error, trace, name) => {
             format!("state {} ({name:?}): {}", trace.len(), error.short_description())
+        }
+        CheckResult::PrepareError(PrepareSpecError::MissingConstants(names)) => {
+            format!("no value is given for {}", names.join(", "))
+        }
+        CheckResult::PrepareError(PrepareSpecError::AssumeViolation(index)) => {
+            format!("the constants violate ASSUME number {} of the module", index + 1)
         }
         CheckResult::PrepareError(error) => format!("{error:?}"),
         CheckResult::NoInitialStates => "no initial state".to_owned(),

@@ -103,6 +103,7 @@ fn new_and_edited_tla_configurations_have_no_pins() {
     for (name, old, new, code) in [
         ("MCVolume_s3_e2_r1", "LastEpoch = 2", "LastEpoch = 1", 0),
         ("MCVolume_new", "LastEpoch = 2", "LastEpoch = 1", 0),
+        ("MCVolume_NoFence", "LastEpoch = 2", "LastEpoch = 1", 1),
         ("MCVolume_unsafe", "FenceOnSeal = TRUE", "FenceOnSeal = FALSE", 1),
     ] {
         fs::write(folder.join(format!("{name}.cfg")), original.replace(old, new)).unwrap();

@@ -51,7 +51,10 @@ fn row(expected: &Expected, engine: &str, explore: impl FnOnce() -> Result<Found
     let start = Instant::now();
     let (verdict, size, is_good) = match explore() {
         Err(reason) => (format!("not finished: {reason}"), (0, 0), false),
-        Ok((None, states, depth)) => ("holds (not pinned)".to_owned(), (states, depth), true),
+        Ok((None, states, depth)) => match expected.violates {
+            None => ("holds (not pinned)".to_owned(), (states, depth), true),
+            Some(name) => (format!("holds, but must violate {name}"), (states, depth), false),
+        },
         Ok((Some(violated), states, depth)) => {
             let is_expected = expected.violates == Some(&violated);
             let remark = if is_expected { ", as it must" } else { "" };
