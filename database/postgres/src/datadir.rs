@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_fs::files::is_relation_name;
 use quorate_fs::layout::BLOCK_BYTES;
+use rustix::fs::{Mode, OFlags};
 
 use crate::instance::MemorySettings;
 use crate::storage::{Storage, field};
@@ -186,14 +187,28 @@ fn create(programs: &Programs, places: &ServerPaths, data: &Path) -> Result<(), 
 
 /// Removes `postmaster.pid` if an unrelated process now has the pid in it. Otherwise the server
 /// decides: the file names shared memory that processes of an earlier server may still use.
+///
+/// The old status is always removed. The next server may get the same pid, as in a container, and
+/// would seem ready before it has recovered.
 fn remove_stale_lock(data: &Path) {
+    const LINES_BEFORE_STATUS: usize = 7;
     let path = data.join(PROCESS);
     let words = fs::read_to_string(&path).unwrap_or_default();
     let process = words.lines().next().and_then(|line| line.trim().parse().ok());
     let process = process.filter(|number| *number > 0).and_then(rustix::process::Pid::from_raw);
     let is_gone =
         |process| rustix::process::test_kill_process(process) == Err(rustix::io::Errno::SRCH);
-    if !process.is_some_and(is_gone) {
+    let remove_status = || {
+        let length: usize =
+            words.split_inclusive('\n').take(LINES_BEFORE_STATUS).map(str::len).sum();
+        let file = rustix::fs::open(
+            &path,
+            OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC,
+            Mode::empty(),
+        )?;
+        rustix::fs::ftruncate(file, length as u64)
+    };
+    if !process.is_some_and(is_gone) || remove_status().is_err() {
         let _ = fs::remove_file(path);
     }
 }
@@ -201,6 +216,21 @@ fn remove_stale_lock(data: &Path) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_server_does_not_inherit_the_status_of_one_with_the_same_pid() -> std::io::Result<()> {
+        let data = std::env::temp_dir().join(format!("quorate-stale-lock-{}", std::process::id()));
+        fs::create_dir_all(&data)?;
+        // Above the kernel's limit, so no process has it.
+        let pid = 1 << 23;
+        let lock = format!("{pid}\n/data\n1700000000\n5432\n/sockets\n\n  1234 5\n");
+        fs::write(data.join(PROCESS), format!("{lock}ready   \n"))?;
+        assert_eq!(crate::progress(&data, pid), crate::READY);
+        remove_stale_lock(&data);
+        assert_eq!(crate::progress(&data, pid), "");
+        assert_eq!(fs::read_to_string(data.join(PROCESS))?, lock);
+        fs::remove_dir_all(data)
+    }
 
     #[test]
     fn a_setting_may_be_in_any_included_file() {
