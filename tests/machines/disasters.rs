@@ -1,7 +1,7 @@
 //! The permanent loss of three disks.
 
 use super::deployment::Deployment;
-use crate::support::machines::Family;
+use crate::support::machines::{Family, output_of};
 use crate::support::wait_long_until;
 
 /// Restarts a machine without these files of its data directory.
@@ -39,8 +39,16 @@ fn three_lost_disks_are_replaced_while_postgresql_is_stopped() {
     let [erased, damaged] = others(&deployment);
     let node = format!("{}.1", deployment.machines[damaged].name);
     deployment.quorate("pg stop");
-    restart_without(&mut deployment, erased, "*");
     restart_without(&mut deployment, damaged, &node);
+    deployment.services[erased].take().unwrap().stop();
+    let name = &deployment.machines[erased].name;
+    let early = format!("quorate repair --lost {name}.1 {name}.2 {node} 2>&1 || true");
+    wait_long_until("its absence is noticed", || {
+        deployment.json("status")["machines"][erased]["is_reachable"] == false
+    });
+    let refusal = output_of(&mut deployment.shell(&early));
+    assert!(refusal.contains("may have newer commits"), "{refusal}");
+    restart_without(&mut deployment, erased, "*");
     recover(&deployment, [erased, damaged]);
 }
 

@@ -62,7 +62,7 @@ impl Deployment {
     /// Creates a deployment in its own loopback subnet.
     fn new(name: &str, network: u32) -> Self {
         // All of 127.0.0.0/8 is local. The pid keeps concurrent test runs apart.
-        let network = format!("127.{}.", (std::process::id() * 5 + network) % 250 + 1);
+        let network = format!("127.{}.", (std::process::id() * 6 + network) % 250 + 1);
         let directory = directory(name);
         for folder in ["etc", "var/writer", "var/second"] {
             fs::create_dir_all(directory.join(folder)).unwrap();
@@ -177,10 +177,11 @@ impl Deployment {
         String::from_utf8(output.stderr).unwrap()
     }
 
-    /// Kills a node, and removes its disk.
+    /// Kills a node, and moves its disk away.
     fn lose(&mut self, node: &str) {
         self.kill(&format!("/etc/quorate/{node}.toml"));
-        fs::remove_dir_all(self.here(&format!("/var/lib/quorate/{node}"))).unwrap();
+        let disk = self.here(&format!("/var/lib/quorate/{node}"));
+        fs::rename(&disk, format!("{disk}.lost")).unwrap();
     }
 
     /// Loses `c2`, and starts the node that is to take its place.
@@ -446,5 +447,46 @@ fn commands_name_the_members_that_their_configuration_lacks() {
             "{printed}"
         );
     }
+    deployment.clear();
+}
+
+/// They have not heard that they are retired, and lack all later commits.
+#[test]
+fn retired_disks_are_not_the_survivors_of_a_second_rebuild() {
+    let config = |node: &str| format!("/etc/quorate/{node}.toml");
+    let mut deployment = Deployment::new("operations-retired", 5);
+    deployment.start_all();
+    deployment.lose_three();
+    deployment.play("Three disks lost");
+    deployment.give("write 7 later");
+    WRITERS.into_iter().for_each(|writer| deployment.kill(writer));
+    ["b2", "c1", "c2"].into_iter().for_each(|node| deployment.lose(node));
+    for node in ["a1", "a2", "b1"] {
+        let disk = deployment.here(&format!("/var/lib/quorate/{node}"));
+        fs::rename(format!("{disk}.lost"), disk).unwrap();
+        deployment.start("node", &config(node));
+    }
+    let is_refused = |deployment: &Deployment, options: &str, source: &str| {
+        let words = format!("repair --lost D,E,F --timeout 1 --config {options}");
+        let words: Vec<String> = words.split(' ').map(String::from).collect();
+        wait_until(source, || {
+            let refusal = deployment.refuse(&words);
+            assert!(refusal.contains("respond") || refusal.contains(source), "{refusal}");
+            refusal.contains("cannot rebuild from A#0")
+        });
+    };
+    let operator = config("operator");
+    is_refused(&deployment, &operator, "retired-disks.txt");
+    let record = deployment.here("/etc/quorate/retired-disks.txt");
+    let lines = fs::read_to_string(&record).unwrap();
+    let disks: Vec<&str> = lines.lines().map(|line| line.split_once(' ').unwrap().1).collect();
+    assert_eq!(disks, ["A#0", "B#0", "C#0"]);
+    fs::remove_file(record).unwrap();
+
+    is_refused(&deployment, WRITERS[0], "the address map in");
+    is_refused(&deployment, &format!("{operator} --by 10.0.1.1:7012"), "the node at");
+    deployment.start("writer", WRITERS[1]);
+    wait_until("the standby is up", || deployment.status()["others"][0]["stands_by"] == true);
+    is_refused(&deployment, &operator, "the writer at");
     deployment.clear();
 }

@@ -64,7 +64,7 @@ impl Up {
             let mut printed = String::new();
             let err = process.0.stderr.take().unwrap();
             io::Read::read_to_string(&mut BufReader::new(err), &mut printed).unwrap();
-            panic!("the cluster is not ready: {printed}");
+            panic!("the cluster is not ready: {ready} {printed}");
         }
         Self { process, directory: directory.to_path_buf(), events, ready }
     }

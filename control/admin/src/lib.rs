@@ -24,4 +24,5 @@ pub mod postgres_status;
 mod probe;
 pub mod repair;
 pub mod repair_controller;
+mod retired_disks;
 pub mod scrub;

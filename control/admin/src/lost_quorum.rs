@@ -1,6 +1,7 @@
 //! Recovery of a protection group that has permanently lost its write quorum.
 
-use std::path::{Path, PathBuf};
+use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use quorate_cluster::Result;
@@ -8,9 +9,7 @@ use quorate_cluster::locate::{REQUEST_TIMEOUT, Target, missing_members};
 use quorate_core::id::{Incarnation, Position, SegmentId, SegmentSet};
 use quorate_core::membership::Membership;
 use quorate_core::rules::Sound;
-use quorate_runtime::addresses::AddressMap;
 use quorate_runtime::clock::{Clock, Timestamp};
-use quorate_runtime::env::real::RealEnvironment;
 use quorate_runtime::hosts;
 use quorate_volume::cluster_file::{ClusterFile, Member};
 use quorate_volume::config_file::WriterFile;
@@ -22,6 +21,7 @@ use quorate_wire::wire::members::{GroupMembers, MemberView, VolumeMembers};
 
 use crate::members::parse_position;
 use crate::repair::is_short;
+use crate::retired_disks;
 
 /// How long a node may take to report its status.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -36,7 +36,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 ///
 /// A node that is named by mistake is discarded permanently, so this refuses to run unless the
 /// volume cannot continue otherwise.
-pub(crate) fn open_without(target: &Target, named: &[String]) -> Result<bool> {
+pub(crate) fn open_without(
+    target: &Target,
+    named: &[String],
+    replacements: &[SocketAddr],
+) -> Result<bool> {
     let file = target.cluster()?;
     if let Some(groups) = groups_after_loss(&file, named)
         && groups.iter().all(GroupMembers::can_write)
@@ -112,9 +116,10 @@ pub(crate) fn open_without(target: &Target, named: &[String]) -> Result<bool> {
             .unwrap_or_else(|| unreachable_message(target, &file, named, unreachable)),
     })?;
     let (config, _) = WriterFile::load(&target.writer_file())?;
-    if let Some(home) = &config.home {
-        refuse_replaced(home, &there)?;
-    }
+    let mut survivors = there;
+    survivors.retain(|id| newest.knows(id.position, id.incarnation));
+    let witnesses = lost.iter().map(|node| node.address).chain(replacements.iter().copied());
+    retired_disks::check(&target.writer_file(), &survivors, &Vec::from_iter(witnesses))?;
     // The recovery knows lost nodes by address, which a replacement may have taken over.
     lost.retain(|node| {
         !query(&file, node).is_some_and(|(id, _)| newest.knows(id.position, id.incarnation))
@@ -129,30 +134,13 @@ pub(crate) fn open_without(target: &Target, named: &[String]) -> Result<bool> {
     };
     // The regular writers continue from the membership that this recovery stores.
     drop(Volume::open(config)?);
-    Ok(true)
-}
-
-/// Fails if the address map in a writer's `home` knows a successor of one of the `survivors`. Disks
-/// that an earlier rebuild retired cannot tell that themselves.
-fn refuse_replaced(home: &Path, survivors: &[SegmentId]) -> Result<()> {
-    let Some(map) = AddressMap::kept(&mut RealEnvironment::new()?, home, FIRST)? else {
-        return Ok(());
-    };
-    for survivor in survivors {
-        let newer =
-            map.place(survivor.position).filter(|place| place.incarnation > survivor.incarnation);
-        if let Some(place) = newer {
-            return Err(format!(
-                "cannot rebuild from {survivor}: it may lack commits, because the address map in \
-                 {} has its replacement at {}. Hint: stop {survivor}, and list the current nodes \
-                 under `members` in the configuration",
-                home.display(),
-                hosts::display(place.address),
-            )
-            .into());
-        }
+    if let Some(config) = &target.config
+        && let Some((_, membership)) =
+            survivors.iter().find_map(|id| query(&file, at(&file, id.position)?))
+    {
+        retired_disks::record(config, file.access().volume, &membership);
     }
-    Ok(())
+    Ok(true)
 }
 
 /// Returns the error message for unreachable nodes that are not among the `named`.
@@ -263,7 +251,6 @@ mod tests {
     use quorate_core::formula::Half;
     use quorate_core::membership::Step;
     use quorate_core::quorum::QuorumSet;
-    use quorate_wire::placement::Place;
 
     use super::*;
 
@@ -273,22 +260,6 @@ mod tests {
             incarnation: Incarnation::new(u32::from(*index == 6)),
         };
         positions.iter().map(disk).collect()
-    }
-
-    #[test]
-    fn a_disk_with_a_known_replacement_is_no_survivor() {
-        let home = std::env::temp_dir().join(format!("quorate-survivors-{}", std::process::id()));
-        std::fs::create_dir_all(&home).unwrap();
-        let address = "127.0.0.1:1".parse().unwrap();
-        let mut map = AddressMap::new(FIRST, &[address; 6], &[]);
-        map.learn(
-            Position::new(0).unwrap(),
-            Place { incarnation: Incarnation::new(1), revision: 0, address },
-        );
-        map.keep(&mut RealEnvironment::new().unwrap(), &home).unwrap();
-        assert!(refuse_replaced(&home, &disks(&[3, 4, 5])).is_ok());
-        assert!(refuse_replaced(&home, &disks(&[0, 1, 2])).is_err());
-        std::fs::remove_dir_all(&home).unwrap();
     }
 
     /// A discarded node can never return, and an unreachable one may be the only one with the

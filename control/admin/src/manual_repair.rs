@@ -19,12 +19,12 @@ use quorate_wire::wire::members::{GroupMembers, MemberView};
 use quorate_wire::wire::{HelloRefusal, Status};
 use serde::{Deserialize, Serialize};
 
-use crate::lost_quorum;
 use crate::members::parse_position;
 use crate::repair::{
     self, Goal, LocalProvisioner, NodeProvisioner, Outcome, Progress, RepairControl,
     ReplacementError, Task,
 };
+use crate::{lost_quorum, retired_disks};
 
 /// How long a writer or a node may take to respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -169,7 +169,7 @@ pub fn run(
         };
     let named = request.member.as_ref().map(|it| parse_position(it, file.as_ref())).transpose()?;
     if !request.lost.is_empty() {
-        let is_reopened = lost_quorum::open_without(target, &request.lost)?;
+        let is_reopened = lost_quorum::open_without(target, &request.lost, &request.replacements)?;
         notify(if is_reopened { RepairEvent::Reopened } else { RepairEvent::AlreadyReopened });
         control.supervisor.resume_after_loss()?;
     }
@@ -189,6 +189,12 @@ pub fn run(
         }
     }
     let reports = outcomes?.into_iter();
+    if let Some(config) = &target.config
+        && let Ok(members) = hands.connect().and_then(|mut writer| writer.members())
+        && let Some(first) = members.groups.first()
+    {
+        retired_disks::record(config, access.volume, &first.membership);
+    }
     Ok(reports.map(|(group, outcome)| report(&mut *hands, &access, group, outcome)).collect())
 }
 

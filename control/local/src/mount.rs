@@ -9,8 +9,9 @@ use std::time::Duration;
 use std::{fs, io, thread};
 
 use procfs::process::Process;
+use quorate_cluster::internal::waiting;
 use quorate_cluster::locate::{self, Target};
-use quorate_cluster::poll::{IDLE_INTERVAL, POLL_INTERVAL, poll_until};
+use quorate_cluster::poll::{IDLE_INTERVAL, POLL_INTERVAL};
 use quorate_cluster::regions::region_of;
 use quorate_cluster::{Result, cluster};
 use quorate_core::global::Role;
@@ -204,11 +205,17 @@ pub fn unmount(at: &Path, force: bool) -> Result<()> {
     let Some(pid) = source.strip_prefix("quorate:").and_then(|rest| rest.split(':').next()) else {
         return Err(format!("no volume is mounted at {}", at.display()).into());
     };
-    unmount_process(&at, pid.parse()?, EXIT_TIMEOUT, force)
+    unmount_process(&at, pid.parse()?, EXIT_TIMEOUT, force, &|| None)
 }
 
-/// [`unmount`] for a mount whose process is known.
-pub(crate) fn unmount_process(at: &Path, pid: u32, timeout: Duration, force: bool) -> Result<()> {
+/// [`unmount`] for a mount whose process is known. Any `progress` restarts the `timeout`.
+pub(crate) fn unmount_process(
+    at: &Path,
+    pid: u32,
+    timeout: Duration,
+    force: bool,
+    progress: &dyn Fn() -> Option<String>,
+) -> Result<()> {
     // A fenced mount fails every write immediately, even one that changes nothing.
     let written = fs::metadata(at).and_then(|found| fs::set_permissions(at, found.permissions()));
     let is_fenced = written.is_err_and(|error| Errno::from_io_error(&error) == Some(Errno::IO));
@@ -225,7 +232,8 @@ pub(crate) fn unmount_process(at: &Path, pid: u32, timeout: Duration, force: boo
         )
     })?;
     let stat = || Process::new(pid.cast_signed())?.stat();
-    if !poll_until(timeout, || !stat().is_ok_and(|stat| stat.state != 'Z')) {
+    let has_exited = || !stat().is_ok_and(|stat| stat.state != 'Z');
+    if waiting::while_progressing(timeout, &waiting::log, progress, has_exited).is_err() {
         return Err(format!(
             "unmounted, but process {pid} has not exited within {timeout:?}: its writes are \
              waiting for four of six nodes, or programs still have files open"

@@ -15,7 +15,7 @@ use quorate_cluster::cluster::{Answered, Cluster, Ended, StartOptions};
 use quorate_cluster::compute::ComputeChanges;
 use quorate_cluster::database_settings::{BackupChanges, DatabaseSettings, RuleChanges};
 use quorate_cluster::exit::{ExitReason, may_be_fenced};
-use quorate_cluster::internal::waiting;
+use quorate_cluster::internal::{process_work, waiting};
 use quorate_cluster::locate::{self, ClusterDir, REQUEST_TIMEOUT};
 use quorate_fs::layout::LayoutError;
 use quorate_postgres::memory::MemorySize;
@@ -47,7 +47,7 @@ use restarts::RestartScheduler;
 /// How long a shutdown may show no progress before the processes are killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long the writes to a mounted volume may take to become durable during a shutdown.
+/// How long the writes to a mounted volume may stall during a shutdown.
 const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How often the progress of starting processes is polled while restarts are paused.
@@ -424,10 +424,12 @@ fn report_request(
 
 /// Unmounts the volume while its nodes still run. Returns whether all writes became durable.
 fn unmount_all(file: &ClusterFile, observe: Observer<'_>) -> bool {
+    let nodes = || file.nodes.iter().filter_map(|node| node.pid);
+    let progress = || Some(process_work::writing("unmounting", nodes()));
     let mut is_synced = true;
     for (at, pid) in mount::user_mounts(file) {
         let _ = observe(SupervisorEvent::Unmounting(&at));
-        if let Err(error) = mount::unmount_process(&at, pid, UNMOUNT_TIMEOUT, true) {
+        if let Err(error) = mount::unmount_process(&at, pid, UNMOUNT_TIMEOUT, true, &progress) {
             is_synced = false;
             let at = at.display();
             tracing::error!(%at, pid, %error, "unmount failed; unsynced writes may be lost");

@@ -9,7 +9,7 @@ use quorate_admin::cluster_status::{ClusterStatus, examine};
 use quorate_cluster::Result;
 use quorate_cluster::cluster::request::Supervisor;
 use quorate_cluster::database::{self, START_TIMEOUT};
-use quorate_cluster::internal::waiting;
+use quorate_cluster::internal::{process_work, waiting};
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::{IDLE_INTERVAL, Notify, notify_if_slow, poll_until};
 use quorate_fs::timeouts;
@@ -30,6 +30,14 @@ const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long the active writer may take to report its status.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long the primary may take to report on its checkpointer.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The checkpointer's pid, and whether it waits for storage or for a process that may. Only then do
+/// the volume's writes count as its progress: otherwise they may all be those of clients.
+const CHECKPOINTER: &str = "select pid, coalesce(wait_event_type in ('IO', 'LWLock'), false) \
+    from pg_stat_activity where backend_type = 'checkpointer'";
 
 const FAILED_OVER: &str = "the primary exited before the switchover, and a failover replaces it";
 
@@ -158,7 +166,7 @@ fn drain_transactions(sockets: &Path, timeout: Duration) -> Result<bool, Postgre
     Ok(true)
 }
 
-/// Runs a checkpoint, and gives up if nothing is written to the volume for the shutdown timeout.
+/// Runs a checkpoint, and gives up if it makes no progress for the shutdown timeout.
 fn checkpoint(file: &ClusterFile, sockets: &Path, notify: Notify<'_>) -> Result<()> {
     let timer = RefCell::new(StallTimer::new(timeouts::shutdown()));
     let sampled = Cell::new(Clock::start());
@@ -178,8 +186,18 @@ fn checkpoint(file: &ClusterFile, sockets: &Path, notify: Notify<'_>) -> Result<
     }
 }
 
-/// Returns the progress of a checkpoint on the primary. Its writes look like those of clients.
+/// Returns the progress of a checkpoint on the primary, which must run on this machine.
 pub(crate) fn checkpoint_progress(file: &ClusterFile) -> Option<String> {
+    let sockets = database::sockets(file, &database::primary(file)?);
+    let clock = Clock::start();
+    let is_late = || clock.now() > Timestamp::new(QUERY_TIMEOUT);
+    // A server that is too busy to respond is judged by all of its writes.
+    if let Ok(row) = internal_role::query_while(&sockets, CHECKPOINTER, &is_late)
+        && let Some((pid, "f")) = row.split_once('|')
+        && let Some(bytes) = pid.parse().ok().and_then(process_work::bytes_submitted)
+    {
+        return Some(format!("writing a checkpoint: {} pages written", bytes >> 13));
+    }
     let vdl = file.connect(STATUS_TIMEOUT).ok()?.status().ok()?.vdl.lsn();
     Some(format!("writing a checkpoint: the volume is at LSN {vdl}"))
 }

@@ -125,6 +125,7 @@ impl Operator {
                 let nodes = context.metadata()?.nodes;
                 let named =
                     nodes.iter().filter(|node| options.lost.iter().any(|it| is_named(node, it)));
+                named.clone().try_for_each(|node| repairs::check_reachable(context, node))?;
                 *lock(&context.lost) = named.map(|node| node.disk).collect();
                 let result = self.executor.execute(request, task);
                 lock(&context.lost).clear();

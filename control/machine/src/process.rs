@@ -8,8 +8,10 @@ use std::time::Duration;
 use quorate_cluster::cluster::process::Running;
 use quorate_cluster::exit::ExitReason;
 use quorate_cluster::internal::process_work;
+use quorate_cluster::poll::poll_until;
 use quorate_runtime::clock::Timestamp;
 use quorate_runtime::internal::stall::StallTimer;
+use rustix::process::{Pid, Signal, kill_process};
 
 /// The first delay before a restart. It doubles with each further failure.
 const DELAY_MIN: Duration = Duration::from_millis(200);
@@ -21,6 +23,9 @@ const HEALTHY_AFTER: Duration = Duration::from_secs(60);
 
 /// How long a process that is stopping may show no progress before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long the supervisor waits for a killed process to exit.
+const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(crate) struct Process {
@@ -97,7 +102,14 @@ impl Process {
                 timer.check(Some(process_work::writing("stopping", [running.id()])))
         {
             tracing::warn!(process = self.name, %stalled, "killing a process that does not stop");
-            let _ = running.kill();
+            if !kill(running) {
+                tracing::error!(process = self.name, "abandoning a process that cannot be killed");
+                // Dropping it waits for its exit. Until then it keeps the lock of its directory.
+                let abandoned = self.running.take();
+                let _ = thread::Builder::new().name("reaper".into()).spawn(|| drop(abandoned));
+                self.stopping = None;
+                return Some(None);
+            }
         }
         let (status, reason) = (running.ended().ok()??, running.exit_reason());
         self.running = None;
@@ -117,6 +129,13 @@ impl Process {
         );
         self.failures += 1;
     }
+}
+
+/// Kills a child, and returns whether it has exited. One that waits for a hung disk cannot.
+fn kill(running: &mut Running) -> bool {
+    let pid = Pid::from_raw(running.id().cast_signed());
+    let _ = pid.map(|pid| kill_process(pid, Signal::KILL));
+    poll_until(KILL_TIMEOUT, || !matches!(running.ended(), Ok(None)))
 }
 
 /// Copies a child's log to this process's, with the child's name in each line.

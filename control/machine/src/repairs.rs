@@ -1,4 +1,4 @@
-//! Lets one repair run in the cluster at a time. The repair lock covers only one machine.
+//! Admits repairs, one in the cluster at a time. The repair lock covers only one machine.
 
 use std::thread;
 use std::time::Duration;
@@ -6,10 +6,12 @@ use std::time::Duration;
 use quorate_api::operation::Operation;
 use quorate_api::route::{Call, Route};
 use quorate_cluster::Result;
+use quorate_cluster::poll::poll_until;
 use quorate_local::api::RepairOptions;
 use quorate_runtime::clock::{Clock, Timestamp};
 
 use crate::context::Context;
+use crate::metadata::Node;
 
 /// The `kind` of a repair.
 pub(crate) const REPAIR: &str = "repair";
@@ -23,7 +25,7 @@ const CANCEL_TIMEOUT: Duration = Duration::from_secs(45);
 /// How long another repair is waited for. Its command may just have been interrupted.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long a machine may take to respond to a cancellation.
+/// How long a machine may take to respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The pause before the other machines' states are read again.
@@ -55,6 +57,23 @@ pub(crate) fn take_turn(context: &Context, own: &str, options: &RepairOptions) -
         thread::sleep(POLL_INTERVAL);
     }
     Ok(())
+}
+
+/// Fails if the machine of a `node` that is declared lost does not respond. It may be running a
+/// newer state of the database, behind a partition or after an earlier forced recovery.
+pub(crate) fn check_reachable(context: &Context, node: &Node) -> Result<()> {
+    let Node { name, machine, .. } = node;
+    let Some(peer) = context.peer(machine) else { return Ok(()) };
+    // A machine that has just started may not have been polled yet.
+    if poll_until(RESPONSE_TIMEOUT, || peer.state().is_some()) {
+        return Ok(());
+    }
+    Err(format!(
+        "cannot declare {name} lost: its machine `{machine}` is unreachable, and may have newer \
+         commits than the remaining nodes. Hint: start `quorate serve` there. If the machine is \
+         gone, start a new one with its name, or remove it from the configuration"
+    )
+    .into())
 }
 
 /// Asks a repair to stop. The machine's state shows whether it has.

@@ -10,6 +10,8 @@ pub mod changes;
 pub mod client;
 pub mod cluster_file;
 pub mod config_file;
+#[doc(hidden)]
+pub mod internal;
 pub mod membership;
 pub mod reader;
 pub mod status;

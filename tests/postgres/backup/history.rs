@@ -48,6 +48,8 @@ fn a_backtrack_by_72_hours_survives_a_kill_and_is_undone() {
     let first = Database::start("history", &["--backtrack-window=4d"]);
     first.fill(20_000);
     let before = first.query(CHECKSUM);
+    // An archive that is behind has no restore points.
+    first.wait_until_archived();
     // The shutdown may leave its last writes to the next writer, so a later time may be in a gap.
     let old =
         first.query(&format!("select '{}'::timestamptz - '72h'::interval", first.quiet_time()));

@@ -8,7 +8,7 @@ use quorate_runtime::clock::{Clock, Timestamp};
 
 use super::{Database, Frozen, stderr};
 use crate::support::postgres::{Psql, active_writer};
-use crate::support::{Process, directory, require, wait_until};
+use crate::support::{Process, directory, require, text, wait_until};
 
 const UNLOGGED: &str = "create unlogged table staging as select generate_series(1, 1000)";
 
@@ -88,9 +88,17 @@ fn a_switchover_gives_up_on_a_stuck_checkpoint() {
     require::postgres();
     let timeout = [("QUORATE_SHUTDOWN_TIMEOUT", "3")];
     let db = Database::start_in(&directory("safety-checkpoint"), &timeout);
-    let checkpointer = "select pid from pg_stat_activity where backend_type = 'checkpointer'";
+    let checkpointer = "select pid from pg_stat_activity where wait_event = 'CheckpointerMain'";
+    db.query("checkpoint");
+    wait_until("the checkpointer is idle", || !db.query(checkpointer).is_empty());
     let frozen = Frozen::new([db.query(checkpointer).parse().unwrap()]);
-    let error = stderr(&db.run(&["pg", "switch"]));
+    db.query("create table rows (id int)");
+    let mut switch = Process::start(&["pg", "switch", "--dir", text(&db.home)]);
+    wait_until("the switchover has given up, although a client commits", || {
+        db.query("insert into rows values (1)");
+        switch.0.try_wait().unwrap().is_some()
+    });
+    let error = std::io::read_to_string(switch.0.stderr.take().unwrap()).unwrap();
     assert!(error.contains("the primary is unchanged"), "{error}");
     drop(frozen);
     db.up.down();

@@ -31,6 +31,12 @@ pub fn node_stop(pids: impl IntoIterator<Item = u32>) -> String {
     writing("stopping storage nodes", pids)
 }
 
+/// Returns the bytes that the process `pid` has written, including those that are only cached.
+#[must_use]
+pub fn bytes_submitted(pid: u32) -> Option<u64> {
+    counter(pid, "io", "wchar:")
+}
+
 fn written_mib(pid: u32) -> u64 {
     counter(pid, "io", "write_bytes:").unwrap_or(0) >> 20
 }

@@ -316,7 +316,8 @@ impl RestartScheduler {
         let can_repair = has_write_quorum(self.failed.iter().filter(is_unhealthy_node).count());
         let blocking = self.find_blocking(cluster, directory);
         let is_quorum_lost = !blocking.is_empty();
-        if self.blocking != blocking {
+        // The advice to declare the disks lost waits for a repair that may be doing just that.
+        if self.blocking != blocking && !has_external_repair {
             self.blocking.clone_from(&blocking);
             events.extend(is_quorum_lost.then_some(RestartEvent::QuorumLost(blocking)));
         }

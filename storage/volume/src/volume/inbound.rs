@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use quorate_core::id::ReaderId;
 use quorate_core::message::FromReader;
+use quorate_runtime::addresses::AddressMap;
 use quorate_runtime::clock::Timestamp;
 use quorate_runtime::connection::Connection;
 use quorate_runtime::env::{Environment, Stream, Token};
@@ -229,12 +230,13 @@ impl<L, S: Stream> InboundConnections<L, S> {
     }
 
     /// Returns a client's next request, or `None` if it has none or is paused. A handshake is
-    /// answered with `welcome`.
+    /// answered with `welcome`. An observer is refused, and then receives the `addresses`.
     pub(crate) fn next(
         &mut self,
         token: Token,
         volume: VolumeId,
         welcome: Result<ClientWelcome, HelloRefusal>,
+        addresses: Option<&AddressMap>,
         now: Timestamp,
     ) -> Option<Asked> {
         loop {
@@ -276,7 +278,7 @@ impl<L, S: Stream> InboundConnections<L, S> {
                 Ok(Some(Frame { envelope: Envelope::Hello(hello), .. }))
                     if !caller.is_greeted() =>
                 {
-                    self.greet(token, &hello, volume, welcome, now);
+                    self.greet(token, &hello, volume, welcome, addresses, now);
                 }
                 Ok(Some(_)) => self.hang_up(token),
                 Err(error) => {
@@ -295,6 +297,7 @@ impl<L, S: Stream> InboundConnections<L, S> {
         hello: &Hello,
         volume: VolumeId,
         welcome: Result<ClientWelcome, HelloRefusal>,
+        addresses: Option<&AddressMap>,
         now: Timestamp,
     ) {
         let greeted = self.callers.values().filter(|caller| caller.is_greeted()).count();
@@ -320,6 +323,11 @@ impl<L, S: Stream> InboundConnections<L, S> {
             }
             Err(refusal) => {
                 caller.send(&Envelope::Refused(refusal), &[]);
+                if let (Role::Observer, HelloRefusal::NoSegment, Some(addresses)) =
+                    (hello.role, refusal, addresses)
+                {
+                    caller.send(&Envelope::Seats(addresses.told()), &[]);
+                }
                 self.hang_up(token);
             }
         }

@@ -35,7 +35,13 @@ impl<E: Environment, R: Rules> ReaderDriver<E, R> {
                 if !self.has_room() {
                     return;
                 }
-                match self.callers.next(token, self.config.volume, Ok(welcome), self.env.now()) {
+                match self.callers.next(
+                    token,
+                    self.config.volume,
+                    Ok(welcome),
+                    None,
+                    self.env.now(),
+                ) {
                     None => break,
                     Some(Asked::Request { request, bytes: _ }) => self.take_request(token, request),
                     // Readers cannot connect to a reader.

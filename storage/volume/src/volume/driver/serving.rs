@@ -86,7 +86,8 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
                 if !self.has_room() {
                     return;
                 }
-                let asked = self.callers.next(token, volume, welcome, self.env.now());
+                let asked =
+                    self.callers.next(token, volume, welcome, self.books.first(), self.env.now());
                 let Some(asked) = asked else { break };
                 match asked {
                     Asked::OfReader(reader, message) => self.take_from_reader(reader, message),
