@@ -6,7 +6,7 @@ use super::{assert_no_violations, workspace_members};
 use crate::support::read_file;
 
 /// The top-level directories of the product's libraries.
-const PRODUCT: &[&str] = &["core", "storage", "database", "control"];
+const PRODUCT: &[&str] = &["core", "plane", "storage", "database", "control"];
 
 /// For each top-level directory, the directories whose crates its crates may depend on.
 const LAYERS: &[(&str, &[&str])] = &[
@@ -14,8 +14,9 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("models", &["core"]),
     ("tla", &[]),
     ("checks", &["core", "models", "tla"]),
-    ("storage", &["core", "storage"]),
-    ("database", &["core", "storage", "database"]),
+    ("plane", &["core"]),
+    ("storage", &["core", "plane", "storage"]),
+    ("database", &["core", "plane", "storage", "database"]),
     ("control", PRODUCT),
     ("lab", &["core", "storage", "database", "control", "checks", "lab"]),
     ("compat", &["core", "storage", "database", "control", "lab"]),
@@ -33,6 +34,10 @@ fn manifest(directory: &str) -> Table {
 }
 
 fn layer(directory: &str) -> &str {
+    // It has no I/O, and so is below every driver.
+    if directory == "control/plane" {
+        return "plane";
+    }
     directory.split('/').find(|part| !part.starts_with('.')).unwrap()
 }
 

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use quorate_cluster::internal::warnings;
 use quorate_cluster::locate::{self, ClusterDir};
 use quorate_cluster::regions::{RegionReport, RegionRole};
 use quorate_cluster::replicas::{self, ReplicaSet};
@@ -173,6 +174,11 @@ impl Monitor {
         {
             status.verdict =
                 Verdict::new(Severity::Warn, format!("PostgreSQL is up, but {reason}"));
+        }
+        if let Some(warnings) = warnings::load(file.volume()) {
+            let Verdict { severity, message } = status.verdict;
+            let severity = if severity == Severity::Good { Severity::Warn } else { severity };
+            status.verdict = Verdict::new(severity, format!("{message}; {warnings}"));
         }
         status
     }

@@ -2,5 +2,6 @@
 
 pub mod process_work;
 pub mod waiting;
+pub mod warnings;
 
 pub use crate::cluster::node_start::NodeStart;

@@ -426,9 +426,7 @@ impl ReplicaProcess<'_> {
             password: directory.join(PASSWORD_FILE),
         };
         let files = mounting.files();
-        if role.is_some() {
-            ownership::adopt(programs, files)?;
-        }
+        ownership::adopt(programs, files)?;
         publisher.watch(files, &memory);
         priority::raised(|| snapshot::keep_pinned(files, writers.clone()))?;
         snapshot::copy_when_old(files, self.limits.snapshot_age, &home, &places.sockets)?;

@@ -15,6 +15,7 @@ use quorate_cluster::restore::{RESTORE_POINTS_FILE, RestorePoint, RestoreTarget,
 use quorate_cluster::{Result, archive};
 use quorate_core::lsn::Lsn;
 use quorate_fs::pinned::Pinned;
+use quorate_postgres::internal::{Ambiguity, ambiguity};
 use quorate_postgres::restore_points::{DiscardedRange, RestorePoints, now};
 use quorate_postgres::wal_search;
 use quorate_volume::cluster_file::ClusterFile;
@@ -109,6 +110,8 @@ pub(crate) fn find(
         return Err("the target is the current time: choose an earlier one".into());
     }
     let window = Window::of(file, directory);
+    // The archive has the times of the same clocks.
+    window.check_unambiguous(target)?;
     if let (RestoreTarget::Lsn(lsn), Some(end)) = (target, window.end)
         && *lsn > end
         && !window.discarded.iter().any(|range| range.has_lsn(*lsn))
@@ -161,6 +164,25 @@ impl<'a> Window<'a> {
     /// Returns the start of the configured window.
     fn start(&self) -> Lsn {
         Lsn::new(self.end.unwrap_or_default().get().saturating_sub(self.file.backtrack_window_lsns))
+    }
+
+    fn check_unambiguous(&self, target: &RestoreTarget) -> Result<()> {
+        let time = match target {
+            RestoreTarget::Ago(seconds) => ago(*seconds),
+            RestoreTarget::Time(WallTime(time)) => *time,
+            RestoreTarget::Lsn(_) | RestoreTarget::Wal(_) | RestoreTarget::Snapshot(_) => {
+                return Ok(());
+            }
+        };
+        let Some(Ambiguity { first, last }) = ambiguity(&self.points, time) else { return Ok(()) };
+        let first =
+            first.map_or("before the first restore point".into(), |lsn| format!("at LSN {lsn}"));
+        Err(format!(
+            "{} is ambiguous, because a clock was set back or the machines' clocks differ. It \
+             occurred {first}, and again at LSN {last}. Hint: give an LSN as the target",
+            WallTime(time)
+        )
+        .into())
     }
 
     fn find(&self, target: &RestoreTarget) -> Result<Lsn> {

@@ -1,5 +1,6 @@
 //! The state that the threads of a machine's supervisor share.
 
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -12,10 +13,13 @@ use quorate_api::{ApiError, ErrorCode};
 use quorate_cluster::Result;
 use quorate_cluster::locate::ClusterDir;
 use quorate_postgres::{SOCKETS, State};
+use quorate_runtime::clock::{Timestamp, since_boot};
 use quorate_runtime::env::real::random;
 use quorate_volume::cluster_file;
 use quorate_wire::identity::CertifiedRole;
 
+use crate::compatibility::CompatibilityRequest;
+use crate::condition::Condition;
 use crate::config::{ClusterConfig, Machine};
 use crate::directory::Directory;
 use crate::disks::Disks;
@@ -65,6 +69,16 @@ pub(crate) struct Context {
     pub(crate) orders: Mutex<Orders>,
     /// The disks that a running `repair --lost` has named.
     pub(crate) lost: Mutex<Voters>,
+    pub(crate) condition: Mutex<Condition>,
+    /// The last check of this machine's installation, if that has failed.
+    pub(crate) unmet: Mutex<Option<CompatibilityRequest>>,
+    /// Whether the reachable machines have been asked about this one's identity and disks. It
+    /// neither votes nor starts a process before.
+    pub(crate) is_admitted: AtomicBool,
+    /// When the watch on the disks last began a round, since boot.
+    pub(crate) disk_polled: Mutex<Timestamp>,
+    /// A pidfd of the last writer.
+    pub(crate) writer_process: Mutex<Option<OwnedFd>>,
     /// Whether the last attempt to write the directory failed.
     is_stale: AtomicBool,
     /// The thread of the supervisor's loop.
@@ -102,6 +116,11 @@ impl Context {
             directory: Mutex::new(Directory::create(directory, &config, &own)?),
             orders: Mutex::default(),
             lost: Mutex::default(),
+            unmet: Mutex::default(),
+            condition: Mutex::default(),
+            is_admitted: AtomicBool::new(false),
+            disk_polled: Mutex::new(since_boot()),
+            writer_process: Mutex::default(),
             is_stale: AtomicBool::new(false),
             supervisor: thread::current(),
             config,
@@ -180,6 +199,19 @@ impl Context {
 
     pub(crate) fn peer(&self, name: &str) -> Option<&Peer> {
         self.peers.iter().find(|peer| peer.name == name)
+    }
+
+    pub(crate) fn is_admitted(&self) -> bool {
+        self.is_admitted.load(Ordering::Acquire)
+    }
+
+    /// Returns the states of the other machines that are reachable.
+    pub(crate) fn others(&self) -> Vec<Arc<MachineState>> {
+        self.peers.iter().filter_map(Peer::state).collect()
+    }
+
+    pub(crate) fn is_reachable(&self, name: &str) -> bool {
+        name == self.own.name || self.peer(name).and_then(Peer::state).is_some()
     }
 
     /// Returns the state of a machine, if it is this one or is reachable.

@@ -7,9 +7,11 @@ use std::sync::Mutex;
 use std::{fs, io};
 
 use quorate_cluster::cluster::has_no_log;
+use quorate_plane::internal::founding::Founding;
 use quorate_runtime::env::real::random;
 use serde::{Deserialize, Serialize};
 
+use crate::identity::is_foreign;
 use crate::metadata::Metadata;
 use crate::register::{Acceptor, Request, Version, Voter};
 use crate::{lock, stored};
@@ -17,12 +19,22 @@ use crate::{lock, stored};
 /// The file in a node's directory.
 const FILE: &str = "vote.json";
 
+/// A directory with this file has gone back in time, and counts as lost.
+pub(crate) const REVERTED_FILE: &str = "reverted";
+
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct Disk {
     id: Voter,
     /// Whether the node has created its log. It must never create another (pitfall 27).
     has_started: bool,
     acceptor: Acceptor<Metadata>,
+}
+
+impl Disk {
+    /// Returns the founding whose data it holds.
+    fn founding(&self) -> Option<Founding> {
+        Some(self.acceptor.accepted.as_ref().filter(|_| self.has_started)?.value.founding())
+    }
 }
 
 /// What other machines know about a disk.
@@ -48,6 +60,7 @@ impl Disks {
         for entry in fs::read_dir(directory)?.flatten().filter(|entry| entry.path().is_dir()) {
             let name = entry.file_name().to_string_lossy().into_owned();
             match stored::read(&entry.path().join(FILE)) {
+                Ok(_) if entry.path().join(REVERTED_FILE).exists() => {}
                 Ok(disk) => disks.extend(disk.map(|disk| (name, disk))),
                 Err(error) if error.kind() == io::ErrorKind::Unsupported => return Err(error),
                 Err(error) if name.contains('.') => tracing::error!(%error, "a node is unusable"),
@@ -61,6 +74,12 @@ impl Disks {
 
     pub(crate) fn states(&self) -> BTreeMap<String, DiskState> {
         lock(&self.states).clone()
+    }
+
+    /// Returns the founding of each disk that holds data, by node name.
+    pub(crate) fn foundings(&self) -> BTreeMap<String, Founding> {
+        let disks = lock(&self.disks);
+        disks.iter().filter_map(|(name, disk)| Some((name.clone(), disk.founding()?))).collect()
     }
 
     /// Returns the ID of the unused directory `name`, which is created if necessary.
@@ -82,6 +101,11 @@ impl Disks {
     pub(crate) fn vote(&self, request: &Request<Metadata>) -> Vec<(Voter, Acceptor<Metadata>)> {
         let (mut disks, mut replies) = (lock(&self.disks), Vec::new());
         for (name, mut disk) in disks.clone() {
+            if let Request::Accept(entry) = request
+                && is_foreign(disk.founding().as_ref(), Some(&entry.value.founding()))
+            {
+                continue;
+            }
             if let Some(acceptor) = disk.acceptor.after(request) {
                 disk.acceptor = acceptor;
                 if let Err(error) = self.save(&mut disks, &name, disk.clone()) {

@@ -38,13 +38,14 @@ pub(crate) fn bind(own: &Machine, key: &str, port: u16) -> Result<TcpListener> {
 }
 
 /// Serves the read-write and the read-only endpoint, which lead to the servers of all machines.
-pub(crate) fn serve_clients(context: &Context) -> Result<()> {
+pub(crate) fn serve_clients(context: &Context) -> Result<Vec<Endpoint>> {
     let Context { config, own, dir, runtime, .. } = context;
     let writers = config.machines.iter().filter(|machine| machine.is_writer);
     let sockets: Vec<_> = writers.map(|it| runtime.join(&it.name).join(SOCKETS)).collect();
     let certificate = ServerCertificate::load(config.certificates.clone())?;
     let access = RuleChanges::default().watch(&dir.directory)?;
     let read_only = ("read_only", config.ports.read_only, Some(runtime.join(HOME)));
+    let mut endpoints = Vec::new();
     for (key, port, replicas) in [("postgres", config.ports.postgres, None), read_only] {
         let endpoint =
             Endpoint::new(sockets.clone(), replicas, Some(certificate.clone()), access.clone())?;
@@ -53,6 +54,7 @@ pub(crate) fn serve_clients(context: &Context) -> Result<()> {
         if let Ok(listener) = owner::listen(port) {
             endpoint.serve_owner(listener, &dir.directory.join(PASSWORD_FILE))?;
         }
+        endpoints.push(endpoint);
     }
-    Ok(())
+    Ok(endpoints)
 }

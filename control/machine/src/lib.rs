@@ -8,13 +8,18 @@
 //! - [`remote`] is what a command on any machine needs.
 #![forbid(unsafe_code)]
 
+mod compatibility;
 mod compute;
+mod condition;
 pub mod config;
 pub mod configure;
 mod context;
 mod directory;
+mod disk_watch;
 mod disks;
 mod endpoints;
+mod health;
+mod identity;
 mod maintenance;
 mod metadata;
 mod mirror;
@@ -32,6 +37,7 @@ mod service;
 mod standby;
 mod store;
 mod stored;
+mod switchover;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quorate_admin::cluster_status::examine;
 use quorate_cluster::Result;
+use quorate_cluster::poll::POLL_INTERVAL;
 use quorate_cluster::regions::RegionList;
 use quorate_local::api::{OperationRequest, RepairOptions};
 use quorate_postgres::WalHistory;
@@ -14,6 +15,7 @@ use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::env::real::random;
 
 use crate::context::Context;
+use crate::identity::is_foreign;
 use crate::metadata::{Metadata, node_name, node_port};
 use crate::operations::Operator;
 use crate::peers::UNREACHABLE_AFTER;
@@ -54,6 +56,7 @@ pub(crate) fn share_local_state(context: &Context) -> Result<()> {
     let taken = lock(&context.directory).taken_resets();
     let regions = RegionList::load(&context.dir.directory).ok().filter(|it| it.revision > 0);
     update_if_changed(context, &|metadata| {
+        metadata.name_founding();
         let revision = |list: &Option<RegionList>| list.as_ref().map(|list| list.revision);
         if revision(&regions) > revision(&metadata.regions) {
             metadata.regions.clone_from(&regions);
@@ -94,6 +97,9 @@ impl Maintenance {
     pub(crate) fn run(mut self) {
         let context = &*self.operator.context.clone();
         let mut logged = Vec::new();
+        while !context.is_admitted() {
+            thread::sleep(POLL_INTERVAL);
+        }
         loop {
             let mut results = vec![self.finish_update(context)];
             if context.store.chosen().is_none() {
@@ -131,7 +137,11 @@ impl Maintenance {
     /// Completes an update whose proposer has failed, so that all machines agree on its outcome.
     fn finish_update(&mut self, context: &Context) -> Result<()> {
         let chosen = context.store.chosen().map(|entry| entry.version);
-        let is_unfinished = context.disks.states().values().any(|disk| disk.accepted > chosen);
+        let own = context.store.founding();
+        let mut disks = context.disks.states();
+        let foundings = context.disks.foundings();
+        disks.retain(|name, _| !is_foreign(own.as_ref(), foundings.get(name)));
+        let is_unfinished = disks.values().any(|disk| disk.accepted > chosen);
         if self.has_held("unfinished", is_unfinished, UNFINISHED_MAX) {
             context.update(&|_| ())?;
         }

@@ -7,6 +7,7 @@ use quorate_api::operation::Record;
 use quorate_cluster::compute::ComputeSettings;
 use quorate_cluster::regions::RegionList;
 use quorate_core::id::SEGMENTS_MAX;
+use quorate_plane::internal::founding::Founding;
 use quorate_runtime::hosts::Host;
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +19,9 @@ pub(crate) const NODES: usize = 6;
 
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 pub(crate) struct Metadata {
+    /// The random ID of this cluster's founding. Version 0.1.0 created none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) founding: Option<u64>,
     pub(crate) nodes: Vec<Node>,
     /// The highest incarnation that each position has had.
     pub(crate) incarnations: [u32; SEGMENTS_MAX],
@@ -105,7 +109,18 @@ impl Metadata {
             metadata.add_node(config, machine, (position, 0), disk);
         }
         metadata.nodes.iter_mut().for_each(|node| node.is_voter = true);
+        metadata.name_founding();
         Some(metadata)
+    }
+
+    /// Gives the founding an ID, unless it has one: the random ID of a disk, which it then
+    /// outlasts.
+    pub(crate) fn name_founding(&mut self) {
+        self.founding = self.founding.or(self.nodes.first().map(|node| node.disk));
+    }
+
+    pub(crate) fn founding(&self) -> Founding {
+        Founding { id: self.founding, disks: self.nodes.iter().map(|node| node.disk).collect() }
     }
 
     pub(crate) fn next_node_name(&self, machine: &str) -> String {

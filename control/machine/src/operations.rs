@@ -7,13 +7,12 @@ use std::time::Duration;
 use quorate_api::ApiError;
 use quorate_api::operation::{Journal, Operation, Task};
 use quorate_api::route::{Call, Route};
+use quorate_cluster::Result;
 use quorate_cluster::internal::waiting;
-use quorate_cluster::poll::{notify_if_slow, poll_until};
-use quorate_cluster::{Result, database};
+use quorate_cluster::poll::notify_if_slow;
 use quorate_fs::timeouts;
 use quorate_local::api::{Executor, OperationRequest, to_json};
 use quorate_local::settings;
-use quorate_local::switchover::Switchover;
 use quorate_local::upgrade::UpgradeRequest;
 use quorate_postgres::Programs;
 use quorate_postgres::shutdown::ShutdownWatch;
@@ -21,11 +20,7 @@ use serde_json::Value;
 
 use crate::context::Context;
 use crate::metadata::Node;
-use crate::standby::WriterState;
 use crate::{compute, lock, maintenance, repairs, replicas, restore_points};
-
-/// How long another machine may take to become the only standby.
-const STANDBY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a machine may take to look for PostgreSQL's programs.
 const PROGRAMS_TIMEOUT: Duration = Duration::from_secs(20);
@@ -88,9 +83,9 @@ impl Operator {
             return Err(crate::remote::STOPPED.into());
         }
         match request {
-            OperationRequest::Switchover { to: Some(to), drain_seconds } => {
+            OperationRequest::Switchover { to, drain_seconds } => {
                 let request = OperationRequest::Switchover { to: None, drain_seconds };
-                self.switch_to(&to, request, task)
+                self.switch_over(to.as_deref(), request, task)
             }
             OperationRequest::Backtrack(_) => {
                 restore_points::pull_all(context);
@@ -151,42 +146,6 @@ impl Operator {
             }
             _ => self.executor.execute(request, task),
         }
-    }
-
-    /// Makes the machine `to` the only standby, and then switches over.
-    fn switch_to(&self, to: &str, request: OperationRequest, task: &Task) -> Result<Value> {
-        let context = &*self.context;
-        let refuse = |cause: &str| Err(format!("cannot switch to `{to}`: {cause}").into());
-        if !context.config.machine(to)?.is_writer {
-            return refuse("it has `writer = false`");
-        }
-        let from = database::require_primary(&database::running(&context.dir)?.0)?;
-        if from == to {
-            return to_json(Switchover { from, to: to.into(), downtime_seconds: 0.0 });
-        }
-        match context.state_of(to) {
-            None => return refuse("it is unreachable. The primary is unchanged"),
-            Some(state) => state.postgres_problem.as_deref().map_or(Ok(Value::Null), refuse)?,
-        };
-        if let Some(other) = lock(&context.orders).choose_successor(to) {
-            return refuse(&format!("a switchover to `{other}` is in progress. Hint: wait for it"));
-        }
-        context.wake();
-        let is_alone = || {
-            context.peers.iter().all(|peer| {
-                let writer = peer.state().map(|state| state.writer).unwrap_or_default();
-                if peer.name == to { writer == WriterState::Ready } else { !writer.is_running() }
-            })
-        };
-        let step = format!("waiting for `{to}` to become the standby");
-        let wait = || poll_until(STANDBY_TIMEOUT, is_alone);
-        let result = if notify_if_slow(&|it| task.notify(it), &step, wait) {
-            self.executor.execute(request, task)
-        } else {
-            refuse("it has not become the only standby. Hint: see its log")
-        };
-        context.order(|orders| orders.successor = None);
-        result
     }
 
     /// Checks that every machine that may have to run the new version has it.

@@ -8,21 +8,29 @@ use std::time::Duration;
 use quorate_api::client::Client;
 use quorate_api::route::{Call, Route};
 use quorate_api::tunnel::Tunnels;
+use quorate_plane::internal::founding::Founding;
+use quorate_postgres::restore_points::now as wall_time;
 use quorate_runtime::clock::Clock;
 use serde::{Deserialize, Serialize};
 
+use crate::condition::Condition;
 use crate::disks::DiskState;
+use crate::identity::{FOREIGN, is_foreign};
 use crate::lock;
 use crate::metadata::Metadata;
 use crate::mirror::Servers;
 use crate::register::{Entry, Version};
 use crate::standby::WriterState;
+use crate::store::Store;
 
 /// How long a request for a machine's state waits for a change.
 const WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// How long a machine may take to respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The most by which the clocks of two machines may differ without a warning.
+const SKEW_MS_MAX: i64 = 1000;
 
 /// A machine that has not responded for this long is unreachable.
 pub(crate) const UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
@@ -60,6 +68,10 @@ pub(crate) struct MachineState {
     pub(crate) servers: Servers,
     /// The machines that it cannot reach.
     pub(crate) unreachable: BTreeSet<String>,
+    /// The random numbers of the supervisors that it reaches, by machine.
+    pub(crate) processes: BTreeMap<String, u64>,
+    pub(crate) founding: Option<Founding>,
+    pub(crate) condition: Condition,
 }
 
 /// A request for a machine's state.
@@ -77,6 +89,17 @@ pub(crate) struct StateResponse {
     state: MachineState,
     /// Present if it is newer than the requester's.
     pub(crate) metadata: Option<Entry<Metadata>>,
+    /// The machine's wall clock, in Unix milliseconds.
+    #[serde(default)]
+    time: Option<i64>,
+}
+
+impl StateResponse {
+    /// Returns the machine's founding. Version 0.1.0 shows it only in its metadata.
+    fn founding(&self) -> Option<Founding> {
+        let sent = || Some(self.metadata.as_ref()?.value.founding());
+        self.state.founding.clone().or_else(sent)
+    }
 }
 
 /// This machine's state.
@@ -104,7 +127,7 @@ impl Published {
         let is_known = |it: &mut (u64, MachineState)| (it.1.process, it.0) == request.after;
         let waited = self.changed.wait_timeout_while(lock(&self.current), WAIT_MAX, is_known);
         let (sequence, state) = waited.unwrap_or_else(PoisonError::into_inner).0.clone();
-        StateResponse { sequence, state, metadata: None }
+        StateResponse { sequence, state, metadata: None, time: Some(wall_time()) }
     }
 }
 
@@ -118,13 +141,26 @@ pub(crate) struct Peer {
     pub(crate) operator: Client,
     pub(crate) tunnels: Tunnels,
     state: Mutex<Option<Arc<MachineState>>>,
+    warning: Mutex<Option<String>>,
 }
 
 impl Peer {
     pub(crate) fn new(name: &str, client: Client, operator: Client) -> Self {
         let client = Arc::new(client);
         let tunnels = Tunnels::new(Arc::clone(&client));
-        Self { name: name.into(), client, operator, tunnels, state: Mutex::default() }
+        Self {
+            name: name.into(),
+            client,
+            operator,
+            tunnels,
+            state: Mutex::default(),
+            warning: Mutex::default(),
+        }
+    }
+
+    /// Returns why it is unreachable, or what is wrong with its clock.
+    pub(crate) fn warning(&self) -> Option<String> {
+        lock(&self.warning).clone()
     }
 
     /// Returns its state, if it is reachable.
@@ -132,24 +168,41 @@ impl Peer {
         lock(&self.state).clone()
     }
 
-    /// Follows the machine's state forever. `known` returns the version of this machine's metadata,
-    /// and `changed` is called after each change, with any newer metadata.
-    pub(crate) fn watch(
-        &self,
-        known: impl Fn() -> Option<Version>,
-        changed: impl Fn(Option<Entry<Metadata>>),
-    ) {
+    /// Follows the machine's state forever. `changed` is called after each change, with any
+    /// metadata that is newer than that in `store`.
+    pub(crate) fn watch(&self, store: &Store, changed: impl Fn(Option<Entry<Metadata>>)) {
         let (clock, machine) = (Clock::start(), &self.name);
         let (mut after, mut heard, mut is_reported) = ((0, 0), clock.now(), false);
         loop {
-            let call = Call::with(&StateRequest { after, known: known() });
-            let response = self.client.call_with_path(Route::PeerState, &call, RESPONSE_TIMEOUT);
+            let known = store.chosen().map(|entry| entry.version);
+            let call = Call::with(&StateRequest { after, known });
+            let sent = wall_time();
+            // A second attempt must not delay the verdict.
+            let left = UNREACHABLE_AFTER.checked_sub(clock.now().since(heard));
+            let timeout = left.unwrap_or(RESPONSE_TIMEOUT).clamp(WAIT_MAX, RESPONSE_TIMEOUT);
+            let response = self.client.call_with_path(Route::PeerState, &call, timeout);
             let error = match response {
-                Ok((StateResponse { sequence, state, metadata }, path))
+                Ok((response, _))
+                    if is_foreign(
+                        store.founding().as_ref(),
+                        StateResponse::founding(&response).as_ref(),
+                    ) =>
+                {
+                    FOREIGN.to_string()
+                }
+                Ok((StateResponse { sequence, state, metadata, time }, path))
                     if state.name == *machine =>
                 {
                     (after, heard, is_reported) = ((state.process, sequence), clock.now(), false);
                     self.tunnels.set_path(Some(path));
+                    let skew = time.map_or(0, |time| (sent - time).max(time - wall_time()));
+                    *lock(&self.warning) = (skew > SKEW_MS_MAX).then(|| {
+                        format!(
+                            "the clock of `{machine}` differs by {} s or more, which misplaces \
+                             restore points",
+                            skew / 1000
+                        )
+                    });
                     if lock(&self.state).replace(Arc::new(state)).is_none() {
                         tracing::info!(machine, "machine reachable");
                     }
@@ -161,12 +214,15 @@ impl Peer {
             };
             let silence = clock.now().since(heard);
             let has_left = self.state().is_some_and(|state| state.is_leaving);
-            if (silence > UNREACHABLE_AFTER || has_left)
+            if (silence >= UNREACHABLE_AFTER || has_left)
                 && !std::mem::replace(&mut is_reported, true)
             {
                 tracing::warn!(machine, error, "machine unreachable");
                 *lock(&self.state) = None;
                 changed(None);
+            }
+            if is_reported {
+                *lock(&self.warning) = Some(format!("`{machine}` is unavailable: {error}"));
             }
             if silence > LOST_AFTER {
                 self.tunnels.set_path(None);

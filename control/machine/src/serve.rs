@@ -25,9 +25,11 @@ use serde::{Deserialize, Serialize};
 use crate::compute::MachineFleet;
 use crate::config::{ClusterConfig, Machine};
 use crate::context::Context;
+use crate::disk_watch::DiskWatch;
+use crate::health::HealthWatch;
 use crate::maintenance::Maintenance;
 use crate::operations::Operator;
-use crate::{endpoints, lock};
+use crate::{compatibility, endpoints, lock};
 
 mod servers;
 mod supervisor;
@@ -85,6 +87,7 @@ pub fn run(options: &ServeOptions) -> Result<()> {
         priority::raise_session();
     }
     let problem = Arc::new(Mutex::new(Some("starting".to_string())));
+    let disk_watch = DiskWatch::open(&context)?;
     let mut supervisor =
         Supervisor::new(&context, options, postgres_problem, Arc::clone(&problem))?;
 
@@ -93,16 +96,23 @@ pub fn run(options: &ServeOptions) -> Result<()> {
     // This starts the API's threads, which also carry the WAL of replicas.
     priority::raised(|| quorate_api::server::serve(api, credentials, service))?;
     fs::write(directory.join(ADDRESS_FILE), own.local(config.ports.api).to_string())?;
-    endpoints::serve_clients(&context)?;
+    let health = HealthWatch::new(&context, endpoints::serve_clients(&context)?);
     let shown = Arc::clone(&context);
     http::serve_machine(endpoints::address(own, config.ports.status), &directory, move || {
-        let (name, problem) = (shown.own.name.clone(), lock(&problem).clone());
-        MachineView { name, problem, machines: shown.summaries() }
+        let cut_off = lock(&shown.condition).cut_off.clone();
+        let problem = lock(&problem).clone().or(cut_off);
+        MachineView { name: shown.own.name.clone(), problem, machines: shown.summaries() }
     })?;
     for index in 0..context.peers.len() {
         let context = Arc::clone(&context);
         thread::Builder::new().name("peer".into()).spawn(move || watch(&context, index))?;
     }
+    thread::Builder::new().name("disks".into()).spawn(|| disk_watch.run())?;
+    thread::Builder::new().name("health".into()).spawn(|| health.run())?;
+    let checked = Arc::clone(&context);
+    thread::Builder::new()
+        .name("compatibility".into())
+        .spawn(move || compatibility::watch(&checked))?;
     thread::Builder::new().name("maintenance".into()).spawn(|| Maintenance::new(operator).run())?;
     let _autoscaler = Autoscaler::start(context.dir.clone(), MachineFleet(Arc::clone(&context)))?;
     tracing::info!(machine = own.name, volume = %config.volume, "machine started");
@@ -114,9 +124,8 @@ pub fn run(options: &ServeOptions) -> Result<()> {
 fn watch(context: &Context, index: usize) {
     // A late poll would make a healthy machine look unreachable.
     priority::raise();
-    let known = || context.store.chosen().map(|entry| entry.version);
     let changed = |newer: Option<_>| newer.map_or_else(|| context.wake(), |it| context.learn(it));
-    context.peers.get(index).inspect(|peer| peer.watch(known, changed));
+    context.peers.get(index).inspect(|peer| peer.watch(&context.store, changed));
 }
 
 /// Checks what the machine needs, before anything is changed. Returns why it cannot run PostgreSQL,

@@ -18,19 +18,25 @@ use quorate_postgres::USER;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
+use crate::compatibility::CompatibilityRequest;
 use crate::context::Context;
+use crate::health::HUNG_DISK;
 use crate::metadata::Metadata;
 use crate::mirror::TunnelRequest;
 use crate::operations::{Operator, available_version, is_recovery};
 use crate::peers::{Peer, StateRequest};
 use crate::remote::{IS_STOPPED, STOPPED, WithMachines};
-use crate::restore_points;
+use crate::{lock, restore_points};
 
 /// How long another machine may take to respond to a forwarded request.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Service for Operator {
     fn call(&self, route: Route, call: &Call) -> Result<Value, ApiError> {
+        // Its state may be stale, so machines and commands must turn to the others.
+        if lock(&self.context.condition).has_withdrawn {
+            return Err(ErrorCode::Unavailable.error(HUNG_DISK));
+        }
         Ok(self.respond(route, call)?)
     }
 
@@ -51,6 +57,7 @@ impl Operator {
             Route::Version => Ok(json!({
                 "version": env!("CARGO_PKG_VERSION"),
                 "machine": context.own.name,
+                "is_cut_off": lock(&context.condition).cut_off.is_some(),
                 IS_STOPPED: context.metadata().is_ok_and(|metadata| metadata.is_stopped),
             })),
             Route::Description | Route::Regions => self.executor.query(route),
@@ -82,6 +89,9 @@ impl Operator {
                 response.metadata = newer.as_deref().cloned();
                 to_json(response)
             }
+            Route::PeerVote if !context.is_admitted() => {
+                Err(ErrorCode::Unavailable.error("the machine is starting").into())
+            }
             Route::PeerVote => to_json(context.disks.vote(&call.parse()?)),
             Route::PeerDisk => {
                 let name: String = call.parse()?;
@@ -94,7 +104,10 @@ impl Operator {
             Route::PeerRestorePoints => {
                 to_json(restore_points::read(&restore_points::path(context), &call.parse()?)?)
             }
-            Route::PeerPrograms => to_json(available_version(&call.parse()?)),
+            Route::PeerPrograms => match call.parse::<CompatibilityRequest>() {
+                Ok(request) => to_json(request.answer(context)),
+                Err(_) => to_json(available_version(&call.parse()?)),
+            },
             Route::PeerTunnel => Err("the server handles this route".into()),
         }
     }

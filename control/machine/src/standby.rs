@@ -34,6 +34,8 @@ pub(crate) struct Candidate<'a> {
     pub(crate) name: &'a str,
     pub(crate) priority: u8,
     pub(crate) has_replica: bool,
+    /// Whether PostgreSQL may not start there, or may lack something.
+    pub(crate) is_last_resort: bool,
     pub(crate) writer: WriterState,
 }
 
@@ -60,13 +62,23 @@ impl Situation<'_> {
         }
         let mut ranked = self.candidates.clone();
         ranked.retain(|it| Some(it.name) != self.active);
+        let is_fit = |machine: &Candidate<'_>| {
+            !machine.is_last_resort || Some(machine.name) == self.successor
+        };
+        if ranked
+            .iter()
+            .any(|machine| is_fit(machine) && machine.writer != WriterState::Unavailable)
+        {
+            ranked.retain(is_fit);
+        }
         // With equal priorities, a replica's warm cache decides.
         ranked.sort_by_key(|it| (Some(it.name) != self.successor, it.priority, !it.has_replica));
         let is_running = ranked.iter().any(|it| it.name == own && it.writer.is_running());
         let mut better = ranked.iter().take_while(|it| it.name != own);
         if is_running {
             // It may be taking over, and must not leave the cluster without a standby.
-            !self.is_open || !better.any(|it| it.writer == WriterState::Ready)
+            (!self.is_open && self.successor.is_none())
+                || !better.any(|it| it.writer == WriterState::Ready)
         } else {
             better.all(|it| it.writer == WriterState::Unavailable)
         }
@@ -82,8 +94,13 @@ mod tests {
     const NAMES: [&str; 3] = ["a", "b", "c"];
 
     fn situation(writers: [WriterState; 3], active: Option<&'static str>) -> Situation<'static> {
-        let candidate =
-            |(name, writer)| Candidate { name, priority: 1, has_replica: false, writer };
+        let candidate = |(name, writer)| Candidate {
+            name,
+            priority: 1,
+            has_replica: false,
+            is_last_resort: false,
+            writer,
+        };
         let candidates = NAMES.into_iter().zip(writers).map(candidate).collect();
         Situation { candidates, active, is_open: active.is_some(), ..Situation::default() }
     }
@@ -106,6 +123,18 @@ mod tests {
             assert_eq!(running(&situation(writers, active)), expected, "{writers:?} {active:?}");
         }
         assert_eq!(running(&Situation { is_overdue: true, ..situation([Idle; 3], None) }), "abc");
+    }
+
+    #[test]
+    fn an_unfit_machine_stands_by_only_if_no_other_can() {
+        for (third, expected) in [(Idle, "ac"), (Unavailable, "ab")] {
+            let mut cluster = situation([Ready, Ready, third], Some("a"));
+            cluster
+                .candidates
+                .iter_mut()
+                .for_each(|machine| machine.is_last_resort = machine.name == "b");
+            assert_eq!(running(&cluster), expected);
+        }
     }
 
     #[test]

@@ -9,10 +9,12 @@ use std::time::Duration;
 use quorate_api::client::Client;
 use quorate_api::route::{Call, Route};
 use quorate_api::{ApiError, ErrorCode};
+use quorate_plane::internal::founding::Founding;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::env::real::random;
 
 use crate::disks::Disks;
+use crate::identity::is_foreign;
 use crate::metadata::Metadata;
 use crate::register::{Acceptor, Ballot, Entry, Next, Proposer, Request, Voter, Voters};
 use crate::{lock, stored};
@@ -46,6 +48,8 @@ pub(crate) struct Store {
     disks: Arc<Disks>,
     peers: Vec<Arc<Client>>,
     chosen: Mutex<Option<Arc<Entry<Metadata>>>>,
+    /// The founding of the disks at the start. It stands in for that of a missing file.
+    founding_of_disks: Option<Founding>,
     /// Held while the file is written.
     saving: Mutex<()>,
     /// The highest round that has been seen. Held during an update.
@@ -67,7 +71,16 @@ impl Store {
             other => other?,
         };
         let chosen = Mutex::new(chosen.map(Arc::new));
-        Ok(Self { path, disks, peers, chosen, saving: Mutex::new(()), round: Mutex::new(0) })
+        let founding_of_disks = disks.foundings().into_values().next();
+        Ok(Self {
+            path,
+            disks,
+            peers,
+            chosen,
+            founding_of_disks,
+            saving: Mutex::new(()),
+            round: Mutex::new(0),
+        })
     }
 
     /// Returns the newest entry that this machine knows to be chosen.
@@ -75,10 +88,21 @@ impl Store {
         lock(&self.chosen).clone()
     }
 
-    /// Records that `entry` is chosen, unless a later one is known.
+    /// Returns the founding to which this machine's data belongs, unless it has none.
+    pub(crate) fn founding(&self) -> Option<Founding> {
+        self.chosen().map(|entry| entry.value.founding()).or_else(|| self.founding_of_disks.clone())
+    }
+
+    fn is_foreign(&self, entry: &Entry<Metadata>) -> bool {
+        is_foreign(self.founding().as_ref(), Some(&entry.value.founding()))
+    }
+
+    /// Records that `entry` is chosen, unless a later one is known or it is another cluster's.
     pub(crate) fn learn(&self, entry: Entry<Metadata>) {
         let _saving = lock(&self.saving);
-        if self.chosen().is_some_and(|known| known.version >= entry.version) {
+        if self.chosen().is_some_and(|known| known.version >= entry.version)
+            || self.is_foreign(&entry)
+        {
             return;
         }
         *lock(&self.chosen) = Some(Arc::new(entry.clone()));
@@ -121,6 +145,9 @@ impl Store {
         (proposer.initial, proposer.lost) = (update.initial.clone(), update.lost.clone());
         let mut replies = self.broadcast(Request::Prepare(ballot));
         while let Ok((voter, reply)) = replies.recv_timeout(VOTE_TIMEOUT) {
+            if reply.accepted.as_ref().is_some_and(|entry| self.is_foreign(entry)) {
+                continue;
+            }
             match proposer.receive(voter, reply) {
                 Next::Wait => {}
                 Next::Send(request) => replies = self.broadcast(request),

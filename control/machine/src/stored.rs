@@ -60,6 +60,10 @@ pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
+    use std::collections::BTreeMap;
+
+    use quorate_plane::internal::disk_history::{DiskHistory, Mark};
+
     use super::*;
     use crate::disks::Disk;
     use crate::metadata::Metadata;
@@ -83,6 +87,9 @@ mod tests {
         let Entry::<Metadata> { value, .. } = round_trip("metadata", text).unwrap();
         assert_eq!((value.voters().len(), value.replicas.len()), (6, 1));
         round_trip::<Disk>("vote", include_str!("../golden/1/vote.json")).unwrap();
+        round_trip::<DiskHistory>("runs", include_str!("../golden/1/runs.json")).unwrap();
+        let witnessed = include_str!("../golden/1/witnessed.json");
+        round_trip::<BTreeMap<u64, Mark>>("witnessed", witnessed).unwrap();
         let extended = text.replace("\"is_stopped\"", "\"of_a_later_version\":[1],\"is_stopped\"");
         round_trip::<Entry<Metadata>>("extended", &extended).unwrap();
         let later =

@@ -100,7 +100,10 @@ impl Lineage {
 
     /// Returns whether `point` is a state of this region's own log that no backtrack has undone.
     fn has_written<R: Rules>(&self, rules: R, Point { term, lsn }: Point) -> bool {
-        let is_kept = self.history.lowered(lsn, term.epoch) == lsn
+        // A volume that was reverted to an older copy has ended that epoch earlier.
+        let next = self.history.ranges().iter().find(|range| range.epoch() > term.epoch);
+        let is_reached = next.is_none_or(|next| lsn <= next.after());
+        let is_kept = (is_reached && self.history.lowered(lsn, term.epoch) == lsn)
             || rules.has(Bug::CommonPointIgnoresBacktrack);
         let has_epoch = self.history.ranges().iter().any(|range| range.epoch() == term.epoch);
         term.region == self.region && has_epoch && is_kept && lsn <= self.vdl

@@ -20,7 +20,6 @@ use lru::LruCache;
 use quorate_core::id::PageId;
 use quorate_volume::volume::VolumeError;
 use rustix::io::Errno;
-use rustix::time::{ClockId, clock_gettime};
 
 pub use self::gate::Gate;
 pub(crate) use self::interrupts::PendingSyncs;
@@ -133,8 +132,9 @@ struct State {
 /// Returns the wall-clock time.
 #[must_use]
 pub fn now() -> Time {
-    let time = clock_gettime(ClockId::Realtime);
-    Time { seconds: time.tv_sec, nanoseconds: u32::try_from(time.tv_nsec).unwrap_or_default() }
+    // Through the C library, as PostgreSQL reads it, so that libfaketime shifts both.
+    let time = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+    Time { seconds: time.as_secs().cast_signed(), nanoseconds: time.subsec_nanos() }
 }
 
 /// Returns `block` without its trailing zeros. A page shorter than a block reads as zero-padded.

@@ -7,8 +7,8 @@ use quorate_fs::mounting;
 
 use crate::internal::activity;
 use crate::{
-    CONTROL_SOCKET, REGION_FILE, REGION_SOCKET, datadir, direct, instance, pause, replica,
-    shutdown, state, temporary,
+    CONTROL_SOCKET, REGION_FILE, REGION_SOCKET, datadir, direct, fail_stop, instance, pause,
+    replica, shutdown, state, temporary,
 };
 
 /// Removes the runtime files next to the mount point `files` after the server's process has exited.
@@ -22,6 +22,8 @@ pub fn tidy(files: &Path) {
     let Some(home) = files.parent() else { return };
     let removed = fs::remove_dir(files).map_err(|error| error.kind());
     if matches!(removed, Ok(()) | Err(io::ErrorKind::NotFound)) {
+        // A postmaster that exits later would unlink the socket of its successor.
+        fail_stop::kill(&home.join("sockets"));
         let _ = fs::remove_dir_all(home.join("sockets"));
         let progress = ["copying", "copying.new", "kept", "lag", "lag.new", "leader", "leader.new"];
         let others = ["password", "problem", "state", "state.new", datadir::MEMORY_FILE];

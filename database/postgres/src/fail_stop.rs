@@ -69,7 +69,7 @@ pub(super) fn end_earlier(sockets: &Path) {
 
 /// Returns the live postmasters that have locked a socket in `sockets`. While an upgrade is
 /// checked, there are two.
-fn postmasters(sockets: &Path) -> impl Iterator<Item = u32> {
+pub(super) fn postmasters(sockets: &Path) -> impl Iterator<Item = u32> {
     let entries = fs::read_dir(sockets).into_iter().flatten().flatten();
     let locks = entries.filter(|entry| entry.file_name().as_bytes().ends_with(b".lock"));
     locks.filter_map(|lock| {

@@ -1,3 +1,7 @@
 //! Items that only Quorate's own crates share. They may change in any release.
 
 pub mod activity;
+pub mod postmaster;
+pub mod requirements;
+
+pub use crate::restore_points::ambiguity::{Ambiguity, ambiguity};

@@ -1,4 +1,4 @@
-//! Hands a restored database to this machine's user, whose ID may differ from the original's.
+//! Hands a database to this machine's user, whose ID may differ from that on the last machine.
 
 use quorate_fs::files::Files;
 use quorate_fs::layout::{Kind, ROOT};
@@ -28,5 +28,5 @@ pub fn adopt<P: Pages>(programs: &Programs, files: &Files<P>) -> Result<(), Post
         // The root is last.
         all.into_iter().rev().try_for_each(|inode| files.set(inode, owner))
     };
-    change().map_err(|errno| doing("changing the owner of the restored files")(errno.into()))
+    change().map_err(|errno| doing("changing the owner of the database's files")(errno.into()))
 }

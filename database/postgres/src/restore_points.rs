@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 use quorate_core::lsn::Lsn;
 use quorate_fs::files;
 
+pub(crate) mod ambiguity;
+
 /// The maximum number of restore points. Under continuous writes, that covers more than three hours
 /// at 100 ms resolution, and the ten hours before at one second.
 const RESTORE_POINTS_MAX: usize = 1 << 18;

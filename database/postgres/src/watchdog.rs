@@ -4,8 +4,8 @@
 //! would report that to their clients as a disk error. The watchdog holds a second descriptor, so
 //! requests wait instead. It kills the backends and exits, and clients see a lost connection.
 //!
-//! A server with direct clients can answer from its caches without that process, even after it has
-//! been fenced. Its watchdog therefore also enforces a lease. The process writes each deadline to
+//! A server can answer from its caches without that process, even after it has been fenced.
+//! Its watchdog therefore also enforces a lease. The process writes each deadline to
 //! the watchdog's standard input, as 8 bytes: little-endian milliseconds of `CLOCK_BOOTTIME`. Past
 //! the deadline the server is suspended, until the lease is renewed or a successor is known.
 

@@ -64,7 +64,7 @@ pub fn rejection((state, why): (&str, &str)) -> Vec<u8> {
 /// An endpoint, which may have several listeners.
 #[derive(Clone, Debug)]
 pub struct Endpoint {
-    shared: Arc<Shared>,
+    pub(crate) shared: Arc<Shared>,
     /// The number of the next client.
     next: Arc<AtomicU64>,
 }

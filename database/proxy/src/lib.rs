@@ -16,6 +16,8 @@ mod connection_log;
 pub mod endpoint;
 mod forwarder;
 mod holds;
+#[doc(hidden)]
+pub mod internal;
 pub mod owner;
 mod protocol;
 pub mod remote;

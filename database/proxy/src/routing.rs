@@ -53,6 +53,8 @@ pub(crate) struct Router {
     /// By their numbers.
     clients: Mutex<HashMap<u64, Client>>,
     pub(crate) hold: SharedHold,
+    /// Why the primary is out of this machine's reach, if it is.
+    cut_off: Mutex<Option<String>>,
 }
 
 #[derive(Debug)]
@@ -82,8 +84,31 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Router {
     pub(crate) fn new(writers: Vec<PathBuf>, readers: Option<PathBuf>) -> Self {
-        let (replica_seen, unresponsive, clients, hold) = Default::default();
-        Self { writers, readers, clock: Clock::start(), replica_seen, unresponsive, clients, hold }
+        let (replica_seen, unresponsive, clients, hold, cut_off) = Default::default();
+        Self {
+            writers,
+            readers,
+            clock: Clock::start(),
+            replica_seen,
+            unresponsive,
+            clients,
+            hold,
+            cut_off,
+        }
+    }
+
+    pub(crate) fn cut_off(&self) -> Option<String> {
+        lock(&self.cut_off).clone()
+    }
+
+    pub(crate) fn set_cut_off(&self, reason: Option<&str>) {
+        *lock(&self.cut_off) = reason.map(String::from);
+        if reason.is_some() {
+            let clients = lock(&self.clients);
+            for client in clients.values().filter(|client| !self.is_replica(&client.route)) {
+                let _ = rustix::net::shutdown(&client.socket, Shutdown::Both);
+            }
+        }
     }
 
     /// Returns the name of the endpoint, for logs.
@@ -152,7 +177,7 @@ impl Router {
             timeout = CATCH_UP_WAIT;
             open.retain(|(_, it)| Lag::load(it).is_some_and(|lag| lag.applied >= lsn));
         }
-        if primary.0.is_open && (!has_replicas || waited >= timeout) {
+        if primary.0.is_open && self.cut_off().is_none() && (!has_replicas || waited >= timeout) {
             open.insert(0, primary);
         }
         open

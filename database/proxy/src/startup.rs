@@ -333,6 +333,10 @@ impl Startup {
                     Err(_) => self.client.check_open()?,
                 }
             }
+            if let Some(reason) = router.cut_off() {
+                let why = format!("{reason}. Hint: connect through another machine");
+                return Err(Refusal::new("57P03", &why).into());
+            }
             // A pending hold has been waited for already.
             let is_pending = !is_held
                 && hold.as_ref().is_some_and(|it| it.wait(Duration::ZERO) != HoldStatus::Lost);
@@ -350,12 +354,15 @@ impl Startup {
     /// Sends `packet` to a server. Fails if the timeout expires or a new primary takes over first.
     fn try_server(
         &mut self,
-        (state, directory): &Route,
+        route @ (state, directory): &Route,
         packet: &Packet,
         timeout: Duration,
     ) -> io::Result<Response> {
         let Shared { router, catalog, .. } = &*self.shared;
-        let is_superseded = &|| router.primary().is_some_and(|(last, _)| last.epoch > state.epoch);
+        let is_superseded = &|| {
+            router.primary().is_some_and(|(last, _)| last.epoch > state.epoch)
+                || (!router.is_replica(route) && router.cut_off().is_some())
+        };
         let deadline = Deadline::after(timeout);
         let mut wait = ClientWait { client: &mut self.client, deadline, is_superseded };
         let mut server = Stream::connect(directory)?;

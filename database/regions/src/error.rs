@@ -21,6 +21,9 @@ pub enum RegionError {
     /// A newer session or a change of role has ended the session.
     #[error("the session was replaced, or this region's role has changed")]
     Replaced,
+    /// This region has commits that the other lacks, and cannot save them.
+    #[error("cannot save the commits that the new primary region lacks: {0}")]
+    Unsaved(String),
     /// The other region does not follow the protocol.
     #[error("the other region sent {0}")]
     Protocol(&'static str),
@@ -65,8 +68,10 @@ fn reason(refusal: RegionRefusal) -> String {
     match refusal {
         RegionRefusal::Behind => "does not have all writes of the old primary yet".into(),
         RegionRefusal::Busy => "is changing its role, or has a write of unknown outcome".into(),
-        RegionRefusal::Conflict => "knows another primary of the same generation".into(),
-        RegionRefusal::OtherDatabase => "holds another database".into(),
+        RegionRefusal::Conflict => "knows another primary, which was promoted independently".into(),
+        RegionRefusal::OtherDatabase => {
+            "holds another database, or a later state of this one".into()
+        }
         RegionRefusal::Seeding => "has never had a complete copy of the database".into(),
         RegionRefusal::Superseded { generation } => {
             format!("knows a newer primary or writer, of generation {generation}")

@@ -11,6 +11,8 @@ mod error;
 mod gate;
 #[cfg(test)]
 mod golden;
+#[doc(hidden)]
+pub mod internal;
 mod link;
 mod outbox;
 mod receiving;

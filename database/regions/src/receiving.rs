@@ -5,15 +5,15 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::sync::{Arc, MutexGuard};
 use std::thread;
 
-use quorate_core::global::{Admission, Batch, Handover, Offer, Plan, Progress, Role};
+use quorate_core::global::{Admission, Batch, Handover, Offer, Plan, Progress};
 use quorate_core::id::PageId;
 use quorate_core::page_set::PageSet;
 use quorate_core::rules::Sound;
-use quorate_fs::files;
 use quorate_fs::layout::SUPERBLOCK;
 use quorate_volume::volume::PageImage;
 
 use crate::channels::Channels;
+use crate::internal::RegionHost;
 use crate::link::{self, HEARTBEAT, Image, Incoming, Message, UNEXPECTED, Writer};
 use crate::outbox::BATCH_PAGES_MAX;
 use crate::region::Current;
@@ -34,6 +34,8 @@ pub enum Received {
     /// This region is a primary, and the other has a higher generation. The caller must stop all
     /// other writes to the volume, and pass this offer to [`LocalRegion::step_down`].
     Superseded(Offer),
+    /// The other region has only asked a question.
+    Answered,
 }
 
 /// What a secondary region's process knows about the primary's.
@@ -55,9 +57,23 @@ impl LocalRegion {
     /// # Errors
     /// If this region refuses, or the session fails. The primary may start another.
     pub fn receive(&self, stream: UnixStream, observe: &dyn Fn(&Upstream)) -> Result<Received> {
+        self.receive_for(stream, observe, None)
+    }
+
+    pub(crate) fn receive_for(
+        &self,
+        stream: UnixStream,
+        observe: &dyn Fn(&Upstream),
+        host: Option<&dyn RegionHost>,
+    ) -> Result<Received> {
         let (mut reader, writer) = link::open(stream)?;
-        let Message::Offer(offer) = reader.message()? else { return Err(UNEXPECTED) };
-        let outcome = link::keep_alive(&writer, || self.follow(&offer));
+        let first = reader.message()?;
+        if let (Message::Notice(question), Some(host)) = (&first, host) {
+            writer.send(&Message::Notice(host.answer(question)))?;
+            return Ok(Received::Answered);
+        }
+        let Message::Offer(offer) = first else { return Err(UNEXPECTED) };
+        let outcome = link::keep_alive(&writer, || self.follow(&offer, host));
         let Some((session, plan, changed)) = tell_refusal(&writer, outcome)? else {
             return Ok(Received::Superseded(offer));
         };
@@ -97,15 +113,22 @@ impl LocalRegion {
     }
 
     fn step_down_locked(&self, current: &mut Current, offer: &Offer) -> Result<()> {
-        let has_data = current.machine.state().role != Role::Empty;
         let state = current.machine.step_down(offer, self.storage.volume.vdl())?;
-        self.store(current, Vec::new(), state, has_data.then(|| files::now().milliseconds()))
+        // It is unknown since when the new primary has had commits that this region lacks.
+        self.store(current, Vec::new(), state, None)
     }
 
     /// Returns the new session's number and plan, and the pages that this region has changed.
     /// Returns `None` if this region is a primary that must step down first.
-    fn follow(&self, offer: &Offer) -> Result<Option<(u64, Plan, PageSet)>> {
-        let mut current = lock(&self.current);
+    fn follow(
+        &self,
+        offer: &Offer,
+        host: Option<&dyn RegionHost>,
+    ) -> Result<Option<(u64, Plan, PageSet)>> {
+        let mut current = match host {
+            Some(host) => self.lock_for(offer, host)?,
+            None => lock(&self.current),
+        };
         if current.machine.admit(offer)? == Admission::StepDown {
             if current.machine.is_writable() {
                 return Ok(None);
@@ -199,8 +222,8 @@ impl LocalRegion {
 
     fn take_over(&self, session: u64, handover: Handover) -> Result<()> {
         let mut current = self.session(session)?;
-        let (state, time) = (current.machine.take_over(handover)?, current.time);
-        self.store(&mut current, Vec::new(), state, time)
+        let state = current.machine.take_over(handover)?;
+        self.store(&mut current, Vec::new(), state, None)
     }
 
     /// Locks the region, unless `session` has been ended.

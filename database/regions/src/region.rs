@@ -16,6 +16,9 @@ use crate::state_page::StatePage;
 use crate::storage::{READ_PAGES_MAX, Storage};
 use crate::{RegionError, Result, lock};
 
+/// The time that a failover stores if it cannot say up to when it has kept all commits.
+const UNKNOWN_TIME: i64 = 0;
+
 /// The region of one epoch of a volume. It does not keep the volume open.
 #[derive(Debug)]
 pub struct LocalRegion {
@@ -54,7 +57,7 @@ pub struct RegionStatus {
 impl Current {
     fn status(&self) -> RegionStatus {
         let position = self.machine.position().map(|anchor| (anchor.point, anchor.local));
-        let (state, time) = (self.machine.state(), self.time);
+        let (state, time) = (self.machine.state(), self.time.filter(|time| *time != UNKNOWN_TIME));
         let (database, role, generation) = (state.database, state.role, state.generation());
         RegionStatus { database, role, generation, position, time }
     }
@@ -124,7 +127,7 @@ impl LocalRegion {
             return Err(error);
         }
         let (state, time) = (current.machine.promote(true)?, current.time);
-        self.store(&mut current, Vec::new(), state, time)?;
+        self.store(&mut current, Vec::new(), state, time.or(Some(UNKNOWN_TIME)))?;
         Ok(current.status())
     }
 

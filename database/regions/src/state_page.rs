@@ -20,7 +20,7 @@ pub fn stored_role(region: RegionId, superblock: &[u8]) -> Result<Option<Role>, 
 pub(crate) struct StatePage {
     pub(crate) state: RegionState,
     /// When the region's last consistent state became durable in the primary region, by that
-    /// region's clock, in Unix milliseconds.
+    /// region's clock, in Unix milliseconds. A primary has a time only if a failover promoted it.
     pub(crate) time: Option<i64>,
 }
 

@@ -190,19 +190,30 @@ fn probe(client: &Client) -> Result<(), ApiError> {
     client.call::<Value>(Route::Version, &Call::default(), PROBE_TIMEOUT).map(drop)
 }
 
+/// Returns the first machine to respond. One that is cut off from the primary is the last resort.
 fn first_to_respond(clients: &[Arc<Client>]) -> Result<usize, ApiError> {
     let (sender, responses) = mpsc::channel();
     for (index, client) in clients.iter().cloned().enumerate() {
         let sender = sender.clone();
-        thread::spawn(move || sender.send(probe(&client).map(|()| index)));
+        thread::spawn(move || {
+            let version = client.call::<Value>(Route::Version, &Call::default(), PROBE_TIMEOUT);
+            sender.send(version.map(|version| (index, version)))
+        });
     }
     drop(sender);
     let mut errors = Vec::new();
+    let mut cut_off = None;
     for response in responses {
         match response {
-            Ok(index) => return Ok(index),
+            Ok((index, version)) if version.get("is_cut_off") == Some(&Value::Bool(true)) => {
+                cut_off = cut_off.or(Some(index));
+            }
+            Ok((index, _)) => return Ok(index),
             Err(error) => errors.push(error),
         }
+    }
+    if let Some(index) = cut_off {
+        return Ok(index);
     }
     if let Some(denied) = errors.iter().find(|error| error.code == ErrorCode::Denied) {
         return Err(denied.clone());

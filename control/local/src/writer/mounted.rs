@@ -11,6 +11,7 @@ use quorate_backup::status::ArchiveStatus;
 use quorate_cluster::database::{self, PASSWORD_FILE};
 use quorate_cluster::database_settings::DatabaseSettings;
 use quorate_cluster::direct::writer_offset;
+use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::{IDLE_INTERVAL, POLL_INTERVAL};
 use quorate_cluster::restore::RESTORE_POINTS_FILE;
 use quorate_cluster::{Result, archive, clones, database_settings};
@@ -234,8 +235,11 @@ fn serve_epoch(
     };
     let report = programs.map(|_| ShutdownReport::new(home, &sockets, epoch));
     if !regions.is_primary() {
-        let ending = regions::follow(&regions, programs.ok_or(mount::SECONDARY)?, stop)?;
+        let volume = Arc::new(volume);
+        let programs = programs.ok_or(mount::SECONDARY)?;
+        let ending = regions::follow(&regions, (&volume, policy), programs, stop)?;
         report.iter().for_each(|report| report.finish(None));
+        drop(regions);
         return Ok(ending);
     }
     let volume = volume.with_gate(regions.gate());
@@ -260,14 +264,12 @@ fn serve_epoch(
         password: cluster.join(PASSWORD_FILE),
     };
     let is_over = || stop.is_over() || mounting.failed().is_some() || regions.change().is_some();
-    let (is_copy, is_restore) = (origin.is_some() || restore.is_some(), restore.is_some());
+    let is_copy = origin.is_some() || restore.is_some();
     let mut copy = CopyMonitor::new(&cluster, &places.sockets, is_copy, restore);
     let isolate = if is_copy { replication_settings::cut } else { replication_settings::upgrade };
-    let is_foreign = is_restore || regions.generation() > 0;
-    let adopt =
-        |programs| if is_foreign { ownership::adopt(programs, mounting.files()) } else { Ok(()) };
     if let Some(programs) = programs
-        && let Err(error) = adopt(programs).and_then(|()| isolate(programs, &places.files, id))
+        && let Err(error) = ownership::adopt(programs, mounting.files())
+            .and_then(|()| isolate(programs, &places.files, id))
         && mounting.failed().is_none()
     {
         return Err(error.into());
@@ -280,10 +282,14 @@ fn serve_epoch(
     let setup = policy.clone().map(|policy| (policy, config.access(), listen));
     let mut archiving =
         Archiving::new(setup, (!is_copy && !is_rewound).then_some(start), &places.sockets);
+    // The writers of a local cluster see each other's state files.
+    let needs_lease = file.is_none() || ClusterDir::new(&cluster).is_machine();
     // Without an endpoint, the server is reached only through its socket.
     let port = writer.postgres.or(file.and_then(|it| it.postgres)).map_or(PORT, |it| it.port());
     let direct = match programs {
-        Some(_) => set_up_direct(writer, id, &mounting, &places.sockets, watchdog.as_ref())?,
+        Some(_) => {
+            set_up_direct(writer, id, &mounting, &places.sockets, watchdog.as_ref(), needs_lease)?
+        }
         None => None,
     };
     let history = WalHistory::new(home, id, kept_since);
@@ -398,13 +404,15 @@ fn find_settings(writer: &WriterOptions) -> Result<(PathBuf, u64)> {
     })
 }
 
-/// Returns the primary's listener if the direct path is on, and starts its lease.
+/// Returns the primary's listener if the direct path is on. Starts its lease then, or if it
+/// `needs_lease` anyway.
 fn set_up_direct(
     writer: &WriterOptions,
     volume: VolumeId,
     mounting: &Mounting,
     sockets: &Path,
     watchdog: Option<&Watchdog>,
+    needs_lease: bool,
 ) -> Result<Option<DirectListener>> {
     let (settings, offset) = find_settings(writer)?;
     let settings = &settings;
@@ -418,7 +426,13 @@ fn set_up_direct(
         });
         read.is_some_and(|read| read.wait(LEASE).is_ok())
     };
-    Ok(DirectServer { settings, certificates, volume, offset, sockets, watchdog }.set_up(confirm))
+    let server = DirectServer { settings, certificates, volume, offset, sockets, watchdog };
+    let listener = server.set_up(confirm.clone());
+    if needs_lease && listener.is_none() {
+        let watchdog = watchdog.ok_or("the primary has no watchdog to enforce its lease")?;
+        priority::raised(|| watchdog.require_lease(confirm))?;
+    }
+    Ok(listener)
 }
 
 #[cfg(test)]

@@ -9,10 +9,11 @@ use std::net::{Shutdown, SocketAddr};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use quorate_backup::settings::ArchivePolicy;
 use quorate_cluster::Result;
 use quorate_cluster::database_settings::DatabaseSettings;
 use quorate_cluster::regions::{PeerState, RegionList, RegionMember, region_of};
@@ -36,6 +37,8 @@ mod monitor;
 mod outbound;
 mod requests;
 mod roles;
+mod saving;
+mod survey;
 
 pub(super) use self::roles::{follow, hand_over, step_down};
 
@@ -89,6 +92,8 @@ struct Shared {
     /// Held for the whole of each change of the list, and of the role by an operator.
     changing: Mutex<()>,
     state: Mutex<State>,
+    /// The volume of a secondary region, and its archive. Held while its state is saved.
+    unmounted: Mutex<(Weak<MountedVolume>, Option<ArchivePolicy>)>,
     is_closed: AtomicBool,
 }
 
@@ -108,6 +113,8 @@ struct State {
     change: Option<Change>,
     /// Why this region cannot step down.
     problem: Option<String>,
+    /// The region that has last announced a failover, and this one's generation then.
+    overruled: Option<(RegionId, u64)>,
 }
 
 #[derive(Debug)]
@@ -147,6 +154,7 @@ impl Regions {
             region: OnceLock::new(),
             changing: Mutex::default(),
             state: Mutex::default(),
+            unmounted: Mutex::default(),
             is_closed: AtomicBool::new(false),
         });
         if role.is_some() || has_regions {
@@ -180,11 +188,6 @@ impl Regions {
 
     pub(super) fn gate(&self) -> Arc<LagGate> {
         Arc::clone(&self.shared.gate)
-    }
-
-    /// Returns the number of promotions that the database has had.
-    pub(super) fn generation(&self) -> u64 {
-        self.shared.generation()
     }
 
     pub(super) fn has_others(&self) -> bool {

@@ -9,7 +9,7 @@ use std::{io, thread};
 
 use quorate_cluster::Result;
 use quorate_cluster::exit::ExitReason;
-use quorate_cluster::internal::waiting;
+use quorate_cluster::internal::{waiting, warnings};
 use quorate_cluster::locate::HOSTS_FILE;
 use quorate_local::supervisor::{own_executable, watch_stuck_mounts};
 use quorate_postgres::instance::Capacity;
@@ -22,12 +22,12 @@ use super::ServeOptions;
 use super::servers::LocalServers;
 use super::writer::Writer;
 use crate::context::{Context, Orders};
-use crate::lock;
 use crate::metadata::Metadata;
 use crate::peers::MachineState;
 use crate::process::Process;
 use crate::repairs::REPAIR;
 use crate::standby::WriterState;
+use crate::{health, identity, lock};
 
 /// How often the local processes and state files are polled.
 const INTERVAL: Duration = Duration::from_millis(40);
@@ -37,6 +37,9 @@ const NOTICE_TIME: Duration = Duration::from_millis(300);
 
 /// How long the storage nodes wait for the stalled shutdown of a primary on another machine.
 const LINGER_MAX: Duration = Duration::from_secs(60);
+
+/// How long the other machines may take to find this process in place of its predecessor.
+const DISPUTED_MAX: Duration = Duration::from_secs(10);
 
 /// A node that has run for this long counts as up.
 const READY_AFTER: Duration = Duration::from_secs(1);
@@ -91,12 +94,19 @@ impl<'a> Supervisor<'a> {
 
     /// Runs until `is_over`, and then stops the processes in order.
     pub(super) fn run(&mut self, is_over: &dyn Fn() -> bool) -> Result<()> {
+        let volume = self.context.config.volume;
         let mut linger = None;
+        let mut undisputed = self.clock.now();
+        let mut is_duplicate = false;
         loop {
             let now = self.clock.now();
+            if !identity::is_disputed(self.context, &self.context.others()) {
+                undisputed = now;
+            }
+            is_duplicate |= now.since(undisputed) > DISPUTED_MAX;
             let mut orders = {
                 let mut shared = lock(&self.context.orders);
-                shared.leave |= is_over();
+                shared.leave |= is_over() || is_duplicate;
                 let orders = shared.clone();
                 (shared.hand_over, shared.take_over) = (false, false);
                 orders
@@ -108,16 +118,28 @@ impl<'a> Supervisor<'a> {
                 self.may_linger &=
                     timer.check(file.as_ref().and_then(waiting::primary_progress)).is_ok();
             }
-            if let Some(entry) = self.context.store.chosen() {
+            if let Some(entry) = self.context.store.chosen().filter(|_| self.context.is_admitted())
+            {
                 self.step(&entry.value, &orders, now);
             }
             self.publish(&orders, now);
+            // The next round tries again.
+            let _ = warnings::publish(volume, &health::warnings(self.context));
             if orders.leave && self.nodes.is_empty() && !self.has_servers() {
                 break;
             }
             thread::park_timeout(INTERVAL);
         }
+        let _ = warnings::publish(volume, &[]);
         self.servers.stop();
+        if is_duplicate {
+            return Err(format!(
+                "the other machines reach another process as `{}`. Hint: if this is a copy of that \
+                 machine, give it its own name and an empty data directory",
+                self.context.own.name
+            )
+            .into());
+        }
         Ok(self.writer.verdict()?)
     }
 
@@ -206,6 +228,7 @@ impl<'a> Supervisor<'a> {
         let context = self.context;
         let unreachable = context.peers.iter().filter(|peer| peer.state().is_none());
         let metadata = context.store.chosen().map(|entry| entry.version);
+        let condition = lock(&context.condition).clone();
         context.published.set(MachineState {
             name: context.own.name.clone(),
             process: context.process,
@@ -224,6 +247,13 @@ impl<'a> Supervisor<'a> {
             capacity: Some((self.capacity.millicpus, self.capacity.mib)),
             servers: self.servers.read(context, now),
             unreachable: unreachable.map(|peer| peer.name.clone()).collect(),
+            processes: context
+                .others()
+                .iter()
+                .map(|state| (state.name.clone(), state.process))
+                .collect(),
+            founding: context.store.founding(),
+            condition,
         });
         if metadata.is_none() {
             *lock(&self.problem) = Some(context.waiting_for_machines());

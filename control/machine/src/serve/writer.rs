@@ -7,10 +7,11 @@ use std::time::Duration;
 use quorate_postgres::shutdown::{ForcedShutdown, ShutdownWatch};
 use quorate_runtime::clock::Timestamp;
 use quorate_volume::cluster_file::{self, ClusterFile};
+use rustix::process::{Pid, PidfdFlags, pidfd_open};
 
 use crate::context::{Context, Orders};
+use crate::lock;
 use crate::metadata::Metadata;
-use crate::peers::UNREACHABLE_AFTER;
 use crate::process::Process;
 use crate::standby::{Candidate, Situation, WriterState};
 
@@ -94,7 +95,8 @@ impl Writer {
             }
             return;
         }
-        let states: Vec<_> = context.peers.iter().filter_map(|peer| peer.state()).collect();
+        let states = context.others();
+        let condition = lock(&context.condition).clone();
         let writer_of = |name: &str| match states.iter().find(|state| state.name == name) {
             _ if name == own => Some((self.state(now), false)),
             state => state.map(|state| (state.writer, state.is_leaving)),
@@ -106,12 +108,18 @@ impl Writer {
         let candidates = writers.filter_map(|machine| {
             let (writer, _) = writer_of(&machine.name).filter(|(_, is_leaving)| !is_leaving)?;
             let has_replica = metadata.replicas.iter().any(|it| it.machine == machine.name);
-            Some(Candidate { name: &machine.name, priority: machine.priority, has_replica, writer })
+            let other = states.iter().find(|state| state.name == machine.name);
+            let is_last_resort =
+                other.map_or(&condition, |state| &state.condition).is_last_resort();
+            Some(Candidate {
+                name: &machine.name,
+                priority: machine.priority,
+                has_replica,
+                is_last_resort,
+                writer,
+            })
         });
         let candidates = candidates.collect();
-        // A machine that has just started does not know yet which others are running.
-        let is_informed =
-            states.len() == context.peers.len() || now > Timestamp::new(UNREACHABLE_AFTER);
         if active.is_some() || metadata.is_stopped || self.seen_active == Timestamp::default() {
             self.seen_active = now;
         }
@@ -143,15 +151,18 @@ impl Writer {
         self.hands_over = orders.hand_over;
         self.is_taking_over &= self.pid().is_some() && situation.active != Some(own);
         let is_needed = self.takes_over || self.is_taking_over || situation.needs(own);
-        if orders.hand_over || orders.take_over || !is_needed {
+        if orders.hand_over || orders.take_over || !is_needed || condition.has_withdrawn {
             self.stop(context);
-        } else if is_informed && self.process.may_start(now) {
+        } else if self.process.may_start(now) {
             let mut command = command();
             self.is_taking_over = std::mem::take(&mut self.takes_over);
             if let (true, Ok(command)) = (self.is_taking_over, &mut command) {
                 command.arg("--take-over");
             }
             self.process.start(command, now);
+            let pid = self.pid().and_then(|pid| Pid::from_raw(pid.cast_signed()));
+            *lock(&context.writer_process) =
+                pid.and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok());
         }
     }
 

@@ -134,6 +134,22 @@ impl<E: Environment, R: Rules> Node<E, R> {
         Ok(())
     }
 
+    /// Returns whether `map` is from another volume with the same ID, which was created on other
+    /// disks. Every connection starts with a map, so nothing of that volume reaches this segment.
+    pub(super) fn is_foreign(&self, map: &GroupAddresses) -> bool {
+        /// The emptied disks of one zone differ too.
+        const DIFFERENCES_MIN: usize = 3;
+
+        let mut matches = map
+            .logs
+            .iter()
+            .filter_map(|log| Some(self.book.log(log.position, log.incarnation)? == log.tag));
+        map.group == self.config.group
+            && !self.host.is_blank()
+            && matches.clone().count() >= DIFFERENCES_MIN
+            && !matches.any(|is_same| is_same)
+    }
+
     /// Merges the address map of another process.
     ///
     /// Unless the disk is full, new addresses are durable before the peer's next message is

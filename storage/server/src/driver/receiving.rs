@@ -41,6 +41,10 @@ impl<E: Environment, R: Rules> Node<E, R> {
     fn take_answer(&mut self, from: Position, frame: Frame) -> Result<(), NodeError> {
         let message = match frame.envelope {
             Envelope::Scrub(answer) => return self.borrow(from, answer, &frame.payload),
+            Envelope::Seats(seats) if self.is_foreign(&seats) => {
+                self.give_up_on(from);
+                return Ok(());
+            }
             Envelope::Seats(seats) => return self.learn(&seats),
             Envelope::ToSegment(message @ (ToSegment::Pulled(_) | ToSegment::Behind { .. })) => {
                 message
@@ -136,7 +140,7 @@ impl<E: Environment, R: Rules> Node<E, R> {
                 Ok(self.send(token, &Envelope::Status(status)))
             }
             (CallerRole::Segment(_) | CallerRole::Writer { .. }, Envelope::Seats(seats)) => {
-                self.learn(&seats).map(Some)
+                if self.is_foreign(&seats) { Ok(None) } else { self.learn(&seats).map(Some) }
             }
             (CallerRole::Observer, Envelope::Scrub(Scrub::Begin)) => {
                 self.begin_to_scrub();

@@ -8,7 +8,10 @@
 use std::time::Duration;
 
 use quorate_core::id::{Position, SegmentSet};
+use quorate_core::lsn::Lsn;
 use quorate_core::membership::Membership;
+use quorate_plane::internal::SOUND;
+use quorate_plane::internal::takeover::WriterEvidence;
 use quorate_runtime::clock::Timestamp;
 use quorate_wire::wire::WriterLiveness;
 
@@ -46,6 +49,9 @@ const JITTER: Duration = Duration::from_millis(50);
 
 /// An older status of a segment is ignored.
 const ANSWER_AGE_MAX: Duration = Duration::from_millis(800);
+
+/// How long a write may wait for durability before a quorum that the standby cannot see is doubted.
+const STALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A segment's report on the writer, and when it arrived.
 #[derive(Clone, Copy, Debug)]
@@ -90,11 +96,19 @@ pub(super) struct FailureDetector {
     suspicion: Option<(Timestamp, Timestamp)>,
     /// When to check again.
     next: Option<Timestamp>,
+    /// The VDL above which a segment has held a record, and since when.
+    waiting: Option<(Lsn, Timestamp)>,
 }
 
 impl FailureDetector {
     pub(super) const fn new(reply: Waiter<Opened>) -> Self {
-        Self { reply, suspicion: None, next: None }
+        Self { reply, suspicion: None, next: None, waiting: None }
+    }
+
+    /// Records the highest SCL and the highest VDL that the segments report.
+    pub(super) fn observe_progress(&mut self, scl: Lsn, vdl: Lsn, now: Timestamp) {
+        let unchanged = self.waiting.filter(|(known, _)| *known == vdl);
+        self.waiting = (scl > vdl).then(|| unchanged.unwrap_or((vdl, now)));
     }
 
     /// Returns whether to take over now, given the reports of the first group's segments and random
@@ -121,10 +135,13 @@ impl FailureDetector {
                 self.next = Some(self.next.map_or(until, |next| next.min(until)));
             }
         }
-        // Without a write quorum no writer could continue, and the missing segments may still
-        // receive heartbeats.
         let quorums = membership.quorums();
-        if !quorums.writes(answering, 0) || quorums.writes(hearing, 0) {
+        if !quorums.writes(answering, 0) {
+            // The writer may be waiting for the same segments.
+            self.waiting = None;
+        }
+        let is_stalled = self.waiting.is_some_and(|(_, since)| now.since(since) >= STALL_TIMEOUT);
+        if !(WriterEvidence { answering, hearing, is_stalled }).shows_failure(SOUND, quorums) {
             self.suspicion = None;
             return false;
         }
@@ -210,6 +227,23 @@ mod tests {
         assert_eq!(watch(&mut vigil, 0, 50, &[dead; 6]), None);
         assert_eq!(watch(&mut vigil, 90, 100, &[alive; 6]), None);
         assert_eq!(watch(&mut vigil, 100, 150, &[dead; 6]), None);
+    }
+
+    /// The standby reaches its own machine's segments, which the writer does not, and two more.
+    #[test]
+    fn one_broken_link_causes_a_takeover_only_if_writes_stall() {
+        let signs = [(false, 9999), (false, 9999), (true, 0), (true, 0)];
+        let takeover = |progress: fn(u64) -> (u64, u64)| {
+            let mut detector = vigil();
+            (0..10).find(|second| {
+                let (scl, vdl) = progress(*second);
+                detector.observe_progress(Lsn::new(scl), Lsn::new(vdl), at(second * 1000));
+                watch(&mut detector, second * 1000, second * 1000 + 1000, &signs).is_some()
+            })
+        };
+        assert_eq!(takeover(|_| (5, 5)), None, "idle");
+        assert_eq!(takeover(|second| (second + 1, second)), None, "committing");
+        assert_eq!(takeover(|_| (6, 5)), Some(3));
     }
 
     #[test]

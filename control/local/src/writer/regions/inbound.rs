@@ -6,6 +6,9 @@ use std::sync::Arc;
 
 use quorate_api::peering::Acceptor;
 use quorate_cluster::regions::region_of;
+use quorate_core::id::RegionId;
+use quorate_core::lsn::Lsn;
+use quorate_regions::internal::{self, RegionHost};
 use quorate_regions::{Received, RegionError, Upstream};
 use quorate_runtime::tls::Settings;
 use quorate_volume::volume::VolumeError;
@@ -29,7 +32,8 @@ impl Acceptor for Shared {
         };
         self.state().inbound.push((region_of(volume), Arc::clone(&own)));
         // The region may have been removed before its stream was registered.
-        let receive = |_| region.receive(stream, &|upstream| self.observe(upstream, &own));
+        let receive =
+            |_| internal::receive(region, stream, &|upstream| self.observe(upstream, &own), self);
         let outcome = self.admit(volume).map(receive);
         let mut state = self.state();
         state.inbound.retain(|(_, other)| !Arc::ptr_eq(other, &own));
@@ -43,11 +47,28 @@ impl Acceptor for Shared {
             }
             // The region can take no step while the outcome of its write is unknown.
             Some(Err(RegionError::Volume(error))) => state.change = Some(Change::Lost(error)),
+            Some(Err(error @ RegionError::Unsaved(_))) => state.problem = Some(error.to_string()),
             Some(Err(error)) if was_followed && !self.is_closed() => {
                 tracing::warn!(%error, "disconnected from the primary region");
             }
             Some(Ok(_) | Err(_)) | None => {}
         }
+    }
+}
+
+impl RegionHost for Shared {
+    fn answer(&self, question: &str) -> String {
+        let question = serde_json::from_str(question).unwrap_or_default();
+        serde_json::to_string(&self.standing(&question)).unwrap_or_default()
+    }
+
+    fn is_overruled_by(&self, region: RegionId) -> bool {
+        let generation = self.generation();
+        self.state().overruled == Some((region, generation))
+    }
+
+    fn save(&self, lsn: Lsn) -> Result<(), String> {
+        self.save_unmounted(lsn).map_err(|error| error.to_string())
     }
 }
 
@@ -69,6 +90,7 @@ impl Shared {
         if primary.take_if(|primary| !is_first(&primary.lineage)).is_some() {
             state.change.get_or_insert(Change::Lineage);
         }
+        state.problem = None;
         if state.following.replace(Following { stream, channels, primary }).is_none() {
             tracing::info!("following the primary region");
         }

@@ -131,6 +131,11 @@ impl Shared {
         });
         let rival = rival.filter(|_| role == RegionRole::Primary);
         let own = state.list.get(self.id);
+        // The bound of a primary is for after a switchover.
+        let is_bounded = |own: &RegionMember| {
+            role == RegionRole::Primary
+                || (role == RegionRole::Secondary && status.time.is_some() && !own.is_catching_up)
+        };
         let others = state.list.regions.iter().filter(|region| region.id() != self.id);
         Some(RegionReport {
             name: own.map(|own| own.name.clone()),
@@ -141,7 +146,9 @@ impl Shared {
             primary: primary.map(|primary| state.list.name_of(primary)),
             is_connected: state.following.is_some(),
             last_commit: status.time.filter(|_| role == RegionRole::Secondary).map(WallTime),
-            max_loss_seconds: own.and_then(|own| own.max_loss_seconds),
+            max_loss_seconds: own
+                .filter(|own| is_bounded(own))
+                .and_then(|own| own.max_loss_seconds),
             problem: state.problem.clone().or(rival).or(problem),
             lost_commits: state.list.lost_commits.clone(),
             regions: others.map(|region| self.report_peer(&state, region)).collect(),

@@ -1,23 +1,20 @@
 //! Carries out an operator's changes of the regions.
 
 use std::os::unix::net::UnixStream;
-use std::sync::{Arc, MutexGuard, mpsc};
-use std::thread;
-use std::time::Duration;
+use std::sync::{Arc, MutexGuard};
 
 use quorate_cluster::Result;
 use quorate_cluster::regions::{PeerState, RegionList, RegionMember};
 use quorate_cluster::restore::WallTime;
 use quorate_core::global::Role;
+use quorate_postgres::internal::requirements::Requirements;
 use quorate_regions::RegionStatus;
 use quorate_wire::config::VolumeId;
 
+use super::survey::Question;
 use super::{Change, Shared, lock};
 use crate::control_socket::{Reply, receive, send};
 use crate::regions::{AddRegion, RegionFacts, RegionReply, RegionRequest, SetRegion};
-
-/// How long a failover waits to learn the generations of the other regions.
-const SURVEY_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) fn serve(shared: &Arc<Shared>, stream: &UnixStream) {
     let outcome = receive(stream).map_err(Into::into).and_then(|it| shared.handle(it));
@@ -157,8 +154,16 @@ impl Handler<'_> {
 
     fn hand_over(&self, name: &str) -> Result<()> {
         self.require_primary()?;
+        let region = self.shared.state().list.named(name)?.clone();
+        let requirements = Some(Requirements::gather(&self.shared.setup.sockets)?);
+        let standing = self.shared.ask(&region, &Question { requirements, failover: None })?;
+        if let Some(lack) = standing.incompatibility {
+            return Err(
+                format!("cannot switch over to `{name}`: {lack}. Nothing has changed").into()
+            );
+        }
         let mut state = self.shared.state();
-        let to = state.list.named(name)?.id();
+        let to = region.id();
         if state.links.get(&to).is_none_or(|link| link.state() != PeerState::Streaming) {
             return Err(format!("region `{name}` is not streaming. Nothing has changed").into());
         }
@@ -184,7 +189,7 @@ impl Handler<'_> {
             | Role::HandingOver { .. }
             | Role::Secondary { .. } => {}
         }
-        let status = shared.open_region()?.promote(self.highest_generation())?;
+        let status = shared.open_region()?.promote(self.consult_others()?)?;
         tracing::warn!(generation = status.generation, "promoted to the primary region");
         shared.state().links.values_mut().for_each(|link| link.is_superseding = false);
         // The other regions may be lost, and must not keep this one from committing.
@@ -196,14 +201,30 @@ impl Handler<'_> {
         Ok(status.time.filter(|_| matches!(role, Role::Secondary { .. })).map(WallTime))
     }
 
-    /// Returns the highest generation among the other regions that respond in time.
-    fn highest_generation(&self) -> u64 {
-        let (sender, generations) = mpsc::channel();
-        for region in self.shared.others() {
-            let (sender, shared) = (sender.clone(), Arc::clone(self.shared));
-            thread::spawn(move || shared.connect(&region).map(|(it, _)| sender.send(it)).is_ok());
+    /// Announces a failover to the other regions that respond, and returns their highest
+    /// generation. Fails if it would lose commits that one of them keeps under a bound.
+    fn consult_others(&self) -> Result<u64> {
+        let shared = self.shared;
+        let others = shared.survey();
+        // Read last: while the old primary runs, all positions advance.
+        let own = shared.open_region()?.status().position.map(|(point, _)| point);
+        let is_secondary = matches!(self.status.role, Role::Secondary { .. });
+        let ahead = others.iter().filter(|(_, other)| other.is_bounded && other.position > own);
+        if let Some((region, _)) =
+            ahead.max_by_key(|(_, other)| other.position).filter(|_| is_secondary)
+        {
+            let name = &region.name;
+            return Err(format!(
+                "region `{name}` has a bound on loss, and commits that this one lacks. Nothing has \
+                 changed. Hint: fail over there, and then switch over to this region. To give up \
+                 those commits instead, stop `{name}` first"
+            )
+            .into());
         }
-        drop(sender);
-        std::iter::from_fn(|| generations.recv_timeout(SURVEY_TIMEOUT).ok()).max().unwrap_or(0)
+        for (region, _) in others.iter().filter(|(_, other)| other.is_primary) {
+            // A primary that misses this may contest the failover, which can then be repeated.
+            let _ = shared.ask(region, &Question { failover: Some(shared.id), requirements: None });
+        }
+        Ok(others.iter().map(|(_, other)| other.generation).max().unwrap_or(0))
     }
 }

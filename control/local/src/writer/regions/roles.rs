@@ -2,18 +2,19 @@
 
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
+use std::thread;
 use std::time::Duration;
 
-use quorate_backup::archiver::{self, LiveVolume};
-use quorate_backup::repository::Repository;
-use quorate_backup::settings::{ArchivePolicy, BackupSettings, Location, RETENTION};
+use quorate_backup::archiver::VolumeReader;
+use quorate_backup::settings::ArchivePolicy;
 use quorate_cluster::Result;
 use quorate_cluster::poll::{POLL_INTERVAL, poll_until};
-use quorate_cluster::regions::{LostCommits, PeerState};
+use quorate_cluster::regions::PeerState;
 use quorate_core::global::{Offer, Role};
 use quorate_core::id::RegionId;
 use quorate_fs::files::Files;
 use quorate_fs::mounting::WritableVolume;
+use quorate_fs::pages::MountedVolume;
 use quorate_postgres::forwarded::ForwardedPrimary;
 use quorate_postgres::{Programs, explain};
 
@@ -28,12 +29,10 @@ const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause after the last state of an old primary could not be saved.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// The directory of a cluster that takes that state if no archive does.
-const LOST_DIRECTORY: &str = "lost.commits";
-
 /// Serves a region that accepts no writes, until the epoch must end.
 pub(in crate::writer) fn follow(
     regions: &Regions,
+    (unmounted, policy): (&Arc<MountedVolume>, Option<ArchivePolicy>),
     programs: &Programs,
     stop: &StopSignal,
 ) -> Result<Ending> {
@@ -48,6 +47,9 @@ pub(in crate::writer) fn follow(
         ForwardedPrimary::listen(programs, sockets, opened.epoch.counter(), &(forward as _))?;
     explain(sockets, None);
     let region = shared.open_region()?;
+    *lock(&shared.unmounted) = (Arc::downgrade(unmounted), policy);
+    let own = Arc::clone(shared);
+    thread::Builder::new().name("survey".into()).spawn(move || own.look_for_primary())?;
     while !stop.wait(POLL_INTERVAL) {
         let (primary, change) = {
             let state = shared.state();
@@ -102,7 +104,11 @@ pub(in crate::writer) fn step_down(
     stop: &StopSignal,
 ) -> Ending {
     let shared = &regions.shared;
-    while let Err(error) = shared.save_lost_commits(files, policy) {
+    let reader = || -> VolumeReader {
+        let files = Arc::clone(files);
+        Box::new(move |act| act(files.pages().own()))
+    };
+    while let Err(error) = shared.save_lost_commits(&reader, shared.setup.volume.vdl(), policy) {
         let problem = format!("cannot save the commits that the failover has lost: {error}");
         tracing::error!(%problem, "cannot step down");
         shared.state().problem = Some(problem);
@@ -120,52 +126,5 @@ impl Shared {
             tracing::warn!(%error, "the change of role was abandoned");
         }
         self.setup.volume.fenced().map_or(Ending::Reopen, Ending::Lost)
-    }
-
-    /// Saves the volume in the archive of `policy`, or else in the cluster directory.
-    fn save_lost_commits(
-        &self,
-        files: &Arc<Files<WritableVolume>>,
-        policy: Option<&ArchivePolicy>,
-    ) -> Result<()> {
-        let archived = policy.and_then(|policy| {
-            let saved = self.save_state(files, policy);
-            saved.inspect_err(|error| tracing::warn!(%error, "cannot archive the last state")).ok()
-        });
-        let directory = self.setup.directory.canonicalize()?.join(LOST_DIRECTORY);
-        let settings = BackupSettings::new(Location::Directory(directory));
-        let fallback = ArchivePolicy { settings, retention: RETENTION, budget: None };
-        let lost = archived.map_or_else(|| self.save_state(files, &fallback), Ok)?;
-        tracing::warn!(lost.repository, lost.snapshot, "last state saved; stepping down");
-        self.update(&lock(&self.changing), |list| {
-            list.lost_commits = Some(lost);
-            Ok(())
-        })
-    }
-
-    /// Archives the volume by `policy`, and names its state.
-    fn save_state(
-        &self,
-        files: &Arc<Files<WritableVolume>>,
-        policy: &ArchivePolicy,
-    ) -> Result<LostCommits> {
-        let (RegionSetup { volume, opened, access, listen, .. }, files) =
-            (&self.setup, Arc::clone(files));
-        let live = LiveVolume {
-            volume: Box::new(move |act| act(files.pages().own())),
-            changes: Arc::default(),
-            start: volume.vdl(),
-            start_time: quorate_backup::now(),
-            epoch: opened.epoch,
-            access: access.clone(),
-            listen: *listen,
-        };
-        let lsn = archiver::flush(policy.clone(), live)?.lsn;
-        let (repository, name) = (Repository::open(&policy.settings)?, format!("lost-{lsn}"));
-        // An earlier attempt may have failed after this step.
-        if repository.snapshot(&name.parse()?).is_err() {
-            repository.create_snapshot(name.parse()?, repository.catalog()?.at_lsn(lsn)?)?;
-        }
-        Ok(LostCommits { repository: repository.location().to_string(), snapshot: name })
     }
 }

@@ -41,6 +41,13 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
             has_disconnected(membership, sights.clone(), now) && self.expects_switchover();
         let random = self.env.random().unwrap_or(0);
         let Phase::StandingBy(vigil) = &mut self.phase else { return };
+        let statuses = self.peers.iter().filter(is_member).filter_map(|peer| peer.link.status());
+        // A segment that the writer does not reach may have records of an earlier epoch.
+        let current =
+            statuses.map(|(_, status)| status).filter(|status| status.writer.is_connected);
+        let scl = current.clone().map(|status| status.scl.lsn()).max().unwrap_or_default();
+        let vdl = current.map(|status| status.vdl.lsn()).max().unwrap_or_default();
+        vigil.observe_progress(scl, vdl, now);
         if !vigil.is_due(membership, sights, now, random) && !is_switchover {
             if let Some(since) = vigil.suspects_since() {
                 let is_old = |peer: &&mut Peer<E::Stream>| {

@@ -1,0 +1,79 @@
+//! Saves a region's state before a new primary region replaces it.
+
+use std::sync::{Arc, Weak};
+
+use quorate_backup::archiver::{self, LiveVolume, VolumeReader};
+use quorate_backup::repository::Repository;
+use quorate_backup::settings::{ArchivePolicy, BackupSettings, Location, RETENTION};
+use quorate_cluster::Result;
+use quorate_cluster::regions::LostCommits;
+use quorate_core::lsn::Lsn;
+
+use super::{RegionSetup, Shared, lock};
+
+/// The directory of a cluster that takes that state if no archive does.
+const LOST_DIRECTORY: &str = "lost.commits";
+
+impl Shared {
+    /// Saves the state at `lsn` of a region that accepts no writes.
+    pub(super) fn save_unmounted(&self, lsn: Lsn) -> Result<()> {
+        let unmounted = lock(&self.unmounted);
+        let (volume, policy) = &*unmounted;
+        if volume.strong_count() == 0 {
+            return Err("this region is changing its role".into());
+        }
+        let reader = || -> VolumeReader {
+            let volume = Weak::clone(volume);
+            Box::new(move |act| volume.upgrade().iter().for_each(|volume| act(volume)))
+        };
+        self.save_lost_commits(&reader, lsn, policy.as_ref())
+    }
+
+    /// Saves the state at `lsn` in the archive of `policy`, or else in the cluster directory.
+    pub(super) fn save_lost_commits(
+        &self,
+        reader: &dyn Fn() -> VolumeReader,
+        lsn: Lsn,
+        policy: Option<&ArchivePolicy>,
+    ) -> Result<()> {
+        let archived = policy.and_then(|policy| {
+            let saved = self.save_state(reader, lsn, policy);
+            saved.inspect_err(|error| tracing::warn!(%error, "cannot archive the last state")).ok()
+        });
+        let directory = self.setup.directory.canonicalize()?.join(LOST_DIRECTORY);
+        let settings = BackupSettings::new(Location::Directory(directory));
+        let fallback = ArchivePolicy { settings, retention: RETENTION, budget: None };
+        let lost = archived.map_or_else(|| self.save_state(reader, lsn, &fallback), Ok)?;
+        tracing::warn!(lost.repository, lost.snapshot, "last state saved");
+        self.update(&lock(&self.changing), |list| {
+            list.lost_commits = Some(lost);
+            Ok(())
+        })
+    }
+
+    /// Archives the volume by `policy`, and names its state.
+    fn save_state(
+        &self,
+        reader: &dyn Fn() -> VolumeReader,
+        lsn: Lsn,
+        policy: &ArchivePolicy,
+    ) -> Result<LostCommits> {
+        let RegionSetup { opened, access, listen, .. } = &self.setup;
+        let live = LiveVolume {
+            volume: reader(),
+            changes: Arc::default(),
+            start: lsn,
+            start_time: quorate_backup::now(),
+            epoch: opened.epoch,
+            access: access.clone(),
+            listen: *listen,
+        };
+        let lsn = archiver::flush(policy.clone(), live)?.lsn;
+        let (repository, name) = (Repository::open(&policy.settings)?, format!("lost-{lsn}"));
+        // An earlier attempt may have failed after this step.
+        if repository.snapshot(&name.parse()?).is_err() {
+            repository.create_snapshot(name.parse()?, repository.catalog()?.at_lsn(lsn)?)?;
+        }
+        Ok(LostCommits { repository: repository.location().to_string(), snapshot: name })
+    }
+}

@@ -1,0 +1,120 @@
+//! The questions that regions ask each other outside a session.
+
+use std::sync::{Arc, mpsc};
+use std::thread;
+use std::time::Duration;
+
+use quorate_cluster::Result;
+use quorate_cluster::regions::RegionMember;
+use quorate_core::global::{Point, Role};
+use quorate_core::id::RegionId;
+use quorate_postgres::internal::requirements::Requirements;
+use quorate_regions::internal::ask;
+use serde::{Deserialize, Serialize};
+
+use super::{Shared, lock};
+
+/// How long a survey waits for the next region. A failover waits so long for a lost one.
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How often a secondary region without a session asks the others for a newer primary.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(3);
+
+#[derive(Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(super) struct Question {
+    /// The asking region, if it is about to be promoted by a failover.
+    pub(super) failover: Option<RegionId>,
+    /// What the database needs, before a switchover.
+    pub(super) requirements: Option<Requirements>,
+}
+
+/// A region's answer. Of one that runs version 0.1.0, only the generation is known.
+#[derive(Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(super) struct Standing {
+    pub(super) generation: u64,
+    /// Whether it is a primary that accepts writes.
+    pub(super) is_primary: bool,
+    /// What a failover to it would keep, if it is a secondary region.
+    pub(super) position: Option<Point>,
+    /// Whether its bound on loss applies.
+    pub(super) is_bounded: bool,
+    /// Why it does not meet the requirements.
+    pub(super) incompatibility: Option<String>,
+    regions: Vec<RegionMember>,
+}
+
+impl Shared {
+    pub(super) fn standing(&self, question: &Question) -> Standing {
+        let Some(status) = self.region.get().map(|region| region.status()) else {
+            return Standing::default();
+        };
+        let incompatibility = question.requirements.as_ref().and_then(Requirements::unmet);
+        let mut state = self.state();
+        if let Some(region) = question.failover {
+            state.overruled = Some((region, status.generation));
+        }
+        // Without a time, it has only its own state from before a failover.
+        let is_follower = matches!(status.role, Role::Secondary { .. }) && status.time.is_some();
+        let own = state.list.get(self.id);
+        Standing {
+            generation: status.generation,
+            is_primary: matches!(status.role, Role::Primary { .. }),
+            position: status.position.map(|(point, _)| point).filter(|_| is_follower),
+            is_bounded: own
+                .is_some_and(|own| own.max_loss_seconds.is_some() && !own.is_catching_up),
+            incompatibility,
+            regions: state.list.regions.clone(),
+        }
+    }
+
+    pub(super) fn ask(&self, region: &RegionMember, question: &Question) -> Result<Standing> {
+        let (generation, stream) = self.connect(region)?;
+        let answer = ask(stream, serde_json::to_string(question)?).unwrap_or_default();
+        Ok(serde_json::from_str(&answer).unwrap_or(Standing { generation, ..Standing::default() }))
+    }
+
+    /// Returns the standing of each other region that responds in time.
+    pub(super) fn survey(self: &Arc<Self>) -> Vec<(RegionMember, Standing)> {
+        let (sender, answers) = mpsc::channel();
+        for region in self.others() {
+            let sender = sender.clone();
+            let own = Arc::clone(self);
+            thread::spawn(move || {
+                let standing = own.ask(&region, &Question::default());
+                standing.is_ok_and(|standing| sender.send((region, standing)).is_ok())
+            });
+        }
+        drop(sender);
+        std::iter::from_fn(|| answers.recv_timeout(SURVEY_TIMEOUT).ok()).collect()
+    }
+
+    /// Copies the list of a region that knows a newer primary, for as long as the epoch lasts. That
+    /// primary may have been added while this region was down.
+    pub(super) fn look_for_primary(self: &Arc<Self>) {
+        loop {
+            thread::sleep(SEARCH_INTERVAL);
+            if self.is_closed() {
+                return;
+            }
+            if self.state().following.is_some() {
+                continue;
+            }
+            let answers = self.survey().into_iter().map(|(_, standing)| standing);
+            let lists_this =
+                |other: &Standing| other.regions.iter().any(|region| region.id() == self.id);
+            let Some(newest) = answers.filter(lists_this).max_by_key(|other| other.generation)
+            else {
+                continue;
+            };
+            // The next round repeats a failure.
+            let _ = self.update(&lock(&self.changing), |list| {
+                if newest.generation > self.generation() && !list.regions.is_empty() {
+                    list.regions = newest.regions;
+                }
+                Ok(())
+            });
+        }
+    }
+}

@@ -1,0 +1,41 @@
+//! What a machine's watches have found out about it. The other machines read that in its state.
+
+use std::collections::BTreeMap;
+
+use quorate_plane::internal::disk_history::{DiskHistory, Mark};
+use serde::{Deserialize, Serialize};
+
+use crate::register::Voter;
+
+/// The default is that of a healthy machine, because one of version 0.1.0 publishes none.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
+#[serde(default)]
+pub(crate) struct Condition {
+    /// Whether PostgreSQL has recently failed to start there.
+    pub(crate) has_failed: bool,
+    /// What it lacks to run the database correctly.
+    pub(crate) incompatibility: Option<String>,
+    /// Whether the machines that it reaches have no write quorum of disks.
+    pub(crate) lacks_quorum: bool,
+    /// Whether its last write to its data directory has taken unusually long so far.
+    pub(crate) is_disk_slow: bool,
+    /// Whether it answers no request until that write completes.
+    pub(crate) has_withdrawn: bool,
+    /// Why its endpoints do not lead to the primary.
+    pub(crate) cut_off: Option<String>,
+    /// The epoch and the machine of the active writer, if it reaches that.
+    pub(crate) primary: Option<(u64, String)>,
+    /// The histories of its disks.
+    pub(crate) histories: BTreeMap<Voter, DiskHistory>,
+    /// What it remembers of the other machines' disks.
+    pub(crate) witnessed: BTreeMap<Voter, Mark>,
+    /// Why it does not use some of its node directories.
+    pub(crate) disk_warnings: Vec<String>,
+}
+
+impl Condition {
+    /// Returns whether the primary should go there only if it can go nowhere else.
+    pub(crate) const fn is_last_resort(&self) -> bool {
+        self.has_failed || self.incompatibility.is_some()
+    }
+}

@@ -1,0 +1,190 @@
+//! Watches whether this machine can run the primary and lead clients to it, and acts if it cannot.
+//! This thread never touches the data directory, which may hang.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use quorate_plane::internal::SOUND;
+use quorate_plane::internal::tenure::{Observation, Symptom, Tenure};
+use quorate_postgres::internal::postmaster::{self, PostmasterWatch};
+use quorate_postgres::state::is_importing;
+use quorate_postgres::{SOCKETS, explanation};
+use quorate_proxy::endpoint::Endpoint;
+use quorate_proxy::internal::set_cut_off;
+use quorate_runtime::clock::{Timestamp, since_boot};
+use rustix::process::{Signal, pidfd_send_signal};
+
+use crate::context::Context;
+use crate::lock;
+use crate::metadata::Node;
+use crate::peers::MachineState;
+use crate::standby::WriterState;
+
+const INTERVAL: Duration = Duration::from_millis(100);
+
+/// The most time that one round counts for. The whole machine may have been frozen.
+const ELAPSED_MAX: Duration = Duration::from_secs(1);
+
+/// A write to the data directory that takes longer is a symptom.
+const DISK_SLOW_AFTER: Duration = Duration::from_secs(3);
+
+/// How long only other machines must reach the primary's, before this one counts as cut off. They
+/// notice the loss of that machine at slightly different times.
+const BYPASSED_AFTER: Duration = Duration::from_secs(1);
+
+/// The operations that handle a failed start themselves.
+const RESTARTING: [&str; 3] = ["backtrack", "resize", "upgrade"];
+
+/// Why a machine has withdrawn.
+pub(crate) const HUNG_DISK: &str = "the machine's data disk does not respond";
+
+pub(crate) struct HealthWatch {
+    context: Arc<Context>,
+    endpoints: Vec<Endpoint>,
+    /// Those of this machine's primary.
+    sockets: PathBuf,
+    tenure: Tenure,
+    postmaster: PostmasterWatch,
+    /// Since when another machine reaches a primary that this one does not.
+    bypassed: Option<Timestamp>,
+    has_withdrawn: bool,
+}
+
+/// Returns whether the primary would run well on the machine with this `state`.
+fn is_able(state: &MachineState) -> bool {
+    let condition = &state.condition;
+    state.writer != WriterState::Unavailable
+        && !state.is_leaving
+        && !(condition.is_last_resort() || condition.lacks_quorum || condition.is_disk_slow)
+}
+
+/// Returns the faults of all machines that the status of the volume does not show.
+pub(crate) fn warnings(context: &Context) -> Vec<String> {
+    let mut warnings: Vec<String> =
+        context.peers.iter().filter_map(|peer| peer.warning()).collect();
+    for state in
+        context.config.machines.iter().filter_map(|machine| context.state_of(&machine.name))
+    {
+        let MachineState { name, condition, .. } = &*state;
+        warnings.extend(condition.disk_warnings.iter().cloned());
+        let incompatibility = condition.incompatibility.iter();
+        warnings
+            .extend(incompatibility.map(|why| format!("`{name}` cannot run the primary: {why}")));
+        warnings
+            .extend(condition.cut_off.iter().map(|why| format!("`{name}` refuses clients: {why}")));
+    }
+    warnings
+}
+
+impl HealthWatch {
+    pub(crate) fn new(context: &Arc<Context>, endpoints: Vec<Endpoint>) -> Self {
+        Self {
+            context: Arc::clone(context),
+            endpoints,
+            sockets: context.runtime.join(&context.own.name).join(SOCKETS),
+            tenure: Tenure::default(),
+            postmaster: PostmasterWatch::default(),
+            bypassed: None,
+            has_withdrawn: false,
+        }
+    }
+
+    pub(crate) fn run(mut self) {
+        let mut last = since_boot();
+        loop {
+            thread::sleep(INTERVAL);
+            let now = since_boot();
+            self.step(now, now.since(last).min(ELAPSED_MAX));
+            last = now;
+        }
+    }
+
+    fn step(&mut self, now: Timestamp, elapsed: Duration) {
+        let context = &*Arc::clone(&self.context);
+        let others = context.others();
+        let active = context.last_writer().filter(|(_, name)| context.is_reachable(name));
+        let is_active = active.is_some_and(|(_, name)| name == context.own.name);
+        let is_open = active.is_some_and(|(state, _)| state.is_open);
+        let is_disk_slow = now.since(*lock(&context.disk_polled)) > DISK_SLOW_AFTER;
+        let lacks_quorum = self.lacks_majority(|node| !context.is_lost(node));
+        let symptom = match (is_disk_slow, is_active) {
+            (true, _) => Some(Symptom::HungDisk),
+            (false, true) if lacks_quorum => Some(Symptom::NoQuorum),
+            (false, true) => self.server_symptom(is_open, now),
+            (false, false) => None,
+        };
+        let has_successor = others.iter().any(|state| is_able(state));
+        self.has_withdrawn &= is_disk_slow;
+        let reason =
+            self.tenure.step(SOUND, Observation { elapsed, symptom, has_successor, is_open });
+        let reason = reason.filter(|_| !self.has_withdrawn);
+        self.has_withdrawn |= reason == Some(Symptom::HungDisk);
+
+        let cut_off = self.cut_off(&others, now);
+        self.endpoints.iter().for_each(|endpoint| set_cut_off(endpoint, cut_off.as_deref()));
+        let mut condition = lock(&context.condition);
+        condition.has_failed = self.tenure.has_failed();
+        condition.lacks_quorum = lacks_quorum;
+        condition.is_disk_slow = is_disk_slow;
+        condition.has_withdrawn = self.has_withdrawn;
+        condition.cut_off = cut_off;
+        condition.primary = active.map(|(state, name)| (state.epoch, name.into()));
+        drop(condition);
+
+        if let Some(reason) = reason {
+            // Neither the writer nor the supervisor's loop may be able to act.
+            for writer in lock(&context.writer_process).iter() {
+                let _ = pidfd_send_signal(writer, Signal::KILL);
+            }
+            tracing::error!(?reason, "leaving the primary to another machine");
+        }
+    }
+
+    fn server_symptom(&mut self, is_open: bool, now: Timestamp) -> Option<Symptom> {
+        if is_open {
+            return self.postmaster.is_hung(&self.sockets, now).then_some(Symptom::HungPostmaster);
+        }
+        let is_handled = is_importing(&self.sockets)
+            || RESTARTING.iter().any(|kind| !self.context.operations.running(kind).is_empty());
+        explanation(&self.sockets).filter(|_| !is_handled).map(|_| Symptom::FailedStart)
+    }
+
+    /// Returns whether at most half of the nodes are on reachable machines, and `count`.
+    fn lacks_majority(&self, counts: impl Fn(&Node) -> bool) -> bool {
+        let context = &self.context;
+        context.store.chosen().filter(|_| context.is_admitted()).is_some_and(|entry| {
+            let voters = entry.value.nodes.iter().filter(|node| node.is_voter);
+            let near =
+                voters.clone().filter(|node| context.is_reachable(&node.machine) && counts(node));
+            2 * near.count() <= voters.count()
+        })
+    }
+
+    /// Returns why clients should try another machine, instead of waiting here for the primary.
+    fn cut_off(&mut self, others: &[Arc<MachineState>], now: Timestamp) -> Option<String> {
+        let context = &*self.context;
+        let last = context.last_writer();
+        let newest = others.iter().filter_map(|state| state.condition.primary.as_ref()).max();
+        let beyond = newest.filter(|(epoch, machine)| {
+            last.is_none_or(|(state, _)| state.epoch <= *epoch) && !context.is_reachable(machine)
+        });
+        self.bypassed = beyond.map(|_| self.bypassed.unwrap_or(now));
+        if self.has_withdrawn {
+            return Some(HUNG_DISK.into());
+        }
+        if let Some(((_, machine), since)) = beyond.zip(self.bypassed)
+            && now.since(since) >= BYPASSED_AFTER
+        {
+            return Some(format!("the machine cannot reach the primary on `{machine}`"));
+        }
+        // A primary that is not suspended has its lease, and so is still the current one.
+        let is_served = |name: &str| match others.iter().find(|state| state.name == name) {
+            Some(state) => state.condition.cut_off.is_none(),
+            None => name == context.own.name && postmaster::is_running(&self.sockets),
+        };
+        (self.lacks_majority(|_| true) && !last.is_some_and(|(_, name)| is_served(name)))
+            .then(|| "the machine reaches too few storage nodes for a quorum".into())
+    }
+}

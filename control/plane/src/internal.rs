@@ -1,0 +1,44 @@
+//! Items that only Quorate's own crates share. They may change in any release.
+
+pub mod disk_history;
+pub mod founding;
+pub mod offers;
+pub mod takeover;
+pub mod tenure;
+
+/// A rule that a model switches off, to show that it detects the consequence.
+#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+pub enum PlaneBug {
+    /// A segment that the standby cannot reach counts against the writer.
+    UnreachableIsSilent,
+    /// A writer that cannot commit keeps the volume while it may have a quorum.
+    StallIgnored,
+    /// A machine on which PostgreSQL has failed to start still counts as able.
+    FailureForgotten,
+    /// The primary is given up although no other machine can run it.
+    YieldsToNone,
+    /// Short symptoms add up.
+    SymptomsAccumulate,
+    /// A failed start is only retried on the same machine.
+    FailedStartKept,
+    /// Metadata without an ID belongs to any founding.
+    UnnamedMatchesAny,
+    /// Metadata without an ID belongs to no founding that has one.
+    OnlyIdsCompared,
+    /// Runs are compared by number, so a reverted disk catches up by restarting.
+    RunsByNumber,
+    /// A revert within a run is not noticed.
+    TicksIgnored,
+    /// A secondary region follows a new primary without saving what that lacks.
+    SecondaryNotSaved,
+    /// A higher generation always replaces a primary region.
+    HigherGenerationWins,
+    /// A rebuilt or reverted primary region is followed.
+    SourceNotChecked,
+}
+
+/// The seeded bug of a model.
+pub type Seeded = Option<PlaneBug>;
+
+/// What the product passes.
+pub const SOUND: Seeded = None;

@@ -1,0 +1,73 @@
+//! Detects a disk that was replaced by an older copy of itself.
+//!
+//! A disk's history advances every few seconds, and is durable before it is published. The other
+//! machines remember its last mark. A disk whose history lacks such a mark has gone back in time.
+
+use alloc::vec::Vec;
+
+use serde::{Deserialize, Serialize};
+
+use super::{PlaneBug, Seeded};
+
+/// The most runs in a history. Every machine's published state has them.
+const RUNS_MAX: usize = 16;
+
+/// How far the run number jumps after a revert: past the runs that an absent machine may have seen.
+const RUNS_SKIPPED: u64 = 1 << 20;
+
+/// A point in a disk's history.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]
+pub struct Mark {
+    /// Counts the supervisors that have used the disk.
+    run: u64,
+    /// The random number of that supervisor.
+    process: u64,
+    ticks: u64,
+}
+
+/// The last mark of each recent run, oldest first.
+#[derive(Clone, Debug, Default, Deserialize, Eq, Hash, PartialEq, Serialize)]
+pub struct DiskHistory(Vec<Mark>);
+
+impl DiskHistory {
+    /// Returns the history after one more tick of the supervisor `process`.
+    #[must_use]
+    pub fn advanced(&self, process: u64) -> Self {
+        let mut runs = self.0.clone();
+        match runs.last_mut() {
+            Some(last) if last.process == process => last.ticks += 1,
+            last => {
+                let run = last.map_or(0, |last| last.run + 1);
+                runs.push(Mark { run, process, ticks: 0 });
+            }
+        }
+        runs.drain(..runs.len().saturating_sub(RUNS_MAX));
+        Self(runs)
+    }
+
+    /// Returns the history of a disk whose revert behind `missed` has been recorded, so that it is
+    /// not reported again.
+    #[must_use]
+    pub fn after_revert(missed: Mark) -> Self {
+        Self(alloc::vec![Mark { run: missed.run.saturating_add(RUNS_SKIPPED), ..missed }])
+    }
+
+    /// Returns whether this history shows that the disk has lost the state that was `seen`.
+    #[must_use]
+    pub fn lacks(&self, bug: Seeded, seen: Mark) -> bool {
+        let is_forgotten = self.0.first().is_some_and(|oldest| oldest.run > seen.run);
+        let has_passed = |own: &Mark| {
+            own.run == seen.run
+                && (own.process == seen.process || bug == Some(PlaneBug::RunsByNumber))
+                && (own.ticks >= seen.ticks || bug == Some(PlaneBug::TicksIgnored))
+        };
+        !is_forgotten && !self.0.iter().any(has_passed)
+    }
+
+    /// Returns what another machine remembers of this history, if it had remembered `seen`. It
+    /// keeps the evidence of a revert.
+    #[must_use]
+    pub fn witnessed(&self, bug: Seeded, seen: Option<Mark>) -> Option<Mark> {
+        seen.filter(|seen| self.lacks(bug, *seen)).or(self.0.last().copied())
+    }
+}

@@ -1,0 +1,159 @@
+//! What a database needs of the machine that runs it, besides its own files.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use quorate_runtime::clock::{Clock, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use crate::sql::Session;
+use crate::{PostgresError, Programs, doing};
+
+/// How long one database may take to respond.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+
+const DATABASES: &str = "select coalesce(json_agg(datname), '[]') from pg_database \
+    where datallowconn and not datistemplate and datconnlimit <> -2";
+
+/// Lists a database's needs as pairs of a kind and a name. The settings are those of the next
+/// start.
+const NEEDS: &str = r#"
+    with settings as (
+        select distinct on (lower(name)) lower(name) as name, setting from pg_file_settings
+        order by lower(name), seqno desc),
+    collations (provider, locale) as (
+        select coalesce(to_jsonb(d) ->> 'datlocprovider', 'c'), datcollate::text
+        from pg_database d where datname = current_database()
+        union select collprovider::text, collcollate::text from pg_collation where oid in
+            (select refobjid from pg_depend where refclassid = 'pg_collation'::regclass)),
+    needs (kind, name) as (
+        select 'library', probin from pg_proc where probin is not null
+        union select 'library', btrim(unnest(string_to_array(setting, ',')), ' "')
+            from settings where name in ('shared_preload_libraries', 'session_preload_libraries')
+        union select 'locale', setting from settings where starts_with(name, 'lc_')
+        union select 'locale', unnest(array[datcollate, datctype])::text from pg_database
+        union select 'locale', locale from collations where provider = 'c'
+        union select 'libc', '' from collations
+            where provider = 'c' and locale !~ '^(C|POSIX)([.]|$)'
+        union select 'icu', '' from collations where provider = 'i')
+    select coalesce(json_agg(json_build_array(kind, name)), '[]') from needs
+    where name is not null"#;
+
+/// One thing that a machine must have.
+#[derive(Clone, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+enum Need {
+    Library(String),
+    Locale(String),
+    /// A version of the C library, whose collations order some indexes.
+    Libc(String),
+    /// The same for ICU.
+    Icu(String),
+}
+
+/// The needs of a database, which the machine of its primary meets.
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+pub struct Requirements {
+    major: u32,
+    /// Where that machine has the programs.
+    programs: PathBuf,
+    needs: BTreeSet<Need>,
+}
+
+/// What this machine has.
+struct Installation {
+    libraries: PathBuf,
+    locales: BTreeSet<String>,
+    libc: String,
+    icu: String,
+}
+
+fn output(command: &mut Command) -> String {
+    let printed = command.stdin(Stdio::null()).output().map(|output| output.stdout);
+    String::from_utf8_lossy(&printed.unwrap_or_default()).trim().to_string()
+}
+
+/// `locale -a` lists `en_US.UTF-8` as `en_US.utf8`.
+fn normalized(locale: &str) -> String {
+    locale.replace('-', "").to_lowercase()
+}
+
+impl Installation {
+    fn of(programs: &Programs) -> Self {
+        let tool = |name: &str| programs.command_at(Path::new(name));
+        let mut libraries = PathBuf::from(output(programs.command("pg_config").arg("--pkglibdir")));
+        if !libraries.is_dir() {
+            libraries = programs.directory().with_file_name("lib");
+        }
+        let linked = output(tool("ldd").arg(programs.directory().join("postgres")));
+        let icu = linked.split_whitespace().find(|word| word.starts_with("libicui18n"));
+        Self {
+            libraries,
+            locales: output(tool("locale").arg("-a")).lines().map(normalized).collect(),
+            libc: output(tool("getconf").arg("GNU_LIBC_VERSION")),
+            icu: icu.unwrap_or("no ICU").into(),
+        }
+    }
+
+    fn lack(&self, need: &Need) -> Option<String> {
+        let differs = |own: &String, used: &String| {
+            (own != used).then(|| format!("it sorts text with {own}, and the primary with {used}"))
+        };
+        match need {
+            Need::Library(name) => {
+                let path = self.libraries.join(name.trim_start_matches("$libdir/"));
+                let exists = path.is_file() || path.with_added_extension("so").is_file();
+                (!exists).then(|| format!("it lacks the library {name:?}"))
+            }
+            Need::Locale(name) => (!self.locales.contains(&normalized(name)))
+                .then(|| format!("it lacks the locale {name:?}")),
+            Need::Libc(used) => differs(&self.libc, used),
+            Need::Icu(used) => differs(&self.icu, used),
+        }
+    }
+}
+
+fn query<T: serde::de::DeserializeOwned>(
+    sockets: &Path,
+    database: &str,
+    statement: &str,
+) -> Result<T, PostgresError> {
+    let clock = Clock::start();
+    let is_late = &|| clock.now() > Timestamp::new(QUERY_TIMEOUT);
+    let json = Session::connect_to(sockets, database, is_late)?.ask(statement, is_late)?;
+    serde_json::from_str(&json).map_err(|error| doing("reading the catalog")(error.into()))
+}
+
+impl Requirements {
+    /// Asks each database of the primary on this machine, whose sockets are in `sockets`.
+    pub fn gather(sockets: &Path) -> Result<Self, PostgresError> {
+        let programs = Programs::of_server(sockets)?;
+        let own = Installation::of(&programs);
+        let mut needs = BTreeSet::new();
+        for database in query::<Vec<String>>(sockets, "postgres", DATABASES)? {
+            let rows: Vec<(String, String)> = query(sockets, &database, NEEDS)?;
+            needs.extend(rows.into_iter().map(|(kind, name)| match &*kind {
+                "libc" => Need::Libc(own.libc.clone()),
+                "icu" => Need::Icu(own.icu.clone()),
+                "locale" => Need::Locale(name),
+                _ => Need::Library(name),
+            }));
+        }
+        // What this machine lacks too is no reason to stay here.
+        needs.retain(|need| own.lack(need).is_none());
+        Ok(Self { major: programs.major(), programs: programs.directory().into(), needs })
+    }
+
+    /// Returns why this machine cannot run the database correctly, if so.
+    #[must_use]
+    pub fn unmet(&self) -> Option<String> {
+        let major = self.major.to_string();
+        let Ok(programs) = Programs::find().and_then(|any| any.of_version(&major, &self.programs))
+        else {
+            return Some(format!("it lacks PostgreSQL {major}"));
+        };
+        let own = Installation::of(&programs);
+        self.needs.iter().find_map(|need| own.lack(need))
+    }
+}
