@@ -9,6 +9,7 @@ use clap::Args;
 use quorate_admin::cluster_status::{
     ClusterStatus, Epoch, GroupSummary, NodeStatus, OtherWriter, RepairStatus,
 };
+use quorate_admin::health::Severity;
 use quorate_admin::http::{self, MachineSummary};
 use quorate_admin::monitor::Monitor;
 use quorate_api::route::Route;
@@ -202,6 +203,10 @@ fn render(WithMachines { status, machines }: &WithMachines<ClusterStatus>) -> St
         lines.push(format!(
             "\n  replacing {old} with {new} in group {group}: LSN {scl} of {target}"
         ));
+    }
+    // Only the verdict has the warnings about machines.
+    if !machines.is_empty() && status.verdict.severity != Severity::Good {
+        lines.push(format!("\n  warning: {}", status.verdict.message));
     }
     lines.join("\n")
 }

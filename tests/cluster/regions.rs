@@ -265,6 +265,7 @@ fn a_failover_under_load_keeps_what_was_reported_and_the_old_primary_rejoins() {
         unreachable!()
     };
     old.region.step_down(&offer).unwrap();
+    assert_eq!(old.region.status().time, None, "it lacks the new primary's commits");
     let pages = Session::start(&new, &old).catch_up(&new);
     assert!(old.versions() == new.versions());
     let changed = 20 + 3 * (commits.len() - kept) as u64;

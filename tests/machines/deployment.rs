@@ -5,7 +5,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::support::machines::{Family, Machine, Network, Service, output_of};
+use crate::support::machines::{Family, Machine, Network, Service, output_of, start_network};
 use crate::support::workload::{SqlClient, Workload};
 use crate::support::{read_file, wait_long_until};
 
@@ -61,7 +61,11 @@ impl Deployment {
 
     /// The same, with further `tables` in `quorate.toml`.
     pub(super) fn start_with(name: &str, family: Family, tables: &str) -> Self {
-        let mut network = Network::start(name, family);
+        Self::start_on(start_network(name, family), tables)
+    }
+
+    /// The same, with the binary that `network` installs.
+    pub(super) fn start_on(mut network: Network, tables: &str) -> Self {
         let machines = ["db1", "db2", "db3"].map(|name| network.add(name));
         let operator = network.add("operator");
         configure(&operator, "cluster", &machines, tables);

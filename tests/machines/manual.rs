@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use super::deployment::start_service;
-use crate::support::machines::{Family, HOME, Network, output_of};
+use crate::support::machines::{Family, HOME, output_of, start_network};
 use crate::support::markdown::code_blocks;
 use crate::support::{read_file, repository};
 
@@ -17,7 +17,7 @@ fn scripts(heading: &str) -> Vec<String> {
 #[test]
 #[ignore = "system: needs PostgreSQL, FUSE, root and dnsmasq"]
 fn the_manual_leads_from_empty_machines_to_psql() {
-    let mut network = Network::start("machines-manual", Family::V4);
+    let mut network = start_network("machines-manual", Family::V4);
     let machines = ["db1", "db2", "db3"].map(|name| network.add(name));
     let operator = network.add("operator");
     let [configure, install, connect] = &scripts("Start on three machines")[..] else {

@@ -11,3 +11,4 @@ mod outages;
 mod pause;
 mod regions;
 mod scaling;
+mod torture;

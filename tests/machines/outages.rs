@@ -1,8 +1,8 @@
 //! Machines that are lost, lose their disk, freeze or restart.
 
 use super::deployment::{Deployment, HOST_NAME, start_service};
-use crate::support::machines::Family;
-use crate::support::wait_long_until;
+use crate::support::machines::{Family, Network};
+use crate::support::{PROGRAM, directory, require, wait_long_until};
 
 #[test]
 #[ignore = "system: needs PostgreSQL, FUSE, root and dnsmasq"]
@@ -21,21 +21,29 @@ fn losing_the_machine_of_the_primary_loses_nothing() {
     workload.verify();
 }
 
-/// The procedure of `docs/operating/upgrading.md`, with the same binary before and after.
+/// The procedure of `docs/operating/upgrading.md`. The cluster gets the ID of its founding.
 #[test]
-#[ignore = "long: needs PostgreSQL, FUSE, root and dnsmasq"]
-fn machines_restart_one_at_a_time() {
-    let mut deployment = Deployment::start("machines-restart", Family::V4);
+#[ignore = "long: needs PostgreSQL, FUSE, root, dnsmasq and the binary of the last release"]
+fn machines_are_upgraded_one_at_a_time() {
+    require::root();
+    require::postgres();
+    let released = require::variable("QUORATE_TEST_RELEASED");
+    let network = Network::start(directory("machines-restart"), released.as_ref(), Family::V4);
+    let mut deployment = Deployment::start_on(network, "");
     let workload = deployment.start_workload();
     let primary = deployment.primary();
     for index in [(primary + 1) % 3, (primary + 2) % 3, primary] {
         let role = if deployment.primary() == index { "the primary" } else { "no primary" };
         deployment.services[index].take().unwrap().stop();
         let machine = &deployment.machines[index];
+        machine.install(PROGRAM.as_ref());
         deployment.services[index] = Some(start_service(machine));
         deployment.wait_until_healthy();
         let outcome = workload.end_phase(&format!("restart of {}, with {role}", machine.name));
         assert!(outcome.failures.is_empty(), "{outcome:?}");
+    }
+    for machine in &deployment.machines {
+        machine.run("grep -q founding /var/lib/quorate/metadata.json");
     }
     workload.verify();
 }
@@ -159,4 +167,24 @@ fn a_frozen_supervisor_beside_the_primary_does_not_block_the_cluster() {
     deployment.client_of(&[frozen], 5432).wait_for_primary();
     workload.end_phase("resumed supervisor");
     workload.verify();
+}
+
+#[test]
+#[ignore = "system: needs PostgreSQL, FUSE, root and dnsmasq"]
+fn the_primary_avoids_and_leaves_a_machine_that_lacks_a_library() {
+    let deployment = Deployment::start("machines-unequal", Family::V4);
+    let primary = deployment.primary();
+    let [lacking, able] = [1, 2].map(|offset| (primary + offset) % 3);
+    for index in [primary, able] {
+        deployment.machines[index].run("cp $(pg_config --pkglibdir)/auto_explain.so .");
+    }
+    deployment.client().query("alter system set shared_preload_libraries = '/srv/auto_explain'");
+    let name = &deployment.machines[lacking].name;
+    let refusal = deployment.quorate(&format!("pg switch --to {name} 2>&1 || true"));
+    assert!(refusal.contains("lacks the library"), "{refusal}");
+    let warning = format!("`{name}` cannot run the primary");
+    wait_long_until("the status warns", || deployment.quorate("status").contains(&warning));
+
+    deployment.machines[primary].run("rm auto_explain.so; pkill -KILL -o -x postgres");
+    assert_eq!(deployment.primary(), able);
 }

@@ -2,13 +2,13 @@
 
 use serde_json::Value;
 
-use crate::support::machines::{Family, Login, Network};
+use crate::support::machines::{Family, Login, Network, start_network};
 use crate::support::{require, wait_long_until};
 
 /// Returns a network of machines on which `fusermount3` is installed.
 pub(super) fn network(name: &str) -> Network {
     require::program("fusermount3");
-    Network::start(name, Family::V4)
+    start_network(name, Family::V4)
 }
 
 /// Gives the machine a `/dev/fuse` of its own with this mode. On a real machine, udev sets 666.

@@ -12,6 +12,8 @@ use crate::Outcome;
 use crate::commands::lab;
 use crate::ui::print_json;
 
+mod machines;
+
 /// Inject faults into a temporary PostgreSQL cluster and verify its data.
 ///
 /// Under load, the primary is repeatedly killed, frozen, switched over and backtracked. Servers are
@@ -21,6 +23,8 @@ use crate::ui::print_json;
 /// pg_amcheck must pass (on every fourth prefix). After a backtrack, only rows acknowledged before
 /// its target are required. A read replica must show the same data, and must keep its sessions
 /// except across a backtrack. Exits with 1 at the first violation.
+///
+/// With --machines, it tests three `quorate serve` machines in namespaces instead.
 #[derive(clap::Args, Debug)]
 pub(crate) struct PgTorture {
     /// Working directory; must not exist yet, and is removed afterwards
@@ -41,12 +45,17 @@ pub(crate) struct PgTorture {
     /// Print one JSON object
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    machines: machines::MachineArgs,
 }
 
 impl PgTorture {
     pub(crate) fn execute(self) -> Outcome {
-        let Self { dir: directory, cycles, prefixes, reads, resume, json } = self;
+        let Self { dir: directory, cycles, prefixes, reads, resume, json, machines } = self;
         lab::require_absent(&directory)?;
+        if machines.machines {
+            return machines.execute(directory, json);
+        }
         let mut results = lab::results(resume.as_deref())?;
         let site = Site { executable: std::env::current_exe()?, directory };
         let record = |run| results.add(Findings { mount: build_id().into(), ..run });

@@ -11,6 +11,8 @@
 
 pub mod bench;
 pub mod demo;
+#[doc(hidden)]
+pub mod internal;
 pub mod pg;
 mod pipeline;
 mod process;

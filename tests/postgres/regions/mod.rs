@@ -2,15 +2,19 @@
 #![allow(clippy::unwrap_used, clippy::indexing_slicing)]
 
 mod joining;
+mod mistakes;
 mod promotions;
 
 use std::path::PathBuf;
+use std::process::Command;
 
 use serde_json::Value;
 
 use crate::support::cluster::Up;
 use crate::support::postgres::{query, query_replica, status};
-use crate::support::{directory, fail, run, signal, succeed, text, wait_long_until};
+use crate::support::{
+    PROGRAM, directory, fail, run, signal, succeed, text, unused_path, wait_long_until,
+};
 
 /// The rows of the table `t`, in order.
 const ROWS: &str = "select string_agg(n::text, ' ' order by n) from t";
@@ -93,6 +97,19 @@ impl Region {
     fn wait_for_replica(&self, rows: &str) {
         let sql = format!("{ROWS} having pg_is_in_recovery()  union all select ''");
         wait_long_until("the replica has the rows", || query_replica(&self.home, &sql) == rows);
+    }
+
+    /// Restores the state that this region has last saved, and returns its rows.
+    fn saved_rows(&self, name: &str) -> String {
+        let lost = self.status()["lost_commits"].clone();
+        let home = unused_path(&format!("regions-{name}"));
+        let [from, snapshot] = ["repository", "snapshot"].map(|key| lost[key].as_str().unwrap());
+        let mut restore = Command::new(PROGRAM);
+        restore.args(["backup", "restore", text(&home), "--from", from, "--snapshot", snapshot]);
+        restore.args(["--json", "--port=0", "--readers-port=0"]);
+        let restored = Up::spawn(&home, restore);
+        while restored.next_event()["event"] != "open" {}
+        query(&home, ROWS)
     }
 
     /// Sends a signal to the active writer, and returns its process ID.

@@ -1,14 +1,12 @@
 //! Switchovers, failovers, and the bound on loss.
 
 use std::io::Write;
-use std::process::Command;
 
 use serde_json::Value;
 
 use super::{ROWS, Region};
-use crate::support::cluster::Up;
-use crate::support::postgres::{Psql, query, restore_point};
-use crate::support::{PROGRAM, Process, http, require, signal, text, unused_path, wait_long_until};
+use crate::support::postgres::{Psql, restore_point};
+use crate::support::{Process, http, require, signal, wait_long_until};
 
 #[test]
 #[ignore = "system: needs PostgreSQL and FUSE"]
@@ -40,6 +38,7 @@ fn three_regions_follow_a_backtrack_a_switchover_and_a_failover() {
     );
     east.query("insert into t values (3)");
     north.wait_for_replica("1 2 3");
+    assert!(east.status()["lost_commits"].is_null(), "a switchover leaves nothing to save");
 
     // `west` makes a commit that only the replica of `north` sees.
     west.wait_until_caught_up("east");
@@ -55,15 +54,7 @@ fn three_regions_follow_a_backtrack_a_switchover_and_a_failover() {
     east.wait_until_caught_up("west");
     assert_eq!(west.query(ROWS), "1 2 3 4");
 
-    let (lost, home) = (west.status()["lost_commits"].clone(), unused_path("regions-three-lost"));
-    let [from, snapshot] = ["repository", "snapshot"].map(|key| lost[key].as_str().unwrap());
-    let mut restore = Command::new(PROGRAM);
-    restore.args(["backup", "restore", text(&home), "--from", from, "--snapshot", snapshot]);
-    restore.args(["--json", "--port=0", "--readers-port=0"]);
-    let restored = Up::spawn(&home, restore);
-    while restored.next_event()["event"] != "open" {}
-    assert_eq!(query(&home, ROWS), "1 2 3 98");
-    drop(restored);
+    assert_eq!(west.saved_rows("three-lost"), "1 2 3 98");
 
     // The nodes would revert the promotion too, so this point comes from the history.
     east.run(&["pg", "backtrack", "--to", &before_switchover]);
@@ -123,29 +114,29 @@ fn an_interrupted_switchover_is_completed_or_taken_back() {
     let east = Region::primary("resume-east", &[]);
     let west = Region::empty("resume-west", &["--no-standby"]);
     east.add("west", &west, &[]);
+    let signal_nodes = |name| west.up.file().nodes.iter().for_each(|node| signal(name, node.pid));
     let interrupt = |row| {
         east.query(&format!("insert into t values ({row}); checkpoint"));
         east.wait_until_caught_up("west");
         // The request overtakes the lag that the frozen region starts to have.
-        let frozen = west.signal_writer("-STOP");
+        signal_nodes("-STOP");
         let command = Process::start(&east.arguments(&["region", "switchover", "west"]));
         wait_long_until("it is handing over", || east.status()["role"] == "handing_over");
         drop(command);
-        frozen
     };
-    let frozen = interrupt(1);
+    interrupt(1);
     east.signal_writer("-KILL");
-    signal("-CONT", frozen);
+    signal_nodes("-CONT");
     wait_long_until("it is repeated", || {
         crate::support::run(&east.arguments(&["region", "switchover", "west"])).status.success()
     });
     assert_eq!(west.query(ROWS), "1");
     west.run(&["region", "switchover", "main"]);
 
-    let frozen = interrupt(2);
+    interrupt(2);
     east.run(&["region", "failover"]);
     east.query("insert into t values (3)");
-    signal("-CONT", frozen);
+    signal_nodes("-CONT");
     east.wait_until_caught_up("west");
     assert_eq!(west.query(ROWS), "1 2 3");
     assert_eq!(east.status()["role"], "primary");

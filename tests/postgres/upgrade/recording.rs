@@ -6,7 +6,7 @@ use std::process::{Command, Output};
 
 use serde_json::Value;
 
-use crate::support::machines::{Family, Machine, Network, Service, output_of};
+use crate::support::machines::{Family, Machine, Service, output_of, start_network};
 use crate::support::released::{Interface, program, releases_with};
 use crate::support::{read_file, require, wait_long_until};
 
@@ -34,7 +34,7 @@ impl Recording {
         require::program("curl");
         let name = format!("released-{kind}-{}", release.file_name().unwrap().display());
         let recording = Self {
-            machine: Network::start(&name, Family::V4).add("host"),
+            machine: start_network(&name, Family::V4).add("host"),
             interface: Interface::default(),
             target: "",
             release: release.into(),

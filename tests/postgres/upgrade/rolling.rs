@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-use crate::support::machines::{Family, Machine, Network, Service};
+use crate::support::machines::{Family, Machine, Network, Service, start_network};
 use crate::support::workload::{SqlClient, Workload};
 use crate::support::{PROGRAM, require, wait_long_until};
 
@@ -141,7 +141,7 @@ impl Deployment {
 #[ignore = "long: needs a released binary, root, PostgreSQL and FUSE"]
 fn a_rolling_upgrade_from_the_release_loses_nothing() {
     let released = PathBuf::from(require::variable("QUORATE_TEST_RELEASED"));
-    let mut network = Network::start("rolling-upgrade", Family::V4);
+    let mut network = start_network("rolling-upgrade", Family::V4);
     let mut deployment = Deployment::start(&mut network, &released);
     let login = deployment.operator.clone();
     let client = SqlClient { login, connection: CONNECTION.into(), password: PASSWORD.into() };

@@ -1,0 +1,215 @@
+//! Injects and heals the faults of a round, and knows what the cluster can still do.
+
+use std::collections::BTreeSet;
+use std::process::Command;
+use std::time::Duration;
+use std::{fs, thread};
+
+use super::cluster::{Cluster, DATA, LIBRARY, ON_OWN_DISK};
+use super::eventually;
+use super::schedule::Fault;
+use crate::internal::machines::Service;
+use crate::pg::Result;
+use crate::process;
+
+/// How long a machine may take to stop, or to be refused or reported.
+const REACTION_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long machines of two foundings run side by side.
+const MIXED_TIME: Duration = Duration::from_secs(8);
+
+/// Replaces a machine's packet filter by an empty one.
+const NO_FILTER: &str = "nft 'flush ruleset; add table inet t; \
+    add chain inet t c { type filter hook input priority 0; }'";
+
+/// The faults in effect. Machines are named by their index.
+#[derive(Default)]
+pub(super) struct Faults {
+    injected: Vec<(Fault, usize)>,
+    /// The directions in which packets are dropped.
+    broken: BTreeSet<(usize, usize)>,
+    duplicate: Option<Service>,
+}
+
+impl Faults {
+    pub(super) fn inject(
+        &mut self,
+        cluster: &mut Cluster,
+        fault: Fault,
+        primary: usize,
+        target: usize,
+    ) -> Result {
+        let index = (primary + target) % 3;
+        let [next, last] = [1, 2].map(|offset| (index + offset) % 3);
+        self.injected.push((fault, index));
+        let server = cluster.server(index);
+        let run = |script: &str| drop(server.machine.run(script));
+        let freeze = |pattern: &str| run(&format!("pkill -STOP -f '{pattern}' || true"));
+        match fault {
+            Fault::Links => {
+                let bits = (0..6).filter(|bit| target & (1 << bit) != 0);
+                let direction = |bit: usize| (bit / 2, bit / 2 + 1 + bit % 2);
+                let shifted = |(from, to)| ((primary + from) % 3, (primary + to) % 3);
+                self.broken.extend(bits.map(direction).map(shifted));
+            }
+            Fault::Link => self.broken.extend([(index, next), (next, index)]),
+            Fault::Isolate => {
+                self.broken.extend([(index, next), (next, index), (index, last), (last, index)])
+            }
+            Fault::PowerLoss => server.power_off()?,
+            Fault::Stop => server.service.iter().for_each(|service| service.signal("TERM")),
+            Fault::FreezeSupervisor => freeze("^quorate serve"),
+            Fault::FreezeWriter => freeze("[ ]writer --leashed"),
+            Fault::FreezePostmaster => freeze("^[^ ]*/postgres "),
+            Fault::FreezeNodes => freeze("[ ]node --leashed"),
+            Fault::HungDisk => run(&format!("{ON_OWN_DISK}; fsfreeze -f {DATA}")),
+            Fault::FullDisk => {
+                run(&format!("{ON_OWN_DISK}; fallocate -l 6G {DATA}/filler || true"))
+            }
+            Fault::EmptyDisk => {
+                server.power_off()?;
+                fs::remove_file(&server.image)?;
+                server.boot();
+            }
+            Fault::RevertedDisk => revert(cluster, index)?,
+            Fault::EmptyBoot => boot_without_disks(cluster)?,
+            Fault::Duplicate => {
+                let script = format!(
+                    "rm -rf {DATA}
+                     exec quorate serve --config cluster/server/quorate.toml --machine {}",
+                    server.machine.name
+                );
+                self.duplicate = Some(cluster.operator.start("duplicate", &["sh", "-c", &script]));
+            }
+            Fault::OtherUser => {
+                let edit = "s/^postgres:x:[0-9]*/postgres:x:$(($(id -u postgres) + 2000))/";
+                run(&format!("sed -i \"{edit}\" /etc/passwd"));
+                server.power_off()?;
+                server.boot();
+            }
+            Fault::MissingLibrary => run(&format!("mv {LIBRARY} {LIBRARY}.away")),
+            Fault::ClockStep => run("echo -120 >clock.new; mv clock.new clock"),
+            Fault::SlowBucket => cluster.bucket.signal("STOP"),
+            Fault::FailingBucket => {
+                let rule = "nft add rule inet t c tcp dport 8333 reject with tcp reset";
+                cluster.run(&format!("{NO_FILTER}; {rule}"))?;
+            }
+        }
+        self.filter(cluster);
+        Ok(())
+    }
+
+    /// Brings the packet filter of each running machine up to date, in one step.
+    fn filter(&self, cluster: &mut Cluster) {
+        for index in 0..3 {
+            let senders = self.broken.iter().filter(|(_, to)| *to == index);
+            let addresses = senders.map(|(from, _)| cluster.server(*from).machine.address());
+            let rules: String = addresses
+                .map(|from| format!("'; add rule inet t c ip saddr {from} drop'"))
+                .collect();
+            let server = cluster.server(index);
+            if server.service.is_some() {
+                server.machine.run(&format!("{NO_FILTER}{rules}"));
+            }
+        }
+    }
+
+    fn has(&self, index: usize, faults: &[Fault]) -> bool {
+        faults.iter().any(|fault| self.injected.contains(&(*fault, index)))
+    }
+
+    /// Returns whether the machine's endpoints and status page can be expected to respond.
+    pub(super) fn responds(&self, index: usize) -> bool {
+        !self.has(index, &[Fault::PowerLoss, Fault::Stop, Fault::FreezeSupervisor])
+    }
+
+    /// Returns whether a machine that can run the primary reaches a write quorum.
+    pub(super) fn allow_commits(&self) -> bool {
+        use Fault::{
+            EmptyDisk, FreezeNodes, FreezeSupervisor, FreezeWriter, FullDisk, HungDisk,
+            MissingLibrary, PowerLoss, Stop,
+        };
+
+        let is_up = |index: &usize| !self.has(*index, &[PowerLoss, Stop, HungDisk, FullDisk]);
+        let storage =
+            (0..3).filter(is_up).filter(|index| !self.has(*index, &[FreezeNodes, EmptyDisk]));
+        (0..3).filter(is_up).any(|own| {
+            let is_linked = |other: &usize| {
+                !self.broken.contains(&(own, *other)) && !self.broken.contains(&(*other, own))
+            };
+            !self.has(own, &[FreezeSupervisor, FreezeWriter, MissingLibrary])
+                && storage.clone().filter(is_linked).count() >= 2
+        })
+    }
+
+    pub(super) fn heal(mut self, cluster: &mut Cluster) -> Result {
+        self.broken.clear();
+        self.filter(cluster);
+        cluster.run(NO_FILTER)?;
+        cluster.bucket.signal("CONT");
+        for server in &mut cluster.servers {
+            if server.service.is_none() {
+                server.boot();
+            }
+            server.machine.run(&format!(
+                "{ON_OWN_DISK}; fsfreeze -u {DATA} 2>/dev/null || true; rm -f {DATA}/filler
+                 [ -e {LIBRARY} ] || mv {LIBRARY}.away {LIBRARY}
+                 echo +0 >clock.new; mv clock.new clock
+                 pkill -CONT -f quorate"
+            ));
+        }
+        for index in (0..3).filter(|index| self.has(*index, &[Fault::Stop])) {
+            let server = cluster.server(index);
+            await_exit(server.service.as_mut(), "a machine does not stop")?;
+            server.power_off()?;
+            server.boot();
+        }
+        await_exit(self.duplicate.as_mut(), "a second process with a machine's name is not refused")
+    }
+}
+
+fn await_exit(service: Option<&mut Service>, otherwise: &str) -> Result {
+    let Some(service) = service else { return Ok(()) };
+    eventually(REACTION_TIMEOUT, || Ok(service.exit_status().map(drop).ok_or(otherwise)?))
+}
+
+/// Copies a machine's disk, lets it run, and then returns to the copy.
+fn revert(cluster: &mut Cluster, index: usize) -> Result {
+    let server = cluster.server(index);
+    let copy = server.image.with_extension("copy");
+    server.power_off()?;
+    process::output(Command::new("cp").arg("--sparse=always").args([&server.image, &copy]))?;
+    server.boot();
+    let ready = format!("curl -fsSm 5 {}:7400/ready", server.machine.host());
+    eventually(REACTION_TIMEOUT, || cluster.run(&ready))?;
+    let server = cluster.server(index);
+    server.power_off()?;
+    fs::rename(copy, &server.image)?;
+    server.boot();
+    eventually(REACTION_TIMEOUT, || {
+        let is_reported = cluster.status()?.text("/verdict/words").contains("back in time");
+        Ok(is_reported.then_some(()).ok_or("a disk that went back in time is not reported")?)
+    })?;
+    let script = format!("for file in {DATA}/*/reverted; do rm -r \"${{file%/*}}\"; done");
+    cluster.server(index).machine.run(&script);
+    Ok(())
+}
+
+fn boot_without_disks(cluster: &mut Cluster) -> Result {
+    for server in &mut cluster.servers {
+        server.power_off()?;
+        fs::rename(&server.image, server.image.with_extension("real"))?;
+    }
+    cluster.servers.iter_mut().for_each(|server| server.boot());
+    // A cluster that refuses to start is right too.
+    let _ = eventually(REACTION_TIMEOUT, || cluster.query("select"));
+    // Its metadata then has had more updates than the real one.
+    let _ = cluster.run("for n in $(seq 20); do quorate repair --resume; done");
+    for server in cluster.servers.iter_mut().rev() {
+        server.power_off()?;
+        fs::rename(server.image.with_extension("real"), &server.image)?;
+        server.boot();
+        thread::sleep(MIXED_TIME);
+    }
+    Ok(())
+}

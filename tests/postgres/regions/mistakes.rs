@@ -1,0 +1,90 @@
+//! Failovers to the wrong region, and regions that return with an outdated view.
+
+use std::fs;
+use std::process::Command;
+
+use super::{ROWS, Region};
+use crate::support::machines::output_of;
+use crate::support::{require, unused_path, wait_long_until};
+
+const ALONE: &[&str] = &["--no-standby"];
+
+fn three(name: &str) -> [Region; 3] {
+    require::postgres();
+    let [west, north] = ["west", "north"].map(|own| Region::empty(&format!("{name}-{own}"), ALONE));
+    [Region::primary(&format!("{name}-east"), ALONE), west, north]
+}
+
+#[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
+fn a_failover_to_a_lagging_region_is_refused_or_the_commits_are_saved() {
+    let [east, west, north] = three("lagging");
+    east.add("west", &west, &["--max-loss", "0s"]);
+    east.add("north", &north, &[]);
+    let north = north.down();
+    east.query("insert into t values (1)");
+    east.down();
+    let north = Region::start(north, ALONE);
+    north.refuses(&["region", "failover"], "commits that this one lacks");
+
+    let west = west.down();
+    north.run(&["region", "failover"]);
+    let west = Region::start(west, ALONE);
+    north.wait_until_caught_up("west");
+    assert_eq!(west.query(ROWS), "");
+    assert_eq!(west.saved_rows("lagging-lost"), "1");
+}
+
+#[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
+fn a_region_finds_a_primary_that_it_missed_and_keeps_a_later_failover() {
+    let [east, west, north] = three("missed");
+    east.add("north", &north, &["--primary-name", "east"]);
+    let north = north.down();
+    east.add("west", &west, &[]);
+    east.run(&["region", "switchover", "west"]);
+    let north = Region::start(north, ALONE);
+    west.wait_until_caught_up("north");
+
+    let north = north.down();
+    west.run(&["region", "switchover", "east"]);
+    east.run(&["region", "switchover", "west"]);
+    let west = west.down();
+    east.down();
+    let north = Region::start(north, ALONE);
+    north.run(&["region", "failover"]);
+    north.query("insert into t values (1)");
+    let west = Region::start(west, ALONE);
+    wait_long_until("the old primary is contested", || west.status()["problem"].is_string());
+    wait_long_until("the new one knows", || north.status()["problem"].is_string());
+    assert_eq!(north.status()["role"], "primary");
+    north.run(&["region", "failover"]);
+    north.wait_until_caught_up("west");
+    assert_eq!(west.query(ROWS), "1");
+}
+
+#[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
+fn a_reverted_primary_region_is_refused_and_gets_its_commits_back() {
+    require::postgres();
+    let east = Region::primary("reverted-east", ALONE);
+    let west = Region::empty("reverted-west", ALONE);
+    east.add("west", &west, &["--primary-name", "east"]);
+    let home = east.down();
+    let copy = unused_path("regions-reverted-copy");
+    output_of(Command::new("cp").arg("-a").args([&home, &copy]));
+    let east = Region::start(home, ALONE);
+    east.query("insert into t values (1); checkpoint");
+    east.wait_until_caught_up("west");
+    let home = east.down();
+    fs::remove_dir_all(&home).unwrap();
+    fs::rename(copy, &home).unwrap();
+
+    // The second start has a higher epoch than any that `west` has followed.
+    let east = Region::start(Region::start(home, ALONE).down(), ALONE);
+    east.wait_for_peer("west", |peer| peer["problem"].to_string().contains("a later state"));
+    west.run(&["region", "failover"]);
+    west.wait_until_caught_up("east");
+    west.run(&["region", "switchover", "east"]);
+    assert_eq!(east.query(ROWS), "1");
+}
