@@ -370,6 +370,6 @@ fn a_region_with_other_data_is_refused_and_unchanged() {
     let (primary, other) = (Site::primary("other-p"), Site::primary("other-q"));
     let before = other.volume.vdl();
     let error = Session::start(&primary, &other).end().0.unwrap_err();
-    assert_eq!(error.to_string(), "the other region holds another database");
+    assert!(matches!(error, RegionError::RefusedByPeer(RegionRefusal::OtherDatabase)), "{error}");
     assert_eq!(other.volume.vdl(), before);
 }

@@ -8,6 +8,9 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
 use quorate_postgres::temporary;
+use quorate_runtime::addresses::AddressMap;
+use quorate_runtime::env::real::RealEnvironment;
+use quorate_wire::config::FIRST;
 use serde_json::Value;
 
 use super::{commands, page, read};
@@ -62,7 +65,7 @@ impl Deployment {
     /// Creates a deployment in its own loopback subnet.
     fn new(name: &str, network: u32) -> Self {
         // All of 127.0.0.0/8 is local. The pid keeps concurrent test runs apart.
-        let network = format!("127.{}.", (std::process::id() * 6 + network) % 250 + 1);
+        let network = format!("127.{}.", (std::process::id() * 7 + network) % 250 + 1);
         let directory = directory(name);
         for folder in ["etc", "var/writer", "var/second"] {
             fs::create_dir_all(directory.join(folder)).unwrap();
@@ -182,6 +185,13 @@ impl Deployment {
         self.kill(&format!("/etc/quorate/{node}.toml"));
         let disk = self.here(&format!("/var/lib/quorate/{node}"));
         fs::rename(&disk, format!("{disk}.lost")).unwrap();
+    }
+
+    /// Undoes [`Self::lose`].
+    fn bring_back(&mut self, node: &str) {
+        let disk = self.here(&format!("/var/lib/quorate/{node}"));
+        fs::rename(format!("{disk}.lost"), disk).unwrap();
+        self.start("node", &format!("/etc/quorate/{node}.toml"));
     }
 
     /// Loses `c2`, and starts the node that is to take its place.
@@ -453,7 +463,6 @@ fn commands_name_the_members_that_their_configuration_lacks() {
 /// They have not heard that they are retired, and lack all later commits.
 #[test]
 fn retired_disks_are_not_the_survivors_of_a_second_rebuild() {
-    let config = |node: &str| format!("/etc/quorate/{node}.toml");
     let mut deployment = Deployment::new("operations-retired", 5);
     deployment.start_all();
     deployment.lose_three();
@@ -461,11 +470,7 @@ fn retired_disks_are_not_the_survivors_of_a_second_rebuild() {
     deployment.give("write 7 later");
     WRITERS.into_iter().for_each(|writer| deployment.kill(writer));
     ["b2", "c1", "c2"].into_iter().for_each(|node| deployment.lose(node));
-    for node in ["a1", "a2", "b1"] {
-        let disk = deployment.here(&format!("/var/lib/quorate/{node}"));
-        fs::rename(format!("{disk}.lost"), disk).unwrap();
-        deployment.start("node", &config(node));
-    }
+    ["a1", "a2", "b1"].into_iter().for_each(|node| deployment.bring_back(node));
     let is_refused = |deployment: &Deployment, options: &str, source: &str| {
         let words = format!("repair --lost D,E,F --timeout 1 --config {options}");
         let words: Vec<String> = words.split(' ').map(String::from).collect();
@@ -475,18 +480,37 @@ fn retired_disks_are_not_the_survivors_of_a_second_rebuild() {
             refusal.contains("cannot rebuild from A#0")
         });
     };
-    let operator = config("operator");
-    is_refused(&deployment, &operator, "retired-disks.txt");
-    let record = deployment.here("/etc/quorate/retired-disks.txt");
-    let lines = fs::read_to_string(&record).unwrap();
-    let disks: Vec<&str> = lines.lines().map(|line| line.split_once(' ').unwrap().1).collect();
-    assert_eq!(disks, ["A#0", "B#0", "C#0"]);
-    fs::remove_file(record).unwrap();
+    let operator = "/etc/quorate/operator.toml";
+    is_refused(&deployment, operator, "members-");
+    let record =
+        format!("/etc/quorate/members-{}", deployment.status()["volume"].as_str().unwrap());
+    fs::remove_file(deployment.here(&record)).unwrap();
 
-    is_refused(&deployment, WRITERS[0], "the address map in");
+    is_refused(&deployment, WRITERS[0], "members-");
     is_refused(&deployment, &format!("{operator} --by 10.0.1.1:7012"), "the node at");
     deployment.start("writer", WRITERS[1]);
     wait_until("the standby is up", || deployment.status()["others"][0]["stands_by"] == true);
-    is_refused(&deployment, &operator, "the writer at");
+    is_refused(&deployment, operator, "the writer at");
+    deployment.clear();
+}
+
+/// The address maps keep them as the newest disks at their positions.
+#[test]
+fn replacements_that_never_joined_do_not_hide_the_members() {
+    let mut deployment = Deployment::new("operations-unused", 6);
+    deployment.start_all();
+    let directory = PathBuf::from(deployment.here("/var/lib/quorate/c1"));
+    deployment.lose_three();
+    wait_until("a member knows the replacements", || {
+        let map = AddressMap::kept(&mut RealEnvironment::new().unwrap(), &directory, FIRST);
+        map.unwrap().unwrap().seats().filter(|node| node.place.incarnation.get() == 1).count() == 3
+    });
+    WRITERS.into_iter().for_each(|writer| deployment.kill(writer));
+    for node in ["a1", "a2", "b1"] {
+        deployment.kill(&format!("/etc/quorate/{node}-new.toml"));
+        deployment.bring_back(node);
+    }
+    WRITERS.into_iter().for_each(|writer| deployment.start("writer", writer));
+    deployment.wait_until_healthy();
     deployment.clear();
 }

@@ -119,7 +119,7 @@ pub(crate) fn open_without(
     let mut survivors = there;
     survivors.retain(|id| newest.knows(id.position, id.incarnation));
     let witnesses = lost.iter().map(|node| node.address).chain(replacements.iter().copied());
-    retired_disks::check(&target.writer_file(), &survivors, &Vec::from_iter(witnesses))?;
+    retired_disks::check(&target.writer_file(), &newest, &survivors, &Vec::from_iter(witnesses))?;
     // The recovery knows lost nodes by address, which a replacement may have taken over.
     lost.retain(|node| {
         !query(&file, node).is_some_and(|(id, _)| newest.knows(id.position, id.incarnation))
@@ -134,12 +134,8 @@ pub(crate) fn open_without(
     };
     // The regular writers continue from the membership that this recovery stores.
     drop(Volume::open(config)?);
-    if let Some(config) = &target.config
-        && let Some((_, membership)) =
-            survivors.iter().find_map(|id| query(&file, at(&file, id.position)?))
-    {
-        retired_disks::record(config, file.access().volume, &membership);
-    }
+    let addresses = survivors.iter().filter_map(|id| Some(at(&file, id.position)?.address));
+    retired_disks::record(&target.writer_file(), addresses)?;
     Ok(true)
 }
 

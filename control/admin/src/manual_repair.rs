@@ -190,10 +190,10 @@ pub fn run(
     }
     let reports = outcomes?.into_iter();
     if let Some(config) = &target.config
-        && let Ok(members) = hands.connect().and_then(|mut writer| writer.members())
-        && let Some(first) = members.groups.first()
+        && let Ok(members) = members(&mut *hands, FIRST)
     {
-        retired_disks::record(config, access.volume, &first.membership);
+        let up = members.iter().filter(|member| member.is_up);
+        retired_disks::record(config, up.filter_map(|member| member.address))?;
     }
     Ok(reports.map(|(group, outcome)| report(&mut *hands, &access, group, outcome)).collect())
 }

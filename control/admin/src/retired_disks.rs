@@ -1,140 +1,95 @@
 //! Keeps a forced rebuild from taking retired disks for survivors.
 //!
 //! A disk that was replaced while it was down does not know that, and lacks all later commits. So
-//! the rebuild asks every other source: the writers, the other nodes that it can name, and the
-//! record that repairs leave beside their configuration.
+//! the rebuild asks every other source for a newer membership: the writers, the other nodes that it
+//! can name, and the record beside its configuration.
 
-use std::collections::BTreeSet;
-use std::fs::{self, File};
-use std::io::{self, Write};
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use quorate_cluster::Result;
-use quorate_core::id::{Incarnation, Position, SEGMENTS_MAX, SegmentId};
+use quorate_core::id::{Position, SegmentId};
 use quorate_core::membership::Membership;
-use quorate_core::quorum::QuorumSet;
-use quorate_runtime::addresses::AddressMap;
 use quorate_runtime::env::real::RealEnvironment;
 use quorate_runtime::hosts;
 use quorate_runtime::tls::Access;
 use quorate_volume::config_file::WriterFile;
-use quorate_volume::internal::writer_addresses;
+use quorate_volume::internal::member_record;
 use quorate_volume::status::{self, StatusError};
-use quorate_wire::config::{FIRST, VolumeId};
-use quorate_wire::placement::GroupAddresses;
-use quorate_wire::wire::HelloRefusal;
-
-/// The record of earlier repairs. Each line has a volume ID, a space and a segment ID.
-const FILE: &str = "retired-disks.txt";
+use quorate_wire::config::FIRST;
+use quorate_wire::wire::{HelloRefusal, Status};
 
 /// How long a node or a writer may take to respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Fails if one of the `survivors` is known to be retired. `config` is a writer's configuration
-/// file, and `nodes` are the addresses of all nodes that may know.
-pub(crate) fn check(config: &Path, survivors: &[SegmentId], nodes: &[SocketAddr]) -> Result<()> {
-    let refuse = |source: String, is_retired: &dyn Fn(SegmentId) -> bool| {
-        let Some(disk) = survivors.iter().find(|disk| is_retired(**disk)) else { return Ok(()) };
+/// Fails if one of the `survivors`, which have the `membership`, is known to be retired. `config`
+/// is a writer's configuration file, and `nodes` are the addresses of all nodes that may know.
+pub(crate) fn check(
+    config: &Path,
+    membership: &Membership,
+    survivors: &[SegmentId],
+    nodes: &[SocketAddr],
+) -> Result<()> {
+    let refuse = |source: String, is_retired: &dyn Fn(&SegmentId) -> bool| {
+        let Some(disk) = survivors.iter().find(|disk| is_retired(disk)) else { return Ok(()) };
         Err(format!(
-            "cannot rebuild from {disk}: according to {source} it has been replaced, so it may \
-             lack commits. Hint: stop {disk}, start the current nodes, and list them under \
-             `members` in the configuration"
+            "cannot rebuild from {disk}: according to {source} it was retired, so it may lack \
+             commits. Hint: start the current nodes in its place, and list them under `members` in \
+             the configuration"
         ))
+    };
+    let compare = |source: String, known: Option<Status>| {
+        let newer =
+            known.map(|known| known.membership).filter(|known| known.epoch() > membership.epoch());
+        refuse(source, &|disk| {
+            newer.is_some_and(|newer| !newer.knows(disk.position, disk.incarnation))
+        })
     };
     let (volume, listen) = WriterFile::load(config)?;
     let access = volume.access();
 
-    let recorded = read(&path(config))?;
-    let source = path(config).display().to_string();
-    refuse(source, &|disk| recorded.contains(&line(volume.volume, disk)))?;
-
-    if let Some(home) = &volume.home
-        && let Some(map) = AddressMap::kept(&mut RealEnvironment::new()?, home, FIRST)?
-    {
-        let source = format!("the address map in {}", home.display());
-        refuse(source, &|disk| has_successor(&map.told(), disk))?;
+    refuse(config.display().to_string(), &|disk| {
+        let mut listed = volume.joined.iter().filter(|(group, _)| *group == FIRST);
+        listed.any(|(_, node)| {
+            node.position == disk.position && node.place.incarnation > disk.incarnation
+        })
+    })?;
+    if let Some(home) = &volume.home {
+        let path = home.join(member_record::file_name(volume.volume)).display().to_string();
+        let record = member_record::load(&mut RealEnvironment::new()?, home, volume.volume);
+        let record = record.map_err(|error| format!("cannot read {path}: {error}"))?;
+        compare(path, record)?;
     }
     for writer in WriterFile::others(config)?.into_iter().chain([listen]) {
-        if let Some(map) = writer_addresses(writer, &access, RESPONSE_TIMEOUT) {
-            let source = format!("the writer at {}", hosts::display(writer));
-            refuse(source, &|disk| has_successor(&map, disk))?;
-        }
+        let record = member_record::ask_writer(writer, &access, RESPONSE_TIMEOUT);
+        compare(format!("the writer at {}", hosts::display(writer)), record)?;
     }
     for node in nodes {
-        if let Some(membership) = membership_at(*node, &access) {
-            let source = format!("the node at {}", hosts::display(*node));
-            refuse(source, &|disk| retired(&membership).contains(&disk))?;
-        }
+        compare(format!("the node at {}", hosts::display(*node)), status_at(*node, &access))?;
     }
     Ok(())
 }
 
-/// Adds the disks that have left the first group's `membership` to the record beside `config`.
-pub(crate) fn record(config: &Path, volume: VolumeId, membership: &Membership) {
-    let path = path(config);
-    let append = || -> Result<()> {
-        let recorded = read(&path)?;
-        let lines = retired(membership).into_iter().map(|disk| line(volume, disk));
-        let added: String =
-            lines.filter(|line| !recorded.contains(line)).map(|line| line + "\n").collect();
-        if !added.is_empty() {
-            let mut file = File::options().create(true).append(true).open(&path)?;
-            file.write_all(added.as_bytes())?;
-            file.sync_all()?;
-        }
-        Ok(())
-    };
-    // The repair has taken effect, and must continue with a read-only configuration directory.
-    if let Err(error) = append() {
-        tracing::warn!(path = %path.display(), %error, "cannot record the retired disks");
+/// Records the newest membership of the `nodes` beside `config`, as a writer does.
+pub(crate) fn record(config: &Path, nodes: impl Iterator<Item = SocketAddr>) -> Result<()> {
+    let (volume, _) = WriterFile::load(config)?;
+    let statuses = nodes.filter_map(|node| status_at(node, &volume.access()));
+    if let Some((home, newest)) =
+        volume.home.as_ref().zip(statuses.max_by_key(|status| status.membership.epoch()))
+    {
+        member_record::store(&mut RealEnvironment::new()?, home, volume.volume, &newest);
     }
+    Ok(())
 }
 
-fn path(config: &Path) -> PathBuf {
-    config.with_file_name(FILE)
-}
-
-fn line(volume: VolumeId, disk: SegmentId) -> String {
-    format!("{volume} {disk}")
-}
-
-fn read(path: &Path) -> Result<BTreeSet<String>> {
-    match fs::read_to_string(path) {
-        Ok(text) => Ok(text.lines().map(|line| line.trim().to_string()).collect()),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BTreeSet::new()),
-        Err(error) => Err(format!("cannot read {}: {error}", path.display()).into()),
-    }
-}
-
-/// How many incarnations of a position are considered. An operator may choose any number.
-const INCARNATIONS_MAX: u32 = 1_000;
-
-/// Returns the disks that can never be members of `membership` or of its successors.
-fn retired(membership: &Membership) -> Vec<SegmentId> {
-    let used = Position::first(SEGMENTS_MAX).flat_map(|position| {
-        // The spare positions have no initial disk.
-        let first = u32::from(position.index() >= QuorumSet::AURORA.members());
-        let last = membership.incarnation(position).get().min(INCARNATIONS_MAX);
-        (first..=last)
-            .map(move |number| SegmentId { position, incarnation: Incarnation::new(number) })
-    });
-    used.filter(|disk| !membership.knows(disk.position, disk.incarnation)).collect()
-}
-
-fn has_successor(map: &GroupAddresses, disk: SegmentId) -> bool {
-    let mut entries = map.seats.iter();
-    entries
-        .any(|entry| entry.position == disk.position && entry.place.incarnation > disk.incarnation)
-}
-
-/// Returns the first group's membership at the node with this address, whatever its position.
-fn membership_at(address: SocketAddr, access: &Access) -> Option<Membership> {
+/// Returns the status of the first group's segment at `address`, whatever its position.
+fn status_at(address: SocketAddr, access: &Access) -> Option<Status> {
     let ask = |position| status::ask(address, access, FIRST, position, RESPONSE_TIMEOUT);
-    let status = match ask(Position::new(0)?) {
-        Err(StatusError::Refused(HelloRefusal::WrongSegment { position, .. })) => ask(position),
-        other => other,
-    };
-    Some(status.ok()?.membership)
+    match ask(Position::new(0)?) {
+        Err(StatusError::Refused(HelloRefusal::WrongSegment { position, .. })) => {
+            ask(position).ok()
+        }
+        other => other.ok(),
+    }
 }

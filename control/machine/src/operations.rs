@@ -121,7 +121,9 @@ impl Operator {
                 let named =
                     nodes.iter().filter(|node| options.lost.iter().any(|it| is_named(node, it)));
                 named.clone().try_for_each(|node| repairs::check_reachable(context, node))?;
-                *lock(&context.lost) = named.map(|node| node.disk).collect();
+                let lost = named.map(|node| node.disk).collect();
+                repairs::check_survivors(&nodes, &lost)?;
+                *lock(&context.lost) = lost;
                 let result = self.executor.execute(request, task);
                 lock(&context.lost).clear();
                 result

@@ -12,6 +12,7 @@ use quorate_runtime::clock::{Clock, Timestamp};
 
 use crate::context::Context;
 use crate::metadata::Node;
+use crate::register::Voters;
 
 /// The `kind` of a repair.
 pub(crate) const REPAIR: &str = "repair";
@@ -59,6 +60,24 @@ pub(crate) fn take_turn(context: &Context, own: &str, options: &RepairOptions) -
     Ok(())
 }
 
+/// Fails if the nodes that vote on the metadata, without the `lost` ones, may lack commits. The
+/// other `nodes` may run too, but an earlier forced recovery may have retired them.
+pub(crate) fn check_survivors(nodes: &[Node], lost: &Voters) -> Result<()> {
+    let voters = nodes.iter().filter(|node| node.is_voter);
+    if 2 * voters.clone().filter(|node| !lost.contains(&node.disk)).count()
+        >= voters.clone().count()
+    {
+        return Ok(());
+    }
+    let names: Vec<&str> = voters.map(|node| &*node.name).collect();
+    Err(format!(
+        "cannot open the volume: at least half of {} are needed to recover every acknowledged \
+         write. Hint: restore the directory of another one exactly as it last was, or the backup",
+        names.join(", ")
+    )
+    .into())
+}
+
 /// Fails if the machine of a `node` that is declared lost does not respond. It may be running a
 /// newer state of the database, behind a partition or after an earlier forced recovery.
 pub(crate) fn check_reachable(context: &Context, node: &Node) -> Result<()> {
@@ -71,7 +90,7 @@ pub(crate) fn check_reachable(context: &Context, node: &Node) -> Result<()> {
     Err(format!(
         "cannot declare {name} lost: its machine `{machine}` is unreachable, and may have newer \
          commits than the remaining nodes. Hint: start `quorate serve` there. If the machine is \
-         gone, start a new one with its name, or remove it from the configuration"
+         gone, start a new one with its name and an empty data directory"
     )
     .into())
 }
@@ -81,4 +100,24 @@ fn cancel(context: &Context, machine: &str, id: String) {
     let Some(peer) = context.peer(machine) else { return drop(context.operations.cancel(&id)) };
     let call = Call { id, is_forwarded: true, ..Call::default() };
     let _ = peer.operator.call::<Operation>(Route::CancelOperation, &call, RESPONSE_TIMEOUT);
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use serde_json::Value;
+
+    use super::*;
+
+    #[test]
+    fn nodes_that_were_declared_lost_are_no_survivors() {
+        let file: Value = include_str!("../golden/1/metadata.json").parse().unwrap();
+        let nodes = file.pointer("/contents/value/nodes").unwrap().clone();
+        let mut nodes: Vec<Node> = serde_json::from_value(nodes).unwrap();
+        let last: Voters = nodes.iter().skip(3).map(|node| node.disk).collect();
+        assert!(check_survivors(&nodes, &last).is_ok());
+        nodes.iter_mut().take(3).for_each(|node| node.is_voter = false);
+        assert!(check_survivors(&nodes, &last).is_err());
+    }
 }

@@ -12,6 +12,7 @@ use quorate_core::effect::{WriterEffect, WriterInput};
 use quorate_core::epoch::VolumeEpoch;
 use quorate_core::id::{InstanceId, PgId, Position, SegmentSet};
 use quorate_core::lsn::Lsn;
+use quorate_core::membership::Membership;
 use quorate_core::membership::StepRefusal;
 use quorate_core::message::ToWriter;
 use quorate_core::refusal::Refusal;
@@ -23,6 +24,7 @@ use quorate_runtime::env::{Environment, Event};
 use quorate_runtime::frontier::Frontier;
 use quorate_runtime::link::LinkEvent;
 use quorate_runtime::mailbox::Mailbox;
+use quorate_wire::wire::Status;
 use quorate_wire::wire::client::{ClientWelcome, Totals};
 use quorate_wire::wire::{Envelope, Frame};
 
@@ -40,6 +42,7 @@ use super::recovery::Recovery;
 use super::reply::{Outbox, Reply, Waiter};
 use super::{Command, Committed, Opened, VolumeConfig, VolumeError};
 use crate::backoff::Backoff;
+use crate::internal::member_record;
 
 mod backtracking;
 mod commit_latency;
@@ -48,6 +51,7 @@ mod issuing;
 mod members;
 mod opening;
 mod readers;
+mod reported;
 mod reports;
 mod sending;
 mod serving;
@@ -96,6 +100,10 @@ pub struct VolumeDriver<E: Environment, R: Rules = Sound> {
     backoff: Option<Backoff>,
     /// The address map of each group.
     books: Vec<AddressMap>,
+    /// Before the volume is open: each group's newest membership, if a read quorum of it responds.
+    reported: Vec<Option<Membership>>,
+    /// See [`member_record`].
+    record: Option<Status>,
     /// Segments whose reachability is checked before they join.
     candidates: Option<(PgId, SegmentSet)>,
     /// Why the writer has refused a step.
@@ -193,6 +201,11 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         let instance = InstanceId::new(env.random()?);
         let now = env.now();
         let books = members::books(&mut env, &config)?;
+        // The segments supply a damaged one again.
+        let record = config
+            .home
+            .as_ref()
+            .and_then(|home| member_record::load(&mut env, home, config.volume).ok()?);
         let until = now.after(config.patience);
         let images = Images::new(config.images_max);
         let leases = Leases::new(now, config.grace);
@@ -216,6 +229,8 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
             instance,
             backoff: None,
             books,
+            reported: Vec::new(),
+            record,
             candidates: None,
             step_refused: None,
             peers: Vec::new(),
@@ -458,6 +473,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
                 self.reads.lost((peer.group, peer.position), now);
             }
         }
+        self.follow_reported_members();
         self.tick_failure_detector(now);
         self.tick_recovery(now);
         if !matches!(self.phase, Phase::Over(_)) {

@@ -9,13 +9,12 @@ use std::time::Duration;
 
 use quorate_core::id::ReaderId;
 use quorate_core::message::FromReader;
-use quorate_runtime::addresses::AddressMap;
 use quorate_runtime::clock::Timestamp;
 use quorate_runtime::connection::Connection;
 use quorate_runtime::env::{Environment, Stream, Token};
 use quorate_wire::config::VolumeId;
 use quorate_wire::wire::client::{ClientRequest, ClientWelcome};
-use quorate_wire::wire::{self, Envelope, Frame, Hello, HelloRefusal, Role};
+use quorate_wire::wire::{self, Envelope, Frame, Hello, HelloRefusal, Role, Status};
 
 use super::reply::Outbox;
 
@@ -230,13 +229,14 @@ impl<L, S: Stream> InboundConnections<L, S> {
     }
 
     /// Returns a client's next request, or `None` if it has none or is paused. A handshake is
-    /// answered with `welcome`. An observer is refused, and then receives the `addresses`.
+    /// answered with `welcome`. An observer is refused, and then receives the record of the
+    /// `members`.
     pub(crate) fn next(
         &mut self,
         token: Token,
         volume: VolumeId,
         welcome: Result<ClientWelcome, HelloRefusal>,
-        addresses: Option<&AddressMap>,
+        members: Option<&Status>,
         now: Timestamp,
     ) -> Option<Asked> {
         loop {
@@ -278,7 +278,7 @@ impl<L, S: Stream> InboundConnections<L, S> {
                 Ok(Some(Frame { envelope: Envelope::Hello(hello), .. }))
                     if !caller.is_greeted() =>
                 {
-                    self.greet(token, &hello, volume, welcome, addresses, now);
+                    self.greet(token, &hello, volume, welcome, members, now);
                 }
                 Ok(Some(_)) => self.hang_up(token),
                 Err(error) => {
@@ -297,7 +297,7 @@ impl<L, S: Stream> InboundConnections<L, S> {
         hello: &Hello,
         volume: VolumeId,
         welcome: Result<ClientWelcome, HelloRefusal>,
-        addresses: Option<&AddressMap>,
+        members: Option<&Status>,
         now: Timestamp,
     ) {
         let greeted = self.callers.values().filter(|caller| caller.is_greeted()).count();
@@ -323,10 +323,10 @@ impl<L, S: Stream> InboundConnections<L, S> {
             }
             Err(refusal) => {
                 caller.send(&Envelope::Refused(refusal), &[]);
-                if let (Role::Observer, HelloRefusal::NoSegment, Some(addresses)) =
-                    (hello.role, refusal, addresses)
+                if let (Role::Observer, HelloRefusal::NoSegment, Some(status)) =
+                    (hello.role, refusal, members)
                 {
-                    caller.send(&Envelope::Seats(addresses.told()), &[]);
+                    caller.send(&Envelope::Status(*status), &[]);
                 }
                 self.hang_up(token);
             }

@@ -96,8 +96,9 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
             let joining = self.candidates.filter(|(of, _)| *of == group);
             let joining = joining.map_or(SegmentSet::EMPTY, |(_, joining)| joining);
             let wanted = membership.map(|membership| membership.everyone().or(joining));
+            let named = self.named_members(group);
             for SegmentAddress { position, place } in book.seats() {
-                let member = membership.and_then(|it| book.place_under(it, position));
+                let member = named.and_then(|named| book.place_under(&named, position));
                 let joins = joining.contains(position);
                 let place = member.filter(|_| !joins).unwrap_or(place);
                 if wanted.is_some_and(|wanted| !wanted.contains(position)) {
@@ -136,15 +137,14 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
     /// Completes the handshake with a segment. An outdated incarnation is rejected.
     pub(super) fn meet(&mut self, index: usize, welcome: &Welcome) {
         let now = self.env.now();
+        let named = self.named_members(welcome.status.group);
         let Some(peer) = self.peers.get_mut(index) else { return };
         let (group, position, address) = (peer.group, peer.position, peer.link.address());
         let incarnation = welcome.status.incarnation;
-        let writer = self.writer.as_ref();
         let is_named = |membership: &Membership| membership.knows(position, peer.incarnation);
         // A newer incarnation at the address of a member that was not replaced is an operator
         // error.
-        let is_other = incarnation != peer.incarnation
-            && writer.and_then(|writer| writer.membership(group)).is_some_and(is_named);
+        let is_other = incarnation != peer.incarnation && named.as_ref().is_some_and(is_named);
         if incarnation < peer.incarnation || is_other {
             return peer.link.fail(&mut self.env, now);
         }

@@ -87,7 +87,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
                     return;
                 }
                 let asked =
-                    self.callers.next(token, volume, welcome, self.books.first(), self.env.now());
+                    self.callers.next(token, volume, welcome, self.record.as_ref(), self.env.now());
                 let Some(asked) = asked else { break };
                 match asked {
                     Asked::OfReader(reader, message) => self.take_from_reader(reader, message),

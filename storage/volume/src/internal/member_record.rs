@@ -1,0 +1,70 @@
+//! A writer's record of which disks are members of the first group. It outlasts the loss of those
+//! disks, and so can show that others were retired.
+//!
+//! The record is the status of a segment that had the membership, because the wire carries that.
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_core::id::Position;
+use quorate_runtime::connection::Connection;
+use quorate_runtime::env::Environment;
+use quorate_runtime::tls::Access;
+use quorate_wire::config::{FIRST, VolumeId};
+use quorate_wire::wire::{self, Envelope, Hello, Role, Status};
+
+use crate::status::Blocking;
+
+/// Returns the record of the active or standby writer at `address`. A writer of
+/// version 0.1.0 sends none.
+#[must_use]
+pub fn ask_writer(address: SocketAddr, access: &Access, timeout: Duration) -> Option<Status> {
+    let stream = Blocking::connect(address, &access.transport, timeout).ok()?;
+    let mut connection = Connection::new(stream);
+    let position = Position::new(0)?;
+    let hello = Hello { volume: access.volume, group: FIRST, position, role: Role::Observer };
+    connection.send(Arc::new(wire::encode(&Envelope::Hello(hello), &[]).ok()?));
+    connection.ready(true, true);
+    connection.flush().ok()?;
+    let _refusal = connection.receive().ok()??;
+    connection.ready(true, true);
+    let Envelope::Status(status) = connection.receive().ok()??.envelope else { return None };
+    Some(status)
+}
+
+/// The file holds this magic, a checksum, and the encoded status.
+const MAGIC: [u8; 8] = *b"QRTMEMB\x01";
+
+/// Returns the name of the file.
+#[must_use]
+pub fn file_name(volume: VolumeId) -> String {
+    format!("members-{volume}")
+}
+
+/// Reads the record in `directory`, if there is one.
+pub fn load<E: Environment>(
+    env: &mut E,
+    directory: &Path,
+    volume: VolumeId,
+) -> io::Result<Option<Status>> {
+    let decode = |bytes: Vec<u8>| {
+        let (checksum, body) = bytes.strip_prefix(&MAGIC)?.split_first_chunk()?;
+        wire::decode_value(body).ok().filter(|_| crc32c::crc32c(body).to_le_bytes() == *checksum)
+    };
+    let bytes = env.kept(directory, &file_name(volume))?;
+    bytes.map(|bytes| decode(bytes).ok_or(io::ErrorKind::InvalidData.into())).transpose()
+}
+
+/// Replaces the record in `directory`. A failure is only logged: the membership has taken effect.
+pub fn store<E: Environment>(env: &mut E, directory: &Path, volume: VolumeId, status: &Status) {
+    let stored = wire::encode_value(status).map_err(io::Error::other).and_then(|body| {
+        let bytes = [&MAGIC[..], &crc32c::crc32c(&body).to_le_bytes(), &body].concat();
+        env.keep(directory, &file_name(volume), &bytes)
+    });
+    if let Err(error) = stored {
+        env.warn(&format!("cannot record the members in {}: {error}", directory.display()));
+    }
+}
