@@ -178,10 +178,18 @@ fn the_primary_avoids_and_leaves_a_machine_that_lacks_a_library() {
     for index in [primary, able] {
         deployment.machines[index].run("cp $(pg_config --pkglibdir)/auto_explain.so .");
     }
-    deployment.client().query("alter system set shared_preload_libraries = '/srv/auto_explain'");
     let name = &deployment.machines[lacking].name;
-    let refusal = deployment.quorate(&format!("pg switch --to {name} 2>&1 || true"));
-    assert!(refusal.contains("lacks the library"), "{refusal}");
+    let is_refused_for = |lack: &str| {
+        let refusal = deployment.quorate(&format!("pg switch --to {name} 2>&1 || true"));
+        assert!(refusal.contains(lack), "{refusal}");
+    };
+    for (folder, lack) in [("tsearch_data", "text search file"), ("extension", "plpgsql 1.0")] {
+        let hide = format!("mount -t tmpfs tmpfs $(pg_config --sharedir)/{folder}");
+        deployment.machines[lacking].run(&hide);
+        is_refused_for(lack);
+    }
+    deployment.client().query("alter system set shared_preload_libraries = '/srv/auto_explain'");
+    is_refused_for("lacks the library");
     let warning = format!("`{name}` cannot run the primary");
     wait_long_until("the status warns", || deployment.quorate("status").contains(&warning));
 

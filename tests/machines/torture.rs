@@ -29,6 +29,12 @@ fn a_short_seed_breaks_no_check() {
 }
 
 #[test]
+#[ignore = "system: needs PostgreSQL, FUSE, root and the tools of the torture test"]
+fn an_isolated_primary_loses_its_clients_to_a_machine_with_other_user_ids() {
+    passes("isolated", &["--schedule=other-user:1+other-user:2,isolate+duplicate:1"]);
+}
+
+#[test]
 #[ignore = "long: needs PostgreSQL, FUSE, root and the tools of the torture test"]
 fn the_controls_fail() {
     for (control, schedule, expected) in [
@@ -57,4 +63,12 @@ fn the_primary_leaves_a_machine_that_cannot_run_it() {
 #[ignore = "long: needs PostgreSQL, FUSE, root and the tools of the torture test"]
 fn copies_and_other_foundings_are_refused() {
     passes("identity", &["--schedule=duplicate,empty-boot,reverted-disk:1"]);
+}
+
+#[test]
+#[ignore = "long: needs PostgreSQL, FUSE, root and the tools of the torture test"]
+fn regions_keep_what_they_claim() {
+    let schedule = "region-power-loss+region-failover:1,region-isolate:2+region-failover:2@2000,\
+        region-switchover:1+power-loss@300,region-isolate:1,empty-boot";
+    passes("regions", &["--regions=3", "--schedule", schedule]);
 }

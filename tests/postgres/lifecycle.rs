@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 
 use quorate_cluster::cluster;
+use quorate_postgres::internal::postmaster;
 use quorate_volume::cluster_file;
 use serde_json::Value;
 
@@ -121,10 +122,13 @@ fn committed_rows_survive_failovers() {
         let name = active_writer(&home).unwrap();
         let file = up.file();
         let writer = file.writers().find(|writer| writer.name == name).unwrap().pid;
+        let sockets = quorate_cluster::database::sockets(&file, &name);
+        assert!(postmaster::is_running(&sockets));
         signal(how, writer);
         wait_until("the primary has failed over", || {
             active_writer(&home).is_some_and(|other| other != name)
         });
+        wait_until("the old server answers on no path", || !postmaster::is_running(&sockets));
         wait_for_writes();
         if how == "-STOP" {
             signal("-CONT", writer);

@@ -33,6 +33,8 @@ use crate::history::RETENTION;
 use crate::metrics;
 use crate::monitor::Monitor;
 
+#[doc(hidden)]
+pub mod internal;
 mod machine;
 mod sampler;
 
@@ -97,7 +99,7 @@ pub fn serve_machine(
     directory: &Path,
     machine: impl Fn() -> MachineView + Send + Sync + 'static,
 ) -> Result<SocketAddr> {
-    listen(address, Monitor::local(directory), locate_in(directory), Some(Arc::new(machine)))
+    internal::serve_machine(address, directory, machine, || None)
 }
 
 fn locate_in(directory: &Path) -> impl Fn() -> Result<ClusterFile> + Send + 'static {
@@ -115,7 +117,7 @@ pub fn serve(
     monitor: Monitor,
     locate: impl Fn() -> Result<ClusterFile> + Send + 'static,
 ) -> Result<SocketAddr> {
-    listen(address, monitor, locate, None)
+    listen(address, monitor, locate, None, || None)
 }
 
 fn listen(
@@ -123,6 +125,7 @@ fn listen(
     monitor: Monitor,
     locate: impl Fn() -> Result<ClusterFile> + Send + 'static,
     machine: Option<MachineSource>,
+    refusal: impl Fn() -> Option<String> + Clone + Send + Sync + 'static,
 ) -> Result<SocketAddr> {
     let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
     let listener = runtime.block_on(TcpListener::bind(address)).map_err(|error| {
@@ -138,12 +141,19 @@ fn listen(
         paths.push_str(", /ready");
     }
     let not_found = format!("Not found. The paths are {paths} and /status.json.\n");
+    // A sample may wait for the fault that makes the machine refuse clients.
+    let health = move |sampler| async move {
+        match refusal() {
+            Some(cause) => unavailable(format!("This machine refuses clients: {cause}.\n")),
+            None => respond(sampler, health).await,
+        }
+    };
     let router = router
         .route("/", get(Html(PAGE)))
         .route("/console.css", get(([(CONTENT_TYPE, "text/css; charset=utf-8")], STYLE)))
         .route("/console.js", get(([(CONTENT_TYPE, "text/javascript; charset=utf-8")], SCRIPT)))
         .route("/console.json", get(console))
-        .route("/health", get(|sampler| respond(sampler, health)))
+        .route("/health", get(health))
         .route("/metrics", get(|sampler| respond(sampler, metrics)))
         .route("/status.json", get(|sampler| respond(sampler, status)))
         .fallback((StatusCode::NOT_FOUND, not_found))
@@ -280,7 +290,9 @@ fn metrics(sampler: &mut Sampler) -> Result<Response> {
 fn health(sampler: &mut Sampler) -> Result<Response> {
     let status = sampler.status()?;
     let writer = &status.writer;
-    Ok(match (&writer.problem, status.postgres.as_ref().map(|it| it.outage())) {
+    let blocked = || status.region.as_ref()?.outage();
+    let outage = status.postgres.as_ref().map(|database| database.outage().or_else(blocked));
+    Ok(match (&writer.problem, outage) {
         (Some(problem), _) => unavailable(format!("No active writer: {problem}.\n")),
         _ if !writer.takes_writes => unavailable(format!("{}.\n", status.verdict.message)),
         (None, Some(Some(outage))) => unavailable(format!("{outage}.\n")),
@@ -385,7 +397,7 @@ mod tests {
             machines: Vec::new(),
         };
         let (address, monitor) = (([127, 0, 0, 1], 0).into(), Monitor::local(Path::new("")));
-        let address = listen(address, monitor, locate, Some(Arc::new(machine))).unwrap();
+        let address = listen(address, monitor, locate, Some(Arc::new(machine)), || None).unwrap();
         let get = |path| send(address, &format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n"));
         let _health = get("/health");
         polling.recv().unwrap();

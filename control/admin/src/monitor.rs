@@ -279,6 +279,9 @@ fn region_verdict(region: &RegionReport, other: Verdict) -> Verdict {
     let is_primary = region.role == RegionRole::Primary;
     match (region.outage(), region.degradation(), other.severity) {
         (Some(outage), ..) => Verdict::new(Severity::Bad, outage),
+        (None, Some(cause), _) if region.role == RegionRole::HandingOver => {
+            Verdict::new(Severity::Bad, cause)
+        }
         // A secondary region cannot do more without the primary, and its replicas serve reads.
         (None, Some(cause), _) if !is_primary => Verdict::new(Severity::Warn, cause),
         (None, Some(cause), Severity::Good) => {

@@ -98,11 +98,15 @@ pub fn run(options: &ServeOptions) -> Result<()> {
     fs::write(directory.join(ADDRESS_FILE), own.local(config.ports.api).to_string())?;
     let health = HealthWatch::new(&context, endpoints::serve_clients(&context)?);
     let shown = Arc::clone(&context);
-    http::serve_machine(endpoints::address(own, config.ports.status), &directory, move || {
+    let view = move || {
         let cut_off = lock(&shown.condition).cut_off.clone();
         let problem = lock(&problem).clone().or(cut_off);
         MachineView { name: shown.own.name.clone(), problem, machines: shown.summaries() }
-    })?;
+    };
+    let shown = Arc::clone(&context);
+    let refusal = move || lock(&shown.condition).cut_off.clone();
+    let address = endpoints::address(own, config.ports.status);
+    http::internal::serve_machine(address, &directory, view, refusal)?;
     for index in 0..context.peers.len() {
         let context = Arc::clone(&context);
         thread::Builder::new().name("peer".into()).spawn(move || watch(&context, index))?;

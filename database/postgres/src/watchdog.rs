@@ -133,7 +133,17 @@ pub fn run(sockets: &Path, writers: &[PathBuf]) {
             let _ = sender.send(Duration::from_millis(u64::from_le_bytes(message)));
         }
     });
-    let mut lease = deadlines.recv().ok();
+    let is_primary = writers.iter().any(|writer| writer == sockets);
+    let mut lease = loop {
+        match deadlines.recv_timeout(RENEW_INTERVAL) {
+            // The primary of a local cluster needs no lease, because its successor is visible here.
+            Err(RecvTimeoutError::Timeout) if is_primary && is_superseded(sockets, writers) => {
+                fail_stop::kill(sockets);
+            }
+            Err(RecvTimeoutError::Timeout) => {}
+            first @ (Ok(_) | Err(RecvTimeoutError::Disconnected)) => break first.ok(),
+        }
+    };
     // An earlier watchdog may have suspended the server.
     let mut is_suspended = true;
     while let Some(deadline) = lease {

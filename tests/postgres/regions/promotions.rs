@@ -78,6 +78,7 @@ fn with_a_bound_of_zero_commits_wait_and_a_failover_loses_none() {
     };
     let mut waiting = insert(1);
     assert_eq!(east.up.status()["verdict"]["mood"], "bad");
+    wait_long_until("the outage is reported", || http::get(&east.up.page(), "/health").0 == 503);
     let (_, metrics) = http::get(&east.up.page(), "/metrics");
     assert!(metrics.contains("quorate_region_blocking{region=\"west\"} 1"), "{metrics}");
     let west = Region::start(west, &[]);

@@ -32,6 +32,13 @@ pub(super) struct MachineArgs {
     /// With --machines: run this schedule, such as link:0,power-loss:1+switchover:2@500
     #[arg(long, requires = "machines", conflicts_with_all = ["seed", "events"])]
     schedule: Option<Schedule>,
+    /// With --machines: add a fourth machine, which has no storage nodes
+    #[arg(long, requires = "machines")]
+    spare: bool,
+    /// With --machines: the number of regions, of three machines each
+    #[arg(long, value_name = "N", default_value_t = 1, requires = "machines")]
+    #[arg(value_parser = clap::value_parser!(u8).range(1..=3))]
+    regions: u8,
     /// With --machines: the Quorate binary to test [default: this one]
     #[arg(long, value_name = "FILE", requires = "machines")]
     binary: Option<PathBuf>,
@@ -49,7 +56,11 @@ impl MachineArgs {
         let run =
             if self.schedule.is_some() { "the schedule".into() } else { format!("seed {seed}") };
         let options = TortureOptions {
-            schedule: self.schedule.unwrap_or_else(|| Schedule::random(seed, self.events.into())),
+            schedule: self
+                .schedule
+                .unwrap_or_else(|| Schedule::random(seed, self.events.into(), self.regions > 1)),
+            has_spare: self.spare,
+            regions: self.regions.into(),
             control: self.control.map(|control| match control {
                 ControlArg::AsyncCommit => Control::AsyncCommit,
                 ControlArg::ReadCommitted => Control::ReadCommitted,
@@ -58,7 +69,7 @@ impl MachineArgs {
         };
         let site =
             Site { executable: self.binary.map_or_else(std::env::current_exe, Ok)?, directory };
-        notice(&format!("starting three machines for {run}"));
+        notice(&format!("starting the machines for {run}"));
         let report = deployment::run(&site, &options, &notice)?;
         let timeline = report.timeline.display();
         if let Some(violation) = &report.violation {

@@ -110,8 +110,9 @@ pub fn wait_until_seeded(primary: &Session, name: &str, notify: Notify<'_>) -> R
             PeerState::Disconnected if connected.now() > Timestamp::new(CONNECT_TIMEOUT) => {
                 let cause = peer.problem.unwrap_or_else(|| "it does not respond".into());
                 return Err(format!(
-                    "region `{name}` was added, but cannot be reached: {cause}. The primary keeps \
-                     trying. Hint: check its addresses in `quorate region status`, and the firewall"
+                    "region `{name}` was added, but does not follow: {cause}. The primary keeps \
+                     trying. Hint: if it cannot be reached, check the firewall and its addresses in \
+                     `quorate region status`"
                 )
                 .into());
             }

@@ -31,7 +31,13 @@ const NEEDS: &str = r#"
     needs (kind, name) as (
         select 'library', probin from pg_proc where probin is not null
         union select 'library', btrim(unnest(string_to_array(setting, ',')), ' "')
-            from settings where name in ('shared_preload_libraries', 'session_preload_libraries')
+            from settings where name in
+                ('shared_preload_libraries', 'session_preload_libraries', 'archive_library')
+        union select 'library', plugin::text from pg_replication_slots
+        union select 'extension', extname || '--' || extversion from pg_extension
+        union select 'dictionary', file[1] || suffix
+            from pg_ts_dict, regexp_matches(dictinitoption, '''([a-z0-9_]+)''', 'g') file,
+                unnest(array['.affix', '.dict', '.rules', '.stop', '.syn', '.ths']) suffix
         union select 'locale', setting from settings where starts_with(name, 'lc_')
         union select 'locale', unnest(array[datcollate, datctype])::text from pg_database
         union select 'locale', locale from collations where provider = 'c'
@@ -45,6 +51,10 @@ const NEEDS: &str = r#"
 #[derive(Clone, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 enum Need {
     Library(String),
+    /// `NAME--VERSION`. The package of an older version lacks functions that the catalog names.
+    Extension(String),
+    /// A file of a text search dictionary.
+    Dictionary(String),
     Locale(String),
     /// A version of the C library, whose collations order some indexes.
     Libc(String),
@@ -64,6 +74,9 @@ pub struct Requirements {
 /// What this machine has.
 struct Installation {
     libraries: PathBuf,
+    dictionaries: PathBuf,
+    /// Each `NAME--VERSION` that a script installs, or updates from or to.
+    extensions: BTreeSet<String>,
     locales: BTreeSet<String>,
     libc: String,
     icu: String,
@@ -79,17 +92,33 @@ fn normalized(locale: &str) -> String {
     locale.replace('-', "").to_lowercase()
 }
 
+/// Returns the versions that the scripts in `directory` name, as in `NAME--1.0--1.1.sql`.
+fn extension_versions(directory: &Path) -> BTreeSet<String> {
+    let mut found = BTreeSet::new();
+    for entry in directory.read_dir().into_iter().flatten().flatten() {
+        let file = entry.file_name();
+        let script = file.to_str().and_then(|file| file.strip_suffix(".sql")?.split_once("--"));
+        if let Some((name, versions)) = script {
+            found.extend(versions.split("--").map(|version| format!("{name}--{version}")));
+        }
+    }
+    found
+}
+
 impl Installation {
     fn of(programs: &Programs) -> Self {
         let tool = |name: &str| programs.command_at(Path::new(name));
-        let mut libraries = PathBuf::from(output(programs.command("pg_config").arg("--pkglibdir")));
-        if !libraries.is_dir() {
-            libraries = programs.directory().with_file_name("lib");
-        }
+        let directory = |option: &str, usual: &str| {
+            let path = PathBuf::from(output(programs.command("pg_config").arg(option)));
+            if path.is_dir() { path } else { programs.directory().with_file_name(usual) }
+        };
+        let shared = directory("--sharedir", "share");
         let linked = output(tool("ldd").arg(programs.directory().join("postgres")));
         let icu = linked.split_whitespace().find(|word| word.starts_with("libicui18n"));
         Self {
-            libraries,
+            libraries: directory("--pkglibdir", "lib"),
+            dictionaries: shared.join("tsearch_data"),
+            extensions: extension_versions(&shared.join("extension")),
             locales: output(tool("locale").arg("-a")).lines().map(normalized).collect(),
             libc: output(tool("getconf").arg("GNU_LIBC_VERSION")),
             icu: icu.unwrap_or("no ICU").into(),
@@ -106,6 +135,10 @@ impl Installation {
                 let exists = path.is_file() || path.with_added_extension("so").is_file();
                 (!exists).then(|| format!("it lacks the library {name:?}"))
             }
+            Need::Extension(name) => (!self.extensions.contains(name))
+                .then(|| format!("it lacks the extension {}", name.replace("--", " "))),
+            Need::Dictionary(name) => (!self.dictionaries.join(name).is_file())
+                .then(|| format!("it lacks the text search file {name:?}")),
             Need::Locale(name) => (!self.locales.contains(&normalized(name)))
                 .then(|| format!("it lacks the locale {name:?}")),
             Need::Libc(used) => differs(&self.libc, used),
@@ -136,6 +169,8 @@ impl Requirements {
             needs.extend(rows.into_iter().map(|(kind, name)| match &*kind {
                 "libc" => Need::Libc(own.libc.clone()),
                 "icu" => Need::Icu(own.icu.clone()),
+                "extension" => Need::Extension(name),
+                "dictionary" => Need::Dictionary(name),
                 "locale" => Need::Locale(name),
                 _ => Need::Library(name),
             }));

@@ -1,4 +1,4 @@
-//! A seeded test of three `quorate serve` machines, which overlaps faults with operations.
+//! A seeded test of `quorate serve` machines, which overlaps faults with operations.
 //!
 //! It uses only commands, SQL and HTTP, so it can test another version's binary.
 
@@ -24,9 +24,11 @@ mod clients;
 mod cluster;
 mod faults;
 mod history;
+mod regions;
 mod round;
 mod schedule;
 mod timeline;
+mod verification;
 
 /// The pause between two attempts of a check.
 const RETRY_DELAY: Duration = Duration::from_millis(300);
@@ -45,6 +47,10 @@ pub enum Control {
 pub struct TortureOptions {
     /// The faults and operations.
     pub schedule: Schedule,
+    /// Whether the first region has a fourth machine, without storage nodes.
+    pub has_spare: bool,
+    /// The number of regions, from 1 to 3.
+    pub regions: usize,
     /// The control, if any.
     pub control: Option<Control>,
     /// Whether to repeat parts of a failed schedule on new clusters.
@@ -92,6 +98,9 @@ fn eventually<T>(timeout: Duration, mut attempt: impl FnMut() -> Result<T>) -> R
 
 /// Runs the schedule. The directory of `site` keeps the picture and the machines' logs.
 pub fn run(site: &Site, options: &TortureOptions, notify: &dyn Fn(&str)) -> Result<TortureReport> {
+    if options.regions == 1 && options.schedule.needs_regions() {
+        return Err("the schedule has events that need a second region".into());
+    }
     let executable = std::path::absolute(&site.executable)?;
     cluster::check_host(&executable)?;
     fs::create_dir(&site.directory)?;
@@ -99,15 +108,14 @@ pub fn run(site: &Site, options: &TortureOptions, notify: &dyn Fn(&str)) -> Resu
     let site =
         Site { executable: executable.canonicalize()?, directory: directory.join("machines") };
     let mut schedule = options.schedule.clone();
-    let (record, violation) =
-        attempt(&site, &mut schedule, options.control, Some(&directory), notify)?;
+    let (record, violation) = attempt(&site, &mut schedule, options, Some(&directory), notify)?;
     let timeline = directory.join("timeline.svg");
     fs::write(&timeline, record.timeline.svg(elapsed(record.clock)))?;
     let mut candidates =
         if violation.is_some() && options.shrinks { schedule.shorter() } else { Vec::new() };
     while let Some(mut shorter) = candidates.pop() {
         notify(&format!("{schedule} fails; trying a part of it"));
-        if let Ok((_, Some(_))) = attempt(&site, &mut shorter, options.control, None, notify) {
+        if let Ok((_, Some(_))) = attempt(&site, &mut shorter, options, None, notify) {
             candidates = shorter.shorter();
             schedule = shorter;
         }
@@ -127,40 +135,42 @@ pub fn run(site: &Site, options: &TortureOptions, notify: &dyn Fn(&str)) -> Resu
 fn attempt(
     site: &Site,
     schedule: &mut Schedule,
-    control: Option<Control>,
+    options: &TortureOptions,
     logs: Option<&Path>,
     notify: &dyn Fn(&str),
 ) -> Result<(Record, Option<String>)> {
     let _machines = Scratch::create(&site.directory)?;
-    let outcome = Cluster::start(site, schedule.has(Fault::ClockStep)).map(|mut cluster| {
-        let mut record = Record {
-            clock: Clock::start(),
-            timeline: Timeline::default(),
-            lists: Lists::new(),
-            fired: BTreeMap::new(),
-            transactions: 0,
-            outages_ms: Vec::new(),
-        };
-        let rounds = std::mem::take(&mut schedule.0);
-        let result = (0..).zip(&rounds).try_for_each(|(number, events)| {
-            schedule.0.push(events.clone());
-            let shown = Schedule(vec![events.clone()]);
-            notify(&format!(
-                "{} s: round {} of {}: {shown}",
-                elapsed(record.clock).as_secs(),
-                number + 1,
-                rounds.len()
-            ));
-            Round { cluster: &mut cluster, record: &mut record, number, events }.run(control)
+    let outcome =
+        Cluster::start(site, options, schedule.has(Fault::ClockStep)).map(|mut cluster| {
+            let mut record = Record {
+                clock: Clock::start(),
+                timeline: Timeline::default(),
+                lists: Lists::new(),
+                fired: BTreeMap::new(),
+                transactions: 0,
+                outages_ms: Vec::new(),
+            };
+            let rounds = std::mem::take(&mut schedule.0);
+            let result = (0..).zip(&rounds).try_for_each(|(number, events)| {
+                schedule.0.push(events.clone());
+                let shown = Schedule(vec![events.clone()]);
+                notify(&format!(
+                    "{} s: round {} of {}: {shown}",
+                    elapsed(record.clock).as_secs(),
+                    number + 1,
+                    rounds.len()
+                ));
+                Round { cluster: &mut cluster, record: &mut record, number, events }
+                    .run(options.control)
+            });
+            (record, result.err().map(|violation| violation.to_string()))
         });
-        (record, result.err().map(|violation| violation.to_string()))
-    });
-    for (name, logs) in ["db1", "db2", "db3"].into_iter().filter_map(|name| Some((name, logs?))) {
-        // A machine that has not started has none.
-        let _ = fs::rename(
-            site.directory.join(name).join("serve.log"),
-            logs.join(format!("{name}.log")),
-        );
+    if let Some(logs) = logs {
+        for machine in site.directory.read_dir()?.flatten() {
+            let log = logs.join(machine.file_name()).with_extension("log");
+            // A machine that has not started has none.
+            let _ = fs::rename(machine.path().join("serve.log"), log);
+        }
     }
     outcome
 }

@@ -1,4 +1,4 @@
-//! Three machines with data disks of their own, and an operator's machine with the backup's server.
+//! Machines with data disks of their own, and an operator's machine with the backup's server.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,8 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::clients::SCHEMA;
-use super::eventually;
+use super::regions::{self, HOME};
+use super::{TortureOptions, eventually};
 use crate::internal::machines::{Family, Machine, Network, Service, output_of};
 use crate::pg::{Result, Site};
 use crate::process;
@@ -26,9 +27,15 @@ pub(super) const LIBRARY: &str = "/srv/auto_explain.so";
 /// How long a cluster may take to start, or to replace the nodes of a machine.
 pub(super) const HEALTHY_TIMEOUT: Duration = Duration::from_secs(120);
 
-const TABLES: &str = r#"
-[database]
-memory = "512MB"
+const SPARE: &str = r#"
+[[machine]]
+name = "db4"
+host = "db4.example.com"
+zone = "spare"
+nodes = 0
+"#;
+
+const BACKUP: &str = r#"
 [backup]
 url = "s3://backups/torture"
 endpoint = "http://operator.example.com:8333"
@@ -45,6 +52,7 @@ const WEED: &str = "server -dir=/srv/bucket -ip=127.0.0.1 -ip.bind=0.0.0.0 -mast
 /// A machine of the cluster.
 pub(super) struct Server {
     pub(super) machine: Machine,
+    pub(super) region: &'static str,
     /// Present unless the machine is off.
     pub(super) service: Option<Service>,
     /// The image of its data disk, as the host sees it.
@@ -87,7 +95,9 @@ impl Server {
 }
 
 pub(super) struct Cluster {
-    pub(super) servers: [Server; 3],
+    /// Those of the region [`HOME`] come first. The first three of a region have its nodes.
+    pub(super) servers: Vec<Server>,
+    pub(super) regions: Vec<&'static str>,
     pub(super) operator: Machine,
     pub(super) bucket: Service,
     password: String,
@@ -113,16 +123,28 @@ pub(super) fn check_host(executable: &Path) -> Result {
 }
 
 impl Cluster {
-    pub(super) fn start(site: &Site, shifts_clocks: bool) -> Result<Self> {
+    pub(super) fn start(
+        site: &Site,
+        options: &TortureOptions,
+        shifts_clocks: bool,
+    ) -> Result<Self> {
         let mut network = Network::start(site.directory.clone(), &site.executable, Family::V4);
         let mut faketime = Command::new("faketime");
         let faketime = output_of(faketime.args(["-m", "-f", "+0", "printenv", "LD_PRELOAD"]));
-        let mut servers = ["db1", "db2", "db3"].map(|name| Server {
-            machine: network.add(name),
-            service: None,
-            image: site.directory.join(name).join("lib/disk"),
-            faketime: if shifts_clocks { faketime.clone() } else { String::new() },
-        });
+        let regions = Vec::from_iter(regions::NAMES.into_iter().take(options.regions));
+        let mut servers = Vec::new();
+        for region in &regions {
+            let count = 3 + usize::from(options.has_spare && *region == HOME);
+            servers.extend((1..=count).map(|number| format!("{region}{number}")).map(|name| {
+                Server {
+                    machine: network.add(&name),
+                    region,
+                    service: None,
+                    image: site.directory.join(name).join("lib/disk"),
+                    faketime: if shifts_clocks { faketime.clone() } else { String::new() },
+                }
+            }));
+        }
         let operator = network.add("operator");
         for machine in servers.iter().map(|server| &server.machine).chain([&operator]) {
             machine
@@ -135,18 +157,26 @@ impl Cluster {
         let words: Vec<&str> = ["./weed"].into_iter().chain(WEED.split(' ')).collect();
         let bucket = operator.start("weed", &words);
 
-        let hosts = servers.each_ref().map(|server| server.machine.host()).join(" ");
-        operator.write("tables", TABLES);
-        operator.run(&format!(
-            "quorate configure --into cluster {hosts}; cat tables >>cluster/quorate.toml
-             quorate configure --into cluster"
-        ));
+        for region in &regions {
+            let rest = match *region {
+                HOME if options.has_spare => &[BACKUP, SPARE].concat(),
+                HOME => BACKUP,
+                _ => "secondary = true",
+            };
+            operator.write("tables", &format!("\n[database]\nmemory = \"512MB\"\n{rest}\n"));
+            operator.run(&format!(
+                "quorate configure --into {region} $(seq -f {region}%g.example.com 3)
+                 cat tables >>{region}/quorate.toml
+                 [ {region} = {HOME} ] || cp {HOME}/postgres.password {region}
+                 quorate configure --into {region}"
+            ));
+        }
         for server in &mut servers {
-            operator.copy("cluster/server", &server.machine, "/etc/quorate");
+            operator.copy(&format!("{}/server", server.region), &server.machine, "/etc/quorate");
             server.start();
         }
-        let password = fs::read_to_string(operator.path("cluster/postgres.password"))?;
-        let cluster = Self { servers, operator, bucket, password: password.trim().into() };
+        let password = fs::read_to_string(operator.path("db/postgres.password"))?;
+        let cluster = Self { servers, regions, operator, bucket, password: password.trim().into() };
         // A bucket is a directory of the filer.
         eventually(HEALTHY_TIMEOUT, || {
             cluster.run("curl -sS -X POST 127.0.0.1:8888/buckets/backups/")
@@ -155,18 +185,28 @@ impl Cluster {
         cluster.query(SCHEMA)?;
         cluster.query(&format!("alter system set shared_preload_libraries = '{LIBRARY}'"))?;
         cluster.run("quorate pg reader add --machine db3")?;
+        cluster.add_regions()?;
         Ok(cluster)
     }
 
     #[expect(clippy::indexing_slicing, reason = "the index is reduced to the length")]
     pub(super) fn server(&mut self, index: usize) -> &mut Server {
-        &mut self.servers[index % 3]
+        let index = index % self.servers.len();
+        &mut self.servers[index]
+    }
+
+    /// Returns the machines of `region`, with their indexes.
+    pub(super) fn servers_of(
+        &self,
+        region: &str,
+    ) -> impl Iterator<Item = (usize, &Server)> + Clone {
+        self.servers.iter().enumerate().filter(move |(_, server)| server.region == region)
     }
 
     /// Returns a shell command of the operator.
     pub(super) fn shell(&self, script: &str) -> Command {
         let mut command = self.operator.shell(script);
-        command.env("QUORATE_CONFIG", "cluster/operator/quorate.toml");
+        command.env("QUORATE_CONFIG", regions::config(HOME));
         command.env("PGPASSWORD", &self.password);
         command
     }
@@ -175,31 +215,33 @@ impl Cluster {
         Ok(process::output(&mut self.shell(script))?.trim().into())
     }
 
-    /// Returns the manual's connection string, with `count` machines from the `first`.
-    fn connection(&self, first: usize, count: usize, port: u16) -> String {
-        let servers = self.servers.iter().cycle().skip(first).take(count);
-        let hosts = Vec::from_iter(servers.map(|server| server.machine.host())).join(",");
+    /// Returns the manual's connection string, with up to `count` machines from the `first`.
+    pub(super) fn connection(&self, region: &str, first: usize, count: usize, port: u16) -> String {
+        let count = count.min(self.servers_of(region).count());
+        let servers = self.servers_of(region).cycle().skip(first).take(count);
+        let hosts = Vec::from_iter(servers.map(|(_, server)| server.machine.host())).join(",");
         format!(
             "host={hosts} port={port} connect_timeout=10 user=postgres sslmode=verify-full \
-             sslrootcert=cluster/operator/certificates/ca.pem"
+             sslrootcert={region}/operator/certificates/ca.pem"
         )
     }
 
     /// Returns a client that tries the machines from the `first`.
     pub(super) fn psql(&self, first: usize, port: u16) -> Command {
         let mut psql = self.operator.client("psql");
-        psql.env("PGPASSWORD", &self.password).args(["-qAtXw", &self.connection(first, 3, port)]);
+        psql.env("PGPASSWORD", &self.password)
+            .args(["-qAtXw", &self.connection(HOME, first, usize::MAX, port)]);
         psql
     }
 
     /// Runs `sql` through any machine.
     pub(super) fn query(&self, sql: &str) -> Result<String> {
-        self.query_at(&self.connection(0, 3, 5432), "30", sql)
+        self.query_at(&self.connection(HOME, 0, usize::MAX, 5432), "30", sql)
     }
 
     /// Runs `sql` through one machine, without waiting for a failover.
     pub(super) fn query_through(&self, index: usize, sql: &str) -> Result<String> {
-        self.query_at(&self.connection(index, 1, 5432), "4", sql)
+        self.query_at(&self.connection(HOME, index, 1, 5432), "4", sql)
     }
 
     fn query_at(&self, connection: &str, seconds: &str, sql: &str) -> Result<String> {
@@ -208,7 +250,13 @@ impl Cluster {
     }
 
     pub(super) fn status(&self) -> Result<Status> {
-        let output = self.shell("timeout 20 quorate status --json").output()?;
+        self.status_of(HOME)
+    }
+
+    pub(super) fn status_of(&self, region: &str) -> Result<Status> {
+        let config = regions::config(region);
+        let output =
+            self.shell(&format!("timeout 20 quorate status --json --config {config}")).output()?;
         Ok(Status(serde_json::from_slice(&output.stdout).map_err(|_| "`status` gives no answer")?))
     }
 

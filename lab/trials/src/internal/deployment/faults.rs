@@ -5,8 +5,9 @@ use std::process::Command;
 use std::time::Duration;
 use std::{fs, thread};
 
-use super::cluster::{Cluster, DATA, LIBRARY, ON_OWN_DISK};
+use super::cluster::{Cluster, DATA, LIBRARY, ON_OWN_DISK, Server};
 use super::eventually;
+use super::regions::{self, HOME};
 use super::schedule::Fault;
 use crate::internal::machines::Service;
 use crate::pg::Result;
@@ -25,6 +26,11 @@ const NO_FILTER: &str = "nft 'flush ruleset; add table inet t; \
 /// The faults in effect. Machines are named by their index.
 #[derive(Default)]
 pub(super) struct Faults {
+    /// The number of machines in the first region.
+    machines: usize,
+    /// The regions that commits may have to wait for.
+    needed: Vec<&'static str>,
+    lacks_region: bool,
     injected: Vec<(Fault, usize)>,
     /// The directions in which packets are dropped.
     broken: BTreeSet<(usize, usize)>,
@@ -32,6 +38,10 @@ pub(super) struct Faults {
 }
 
 impl Faults {
+    pub(super) fn none(cluster: &Cluster, needed: Vec<&'static str>) -> Self {
+        Self { machines: cluster.servers_of(HOME).count(), needed, ..Self::default() }
+    }
+
     pub(super) fn inject(
         &mut self,
         cluster: &mut Cluster,
@@ -39,8 +49,11 @@ impl Faults {
         primary: usize,
         target: usize,
     ) -> Result {
-        let index = (primary + target) % 3;
-        let [next, last] = [1, 2].map(|offset| (index + offset) % 3);
+        let count = self.machines;
+        let index = (primary + target) % count;
+        let next = (index + 1) % count;
+        let region = cluster.region(target);
+        let inside = Vec::from_iter(cluster.servers_of(region).map(|(index, _)| index));
         self.injected.push((fault, index));
         let server = cluster.server(index);
         let run = |script: &str| drop(server.machine.run(script));
@@ -48,13 +61,20 @@ impl Faults {
         match fault {
             Fault::Links => {
                 let bits = (0..6).filter(|bit| target & (1 << bit) != 0);
-                let direction = |bit: usize| (bit / 2, bit / 2 + 1 + bit % 2);
-                let shifted = |(from, to)| ((primary + from) % 3, (primary + to) % 3);
+                let direction = |bit: usize| (bit / 2, (bit / 2 + 1 + bit % 2) % 3);
+                let shifted = |(from, to)| ((primary + from) % count, (primary + to) % count);
                 self.broken.extend(bits.map(direction).map(shifted));
             }
             Fault::Link => self.broken.extend([(index, next), (next, index)]),
-            Fault::Isolate => {
-                self.broken.extend([(index, next), (next, index), (index, last), (last, index)])
+            Fault::Isolate => self.isolate(cluster, &[index]),
+            Fault::RegionIsolate => self.isolate(cluster, &inside),
+            Fault::RegionPowerLoss => {
+                for index in inside {
+                    if !self.has(index, &[Fault::PowerLoss]) {
+                        self.injected.push((Fault::PowerLoss, index));
+                        cluster.server(index).power_off()?;
+                    }
+                }
             }
             Fault::PowerLoss => server.power_off()?,
             Fault::Stop => server.service.iter().for_each(|service| service.signal("TERM")),
@@ -71,12 +91,12 @@ impl Faults {
                 fs::remove_file(&server.image)?;
                 server.boot();
             }
-            Fault::RevertedDisk => revert(cluster, index)?,
+            Fault::RevertedDisk => revert(cluster, index % 3)?,
             Fault::EmptyBoot => boot_without_disks(cluster)?,
             Fault::Duplicate => {
                 let script = format!(
                     "rm -rf {DATA}
-                     exec quorate serve --config cluster/server/quorate.toml --machine {}",
+                     exec quorate serve --config {HOME}/server/quorate.toml --machine {}",
                     server.machine.name
                 );
                 self.duplicate = Some(cluster.operator.start("duplicate", &["sh", "-c", &script]));
@@ -95,13 +115,21 @@ impl Faults {
                 cluster.run(&format!("{NO_FILTER}; {rule}"))?;
             }
         }
+        self.lacks_region |= matches!(fault, Fault::RegionIsolate | Fault::RegionPowerLoss)
+            && self.needed.iter().any(|needed| region == HOME || region == *needed);
         self.filter(cluster);
         Ok(())
     }
 
+    fn isolate(&mut self, cluster: &Cluster, inside: &[usize]) {
+        for other in (0..cluster.servers.len()).filter(|other| !inside.contains(other)) {
+            self.broken.extend(inside.iter().flat_map(|own| [(*own, other), (other, *own)]));
+        }
+    }
+
     /// Brings the packet filter of each running machine up to date, in one step.
     fn filter(&self, cluster: &mut Cluster) {
-        for index in 0..3 {
+        for index in 0..cluster.servers.len() {
             let senders = self.broken.iter().filter(|(_, to)| *to == index);
             let addresses = senders.map(|(from, _)| cluster.server(*from).machine.address());
             let rules: String = addresses
@@ -123,7 +151,8 @@ impl Faults {
         !self.has(index, &[Fault::PowerLoss, Fault::Stop, Fault::FreezeSupervisor])
     }
 
-    /// Returns whether a machine that can run the primary reaches a write quorum.
+    /// Returns whether a machine that can run the primary reaches a write quorum, and the needed
+    /// regions.
     pub(super) fn allow_commits(&self) -> bool {
         use Fault::{
             EmptyDisk, FreezeNodes, FreezeSupervisor, FreezeWriter, FullDisk, HungDisk,
@@ -133,13 +162,14 @@ impl Faults {
         let is_up = |index: &usize| !self.has(*index, &[PowerLoss, Stop, HungDisk, FullDisk]);
         let storage =
             (0..3).filter(is_up).filter(|index| !self.has(*index, &[FreezeNodes, EmptyDisk]));
-        (0..3).filter(is_up).any(|own| {
-            let is_linked = |other: &usize| {
-                !self.broken.contains(&(own, *other)) && !self.broken.contains(&(*other, own))
-            };
-            !self.has(own, &[FreezeSupervisor, FreezeWriter, MissingLibrary])
-                && storage.clone().filter(is_linked).count() >= 2
-        })
+        !self.lacks_region
+            && (0..self.machines).filter(is_up).any(|own| {
+                let is_linked = |other: &usize| {
+                    !self.broken.contains(&(own, *other)) && !self.broken.contains(&(*other, own))
+                };
+                !self.has(own, &[FreezeSupervisor, FreezeWriter, MissingLibrary])
+                    && storage.clone().filter(is_linked).count() >= 2
+            })
     }
 
     pub(super) fn heal(mut self, cluster: &mut Cluster) -> Result {
@@ -158,7 +188,7 @@ impl Faults {
                  pkill -CONT -f quorate"
             ));
         }
-        for index in (0..3).filter(|index| self.has(*index, &[Fault::Stop])) {
+        for index in (0..self.machines).filter(|index| self.has(*index, &[Fault::Stop])) {
             let server = cluster.server(index);
             await_exit(server.service.as_mut(), "a machine does not stop")?;
             server.power_off()?;
@@ -196,16 +226,22 @@ fn revert(cluster: &mut Cluster, index: usize) -> Result {
 }
 
 fn boot_without_disks(cluster: &mut Cluster) -> Result {
-    for server in &mut cluster.servers {
+    let count = cluster.servers_of(HOME).count();
+    for server in cluster.servers.iter_mut().take(count) {
         server.power_off()?;
         fs::rename(&server.image, server.image.with_extension("real"))?;
     }
-    cluster.servers.iter_mut().for_each(|server| server.boot());
+    cluster.servers.iter_mut().take(count).for_each(Server::boot);
     // A cluster that refuses to start is right too.
     let _ = eventually(REACTION_TIMEOUT, || cluster.query("select"));
     // Its metadata then has had more updates than the real one.
     let _ = cluster.run("for n in $(seq 20); do quorate repair --resume; done");
-    for server in cluster.servers.iter_mut().rev() {
+    for region in cluster.regions.iter().skip(1) {
+        if cluster.run(&format!("timeout 60 {}", regions::add_command(region))).is_ok() {
+            return Err(format!("an empty database has overwritten region {region}").into());
+        }
+    }
+    for server in cluster.servers.iter_mut().take(count).rev() {
         server.power_off()?;
         fs::rename(server.image.with_extension("real"), &server.image)?;
         server.boot();

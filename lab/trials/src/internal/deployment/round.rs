@@ -8,12 +8,13 @@ use std::time::Duration;
 use quorate_cluster::restore::WallTime;
 use quorate_postgres::restore_points;
 
-use super::clients::{Clients, KEYS, READER, Running};
+use super::clients::{Clients, READER, Running};
 use super::cluster::{Cluster, HEALTHY_TIMEOUT, Status};
 use super::faults::Faults;
-use super::history::{self, Lists};
+use super::regions::{self, HOME};
 use super::schedule::{Event, Fault, Kind, Operation};
 use super::timeline::Span;
+use super::verification::restore_command;
 use super::{Control, Record, eventually};
 use crate::pg::Result;
 use crate::timing::elapsed;
@@ -22,7 +23,7 @@ use crate::timing::elapsed;
 const FAULT_TIME: Duration = Duration::from_secs(5);
 
 /// How long commits and the health checks may take to be right again.
-const RESUME_TIMEOUT: Duration = Duration::from_secs(75);
+pub(super) const RESUME_TIMEOUT: Duration = Duration::from_secs(75);
 
 /// The time between a backtrack's target and the commits on either side of it.
 const TARGET_MARGIN: Duration = Duration::from_millis(400);
@@ -30,8 +31,6 @@ const TARGET_MARGIN: Duration = Duration::from_millis(400);
 /// The most epochs that one event may use. A backtrack takes several, and so does a contested
 /// start.
 const EPOCHS_PER_EVENT: u64 = 4;
-
-const LISTS: &str = "select coalesce(json_object_agg(key, list), '{}') from lists";
 
 /// A commit that also writes to the server's log.
 const PROBE: &str = "do 'begin raise log ''probe''; insert into probes values (-1); end'";
@@ -44,11 +43,17 @@ pub(super) struct Round<'a> {
 }
 
 /// The operations that have succeeded, with their output.
-type Completed = Vec<(Operation, Vec<u8>)>;
+pub(super) type Completed = Vec<(Operation, Vec<u8>)>;
 
 impl Round<'_> {
-    fn has(&self, operation: Operation) -> bool {
-        self.events.iter().any(|event| event.kind == Kind::Operation(operation))
+    pub(super) fn has(&self, operation: Operation) -> bool {
+        self.region_of(operation).is_some()
+    }
+
+    /// Returns the secondary region that `operation` names, if the round has it.
+    pub(super) fn region_of(&self, operation: Operation) -> Option<&'static str> {
+        let event = self.events.iter().find(|event| event.kind == Kind::Operation(operation))?;
+        Some(self.cluster.secondary(event.target))
     }
 
     pub(super) fn run(mut self, control: Option<Control>) -> Result {
@@ -84,7 +89,7 @@ impl Round<'_> {
         });
         self.record.timeline.add_transactions(&clients.history());
         self.record.outages_ms.push(clients.longest_outage().as_millis());
-        self.check_data(&clients, &outcome?)
+        self.check_data(&clients, &before, &outcome?)
     }
 
     fn disturb(
@@ -97,11 +102,16 @@ impl Round<'_> {
         let primary = names.position(|name| name == before.text("/writer/name"));
         let primary = primary.ok_or("the status names no active writer")?;
         self.await_commits(clients, "before any fault")?;
-        let mut faults = Faults::default();
+        let changes_regions = (self.events.iter())
+            .any(|event| matches!(event.kind, Kind::Operation(_)) && event.kind.is_regional());
+        let mut needed = self.cluster.regions.clone();
+        needed.retain(|region| changes_regions || before.bound(region).is_some());
+        let mut faults = Faults::none(self.cluster, needed);
         let mut operations = Vec::new();
         for event in self.events {
             thread::sleep(Duration::from_millis(event.delay_ms));
-            let machine = self.cluster.server(primary + event.target).machine.name.clone();
+            let index = (primary + event.target) % self.cluster.servers_of(HOME).count();
+            let machine = self.cluster.server(index).machine.name.clone();
             let started = elapsed(self.record.clock);
             self.record.timeline.spans.push(Span { kind: event.kind, started, ended: None });
             match event.kind {
@@ -139,9 +149,15 @@ impl Round<'_> {
                     self.await_commits(clients, "after healing")?;
                     let _ = self.cluster.run("timeout 100 quorate repair");
                 }
+                if operation == Operation::RegionReadd {
+                    self.cluster.add_regions()?;
+                }
             }
         }
         self.check_epochs(before, &self.cluster.wait_until_healthy()?)?;
+        if self.cluster.regions.len() > 1 {
+            self.cluster.return_home()?;
+        }
         self.await_commits(clients, "although the status is healthy")?;
         Ok(completed)
     }
@@ -154,6 +170,7 @@ impl Round<'_> {
         start: WallTime,
     ) -> Result<Child> {
         let number = self.number;
+        let region = self.region_of(operation).unwrap_or(HOME);
         let names = |list| status.each(list, "name").into_iter().filter_map(|name| name.as_str());
         let script = match operation {
             Operation::Switchover if machine == status.text("/writer/name") => {
@@ -162,8 +179,8 @@ impl Round<'_> {
             Operation::Switchover => format!("quorate pg switch --to {machine}"),
             Operation::Backtrack => format!("quorate pg backtrack --to '{start}'"),
             Operation::Repair => {
-                let node = names("/nodes").find(|node| node.starts_with(machine));
-                format!("quorate repair {}", node.ok_or("a machine has no node")?)
+                let node = names("/nodes").max_by_key(|node| node.starts_with(machine));
+                format!("quorate repair {}", node.ok_or("the status names no node")?)
             }
             Operation::Replicas => match names("/postgres/replicas").nth(1) {
                 Some(second) => format!("quorate pg reader remove {second}"),
@@ -171,14 +188,26 @@ impl Round<'_> {
             },
             Operation::Resize => format!("quorate pg resize 1cpu,{}GB", 1 + number % 2),
             Operation::Snapshot => format!("quorate backup snapshot during-{number}"),
-            Operation::Restore => format!(
-                "new=/var/lib/restored-{number}
-                 quorate backup restore $new --snapshot start-{number} --port 6432 \
-                 --readers-port 6433 --memory 512MB >&2 &
-                 until psql -qAtXw -h 127.0.0.1 -p 6432 -U postgres -c \"{LISTS}\" 2>/dev/null
-                 do kill -0 $! 2>/dev/null; sleep 1; done
-                 kill $!; wait; rm -rf $new"
+            Operation::Restore => restore_command(&format!("start-{number}")),
+            Operation::RegionSwitchover => format!("quorate region switchover {region}"),
+            Operation::RegionFailover => format!(
+                "quorate region failover --json --config {}
+                 until psql -qAtXw '{}' -c 'create table if not exists promoted{number} ()'
+                 do sleep 1; done",
+                regions::config(region),
+                self.cluster.connection(region, 0, usize::MAX, 5432)
             ),
+            Operation::RegionReadd => {
+                format!("quorate region remove {region}; {}", regions::add_command(region))
+            }
+            Operation::RegionBound => {
+                let next = match status.bound(region) {
+                    None => "0s",
+                    Some((0, _)) => "2s",
+                    Some(_) => "off",
+                };
+                format!("quorate region set {region} --max-loss {next}")
+            }
         };
         let mut command = self.cluster.shell(r#"timeout -k 10 "$0" sh -ec "$1""#);
         command.args([HEALTHY_TIMEOUT.as_secs().to_string(), script]);
@@ -198,7 +227,7 @@ impl Round<'_> {
     /// Compares the status and each machine's health checks with what its endpoint does.
     fn check_health(&self, faults: &Faults) -> Result {
         let mut serves_any = false;
-        let servers = self.cluster.servers.iter().enumerate();
+        let servers = self.cluster.servers_of(HOME);
         for (index, server) in servers.filter(|(index, _)| faults.responds(*index)) {
             let host = server.machine.host();
             let serves = self.cluster.query_through(index, PROBE).is_ok();
@@ -218,7 +247,10 @@ impl Round<'_> {
         }
         let status = self.cluster.status();
         let mood = status.as_ref().map_or("", |status| status.text("/verdict/mood"));
-        if matches!(mood, "good" | "warn") != serves_any {
+        // A secondary region only warns that it lacks the primary, because it still serves reads.
+        let is_secondary =
+            status.as_ref().is_ok_and(|status| status.text("/region/role") == "secondary");
+        if matches!(mood, "good" | "warn") != serves_any && !(is_secondary && mood == "warn") {
             return Err(format!("the status is {mood:?}, which is not what clients see").into());
         }
         Ok(())
@@ -235,41 +267,5 @@ impl Round<'_> {
         } else {
             Ok(())
         }
-    }
-
-    fn check_data(&mut self, clients: &Clients, completed: &Completed) -> Result {
-        let query = |sql: &str| eventually(RESUME_TIMEOUT, || self.cluster.query(sql));
-        let check_earlier = |lists: &Lists, place: &str| {
-            // A transaction of unknown outcome may have committed after its round.
-            let is_lost = |(key, list): &(&u64, &Vec<u64>)| {
-                !lists.get(key).is_some_and(|found| found.starts_with(list))
-            };
-            let lost = self.record.lists.iter().find(is_lost);
-            lost.map_or(Ok(()), |(key, _)| Err(format!("{place} has lost commits of list {key}")))
-        };
-        let mut lists: Lists = serde_json::from_str(&query(LISTS)?)?;
-        check_earlier(&lists, "the database")?;
-        let own = lists.split_off(&(self.number * KEYS));
-        let is_undone =
-            query(&format!("select count(*) from probes where id = {}", self.number))? == "0";
-        for (operation, output) in completed {
-            if *operation == Operation::Backtrack && !is_undone {
-                return Err("a backtrack has kept a commit from after its target".into());
-            }
-            if *operation == Operation::Restore {
-                let restored: Lists = serde_json::from_slice(output)?;
-                check_earlier(&restored, "a restore")?;
-                if restored.range(self.number * KEYS..).next().is_some() {
-                    return Err("a restore has commits from after its snapshot".into());
-                }
-            }
-        }
-        // A backtrack discards an unknown part of its own round.
-        if !(is_undone && self.has(Operation::Backtrack)) {
-            history::check(&clients.history(), &own)?;
-            self.record.transactions += clients.history().len();
-        }
-        self.record.lists.extend(own);
-        Ok(())
     }
 }

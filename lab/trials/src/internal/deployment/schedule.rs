@@ -40,6 +40,9 @@ pub(super) enum Fault {
     ClockStep,
     SlowBucket,
     FailingBucket,
+    /// All links between a region and the others.
+    RegionIsolate,
+    RegionPowerLoss,
 }
 
 /// A command, which may fail during a fault.
@@ -53,6 +56,11 @@ pub(super) enum Operation {
     Resize,
     Snapshot,
     Restore,
+    RegionSwitchover,
+    RegionFailover,
+    /// `region remove`, and then `region add`.
+    RegionReadd,
+    RegionBound,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -68,12 +76,22 @@ const KINDS: &str = "links links link isolate power-loss power-loss stop freeze-
     empty-boot duplicate other-user missing-library clock-step slow-bucket failing-bucket \
     switchover switchover backtrack backtrack repair replicas resize snapshot restore";
 
+/// The further kinds with several regions. A random schedule takes half of its events from these.
+const REGION_KINDS: &str = "region-isolate region-isolate region-power-loss region-switchover \
+    region-switchover region-failover region-failover region-readd region-bound";
+
+impl Kind {
+    pub(super) fn is_regional(self) -> bool {
+        REGION_KINDS.split(' ').any(|name| name.parse() == Ok(self))
+    }
+}
+
 impl FromStr for Kind {
     type Err = String;
 
     fn from_str(name: &str) -> Result<Self, String> {
         serde_json::from_value(name.into()).map_err(|_| {
-            let mut names: Vec<&str> = KINDS.split(' ').collect();
+            let mut names: Vec<&str> = KINDS.split(' ').chain(REGION_KINDS.split(' ')).collect();
             names.dedup();
             format!("{name:?} is none of {}", names.join(", "))
         })
@@ -90,7 +108,7 @@ impl fmt::Display for Kind {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Event {
     pub(super) kind: Kind,
-    /// A machine, counted from the primary's. For `links`, the directions as bits.
+    /// A machine, counted from the primary's, or a region. For `links`, the directions as bits.
     pub(super) target: usize,
     pub(super) delay_ms: u64,
 }
@@ -98,8 +116,9 @@ pub(super) struct Event {
 impl Event {
     /// Returns whether one round may have both events.
     fn fits(&self, other: &Self) -> bool {
-        use Fault::{EmptyBoot, EmptyDisk, Links, RevertedDisk};
+        use Fault::{EmptyBoot, EmptyDisk, Links, RegionPowerLoss, RevertedDisk};
 
+        let are_regional = self.kind.is_regional() && other.kind.is_regional();
         match (self.kind, other.kind) {
             (Kind::Fault(EmptyBoot), _) | (_, Kind::Fault(EmptyBoot)) => false,
             // These could lose commits, or a quorum for good.
@@ -107,6 +126,9 @@ impl Event {
             | (Kind::Fault(_), Kind::Fault(RevertedDisk))
             | (Kind::Fault(EmptyDisk), Kind::Fault(EmptyDisk)) => false,
             (Kind::Fault(Links), _) | (_, Kind::Fault(Links)) => true,
+            (Kind::Fault(RegionPowerLoss), Kind::Fault(_))
+            | (Kind::Fault(_), Kind::Fault(RegionPowerLoss)) => are_regional,
+            (Kind::Operation(_), Kind::Operation(_)) if are_regional => false,
             (Kind::Fault(Fault::Duplicate), Kind::Fault(Fault::Duplicate)) => false,
             (Kind::Fault(_), Kind::Fault(_)) => self.target != other.target,
             (own, other) => own != other,
@@ -147,13 +169,14 @@ pub struct Schedule(pub(super) Vec<Vec<Event>>);
 impl Schedule {
     /// Returns the schedule of `seed` that has `count` events.
     #[must_use]
-    pub fn random(seed: u64, mut count: usize) -> Self {
+    pub fn random(seed: u64, mut count: usize, has_regions: bool) -> Self {
         let mut random = Rng::with_seed(seed);
-        let kinds: Vec<Kind> = KINDS.split(' ').flat_map(str::parse).collect();
         let mut rounds = Vec::new();
         while count > 0 {
             let mut round: Vec<Event> = Vec::new();
             for _ in 0..EVENTS_MAX.min(count) {
+                let names = if has_regions && random.bool() { REGION_KINDS } else { KINDS };
+                let kinds: Vec<Kind> = names.split(' ').flat_map(str::parse).collect();
                 let event = random.choice(&kinds).map(|&kind| Event {
                     kind,
                     // The primary's machine is the most likely.
@@ -170,6 +193,10 @@ impl Schedule {
 
     pub(super) fn has(&self, fault: Fault) -> bool {
         self.0.iter().flatten().any(|event| event.kind == Kind::Fault(fault))
+    }
+
+    pub(super) fn needs_regions(&self) -> bool {
+        self.0.iter().flatten().any(|event| event.kind.is_regional())
     }
 
     /// Returns the schedules to try in place of this one, which has failed in its last round.
@@ -222,10 +249,11 @@ mod tests {
 
     #[test]
     fn a_printed_schedule_replays_and_has_every_kind() {
-        let schedule = Schedule::random(1, 1000);
+        let schedule = Schedule::random(1, 1000, true);
         let text = schedule.to_string();
         assert_eq!(schedule.0.iter().flatten().count(), 1000);
-        assert!(KINDS.split(' ').all(|kind| text.contains(&format!("{kind}:"))));
+        let mut kinds = KINDS.split(' ').chain(REGION_KINDS.split(' '));
+        assert!(kinds.all(|kind| text.contains(&format!("{kind}:"))));
         assert_eq!(text.parse(), Ok(schedule));
         for bad in ["", "flood", "stop:3", "stop@-1", "empty-disk:0+empty-disk:1"] {
             assert!(bad.parse::<Schedule>().is_err(), "{bad}");

@@ -1,6 +1,6 @@
 //! The picture of a run: its faults and operations, its primaries, and the latency of its writes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::history::Transaction;
@@ -78,7 +78,7 @@ impl Timeline {
             .commits
             .iter()
             .map(|((tenth, server), latency)| (*tenth as f64 / 10.0, server, latency));
-        for machine in ["db1", "db2", "db3"] {
+        for machine in BTreeSet::from_iter(self.commits.keys().map(|(_, server)| server)) {
             y += ROW;
             body += &row(&format!("commits on {machine}"), y);
             let own = commits.clone().filter(|(_, server, _)| *server == machine);
