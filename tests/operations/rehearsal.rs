@@ -4,12 +4,13 @@
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use quorate_postgres::temporary;
 use quorate_runtime::addresses::AddressMap;
 use quorate_runtime::env::real::RealEnvironment;
+use quorate_volume::internal::member_record;
 use quorate_wire::config::FIRST;
 use serde_json::Value;
 
@@ -513,4 +514,12 @@ fn replacements_that_never_joined_do_not_hide_the_members() {
     WRITERS.into_iter().for_each(|writer| deployment.start("writer", writer));
     deployment.wait_until_healthy();
     deployment.clear();
+}
+
+#[test]
+fn the_golden_record_of_the_members_is_read() {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/operations/golden");
+    let mut env = RealEnvironment::new().unwrap();
+    let record = member_record::load(&mut env, &directory, "f00d".parse().unwrap());
+    assert_eq!(record.unwrap().unwrap().membership.epoch().volume.counter(), 10_001);
 }

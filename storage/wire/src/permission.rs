@@ -76,7 +76,9 @@ const fn roles(envelope: &Envelope) -> &'static [CertifiedRole] {
         Envelope::Seats(_) => &[Node, Writer],
         // Responses from the accepting side.
         Envelope::Refused(_) => &[Node, Reader, Writer],
-        Envelope::Status(_) | Envelope::ToWriter(_) | Envelope::Welcome(_) => &[Node],
+        Envelope::ToWriter(_) | Envelope::Welcome(_) => &[Node],
+        // A writer sends its record of the members. Without a welcome, it is not a segment.
+        Envelope::Status(_) => &[Node, Writer],
         Envelope::ClientWelcome(_) | Envelope::ToClient(_) => &[Reader, Writer],
         Envelope::ToReader(message) => match message {
             ToReader::Read { .. } | ToReader::Refused { .. } => &[Node],

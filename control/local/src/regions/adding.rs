@@ -111,8 +111,8 @@ pub fn wait_until_seeded(primary: &Session, name: &str, notify: Notify<'_>) -> R
                 let cause = peer.problem.unwrap_or_else(|| "it does not respond".into());
                 return Err(format!(
                     "region `{name}` was added, but does not follow: {cause}. The primary keeps \
-                     trying. Hint: if it cannot be reached, check the firewall and its addresses in \
-                     `quorate region status`"
+                     trying. Hint: if it cannot be reached, check the firewall and its addresses \
+                     in `quorate region status`"
                 )
                 .into());
             }
