@@ -196,3 +196,27 @@ fn the_primary_avoids_and_leaves_a_machine_that_lacks_a_library() {
     deployment.machines[primary].run("rm auto_explain.so; pkill -KILL -o -x postgres");
     assert_eq!(deployment.primary(), able);
 }
+
+#[test]
+#[ignore = "system: needs PostgreSQL, FUSE, root, dnsmasq and nftables"]
+fn a_running_primary_leaves_a_firewall_and_then_a_machine_that_lacks_an_extension() {
+    let deployment = Deployment::start("machines-firewall", Family::V4);
+    let first = deployment.primary();
+    let others = [1, 2].map(|offset| (first + offset) % 3);
+    deployment.machines[first].run(
+        "nft 'add table inet t; add chain inet t c { type filter hook input priority 0; };
+         add rule inet t c iifname eth0 tcp dport 5432-7444 drop'",
+    );
+    let client = deployment.client_of(&others, 5432);
+    let await_move = |from: usize| {
+        wait_long_until("the primary has moved", || {
+            client.try_query(HOST_NAME).is_some_and(|name| name != deployment.machines[from].name)
+        });
+    };
+    await_move(first);
+    deployment.machines[first].run("nft flush ruleset");
+
+    let second = deployment.primary();
+    deployment.machines[second].run("mount -t tmpfs tmpfs $(pg_config --sharedir)/extension");
+    await_move(second);
+}

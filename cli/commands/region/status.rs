@@ -54,10 +54,11 @@ impl Status {
         if let Some(LostCommits { repository, snapshot }) = &report.lost_commits {
             writeln!(
                 out,
-                "this region saved its state when a failover last replaced it. To restore or \
-                 delete that snapshot:\n  \
+                "this region saved its state before it followed a primary that may lack some of \
+                 it. To restore or delete that snapshot, or to list earlier ones:\n  \
                  quorate backup restore ./lost --from {repository} --snapshot {snapshot}\n  \
-                 quorate backup delete-snapshot {snapshot} --from {repository}"
+                 quorate backup delete-snapshot {snapshot} --from {repository}\n  \
+                 quorate backup list --from {repository}"
             )?;
         }
         Ok(())

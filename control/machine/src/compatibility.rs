@@ -1,26 +1,35 @@
-//! Checks that the other machines have what the database needs. The primary's machine asks them.
+//! Checks that the machines have what the database needs. The primary's machine records that in the
+//! metadata, and each machine checks itself.
 
 use std::collections::BTreeMap;
 use std::thread;
 use std::time::Duration;
 
 use quorate_api::route::{Call, Route};
+use quorate_cluster::Result;
+use quorate_postgres::SOCKETS;
 use quorate_postgres::internal::requirements::Requirements;
 use quorate_postgres::pause::is_paused;
-use quorate_postgres::{PostgresError, SOCKETS};
 use quorate_runtime::clock::{Clock, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::context::Context;
 use crate::lock;
+use crate::peers::Peer;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The least time between two checks, unless the primary or a supervisor has restarted.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
+/// How often a machine that lacks something looks again. An upgrade may be in progress.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(3);
+
 /// With many databases, the pause is this multiple of the duration of a check.
 const PAUSE_FACTOR: u32 = 100;
+
+/// A check may also have been slow for another reason.
+const PAUSE_MAX: Duration = Duration::from_secs(300);
 
 /// How long a machine may take to inspect its installation.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -31,68 +40,105 @@ pub(crate) struct CompatibilityRequest {
     requirements: Requirements,
 }
 
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct CompatibilityResponse {
+    met: Requirements,
+    /// Why that is not all.
+    lack: Option<String>,
+}
+
 impl CompatibilityRequest {
-    /// Returns and publishes what this machine lacks.
-    pub(crate) fn answer(self, context: &Context) -> Option<String> {
-        let unmet = self.requirements.unmet();
-        lock(&context.condition).incompatibility.clone_from(&unmet);
-        *lock(&context.unmet) = unmet.is_some().then_some(self);
-        unmet
+    pub(crate) fn answer(self) -> CompatibilityResponse {
+        let (met, lack) = self.requirements.check();
+        CompatibilityResponse { met, lack }
     }
 }
 
-fn gather(context: &Context) -> Result<Requirements, PostgresError> {
-    Requirements::gather(&context.runtime.join(&context.own.name).join(SOCKETS))
-}
-
-/// Returns what each other machine that may run the primary lacks. If this machine's primary does
-/// not respond, the result of the last check stands.
-pub(crate) fn check(context: &Context) -> BTreeMap<&str, Option<String>> {
-    ask(context, gather(context).ok())
-}
-
-fn ask(context: &Context, requirements: Option<Requirements>) -> BTreeMap<&str, Option<String>> {
-    let call = requirements.map(|requirements| Call::with(&CompatibilityRequest { requirements }));
+/// Returns the other reachable machines that may run the primary.
+fn writers(context: &Context) -> impl Iterator<Item = &Peer> {
     let writers = context.config.machines.iter().filter(|machine| machine.is_writer);
-    let verdicts = writers.filter_map(|machine| {
-        let peer = context.peer(&machine.name)?;
-        let known = peer.state()?.condition.incompatibility.clone();
-        let ask = |call| peer.client.call(Route::PeerPrograms, call, RESPONSE_TIMEOUT).ok();
-        Some((&*peer.name, call.as_ref().and_then(ask).unwrap_or(known)))
-    });
-    verdicts.collect()
+    writers.filter_map(|machine| context.peer(&machine.name)).filter(|peer| peer.state().is_some())
 }
 
-/// Repeats the check while this machine runs the primary.
+fn ask(peer: &Peer, requirements: &Requirements) -> Option<CompatibilityResponse> {
+    let call = Call::with(&CompatibilityRequest { requirements: requirements.clone() });
+    peer.client.call(Route::PeerPrograms, &call, RESPONSE_TIMEOUT).ok()
+}
+
+fn recorded(context: &Context) -> Option<Requirements> {
+    Requirements::deserialize(context.store.chosen()?.value.requirements.as_ref()?).ok()
+}
+
+fn gather(context: &Context) -> Result<Requirements> {
+    Ok(Requirements::gather(&context.runtime.join(&context.own.name).join(SOCKETS))?)
+}
+
+/// Records the needs that were `found` in the metadata, and returns the record.
+fn record(context: &Context, found: Requirements) -> Result<Requirements> {
+    let mut met = vec![found.check().0];
+    met.extend(writers(context).filter_map(|peer| Some(ask(peer, &found)?.met)));
+    let earlier = recorded(context);
+    let requirements = found.confirmed(&met, earlier.as_ref());
+    if earlier.as_ref() != Some(&requirements) {
+        let value = serde_json::to_value(&requirements)?;
+        context.update(&|metadata| metadata.requirements = Some(value.clone()))?;
+    }
+    Ok(requirements)
+}
+
+/// Returns what each other machine that may run the primary lacks, and this one has. If this
+/// machine's primary does not respond, its last known needs stand.
+pub(crate) fn check(context: &Context) -> Result<BTreeMap<&str, Option<String>>> {
+    let requirements = match gather(context) {
+        Ok(found) => {
+            found.require_complete()?;
+            Some(record(context, found)?)
+        }
+        Err(_) => recorded(context),
+    };
+    let met = requirements.map(|all| all.check().0);
+    let verdicts = writers(context).map(|peer| {
+        let known = || peer.state()?.condition.incompatibility.clone();
+        let response = met.as_ref().and_then(|met| ask(peer, met));
+        (&*peer.name, response.map_or_else(known, |response| response.lack))
+    });
+    Ok(verdicts.collect())
+}
+
+/// Publishes what this machine lacks, and returns when to check again.
+pub(crate) fn check_own(context: &Context) -> Duration {
+    let lack = recorded(context).filter(|_| context.own.is_writer).and_then(|all| all.check().1);
+    let interval = if lack.is_some() { RECHECK_INTERVAL } else { CHECK_INTERVAL };
+    lock(&context.condition).incompatibility = lack;
+    interval
+}
+
+/// Keeps the record and this machine's verdict up to date.
 pub(crate) fn watch(context: &Context) {
     let clock = Clock::start();
     let sockets = context.runtime.join(&context.own.name).join(SOCKETS);
     let mut checked = None;
-    let mut due = Timestamp::default();
+    let mut check_due = Timestamp::default();
+    let mut gathered = None;
+    let mut gather_due = Timestamp::default();
     loop {
         thread::sleep(POLL_INTERVAL);
         let own = context.last_writer().filter(|(_, machine)| *machine == context.own.name);
-        let Some((state, _)) = own.filter(|(state, _)| state.is_open && !is_paused(&sockets))
-        else {
-            continue;
-        };
-        let current = Some((state.epoch, context.published.get().processes));
+        let open = own.filter(|(state, _)| state.is_open && !is_paused(&sockets));
+        let current = open.map(|(state, _)| (state.epoch, context.published.get().processes));
         let started = clock.now();
-        if checked == current && started < due {
-            continue;
-        }
-        // No other machine checks a primary that has come here as a last resort.
-        let unmet = lock(&context.unmet).take();
-        unmet.and_then(|request| request.answer(context));
-        let requirements = gather(context);
-        due = started.after(CHECK_INTERVAL.max(clock.now().since(started) * PAUSE_FACTOR));
-        checked = current;
-        match requirements {
-            Ok(requirements) => drop(ask(context, Some(requirements))),
-            Err(error) => {
-                tracing::warn!(%error, "cannot list what the database needs");
-                due = clock.now().after(CHECK_INTERVAL);
+        if current.is_some() && (gathered != current || started >= gather_due) {
+            if let Err(error) = gather(context).and_then(|found| record(context, found)) {
+                tracing::warn!(%error, "cannot record what the database needs");
             }
+            let pause = clock.now().since(started) * PAUSE_FACTOR;
+            gather_due = clock.now().after(pause.clamp(CHECK_INTERVAL, PAUSE_MAX));
+            gathered = current;
+        }
+        let requirements = recorded(context);
+        if checked != requirements || started >= check_due {
+            check_due = started.after(check_own(context));
+            checked = requirements;
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_plane::internal::disk_history::{DiskHistory, Mark};
+use quorate_plane::internal::tenure::Fitness;
 use serde::{Deserialize, Serialize};
 
 use crate::register::Voter;
@@ -13,6 +14,10 @@ use crate::register::Voter;
 pub(crate) struct Condition {
     /// Whether PostgreSQL has recently failed to start there.
     pub(crate) has_failed: bool,
+    /// Whether it has not started there since it last failed to.
+    pub(crate) last_start_failed: bool,
+    /// Whether none of the machines that it reaches can connect to it.
+    pub(crate) is_unreachable: bool,
     /// What it lacks to run the database correctly.
     pub(crate) incompatibility: Option<String>,
     /// Whether the machines that it reaches have no write quorum of disks.
@@ -34,8 +39,11 @@ pub(crate) struct Condition {
 }
 
 impl Condition {
-    /// Returns whether the primary should go there only if it can go nowhere else.
-    pub(crate) const fn is_last_resort(&self) -> bool {
-        self.has_failed || self.incompatibility.is_some()
+    pub(crate) const fn fitness(&self) -> Fitness {
+        match (self.has_failed || self.is_unreachable, &self.incompatibility) {
+            (true, _) => Fitness::Failed,
+            (false, Some(_)) => Fitness::Incompatible,
+            (false, None) => Fitness::Fit,
+        }
     }
 }

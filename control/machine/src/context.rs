@@ -18,7 +18,6 @@ use quorate_runtime::env::real::random;
 use quorate_volume::cluster_file;
 use quorate_wire::identity::CertifiedRole;
 
-use crate::compatibility::CompatibilityRequest;
 use crate::condition::Condition;
 use crate::config::{ClusterConfig, Machine};
 use crate::directory::Directory;
@@ -70,8 +69,6 @@ pub(crate) struct Context {
     /// The disks that a running `repair --lost` has named.
     pub(crate) lost: Mutex<Voters>,
     pub(crate) condition: Mutex<Condition>,
-    /// The last check of this machine's installation, if that has failed.
-    pub(crate) unmet: Mutex<Option<CompatibilityRequest>>,
     /// Whether the reachable machines have been asked about this one's identity and disks. It
     /// neither votes nor starts a process before.
     pub(crate) is_admitted: AtomicBool,
@@ -116,7 +113,6 @@ impl Context {
             directory: Mutex::new(Directory::create(directory, &config, &own)?),
             orders: Mutex::default(),
             lost: Mutex::default(),
-            unmet: Mutex::default(),
             condition: Mutex::default(),
             is_admitted: AtomicBool::new(false),
             disk_polled: Mutex::new(since_boot()),

@@ -34,6 +34,12 @@ const DISK_SLOW_AFTER: Duration = Duration::from_secs(3);
 /// notice the loss of that machine at slightly different times.
 const BYPASSED_AFTER: Duration = Duration::from_secs(1);
 
+/// How long no machine must reach this one. After its start, they find it a moment later.
+const UNREACHED_AFTER: Duration = Duration::from_secs(2);
+
+/// A postmaster that has run for this long is recovering, whatever became of the last one.
+const RECOVERING_AFTER: Duration = Duration::from_secs(3);
+
 /// The operations that handle a failed start themselves.
 const RESTARTING: [&str; 3] = ["backtrack", "resize", "upgrade"];
 
@@ -49,15 +55,31 @@ pub(crate) struct HealthWatch {
     postmaster: PostmasterWatch,
     /// Since when another machine reaches a primary that this one does not.
     bypassed: Option<Timestamp>,
+    /// Since when none of the machines that this one reaches can connect to it.
+    unreached: Option<Timestamp>,
+    /// Since when a postmaster runs that accepts no connections yet.
+    starting: Option<Timestamp>,
     has_withdrawn: bool,
 }
 
-/// Returns whether the primary would run well on the machine with this `state`.
-fn is_able(state: &MachineState) -> bool {
+/// Records in `since` when a fact became true. Returns whether it has been so for `duration`.
+fn has_lasted(
+    since: &mut Option<Timestamp>,
+    is_true: bool,
+    now: Timestamp,
+    duration: Duration,
+) -> bool {
+    *since = is_true.then(|| since.unwrap_or(now));
+    since.is_some_and(|since| now.since(since) >= duration)
+}
+
+/// Returns whether a primary with `symptom` would run better on the machine with this `state`.
+fn is_successor(state: &MachineState, symptom: Symptom) -> bool {
     let condition = &state.condition;
     state.writer != WriterState::Unavailable
         && !state.is_leaving
-        && !(condition.is_last_resort() || condition.lacks_quorum || condition.is_disk_slow)
+        && !(condition.lacks_quorum || condition.is_disk_slow)
+        && symptom.is_relieved_by(SOUND, condition.fitness(), condition.last_start_failed)
 }
 
 /// Returns the faults of all machines that the status of the volume does not show.
@@ -87,6 +109,8 @@ impl HealthWatch {
             tenure: Tenure::default(),
             postmaster: PostmasterWatch::default(),
             bypassed: None,
+            unreached: None,
+            starting: None,
             has_withdrawn: false,
         }
     }
@@ -109,13 +133,19 @@ impl HealthWatch {
         let is_open = active.is_some_and(|(state, _)| state.is_open);
         let is_disk_slow = now.since(*lock(&context.disk_polled)) > DISK_SLOW_AFTER;
         let lacks_quorum = self.lacks_majority(|node| !context.is_lost(node));
+        let is_unreached = !others.is_empty()
+            && others.iter().all(|state| state.unreachable.contains(&context.own.name));
+        let is_unreachable = has_lasted(&mut self.unreached, is_unreached, now, UNREACHED_AFTER);
         let symptom = match (is_disk_slow, is_active) {
             (true, _) => Some(Symptom::HungDisk),
             (false, true) if lacks_quorum => Some(Symptom::NoQuorum),
-            (false, true) => self.server_symptom(is_open, now),
+            (false, true) => {
+                self.server_symptom(is_open, now).or(is_unreachable.then_some(Symptom::Unreachable))
+            }
             (false, false) => None,
         };
-        let has_successor = others.iter().any(|state| is_able(state));
+        let has_successor =
+            symptom.is_some_and(|symptom| others.iter().any(|state| is_successor(state, symptom)));
         self.has_withdrawn &= is_disk_slow;
         let reason =
             self.tenure.step(SOUND, Observation { elapsed, symptom, has_successor, is_open });
@@ -126,6 +156,9 @@ impl HealthWatch {
         self.endpoints.iter().for_each(|endpoint| set_cut_off(endpoint, cut_off.as_deref()));
         let mut condition = lock(&context.condition);
         condition.has_failed = self.tenure.has_failed();
+        condition.last_start_failed &= !(is_active && is_open);
+        condition.last_start_failed |= symptom == Some(Symptom::FailedStart);
+        condition.is_unreachable = is_unreachable;
         condition.lacks_quorum = lacks_quorum;
         condition.is_disk_slow = is_disk_slow;
         condition.has_withdrawn = self.has_withdrawn;
@@ -134,8 +167,10 @@ impl HealthWatch {
         drop(condition);
 
         if let Some(reason) = reason {
-            // Neither the writer nor the supervisor's loop may be able to act.
-            for writer in lock(&context.writer_process).iter() {
+            if reason == Symptom::Incompatible {
+                context.order(|orders| orders.hand_over = true);
+            } else if let Some(writer) = &*lock(&context.writer_process) {
+                // Neither the writer nor the supervisor's loop may be able to act.
                 let _ = pidfd_send_signal(writer, Signal::KILL);
             }
             tracing::error!(?reason, "leaving the primary to another machine");
@@ -143,12 +178,24 @@ impl HealthWatch {
     }
 
     fn server_symptom(&mut self, is_open: bool, now: Timestamp) -> Option<Symptom> {
-        if is_open {
-            return self.postmaster.is_hung(&self.sockets, now).then_some(Symptom::HungPostmaster);
-        }
+        let is_hung = self.postmaster.is_hung(&self.sockets, now);
+        let is_starting = !is_open && postmaster::is_running(&self.sockets);
+        let is_recovering = has_lasted(&mut self.starting, is_starting, now, RECOVERING_AFTER);
+        let symptom = match (is_open, is_hung) {
+            (true, true) => return Some(Symptom::HungPostmaster),
+            (true, false) => lock(&self.context.condition)
+                .incompatibility
+                .as_ref()
+                .map(|_| Symptom::Incompatible),
+            // It may wait for a region or a clone's origin, so each machine tries only once.
+            (false, true) => Some(Symptom::FailedStart),
+            (false, false) => {
+                explanation(&self.sockets).filter(|_| !is_recovering).map(|_| Symptom::FailedStart)
+            }
+        }?;
         let is_handled = is_importing(&self.sockets)
             || RESTARTING.iter().any(|kind| !self.context.operations.running(kind).is_empty());
-        explanation(&self.sockets).filter(|_| !is_handled).map(|_| Symptom::FailedStart)
+        (!is_handled).then_some(symptom)
     }
 
     /// Returns whether at most half of the nodes are on reachable machines, and `count`.
@@ -170,13 +217,11 @@ impl HealthWatch {
         let beyond = newest.filter(|(epoch, machine)| {
             last.is_none_or(|(state, _)| state.epoch <= *epoch) && !context.is_reachable(machine)
         });
-        self.bypassed = beyond.map(|_| self.bypassed.unwrap_or(now));
+        let is_bypassed = has_lasted(&mut self.bypassed, beyond.is_some(), now, BYPASSED_AFTER);
         if self.has_withdrawn {
             return Some(HUNG_DISK.into());
         }
-        if let Some(((_, machine), since)) = beyond.zip(self.bypassed)
-            && now.since(since) >= BYPASSED_AFTER
-        {
+        if let Some((_, machine)) = beyond.filter(|_| is_bypassed) {
             return Some(format!("the machine cannot reach the primary on `{machine}`"));
         }
         // A primary that is not suspended has its lease, and so is still the current one.

@@ -43,6 +43,9 @@ pub(crate) struct Metadata {
     /// The regions of a global database.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) regions: Option<RegionList>,
+    /// What the database needs of a machine. It is untyped, because later versions may add kinds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) requirements: Option<serde_json::Value>,
     /// The fields of later versions, which an update during a rolling upgrade must keep.
     #[serde(flatten)]
     unknown: serde_json::Map<String, serde_json::Value>,

@@ -88,6 +88,7 @@ pub fn run(options: &ServeOptions) -> Result<()> {
     }
     let problem = Arc::new(Mutex::new(Some("starting".to_string())));
     let disk_watch = DiskWatch::open(&context)?;
+    compatibility::check_own(&context);
     let mut supervisor =
         Supervisor::new(&context, options, postgres_problem, Arc::clone(&problem))?;
 

@@ -105,7 +105,7 @@ impl Operator {
                 to_json(restore_points::read(&restore_points::path(context), &call.parse()?)?)
             }
             Route::PeerPrograms => match call.parse::<CompatibilityRequest>() {
-                Ok(request) => to_json(request.answer(context)),
+                Ok(request) => to_json(request.answer()),
                 Err(_) => to_json(available_version(&call.parse()?)),
             },
             Route::PeerTunnel => Err("the server handles this route".into()),

@@ -4,6 +4,7 @@
 //! priority is promoted, only that machine runs a standby. This is a preference alone: the storage
 //! nodes fence all writers but one, however many run.
 
+use quorate_plane::internal::tenure::Fitness;
 use serde::{Deserialize, Serialize};
 
 /// The state of a machine's writer process.
@@ -34,8 +35,7 @@ pub(crate) struct Candidate<'a> {
     pub(crate) name: &'a str,
     pub(crate) priority: u8,
     pub(crate) has_replica: bool,
-    /// Whether PostgreSQL may not start there, or may lack something.
-    pub(crate) is_last_resort: bool,
+    pub(crate) fitness: Fitness,
     pub(crate) writer: WriterState,
 }
 
@@ -62,14 +62,10 @@ impl Situation<'_> {
         }
         let mut ranked = self.candidates.clone();
         ranked.retain(|it| Some(it.name) != self.active);
-        let is_fit = |machine: &Candidate<'_>| {
-            !machine.is_last_resort || Some(machine.name) == self.successor
-        };
-        if ranked
-            .iter()
-            .any(|machine| is_fit(machine) && machine.writer != WriterState::Unavailable)
-        {
-            ranked.retain(is_fit);
+        let available = ranked.iter().filter(|machine| machine.writer != WriterState::Unavailable);
+        if let Some(best) = available.map(|machine| machine.fitness).min() {
+            ranked
+                .retain(|machine| machine.fitness <= best || Some(machine.name) == self.successor);
         }
         // With equal priorities, a replica's warm cache decides.
         ranked.sort_by_key(|it| (Some(it.name) != self.successor, it.priority, !it.has_replica));
@@ -98,7 +94,7 @@ mod tests {
             name,
             priority: 1,
             has_replica: false,
-            is_last_resort: false,
+            fitness: Fitness::Fit,
             writer,
         };
         let candidates = NAMES.into_iter().zip(writers).map(candidate).collect();
@@ -132,7 +128,8 @@ mod tests {
             cluster
                 .candidates
                 .iter_mut()
-                .for_each(|machine| machine.is_last_resort = machine.name == "b");
+                .filter(|machine| machine.name == "b")
+                .for_each(|machine| machine.fitness = Fitness::Incompatible);
             assert_eq!(running(&cluster), expected);
         }
     }

@@ -27,7 +27,7 @@ impl Operator {
         request: OperationRequest,
         task: &Task,
     ) -> Result<Value> {
-        let lacks = compatibility::check(&self.context);
+        let lacks = compatibility::check(&self.context)?;
         let best = lacks.iter().min_by_key(|(name, lack)| {
             (lack.is_some(), self.context.config.machine(name).map(|machine| machine.priority).ok())
         });

@@ -21,6 +21,10 @@ pub enum PlaneBug {
     SymptomsAccumulate,
     /// A failed start is only retried on the same machine.
     FailedStartKept,
+    /// A primary that does not start never goes to a machine that lacks something.
+    NoLastResort,
+    /// A running primary moves to a machine on which the last start has failed.
+    ReturnsToFailedStart,
     /// Metadata without an ID belongs to any founding.
     UnnamedMatchesAny,
     /// Metadata without an ID belongs to no founding that has one.

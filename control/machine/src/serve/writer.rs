@@ -109,13 +109,11 @@ impl Writer {
             let (writer, _) = writer_of(&machine.name).filter(|(_, is_leaving)| !is_leaving)?;
             let has_replica = metadata.replicas.iter().any(|it| it.machine == machine.name);
             let other = states.iter().find(|state| state.name == machine.name);
-            let is_last_resort =
-                other.map_or(&condition, |state| &state.condition).is_last_resort();
             Some(Candidate {
                 name: &machine.name,
                 priority: machine.priority,
                 has_replica,
-                is_last_resort,
+                fitness: other.map_or(&condition, |state| &state.condition).fitness(),
                 writer,
             })
         });

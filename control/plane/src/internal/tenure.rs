@@ -19,6 +19,21 @@ pub enum Symptom {
     NoQuorum,
     /// The last start of PostgreSQL has failed.
     FailedStart,
+    /// It lacks something that the database needs.
+    Incompatible,
+    /// None of the machines that it reaches can connect to it.
+    Unreachable,
+}
+
+/// How well a machine would run the primary. The standby is one of the best, which sort first.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub enum Fitness {
+    /// Nothing is known against it.
+    Fit,
+    /// It lacks something that the database needs.
+    Incompatible,
+    /// It has given up the primary, and would do so again.
+    Failed,
 }
 
 impl Symptom {
@@ -27,8 +42,23 @@ impl Symptom {
     pub const fn limit(self) -> Duration {
         Duration::from_secs(match self {
             Self::HungDisk | Self::HungPostmaster => 12,
-            Self::NoQuorum | Self::FailedStart => 8,
+            Self::NoQuorum | Self::FailedStart | Self::Incompatible | Self::Unreachable => 8,
         })
+    }
+
+    /// Returns whether the primary is better off on a machine of this `fitness`. One that still
+    /// serves some clients does not risk a machine whose `last_start_failed`, however long ago.
+    #[must_use]
+    pub fn is_relieved_by(self, bug: Seeded, fitness: Fitness, last_start_failed: bool) -> bool {
+        match self {
+            Self::HungDisk | Self::HungPostmaster | Self::NoQuorum => true,
+            Self::FailedStart if bug == Some(PlaneBug::NoLastResort) => fitness == Fitness::Fit,
+            Self::FailedStart => fitness != Fitness::Failed,
+            Self::Incompatible | Self::Unreachable => {
+                fitness == Fitness::Fit
+                    && (!last_start_failed || bug == Some(PlaneBug::ReturnsToFailedStart))
+            }
+        }
     }
 }
 
@@ -39,7 +69,7 @@ pub struct Observation {
     pub elapsed: Duration,
     /// Its own symptom.
     pub symptom: Option<Symptom>,
-    /// Whether it reaches another machine that is able to run the primary.
+    /// Whether it reaches another machine that [relieves](Symptom::is_relieved_by) the symptom.
     pub has_successor: bool,
     /// Whether a primary accepts connections, on any machine.
     pub is_open: bool,

@@ -1,8 +1,9 @@
-//! Three machines, on any of which PostgreSQL cannot start. A running primary has short stalls.
+//! Three machines, on any of which PostgreSQL cannot start, or lacks something. A running primary
+//! has short stalls.
 
 use std::time::Duration;
 
-use quorate_plane::internal::tenure::{Observation, Symptom, Tenure};
+use quorate_plane::internal::tenure::{Fitness, Observation, Symptom, Tenure};
 use quorate_plane::internal::{PlaneBug, SOUND, Seeded};
 use stateright::{Model, Property};
 
@@ -11,7 +12,10 @@ use super::{verify, violates};
 const TICK: Duration = Duration::from_secs(4);
 
 /// The ticks after which the primary must have found a machine on which it starts.
-const DEADLINE: u8 = 6;
+const DEADLINE: u8 = 9;
+
+/// The primary may try both other machines. It then returns to its first one.
+const MOVES_MAX: u8 = 3;
 
 /// The longest stall, in ticks.
 const STALL_MAX: u8 = 2;
@@ -19,12 +23,28 @@ const STALL_MAX: u8 = 2;
 #[derive(Clone, Copy, Debug, Default, Hash, PartialEq)]
 struct Cluster {
     can_start: [bool; 3],
+    is_compatible: [bool; 3],
+    last_start_failed: [bool; 3],
     tenures: [Tenure; 3],
     active: usize,
     ticks: u8,
     stalled: u8,
     moves: u8,
     was_needless: bool,
+}
+
+impl Cluster {
+    fn fitness(&self, machine: usize) -> Fitness {
+        match (self.tenures[machine].has_failed(), self.is_compatible[machine]) {
+            (true, _) => Fitness::Failed,
+            (false, false) => Fitness::Incompatible,
+            (false, true) => Fitness::Fit,
+        }
+    }
+
+    fn runs_well(&self, machine: usize) -> bool {
+        self.can_start[machine] && self.is_compatible[machine]
+    }
 }
 
 struct Tenures(Seeded);
@@ -35,12 +55,16 @@ impl Model for Tenures {
     type Action = (bool, usize);
 
     fn init_states(&self) -> Vec<Cluster> {
-        let abilities = (0..8).map(|bits| [1, 2, 4].map(|bit| bits & bit != 0));
-        abilities.map(|can_start| Cluster { can_start, ..Cluster::default() }).collect()
+        let cluster = |bits| Cluster {
+            can_start: [1, 2, 4].map(|bit| bits & bit != 0),
+            is_compatible: [8, 16, 32].map(|bit| bits & bit != 0),
+            ..Cluster::default()
+        };
+        (0..64).map(cluster).collect()
     }
 
     fn actions(&self, cluster: &Cluster, actions: &mut Vec<Self::Action>) {
-        if cluster.moves < 3 {
+        if cluster.moves <= MOVES_MAX {
             actions.extend([(false, 1), (false, 2)]);
             actions.extend(Some((true, 1)).filter(|_| cluster.stalled < STALL_MAX));
         }
@@ -52,17 +76,29 @@ impl Model for Tenures {
         cluster.stalled = if stalls { before.stalled + 1 } else { 0 };
         let is_open = before.can_start[before.active];
         let others = [offset, 3 - offset].map(|offset| (before.active + offset) % 3);
-        let successor = others.into_iter().find(|other| !before.tenures[*other].has_failed());
-        let symptom =
-            if is_open { stalls.then_some(Symptom::HungDisk) } else { Some(Symptom::FailedStart) };
+        let successor = others.into_iter().min_by_key(|other| before.fitness(*other))?;
+        cluster.last_start_failed[before.active] = !is_open;
+        let symptom = match (is_open, before.is_compatible[before.active]) {
+            (false, _) => Some(Symptom::FailedStart),
+            (true, false) => Some(Symptom::Incompatible),
+            (true, true) => stalls.then_some(Symptom::HungDisk),
+        };
+        let has_successor = symptom.is_some_and(|symptom| {
+            others.into_iter().any(|other| {
+                symptom.is_relieved_by(
+                    self.0,
+                    before.fitness(other),
+                    before.last_start_failed[other],
+                )
+            })
+        });
         for machine in 0..3 {
             let symptom = symptom.filter(|_| machine == before.active);
-            let has_successor = successor.is_some();
             let seen = Observation { elapsed: TICK, symptom, has_successor, is_open };
             if cluster.tenures[machine].step(self.0, seen).is_some() {
-                cluster.active = successor.unwrap_or(others[0]);
+                cluster.active = successor;
                 cluster.moves += 1;
-                cluster.was_needless = is_open;
+                cluster.was_needless = before.runs_well(machine);
             }
         }
         Some(cluster)
@@ -70,11 +106,17 @@ impl Model for Tenures {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::<Self>::always("bounded", |_, cluster| cluster.moves <= 2),
+            Property::<Self>::always("bounded", |_, cluster| {
+                cluster.moves <= if cluster.is_compatible == [true; 3] { 2 } else { MOVES_MAX }
+            }),
             Property::<Self>::always("stalls are tolerated", |_, cluster| !cluster.was_needless),
             Property::<Self>::always("ends where it starts", |_, cluster| {
                 cluster.ticks < DEADLINE
                     || cluster.can_start[cluster.active] == cluster.can_start.contains(&true)
+            }),
+            Property::<Self>::always("ends where it runs well", |_, cluster| {
+                cluster.ticks < DEADLINE
+                    || cluster.runs_well(cluster.active) == (0..3).any(|any| cluster.runs_well(any))
             }),
             Property::<Self>::sometimes("two moves", |_, cluster| cluster.moves == 2),
         ]
@@ -88,6 +130,8 @@ fn the_primary_leaves_where_it_cannot_run_and_then_stays() {
         (PlaneBug::YieldsToNone, "bounded"),
         (PlaneBug::SymptomsAccumulate, "stalls are tolerated"),
         (PlaneBug::FailedStartKept, "ends where it starts"),
+        (PlaneBug::NoLastResort, "ends where it starts"),
+        (PlaneBug::ReturnsToFailedStart, "bounded"),
     ] {
         assert!(violates(Tenures(Some(bug)), property), "{bug:?}");
     }

@@ -18,15 +18,19 @@ const DATABASES: &str = "select coalesce(json_agg(datname), '[]') from pg_databa
     where datallowconn and not datistemplate and datconnlimit <> -2";
 
 /// Lists a database's needs as pairs of a kind and a name. The settings are those of the next
-/// start.
+/// start. The name for ICU says whether the indexes were built with another version.
 const NEEDS: &str = r#"
     with settings as (
-        select distinct on (lower(name)) lower(name) as name, setting from pg_file_settings
-        order by lower(name), seqno desc),
-    collations (provider, locale) as (
-        select coalesce(to_jsonb(d) ->> 'datlocprovider', 'c'), datcollate::text
+        (select distinct on (lower(name)) lower(name) as name, setting from pg_file_settings
+            order by lower(name), seqno desc)
+        union select split_part(line, '=', 1), split_part(line, '=', 2)
+            from pg_db_role_setting, unnest(setconfig) line),
+    collations (provider, locale, version) as (
+        select coalesce(to_jsonb(d) ->> 'datlocprovider', 'c'), datcollate::text,
+            to_jsonb(d) ->> 'datcollversion'
         from pg_database d where datname = current_database()
-        union select collprovider::text, collcollate::text from pg_collation where oid in
+        union select collprovider::text, collcollate::text, collversion
+        from pg_collation where oid in
             (select refobjid from pg_depend where refclassid = 'pg_collation'::regclass)),
     needs (kind, name) as (
         select 'library', probin from pg_proc where probin is not null
@@ -41,9 +45,11 @@ const NEEDS: &str = r#"
         union select 'locale', setting from settings where starts_with(name, 'lc_')
         union select 'locale', unnest(array[datcollate, datctype])::text from pg_database
         union select 'locale', locale from collations where provider = 'c'
-        union select 'libc', '' from collations
+        union select 'libc', coalesce('glibc ' || version, '') from collations
             where provider = 'c' and locale !~ '^(C|POSIX)([.]|$)'
-        union select 'icu', '' from collations where provider = 'i')
+        union select 'icu', (version not like (select pg_collation_actual_version(oid) || '%'
+                from pg_collation where collname = 'und-x-icu' limit 1) is true)::text
+            from collations where provider = 'i')
     select coalesce(json_agg(json_build_array(kind, name)), '[]') from needs
     where name is not null"#;
 
@@ -60,19 +66,24 @@ enum Need {
     Libc(String),
     /// The same for ICU.
     Icu(String),
+    /// A version of ICU that is unknown, and is not that of the primary's machine.
+    EarlierIcu,
+    /// Whatever this database needs, which has not responded. It sorts last.
+    Unknown(String),
 }
 
-/// The needs of a database, which the machine of its primary meets.
+/// The needs of a database.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub struct Requirements {
     major: u32,
-    /// Where that machine has the programs.
+    /// Where the primary's machine has the programs.
     programs: PathBuf,
     needs: BTreeSet<Need>,
 }
 
 /// What this machine has.
 struct Installation {
+    programs: Programs,
     libraries: PathBuf,
     dictionaries: PathBuf,
     /// Each `NAME--VERSION` that a script installs, or updates from or to.
@@ -116,6 +127,7 @@ impl Installation {
         let linked = output(tool("ldd").arg(programs.directory().join("postgres")));
         let icu = linked.split_whitespace().find(|word| word.starts_with("libicui18n"));
         Self {
+            programs: programs.clone(),
             libraries: directory("--pkglibdir", "lib"),
             dictionaries: shared.join("tsearch_data"),
             extensions: extension_versions(&shared.join("extension")),
@@ -127,13 +139,18 @@ impl Installation {
 
     fn lack(&self, need: &Need) -> Option<String> {
         let differs = |own: &String, used: &String| {
-            (own != used).then(|| format!("it sorts text with {own}, and the primary with {used}"))
+            (own != used).then(|| format!("it sorts text with {own}, and the database with {used}"))
         };
         match need {
             Need::Library(name) => {
                 let path = self.libraries.join(name.trim_start_matches("$libdir/"));
-                let exists = path.is_file() || path.with_added_extension("so").is_file();
-                (!exists).then(|| format!("it lacks the library {name:?}"))
+                let files = [path.clone(), path.with_added_extension("so")];
+                let Some(file) = files.iter().find(|file| file.is_file()) else {
+                    return Some(format!("it lacks the library {name:?}"));
+                };
+                let linked = output(self.programs.command_at(Path::new("ldd")).arg(file));
+                let missing = linked.lines().find_map(|line| line.strip_suffix(" => not found"))?;
+                Some(format!("it lacks {}, which the library {name:?} needs", missing.trim()))
             }
             Need::Extension(name) => (!self.extensions.contains(name))
                 .then(|| format!("it lacks the extension {}", name.replace("--", " "))),
@@ -143,6 +160,7 @@ impl Installation {
                 .then(|| format!("it lacks the locale {name:?}")),
             Need::Libc(used) => differs(&self.libc, used),
             Need::Icu(used) => differs(&self.icu, used),
+            Need::EarlierIcu | Need::Unknown(_) => None,
         }
     }
 }
@@ -154,7 +172,11 @@ fn query<T: serde::de::DeserializeOwned>(
 ) -> Result<T, PostgresError> {
     let clock = Clock::start();
     let is_late = &|| clock.now() > Timestamp::new(QUERY_TIMEOUT);
-    let json = Session::connect_to(sockets, database, is_late)?.ask(statement, is_late)?;
+    let session = Session::connect_to(sockets, database, is_late)?;
+    // A backend that waits for a lock does not notice that its client is gone.
+    let timeout = QUERY_TIMEOUT.as_millis();
+    session.ask(&format!("select set_config('statement_timeout', '{timeout}', false)"), is_late)?;
+    let json = session.ask(statement, is_late)?;
     serde_json::from_str(&json).map_err(|error| doing("reading the catalog")(error.into()))
 }
 
@@ -165,9 +187,16 @@ impl Requirements {
         let own = Installation::of(&programs);
         let mut needs = BTreeSet::new();
         for database in query::<Vec<String>>(sockets, "postgres", DATABASES)? {
-            let rows: Vec<(String, String)> = query(sockets, &database, NEEDS)?;
+            let rows: Vec<(String, String)> =
+                query(sockets, &database, NEEDS).unwrap_or_else(|error| {
+                    tracing::warn!(database, %error, "cannot list what a database needs");
+                    needs.insert(Need::Unknown(database));
+                    Vec::new()
+                });
             needs.extend(rows.into_iter().map(|(kind, name)| match &*kind {
-                "libc" => Need::Libc(own.libc.clone()),
+                "libc" if name.is_empty() => Need::Libc(own.libc.clone()),
+                "libc" => Need::Libc(name),
+                "icu" if name == "true" => Need::EarlierIcu,
                 "icu" => Need::Icu(own.icu.clone()),
                 "extension" => Need::Extension(name),
                 "dictionary" => Need::Dictionary(name),
@@ -175,20 +204,70 @@ impl Requirements {
                 _ => Need::Library(name),
             }));
         }
-        // What this machine lacks too is no reason to stay here.
-        needs.retain(|need| own.lack(need).is_none());
         Ok(Self { major: programs.major(), programs: programs.directory().into(), needs })
     }
 
-    /// Returns why this machine cannot run the database correctly, if so.
+    /// Fails if a database has not responded.
+    pub fn require_complete(&self) -> Result<(), String> {
+        let Some(Need::Unknown(database)) = self.needs.last() else { return Ok(()) };
+        Err(format!(
+            "cannot check what database {database:?} needs of a machine, so the primary is \
+             unchanged. Hint: retry when its catalog can be read"
+        ))
+    }
+
+    /// Returns the needs that some machine has `met`, now or `earlier`. The others are guesses, or
+    /// are found in a way that the check does not know.
     #[must_use]
-    pub fn unmet(&self) -> Option<String> {
+    pub fn confirmed(mut self, met: &[Self], earlier: Option<&Self>) -> Self {
+        let is_partial = self.require_complete().is_err();
+        self.needs.retain(|need| !matches!(need, Need::Unknown(_)));
+        let keeps_icu = self.needs.remove(&Need::EarlierIcu);
+        self.needs.retain(|need| met.iter().chain(earlier).any(|other| other.needs.contains(need)));
+        let earlier = earlier.into_iter().flat_map(|earlier| &earlier.needs);
+        let kept = earlier.filter(|need| is_partial || (keeps_icu && matches!(need, Need::Icu(_))));
+        self.needs.extend(kept.cloned());
+        self
+    }
+
+    /// Returns the needs that this machine meets, and the first thing that it lacks.
+    #[must_use]
+    pub fn check(&self) -> (Self, Option<String>) {
+        let mut met = Self { needs: BTreeSet::new(), ..self.clone() };
         let major = self.major.to_string();
         let Ok(programs) = Programs::find().and_then(|any| any.of_version(&major, &self.programs))
         else {
-            return Some(format!("it lacks PostgreSQL {major}"));
+            return (met, Some(format!("it lacks PostgreSQL {major}")));
         };
         let own = Installation::of(&programs);
-        self.needs.iter().find_map(|need| own.lack(need))
+        let mut first = None;
+        for need in &self.needs {
+            let lack = own.lack(need);
+            met.needs.extend(lack.is_none().then(|| need.clone()));
+            first = first.or(lack);
+        }
+        (met, first)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_need_lasts_while_the_catalog_has_it_or_cannot_be_read() {
+        let library = Need::Library("hstore".into());
+        let icu = Need::Icu("72".into());
+        let of = |needs: &[&Need]| Requirements {
+            major: 15,
+            programs: PathBuf::new(),
+            needs: needs.iter().copied().cloned().collect(),
+        };
+        let earlier = of(&[&library, &icu]);
+        assert_eq!(of(&[&library]).confirmed(&[of(&[])], None), of(&[]));
+        assert_eq!(of(&[&library]).confirmed(&[of(&[&library])], None), of(&[&library]));
+        assert_eq!(of(&[&library]).confirmed(&[], Some(&earlier)), of(&[&library]));
+        assert_eq!(of(&[&Need::EarlierIcu]).confirmed(&[], Some(&earlier)), of(&[&icu]));
+        assert_eq!(of(&[&Need::Unknown("app".into())]).confirmed(&[], Some(&earlier)), earlier);
     }
 }

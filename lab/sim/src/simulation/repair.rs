@@ -134,7 +134,7 @@ mod tests {
     #[test]
     fn lost_disks_are_replaced_while_everything_else_fails() {
         let (mut lost, mut rebuilt) = (0, 0);
-        for seed in 1000..1012 {
+        for seed in 992..1012 {
             let duration = Duration::from_secs(5);
             let has_blackouts = seed >= 1010;
             let options = Options { seed, duration, has_blackouts, is_calm: false, mutant: None };

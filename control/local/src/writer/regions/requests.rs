@@ -155,7 +155,9 @@ impl Handler<'_> {
     fn hand_over(&self, name: &str) -> Result<()> {
         self.require_primary()?;
         let region = self.shared.state().list.named(name)?.clone();
-        let requirements = Some(Requirements::gather(&self.shared.setup.sockets)?);
+        let found = Requirements::gather(&self.shared.setup.sockets)?;
+        found.require_complete()?;
+        let requirements = Some(found.check().0);
         let standing = self.shared.ask(&region, &Question { requirements, failover: None })?;
         if let Some(lack) = standing.incompatibility {
             return Err(
@@ -205,7 +207,12 @@ impl Handler<'_> {
     /// generation. Fails if it would lose commits that one of them keeps under a bound.
     fn consult_others(&self) -> Result<u64> {
         let shared = self.shared;
-        let others = shared.survey();
+        let mut awaited = shared.others();
+        awaited.retain(|region| {
+            let Role::Secondary { source, .. } = self.status.role else { return false };
+            region.max_loss_seconds.is_some() && region.id() != source.region
+        });
+        let others = shared.survey(awaited);
         // Read last: while the old primary runs, all positions advance.
         let own = shared.open_region()?.status().position.map(|(point, _)| point);
         let is_secondary = matches!(self.status.role, Role::Secondary { .. });

@@ -17,6 +17,9 @@ use super::{Shared, lock};
 /// How long a survey waits for the next region. A failover waits so long for a lost one.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The same while a region that may have promised commits has not responded.
+const AWAITED_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// How often a secondary region without a session asks the others for a newer primary.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(3);
 
@@ -50,7 +53,7 @@ impl Shared {
         let Some(status) = self.region.get().map(|region| region.status()) else {
             return Standing::default();
         };
-        let incompatibility = question.requirements.as_ref().and_then(Requirements::unmet);
+        let incompatibility = question.requirements.as_ref().and_then(|needed| needed.check().1);
         let mut state = self.state();
         if let Some(region) = question.failover {
             state.overruled = Some((region, status.generation));
@@ -75,19 +78,28 @@ impl Shared {
         Ok(serde_json::from_str(&answer).unwrap_or(Standing { generation, ..Standing::default() }))
     }
 
-    /// Returns the standing of each other region that responds in time.
-    pub(super) fn survey(self: &Arc<Self>) -> Vec<(RegionMember, Standing)> {
+    /// Returns the standing of each other region that responds in time. The `awaited` have longer.
+    pub(super) fn survey(
+        self: &Arc<Self>,
+        mut awaited: Vec<RegionMember>,
+    ) -> Vec<(RegionMember, Standing)> {
         let (sender, answers) = mpsc::channel();
         for region in self.others() {
             let sender = sender.clone();
             let own = Arc::clone(self);
             thread::spawn(move || {
                 let standing = own.ask(&region, &Question::default());
-                standing.is_ok_and(|standing| sender.send((region, standing)).is_ok())
+                sender.send((region, standing.ok())).is_ok()
             });
         }
         drop(sender);
-        std::iter::from_fn(|| answers.recv_timeout(SURVEY_TIMEOUT).ok()).collect()
+        let mut found = Vec::new();
+        loop {
+            let timeout = if awaited.is_empty() { SURVEY_TIMEOUT } else { AWAITED_TIMEOUT };
+            let Ok((region, standing)) = answers.recv_timeout(timeout) else { return found };
+            awaited.retain(|other| other.id() != region.id());
+            found.extend(standing.map(|standing| (region, standing)));
+        }
     }
 
     /// Copies the list of a region that knows a newer primary, for as long as the epoch lasts. That
@@ -101,7 +113,7 @@ impl Shared {
             if self.state().following.is_some() {
                 continue;
             }
-            let answers = self.survey().into_iter().map(|(_, standing)| standing);
+            let answers = self.survey(Vec::new()).into_iter().map(|(_, standing)| standing);
             let lists_this =
                 |other: &Standing| other.regions.iter().any(|region| region.id() == self.id);
             let Some(newest) = answers.filter(lists_this).max_by_key(|other| other.generation)
