@@ -444,8 +444,9 @@ fn describe_lost_quorum(dir: &ClusterDir, names: &[String]) -> String {
     let lost = names.join(", ");
     match names.len().saturating_sub(spare) {
         0 => format!(
-            "\nThe disks of {lost} are lost, so there is no write quorum. No acknowledged write is \
-             lost. Restore one of the disks or, if they are permanently lost, run `{}`",
+            "\nThe disks of {lost} are lost, so there is no write quorum. Any three current \
+             members hold all acknowledged writes. Restore one of the disks or, if they are \
+             permanently lost, run `{}`",
             dir.command(&format!("repair --lost {}", names.join(" ")))
         ),
         missing => format!(

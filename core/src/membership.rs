@@ -244,8 +244,14 @@ impl Membership {
         self.burnt != Positions::default()
     }
 
+    /// Returns whether a forced rebuild has retired this disk, which can then never be a member.
+    #[must_use]
+    pub fn has_retired(&self, position: Position, incarnation: Incarnation) -> bool {
+        incarnation < *self.burnt.at(position)
+    }
+
     fn is_burnt(&self, position: Position) -> bool {
-        self.incarnations.at(position) < self.burnt.at(position)
+        self.has_retired(position, self.incarnation(position))
     }
 
     const fn next_epoch(&self, volume: VolumeEpoch) -> MembershipEpoch {

@@ -94,9 +94,15 @@ impl Deployment {
         self.start_with(config, &[kind, "--config", config]);
     }
 
+    /// Returns the log of the next process that is started.
+    fn next_log(&self) -> PathBuf {
+        let mut paths = (0..u16::MAX).map(|number| self.directory.join(format!("{number}.log")));
+        paths.find(|path| !path.exists()).unwrap()
+    }
+
     /// Starts a process that has this configuration.
     fn start_with(&mut self, config: &str, arguments: &[&str]) {
-        let log = self.directory.join(format!("{}.log", self.processes.len()));
+        let log = self.next_log();
         let process = Command::new(PROGRAM)
             .args(arguments.iter().map(|word| self.here(word)))
             .stdin(Stdio::null())
@@ -492,6 +498,21 @@ fn retired_disks_are_not_the_survivors_of_a_second_rebuild() {
     deployment.start("writer", WRITERS[1]);
     wait_until("the standby is up", || deployment.status()["others"][0]["stands_by"] == true);
     is_refused(&deployment, operator, "the writer at");
+
+    // A rebuild that can ask no source finds no writer that would serve its result.
+    deployment.kill(WRITERS[1]);
+    let rebuild = ["repair", "--lost", "D,E,F", "--timeout", "1", "--config", operator];
+    assert!(deployment.refuse(&rebuild.map(String::from)).contains("no progress"));
+    let home = deployment.directory.join("var/writer");
+    fs::remove_file(home.join("addresses-g0.book")).unwrap();
+    ["a1", "a2", "b1"]
+        .iter()
+        .for_each(|node| deployment.kill(&format!("/etc/quorate/{node}-new.toml")));
+    let log = deployment.next_log();
+    deployment.start("writer", WRITERS[0]);
+    wait_until("the writer ignores the retired disks", || {
+        fs::read_to_string(&log).unwrap().contains("has retired its disk")
+    });
     deployment.clear();
 }
 
@@ -502,17 +523,26 @@ fn replacements_that_never_joined_do_not_hide_the_members() {
     deployment.start_all();
     let directory = PathBuf::from(deployment.here("/var/lib/quorate/c1"));
     deployment.lose_three();
+    let map = |directory: &Path| {
+        AddressMap::kept(&mut RealEnvironment::new().unwrap(), directory, FIRST).unwrap().unwrap()
+    };
     wait_until("a member knows the replacements", || {
-        let map = AddressMap::kept(&mut RealEnvironment::new().unwrap(), &directory, FIRST);
-        map.unwrap().unwrap().seats().filter(|node| node.place.incarnation.get() == 1).count() == 3
+        map(&directory).seats().filter(|node| node.place.incarnation.get() == 1).count() == 3
     });
+    deployment.kill("/etc/quorate/c2.toml");
+    deployment.kill(WRITERS[0]);
+    let log = deployment.next_log();
+    deployment.start("writer", WRITERS[0]);
+    wait_until("a writer meets one", || fs::read_to_string(&log).unwrap().contains(":7011"));
+    let tags = map(&deployment.directory.join("var/writer")).told().logs;
+    assert!(!tags.is_empty() && tags.iter().all(|tag| tag.incarnation.get() == 0), "{tags:?}");
     WRITERS.into_iter().for_each(|writer| deployment.kill(writer));
     for node in ["a1", "a2", "b1"] {
         deployment.kill(&format!("/etc/quorate/{node}-new.toml"));
         deployment.bring_back(node);
     }
     WRITERS.into_iter().for_each(|writer| deployment.start("writer", writer));
-    deployment.wait_until_healthy();
+    wait_until("five nodes take writes", || deployment.status()["writer"]["takes_writes"] == true);
     deployment.clear();
 }
 

@@ -75,5 +75,10 @@ fn print(promotion: &Promotion, json: bool) -> Outcome {
         Some(name) => writeln!(out, "`{name}` is the primary region, after {seconds:.2} s")?,
         None => writeln!(out, "this cluster is a database of its own, after {seconds:.2} s")?,
     }
-    Ok(last_commit.iter().try_for_each(|time| writeln!(out, "it has all commits up to {time}"))?)
+    if let Some(time) = last_commit {
+        writeln!(out, "it has all commits up to {time}")?;
+        let hint = "`quorate region status` there then names the snapshot";
+        writeln!(out, "a region with later ones saves them when it rejoins; {hint}")?;
+    }
+    Ok(())
 }

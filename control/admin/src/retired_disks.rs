@@ -35,8 +35,8 @@ pub(crate) fn check(
         let Some(disk) = survivors.iter().find(|disk| is_retired(disk)) else { return Ok(()) };
         Err(format!(
             "cannot rebuild from {disk}: according to {source} it was retired, so it may lack \
-             commits. Hint: start the current nodes in its place, and list them under `members` in \
-             the configuration"
+             commits. Hint: start the current nodes in its place. With separate processes, list \
+             them under `members` in the configuration"
         ))
     };
     let compare = |source: String, known: Option<Status>| {
@@ -58,7 +58,9 @@ pub(crate) fn check(
     if let Some(home) = &volume.home {
         let path = home.join(member_record::file_name(volume.volume)).display().to_string();
         let record = member_record::load(&mut RealEnvironment::new()?, home, volume.volume);
-        let record = record.map_err(|error| format!("cannot read {path}: {error}"))?;
+        let record = record.map_err(|error| {
+            format!("cannot read {path}: {error}. Hint: copy a writer's, or delete it")
+        })?;
         compare(path, record)?;
     }
     for writer in WriterFile::others(config)?.into_iter().chain([listen]) {

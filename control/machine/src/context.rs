@@ -72,7 +72,7 @@ pub(crate) struct Context {
     /// Whether the reachable machines have been asked about this one's identity and disks. It
     /// neither votes nor starts a process before.
     pub(crate) is_admitted: AtomicBool,
-    /// When the watch on the disks last began a round, since boot.
+    /// When the watch on the disks last began a round after a good write, since boot.
     pub(crate) disk_polled: Mutex<Timestamp>,
     /// A pidfd of the last writer.
     pub(crate) writer_process: Mutex<Option<OwnedFd>>,

@@ -1,5 +1,5 @@
 //! Advances the histories of this machine's disks, and remembers those of the others. That detects
-//! a disk that has gone back in time, and the same writes show whether a disk hangs.
+//! a disk that has gone back in time, and the same writes show whether a disk hangs or fails.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -11,6 +11,7 @@ use std::{fs, io, thread};
 use quorate_plane::internal::SOUND;
 use quorate_plane::internal::disk_history::{DiskHistory, Mark};
 use quorate_runtime::clock::{Timestamp, since_boot};
+use rustix::io::Errno;
 use serde::de::DeserializeOwned;
 
 use crate::context::Context;
@@ -61,9 +62,12 @@ impl DiskWatch {
         let context = &*Arc::clone(&self.context);
         let started = since_boot();
         let mut next_tick = Timestamp::default();
+        let mut is_failing = false;
         loop {
             let now = since_boot();
-            *lock(&context.disk_polled) = now;
+            if !is_failing {
+                *lock(&context.disk_polled) = now;
+            }
             let others = context.others();
             let has_found = self.find_reverts(&others);
             let has_new_marks = self.witness(&others);
@@ -76,7 +80,10 @@ impl DiskWatch {
             }
             if is_due || has_new_marks {
                 // A full disk is reported elsewhere, and the marks in memory still count.
-                let _ = stored::write(&context.dir.directory.join(WITNESSED_FILE), &self.witnessed);
+                let path = context.dir.directory.join(WITNESSED_FILE);
+                is_failing = stored::write(&path, &self.witnessed).is_err_and(|error| {
+                    matches!(Errno::from_io_error(&error), Some(Errno::IO | Errno::ROFS))
+                });
                 let mut condition = lock(&context.condition);
                 condition.histories.clone_from(&self.histories);
                 condition.witnessed.clone_from(&self.witnessed);

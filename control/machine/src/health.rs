@@ -44,7 +44,7 @@ const RECOVERING_AFTER: Duration = Duration::from_secs(3);
 const RESTARTING: [&str; 3] = ["backtrack", "resize", "upgrade"];
 
 /// Why a machine has withdrawn.
-pub(crate) const HUNG_DISK: &str = "the machine's data disk does not respond";
+pub(crate) const HUNG_DISK: &str = "the machine's data disk hangs or fails";
 
 pub(crate) struct HealthWatch {
     context: Arc<Context>,

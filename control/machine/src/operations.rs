@@ -122,7 +122,8 @@ impl Operator {
                     nodes.iter().filter(|node| options.lost.iter().any(|it| is_named(node, it)));
                 named.clone().try_for_each(|node| repairs::check_reachable(context, node))?;
                 let lost = named.map(|node| node.disk).collect();
-                repairs::check_survivors(&nodes, &lost)?;
+                // Those machines may have brought newer metadata.
+                repairs::check_survivors(&context.metadata()?.nodes, &lost)?;
                 *lock(&context.lost) = lost;
                 let result = self.executor.execute(request, task);
                 lock(&context.lost).clear();

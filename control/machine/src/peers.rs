@@ -203,10 +203,12 @@ impl Peer {
                             skew / 1000
                         )
                     });
+                    // A machine counts as reachable only once its metadata is known here.
+                    metadata.into_iter().for_each(|newer| changed(Some(newer)));
                     if lock(&self.state).replace(Arc::new(state)).is_none() {
                         tracing::info!(machine, "machine reachable");
                     }
-                    changed(metadata);
+                    changed(None);
                     continue;
                 }
                 Ok((response, _)) => format!("machine `{}` has its address", response.state.name),

@@ -31,12 +31,14 @@ pub struct AddressMap {
     /// The addresses of the previous known incarnations.
     earlier: Positions<Option<Place>>,
     logs: Positions<Option<(Incarnation, LogTag)>>,
+    /// See [`Self::retain_members`].
+    members: Positions<Option<Incarnation>>,
 }
 
 impl AddressMap {
     fn empty(group: PgId) -> Self {
         let (places, earlier) = (Positions::default(), Positions::default());
-        Self { group, places, earlier, logs: Positions::default() }
+        Self { group, places, earlier, logs: Positions::default(), members: Positions::default() }
     }
 
     /// Returns a map with the initial `addresses`, by position, updated by the entries in `joined`.
@@ -52,6 +54,15 @@ impl AddressMap {
         book
     }
 
+    /// Keeps the addresses of these members from now on, however many newer disks appear at their
+    /// positions without joining.
+    pub fn retain_members(&mut self, membership: &Membership) {
+        self.members = Positions::default();
+        for position in membership.everyone().iter() {
+            *self.members.at_mut(position) = Some(membership.incarnation(position));
+        }
+    }
+
     /// Records an address unless a newer one is known. Returns whether the map changed.
     pub fn learn(&mut self, position: Position, place: Place) -> bool {
         let known = self.places.at_mut(position);
@@ -60,8 +71,10 @@ impl AddressMap {
             return true;
         };
         let earlier = self.earlier.at_mut(position);
+        let member = *self.members.at(position);
+        let rank = |of: Place| (Some(of.incarnation) == member, of.incarnation, of.revision);
         if place.incarnation < newest.incarnation {
-            let is_news = earlier.is_none_or(|known| place.is_newer_than(&known));
+            let is_news = earlier.map(rank) < Some(rank(place));
             if is_news {
                 *earlier = Some(place);
             }
@@ -69,7 +82,7 @@ impl AddressMap {
         }
         let is_news = place.is_newer_than(&newest);
         if is_news {
-            if place.incarnation > newest.incarnation {
+            if place.incarnation > newest.incarnation && earlier.map(rank) < Some(rank(newest)) {
                 *earlier = Some(newest);
             }
             *known = Some(place);
@@ -284,6 +297,10 @@ mod tests {
         assert_eq!(other, book);
         assert_eq!(other.place_under(&membership, position(5)), Some(place(0, 1, 8)));
         assert!(!other.learn(position(5), place(0, 0, 7)));
+        other.retain_members(&membership);
+        assert!(other.learn(position(5), place(2, 0, 10)));
+        assert!(!other.learn(position(5), place(1, 0, 9)));
+        assert_eq!(other.place_under(&membership, position(5)), Some(place(0, 1, 8)));
     }
 
     /// An emptied directory must not pass for its former self, whichever report arrives last.

@@ -302,8 +302,8 @@ impl fmt::Display for Unavailable {
         if *strangers > 0 {
             write!(
                 out,
-                ". {strangers} others do not count: their logs differ from the ones that their \
-                 peers know, as after a disk loss"
+                ". {strangers} others do not count: they are retired, or their logs differ from \
+                 the ones that their peers know, as after a disk loss"
             )?;
         }
         match (refusal, distrust) {

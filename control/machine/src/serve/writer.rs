@@ -4,6 +4,7 @@ use std::io;
 use std::process::Command;
 use std::time::Duration;
 
+use quorate_plane::internal::tenure::Fitness;
 use quorate_postgres::shutdown::{ForcedShutdown, ShutdownWatch};
 use quorate_runtime::clock::Timestamp;
 use quorate_volume::cluster_file::{self, ClusterFile};
@@ -23,6 +24,9 @@ const SWITCHOVER_DELAY: Duration = Duration::from_secs(3);
 
 /// Without an active writer for this long, all machines run a writer.
 const OVERDUE_AFTER: Duration = Duration::from_secs(5);
+
+/// The same for a machine that the primary should avoid.
+const UNFIT_OVERDUE_AFTER: Duration = Duration::from_secs(20);
 
 /// How long an active writer that must stop waits for the other machines to prepare for that.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -121,12 +125,14 @@ impl Writer {
         if active.is_some() || metadata.is_stopped || self.seen_active == Timestamp::default() {
             self.seen_active = now;
         }
+        let is_fit = condition.fitness() == Fitness::Fit;
+        let overdue_after = if is_fit { OVERDUE_AFTER } else { UNFIT_OVERDUE_AFTER };
         let situation = Situation {
             candidates,
             active: active.map(|(_, name)| name),
             is_open: active.is_some_and(|(state, _)| state.is_open),
             successor: states.iter().find_map(|it| it.successor.as_deref()),
-            is_overdue: now.since(self.seen_active) > OVERDUE_AFTER,
+            is_overdue: now.since(self.seen_active) > overdue_after,
         };
         if metadata.is_stopped || orders.leave {
             // The active writer stops last if all stop, and otherwise once there is a standby.

@@ -58,6 +58,7 @@ impl<E: Environment, R: Rules> Node<E, R> {
         let now = self.env.now();
         let NodeConfig { volume, group, position: own, .. } = self.config;
         let membership = *self.host.durable().membership();
+        self.book.retain_members(&membership);
         let wanted = membership.everyone();
         let address = |position: Position| {
             let is_wanted = wanted.contains(position) && position != own;
@@ -114,7 +115,9 @@ impl<E: Environment, R: Rules> Node<E, R> {
             }
             return Ok(());
         }
-        if self.book.learn_log(position, incarnation, log) {
+        if membership.knows(position, incarnation)
+            && self.book.learn_log(position, incarnation, log)
+        {
             self.keep_soon();
         }
         if incarnation > place.incarnation {

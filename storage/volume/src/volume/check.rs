@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use quorate_core::geometry::VolumeGeometry;
+use quorate_core::id::{PgId, SegmentSet};
+use quorate_core::membership::Membership;
 use quorate_runtime::env::Stream;
 use quorate_wire::payload::{PAGE_BYTES_MAX, Parcel};
 use quorate_wire::wire::{self, Envelope};
@@ -26,6 +28,21 @@ pub(super) enum Shape {
     Unknown,
 }
 
+/// Returns whether a read quorum of the `membership` of `group` has completed a handshake.
+pub(super) fn has_met_read_quorum<S>(
+    peers: &[Peer<S>],
+    group: PgId,
+    membership: &Membership,
+) -> bool {
+    let mut members = SegmentSet::EMPTY;
+    for peer in peers.iter().filter(|peer| peer.group == group) {
+        if peer.welcome.is_some() && membership.knows(peer.position, peer.incarnation) {
+            members.insert(peer.position);
+        }
+    }
+    membership.quorums().reads(members, 0)
+}
+
 /// Returns the geometry once a read quorum of every group has reported it.
 pub(super) fn shape<S>(peers: &[Peer<S>], config: &VolumeConfig) -> Shape {
     let told = || peers.iter().filter_map(|peer| Some((peer.group, peer.welcome?.geometry)));
@@ -36,7 +53,18 @@ pub(super) fn shape<S>(peers: &[Peer<S>], config: &VolumeConfig) -> Shape {
     }
     // A segment that reports another geometry does not count; its seal response will be rejected.
     let agree = |group| told().filter(|(of, told)| (*of, *told) == (group, geometry)).count();
-    let is_known = geometry.groups().all(|group| agree(group) >= geometry.quorums().read());
+    // After a forced rebuild, fewer segments are a read quorum.
+    let has_quorum = |group| {
+        let welcomes =
+            peers.iter().filter(|peer| peer.group == group).filter_map(|peer| peer.welcome);
+        let newest =
+            welcomes.map(|welcome| welcome.status.membership).max_by_key(Membership::epoch);
+        told().all(|(_, told)| told == geometry)
+            && newest.is_some_and(|newest| has_met_read_quorum(peers, group, &newest))
+    };
+    let is_known = geometry
+        .groups()
+        .all(|group| agree(group) >= geometry.quorums().read() || has_quorum(group));
     if is_known { Shape::Known(geometry) } else { Shape::Unknown }
 }
 

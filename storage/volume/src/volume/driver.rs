@@ -100,7 +100,7 @@ pub struct VolumeDriver<E: Environment, R: Rules = Sound> {
     backoff: Option<Backoff>,
     /// The address map of each group.
     books: Vec<AddressMap>,
-    /// Before the volume is open: each group's newest membership, if a read quorum of it responds.
+    /// Before the volume is open: the membership that each group's connections follow.
     reported: Vec<Option<Membership>>,
     /// See [`member_record`].
     record: Option<Status>,

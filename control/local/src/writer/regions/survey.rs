@@ -5,6 +5,7 @@ use std::thread;
 use std::time::Duration;
 
 use quorate_cluster::Result;
+use quorate_cluster::poll::retry;
 use quorate_cluster::regions::RegionMember;
 use quorate_core::global::{Point, Role};
 use quorate_core::id::RegionId;
@@ -87,8 +88,10 @@ impl Shared {
         for region in self.others() {
             let sender = sender.clone();
             let own = Arc::clone(self);
+            let is_awaited = awaited.contains(&region);
             thread::spawn(move || {
-                let standing = own.ask(&region, &Question::default());
+                let ask = || own.ask(&region, &Question::default());
+                let standing = retry(AWAITED_TIMEOUT, |_| is_awaited, ask);
                 sender.send((region, standing.ok())).is_ok()
             });
         }

@@ -148,6 +148,17 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         if incarnation < peer.incarnation || is_other {
             return peer.link.fail(&mut self.env, now);
         }
+        let record = self.record.as_ref().filter(|_| group == FIRST);
+        if record.is_some_and(|record| record.membership.has_retired(position, incarnation)) {
+            if !std::mem::replace(&mut peer.is_stranger, true) {
+                self.env.warn(&format!(
+                    "ignoring segment {position} at {}: a forced rebuild has retired its disk, so \
+                     it may lack commits",
+                    hosts::display(address)
+                ));
+            }
+            return peer.link.fail(&mut self.env, now);
+        }
         if incarnation > peer.incarnation {
             // A new incarnation at the address of the previous one.
             let place = Place { incarnation, revision: 0, address };
@@ -163,7 +174,12 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
             return self.shut_out(index);
         }
         let book = usize::try_from(group.get()).ok().and_then(|at| self.books.get_mut(at));
-        if let (Some(book), Some(home)) = (book, &self.config.home)
+        // A position has one tag, which a disk that never joins must not take from the member.
+        let is_vacant = named.is_some_and(|named| !named.everyone().contains(position));
+        let mut memberships = named.iter().chain([&welcome.status.membership]);
+        let counts = memberships.any(|membership| membership.knows(position, incarnation))
+            || (matches!(self.phase, Phase::Open) && (is_vacant || named.is_none()));
+        if let (Some(book), Some(home), true) = (book, &self.config.home, counts)
             && book.learn_log(position, incarnation, welcome.status.log)
         {
             // The next writer that starts in this directory needs the tag, in case the node loses
@@ -238,7 +254,9 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
             let group = u32::try_from(self.books.len()).map_or(seats.group, PgId::new);
             self.books.push(AddressMap::new(group, &[], &[]));
         }
+        let named = self.named_members(seats.group);
         let Some(book) = self.books.get_mut(at) else { return };
+        named.inspect(|named| book.retain_members(named));
         book.merge_logs(seats);
         if !book.merge(seats) {
             return;

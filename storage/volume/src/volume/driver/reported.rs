@@ -1,14 +1,25 @@
 //! What a writer makes of the memberships in the segments' statuses.
 
-use quorate_core::id::{PgId, SegmentSet};
+use quorate_core::id::PgId;
 use quorate_core::membership::Membership;
 use quorate_core::rules::Rules;
+use quorate_runtime::clock::Timestamp;
 use quorate_runtime::env::Environment;
 use quorate_wire::config::FIRST;
 
-use super::super::check::{Shape, shape};
+use super::super::check::has_met_read_quorum;
 use super::{Phase, VolumeDriver};
 use crate::internal::member_record;
+
+/// Without a read quorum, a writer takes turns of this many seconds between the newest disks and
+/// the reported members. The former may never have joined, and the latter may be a retired disk's.
+const TURN_SECONDS: u64 = 3;
+
+/// Returns whether `next` is later than `known`, and was not rebuilt from disks that it retired.
+fn succeeds(next: &Membership, known: &Membership) -> bool {
+    let is_retired = |position| known.has_retired(position, next.incarnation(position));
+    next.epoch() > known.epoch() && !next.everyone().iter().any(is_retired)
+}
 
 impl<E: Environment, R: Rules> VolumeDriver<E, R> {
     /// Returns the membership that decides which disk to connect to at each position of `group`.
@@ -23,23 +34,27 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         if matches!(self.phase, Phase::Open) {
             return;
         }
-        let Shape::Known(geometry) = shape(&self.peers, &self.config) else { return };
-        let groups = (0..).map(PgId::new).zip(self.known_memberships(&geometry));
-        let confirmed = groups.map(|(group, membership)| {
-            let mut members = SegmentSet::EMPTY;
-            for peer in self.peers.iter().filter(|peer| peer.group == group) {
-                if peer.welcome.is_some() && membership.knows(peer.position, peer.incarnation) {
-                    members.insert(peer.position);
-                }
-            }
-            // A single retired disk must not lead the writer away from the current ones.
-            membership.quorums().reads(members, 0).then_some(membership)
-        });
-        let confirmed: Vec<_> = confirmed.collect();
-        if self.reported != confirmed {
-            self.reported = confirmed;
+        let Some(welcome) = self.peers.iter().find_map(|peer| peer.welcome) else { return };
+        let turn = self.env.now().since(Timestamp::default()).as_secs() / TURN_SECONDS;
+        let groups = (0..).map(PgId::new).zip(self.known_memberships(&welcome.geometry));
+        let reported = Vec::from_iter(groups.map(|(group, membership)| {
+            (turn % 2 == 1 || has_met_read_quorum(&self.peers, group, &membership))
+                .then_some(membership)
+        }));
+        if self.reported != reported {
+            self.reported = reported;
             self.seat_peers();
         }
+    }
+
+    /// Returns false for a forced rebuild of the first group that may have missed a survivor.
+    fn has_taken_effect(&self, membership: &Membership) -> bool {
+        let first = self.peers.iter().take_while(|peer| peer.group == FIRST);
+        let holders = first.filter_map(|peer| peer.link.status()).filter(|(_, status)| {
+            membership.knows(status.position, status.incarnation)
+                && status.membership.quorums() == membership.quorums()
+        });
+        !membership.is_forced() || holders.count() == membership.everyone().iter().count()
     }
 
     /// Records a newer membership of the first group. The file changes only with the members, so
@@ -49,7 +64,8 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         let mut first = self.peers.iter().take_while(|peer| peer.group == FIRST);
         let Some((initial, status)) = first.find_map(|peer| {
             let (_, status) = peer.link.status()?;
-            let is_newer = known.is_none_or(|known| status.membership.epoch() > known.epoch());
+            let is_newer = known.is_none_or(|known| succeeds(&status.membership, known))
+                && self.has_taken_effect(&status.membership);
             Some((
                 peer.welcome.as_ref().filter(|_| is_newer)?.geometry.quorums(),
                 status.to_owned(),
