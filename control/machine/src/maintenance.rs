@@ -18,6 +18,7 @@ use crate::context::Context;
 use crate::identity::is_foreign;
 use crate::metadata::{Metadata, node_name, node_port};
 use crate::operations::Operator;
+use crate::peers::MachineState;
 use crate::peers::UNREACHABLE_AFTER;
 use crate::register::Voters;
 use crate::repairs::{self, AUTOMATIC};
@@ -211,8 +212,12 @@ impl Maintenance {
         let is_agreed =
             !others.is_empty() && others.iter().all(|it| it.unreachable.contains(&active.name));
         // Of several standbys, one is enough.
-        let is_first =
-            others.iter().all(|it| !it.writer.is_running() || it.name > context.own.name);
+        let rank = |state: &MachineState| {
+            let priority = context.config.machine(&state.name).map(|machine| machine.priority);
+            (state.condition.fitness(), priority.ok(), state.name.clone())
+        };
+        let own = rank(&context.published.get());
+        let is_first = others.iter().all(|other| !other.writer.is_running() || rank(other) > own);
         if active.up && unreachable.contains(&active.name) && is_agreed && is_first {
             tracing::warn!(machine = active.name, "taking over from an unreachable machine");
             context.order(|orders| orders.take_over = true);

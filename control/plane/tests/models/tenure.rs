@@ -135,5 +135,5 @@ fn the_primary_leaves_where_it_cannot_run_and_then_stays() {
     ] {
         assert!(violates(Tenures(Some(bug)), property), "{bug:?}");
     }
-    assert_eq!(verify(Tenures(SOUND)), 420);
+    assert_eq!(verify(Tenures(SOUND)), 3624);
 }

@@ -14,7 +14,11 @@ use crate::{PostgresError, Programs, doing};
 /// How long one database may take to respond.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
-const DATABASES: &str = "select coalesce(json_agg(datname), '[]') from pg_database \
+/// Lists the names as bytes, because each is in the encoding of the database that created it.
+const DATABASES: &str = r"
+    select coalesce(json_agg(array(
+        select get_byte(bytes, place) from generate_series(0, length(bytes) - 1) place)), '[]')
+    from pg_database, decode(replace(datname, e'\\', e'\\\\'), 'escape') bytes
     where datallowconn and not datistemplate and datconnlimit <> -2";
 
 /// Lists a database's needs as pairs of a kind and a name. The settings are those of the next
@@ -186,7 +190,9 @@ impl Requirements {
         let programs = Programs::of_server(sockets)?;
         let own = Installation::of(&programs);
         let mut needs = BTreeSet::new();
-        for database in query::<Vec<String>>(sockets, "postgres", DATABASES)? {
+        let names: Vec<Vec<u8>> = query(sockets, "postgres", DATABASES)?;
+        // The client library cannot connect to the others.
+        for database in names.into_iter().flat_map(String::from_utf8) {
             let rows: Vec<(String, String)> =
                 query(sockets, &database, NEEDS).unwrap_or_else(|error| {
                     tracing::warn!(database, %error, "cannot list what a database needs");
