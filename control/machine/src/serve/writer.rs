@@ -122,10 +122,16 @@ impl Writer {
             })
         });
         let candidates = candidates.collect();
-        if active.is_some() || metadata.is_stopped || self.seen_active == Timestamp::default() {
+        let is_fit = condition.fitness() == Fitness::Fit;
+        // A better machine may come with the quorum.
+        let awaits_others = !is_fit && condition.lacks_quorum;
+        if active.is_some()
+            || awaits_others
+            || metadata.is_stopped
+            || self.seen_active == Timestamp::default()
+        {
             self.seen_active = now;
         }
-        let is_fit = condition.fitness() == Fitness::Fit;
         let overdue_after = if is_fit { OVERDUE_AFTER } else { UNFIT_OVERDUE_AFTER };
         let situation = Situation {
             candidates,
@@ -154,7 +160,12 @@ impl Writer {
         self.takes_over |= orders.take_over;
         self.hands_over = orders.hand_over;
         self.is_taking_over &= self.pid().is_some() && situation.active != Some(own);
-        let is_needed = self.takes_over || self.is_taking_over || situation.needs(own);
+        // Machines that start together do not know of each other at first.
+        let defers = !is_fit
+            && self.pid().is_none()
+            && situation.active.is_none()
+            && now.since(self.seen_active) <= OVERDUE_AFTER;
+        let is_needed = self.takes_over || self.is_taking_over || (situation.needs(own) && !defers);
         if orders.hand_over || orders.take_over || !is_needed || condition.has_withdrawn {
             self.stop(context);
         } else if self.process.may_start(now) {

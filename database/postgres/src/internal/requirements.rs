@@ -152,9 +152,11 @@ impl Installation {
                 let Some(file) = files.iter().find(|file| file.is_file()) else {
                     return Some(format!("it lacks the library {name:?}"));
                 };
-                let linked = output(self.programs.command_at(Path::new("ldd")).arg(file));
-                let missing = linked.lines().find_map(|line| line.strip_suffix(" => not found"))?;
-                Some(format!("it lacks {}, which the library {name:?} needs", missing.trim()))
+                let linked = self.programs.command_at(Path::new("ldd")).arg(file).output().ok()?;
+                let is_whole = linked.status.success()
+                    && !String::from_utf8_lossy(&linked.stdout).contains("not found");
+                (!is_whole)
+                    .then(|| format!("it cannot load the library {name:?}, according to ldd"))
             }
             Need::Extension(name) => (!self.extensions.contains(name))
                 .then(|| format!("it lacks the extension {}", name.replace("--", " "))),
