@@ -503,6 +503,7 @@ fn retired_disks_are_not_the_survivors_of_a_second_rebuild() {
     deployment.kill(WRITERS[1]);
     let rebuild = ["repair", "--lost", "D,E,F", "--timeout", "1", "--config", operator];
     assert!(deployment.refuse(&rebuild.map(String::from)).contains("no progress"));
+    is_refused(&deployment, WRITERS[0], "members-");
     let home = deployment.directory.join("var/writer");
     fs::remove_file(home.join("addresses-g0.book")).unwrap();
     ["a1", "a2", "b1"]

@@ -39,11 +39,12 @@ pub(crate) fn check(
              them under `members` in the configuration"
         ))
     };
-    let compare = |source: String, known: Option<Status>| {
-        let newer =
-            known.map(|known| known.membership).filter(|known| known.epoch() > membership.epoch());
-        refuse(source, &|disk| {
-            newer.is_some_and(|newer| !newer.knows(disk.position, disk.incarnation))
+    let compare = |source: String, known: Option<Status>, has_taken_effect: bool| {
+        let Some(Status { membership: known, .. }) = known else { return Ok(()) };
+        refuse(source, &|&SegmentId { position, incarnation }| {
+            // An earlier rebuild from the retired disks may have given them a higher epoch.
+            (has_taken_effect && known.has_retired(position, incarnation))
+                || (known.epoch() > membership.epoch() && !known.knows(position, incarnation))
         })
     };
     let (volume, listen) = WriterFile::load(config)?;
@@ -61,14 +62,16 @@ pub(crate) fn check(
         let record = record.map_err(|error| {
             format!("cannot read {path}: {error}. Hint: copy a writer's, or delete it")
         })?;
-        compare(path, record)?;
+        compare(path, record, true)?;
     }
     for writer in WriterFile::others(config)?.into_iter().chain([listen]) {
         let record = member_record::ask_writer(writer, &access, RESPONSE_TIMEOUT);
-        compare(format!("the writer at {}", hosts::display(writer)), record)?;
+        compare(format!("the writer at {}", hosts::display(writer)), record, true)?;
     }
     for node in nodes {
-        compare(format!("the node at {}", hosts::display(*node)), status_at(*node, &access))?;
+        let status = status_at(*node, &access);
+        let has_taken_effect = status.is_some_and(|status| !status.membership.is_forced());
+        compare(format!("the node at {}", hosts::display(*node)), status, has_taken_effect)?;
     }
     Ok(())
 }
@@ -80,7 +83,12 @@ pub(crate) fn record(config: &Path, nodes: impl Iterator<Item = SocketAddr>) -> 
     if let Some((home, newest)) =
         volume.home.as_ref().zip(statuses.max_by_key(|status| status.membership.epoch()))
     {
-        member_record::store(&mut RealEnvironment::new()?, home, volume.volume, &newest);
+        let env = &mut RealEnvironment::new()?;
+        let known = member_record::load(env, home, volume.volume).unwrap_or_default();
+        if known.is_none_or(|known| member_record::succeeds(&newest.membership, &known.membership))
+        {
+            member_record::store(env, home, volume.volume, &newest);
+        }
     }
     Ok(())
 }

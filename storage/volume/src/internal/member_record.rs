@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_core::id::Position;
+use quorate_core::membership::Membership;
 use quorate_runtime::connection::Connection;
 use quorate_runtime::env::Environment;
 use quorate_runtime::tls::Access;
@@ -33,6 +34,14 @@ pub fn ask_writer(address: SocketAddr, access: &Access, timeout: Duration) -> Op
     connection.ready(true, true);
     let Envelope::Status(status) = connection.receive().ok()??.envelope else { return None };
     Some(status)
+}
+
+/// Returns whether `next` may replace the record `known`: it is later, and was not rebuilt from
+/// disks that `known` has retired.
+#[must_use]
+pub fn succeeds(next: &Membership, known: &Membership) -> bool {
+    let is_retired = |position| known.has_retired(position, next.incarnation(position));
+    next.epoch() > known.epoch() && !next.everyone().iter().any(is_retired)
 }
 
 /// The file holds this magic, a checksum, and the encoded status.

@@ -104,8 +104,8 @@ pub struct VolumeDriver<E: Environment, R: Rules = Sound> {
     reported: Vec<Option<Membership>>,
     /// See [`member_record`].
     record: Option<Status>,
-    /// Segments whose reachability is checked before they join.
-    candidates: Option<(PgId, SegmentSet)>,
+    /// Segments whose reachability is checked before they join, and the membership that has them.
+    candidates: Option<(PgId, SegmentSet, Membership)>,
     /// Why the writer has refused a step.
     step_refused: Option<StepRefusal>,
     peers: Vec<Peer<E::Stream>>,

@@ -93,14 +93,14 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
                 // Another writer was about to add this group.
                 continue;
             }
-            let joining = self.candidates.filter(|(of, _)| *of == group);
-            let joining = joining.map_or(SegmentSet::EMPTY, |(_, joining)| joining);
+            let candidates = self.candidates.filter(|(of, ..)| *of == group);
+            let joining = candidates.map_or(SegmentSet::EMPTY, |(_, joining, _)| joining);
             let wanted = membership.map(|membership| membership.everyone().or(joining));
             let named = self.named_members(group);
             for SegmentAddress { position, place } in book.seats() {
-                let member = named.and_then(|named| book.place_under(&named, position));
-                let joins = joining.contains(position);
-                let place = member.filter(|_| !joins).unwrap_or(place);
+                let next = candidates.filter(|_| joining.contains(position)).map(|(.., next)| next);
+                let member = next.or(named).and_then(|named| book.place_under(&named, position));
+                let place = member.unwrap_or(place);
                 if wanted.is_some_and(|wanted| !wanted.contains(position)) {
                     continue;
                 }
@@ -349,7 +349,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         };
         let joining = next.quorums().members().without(membership.quorums().members());
         if !joining.is_empty() {
-            self.candidates = Some((group, joining));
+            self.candidates = Some((group, joining, next));
             let id = |position| SegmentId { position, incarnation: next.incarnation(position) };
             let known = seats.iter().filter(|seat| joining.contains(seat.position));
             let known = known.map(|seat| {

@@ -15,12 +15,6 @@ use crate::internal::member_record;
 /// the reported members. The former may never have joined, and the latter may be a retired disk's.
 const TURN_SECONDS: u64 = 3;
 
-/// Returns whether `next` is later than `known`, and was not rebuilt from disks that it retired.
-fn succeeds(next: &Membership, known: &Membership) -> bool {
-    let is_retired = |position| known.has_retired(position, next.incarnation(position));
-    next.epoch() > known.epoch() && !next.everyone().iter().any(is_retired)
-}
-
 impl<E: Environment, R: Rules> VolumeDriver<E, R> {
     /// Returns the membership that decides which disk to connect to at each position of `group`.
     /// The newest one in the address map may be a replacement that never joined.
@@ -64,7 +58,8 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         let mut first = self.peers.iter().take_while(|peer| peer.group == FIRST);
         let Some((initial, status)) = first.find_map(|peer| {
             let (_, status) = peer.link.status()?;
-            let is_newer = known.is_none_or(|known| succeeds(&status.membership, known))
+            let is_newer = known
+                .is_none_or(|known| member_record::succeeds(&status.membership, known))
                 && self.has_taken_effect(&status.membership);
             Some((
                 peer.welcome.as_ref().filter(|_| is_newer)?.geometry.quorums(),
@@ -80,5 +75,12 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
             member_record::store(&mut self.env, home, self.config.volume, &status);
         }
         self.record = Some(status);
+        let now = self.env.now();
+        for peer in self.peers.iter_mut().take_while(|peer| peer.group == FIRST) {
+            if status.membership.has_retired(peer.position, peer.incarnation) {
+                peer.link.fail(&mut self.env, now);
+                peer.welcome = None;
+            }
+        }
     }
 }
