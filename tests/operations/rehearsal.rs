@@ -6,12 +6,19 @@ use std::io::{BufRead, BufReader};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
+use quorate_core::formula::Term;
+use quorate_core::membership::Step;
+use quorate_core::quorum::QuorumSet;
 use quorate_postgres::temporary;
 use quorate_runtime::addresses::AddressMap;
 use quorate_runtime::env::real::RealEnvironment;
+use quorate_volume::client::Client;
+use quorate_volume::config_file::WriterFile;
 use quorate_volume::internal::member_record;
 use quorate_wire::config::FIRST;
+use quorate_wire::wire::members::Stepped;
 use serde_json::Value;
 
 use super::{commands, page, read};
@@ -66,7 +73,7 @@ impl Deployment {
     /// Creates a deployment in its own loopback subnet.
     fn new(name: &str, network: u32) -> Self {
         // All of 127.0.0.0/8 is local. The pid keeps concurrent test runs apart.
-        let network = format!("127.{}.", (std::process::id() * 7 + network) % 250 + 1);
+        let network = format!("127.{}.", (std::process::id() * 8 + network) % 250 + 1);
         let directory = directory(name);
         for folder in ["etc", "var/writer", "var/second"] {
             fs::create_dir_all(directory.join(folder)).unwrap();
@@ -553,4 +560,36 @@ fn the_golden_record_of_the_members_is_read() {
     let mut env = RealEnvironment::new().unwrap();
     let record = member_record::load(&mut env, &directory, "f00d".parse().unwrap());
     assert_eq!(record.unwrap().unwrap().membership.epoch().volume.counter(), 10_001);
+}
+
+#[test]
+fn a_rebuild_whose_new_disk_is_lost_continues_at_another_position() {
+    let mut deployment = Deployment::new("operations-joining", 7);
+    deployment.start_all();
+    deployment.lose_three();
+    let operator = "/etc/quorate/operator.toml";
+    deployment.refuse(&["repair", "--lost", "A,B,C", "--config", operator].map(String::from));
+    // The command would finish this step at once.
+    let (config, listen) = WriterFile::load(Path::new(&deployment.here(operator))).unwrap();
+    let writers = [listen, deployment.here("10.0.2.1:7000").parse().unwrap()];
+    let step = Step::Reshape(Term::of(QuorumSet::AURORA));
+    wait_until("the new disks have begun to join", || {
+        let client = Client::connect_any(&writers, &config.access(), Duration::from_secs(5));
+        matches!(
+            client.and_then(|mut client| client.step(FIRST, step, Vec::new())),
+            Ok(Stepped::Taken)
+        )
+    });
+    deployment.lose("a1-new");
+    deployment.give("repair --revert");
+
+    let replacement = &code_blocks(&section("Replace a node"), "toml")[0];
+    deployment
+        .write("/etc/quorate/c3.toml", &replacement.replace("incarnation = 1", "incarnation = 0"));
+    let log = deployment.next_log();
+    deployment.start("node", "/etc/quorate/c3.toml");
+    wait_until("it has started", || fs::read_to_string(&log).unwrap().contains("segment started"));
+    deployment.give("repair --lost A,B,C --by 10.0.3.1:7003 --by 10.0.1.1:7012 --by 10.0.2.1:7011");
+    assert_eq!(deployment.members_up(), 6);
+    deployment.clear();
 }

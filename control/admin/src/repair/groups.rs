@@ -15,7 +15,7 @@ use quorate_wire::config::FIRST;
 use quorate_wire::placement::Place;
 use quorate_wire::wire::members::{GroupMembers, VolumeMembers};
 
-use super::rebuilding::{is_short, is_whole, secure};
+use super::rebuilding::{is_joining, is_short, is_whole, secure};
 use super::{
     Goal, NodeProvisioner, Outcome, Progress, ReplacementError, Task, concerned, in_flight,
 };
@@ -94,11 +94,13 @@ fn goal_in(
 ) -> Option<Goal> {
     let is_changing = in_flight(&own.membership).is_some() || !own.is_settled;
     match goal {
-        Goal::Revert => is_changing.then_some(Goal::Revert),
+        Goal::Revert => (is_changing || is_joining(&own.membership)).then_some(Goal::Revert),
         Goal::Replace(Some(_)) => {
             let is_named = |address| address == named && named.is_some();
             let member = own.members.iter().find(|member| is_named(member.address));
-            member.map(|member| Goal::Replace(Some(member.position)))
+            // A forced rebuild of this group may have given that member up already.
+            let position = member.map(|member| member.position);
+            (position.is_some() || is_short(&own.membership)).then_some(Goal::Replace(position))
         }
         Goal::Replace(None) => {
             let nodes = addresses(all.groups.first()?);

@@ -40,6 +40,9 @@ impl RepairController<'_> {
         &mut self,
         group: &GroupMembers,
     ) -> Result<Option<Outcome>, ReplacementError> {
+        if is_joining(&group.membership) && self.task.goal == Goal::Revert {
+            return self.take_back(Half::Older);
+        }
         if group.members.iter().all(|member| member.is_up) {
             self.unreached = None;
         } else {
@@ -70,21 +73,25 @@ impl RepairController<'_> {
             self.hands.retire(&concerned(membership))?;
             return Ok(Some(self.outcome(None, false)));
         }
-        let mut lost = ReplacementError::Refused(StepRefusal::Burnt);
+        let mut missing = None;
         let provided = whole(membership).into_iter().find_map(|(shape, joining)| {
             let seats = joining.into_iter().map(|new| {
                 let place = self.hands.provide(new.position, new)?;
                 Ok(SegmentAddress { position: new.position, place })
             });
             match seats.collect::<Result<Vec<SegmentAddress>, ReplacementError>>() {
-                Err(error @ ReplacementError::Cluster(ClusterError::DiskLost { .. })) => {
-                    lost = error;
+                Err(
+                    error @ (ReplacementError::Cluster(ClusterError::DiskLost { .. })
+                    | ReplacementError::Newcomer { .. }),
+                ) => {
+                    missing.get_or_insert(error);
                     None
                 }
                 seats => Some(seats.map(|seats| (shape, seats))),
             }
         });
-        let (shape, seats) = provided.unwrap_or(Err(lost))?;
+        let missing = missing.unwrap_or(ReplacementError::Refused(StepRefusal::Burnt));
+        let (shape, seats) = provided.unwrap_or(Err(missing))?;
         let joining = seats.len();
         match self.step(Step::Reshape(shape), seats)? {
             Stepped::Taken => {
@@ -150,11 +157,15 @@ fn secure_more(hands: &mut dyn NodeProvisioner) -> Result<Vec<GroupMembers>, Cli
     Ok(insecure)
 }
 
+/// Returns whether new disks are catching up with the survivors.
+pub(super) fn is_joining(membership: &Membership) -> bool {
+    let members = membership.quorums().members().len() as usize;
+    is_short(membership) && members >= QuorumSet::AURORA.members()
+}
+
 /// Returns whether every survivor is still needed for a read quorum.
 fn is_insecure(membership: &Membership) -> bool {
-    let quorums = membership.quorums();
-    let is_joined = quorums.members().len() as usize >= QuorumSet::AURORA.members();
-    is_short(membership) && quorums.as_single().is_none() && !is_joined
+    is_short(membership) && membership.quorums().as_single().is_none() && !is_joining(membership)
 }
 
 /// Returns whether a group has its full number of voting members.
