@@ -399,7 +399,7 @@ fn the_steward_replaces_a_zone_as_documented() {
     for node in ["a1", "c1"] {
         deployment.kill(&format!("/etc/quorate/{node}.toml"));
     }
-    std::thread::sleep(std::time::Duration::from_secs(2));
+    std::thread::sleep(Duration::from_secs(2));
     deployment.start("node", "/etc/quorate/a1.toml");
     deployment.kill("/etc/quorate/c2.toml");
     for name in ["G1", "E1"] {
