@@ -491,7 +491,7 @@ fn retired_disks_are_not_the_survivors_of_a_second_rebuild() {
         wait_until(source, || {
             let refusal = deployment.refuse(&words);
             assert!(refusal.contains("respond") || refusal.contains(source), "{refusal}");
-            refusal.contains("cannot rebuild from A#0")
+            refusal.contains("cannot rebuild")
         });
     };
     let operator = "/etc/quorate/operator.toml";
@@ -510,7 +510,7 @@ fn retired_disks_are_not_the_survivors_of_a_second_rebuild() {
     deployment.kill(WRITERS[1]);
     let rebuild = ["repair", "--lost", "D,E,F", "--timeout", "1", "--config", operator];
     assert!(deployment.refuse(&rebuild.map(String::from)).contains("no progress"));
-    is_refused(&deployment, WRITERS[0], "members-");
+    is_refused(&deployment, WRITERS[0], "two rebuilds");
     let home = deployment.directory.join("var/writer");
     fs::remove_file(home.join("addresses-g0.book")).unwrap();
     ["a1", "a2", "b1"]
@@ -521,6 +521,10 @@ fn retired_disks_are_not_the_survivors_of_a_second_rebuild() {
     wait_until("the writer ignores the retired disks", || {
         fs::read_to_string(&log).unwrap().contains("has retired its disk")
     });
+    deployment.kill(WRITERS[0]);
+    fs::write(home.join(Path::new(&record).file_name().unwrap()), "cut").unwrap();
+    let refusal = deployment.refuse(&["writer", "--config", WRITERS[0]].map(String::from));
+    assert!(refusal.contains("is damaged"), "{refusal}");
     deployment.clear();
 }
 
@@ -558,7 +562,7 @@ fn replacements_that_never_joined_do_not_hide_the_members() {
 fn the_golden_record_of_the_members_is_read() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/operations/golden");
     let mut env = RealEnvironment::new().unwrap();
-    let record = member_record::load(&mut env, &directory, "f00d".parse().unwrap());
+    let record = member_record::load(&mut env, &directory, "f00d".parse().unwrap(), FIRST);
     assert_eq!(record.unwrap().unwrap().membership.epoch().volume.counter(), 10_001);
 }
 

@@ -46,6 +46,10 @@ pub(crate) fn open_without(
         && groups.iter().all(GroupMembers::can_write)
     {
         if groups.iter().any(|group| is_short(&group.membership)) {
+            // That attempt may have had fewer sources to ask.
+            if let Some(first) = groups.first() {
+                retired_disks::check(&target.writer_file(), &first.membership, &[], &[])?;
+            }
             return Ok(false);
         }
         let answers = |text: &String| find(&file, text).is_ok_and(|it| query(&file, it).is_some());

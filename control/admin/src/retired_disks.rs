@@ -41,6 +41,13 @@ pub(crate) fn check(
     };
     let compare = |source: String, known: Option<Status>, has_taken_effect: bool| {
         let Some(Status { membership: known, .. }) = known else { return Ok(()) };
+        if has_taken_effect && conflict(&known, membership) {
+            return Err(format!(
+                "cannot rebuild: {source} and the remaining nodes come from two rebuilds that have \
+                 retired each other's disks. Hint: find out which has the commits. Stop the \
+                 other's nodes and spares, and move its `members-` files away"
+            ));
+        }
         refuse(source, &|&SegmentId { position, incarnation }| {
             // An earlier rebuild from the retired disks may have given them a higher epoch.
             (has_taken_effect && known.has_retired(position, incarnation))
@@ -57,11 +64,8 @@ pub(crate) fn check(
         })
     })?;
     if let Some(home) = &volume.home {
-        let path = home.join(member_record::file_name(volume.volume)).display().to_string();
-        let record = member_record::load(&mut RealEnvironment::new()?, home, volume.volume);
-        let record = record.map_err(|error| {
-            format!("cannot read {path}: {error}. Hint: copy a writer's, or delete it")
-        })?;
+        let path = home.join(member_record::file_name(volume.volume, FIRST)).display().to_string();
+        let record = member_record::load(&mut RealEnvironment::new()?, home, volume.volume, FIRST)?;
         compare(path, record, true)?;
     }
     for writer in WriterFile::others(config)?.into_iter().chain([listen]) {
@@ -76,6 +80,14 @@ pub(crate) fn check(
     Ok(())
 }
 
+/// Returns whether each membership has retired a member of the other.
+fn conflict(one: &Membership, other: &Membership) -> bool {
+    let retires = |own: &Membership, of: &Membership| {
+        of.everyone().iter().any(|position| own.has_retired(position, of.incarnation(position)))
+    };
+    retires(one, other) && retires(other, one)
+}
+
 /// Records the newest membership of the `nodes` beside `config`, as a writer does.
 pub(crate) fn record(config: &Path, nodes: impl Iterator<Item = SocketAddr>) -> Result<()> {
     let (volume, _) = WriterFile::load(config)?;
@@ -84,7 +96,7 @@ pub(crate) fn record(config: &Path, nodes: impl Iterator<Item = SocketAddr>) -> 
         volume.home.as_ref().zip(statuses.max_by_key(|status| status.membership.epoch()))
     {
         let env = &mut RealEnvironment::new()?;
-        let known = member_record::load(env, home, volume.volume).unwrap_or_default();
+        let known = member_record::load(env, home, volume.volume, FIRST)?;
         if known.is_none_or(|known| member_record::succeeds(&newest.membership, &known.membership))
         {
             member_record::store(env, home, volume.volume, &newest);

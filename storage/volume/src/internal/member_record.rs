@@ -1,4 +1,4 @@
-//! A writer's record of which disks are members of the first group. It outlasts the loss of those
+//! A writer's record of which disks are members of a group. It outlasts the loss of those
 //! disks, and so can show that others were retired.
 //!
 //! The record is the status of a segment that had the membership, because the wire carries that.
@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::id::Position;
+use quorate_core::id::{PgId, Position};
 use quorate_core::membership::Membership;
 use quorate_runtime::connection::Connection;
 use quorate_runtime::env::Environment;
@@ -19,7 +19,7 @@ use quorate_wire::wire::{self, Envelope, Hello, Role, Status};
 
 use crate::status::Blocking;
 
-/// Returns the record of the active or standby writer at `address`. A writer of
+/// Returns the first group's record of the active or standby writer at `address`. A writer of
 /// version 0.1.0 sends none.
 #[must_use]
 pub fn ask_writer(address: SocketAddr, access: &Access, timeout: Duration) -> Option<Status> {
@@ -49,8 +49,8 @@ const MAGIC: [u8; 8] = *b"QRTMEMB\x01";
 
 /// Returns the name of the file.
 #[must_use]
-pub fn file_name(volume: VolumeId) -> String {
-    format!("members-{volume}")
+pub fn file_name(volume: VolumeId, group: PgId) -> String {
+    if group == FIRST { format!("members-{volume}") } else { format!("members-{volume}-{group}") }
 }
 
 /// Reads the record in `directory`, if there is one.
@@ -58,20 +58,26 @@ pub fn load<E: Environment>(
     env: &mut E,
     directory: &Path,
     volume: VolumeId,
+    group: PgId,
 ) -> io::Result<Option<Status>> {
     let decode = |bytes: Vec<u8>| {
         let (checksum, body) = bytes.strip_prefix(&MAGIC)?.split_first_chunk()?;
         wire::decode_value(body).ok().filter(|_| crc32c::crc32c(body).to_le_bytes() == *checksum)
     };
-    let bytes = env.kept(directory, &file_name(volume))?;
-    bytes.map(|bytes| decode(bytes).ok_or(io::ErrorKind::InvalidData.into())).transpose()
+    let name = file_name(volume, group);
+    let damaged = || {
+        let hint = "copy another writer's, or delete it if no retired disk is left";
+        let message = format!("{} is damaged. Hint: {hint}", directory.join(&name).display());
+        io::Error::new(io::ErrorKind::InvalidData, message)
+    };
+    env.kept(directory, &name)?.map(|bytes| decode(bytes).ok_or_else(damaged)).transpose()
 }
 
 /// Replaces the record in `directory`. A failure is only logged: the membership has taken effect.
 pub fn store<E: Environment>(env: &mut E, directory: &Path, volume: VolumeId, status: &Status) {
     let stored = wire::encode_value(status).map_err(io::Error::other).and_then(|body| {
         let bytes = [&MAGIC[..], &crc32c::crc32c(&body).to_le_bytes(), &body].concat();
-        env.keep(directory, &file_name(volume), &bytes)
+        env.keep(directory, &file_name(volume, status.group), &bytes)
     });
     if let Err(error) = stored {
         env.warn(&format!("cannot record the members in {}: {error}", directory.display()));

@@ -1,7 +1,7 @@
 //! The event loop of a volume client: it feeds commands and I/O events to the writer's state
 //! machine, and carries out its effects.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -12,8 +12,7 @@ use quorate_core::effect::{WriterEffect, WriterInput};
 use quorate_core::epoch::VolumeEpoch;
 use quorate_core::id::{InstanceId, PgId, Position, SegmentSet};
 use quorate_core::lsn::Lsn;
-use quorate_core::membership::Membership;
-use quorate_core::membership::StepRefusal;
+use quorate_core::membership::{Membership, StepRefusal};
 use quorate_core::message::ToWriter;
 use quorate_core::refusal::Refusal;
 use quorate_core::rules::{Rules, Sound};
@@ -24,9 +23,8 @@ use quorate_runtime::env::{Environment, Event};
 use quorate_runtime::frontier::Frontier;
 use quorate_runtime::link::LinkEvent;
 use quorate_runtime::mailbox::Mailbox;
-use quorate_wire::wire::Status;
 use quorate_wire::wire::client::{ClientWelcome, Totals};
-use quorate_wire::wire::{Envelope, Frame};
+use quorate_wire::wire::{Envelope, Frame, Status};
 
 use super::append_batcher::AppendBatcher;
 use super::backlog::Backlog;
@@ -42,7 +40,6 @@ use super::recovery::Recovery;
 use super::reply::{Outbox, Reply, Waiter};
 use super::{Command, Committed, Opened, VolumeConfig, VolumeError};
 use crate::backoff::Backoff;
-use crate::internal::member_record;
 
 mod backtracking;
 mod commit_latency;
@@ -102,8 +99,8 @@ pub struct VolumeDriver<E: Environment, R: Rules = Sound> {
     books: Vec<AddressMap>,
     /// Before the volume is open: the membership that each group's connections follow.
     reported: Vec<Option<Membership>>,
-    /// See [`member_record`].
-    record: Option<Status>,
+    /// See [`crate::internal::member_record`].
+    records: BTreeMap<PgId, Status>,
     /// Segments whose reachability is checked before they join, and the membership that has them.
     candidates: Option<(PgId, SegmentSet, Membership)>,
     /// Why the writer has refused a step.
@@ -201,11 +198,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         let instance = InstanceId::new(env.random()?);
         let now = env.now();
         let books = members::books(&mut env, &config)?;
-        // The segments supply a damaged one again.
-        let record = config
-            .home
-            .as_ref()
-            .and_then(|home| member_record::load(&mut env, home, config.volume).ok()?);
+        let records = reported::load_records(&mut env, &config, books.len())?;
         let until = now.after(config.patience);
         let images = Images::new(config.images_max);
         let leases = Leases::new(now, config.grace);
@@ -230,7 +223,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
             backoff: None,
             books,
             reported: Vec::new(),
-            record,
+            records,
             candidates: None,
             step_refused: None,
             peers: Vec::new(),

@@ -148,12 +148,12 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         if incarnation < peer.incarnation || is_other {
             return peer.link.fail(&mut self.env, now);
         }
-        let record = self.record.as_ref().filter(|_| group == FIRST);
+        let record = self.records.get(&group);
         if record.is_some_and(|record| record.membership.has_retired(position, incarnation)) {
             if !std::mem::replace(&mut peer.is_stranger, true) {
                 self.env.warn(&format!(
-                    "ignoring segment {position} at {}: a forced rebuild has retired its disk, so \
-                     it may lack commits",
+                    "ignoring segment {position} of {group} at {}: a forced rebuild has retired \
+                     its disk, so it may lack commits",
                     hosts::display(address)
                 ));
             }

@@ -1,12 +1,17 @@
 //! What a writer makes of the memberships in the segments' statuses.
 
-use quorate_core::id::PgId;
+use std::collections::BTreeMap;
+use std::io;
+
+use quorate_core::id::{PgId, Position, SEGMENTS_MAX};
 use quorate_core::membership::Membership;
 use quorate_core::rules::Rules;
 use quorate_runtime::clock::Timestamp;
 use quorate_runtime::env::Environment;
 use quorate_wire::config::FIRST;
+use quorate_wire::wire::Status;
 
+use super::super::VolumeConfig;
 use super::super::check::has_met_read_quorum;
 use super::{Phase, VolumeDriver};
 use crate::internal::member_record;
@@ -14,6 +19,21 @@ use crate::internal::member_record;
 /// Without a read quorum, a writer takes turns of this many seconds between the newest disks and
 /// the reported members. The former may never have joined, and the latter may be a retired disk's.
 const TURN_SECONDS: u64 = 3;
+
+/// Reads the records of this many `groups`.
+pub(super) fn load_records<E: Environment>(
+    env: &mut E,
+    config: &VolumeConfig,
+    groups: usize,
+) -> io::Result<BTreeMap<PgId, Status>> {
+    let mut records = BTreeMap::new();
+    let Some(home) = &config.home else { return Ok(records) };
+    for group in (0..).map(PgId::new).take(groups) {
+        let record = member_record::load(env, home, config.volume, group)?;
+        records.extend(record.map(|record| (group, record)));
+    }
+    Ok(records)
+}
 
 impl<E: Environment, R: Rules> VolumeDriver<E, R> {
     /// Returns the membership that decides which disk to connect to at each position of `group`.
@@ -24,7 +44,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
     }
 
     pub(super) fn follow_reported_members(&mut self) {
-        self.update_record();
+        (0..self.peers.len()).for_each(|index| self.update_record(index));
         if matches!(self.phase, Phase::Open) {
             return;
         }
@@ -41,42 +61,48 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         }
     }
 
-    /// Returns false for a forced rebuild of the first group that may have missed a survivor.
-    fn has_taken_effect(&self, membership: &Membership) -> bool {
-        let first = self.peers.iter().take_while(|peer| peer.group == FIRST);
-        let holders = first.filter_map(|peer| peer.link.status()).filter(|(_, status)| {
+    /// Returns false for a forced rebuild of `group` that may have missed a survivor.
+    fn has_taken_effect(&self, group: PgId, membership: &Membership) -> bool {
+        let peers = self.peers.iter().filter(|peer| peer.group == group);
+        let holders = peers.filter_map(|peer| peer.link.status()).filter(|(_, status)| {
             membership.knows(status.position, status.incarnation)
                 && status.membership.quorums() == membership.quorums()
         });
         !membership.is_forced() || holders.count() == membership.everyone().iter().count()
     }
 
-    /// Records a newer membership of the first group. The file changes only with the members, so
-    /// that a failover does not wait for this machine's disk.
-    fn update_record(&mut self) {
-        let known = self.record.as_ref().map(|status| &status.membership);
-        let mut first = self.peers.iter().take_while(|peer| peer.group == FIRST);
-        let Some((initial, status)) = first.find_map(|peer| {
-            let (_, status) = peer.link.status()?;
-            let is_newer = known
-                .is_none_or(|known| member_record::succeeds(&status.membership, known))
-                && self.has_taken_effect(&status.membership);
-            Some((
-                peer.welcome.as_ref().filter(|_| is_newer)?.geometry.quorums(),
-                status.to_owned(),
-            ))
-        }) else {
+    /// Records the membership of a peer, if it is newer. A file changes only with the first group's
+    /// members or by a forced rebuild, so that a failover does not wait for this machine's disk.
+    fn update_record(&mut self, index: usize) {
+        let Some(peer) = self.peers.get(index) else { return };
+        let Some((welcome, (_, status))) = peer.welcome.as_ref().zip(peer.link.status()) else {
             return;
         };
-        let before = known.copied().unwrap_or_else(|| Membership::genesis(initial));
-        let is_same = before.everyone() == status.membership.everyone()
-            && before.changed_by(&status.membership).is_empty();
-        if let Some(home) = self.config.home.as_ref().filter(|_| !is_same) {
+        let group = peer.group;
+        let next = &status.membership;
+        let known = self.records.get(&group).map(|record| &record.membership);
+        if known.is_some_and(|known| !member_record::succeeds(next, known))
+            || !self.has_taken_effect(group, next)
+        {
+            return;
+        }
+        let before =
+            known.copied().unwrap_or_else(|| Membership::genesis(welcome.geometry.quorums()));
+        let is_changed =
+            before.everyone() != next.everyone() || !before.changed_by(next).is_empty();
+        let retires = Position::first(SEGMENTS_MAX).any(|position| {
+            let disk = before.incarnation(position);
+            next.has_retired(position, disk) && !before.has_retired(position, disk)
+        });
+        let status = status.to_owned();
+        if let Some(home) = &self.config.home
+            && (retires || (is_changed && group == FIRST))
+        {
             member_record::store(&mut self.env, home, self.config.volume, &status);
         }
-        self.record = Some(status);
+        self.records.insert(group, status);
         let now = self.env.now();
-        for peer in self.peers.iter_mut().take_while(|peer| peer.group == FIRST) {
+        for peer in self.peers.iter_mut().filter(|peer| peer.group == group) {
             if status.membership.has_retired(peer.position, peer.incarnation) {
                 peer.link.fail(&mut self.env, now);
                 peer.welcome = None;
