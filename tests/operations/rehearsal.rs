@@ -491,7 +491,11 @@ fn retired_disks_are_not_the_survivors_of_a_second_rebuild() {
         wait_until(source, || {
             let refusal = deployment.refuse(&words);
             assert!(refusal.contains("respond") || refusal.contains(source), "{refusal}");
-            refusal.contains("cannot rebuild")
+            refusal.contains(if source == "two rebuilds" {
+                source
+            } else {
+                "cannot rebuild from A#0"
+            })
         });
     };
     let operator = "/etc/quorate/operator.toml";

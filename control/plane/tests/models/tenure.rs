@@ -14,6 +14,9 @@ const TICK: Duration = Duration::from_secs(4);
 /// The ticks after which the primary must have found a machine on which it starts.
 const DEADLINE: u8 = 9;
 
+/// The same if no machine lacks anything.
+const UNIFORM_DEADLINE: u8 = 6;
+
 /// The primary may try both other machines. It then returns to its first one.
 const MOVES_MAX: u8 = 3;
 
@@ -111,7 +114,8 @@ impl Model for Tenures {
             }),
             Property::<Self>::always("stalls are tolerated", |_, cluster| !cluster.was_needless),
             Property::<Self>::always("ends where it starts", |_, cluster| {
-                cluster.ticks < DEADLINE
+                let is_uniform = cluster.is_compatible == [true; 3];
+                cluster.ticks < if is_uniform { UNIFORM_DEADLINE } else { DEADLINE }
                     || cluster.can_start[cluster.active] == cluster.can_start.contains(&true)
             }),
             Property::<Self>::always("ends where it runs well", |_, cluster| {
