@@ -244,14 +244,8 @@ impl Membership {
         self.burnt != Positions::default()
     }
 
-    /// Returns whether a forced rebuild has retired this disk, which can then never be a member.
-    #[must_use]
-    pub fn has_retired(&self, position: Position, incarnation: Incarnation) -> bool {
-        incarnation < *self.burnt.at(position)
-    }
-
     fn is_burnt(&self, position: Position) -> bool {
-        self.has_retired(position, self.incarnation(position))
+        internal::has_retired(self, position, self.incarnation(position))
     }
 
     const fn next_epoch(&self, volume: VolumeEpoch) -> MembershipEpoch {
@@ -358,6 +352,18 @@ impl<'de> Deserialize<'de> for Membership {
                 Err(serde::de::Error::custom("quorums do not intersect the previous ones"))
             }
         }
+    }
+}
+
+/// For Quorate's own crates only. Not a stable interface.
+#[doc(hidden)]
+pub mod internal {
+    use super::{Incarnation, Membership, Position};
+
+    /// Returns whether a forced rebuild has retired this disk, which can then never be a member.
+    #[must_use]
+    pub fn has_retired(membership: &Membership, position: Position, disk: Incarnation) -> bool {
+        disk < *membership.burnt.at(position)
     }
 }
 

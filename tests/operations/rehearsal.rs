@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use quorate_core::formula::Term;
+use quorate_core::formula::{Half, Term};
 use quorate_core::membership::Step;
 use quorate_core::quorum::QuorumSet;
 use quorate_postgres::temporary;
@@ -73,7 +73,7 @@ impl Deployment {
     /// Creates a deployment in its own loopback subnet.
     fn new(name: &str, network: u32) -> Self {
         // All of 127.0.0.0/8 is local. The pid keeps concurrent test runs apart.
-        let network = format!("127.{}.", (std::process::id() * 8 + network) % 250 + 1);
+        let network = format!("127.{}.", (std::process::id() * 10 + network) % 250 + 1);
         let directory = directory(name);
         for folder in ["etc", "var/writer", "var/second"] {
             fs::create_dir_all(directory.join(folder)).unwrap();
@@ -230,6 +230,19 @@ impl Deployment {
             self.write(&config, &own);
             self.start("node", &config);
         }
+    }
+
+    /// Takes one step of a membership change, once the active writer allows it.
+    fn step_first_group(&self, step: Step) {
+        let (config, listen) = WriterFile::load(Path::new(&self.here(WRITERS[0]))).unwrap();
+        let writers = [listen, self.here("10.0.2.1:7000").parse().unwrap()];
+        wait_until("the step is taken", || {
+            let client = Client::connect_any(&writers, &config.access(), Duration::from_secs(5));
+            matches!(
+                client.and_then(|mut client| client.step(FIRST, step, Vec::new())),
+                Ok(Stepped::Taken)
+            )
+        });
     }
 
     /// Returns how many segments of all groups are members, and up.
@@ -440,6 +453,9 @@ fn an_interrupted_replacement_can_be_repeated() {
     assert!(lines.any(|line| line.unwrap().starts_with("g1: ")));
     first.kill().unwrap();
     first.wait().unwrap();
+    // A damaged record must not make a finished repair fail.
+    let volume = deployment.status()["volume"].as_str().unwrap().to_owned();
+    deployment.write(&format!("/etc/quorate/members-{volume}"), "cut");
     deployment.run(replace);
     wait_until("all groups are fully replicated", || deployment.members_up() == 24);
     assert!(deployment.run(replace).contains("has already been replaced"));
@@ -532,6 +548,55 @@ fn retired_disks_are_not_the_survivors_of_a_second_rebuild() {
     deployment.clear();
 }
 
+#[test]
+fn retired_disks_are_refused_in_a_group_whose_rebuild_is_unfinished() {
+    let mut deployment = Deployment::new("operations-retired-group", 8);
+    deployment.start_all();
+    deployment.give("write 1048577 earlier");
+    deployment.lose_three();
+    let operator = "/etc/quorate/operator.toml";
+    deployment.refuse(&["repair", "--lost", "A,B,C", "--config", operator].map(String::from));
+    let record = format!("members-{}-g1", deployment.status()["volume"].as_str().unwrap());
+    assert!(deployment.directory.join("etc").join(&record).exists());
+    deployment.step_first_group(Step::Reshape(Term::of(QuorumSet::AURORA)));
+    deployment.step_first_group(Step::Finish(Half::Older));
+    deployment.give("write 1048577 later");
+    deployment.give("write 7 later");
+    WRITERS.into_iter().for_each(|writer| deployment.kill(writer));
+    let survivors = ["b2", "c1", "c2"];
+    survivors.into_iter().for_each(|node| deployment.lose(node));
+    ["a1", "a2", "b1"].into_iter().for_each(|node| deployment.bring_back(node));
+
+    // The nodes suffice.
+    fs::remove_file(deployment.directory.join("etc").join(&record)).unwrap();
+    let members = [(0, "1.1:7011"), (1, "1.1:7012"), (2, "2.1:7011")].map(|(position, host)| {
+        format!("{{ position = {position}, incarnation = 1, address = \"10.0.{host}\" }}")
+    });
+    let config = fs::read_to_string(deployment.here(operator)).unwrap();
+    fs::write(
+        deployment.here(operator),
+        deployment.here(&format!("members = [{}]\n", members.join(", "))) + &config,
+    )
+    .unwrap();
+    let rebuild = ["repair", "--lost", "D,E,F", "--timeout", "1", "--config", operator];
+    let refusal = deployment.refuse(&rebuild.map(String::from));
+    assert!(refusal.contains("cannot rebuild from A#0 of g1"), "{refusal}");
+
+    // A writer that has yet to learn of the group uses its record too.
+    let homes = ["var/writer", "var/second"].map(|home| deployment.directory.join(home));
+    let index = homes.iter().position(|home| home.join(&record).exists()).unwrap();
+    fs::remove_file(homes[index].join("addresses-g1.book")).unwrap();
+    let log = deployment.next_log();
+    deployment.start("writer", WRITERS[index]);
+    wait_until("the writer ignores the retired disks", || {
+        fs::read_to_string(&log).unwrap().contains("ignoring segment A of g1")
+    });
+    survivors.into_iter().for_each(|node| deployment.bring_back(node));
+    wait_until("the volume is open", || deployment.status()["writer"]["takes_writes"] == true);
+    assert!(deployment.give("read 1048577 --strict").contains("later"));
+    deployment.clear();
+}
+
 /// The address maps keep them as the newest disks at their positions.
 #[test]
 fn replacements_that_never_joined_do_not_hide_the_members() {
@@ -578,16 +643,7 @@ fn a_rebuild_whose_new_disk_is_lost_continues_at_another_position() {
     let operator = "/etc/quorate/operator.toml";
     deployment.refuse(&["repair", "--lost", "A,B,C", "--config", operator].map(String::from));
     // The command would finish this step at once.
-    let (config, listen) = WriterFile::load(Path::new(&deployment.here(operator))).unwrap();
-    let writers = [listen, deployment.here("10.0.2.1:7000").parse().unwrap()];
-    let step = Step::Reshape(Term::of(QuorumSet::AURORA));
-    wait_until("the new disks have begun to join", || {
-        let client = Client::connect_any(&writers, &config.access(), Duration::from_secs(5));
-        matches!(
-            client.and_then(|mut client| client.step(FIRST, step, Vec::new())),
-            Ok(Stepped::Taken)
-        )
-    });
+    deployment.step_first_group(Step::Reshape(Term::of(QuorumSet::AURORA)));
     deployment.lose("a1-new");
     deployment.give("repair --revert");
 

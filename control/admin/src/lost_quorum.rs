@@ -15,13 +15,13 @@ use quorate_volume::cluster_file::{ClusterFile, Member};
 use quorate_volume::config_file::WriterFile;
 use quorate_volume::membership::has_quorum;
 use quorate_volume::status;
-use quorate_volume::volume::{Volume, VolumeConfig};
+use quorate_volume::volume::VolumeConfig;
 use quorate_wire::config::FIRST;
 use quorate_wire::wire::members::{GroupMembers, MemberView, VolumeMembers};
 
 use crate::members::parse_position;
 use crate::repair::is_short;
-use crate::retired_disks;
+use crate::retired_disks::Sources;
 
 /// How long a node may take to report its status.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -47,8 +47,9 @@ pub(crate) fn open_without(
     {
         if groups.iter().any(|group| is_short(&group.membership)) {
             // That attempt may have had fewer sources to ask.
-            if let Some(first) = groups.first() {
-                retired_disks::check(&target.writer_file(), &first.membership, &[], &[])?;
+            let sources = Sources::find(&target.writer_file(), [])?;
+            for GroupMembers { group, membership, .. } in &groups {
+                sources.check(*group, membership, &[])?;
             }
             return Ok(false);
         }
@@ -123,7 +124,8 @@ pub(crate) fn open_without(
     let mut survivors = there;
     survivors.retain(|id| newest.knows(id.position, id.incarnation));
     let witnesses = lost.iter().map(|node| node.address).chain(replacements.iter().copied());
-    retired_disks::check(&target.writer_file(), &newest, &survivors, &Vec::from_iter(witnesses))?;
+    let sources = Sources::find(&target.writer_file(), witnesses)?;
+    sources.check(FIRST, &newest, &survivors)?;
     // The recovery knows lost nodes by address, which a replacement may have taken over.
     lost.retain(|node| {
         !query(&file, node).is_some_and(|(id, _)| newest.knows(id.position, id.incarnation))
@@ -136,10 +138,7 @@ pub(crate) fn open_without(
         is_mounted: false,
         ..config
     };
-    // The regular writers continue from the membership that this recovery stores.
-    drop(Volume::open(config)?);
-    let addresses = survivors.iter().filter_map(|id| Some(at(&file, id.position)?.address));
-    retired_disks::record(&target.writer_file(), addresses)?;
+    sources.rebuild(config)?;
     Ok(true)
 }
 

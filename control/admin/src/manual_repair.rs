@@ -156,13 +156,14 @@ pub fn run(
     notify: &mut dyn FnMut(RepairEvent),
 ) -> Result<Vec<RepairReport>> {
     let group = request.group;
+    let mut recorded = None;
     let (mut hands, access, file): (Box<dyn NodeProvisioner>, _, _) =
         if let Some(path) = &target.config {
             let (config, writer) = WriterFile::load(path)?;
             let writers = [writer].into_iter().chain(WriterFile::others(path)?).collect();
             let replacements = request.replacements.clone();
             let nodes = RunningNodes { writers, access: config.access(), group, replacements };
-            (Box::new(nodes), config.access(), None)
+            (Box::new(nodes), recorded.insert(config).access(), None)
         } else {
             let file = target.dir.running()?;
             (Box::new(local_hands(target, request, control, notify)?), file.access(), Some(file))
@@ -189,11 +190,13 @@ pub fn run(
         }
     }
     let reports = outcomes?.into_iter();
-    if let Some(config) = &target.config
-        && let Ok(members) = members(&mut *hands, FIRST)
+    if let Some(config) = &recorded
+        && let Ok(volume) = hands.connect().and_then(|mut client| client.members())
     {
-        let up = members.iter().filter(|member| member.is_up);
-        retired_disks::record(config, up.filter_map(|member| member.address))?;
+        for GroupMembers { group, members, .. } in volume.groups {
+            let up = members.iter().filter(|member| member.is_up);
+            retired_disks::record(config, group, up.filter_map(|member| member.address));
+        }
     }
     Ok(reports.map(|(group, outcome)| report(&mut *hands, &access, group, outcome)).collect())
 }

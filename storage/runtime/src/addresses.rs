@@ -31,7 +31,7 @@ pub struct AddressMap {
     /// The addresses of the previous known incarnations.
     earlier: Positions<Option<Place>>,
     logs: Positions<Option<(Incarnation, LogTag)>>,
-    /// See [`Self::retain_members`].
+    /// See [`internal::retain_members`].
     members: Positions<Option<Incarnation>>,
 }
 
@@ -52,15 +52,6 @@ impl AddressMap {
             book.learn(*position, *place);
         }
         book
-    }
-
-    /// Keeps the addresses of these members from now on, however many newer disks appear at their
-    /// positions without joining.
-    pub fn retain_members(&mut self, membership: &Membership) {
-        self.members = Positions::default();
-        for position in membership.everyone().iter() {
-            *self.members.at_mut(position) = Some(membership.incarnation(position));
-        }
     }
 
     /// Records an address unless a newer one is known. Returns whether the map changed.
@@ -224,6 +215,21 @@ impl AddressMap {
     }
 }
 
+/// For Quorate's own crates only. Not a stable interface.
+#[doc(hidden)]
+pub mod internal {
+    use super::{AddressMap, Membership, Positions};
+
+    /// Keeps the addresses of these members from now on, however many newer disks appear at their
+    /// positions without joining.
+    pub fn retain_members(map: &mut AddressMap, membership: &Membership) {
+        map.members = Positions::default();
+        for position in membership.everyone().iter() {
+            *map.members.at_mut(position) = Some(membership.incarnation(position));
+        }
+    }
+}
+
 /// The file holds this magic with its version, a checksum, and the encoded [`GroupAddresses`].
 const MAGIC: [u8; 8] = *b"QRTBOOK\x02";
 
@@ -297,7 +303,7 @@ mod tests {
         assert_eq!(other, book);
         assert_eq!(other.place_under(&membership, position(5)), Some(place(0, 1, 8)));
         assert!(!other.learn(position(5), place(0, 0, 7)));
-        other.retain_members(&membership);
+        internal::retain_members(&mut other, &membership);
         assert!(other.learn(position(5), place(2, 0, 10)));
         assert!(!other.learn(position(5), place(1, 0, 9)));
         assert_eq!(other.place_under(&membership, position(5)), Some(place(0, 1, 8)));

@@ -207,11 +207,13 @@ impl Environment for RealEnvironment {
 
     fn keep(&mut self, directory: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
         std::fs::create_dir_all(directory)?;
-        let draft = directory.join(format!("{name}.new"));
+        // A command may save a file while a writer does.
+        let draft = directory.join(format!("{name}.{}.new", std::process::id()));
         let mut file = std::fs::File::create(&draft)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        std::fs::rename(&draft, directory.join(name))?;
+        file.write_all(bytes)
+            .and_then(|()| file.sync_all())
+            .and_then(|()| std::fs::rename(&draft, directory.join(name)))
+            .inspect_err(|_| drop(std::fs::remove_file(&draft)))?;
         std::fs::File::open(directory)?.sync_all()
     }
 

@@ -9,6 +9,7 @@ use quorate_core::epoch::VolumeEpoch;
 use quorate_core::id::{PgId, Position, SegmentId};
 use quorate_core::rules::Rules;
 use quorate_runtime::addresses::AddressMap;
+use quorate_runtime::addresses::internal::retain_members;
 use quorate_runtime::clock::Timestamp;
 use quorate_runtime::connection::ConnectionError;
 use quorate_runtime::env::{Environment, Token, is_full};
@@ -58,7 +59,7 @@ impl<E: Environment, R: Rules> Node<E, R> {
         let now = self.env.now();
         let NodeConfig { volume, group, position: own, .. } = self.config;
         let membership = *self.host.durable().membership();
-        self.book.retain_members(&membership);
+        retain_members(&mut self.book, &membership);
         let wanted = membership.everyone();
         let address = |position: Position| {
             let is_wanted = wanted.contains(position) && position != own;

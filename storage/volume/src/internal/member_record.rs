@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use quorate_core::id::{PgId, Position};
 use quorate_core::membership::Membership;
+use quorate_core::membership::internal::has_retired;
 use quorate_runtime::connection::Connection;
 use quorate_runtime::env::Environment;
 use quorate_runtime::tls::Access;
@@ -19,28 +20,33 @@ use quorate_wire::wire::{self, Envelope, Hello, Role, Status};
 
 use crate::status::Blocking;
 
-/// Returns the first group's record of the active or standby writer at `address`. A writer of
+/// Returns the record that the active or standby writer at `address` has of `group`. A writer of
 /// version 0.1.0 sends none.
 #[must_use]
-pub fn ask_writer(address: SocketAddr, access: &Access, timeout: Duration) -> Option<Status> {
+pub fn ask_writer(
+    address: SocketAddr,
+    access: &Access,
+    group: PgId,
+    timeout: Duration,
+) -> Option<Status> {
     let stream = Blocking::connect(address, &access.transport, timeout).ok()?;
     let mut connection = Connection::new(stream);
     let position = Position::new(0)?;
-    let hello = Hello { volume: access.volume, group: FIRST, position, role: Role::Observer };
+    let hello = Hello { volume: access.volume, group, position, role: Role::Observer };
     connection.send(Arc::new(wire::encode(&Envelope::Hello(hello), &[]).ok()?));
     connection.ready(true, true);
     connection.flush().ok()?;
     let _refusal = connection.receive().ok()??;
     connection.ready(true, true);
     let Envelope::Status(status) = connection.receive().ok()??.envelope else { return None };
-    Some(status)
+    (status.group == group).then_some(status)
 }
 
 /// Returns whether `next` may replace the record `known`: it is later, and was not rebuilt from
 /// disks that `known` has retired.
 #[must_use]
 pub fn succeeds(next: &Membership, known: &Membership) -> bool {
-    let is_retired = |position| known.has_retired(position, next.incarnation(position));
+    let is_retired = |position| has_retired(known, position, next.incarnation(position));
     next.epoch() > known.epoch() && !next.everyone().iter().any(is_retired)
 }
 

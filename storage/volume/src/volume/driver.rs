@@ -40,6 +40,7 @@ use super::recovery::Recovery;
 use super::reply::{Outbox, Reply, Waiter};
 use super::{Command, Committed, Opened, VolumeConfig, VolumeError};
 use crate::backoff::Backoff;
+use crate::internal::rebuild::RebuildGuard;
 
 mod backtracking;
 mod commit_latency;
@@ -101,6 +102,7 @@ pub struct VolumeDriver<E: Environment, R: Rules = Sound> {
     reported: Vec<Option<Membership>>,
     /// See [`crate::internal::member_record`].
     records: BTreeMap<PgId, Status>,
+    pub(crate) rebuild_guard: Option<Arc<dyn RebuildGuard>>,
     /// Segments whose reachability is checked before they join, and the membership that has them.
     candidates: Option<(PgId, SegmentSet, Membership)>,
     /// Why the writer has refused a step.
@@ -198,7 +200,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         let instance = InstanceId::new(env.random()?);
         let now = env.now();
         let books = members::books(&mut env, &config)?;
-        let records = reported::load_records(&mut env, &config, books.len())?;
+        let records = reported::load_records(&mut env, &config)?;
         let until = now.after(config.patience);
         let images = Images::new(config.images_max);
         let leases = Leases::new(now, config.grace);
@@ -224,6 +226,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
             books,
             reported: Vec::new(),
             records,
+            rebuild_guard: None,
             candidates: None,
             step_refused: None,
             peers: Vec::new(),

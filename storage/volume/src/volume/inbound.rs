@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::id::ReaderId;
+use quorate_core::id::{PgId, ReaderId};
 use quorate_core::message::FromReader;
 use quorate_runtime::clock::Timestamp;
 use quorate_runtime::connection::Connection;
@@ -229,14 +229,14 @@ impl<L, S: Stream> InboundConnections<L, S> {
     }
 
     /// Returns a client's next request, or `None` if it has none or is paused. A handshake is
-    /// answered with `welcome`. An observer is refused, and then receives the record of the
-    /// `members`.
+    /// answered with `welcome`. An observer is refused, and then receives the record of its
+    /// group's `members`.
     pub(crate) fn next(
         &mut self,
         token: Token,
         volume: VolumeId,
         welcome: Result<ClientWelcome, HelloRefusal>,
-        members: Option<&Status>,
+        members: &BTreeMap<PgId, Status>,
         now: Timestamp,
     ) -> Option<Asked> {
         loop {
@@ -297,7 +297,7 @@ impl<L, S: Stream> InboundConnections<L, S> {
         hello: &Hello,
         volume: VolumeId,
         welcome: Result<ClientWelcome, HelloRefusal>,
-        members: Option<&Status>,
+        members: &BTreeMap<PgId, Status>,
         now: Timestamp,
     ) {
         let greeted = self.callers.values().filter(|caller| caller.is_greeted()).count();
@@ -324,7 +324,7 @@ impl<L, S: Stream> InboundConnections<L, S> {
             Err(refusal) => {
                 caller.send(&Envelope::Refused(refusal), &[]);
                 if let (Role::Observer, HelloRefusal::NoSegment, Some(status)) =
-                    (hello.role, refusal, members)
+                    (hello.role, refusal, members.get(&hello.group))
                 {
                     caller.send(&Envelope::Status(*status), &[]);
                 }

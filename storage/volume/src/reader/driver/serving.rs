@@ -1,5 +1,7 @@
 //! The clients of a reader process.
 
+use std::collections::BTreeMap;
+
 use quorate_core::consistency::ReadPoint;
 use quorate_core::id::{PageId, Ticket};
 use quorate_core::lsn::Lsn;
@@ -39,7 +41,7 @@ impl<E: Environment, R: Rules> ReaderDriver<E, R> {
                     token,
                     self.config.volume,
                     Ok(welcome),
-                    None,
+                    &BTreeMap::new(),
                     self.env.now(),
                 ) {
                     None => break,

@@ -8,10 +8,12 @@ use quorate_core::effect::WriterInput;
 use quorate_core::geometry::VolumeGeometry;
 use quorate_core::id::{PgId, Position, ReaderId, SegmentId, SegmentSet, Ticket};
 use quorate_core::lsn::Lsn;
+use quorate_core::membership::internal::has_retired;
 use quorate_core::membership::{Membership, Step, StepRefusal};
 use quorate_core::rules::Rules;
 use quorate_core::writer::Writer;
 use quorate_runtime::addresses::AddressMap;
+use quorate_runtime::addresses::internal::retain_members;
 use quorate_runtime::env::{Environment, Token};
 use quorate_runtime::hosts;
 use quorate_runtime::link::Link;
@@ -149,7 +151,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
             return peer.link.fail(&mut self.env, now);
         }
         let record = self.records.get(&group);
-        if record.is_some_and(|record| record.membership.has_retired(position, incarnation)) {
+        if record.is_some_and(|record| has_retired(&record.membership, position, incarnation)) {
             if !std::mem::replace(&mut peer.is_stranger, true) {
                 self.env.warn(&format!(
                     "ignoring segment {position} of {group} at {}: a forced rebuild has retired \
@@ -256,7 +258,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         }
         let named = self.named_members(seats.group);
         let Some(book) = self.books.get_mut(at) else { return };
-        named.inspect(|named| book.retain_members(named));
+        named.inspect(|named| retain_members(book, named));
         book.merge_logs(seats);
         if !book.merge(seats) {
             return;

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use quorate_core::effect::WriterInput;
-use quorate_core::id::{PgId, Position};
+use quorate_core::id::{PgId, Position, SegmentId};
 use quorate_core::membership::Membership;
 use quorate_core::rules::Rules;
 use quorate_core::writer::Writer;
@@ -16,6 +16,7 @@ use super::super::flow::Peer;
 use super::super::{Unavailable, VolumeError};
 use super::{Phase, STALL, VolumeDriver};
 use crate::backoff::Backoff;
+use crate::internal::rebuild::{GroupRebuild, RebuildVerdict};
 
 /// How long an epoch is tried although a segment has seen a higher one.
 const TRY_MAX: Duration = Duration::from_secs(1);
@@ -76,6 +77,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         let known = self.known_memberships(&geometry);
         let mut groups = (0..).map(PgId::new).zip(&known);
         let is_forced = groups.any(|(group, known)| !self.lost_in(group, known).is_empty());
+        let Some(now) = self.pass_guard(&known, now) else { return };
         let backoff = self.backoff.as_mut().filter(|_| self.going.is_none());
         let spares_reserve = backoff.is_some() && !self.config.takes_over;
         if is_history_full(&self.peers, &geometry)
@@ -108,6 +110,43 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         self.writer = Some(self.next_writer(epoch, geometry, &known));
         self.seat_peers();
         self.carry_out();
+    }
+
+    /// Asks the guard, if there is one. Returns the time afterwards, if the attempt may start.
+    fn pass_guard(&mut self, known: &[Membership], asked: Timestamp) -> Option<Timestamp> {
+        let Some(guard) = &self.rebuild_guard else { return Some(asked) };
+        let plan = known.first().zip(self.rebuilds(known));
+        let verdict = plan.map_or(RebuildVerdict::Wait, |(first, all)| guard.check(first, &all));
+        let now = self.env.now();
+        let Phase::Recovering(recovery) = &mut self.phase else { return None };
+        match verdict {
+            RebuildVerdict::Proceed => {
+                recovery.until = recovery.until.after(now.since(asked));
+                return Some(now);
+            }
+            RebuildVerdict::Wait => recovery.next = Some(now.after(FORCE_AGAIN)),
+            RebuildVerdict::Refuse => self.give_up(VolumeError::Closed),
+        }
+        None
+    }
+
+    /// Returns the groups that an attempt would rebuild, unless a survivor's address is unknown.
+    fn rebuilds(&self, known: &[Membership]) -> Option<Vec<GroupRebuild>> {
+        let mut rebuilds = Vec::new();
+        for ((group, &membership), map) in (0..).map(PgId::new).zip(known).zip(&self.books) {
+            let lost = self.lost_in(group, &membership);
+            if lost.is_empty() {
+                continue;
+            }
+            let left = membership.quorums().reading().members().without(lost);
+            let survivors = left.iter().map(|position| {
+                let id = SegmentId { position, incarnation: membership.incarnation(position) };
+                Some((id, map.place_under(&membership, position)?.address))
+            });
+            let survivors = survivors.collect::<Option<_>>()?;
+            rebuilds.push(GroupRebuild { group, membership, survivors });
+        }
+        Some(rebuilds)
     }
 
     /// Returns whether this is a forced opening and all surviving segments have completed their

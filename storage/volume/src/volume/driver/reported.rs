@@ -5,10 +5,11 @@ use std::io;
 
 use quorate_core::id::{PgId, Position, SEGMENTS_MAX};
 use quorate_core::membership::Membership;
+use quorate_core::membership::internal::has_retired;
 use quorate_core::rules::Rules;
 use quorate_runtime::clock::Timestamp;
 use quorate_runtime::env::Environment;
-use quorate_wire::config::FIRST;
+use quorate_wire::config::{FIRST, GROUPS_MAX};
 use quorate_wire::wire::Status;
 
 use super::super::VolumeConfig;
@@ -20,15 +21,14 @@ use crate::internal::member_record;
 /// the reported members. The former may never have joined, and the latter may be a retired disk's.
 const TURN_SECONDS: u64 = 3;
 
-/// Reads the records of this many `groups`.
+/// Reads the records of all groups, including those that the writer has yet to learn of.
 pub(super) fn load_records<E: Environment>(
     env: &mut E,
     config: &VolumeConfig,
-    groups: usize,
 ) -> io::Result<BTreeMap<PgId, Status>> {
     let mut records = BTreeMap::new();
     let Some(home) = &config.home else { return Ok(records) };
-    for group in (0..).map(PgId::new).take(groups) {
+    for group in (0..GROUPS_MAX).map(PgId::new) {
         let record = member_record::load(env, home, config.volume, group)?;
         records.extend(record.map(|record| (group, record)));
     }
@@ -92,7 +92,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
             before.everyone() != next.everyone() || !before.changed_by(next).is_empty();
         let retires = Position::first(SEGMENTS_MAX).any(|position| {
             let disk = before.incarnation(position);
-            next.has_retired(position, disk) && !before.has_retired(position, disk)
+            has_retired(next, position, disk) && !has_retired(&before, position, disk)
         });
         let status = status.to_owned();
         if let Some(home) = &self.config.home
@@ -103,7 +103,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         self.records.insert(group, status);
         let now = self.env.now();
         for peer in self.peers.iter_mut().filter(|peer| peer.group == group) {
-            if status.membership.has_retired(peer.position, peer.incarnation) {
+            if has_retired(&status.membership, peer.position, peer.incarnation) {
                 peer.link.fail(&mut self.env, now);
                 peer.welcome = None;
             }

@@ -11,7 +11,6 @@ use quorate_core::rules::Rules;
 use quorate_core::writer::Writer;
 use quorate_runtime::clock::Timestamp;
 use quorate_runtime::env::{Environment, Token};
-use quorate_wire::config::FIRST;
 use quorate_wire::wire::HelloRefusal;
 use quorate_wire::wire::client::{
     Answer, ClientRefusal, ClientReply, ClientRequest, ClientWelcome, GroupStatus, Question,
@@ -87,13 +86,8 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
                 if !self.has_room() {
                     return;
                 }
-                let asked = self.callers.next(
-                    token,
-                    volume,
-                    welcome,
-                    self.records.get(&FIRST),
-                    self.env.now(),
-                );
+                let asked =
+                    self.callers.next(token, volume, welcome, &self.records, self.env.now());
                 let Some(asked) = asked else { break };
                 match asked {
                     Asked::OfReader(reader, message) => self.take_from_reader(reader, message),
