@@ -32,6 +32,9 @@ pub(super) struct MachineArgs {
     /// With --machines: run this schedule, such as link:0,power-loss:1+switchover:2@500
     #[arg(long, requires = "machines", conflicts_with_all = ["seed", "events"])]
     schedule: Option<Schedule>,
+    /// With --machines: skip the events of these kinds, to look past a known failure
+    #[arg(long, value_name = "KIND,..", value_delimiter = ',', requires = "machines")]
+    without: Vec<String>,
     /// With --machines: add a fourth machine, which has no storage nodes
     #[arg(long, requires = "machines")]
     spare: bool,
@@ -58,7 +61,8 @@ impl MachineArgs {
         let options = TortureOptions {
             schedule: self
                 .schedule
-                .unwrap_or_else(|| Schedule::random(seed, self.events.into(), self.regions > 1)),
+                .unwrap_or_else(|| Schedule::random(seed, self.events.into(), self.regions > 1))
+                .without(&self.without)?,
             has_spare: self.spare,
             regions: self.regions.into(),
             control: self.control.map(|control| match control {

@@ -191,6 +191,18 @@ impl Schedule {
         Self(rounds)
     }
 
+    /// Removes the events of these `kinds`. Fails if none is left.
+    pub fn without(mut self, kinds: &[String]) -> Result<Self, String> {
+        let kinds: Vec<Kind> = kinds.iter().map(|name| name.parse()).collect::<Result<_, _>>()?;
+        self.0.iter_mut().for_each(|round| round.retain(|event| !kinds.contains(&event.kind)));
+        self.0.retain(|round| !round.is_empty());
+        if self.0.is_empty() {
+            Err("every event of the schedule is skipped".into())
+        } else {
+            Ok(self)
+        }
+    }
+
     pub(super) fn has(&self, fault: Fault) -> bool {
         self.0.iter().flatten().any(|event| event.kind == Kind::Fault(fault))
     }
@@ -255,6 +267,12 @@ mod tests {
         let mut kinds = KINDS.split(' ').chain(REGION_KINDS.split(' '));
         assert!(kinds.all(|kind| text.contains(&format!("{kind}:"))));
         assert_eq!(text.parse(), Ok(schedule));
+        let skip = |text: &str| text.parse::<Schedule>().ok()?.without(&["stop".into()]).ok();
+        assert_eq!(
+            skip("stop,stop+resize").map(|rest| rest.to_string()),
+            Some("resize:0@0".into())
+        );
+        assert_eq!(skip("stop"), None);
         for bad in ["", "flood", "stop:3", "stop@-1", "empty-disk:0+empty-disk:1"] {
             assert!(bad.parse::<Schedule>().is_err(), "{bad}");
         }
