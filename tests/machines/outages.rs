@@ -1,7 +1,7 @@
 //! Machines that are lost, lose their disk, freeze or restart.
 
 use super::deployment::{Deployment, HOST_NAME, start_service};
-use crate::support::machines::{Family, Network};
+use crate::support::machines::{Family, Machine, Network};
 use crate::support::{PROGRAM, directory, require, wait_long_until};
 
 #[test]
@@ -219,4 +219,35 @@ fn a_running_primary_leaves_a_firewall_and_then_a_machine_that_lacks_an_extensio
     let second = deployment.primary();
     deployment.machines[second].run("mount -t tmpfs tmpfs $(pg_config --sharedir)/extension");
     await_move(second);
+}
+
+#[test]
+#[ignore = "system: needs PostgreSQL, FUSE, root and dnsmasq"]
+fn a_planned_stop_keeps_the_primary_from_a_machine_that_lacks_a_new_library() {
+    let mut deployment = Deployment::start("machines-unfit-start", Family::V4);
+    if deployment.primary() != 1 {
+        deployment.quorate("pg switch --to db2");
+    }
+    let install = |machine: &Machine, name: &str| {
+        machine.run(&format!("cp \"$(pg_config --pkglibdir)/{name}.so\" /srv"));
+    };
+    let leave_out_first = |deployment: &Deployment, name: &str| {
+        deployment.wait_until_healthy();
+        deployment.machines[1..].iter().for_each(|machine| install(machine, name));
+        let sql = format!("create function {name}() returns trigger as '/srv/{name}' language c");
+        deployment.client().try_query(&sql).unwrap();
+    };
+    leave_out_first(&deployment, "autoinc");
+    deployment.quorate("pg stop");
+    deployment.services.iter_mut().for_each(|service| service.take().unwrap().stop());
+    (0..3).for_each(|index| deployment.restart_service(index));
+    wait_long_until("the nodes are up", || deployment.nodes_up().len() == 6);
+    deployment.quorate("pg start");
+    let primary = deployment.primary();
+    assert_ne!(primary, 0);
+
+    install(&deployment.machines[0], "autoinc");
+    leave_out_first(&deployment, "moddatetime");
+    deployment.services[primary].take().unwrap().stop();
+    assert_eq!(deployment.primary(), 3 - primary);
 }

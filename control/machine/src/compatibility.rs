@@ -2,11 +2,13 @@
 //! metadata, and each machine checks itself.
 
 use std::collections::BTreeMap;
-use std::thread;
+use std::sync::{Arc, Mutex};
+use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use quorate_api::route::{Call, Route};
 use quorate_cluster::Result;
+use quorate_cluster::poll::poll_until;
 use quorate_postgres::SOCKETS;
 use quorate_postgres::internal::requirements::Requirements;
 use quorate_postgres::pause::is_paused;
@@ -33,6 +35,12 @@ const PAUSE_MAX: Duration = Duration::from_secs(300);
 
 /// How long a machine may take to inspect its installation.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a planned stop waits for [`refresh`].
+pub(crate) const REFRESH_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Held from gathering the needs to recording them, so that older ones never replace newer ones.
+static GATHERING: Mutex<()> = Mutex::new(());
 
 /// A request to the route for PostgreSQL's programs.
 #[derive(Debug, Deserialize, Serialize)]
@@ -89,6 +97,7 @@ fn record(context: &Context, found: Requirements) -> Result<Requirements> {
 /// Returns what each other machine that may run the primary lacks, and this one has. If this
 /// machine's primary does not respond, its last known needs stand.
 pub(crate) fn check(context: &Context) -> Result<BTreeMap<&str, Option<String>>> {
+    let _gathering = lock(&GATHERING);
     let requirements = match gather(context) {
         Ok(found) => {
             found.require_complete()?;
@@ -105,6 +114,31 @@ pub(crate) fn check(context: &Context) -> Result<BTreeMap<&str, Option<String>>>
     Ok(verdicts.collect())
 }
 
+/// Returns the epoch of the primary, if it runs on this machine and is not paused.
+fn own_epoch(context: &Context) -> Option<u64> {
+    let (state, machine) = context.last_writer()?;
+    let sockets = context.runtime.join(machine).join(SOCKETS);
+    (machine == context.own.name && state.is_open && !is_paused(&sockets)).then_some(state.epoch)
+}
+
+/// Records the latest needs before this machine's primary stops, if it has one. The thread ends
+/// once the other machines have published what they lack.
+pub(crate) fn refresh(context: &Arc<Context>) -> Option<JoinHandle<()>> {
+    own_epoch(context)?;
+    let context = Arc::clone(context);
+    let run = move || match check(&context) {
+        Ok(mut verdicts) => {
+            verdicts.retain(|_, lack| lack.is_some());
+            poll_until(REFRESH_TIMEOUT, || {
+                let mut states = verdicts.keys().filter_map(|name| context.state_of(name));
+                states.all(|state| state.condition.incompatibility.is_some())
+            });
+        }
+        Err(error) => tracing::warn!(%error, "cannot record what the database needs"),
+    };
+    thread::Builder::new().name("compatibility".into()).spawn(run).ok()
+}
+
 /// Publishes what this machine lacks, and returns when to check again.
 pub(crate) fn check_own(context: &Context) -> Duration {
     let lack = recorded(context).filter(|_| context.own.is_writer).and_then(|all| all.check().1);
@@ -116,18 +150,16 @@ pub(crate) fn check_own(context: &Context) -> Duration {
 /// Keeps the record and this machine's verdict up to date.
 pub(crate) fn watch(context: &Context) {
     let clock = Clock::start();
-    let sockets = context.runtime.join(&context.own.name).join(SOCKETS);
     let mut checked = None;
     let mut check_due = Timestamp::default();
     let mut gathered = None;
     let mut gather_due = Timestamp::default();
     loop {
         thread::sleep(POLL_INTERVAL);
-        let own = context.last_writer().filter(|(_, machine)| *machine == context.own.name);
-        let open = own.filter(|(state, _)| state.is_open && !is_paused(&sockets));
-        let current = open.map(|(state, _)| (state.epoch, context.published.get().processes));
+        let current = own_epoch(context).map(|epoch| (epoch, context.published.get().processes));
         let started = clock.now();
         if current.is_some() && (gathered != current || started >= gather_due) {
+            let _gathering = lock(&GATHERING);
             if let Err(error) = gather(context).and_then(|found| record(context, found)) {
                 tracing::warn!(%error, "cannot record what the database needs");
             }

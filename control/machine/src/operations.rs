@@ -9,7 +9,7 @@ use quorate_api::operation::{Journal, Operation, Task};
 use quorate_api::route::{Call, Route};
 use quorate_cluster::Result;
 use quorate_cluster::internal::waiting;
-use quorate_cluster::poll::notify_if_slow;
+use quorate_cluster::poll::{notify_if_slow, poll_until};
 use quorate_fs::timeouts;
 use quorate_local::api::{Executor, OperationRequest, to_json};
 use quorate_local::settings;
@@ -20,7 +20,7 @@ use serde_json::Value;
 
 use crate::context::Context;
 use crate::metadata::Node;
-use crate::{compute, lock, maintenance, repairs, replicas, restore_points};
+use crate::{compatibility, compute, lock, maintenance, repairs, replicas, restore_points};
 
 /// How long a machine may take to look for PostgreSQL's programs.
 const PROGRAMS_TIMEOUT: Duration = Duration::from_secs(20);
@@ -175,6 +175,9 @@ impl Operator {
     fn stop_database(&self, task: &Task) -> Result<()> {
         let context = &*self.context;
         let file = context.dir.running()?;
+        if let Some(refresh) = compatibility::refresh(&self.context) {
+            poll_until(compatibility::REFRESH_TIMEOUT, || refresh.is_finished());
+        }
         let shutdown = ShutdownWatch::new(&file, &context.dir.directory);
         context.update(&|metadata| metadata.is_stopped = true)?;
         let is_stopped = || {

@@ -55,6 +55,15 @@ pub(crate) struct Situation<'a> {
 }
 
 impl Situation<'_> {
+    /// Returns whether one of the fittest other machines would take over now, if there is any.
+    pub(crate) fn has_best_standby(&self) -> bool {
+        let mut others = self.candidates.iter().filter(|other| Some(other.name) != self.active);
+        others.clone().map(|other| other.fitness).min().is_none_or(|best| {
+            others.clone().any(|other| other.writer == WriterState::Ready)
+                && others.all(|other| other.fitness == best || !other.writer.is_running())
+        })
+    }
+
     /// Returns whether the writer of the machine `own` should be running.
     pub(crate) fn needs(&self, own: &str) -> bool {
         if self.active == Some(own) || self.is_overdue {

@@ -27,7 +27,7 @@ use crate::peers::MachineState;
 use crate::process::Process;
 use crate::repairs::REPAIR;
 use crate::standby::WriterState;
-use crate::{health, identity, lock};
+use crate::{compatibility, health, identity, lock};
 
 /// How often the local processes and state files are polled.
 const INTERVAL: Duration = Duration::from_millis(40);
@@ -46,7 +46,7 @@ const READY_AFTER: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(super) struct Supervisor<'a> {
-    context: &'a Context,
+    context: &'a Arc<Context>,
     options: &'a ServeOptions,
     clock: Clock,
     writer: Writer,
@@ -66,7 +66,7 @@ pub(super) struct Supervisor<'a> {
 
 impl<'a> Supervisor<'a> {
     pub(super) fn new(
-        context: &'a Context,
+        context: &'a Arc<Context>,
         options: &'a ServeOptions,
         postgres_problem: Option<String>,
         problem: Arc<Mutex<Option<String>>>,
@@ -96,6 +96,7 @@ impl<'a> Supervisor<'a> {
     pub(super) fn run(&mut self, is_over: &dyn Fn() -> bool) -> Result<()> {
         let volume = self.context.config.volume;
         let mut linger = None;
+        let mut refresh = None;
         let mut undisputed = self.clock.now();
         let mut is_duplicate = false;
         loop {
@@ -112,7 +113,13 @@ impl<'a> Supervisor<'a> {
                 orders
             };
             if orders.leave {
-                orders.leave = now.since(*self.leaving.get_or_insert(now)) > NOTICE_TIME;
+                let is_refreshing = refresh
+                    .get_or_insert_with(|| compatibility::refresh(self.context))
+                    .as_ref()
+                    .is_some_and(|thread| !thread.is_finished());
+                let delay =
+                    if is_refreshing { compatibility::REFRESH_TIMEOUT } else { NOTICE_TIME };
+                orders.leave = now.since(*self.leaving.get_or_insert(now)) > delay;
                 let timer = linger.get_or_insert_with(|| StallTimer::new(LINGER_MAX));
                 let file = ClusterFile::load(&self.context.dir.directory).ok().flatten();
                 self.may_linger &=

@@ -142,11 +142,10 @@ impl Writer {
         };
         if metadata.is_stopped || orders.leave {
             // The active writer stops last if all stop, and otherwise once there is a standby.
-            let mut others = situation.candidates.iter().filter(|it| it.name != own);
             let is_prepared = if metadata.is_stopped {
                 states.iter().all(|state| !state.writer.is_running())
             } else {
-                others.clone().any(|it| it.writer == WriterState::Ready) || others.next().is_none()
+                situation.has_best_standby()
             };
             if situation.active != Some(own)
                 || is_prepared
