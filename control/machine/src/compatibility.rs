@@ -37,7 +37,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(300);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a planned stop waits for [`refresh`].
-pub(crate) const REFRESH_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const REFRESH_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Held from gathering the needs to recording them, so that older ones never replace newer ones.
 static GATHERING: Mutex<()> = Mutex::new(());
@@ -94,6 +94,13 @@ fn record(context: &Context, found: Requirements) -> Result<Requirements> {
     Ok(requirements)
 }
 
+fn gather_and_record(context: &Context) {
+    let _gathering = lock(&GATHERING);
+    if let Err(error) = gather(context).and_then(|found| record(context, found)) {
+        tracing::warn!(%error, "cannot record what the database needs");
+    }
+}
+
 /// Returns what each other machine that may run the primary lacks, and this one has. If this
 /// machine's primary does not respond, its last known needs stand.
 pub(crate) fn check(context: &Context) -> Result<BTreeMap<&str, Option<String>>> {
@@ -126,15 +133,16 @@ fn own_epoch(context: &Context) -> Option<u64> {
 pub(crate) fn refresh(context: &Arc<Context>) -> Option<JoinHandle<()>> {
     own_epoch(context)?;
     let context = Arc::clone(context);
-    let run = move || match check(&context) {
-        Ok(mut verdicts) => {
-            verdicts.retain(|_, lack| lack.is_some());
+    let run = move || {
+        gather_and_record(&context);
+        let Some(requirements) = recorded(&context) else { return };
+        let lacks =
+            |peer: &&Peer| ask(peer, &requirements).is_some_and(|found| found.lack.is_some());
+        for peer in writers(&context).filter(lacks) {
             poll_until(REFRESH_TIMEOUT, || {
-                let mut states = verdicts.keys().filter_map(|name| context.state_of(name));
-                states.all(|state| state.condition.incompatibility.is_some())
+                peer.state().is_none_or(|state| state.condition.incompatibility.is_some())
             });
         }
-        Err(error) => tracing::warn!(%error, "cannot record what the database needs"),
     };
     thread::Builder::new().name("compatibility".into()).spawn(run).ok()
 }
@@ -159,10 +167,7 @@ pub(crate) fn watch(context: &Context) {
         let current = own_epoch(context).map(|epoch| (epoch, context.published.get().processes));
         let started = clock.now();
         if current.is_some() && (gathered != current || started >= gather_due) {
-            let _gathering = lock(&GATHERING);
-            if let Err(error) = gather(context).and_then(|found| record(context, found)) {
-                tracing::warn!(%error, "cannot record what the database needs");
-            }
+            gather_and_record(context);
             let pause = clock.now().since(started) * PAUSE_FACTOR;
             gather_due = clock.now().after(pause.clamp(CHECK_INTERVAL, PAUSE_MAX));
             gathered = current;
