@@ -9,6 +9,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use quorate_core::formula::{Half, Term};
+use quorate_core::id::{Incarnation, Position, SegmentId};
 use quorate_core::membership::Step;
 use quorate_core::quorum::QuorumSet;
 use quorate_postgres::temporary;
@@ -73,7 +74,7 @@ impl Deployment {
     /// Creates a deployment in its own loopback subnet.
     fn new(name: &str, network: u32) -> Self {
         // All of 127.0.0.0/8 is local. The pid keeps concurrent test runs apart.
-        let network = format!("127.{}.", (std::process::id() * 10 + network) % 250 + 1);
+        let network = format!("127.{}.", (std::process::id() * 12 + network) % 250 + 1);
         let directory = directory(name);
         for folder in ["etc", "var/writer", "var/second"] {
             fs::create_dir_all(directory.join(folder)).unwrap();
@@ -217,19 +218,24 @@ impl Deployment {
 
     /// Loses the first three nodes, and starts new ones at their positions.
     fn lose_three(&mut self) {
-        let replacement = &code_blocks(&section("Replace a node"), "toml")[0];
-        for (position, (lost, address)) in
-            [("a1", "1.1:7011"), ("a2", "1.1:7012"), ("b1", "2.1:7011")].into_iter().enumerate()
+        ["a1", "a2", "b1"].into_iter().for_each(|node| self.lose(node));
+        for (position, (name, address)) in
+            [("a1-new", "1.1:7011"), ("a2-new", "1.1:7012"), ("b1-new", "2.1:7011")]
+                .into_iter()
+                .enumerate()
         {
-            self.lose(lost);
-            let own = replacement
-                .replace("position = 6", &format!("position = {position}"))
-                .replace("10.0.3.1:7003", &format!("10.0.{address}"))
-                .replace("quorate/c3", &format!("quorate/{lost}-new"));
-            let config = format!("/etc/quorate/{lost}-new.toml");
-            self.write(&config, &own);
-            self.start("node", &config);
+            self.start_replacement(name, position, address);
         }
+    }
+
+    fn start_replacement(&mut self, name: &str, position: usize, address: &str) {
+        let own = code_blocks(&section("Replace a node"), "toml")[0]
+            .replace("position = 6", &format!("position = {position}"))
+            .replace("10.0.3.1:7003", &format!("10.0.{address}"))
+            .replace("quorate/c3", &format!("quorate/{name}"));
+        let config = format!("/etc/quorate/{name}.toml");
+        self.write(&config, &own);
+        self.start("node", &config);
     }
 
     /// Takes one step of a membership change, once the active writer allows it.
@@ -586,11 +592,11 @@ fn retired_disks_are_refused_in_a_group_whose_rebuild_is_unfinished() {
     let homes = ["var/writer", "var/second"].map(|home| deployment.directory.join(home));
     let index = homes.iter().position(|home| home.join(&record).exists()).unwrap();
     fs::remove_file(homes[index].join("addresses-g1.book")).unwrap();
-    let log = deployment.next_log();
-    deployment.start("writer", WRITERS[index]);
-    wait_until("the writer ignores the retired disks", || {
-        fs::read_to_string(&log).unwrap().contains("ignoring segment A of g1")
-    });
+    fs::write(homes[index].join(&record), "cut").unwrap();
+    let refusal = deployment.refuse(&["writer", "--config", WRITERS[index]].map(String::from));
+    assert!(refusal.contains("-g1 is damaged"), "{refusal}");
+
+    deployment.start("writer", WRITERS[1 - index]);
     survivors.into_iter().for_each(|node| deployment.bring_back(node));
     wait_until("the volume is open", || deployment.status()["writer"]["takes_writes"] == true);
     assert!(deployment.give("read 1048577 --strict").contains("later"));
@@ -655,5 +661,46 @@ fn a_rebuild_whose_new_disk_is_lost_continues_at_another_position() {
     wait_until("it has started", || fs::read_to_string(&log).unwrap().contains("segment started"));
     deployment.give("repair --lost A,B,C --by 10.0.3.1:7003 --by 10.0.1.1:7012 --by 10.0.2.1:7011");
     assert_eq!(deployment.members_up(), 6);
+    deployment.clear();
+}
+
+#[test]
+fn a_growing_volume_is_rebuilt_at_the_addresses_of_its_lost_nodes() {
+    let mut deployment = Deployment::new("operations-reused", 9);
+    deployment.start_all();
+    deployment.give("write 1048577 hello");
+    ["a1", "a2", "b1"].into_iter().for_each(|node| deployment.lose(node));
+    for (position, address) in ["1.1:7001", "1.1:7002", "2.1:7001"].into_iter().enumerate() {
+        deployment.start_replacement(&format!("new{position}"), position, address);
+    }
+    let operator = "/etc/quorate/operator.toml";
+    deployment.refuse(&["repair", "--lost", "A,B,C", "--config", operator].map(String::from));
+    let grow = ["write", "2097153", "grown", "--config", operator].map(String::from);
+    let mut waiting = deployment.command(&grow).stdout(Stdio::null()).spawn().unwrap();
+    deployment.give("write 7 meanwhile");
+    deployment.give("repair --lost A,B,C --by 10.0.1.1:7001 --by 10.0.1.1:7002 --by 10.0.2.1:7001");
+    waiting.wait().unwrap();
+    deployment.run(&grow);
+    wait_until("all groups are fully replicated", || deployment.members_up() == 18);
+    assert!(deployment.give("read 1048577 --strict").contains("hello"));
+    deployment.clear();
+}
+
+#[test]
+fn two_more_disks_can_be_lost_after_a_replacement_in_the_first_group_alone() {
+    let mut deployment = Deployment::new("operations-partial", 10);
+    deployment.start_all();
+    deployment.give("write 1048577 hello");
+    deployment.lose_one();
+    let new = SegmentId { position: Position::new(6).unwrap(), incarnation: Incarnation::new(1) };
+    deployment.step_first_group(Step::Replace { old: Position::new(5).unwrap(), new });
+    deployment.step_first_group(Step::Finish(Half::Older));
+    deployment.give("write 7 settled");
+    ["a1", "a2"].into_iter().for_each(|node| deployment.lose(node));
+    deployment.start_replacement("a3", 7, "1.1:7011");
+    deployment.start_replacement("a4", 5, "1.1:7012");
+    deployment.give("repair --lost A,B,F --by 10.0.1.1:7011 --by 10.0.1.1:7012");
+    assert_eq!(deployment.members_up(), 12);
+    assert!(deployment.give("read 1048577 --strict").contains("hello"));
     deployment.clear();
 }

@@ -20,7 +20,7 @@ use quorate_wire::config::FIRST;
 use quorate_wire::wire::members::{GroupMembers, MemberView, VolumeMembers};
 
 use crate::members::parse_position;
-use crate::repair::is_short;
+use crate::repair::{is_short, left_behind};
 use crate::retired_disks::Sources;
 
 /// How long a node may take to report its status.
@@ -41,7 +41,10 @@ pub(crate) fn open_without(
     named: &[String],
     replacements: &[SocketAddr],
 ) -> Result<bool> {
-    let file = target.cluster()?;
+    let mut file = target.cluster()?;
+    if target.config.is_some() {
+        add_left_behind(&mut file);
+    }
     if let Some(groups) = groups_after_loss(&file, named)
         && groups.iter().all(GroupMembers::can_write)
     {
@@ -140,6 +143,26 @@ pub(crate) fn open_without(
     };
     sources.rebuild(config)?;
     Ok(true)
+}
+
+/// Adds the nodes that only later groups still have, after an unfinished replacement.
+fn add_left_behind(file: &mut ClusterFile) {
+    let members = file.connect(RESPONSE_TIMEOUT).ok().and_then(|mut client| client.members().ok());
+    let Some((first, further)) = members.as_ref().and_then(|all| all.groups.split_first()) else {
+        return;
+    };
+    for MemberView { position, incarnation, address, .. } in left_behind(first, further) {
+        let is_new = |address: &SocketAddr| file.nodes.iter().all(|node| node.address != *address);
+        let Some(address) = address.filter(is_new) else { continue };
+        let is_vacant = at(file, *position).is_none();
+        file.nodes.push(Member {
+            name: if is_vacant { position.to_string() } else { hosts::display(address) },
+            address,
+            position: is_vacant.then(|| position.index()),
+            incarnation: incarnation.get(),
+            ..file.writer.clone()
+        });
+    }
 }
 
 /// Returns the error message for unreachable nodes that are not among the `named`.

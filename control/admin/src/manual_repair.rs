@@ -301,7 +301,13 @@ impl NodeProvisioner for RunningNodes {
     }
 
     fn newcomer(&mut self) -> Result<Option<SegmentId>, ReplacementError> {
-        self.identify(*self.replacements.first().ok_or(ReplacementError::NoNewcomer)?).map(Some)
+        let group = self.group;
+        let members = members(self, group)?;
+        let has_joined = |address: &&SocketAddr| {
+            members.iter().any(|member| member.is_up && member.address == Some(**address))
+        };
+        let next = self.replacements.iter().min_by_key(has_joined);
+        self.identify(*next.ok_or(ReplacementError::NoNewcomer)?).map(Some)
     }
 
     fn provide(&mut self, _old: Position, new: SegmentId) -> Result<Place, ReplacementError> {

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use quorate_cluster::Result;
-use quorate_core::id::{Incarnation, PgId, Position, SEGMENTS_MAX, SegmentId};
+use quorate_core::id::{PgId, Position, SegmentId};
 use quorate_core::membership::Membership;
 use quorate_core::membership::internal::has_retired;
 use quorate_runtime::env::real::RealEnvironment;
@@ -26,6 +26,9 @@ use quorate_wire::wire::{HelloRefusal, Status};
 
 /// How long a node or a writer may take to respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The most replacements that can be unfinished: the first group has two positions to spare.
+const UNFINISHED_MAX: usize = 2;
 
 /// The sources that may know of retired disks.
 #[derive(Debug)]
@@ -154,6 +157,7 @@ impl Checks {
         }
         let GroupRebuild { group, membership, survivors } = rebuild;
         let access = self.sources.config.access();
+        let mut replaced = 0;
         for (disk, address) in survivors {
             let node = status_at(*address, &access, FIRST).map_err(|error| {
                 let problem = format!(
@@ -163,8 +167,11 @@ impl Checks {
                 );
                 (RebuildVerdict::Wait, problem)
             })?;
-            // A node is declared lost with all its segments.
-            if node.is_some_and(|node| has_retired(first, node.position, node.incarnation)) {
+            let Some(Status { position, incarnation, .. }) = node else { continue };
+            replaced += usize::from(!first.knows(position, incarnation));
+            // A node is declared lost with all its segments. One that the first group has replaced
+            // may still be a member here, if that replacement is unfinished.
+            if has_retired(first, position, incarnation) || replaced > UNFINISHED_MAX {
                 return Err((RebuildVerdict::Refuse, refusal(*disk, *group, "the first group")));
             }
         }
@@ -198,9 +205,7 @@ pub(crate) fn record(config: &VolumeConfig, group: PgId, nodes: impl Iterator<It
     let statuses = nodes.filter_map(|node| status_at(node, &config.access(), group).ok()?);
     let newest = statuses.max_by_key(|status| status.membership.epoch());
     let Some((home, newest)) = config.home.as_ref().zip(newest) else { return };
-    let was_rebuilt = Position::first(SEGMENTS_MAX)
-        .any(|position| has_retired(&newest.membership, position, Incarnation::new(0)));
-    if group != FIRST && !was_rebuilt {
+    if group != FIRST && !rebuild::was_rebuilt(&newest.membership) {
         return;
     }
     let stored = RealEnvironment::new().and_then(|mut env| {

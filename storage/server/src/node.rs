@@ -233,7 +233,9 @@ impl<R: Rules + Send + 'static> NodeProcess<R> {
         if group == self.config.group || self.segments.has(group, wanted) {
             return Ok(true);
         }
-        let Some(id) = wanted else { return Ok(false) };
+        let Some(id) = wanted.filter(|id| !self.segments.has_refused(group, *id)) else {
+            return Ok(false);
+        };
         let NodeConfig { group: own, geometry, .. } = &self.config;
         let is_further = *own == FIRST && further(geometry).any(|further| further == group);
         if !is_further || volume != self.config.volume || !self.segments.is_known() {

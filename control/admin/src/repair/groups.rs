@@ -202,7 +202,7 @@ impl NodeProvisioner for Further<'_> {
         self.hands.connect()
     }
 
-    fn provide(&mut self, _old: Position, new: SegmentId) -> Result<Place, ReplacementError> {
+    fn provide(&mut self, old: Position, new: SegmentId) -> Result<Place, ReplacementError> {
         let (members, _) = look(self.hands)?;
         let own = members.groups.iter().find(|of| of.group == self.group);
         let (Some(first), Some(own)) = (members.groups.first(), own) else {
@@ -220,9 +220,17 @@ impl NodeProvisioner for Further<'_> {
             free.next().and_then(|node| node.address)
         };
         let joined = joined.and_then(|member| member.address);
-        let address = joined.or(known).or_else(free);
+        // A node that is up without its segment has taken a lost node's place.
+        let same = || {
+            let member =
+                own.members.iter().find(|member| member.position == old && !member.is_up)?;
+            first.members.iter().find(|node| node.is_up && node.address == member.address)?.address
+        };
+        let address = joined.or(known).or_else(free).or_else(same);
         let address = address.ok_or(ReplacementError::NoNode { group: self.group })?;
-        if let Some(node) = first.members.iter().find(|node| node.address == Some(address)) {
+        if let Some(node) =
+            first.members.iter().find(|node| node.address == Some(address) && !node.is_up)
+        {
             let id = SegmentId { position: node.position, incarnation: node.incarnation };
             // Restart the node if its process has exited.
             self.hands.provide(id.position, id)?;

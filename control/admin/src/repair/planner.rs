@@ -41,7 +41,10 @@ pub fn run_all(
             // Another group has given up these members, and is waiting for new nodes.
             Err(ReplacementError::SeveralDead { positions }) if has_short_group(hands)? => {
                 let goal = Goal::Replace(positions.first().copied());
-                outcomes.extend(run_in_groups(hands, Task { goal, ..task }, tell)?);
+                match run_in_groups(hands, Task { goal, ..task }, tell) {
+                    Err(ReplacementError::NoNode { .. }) => {}
+                    more => outcomes.extend(more?),
+                }
                 next = rest;
                 continue;
             }

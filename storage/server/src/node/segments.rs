@@ -32,6 +32,8 @@ const CALLERS_WAITING_MAX: usize = 1024;
 #[derive(Debug)]
 pub(super) struct Segments {
     served: BTreeMap<PgId, Served>,
+    /// The segments whose peers know another log for them, which was on another node.
+    refused: Vec<(PgId, SegmentId)>,
     shared: Shared,
     /// The last logged reason why a segment could not be created. Writers retry, so repeats are
     /// suppressed.
@@ -51,7 +53,7 @@ struct Served {
 /// Flags shared between a segment's thread and the node's main loop.
 #[derive(Debug, Default)]
 struct Signals {
-    /// According to its own membership, the segment is not a member of its group.
+    /// The segment is blank or, according to its own membership, not a member of its group.
     is_outside: AtomicBool,
     /// The segment must stop, because another one replaces it on this node.
     is_over: AtomicBool,
@@ -75,6 +77,8 @@ struct Shared {
 enum Ended {
     /// The segment could not be created. The writer will retry.
     NotFounded(NodeError),
+    /// A writer has asked for a segment that another node had, as one at this address may have.
+    Refused,
     Stopped(NodeError),
 }
 
@@ -96,7 +100,7 @@ impl Segments {
             is_over: Arc::new(AtomicBool::new(false)),
             waker,
         };
-        Self { served: BTreeMap::new(), shared, said: String::new() }
+        Self { served: BTreeMap::new(), refused: Vec::new(), shared, said: String::new() }
     }
 
     /// Starts the thread of a segment.
@@ -143,6 +147,10 @@ impl Segments {
         })
     }
 
+    pub(super) fn has_refused(&self, group: PgId, id: SegmentId) -> bool {
+        self.refused.contains(&(group, id))
+    }
+
     /// Returns whether the peers of the node's configured segment know it. Until then the node
     /// creates no other segment: its directory may have been emptied, and then it must not count in
     /// any group.
@@ -175,6 +183,14 @@ impl Segments {
                         env.warn(&words);
                         self.said = words;
                     }
+                }
+                Err(Ended::Refused) => {
+                    env.warn(&format!(
+                        "not serving segment {} of {group}: its peers know another log for it. \
+                         Hint: replace it with `quorate repair`",
+                        served.id
+                    ));
+                    self.refused.push((group, served.id));
                 }
                 Err(Ended::Stopped(error)) => return Err(error),
             }
@@ -252,8 +268,11 @@ impl Shared {
             let _ = started.send(Started { position, replay, status });
         }
         while !self.is_over.load(Ordering::SeqCst) && !signals.is_over.load(Ordering::SeqCst) {
-            signals.is_outside.store(!node.is_member(), Ordering::SeqCst);
-            node.turn().map_err(Ended::Stopped)?;
+            signals.is_outside.store(!node.is_member() || node.is_blank(), Ordering::SeqCst);
+            node.turn().map_err(|error| {
+                let is_refused = !is_own && matches!(error, NodeError::OtherLog { .. });
+                if is_refused { Ended::Refused } else { Ended::Stopped(error) }
+            })?;
             diary.keep(|| node.status());
             if is_own && !self.is_known.load(Ordering::Relaxed) && !node.is_blank() {
                 self.is_known.store(true, Ordering::SeqCst);

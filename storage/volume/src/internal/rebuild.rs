@@ -6,8 +6,9 @@ use std::net::SocketAddr;
 use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 
-use quorate_core::id::{PgId, SegmentId};
+use quorate_core::id::{Incarnation, PgId, Position, SEGMENTS_MAX, SegmentId};
 use quorate_core::membership::Membership;
+use quorate_core::membership::internal::has_retired;
 
 use crate::volume::{Volume, VolumeConfig, VolumeError};
 
@@ -49,4 +50,11 @@ pub fn open(config: VolumeConfig, guard: Arc<dyn RebuildGuard>) -> Result<Volume
         },
         |mut driver| while driver.turn() {},
     )
+}
+
+/// Returns whether a forced rebuild has ever retired a disk of the group.
+#[must_use]
+pub fn was_rebuilt(membership: &Membership) -> bool {
+    Position::first(SEGMENTS_MAX)
+        .any(|position| has_retired(membership, position, Incarnation::new(0)))
 }

@@ -23,6 +23,7 @@ use quorate_wire::wire::members::{MemberRole, role};
 use super::super::flow::Peer;
 use super::super::{PageImage, VolumeError};
 use super::VolumeDriver;
+use crate::internal::rebuild::was_rebuilt;
 
 /// A group that has not been created after this time may be delayed for hours.
 const GROWTH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -50,6 +51,12 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         let Some(writer) = &self.writer else { return };
         let group = PgId::new(writer.geometry().groups_count());
         let seats = self.founders(group);
+        // During a rebuild, the other positions would stay empty, or go to the retired disks.
+        if seats.len() < writer.geometry().quorums().members()
+            && writer.membership(FIRST).is_some_and(was_rebuilt)
+        {
+            return;
+        }
         self.growing = Some((group, self.env.now()));
         // Send the addresses before the membership that counts the group, to the segments that will
         // hold it.
@@ -61,8 +68,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
     /// Refuses the remote writes that wait for a stalled group, once the queue is full. Clients
     /// that keep retrying would otherwise block all other commands.
     pub(super) fn dismiss_parked(&mut self) {
-        let is_stuck =
-            self.growing.is_some_and(|(_, at)| self.env.now().since(at) > GROWTH_TIMEOUT);
+        let is_stuck = self.growing.is_none_or(|(_, at)| self.env.now().since(at) > GROWTH_TIMEOUT);
         if !is_stuck || self.writes.has_room() {
             return;
         }

@@ -18,6 +18,7 @@ use super::{IN_FLIGHT_BYTES_MAX, TURN_BYTES_MAX, VolumeDriver};
 impl<E: Environment, R: Rules> VolumeDriver<E, R> {
     /// Gives LSNs to as many waiting writes as there is room for.
     pub(super) fn issue_writes(&mut self) {
+        self.grow();
         self.dismiss_parked();
         let mut issued: usize = 0;
         while let Some(write) = self.writes.first() {

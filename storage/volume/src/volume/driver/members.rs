@@ -91,7 +91,11 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         for (group, book) in (0..).map(PgId::new).zip(&self.books) {
             let membership = self.writer.as_ref().and_then(|writer| writer.membership(group));
             let is_growing = self.growing.is_some_and(|(growing, _)| growing == group);
-            if is_open && membership.is_none() && !is_growing {
+            // A node creates its segment of an added group when a writer connects.
+            let index = usize::try_from(group.get()).unwrap_or(usize::MAX);
+            let is_added = index >= self.config.segments.len();
+            let is_unreported = is_added && index >= self.reported.len();
+            if (is_open || is_unreported) && membership.is_none() && !is_growing {
                 // Another writer was about to add this group.
                 continue;
             }
@@ -103,7 +107,11 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
                 let next = candidates.filter(|_| joining.contains(position)).map(|(.., next)| next);
                 let member = next.or(named).and_then(|named| book.place_under(&named, position));
                 let place = member.unwrap_or(place);
-                if wanted.is_some_and(|wanted| !wanted.contains(position)) {
+                let record = self.records.get(&group).filter(|_| is_added);
+                let is_retired = record.is_some_and(|record| {
+                    has_retired(&record.membership, position, place.incarnation)
+                });
+                if is_retired || wanted.is_some_and(|wanted| !wanted.contains(position)) {
                     continue;
                 }
                 let is_same = |peer: &Peer<E::Stream>| {

@@ -108,5 +108,8 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
                 peer.welcome = None;
             }
         }
+        if retires {
+            self.seat_peers();
+        }
     }
 }
