@@ -149,10 +149,23 @@ pub(crate) fn refresh(context: &Arc<Context>) -> Option<JoinHandle<()>> {
 
 /// Publishes what this machine lacks, and returns when to check again.
 pub(crate) fn check_own(context: &Context) -> Duration {
-    let lack = recorded(context).filter(|_| context.own.is_writer).and_then(|all| all.check().1);
+    let found = recorded(context).filter(|_| context.own.runs_postgres()).map(|all| {
+        let (met, lack) = all.check();
+        (all.sorts_differently(&met), lack)
+    });
+    let (sorts_differently, lack) = found.unwrap_or_default();
     let interval = if lack.is_some() { RECHECK_INTERVAL } else { CHECK_INTERVAL };
-    lock(&context.condition).incompatibility = lack;
+    let mut condition = lock(&context.condition);
+    condition.incompatibility = lack;
+    condition.sorts_differently = sorts_differently;
     interval
+}
+
+/// Returns whether a replica on this machine would miss rows that a primary on another one finds.
+pub(crate) fn forbids_replicas(context: &Context) -> bool {
+    let differs = lock(&context.condition).sorts_differently;
+    differs
+        && writers(context).filter_map(Peer::state).any(|state| !state.condition.sorts_differently)
 }
 
 /// Keeps the record and this machine's verdict up to date.

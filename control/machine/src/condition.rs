@@ -20,6 +20,8 @@ pub(crate) struct Condition {
     pub(crate) is_unreachable: bool,
     /// What it lacks to run the database correctly.
     pub(crate) incompatibility: Option<String>,
+    /// Whether that includes a version of a collation.
+    pub(crate) sorts_differently: bool,
     /// Whether the machines that it reaches have no write quorum of disks.
     pub(crate) lacks_quorum: bool,
     /// Whether its last write to its data directory has taken unusually long so far.

@@ -85,7 +85,7 @@ impl DiskWatch {
                     matches!(Errno::from_io_error(&error), Some(Errno::IO | Errno::ROFS))
                 });
                 let mut condition = lock(&context.condition);
-                condition.histories.clone_from(&self.histories);
+                condition.histories = self.excerpts(&others);
                 condition.witnessed.clone_from(&self.witnessed);
             }
             let is_informed =
@@ -95,6 +95,14 @@ impl DiskWatch {
             }
             thread::sleep(POLL_INTERVAL);
         }
+    }
+
+    fn excerpts(&self, others: &[Arc<MachineState>]) -> BTreeMap<Voter, DiskHistory> {
+        let excerpts = self.histories.iter().map(|(disk, history)| {
+            let seen = others.iter().filter_map(|state| state.condition.witnessed.get(disk));
+            (*disk, history.excerpt(&Vec::from_iter(seen.copied())))
+        });
+        excerpts.collect()
     }
 
     fn tick(&mut self) {

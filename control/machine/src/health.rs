@@ -91,9 +91,10 @@ pub(crate) fn warnings(context: &Context) -> Vec<String> {
     {
         let MachineState { name, condition, .. } = &*state;
         warnings.extend(condition.disk_warnings.iter().cloned());
+        let what =
+            if condition.sorts_differently { "the primary or a replica" } else { "the primary" };
         let incompatibility = condition.incompatibility.iter();
-        warnings
-            .extend(incompatibility.map(|why| format!("`{name}` cannot run the primary: {why}")));
+        warnings.extend(incompatibility.map(|why| format!("`{name}` cannot run {what}: {why}")));
         warnings
             .extend(condition.cut_off.iter().map(|why| format!("`{name}` refuses clients: {why}")));
     }

@@ -114,6 +114,18 @@ impl LagGate {
         });
     }
 
+    /// See [`crate::internal::fall_back`].
+    pub(crate) fn fall_back(&self, region: RegionId, kept: Lsn) -> bool {
+        let mut state = lock(&self.state);
+        let Some(follower) = state.regions.get_mut(&region) else { return false };
+        let Some(confirmed) = follower.reached.filter(|reached| *reached > kept) else {
+            return false;
+        };
+        follower.reached = Some(kept);
+        follower.bound = follower.bound.map(|(bound, since)| (bound, since.max(confirmed)));
+        true
+    }
+
     /// Fails all waiting and later commits.
     pub fn fail(&self, error: VolumeError) {
         self.change(|state| _ = state.failed.get_or_insert(error));
@@ -181,6 +193,17 @@ mod tests {
         assert_eq!(poll(13), Poll::Ready(Ok(())));
         gate.fail(VolumeError::Closed);
         assert_eq!(poll(14), Poll::Ready(Err(VolumeError::Closed)));
+    }
+
+    #[test]
+    fn a_region_that_has_lost_what_it_confirmed_is_not_bounded_until_it_has_that_again() {
+        let gate = LagGate::new(Lsn::new(10));
+        gate.set_bounds(&[(REGION, Some(Duration::ZERO))].into());
+        gate.advance(REGION, Some(Lsn::new(20)));
+        assert!(!gate.fall_back(REGION, Lsn::new(20)) && !gate.lag(REGION).lacks_unbounded);
+        assert!(gate.fall_back(REGION, Lsn::new(15)) && gate.lag(REGION).lacks_unbounded);
+        gate.advance(REGION, Some(Lsn::new(20)));
+        assert!(!gate.lag(REGION).lacks_unbounded);
     }
 
     #[test]

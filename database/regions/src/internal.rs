@@ -13,7 +13,7 @@ use quorate_wire::consistency::Consistency;
 
 use crate::link::{self, Message, UNEXPECTED};
 use crate::region::Current;
-use crate::{LocalRegion, Received, RegionError, Result, Upstream, lock};
+use crate::{LagGate, LocalRegion, Received, RegionError, Result, SessionHost, Upstream, lock};
 
 /// The process of a region that receives connections.
 pub trait RegionHost {
@@ -44,6 +44,23 @@ pub fn receive(
     host: &dyn RegionHost,
 ) -> Result<Received> {
     region.receive_for(stream, observe, Some(host))
+}
+
+/// [`LocalRegion::send`], which first reports the last LSN that the other region has `kept`.
+pub fn send(
+    region: &LocalRegion,
+    stream: UnixStream,
+    host: &dyn SessionHost,
+    kept: &dyn Fn(Lsn),
+) -> Result<()> {
+    region.send_from(stream, host, kept)
+}
+
+/// Records that `region` has `kept` only the writes up to this LSN. Returns whether it had
+/// confirmed later ones.
+#[must_use]
+pub fn fall_back(gate: &LagGate, region: RegionId, kept: Lsn) -> bool {
+    gate.fall_back(region, kept)
 }
 
 impl LocalRegion {

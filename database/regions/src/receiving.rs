@@ -69,7 +69,7 @@ impl LocalRegion {
         let (mut reader, writer) = link::open(stream)?;
         let first = reader.message()?;
         if let (Message::Notice(question), Some(host)) = (&first, host) {
-            writer.send(&Message::Notice(host.answer(question)))?;
+            writer.send(&Message::Notice(link::keep_alive(&writer, || host.answer(question))))?;
             return Ok(Received::Answered);
         }
         let Message::Offer(offer) = first else { return Err(UNEXPECTED) };

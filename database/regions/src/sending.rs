@@ -58,6 +58,15 @@ impl LocalRegion {
     /// # Errors
     /// If the session ends in any other way. The caller may start another.
     pub fn send(&self, stream: UnixStream, host: &dyn SessionHost) -> Result<()> {
+        self.send_from(stream, host, &|_| ())
+    }
+
+    pub(crate) fn send_from(
+        &self,
+        stream: UnixStream,
+        host: &dyn SessionHost,
+        kept: &dyn Fn(Lsn),
+    ) -> Result<()> {
         let outbox = self.storage.volume.subscribe(self.storage.epoch, Outbox::new);
         let outbox = outbox.ok_or(VolumeError::Closed)?;
         let offer = lock(&self.current).machine.offer(outbox.backlog().0);
@@ -71,6 +80,7 @@ impl LocalRegion {
         };
         let region = link::keep_alive(&writer, || {
             let (region, plan, mut differing) = receive_plan(&mut reader)?;
+            kept(plan.source);
             // Listing the changes of a large volume takes long, and must not look like an outage.
             report(region, None);
             let is_needed = |record: &_| plan.needs_of_source(Sound, record);

@@ -88,3 +88,23 @@ fn a_reverted_primary_region_is_refused_and_gets_its_commits_back() {
     west.run(&["region", "switchover", "east"]);
     assert_eq!(east.query(ROWS), "1");
 }
+
+#[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
+fn a_failover_back_to_a_primary_that_missed_the_first_one_is_kept() {
+    require::postgres();
+    let east = Region::primary("failback-east", ALONE);
+    let west = Region::empty("failback-west", ALONE);
+    east.add("west", &west, &["--primary-name", "east"]);
+    let east = east.down();
+    west.run(&["region", "failover"]);
+    let west = west.down();
+    let east = Region::start(east, ALONE);
+    east.run(&["region", "failover"]);
+    east.query("insert into t values (1)");
+    let west = Region::start(west, ALONE);
+    wait_long_until("they contest", || east.status()["problem"].is_string());
+    east.run(&["region", "failover"]);
+    east.wait_until_caught_up("west");
+    assert_eq!(west.query(ROWS), "1");
+}

@@ -159,7 +159,10 @@ impl<'a> Supervisor<'a> {
         // The metadata may be known before the files that the processes read are written.
         let is_written =
             context.dir.directory.join(quorate_volume::cluster_file::CLUSTER_FILE).exists();
-        let may_run = is_written && !metadata.is_stopped && !orders.leave;
+        let may_run = is_written
+            && !metadata.is_stopped
+            && !orders.leave
+            && !compatibility::forbids_replicas(context);
         let updated = self.servers.update(context, &metadata.replicas, may_run);
         if let (false, Err(error)) =
             (std::mem::replace(&mut self.has_mirror_error, updated.is_err()), updated)

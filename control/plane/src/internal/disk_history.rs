@@ -9,8 +9,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{PlaneBug, Seeded};
 
-/// The most runs in a history. Every machine's published state has them.
-const RUNS_MAX: usize = 16;
+/// The most runs in a history, which is rewritten at each tick.
+const RUNS_MAX: usize = 4096;
+
+/// How many of the latest runs a machine always publishes.
+const RUNS_PUBLISHED: usize = 16;
 
 /// How far the run number jumps after a revert: past the runs that an absent machine may have seen.
 const RUNS_SKIPPED: u64 = 1 << 20;
@@ -45,6 +48,18 @@ impl DiskHistory {
         Self(runs)
     }
 
+    /// Returns the part to publish, if the reachable machines have `seen` these marks. It has the
+    /// first run, so a machine that returns keeps its mark until the run of that is published too.
+    #[must_use]
+    pub fn excerpt(&self, seen: &[Mark]) -> Self {
+        let runs = self.0.iter().enumerate().filter(|(index, own)| {
+            *index == 0
+                || index + RUNS_PUBLISHED >= self.0.len()
+                || seen.iter().any(|seen| seen.run == own.run)
+        });
+        Self(runs.map(|(_, own)| *own).collect())
+    }
+
     /// Returns the history of a disk whose revert behind `missed` has been recorded, so that it is
     /// not reported again.
     #[must_use]
@@ -69,5 +84,27 @@ impl DiskHistory {
     #[must_use]
     pub fn witnessed(&self, bug: Seeded, seen: Option<Mark>) -> Option<Mark> {
         seen.filter(|seen| self.lacks(bug, *seen)).or(self.0.last().copied())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::internal::SOUND;
+
+    #[test]
+    fn a_machine_that_has_missed_many_runs_still_tells_a_revert() {
+        let copy = DiskHistory::default().advanced(1).advanced(2);
+        let later = copy.advanced(2);
+        let seen = later.witnessed(SOUND, None);
+        for (start, is_reverted) in [(copy, true), (later, false)] {
+            let history = (3..100).fold(start, |history, process| history.advanced(process));
+            assert_eq!(history.excerpt(&[]).witnessed(SOUND, seen), seen);
+            assert_eq!(seen.map(|seen| history.lacks(SOUND, seen)), Some(is_reverted));
+            assert_eq!(
+                history.excerpt(seen.as_slice()).witnessed(SOUND, seen) == seen,
+                is_reverted
+            );
+        }
     }
 }

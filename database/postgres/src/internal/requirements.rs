@@ -231,11 +231,21 @@ impl Requirements {
         let is_partial = self.require_complete().is_err();
         self.needs.retain(|need| !matches!(need, Need::Unknown(_)));
         let keeps_icu = self.needs.remove(&Need::EarlierIcu);
-        self.needs.retain(|need| met.iter().chain(earlier).any(|other| other.needs.contains(need)));
+        self.needs.retain(|need| {
+            // The catalog records this one, and all machines of another region may lack it.
+            matches!(need, Need::Libc(_))
+                || met.iter().chain(earlier).any(|other| other.needs.contains(need))
+        });
         let earlier = earlier.into_iter().flat_map(|earlier| &earlier.needs);
         let kept = earlier.filter(|need| is_partial || (keeps_icu && matches!(need, Need::Icu(_))));
         self.needs.extend(kept.cloned());
         self
+    }
+
+    /// Returns whether a machine that has `met` only those needs would misread indexes on text.
+    #[must_use]
+    pub fn sorts_differently(&self, met: &Self) -> bool {
+        self.needs.difference(&met.needs).any(|need| matches!(need, Need::Libc(_) | Need::Icu(_)))
     }
 
     /// Returns the needs that this machine meets, and the first thing that it lacks.
@@ -275,6 +285,9 @@ mod tests {
         assert_eq!(of(&[&library]).confirmed(&[of(&[])], None), of(&[]));
         assert_eq!(of(&[&library]).confirmed(&[of(&[&library])], None), of(&[&library]));
         assert_eq!(of(&[&library]).confirmed(&[], Some(&earlier)), of(&[&library]));
+        let libc = of(&[&Need::Libc("glibc 2.28".into())]);
+        assert_eq!(libc.clone().confirmed(&[of(&[])], None), libc);
+        assert!(libc.sorts_differently(&earlier) && !earlier.sorts_differently(&of(&[&icu])));
         assert_eq!(of(&[&Need::EarlierIcu]).confirmed(&[], Some(&earlier)), of(&[&icu]));
         assert_eq!(of(&[&Need::Unknown("app".into())]).confirmed(&[], Some(&earlier)), earlier);
     }

@@ -94,12 +94,16 @@ impl Shared {
         Ok(())
     }
 
-    fn refresh_notice(&self) {
+    pub(super) fn refresh_notice(&self) {
         let RegionSetup { sockets, opened, .. } = &self.setup;
         let lineage = format!("{}.{}", self.generation(), opened.kept_since.counter());
         let primary = RemotePrimary::describe(sockets, lineage);
         let mut state = self.state();
-        let notice = Notice { regions: state.list.regions.clone(), primary };
+        let mut regions = state.list.regions.clone();
+        for region in &mut regions {
+            region.is_catching_up |= self.gate.lag(region.id()).lacks_unbounded;
+        }
+        let notice = Notice { regions, primary };
         let notice = serde_json::to_string(&notice).unwrap_or_default();
         if *state.notice != notice {
             state.notice = notice.into();

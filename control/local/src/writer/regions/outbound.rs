@@ -12,7 +12,7 @@ use quorate_cluster::regions::{PeerState, RegionMember};
 use quorate_core::global::RegionRefusal;
 use quorate_core::id::RegionId;
 use quorate_postgres::forwarded::RemotePrimary;
-use quorate_regions::{RegionError, SessionHost, SessionProgress};
+use quorate_regions::{RegionError, SessionHost, SessionProgress, internal};
 
 use super::Shared;
 
@@ -127,7 +127,16 @@ impl Shared {
         if self.is_closed() || self.state().list.get(id) != Some(region) {
             return Err("its settings have changed".into());
         }
-        let outcome = self.open_region()?.send(stream, &Session(self, region));
+        let outcome =
+            internal::send(self.open_region()?, stream, &Session(self, region), &|kept| {
+                if internal::fall_back(&self.gate, id, kept) {
+                    tracing::warn!(
+                        region = region.name,
+                        "region has lost writes that it had confirmed"
+                    );
+                    self.refresh_notice();
+                }
+            });
         if matches!(outcome, Err(RegionError::RefusedByPeer(RegionRefusal::Conflict))) {
             self.with_link(id, |link| link.is_superseding = true);
         }

@@ -175,7 +175,12 @@ impl Handler<'_> {
 
     fn promote(&self) -> Result<Option<WallTime>> {
         let (shared, RegionStatus { role, position, .. }) = (self.shared, self.status);
-        let is_contested = shared.state().links.values().any(|link| link.is_superseding);
+        // A region that is out of reach may have been promoted, and would replace this one.
+        let is_contested = shared.others().iter().any(|region| {
+            let state = shared.state();
+            let link = state.links.get(&region.id());
+            link.is_none_or(|link| link.is_superseding || link.state() == PeerState::Disconnected)
+        });
         match role {
             Role::Primary { .. } if !is_contested => {
                 let hint = "run this command in the region that is to take over";

@@ -1,5 +1,6 @@
 //! The questions that regions ask each other outside a session.
 
+use std::io::ErrorKind;
 use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
@@ -10,6 +11,7 @@ use quorate_cluster::regions::RegionMember;
 use quorate_core::global::{Point, Role};
 use quorate_core::id::RegionId;
 use quorate_postgres::internal::requirements::Requirements;
+use quorate_regions::RegionError;
 use quorate_regions::internal::ask;
 use serde::{Deserialize, Serialize};
 
@@ -75,8 +77,13 @@ impl Shared {
 
     pub(super) fn ask(&self, region: &RegionMember, question: &Question) -> Result<Standing> {
         let (generation, stream) = self.connect(region)?;
-        let answer = ask(stream, serde_json::to_string(question)?).unwrap_or_default();
-        Ok(serde_json::from_str(&answer).unwrap_or(Standing { generation, ..Standing::default() }))
+        match ask(stream, serde_json::to_string(question)?) {
+            // Version 0.1.0 closes the connection.
+            Err(RegionError::Link(error)) if error.kind() != ErrorKind::WouldBlock => {
+                Ok(Standing { generation, ..Standing::default() })
+            }
+            answer => Ok(serde_json::from_str(&answer?)?),
+        }
     }
 
     /// Returns the standing of each other region that responds in time. The `awaited` have longer.
