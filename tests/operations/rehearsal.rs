@@ -17,7 +17,7 @@ use quorate_runtime::addresses::AddressMap;
 use quorate_runtime::env::real::RealEnvironment;
 use quorate_volume::client::Client;
 use quorate_volume::config_file::WriterFile;
-use quorate_volume::internal::member_record;
+use quorate_volume::internal::{member_record, rebuild};
 use quorate_wire::config::FIRST;
 use quorate_wire::wire::members::Stepped;
 use serde_json::Value;
@@ -697,10 +697,16 @@ fn two_more_disks_can_be_lost_after_a_replacement_in_the_first_group_alone() {
     deployment.step_first_group(Step::Finish(Half::Older));
     deployment.give("write 7 settled");
     ["a1", "a2"].into_iter().for_each(|node| deployment.lose(node));
-    deployment.start_replacement("a3", 7, "1.1:7011");
-    deployment.start_replacement("a4", 5, "1.1:7012");
+    deployment.start_replacement("a3", 0, "1.1:7011");
+    deployment.start_replacement("a4", 1, "1.1:7012");
     deployment.give("repair --lost A,B,F --by 10.0.1.1:7011 --by 10.0.1.1:7012");
     assert_eq!(deployment.members_up(), 12);
+    // The first group had a quorum, but a later rebuild asks it which nodes were declared lost.
+    let (config, _) = WriterFile::load(Path::new(&deployment.here(WRITERS[0]))).unwrap();
+    let home = deployment.directory.join("etc");
+    let record =
+        member_record::load(&mut RealEnvironment::new().unwrap(), &home, config.volume, FIRST);
+    assert!(rebuild::was_rebuilt(&record.unwrap().unwrap().membership));
     assert!(deployment.give("read 1048577 --strict").contains("hello"));
     deployment.clear();
 }

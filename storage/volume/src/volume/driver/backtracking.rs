@@ -11,7 +11,7 @@ use std::time::Duration;
 use quorate_core::effect::{CommandRefusal, WriterInput};
 use quorate_core::epoch::VolumeEpoch;
 use quorate_core::geometry::VolumeGeometry;
-use quorate_core::id::{PgId, Ticket};
+use quorate_core::id::Ticket;
 use quorate_core::lsn::Lsn;
 use quorate_core::membership::Membership;
 use quorate_core::recovery::Backtrack;
@@ -267,9 +267,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
                 Writer::open_knowing(self.rules, epoch, geometry, known, &mut self.effects)
             }
             None => {
-                let groups = (0..).map(PgId::new).zip(known);
-                let groups: Vec<_> =
-                    groups.map(|(group, known)| (*known, self.lost_in(group, known))).collect();
+                let groups = Vec::from_iter(known.iter().copied().zip(self.to_retire(known)));
                 Writer::open_forced(self.rules, epoch, geometry, &groups, &mut self.effects)
             }
         }

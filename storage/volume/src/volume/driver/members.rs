@@ -320,9 +320,27 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         geometry.grown(added).groups().map(newest).collect()
     }
 
-    /// Returns the members of `group` that the operator has declared lost, if the others cannot
-    /// form a write quorum. Otherwise the lost members are replaced one at a time.
-    pub(super) fn lost_in(&self, group: PgId, membership: &Membership) -> SegmentSet {
+    /// Returns the members that a forced opening retires in each group. A group that has a quorum
+    /// without them is left alone, except that a repair records its decision in the first group,
+    /// where the next repair looks for it.
+    pub(super) fn to_retire(&self, known: &[Membership]) -> Vec<SegmentSet> {
+        let groups = (0..).map(PgId::new).zip(known);
+        let mut all = Vec::from_iter(groups.map(|(group, known)| {
+            let lost = self.lost_in(group, known);
+            let has_quorum = membership::has_quorum(known, known.everyone().without(lost));
+            if has_quorum { SegmentSet::EMPTY } else { lost }
+        }));
+        if self.rebuild_guard.is_some()
+            && all.iter().any(|lost| !lost.is_empty())
+            && let Some((lost, first)) = all.first_mut().zip(known.first())
+        {
+            *lost = self.lost_in(FIRST, first);
+        }
+        all
+    }
+
+    /// Returns the members of `group` that are declared lost.
+    fn lost_in(&self, group: PgId, membership: &Membership) -> SegmentSet {
         let book = usize::try_from(group.get()).ok().and_then(|at| self.books.get(at));
         let Some(book) = book else { return SegmentSet::EMPTY };
         let is_lost = |position: &Position| {
@@ -331,9 +349,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         };
         let members = membership.everyone();
         let lost = members.iter().filter(is_lost);
-        let lost = lost.fold(SegmentSet::EMPTY, |lost, at| lost.or(SegmentSet::only(at)));
-        let is_needed = !membership::has_quorum(membership, members.without(lost));
-        if is_needed { lost } else { SegmentSet::EMPTY }
+        lost.fold(SegmentSet::EMPTY, |lost, at| lost.or(SegmentSet::only(at)))
     }
 
     /// Performs a step of a membership change. Repeating a step has no effect.

@@ -75,8 +75,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
             Shape::Unknown => return,
         };
         let known = self.known_memberships(&geometry);
-        let mut groups = (0..).map(PgId::new).zip(&known);
-        let is_forced = groups.any(|(group, known)| !self.lost_in(group, known).is_empty());
+        let is_forced = self.to_retire(&known).iter().any(|lost| !lost.is_empty());
         let Some(now) = self.pass_guard(&known, now) else { return };
         let backoff = self.backoff.as_mut().filter(|_| self.going.is_none());
         let spares_reserve = backoff.is_some() && !self.config.takes_over;
@@ -133,8 +132,8 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
     /// Returns the groups that an attempt would rebuild, unless a survivor's address is unknown.
     fn rebuilds(&self, known: &[Membership]) -> Option<Vec<GroupRebuild>> {
         let mut rebuilds = Vec::new();
-        for ((group, &membership), map) in (0..).map(PgId::new).zip(known).zip(&self.books) {
-            let lost = self.lost_in(group, &membership);
+        let groups = (0..).map(PgId::new).zip(known).zip(&self.books);
+        for (((group, &membership), map), lost) in groups.zip(self.to_retire(known)) {
             if lost.is_empty() {
                 continue;
             }
