@@ -150,6 +150,9 @@ fn print_report(report: &RepairReport) -> io::Result<()> {
     let seconds = report.seconds;
     let mut text = match report.event {
         RepairResult::Replaced => format!("replaced {old} with {new} in {seconds:.2} s"),
+        RepairResult::Reverted if report.old.is_none() => {
+            format!("reverted in {seconds:.2} s: removed the new nodes")
+        }
         RepairResult::Reverted => format!("reverted in {seconds:.2} s: kept {old}, removed {new}"),
         RepairResult::Done => format!("{old} has already been replaced by the new node"),
         RepairResult::Rebuilt => format!("the group is fully replicated after {seconds:.2} s"),

@@ -651,7 +651,7 @@ fn a_rebuild_whose_new_disk_is_lost_continues_at_another_position() {
     // The command would finish this step at once.
     deployment.step_first_group(Step::Reshape(Term::of(QuorumSet::AURORA)));
     deployment.lose("a1-new");
-    deployment.give("repair --revert");
+    assert!(deployment.give("repair --revert").contains("reverted in"));
 
     let replacement = &code_blocks(&section("Replace a node"), "toml")[0];
     deployment

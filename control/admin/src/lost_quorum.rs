@@ -21,7 +21,7 @@ use quorate_wire::wire::members::{GroupMembers, MemberView, VolumeMembers};
 
 use crate::members::parse_position;
 use crate::repair::{is_short, left_behind};
-use crate::retired_disks::Sources;
+use crate::retired_disks::{Sources, status_at};
 
 /// How long a node may take to report its status.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -133,6 +133,7 @@ pub(crate) fn open_without(
     lost.retain(|node| {
         !query(&file, node).is_some_and(|(id, _)| newest.knows(id.position, id.incarnation))
     });
+    require_no_member(&file, &newest, &lost)?;
     let config = VolumeConfig {
         lost: lost.iter().map(|node| node.address).collect(),
         home: None,
@@ -143,6 +144,24 @@ pub(crate) fn open_without(
     };
     sources.rebuild(config)?;
     Ok(true)
+}
+
+/// Fails if a member at another position has the address of a lost node.
+fn require_no_member(file: &ClusterFile, membership: &Membership, lost: &[&Member]) -> Result<()> {
+    for node in lost {
+        if let Ok(Some(status)) = status_at(node.address, &file.access(), FIRST)
+            && !status.impaired
+            && membership.knows(status.position, status.incarnation)
+        {
+            return Err(format!(
+                "member {} responds at the address of {}, and would be discarded too. To accept \
+                 that, stop it first",
+                status.position, node.name
+            )
+            .into());
+        }
+    }
+    Ok(())
 }
 
 /// Adds the nodes that only later groups still have, after an unfinished replacement.

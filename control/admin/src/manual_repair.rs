@@ -177,7 +177,9 @@ pub fn run(
     let goal = if request.revert { Goal::Revert } else { Goal::Replace(named) };
     let task = Task { group, goal, patience: request.timeout };
     let mut last = None;
+    let mut reverted = Vec::new();
     let outcomes = repair::run_all(&mut *hands, task, &mut |group, progress| {
+        reverted.extend((progress == Progress::Reverting).then_some(group));
         if last.replace((group, progress)) != Some((group, progress)) {
             notify(RepairEvent::Progress(group, progress));
         }
@@ -198,7 +200,10 @@ pub fn run(
             retired_disks::record(config, group, up.filter_map(|member| member.address));
         }
     }
-    Ok(reports.map(|(group, outcome)| report(&mut *hands, &access, group, outcome)).collect())
+    let reports = reports.map(|(group, outcome)| {
+        report(&mut *hands, &access, group, outcome, reverted.contains(&group))
+    });
+    Ok(reports.collect())
 }
 
 /// Takes the repair lock of a local cluster.
@@ -237,6 +242,7 @@ fn report(
     access: &Access,
     group: PgId,
     outcome: Outcome,
+    has_reverted: bool,
 ) -> RepairReport {
     let status = outcome.change.filter(|_| !outcome.is_reverted).and_then(|change| {
         let address = address_of(&members(hands, group).ok()?, change.new.position)?;
@@ -244,9 +250,9 @@ fn report(
     });
     RepairReport {
         event: match (outcome.change, outcome.is_reverted) {
-            (None, true) => RepairResult::Unchanged,
+            (None, true) if !has_reverted => RepairResult::Unchanged,
             (None, false) => RepairResult::Rebuilt,
-            (Some(_), true) => RepairResult::Reverted,
+            (_, true) => RepairResult::Reverted,
             (Some(_), false) => RepairResult::Replaced,
         },
         group: group.get(),

@@ -4,6 +4,7 @@
 //! the rebuild asks every other source for a newer membership: the writers, the other nodes that it
 //! can name, and the record beside its configuration.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -50,6 +51,7 @@ impl Sources {
         writers.retain(|writer| {
             member_record::ask_writer(*writer, &access, FIRST, RESPONSE_TIMEOUT).is_some()
         });
+        let nodes = BTreeSet::from_iter(nodes);
         let nodes = nodes.into_iter().filter(|node| status_at(*node, &access, FIRST).is_ok());
         Ok(Self { path: path.to_owned(), config, writers, nodes: nodes.collect() })
     }
@@ -222,7 +224,7 @@ pub(crate) fn record(config: &VolumeConfig, group: PgId, nodes: impl Iterator<It
 }
 
 /// Returns the status of the segment of `group` at `address`, if the node has one at any position.
-fn status_at(
+pub(crate) fn status_at(
     address: SocketAddr,
     access: &Access,
     group: PgId,

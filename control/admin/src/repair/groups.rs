@@ -98,6 +98,9 @@ fn goal_in(
         Goal::Replace(Some(_)) => {
             let is_named = |address| address == named && named.is_some();
             let member = own.members.iter().find(|member| is_named(member.address));
+            // A new node at that address may have created a segment that the old one never had.
+            let is_reused = addresses(all.groups.first()?).iter().any(|at| is_named(Some(*at)));
+            let member = member.filter(|member| !(is_reused && member.is_up));
             // A forced rebuild of this group may have given that member up already.
             let position = member.map(|member| member.position);
             (position.is_some() || is_short(&own.membership)).then_some(Goal::Replace(position))
