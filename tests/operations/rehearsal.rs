@@ -710,3 +710,15 @@ fn two_more_disks_can_be_lost_after_a_replacement_in_the_first_group_alone() {
     assert!(deployment.give("read 1048577 --strict").contains("hello"));
     deployment.clear();
 }
+
+#[test]
+fn a_needless_rebuild_is_refused_without_a_writer_too() {
+    let mut deployment = Deployment::new("operations-needless", 11);
+    deployment.start_all();
+    WRITERS.into_iter().for_each(|writer| deployment.kill(writer));
+    deployment.lose("a1");
+    let rebuild = ["repair", "--lost", "A", "--timeout", "1", "--config", WRITERS[0]];
+    let refusal = deployment.refuse(&rebuild.map(String::from));
+    assert!(refusal.contains("has a write quorum"), "{refusal}");
+    deployment.clear();
+}

@@ -62,13 +62,7 @@ pub(crate) fn open_without(
                         If they replaced lost nodes, that repair is complete"
                 .into());
         }
-        let first = named.first().map_or("", String::as_str);
-        let command = target.command(&format!("repair {first}"));
-        return Err(format!(
-            "the volume has a write quorum, so no node has to be discarded. Replace a node with \
-             `{command}`"
-        )
-        .into());
+        return Err(unneeded_message(target, named).into());
     }
     let mut lost: Vec<&Member> = Vec::new();
     for text in named {
@@ -142,8 +136,24 @@ pub(crate) fn open_without(
         is_mounted: false,
         ..config
     };
-    sources.rebuild(config)?;
+    let was_forced = sources.rebuild(config)?;
+    if !was_forced
+        && !is_short(&newest)
+        && gone.iter().any(|id| newest.knows(id.position, id.incarnation))
+    {
+        return Err(unneeded_message(target, named).into());
+    }
     Ok(true)
+}
+
+/// Returns the error message for a volume that can continue without the `named` nodes.
+fn unneeded_message(target: &Target, named: &[String]) -> String {
+    let first = named.first().map_or("", String::as_str);
+    let command = target.command(&format!("repair {first}"));
+    format!(
+        "the volume has a write quorum, so no node has to be discarded. Replace a node with \
+         `{command}`"
+    )
 }
 
 /// Fails if a member at another position has the address of a lost node.

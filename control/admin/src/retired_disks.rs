@@ -28,9 +28,6 @@ use quorate_wire::wire::{HelloRefusal, Status};
 /// How long a node or a writer may take to respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The most replacements that can be unfinished: the first group has two positions to spare.
-const UNFINISHED_MAX: usize = 2;
-
 /// The sources that may know of retired disks.
 #[derive(Debug)]
 pub(crate) struct Sources {
@@ -109,7 +106,8 @@ impl Sources {
     }
 
     /// Opens the volume by force unless that would use a retired disk, and records the result.
-    pub(crate) fn rebuild(self, forced: VolumeConfig) -> Result<()> {
+    /// Returns whether any group needed force.
+    pub(crate) fn rebuild(self, forced: VolumeConfig) -> Result<bool> {
         let config = self.config.clone();
         let checks = Checks { sources: self, approved: Vec::new(), problem: None };
         let guard = Arc::new(Guard(Mutex::new(checks)));
@@ -123,7 +121,7 @@ impl Sources {
         for GroupRebuild { group, survivors, .. } in &checks.approved {
             record(&config, *group, survivors.iter().map(|(_, address)| *address));
         }
-        Ok(())
+        Ok(!checks.approved.is_empty())
     }
 }
 
@@ -172,8 +170,8 @@ impl Checks {
             let Some(Status { position, incarnation, .. }) = node else { continue };
             replaced += usize::from(!first.knows(position, incarnation));
             // A node is declared lost with all its segments. One that the first group has replaced
-            // may still be a member here, if that replacement is unfinished.
-            if has_retired(first, position, incarnation) || replaced > UNFINISHED_MAX {
+            // may still be a member here, but only a current node can vouch for that.
+            if has_retired(first, position, incarnation) || replaced == survivors.len() {
                 return Err((RebuildVerdict::Refuse, refusal(*disk, *group, "the first group")));
             }
         }
