@@ -332,8 +332,10 @@ fn active_writer(status: &ClusterStatus, epoch: &Epoch, lines: &mut Vec<String>)
              `quorate up` is adding replacements, run `quorate repair`"
         ));
     }
-    if !writer.takes_writes && status.nodes.iter().any(|it| it.memory.is_some_and(Memory::is_full))
-    {
+    let is_memory_full = status.nodes.iter().any(|node| node.memory.is_some_and(Memory::is_full));
+    let is_storage_up = writer.groups.iter().all(|group| group.up >= group.segments.min(4))
+        && status.nodes.iter().all(|node| node.is_full != Some(true));
+    if !writer.takes_writes && (is_memory_full || is_storage_up) {
         lines.push(format!("  {}", status.verdict.message));
     } else if !writer.takes_writes {
         lines.push(

@@ -541,3 +541,21 @@ fn growth_stops_at_the_memory_limit_of_the_nodes() {
     assert!(matches!(waiting.receive().unwrap().1, Outcome::Written(_)));
     assert_reads(&mut client, [1, PAGES].into_iter());
 }
+
+#[test]
+fn stalled_growth_is_reported() {
+    let directory = unused_path("growth-stalled");
+    let cluster = start(&directory);
+    let mut client = connect(&cluster);
+    client.write_now(&[image(0)]).unwrap();
+    for (position, node) in [("A", "a1"), ("B", "a2"), ("C", "b1")] {
+        // A file is in the way of the segment's directory.
+        fs::write(directory.join(format!("{node}/group-1-{position}-0")), "").unwrap();
+    }
+    client.write(&[image(PAGES)]).unwrap();
+    wait_until("the status names the cause", || {
+        String::from_utf8_lossy(&quorate(&directory, &["status"]).stdout).contains("must grow")
+    });
+    drop(cluster);
+    fs::remove_dir_all(&directory).unwrap();
+}

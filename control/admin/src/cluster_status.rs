@@ -272,10 +272,12 @@ pub fn examine(file: &ClusterFile) -> ClusterStatus {
             _ => others.extend(writer.replace(next)),
         }
     }
-    let (member, writer) = match writer {
+    let (member, mut writer) = match writer {
         Some((member, response)) => (member, response.map_err(describe)),
         None => (&file.writer, Err("no writer is running".into())),
     };
+    let groups = writer.as_mut().ok().map(|reply| &mut reply.status.groups);
+    let stalled = groups.and_then(|groups| groups.pop_if(|group| group.segments.is_empty()));
     let others = others.into_iter().map(|(member, response)| OtherWriter {
         name: member.name.clone(),
         address: member.address,
@@ -298,7 +300,7 @@ pub fn examine(file: &ClusterFile) -> ClusterStatus {
     for status in statuses.filter(|status| status.is_full || status.memory.is_full()) {
         full.insert(status.position);
     }
-    let takes_writes = writer.as_ref().is_ok_and(|reply| takes_writes(&reply.members, full));
+    let has_quorums = writer.as_ref().is_ok_and(|reply| takes_writes(&reply.members, full));
     let writer = writer.map(|reply| reply.status);
     let reference = match (pgcl.first(), reported.get(QUORUM - 1)) {
         // The writer may have responded later than the nodes, with a newer PGCL.
@@ -315,10 +317,17 @@ pub fn examine(file: &ClusterFile) -> ClusterStatus {
         nodes.into_iter().map(|(node, status)| node_status(node, status, reference)).collect();
     // A replacement node's position is unrelated to its zone.
     nodes.sort_by(|one, other| (&one.zone, &one.name).cmp(&(&other.zone, &other.name)));
-    let writer = active_writer(member, writer, takes_writes, pgcl);
+    let writer = active_writer(member, writer, has_quorums && stalled.is_none(), pgcl);
+    let verdict = match stalled.filter(|_| has_quorums) {
+        Some(GroupStatus { group, .. }) => {
+            let cause = format!("the volume must grow, but cannot create {group} on four nodes");
+            Verdict::new(Severity::Bad, format!("Writes blocked: {cause}"))
+        }
+        None => verdict(&writer, &nodes),
+    };
     ClusterStatus {
         volume: file.volume.clone(),
-        verdict: verdict(&writer, &nodes),
+        verdict,
         nodes,
         writer,
         others: others.collect(),

@@ -362,7 +362,8 @@ pub struct WriterStatus {
     pub tail: Lsn,
     /// How many more LSNs may be allocated before the VDL advances.
     pub allowance: u64,
-    /// The protection groups, by number.
+    /// The protection groups, by number. While growth is stalled, the group that writes wait for is
+    /// the last, and has no segments.
     #[serde(deserialize_with = "list::deserialize_at_most::<_, _, GROUPS_MAX>")]
     pub groups: Vec<GroupStatus>,
     /// How many clients are connected.

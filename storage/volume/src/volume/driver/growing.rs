@@ -65,11 +65,18 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         self.step(WriterInput::Step { group: FIRST, step: Step::Grow });
     }
 
+    /// Returns whether writes wait for a group that is not being created, or not in time.
+    pub(super) fn is_growth_stalled(&self) -> bool {
+        self.growing.map_or_else(
+            || self.writes.parked().is_some(),
+            |(_, started)| self.env.now().since(started) > GROWTH_TIMEOUT,
+        )
+    }
+
     /// Refuses the remote writes that wait for a stalled group, once the queue is full. Clients
     /// that keep retrying would otherwise block all other commands.
     pub(super) fn dismiss_parked(&mut self) {
-        let is_stuck = self.growing.is_none_or(|(_, at)| self.env.now().since(at) > GROWTH_TIMEOUT);
-        if !is_stuck || self.writes.has_room() {
+        if !self.is_growth_stalled() || self.writes.has_room() {
             return;
         }
         for (token, ticket) in self.writes.dismiss_parked() {

@@ -190,6 +190,11 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
     pub fn status(&self) -> Option<WriterStatus> {
         let writer = self.writer.as_ref()?;
         let groups = writer.geometry().groups().filter_map(|group| self.group_status(group));
+        let stalled = self.is_growth_stalled().then(|| GroupStatus {
+            group: PgId::new(writer.geometry().groups_count()),
+            pgcl: Lsn::ZERO,
+            segments: Vec::new(),
+        });
         Some(WriterStatus {
             epoch: writer.epoch(),
             recovery_point: self.recovery_point,
@@ -197,7 +202,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
             vdl: writer.vdl()?,
             tail: writer.tail()?,
             allowance: writer.allowance()?,
-            groups: groups.collect(),
+            groups: groups.chain(stalled).collect(),
             connections: self.callers.len() as u64,
             writes_under_way: self.commits.len() as u64,
             writes_waiting: self.writes.len() as u64,
