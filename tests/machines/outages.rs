@@ -251,3 +251,23 @@ fn a_planned_stop_keeps_the_primary_from_a_machine_that_lacks_a_new_library() {
     deployment.services[primary].take().unwrap().stop();
     assert_eq!(deployment.primary(), 3 - primary);
 }
+
+#[test]
+#[ignore = "system: needs PostgreSQL, FUSE, root and dnsmasq"]
+fn a_machine_that_sorts_text_differently_gets_no_replica() {
+    // The key joins the table of the last machine.
+    let deployment = Deployment::start_with("machines-collation", Family::V4, "writer = false\n");
+    deployment.machines[2].run(
+        "printf '#!/bin/sh\\necho libicui18n.so.1\\n' >ldd; chmod 755 ldd
+         mount --bind ldd $(command -v ldd)",
+    );
+    deployment.client().query("create table names (name text collate \"und-x-icu\" primary key)");
+    deployment.quorate("pg switch");
+    wait_long_until("a replica is refused", || {
+        let printed = deployment.quorate("pg reader add --machine db3 2>&1 || true");
+        for name in deployment.replicas().unwrap_or_default() {
+            deployment.quorate(&format!("pg reader remove {name}"));
+        }
+        printed.contains("glibc or ICU differs")
+    });
+}

@@ -2,6 +2,7 @@
 //! metadata, and each machine checks itself.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -10,8 +11,8 @@ use quorate_api::route::{Call, Route};
 use quorate_cluster::Result;
 use quorate_cluster::poll::poll_until;
 use quorate_postgres::SOCKETS;
-use quorate_postgres::internal::requirements::Requirements;
-use quorate_postgres::pause::is_paused;
+use quorate_postgres::internal::requirements::{CHECK_INTERVAL, Requirements, pause_after};
+use quorate_postgres::pause::{PauseState, is_paused};
 use quorate_runtime::clock::{Clock, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -21,17 +22,8 @@ use crate::peers::Peer;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The least time between two checks, unless the primary or a supervisor has restarted.
-const CHECK_INTERVAL: Duration = Duration::from_secs(30);
-
 /// How often a machine that lacks something looks again. An upgrade may be in progress.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(3);
-
-/// With many databases, the pause is this multiple of the duration of a check.
-const PAUSE_FACTOR: u32 = 100;
-
-/// A check may also have been slow for another reason.
-const PAUSE_MAX: Duration = Duration::from_secs(300);
 
 /// How long a machine may take to inspect its installation.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -77,8 +69,12 @@ fn recorded(context: &Context) -> Option<Requirements> {
     Requirements::deserialize(context.store.chosen()?.value.requirements.as_ref()?).ok()
 }
 
+fn own_sockets(context: &Context) -> PathBuf {
+    context.runtime.join(&context.own.name).join(SOCKETS)
+}
+
 fn gather(context: &Context) -> Result<Requirements> {
-    Ok(Requirements::gather(&context.runtime.join(&context.own.name).join(SOCKETS))?)
+    Ok(Requirements::gather(&own_sockets(context))?)
 }
 
 /// Records the needs that were `found` in the metadata, and returns the record.
@@ -124,7 +120,7 @@ pub(crate) fn check(context: &Context) -> Result<BTreeMap<&str, Option<String>>>
 /// Returns the epoch of the primary, if it runs on this machine and is not paused.
 fn own_epoch(context: &Context) -> Option<u64> {
     let (state, machine) = context.last_writer()?;
-    let sockets = context.runtime.join(machine).join(SOCKETS);
+    let sockets = own_sockets(context);
     (machine == context.own.name && state.is_open && !is_paused(&sockets)).then_some(state.epoch)
 }
 
@@ -149,11 +145,14 @@ pub(crate) fn refresh(context: &Arc<Context>) -> Option<JoinHandle<()>> {
 
 /// Publishes what this machine lacks, and returns when to check again.
 pub(crate) fn check_own(context: &Context) -> Duration {
-    let found = recorded(context).filter(|_| context.own.runs_postgres()).map(|all| {
+    let found = recorded(context).map(|all| {
         let (met, lack) = all.check();
         (all.sorts_differently(&met), lack)
     });
     let (sorts_differently, lack) = found.unwrap_or_default();
+    let replicas = context.metadata().map(|metadata| metadata.replicas).unwrap_or_default();
+    let has_replica = replicas.iter().any(|replica| replica.machine == context.own.name);
+    let lack = lack.filter(|_| has_replica || context.own.runs_postgres());
     let interval = if lack.is_some() { RECHECK_INTERVAL } else { CHECK_INTERVAL };
     let mut condition = lock(&context.condition);
     condition.incompatibility = lack;
@@ -161,11 +160,12 @@ pub(crate) fn check_own(context: &Context) -> Duration {
     interval
 }
 
-/// Returns whether a replica on this machine would miss rows that a primary on another one finds.
-pub(crate) fn forbids_replicas(context: &Context) -> bool {
-    let differs = lock(&context.condition).sorts_differently;
-    differs
-        && writers(context).filter_map(Peer::state).any(|state| !state.condition.sorts_differently)
+/// Returns whether a replica on `machine` would miss rows that a primary on another one finds.
+pub(crate) fn forbids_replicas(context: &Context, machine: &str) -> bool {
+    let differs =
+        |name: &str| context.state_of(name).map(|state| state.condition.sorts_differently);
+    let mut writers = context.config.machines.iter().filter(|other| other.is_writer);
+    differs(machine) == Some(true) && writers.any(|other| differs(&other.name) == Some(false))
 }
 
 /// Keeps the record and this machine's verdict up to date.
@@ -181,8 +181,10 @@ pub(crate) fn watch(context: &Context) {
         let started = clock.now();
         if current.is_some() && (gathered != current || started >= gather_due) {
             gather_and_record(context);
-            let pause = clock.now().since(started) * PAUSE_FACTOR;
-            gather_due = clock.now().after(pause.clamp(CHECK_INTERVAL, PAUSE_MAX));
+            // One check must fall between the last client and a pause of the primary.
+            let idle = PauseState::load(&own_sockets(context)).map(|state| state.idle_seconds);
+            let limit = idle.map_or(Duration::MAX, Duration::from_secs) / 2;
+            gather_due = clock.now().after(pause_after(clock.now().since(started)).min(limit));
             gathered = current;
         }
         let requirements = recorded(context);

@@ -157,6 +157,9 @@ impl Directory {
 
     /// The active writer changes the file first, so a higher revision there is left alone.
     fn write_regions(&self, metadata: &Metadata) -> Result<()> {
+        if let Some(superseding) = &metadata.superseding {
+            superseding.store(&self.path)?;
+        }
         let Some(shared) = &metadata.regions else { return Ok(()) };
         let own = RegionList::load(&self.path).unwrap_or_default();
         if own.revision <= shared.revision && own != *shared {

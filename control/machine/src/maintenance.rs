@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quorate_admin::cluster_status::examine;
 use quorate_cluster::Result;
+use quorate_cluster::internal::superseding::SupersedingRegions;
 use quorate_cluster::poll::POLL_INTERVAL;
 use quorate_cluster::regions::RegionList;
 use quorate_local::api::{OperationRequest, RepairOptions};
@@ -56,12 +57,15 @@ pub(crate) fn share_local_state(context: &Context) -> Result<()> {
     let marks = WalHistory::marks(&context.dir.directory.join(&context.own.name));
     let taken = lock(&context.directory).taken_resets();
     let regions = RegionList::load(&context.dir.directory).ok().filter(|it| it.revision > 0);
+    let superseding = SupersedingRegions::load(&context.dir.directory).ok();
+    let superseding = superseding.filter(|own| *own != SupersedingRegions::default());
     update_if_changed(context, &|metadata| {
         metadata.name_founding();
         let revision = |list: &Option<RegionList>| list.as_ref().map(|list| list.revision);
         if revision(&regions) > revision(&metadata.regions) {
             metadata.regions.clone_from(&regions);
         }
+        metadata.superseding = metadata.superseding.take().max(superseding.clone());
         metadata.wal_marks = WalHistory::merged(&metadata.wal_marks, &marks);
         metadata.resets.retain(|reset| !taken.contains(reset));
         replicas::apply_configuration(context, metadata);

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use quorate_api::operation::Record;
 use quorate_cluster::compute::ComputeSettings;
+use quorate_cluster::internal::superseding::SupersedingRegions;
 use quorate_cluster::regions::RegionList;
 use quorate_core::id::SEGMENTS_MAX;
 use quorate_plane::internal::founding::Founding;
@@ -43,6 +44,8 @@ pub(crate) struct Metadata {
     /// The regions of a global database.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) regions: Option<RegionList>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) superseding: Option<SupersedingRegions>,
     /// What the database needs of a machine. It is untyped, because later versions may add kinds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) requirements: Option<serde_json::Value>,

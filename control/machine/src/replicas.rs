@@ -80,7 +80,10 @@ pub(crate) fn push(
 pub(crate) fn choose<'a>(context: &'a Context, named: Option<&str>) -> Result<&'a Machine> {
     let metadata = context.metadata()?;
     let problem = |machine: &Machine| match context.state_of(&machine.name) {
-        Some(state) if !state.is_leaving => state.postgres_problem.clone(),
+        Some(state) if !state.is_leaving => state.postgres_problem.clone().or_else(|| {
+            crate::compatibility::forbids_replicas(context, &state.name)
+                .then(|| "its version of glibc or ICU differs from the database's".into())
+        }),
         Some(_) | None => Some("it is unreachable".into()),
     };
     if let Some(name) = named {

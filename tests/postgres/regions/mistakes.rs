@@ -4,8 +4,10 @@ use std::fs;
 use std::process::Command;
 
 use super::{ROWS, Region};
+use crate::support::cluster::Up;
 use crate::support::machines::output_of;
-use crate::support::{require, unused_path, wait_long_until};
+use crate::support::postgres::status;
+use crate::support::{PROGRAM, directory, require, text, unused_path, wait_long_until};
 
 const ALONE: &[&str] = &["--no-standby"];
 
@@ -104,7 +106,49 @@ fn a_failover_back_to_a_primary_that_missed_the_first_one_is_kept() {
     east.query("insert into t values (1)");
     let west = Region::start(west, ALONE);
     wait_long_until("they contest", || east.status()["problem"].is_string());
+    wait_long_until("it stops answering", || status(&east.home)["answers"] == false);
+
+    // It remembers that without the other region.
+    let west = west.down();
+    let east = Region::start(east.down(), ALONE);
+    east.wait_for_peer("west", |peer| peer["blocks_commits"] == true);
+    assert_eq!(status(&east.home)["answers"], false);
+    let west = Region::start(west, ALONE);
+    wait_long_until("the other does too", || west.status()["problem"].is_string());
     east.run(&["region", "failover"]);
     east.wait_until_caught_up("west");
     assert_eq!(west.query(ROWS), "1");
+}
+
+#[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
+fn a_failover_in_the_primary_keeps_the_bound_of_a_disconnected_region() {
+    require::postgres();
+    let east = Region::primary("kept-bound-east", ALONE);
+    let west = Region::empty("kept-bound-west", ALONE);
+    east.add("west", &west, &["--max-loss", "0s"]);
+    west.down();
+    wait_long_until("it is missed", || east.status()["regions"][0]["state"] == "disconnected");
+    east.run(&["region", "failover"]);
+    wait_long_until("the status is current", || east.status()["generation"] == 1);
+    assert_eq!(east.status()["regions"][0]["is_bounded"], true);
+    east.run(&["region", "set", "west", "--max-loss", "off"]);
+}
+
+#[test]
+#[ignore = "system: needs PostgreSQL, FUSE and root"]
+fn both_regions_warn_of_what_the_secondary_lacks() {
+    require::postgres();
+    let east = Region::primary("lacking-east", ALONE);
+    let home = directory("regions-lacking-west");
+    let mut command = Command::new("unshare");
+    let hide = r#"mount -t tmpfs tmpfs "$(pg_config --sharedir)/extension" && exec "$0" "$@""#;
+    command.args(["--mount", "sh", "-c", hide, PROGRAM, "up", "--json", "--secondary"]);
+    command.args(["--postgres=0", "--readers-port=0", "--dir", text(&home)]).args(ALONE);
+    let west = Region { up: Up::spawn(&home, command), home };
+    wait_long_until("it is up", || west.status()["role"] == "empty");
+    east.add("west", &west, &[]);
+    for region in [&east, &west] {
+        wait_long_until("it warns", || region.status()["problem"].to_string().contains("plpgsql"));
+    }
 }

@@ -119,16 +119,17 @@ fn supervise_shutdown(
     files: &Weak<Files<WritableVolume>>,
     stop: &StopSignal,
     report: Option<&ShutdownReport>,
+    is_contested: impl Fn() -> bool,
 ) {
     while !stop.wait(IDLE_INTERVAL) {
         if files.strong_count() == 0 {
             return;
         }
     }
-    if !stop.is_orphaned() {
+    if !stop.is_orphaned() && !is_contested() {
         shutdown::supervise(files, report);
     } else if let Some(files) = files.upgrade() {
-        // The parent was killed, and the nodes exit with it.
+        // The nodes exit with a parent that was killed, and a contested region commits nothing.
         files.fail(VolumeError::TimedOut);
     }
 }
@@ -256,7 +257,8 @@ fn serve_epoch(
     let watchdog = programs.and_then(|_| mount::start_watchdog(&mounting, &sockets, &writers));
     let (files, watched) = (Arc::downgrade(mounting.files()), Arc::clone(stop));
     let reported = report.clone();
-    thread::spawn(move || supervise_shutdown(&files, &watched, reported.as_ref()));
+    let probe = regions.contest_probe();
+    thread::spawn(move || supervise_shutdown(&files, &watched, reported.as_ref(), probe));
     let places = ServerPaths {
         files: mounting.at().to_path_buf(),
         sockets,
@@ -328,11 +330,12 @@ fn serve_epoch(
     }
     let files = Arc::clone(mounting.files());
     match regions.change().filter(|_| !stop.is_over()) {
-        Some(Change::StepDown(offer)) => {
+        Some(change @ (Change::StepDown(_) | Change::Contested)) => {
             files.fail(VolumeError::Closed);
             drop((primary, archiving));
             let _ = mounting.end();
             ArchiveStatus::withdraw(&places.sockets);
+            let Change::StepDown(offer) = change else { return Ok(regions.ending()) };
             return Ok(regions::step_down(&regions, &offer, &files, policy.as_ref(), stop));
         }
         Some(Change::HandOver(to)) if mounting.failed().is_none() => {
@@ -344,6 +347,14 @@ fn serve_epoch(
             return Ok(ending);
         }
         Some(_) | None => {}
+    }
+    if stop.is_over() && regions.contest_probe()() {
+        // No checkpoint would pass the gate.
+        files.fail(VolumeError::Closed);
+        drop(primary);
+        let _ = mounting.end();
+        report.iter().for_each(|report| report.finish(None));
+        return Ok(Ending::Stopped);
     }
     if let Some(error) = mounting.failed().filter(|_| !stop.is_orphaned()) {
         // Kill PostgreSQL first: its buffers may be stale.

@@ -16,6 +16,7 @@ use std::time::Duration;
 use quorate_backup::settings::ArchivePolicy;
 use quorate_cluster::Result;
 use quorate_cluster::database_settings::DatabaseSettings;
+use quorate_cluster::internal::superseding::SupersedingRegions;
 use quorate_cluster::regions::{PeerState, RegionList, RegionMember, region_of};
 use quorate_core::global::{Offer, Role};
 use quorate_core::id::RegionId;
@@ -32,6 +33,7 @@ use serde::{Deserialize, Serialize};
 use self::outbound::Link;
 use crate::control_socket::ControlListener;
 
+mod compatibility;
 mod inbound;
 mod monitor;
 mod outbound;
@@ -66,6 +68,8 @@ pub(super) enum Change {
     HandOver(RegionId),
     /// The region that made this offer has replaced this one.
     StepDown(Offer),
+    /// Another region knows another primary, so PostgreSQL must stop answering.
+    Contested,
     /// The primary region's WAL has another lineage than the one that this epoch has forwarded.
     Lineage,
     /// A write of a secondary region has failed.
@@ -100,6 +104,9 @@ struct Shared {
 #[derive(Debug, Default)]
 struct State {
     list: RegionList,
+    superseding: SupersedingRegions,
+    /// What this secondary region lacked when the primary last asked.
+    incompatibility: Option<String>,
     /// The connections from this region, while it has a term.
     links: BTreeMap<RegionId, Link>,
     /// The connections from other regions.
@@ -165,7 +172,14 @@ impl Regions {
             let lineage = promotions.map(|count| count.to_string()).unwrap_or_default();
             state::save_lineage(&shared.setup.sockets, &lineage)?;
         }
+        shared.state().superseding = SupersedingRegions::load(&shared.setup.directory)?;
         shared.activate(list);
+        if is_primary && shared.setup.has_postgres {
+            let own = Arc::downgrade(&shared);
+            thread::Builder::new()
+                .name("region-check".into())
+                .spawn(move || compatibility::watch(&own))?;
+        }
         let own = Arc::clone(&shared);
         let monitor = thread::Builder::new().name("regions".into());
         let monitor = monitor.spawn(move || monitor::run(&own))?;
@@ -204,6 +218,12 @@ impl Regions {
                 && state.links.get(&it.id()).is_some_and(is_down)
         };
         state.list.regions.iter().find(is_awaited).map(|region| region.name.clone())
+    }
+
+    /// Returns a function that says whether another region knows another primary.
+    pub(super) fn contest_probe(&self) -> impl Fn() -> bool + Send + 'static {
+        let shared = Arc::downgrade(&self.shared);
+        move || shared.upgrade().is_some_and(|shared| shared.is_contested())
     }
 
     pub(super) fn change(&self) -> Option<Change> {
@@ -310,8 +330,32 @@ impl Shared {
             list.get(id).map(|it| (it.addresses.clone(), it.authority.clone()))
         };
         state.disconnect(|id| route(&state.list, id) != route(&list, id));
-        state.list = list;
+        let earlier = std::mem::replace(&mut state.list, list);
+        for id in earlier.regions.iter().map(RegionMember::id) {
+            if state.list.get(id).is_none() {
+                state.superseding.set(self.generation(), id, false);
+            }
+        }
         self.apply_bounds(&state);
+    }
+
+    /// Returns a region that knows a primary with this one's generation, or a higher one.
+    fn superseding<'a>(&self, state: &'a State) -> Option<&'a RegionMember> {
+        let generation = self.generation();
+        state.list.regions.iter().find(|region| state.superseding.contains(generation, region.id()))
+    }
+
+    fn is_contested(&self) -> bool {
+        self.superseding(&self.state()).is_some()
+    }
+
+    fn set_superseding(&self, generation: u64, region: RegionId, is_superseding: bool) {
+        let mut state = self.state();
+        if state.list.get(region).is_some()
+            && state.superseding.set(generation, region, is_superseding)
+        {
+            self.apply_bounds(&state);
+        }
     }
 
     fn apply_bounds(&self, state: &State) {
@@ -319,7 +363,7 @@ impl Shared {
         let bounds = others.map(|region| {
             let seconds = region.max_loss_seconds.filter(|_| !region.is_catching_up);
             // Such a region never confirms a write, so nothing more is acknowledged in vain.
-            let is_superseding = state.links.get(&region.id()).is_some_and(|it| it.is_superseding);
+            let is_superseding = state.superseding.contains(self.generation(), region.id());
             let seconds = is_superseding.then_some(0).or(seconds);
             (region.id(), seconds.map(|seconds| Duration::from_secs(seconds.into())))
         });

@@ -162,7 +162,7 @@ impl<'a> Supervisor<'a> {
         let may_run = is_written
             && !metadata.is_stopped
             && !orders.leave
-            && !compatibility::forbids_replicas(context);
+            && !compatibility::forbids_replicas(context, &context.own.name);
         let updated = self.servers.update(context, &metadata.replicas, may_run);
         if let (false, Err(error)) =
             (std::mem::replace(&mut self.has_mirror_error, updated.is_err()), updated)

@@ -14,6 +14,15 @@ use crate::{PostgresError, Programs, doing};
 /// How long one database may take to respond.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The least time between two checks of the same primary.
+pub const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+
+/// With many databases, the pause is this multiple of the duration of a check.
+const PAUSE_FACTOR: u32 = 100;
+
+/// A check may also have been slow for another reason.
+const PAUSE_MAX: Duration = Duration::from_secs(300);
+
 /// Lists the names as bytes, because each is in the encoding of the database that created it.
 const DATABASES: &str = r"
     select coalesce(json_agg(array(
@@ -95,6 +104,12 @@ struct Installation {
     locales: BTreeSet<String>,
     libc: String,
     icu: String,
+}
+
+/// Returns how long to wait after a check of this `duration`.
+#[must_use]
+pub fn pause_after(duration: Duration) -> Duration {
+    (duration * PAUSE_FACTOR).clamp(CHECK_INTERVAL, PAUSE_MAX)
 }
 
 fn output(command: &mut Command) -> String {

@@ -34,6 +34,7 @@ impl Acceptor for Shared {
         // The region may have been removed before its stream was registered.
         let receive =
             |_| internal::receive(region, stream, &|upstream| self.observe(upstream, &own), self);
+        let generation = self.generation();
         let outcome = self.admit(volume).map(receive);
         let mut state = self.state();
         state.inbound.retain(|(_, other)| !Arc::ptr_eq(other, &own));
@@ -43,6 +44,8 @@ impl Acceptor for Shared {
                 if state.change.replace(Change::StepDown(offer)).is_none() {
                     tracing::warn!(%volume, "another region has become the primary");
                 }
+                // The writer may be lost before it has stepped down.
+                state.superseding.set(generation, region_of(volume), true);
                 self.gate.fail(VolumeError::Closed);
             }
             // The region can take no step while the outcome of its write is unknown.

@@ -12,9 +12,11 @@ use quorate_cluster::regions::{
 use quorate_cluster::restore::WallTime;
 use quorate_cluster::{Result, direct};
 use quorate_core::global::Role;
+use quorate_postgres::State as ServerState;
 use quorate_postgres::forwarded::RemotePrimary;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::hosts;
+use quorate_volume::volume::VolumeError;
 use quorate_wire::config::VolumeId;
 
 use super::{Change, Notice, RegionSetup, Shared, State};
@@ -34,16 +36,30 @@ const PUBLISH_INTERVAL: Duration = Duration::from_millis(200);
 /// A region with at most this lag has caught up, so that its bound starts to apply.
 const CAUGHT_UP: Duration = Duration::from_secs(1);
 
+/// How long a primary that knows of another keeps answering. The other's offer normally arrives
+/// sooner, and makes it step down.
+const CONTESTED_TIMEOUT: Duration = Duration::from_secs(3);
+
 pub(super) fn run(shared: &Arc<Shared>) {
     let (clock, mut listener) = (Clock::start(), None);
     let (mut reloaded, mut published) = (clock.now(), (None, Timestamp::default()));
+    let mut uncontested = clock.now();
     while !shared.is_closed() {
         let now = clock.now();
         // The main thread may be waiting for a commit.
         shared.setup.volume.fenced().into_iter().for_each(|error| shared.gate.fail(error));
         let is_reload_due = now.since(reloaded) >= RELOAD_INTERVAL;
         reloaded = if is_reload_due { now } else { reloaded };
-        let problem = shared.maintain_list(is_reload_due).and(shared.listen(&mut listener)).err();
+        let is_contested = shared.is_contested();
+        let stored =
+            if is_contested || is_reload_due { shared.store_superseding() } else { Ok(()) };
+        if !is_contested {
+            uncontested = now;
+        } else if stored.is_ok() && now.since(uncontested) >= CONTESTED_TIMEOUT {
+            shared.stop_answering();
+        }
+        let maintained = stored.and(shared.maintain_list(is_reload_due));
+        let problem = maintained.and(shared.listen(&mut listener)).err();
         if shared.has_term() {
             shared.refresh_notice();
             shared.start_links();
@@ -57,6 +73,9 @@ pub(super) fn run(shared: &Arc<Shared>) {
             published = (report, now);
         }
         thread::park_timeout(if published.0.is_some() { INTERVAL } else { IDLE_INTERVAL });
+    }
+    if let Err(error) = shared.store_superseding() {
+        tracing::warn!(%error, "cannot record which regions know another primary");
     }
 }
 
@@ -78,6 +97,35 @@ impl Shared {
             }
             Ok(())
         })
+    }
+
+    /// Stores the record of superseding regions, or takes over a newer one from another machine.
+    fn store_superseding(&self) -> Result<()> {
+        let own = self.state().superseding.clone();
+        let stored = own.store(&self.setup.directory)?;
+        let mut state = self.state();
+        if stored > state.superseding {
+            state.superseding = stored;
+            self.apply_bounds(&state);
+        }
+        Ok(())
+    }
+
+    /// Ends the epoch if this is a contested primary whose PostgreSQL is open. In the next epoch,
+    /// its crash recovery waits at the gate.
+    fn stop_answering(&self) {
+        let Ok(_changing) = self.changing.try_lock() else { return };
+        let is_open = ServerState::load(&self.setup.sockets).is_some_and(|server| server.is_open);
+        let mut state = self.state();
+        if self.is_primary
+            && is_open
+            && state.change.is_none()
+            && self.superseding(&state).is_some()
+        {
+            tracing::warn!("stopping PostgreSQL, because another region may be the primary");
+            state.change = Some(Change::Contested);
+            self.gate.fail(VolumeError::Closed);
+        }
     }
 
     /// Keeps the port for other regions open while there are any.
@@ -126,14 +174,19 @@ impl Shared {
             (Role::Secondary { source, .. }, _) => (RegionRole::Seeding, Some(source.region)),
             (Role::Empty, _) => (RegionRole::Empty, None),
         };
-        let rival = state.links.iter().find(|(_, link)| link.is_superseding).map(|(id, _)| {
+        let rival = self.superseding(&state).map(|region| {
             format!(
                 "region `{}` knows another primary region, so this one commits nothing. Hint: if \
                  that lasts, run `quorate region failover` in the one that is to stay",
-                state.list.name_of(*id)
+                region.name
             )
         });
         let rival = rival.filter(|_| role == RegionRole::Primary);
+        let lacks = state.links.iter().map(|(id, link)| (*id, &link.incompatibility));
+        let lack = lacks.chain([(self.id, &state.incompatibility)]).find_map(|(id, lack)| {
+            let name = state.list.name_of(id);
+            Some(format!("region `{name}` cannot run the database correctly: {}", lack.as_ref()?))
+        });
         let own = state.list.get(self.id);
         // The bound of a primary is for after a switchover.
         let is_bounded = |own: &RegionMember| {
@@ -153,7 +206,7 @@ impl Shared {
             max_loss_seconds: own
                 .filter(|own| is_bounded(own))
                 .and_then(|own| own.max_loss_seconds),
-            problem: state.problem.clone().or(rival).or(problem),
+            problem: state.problem.clone().or(rival).or(problem).or(lack),
             lost_commits: state.list.lost_commits.clone(),
             regions: others.map(|region| self.report_peer(&state, region)).collect(),
         })

@@ -32,8 +32,8 @@ pub(super) struct Link {
     /// The bytes of earlier sessions.
     pub(super) sent_before: u64,
     pub(super) problem: Option<String>,
-    /// Whether it knows a primary that has the same generation as this one, or a higher one.
-    pub(super) is_superseding: bool,
+    /// What it lacked when it was last asked.
+    pub(super) incompatibility: Option<String>,
     pub(super) has_taken_over: bool,
 }
 
@@ -57,8 +57,9 @@ impl SessionHost for Session<'_> {
             if link.progress.replace(progress).is_none() {
                 tracing::info!(region = region.name, "region connected");
             }
-            (link.problem, link.is_superseding) = (None, false);
+            link.problem = None;
         });
+        shared.set_superseding(shared.generation(), id, false);
     }
 
     fn notice(&self) -> Arc<str> {
@@ -119,10 +120,11 @@ impl Shared {
     fn replicate(&self, region: &RegionMember) -> Result<()> {
         let (id, (generation, stream)) = (region.id(), self.connect(region)?);
         let registered = stream.try_clone()?;
-        self.with_link(id, |link| {
-            link.stream = Some(registered);
-            link.is_superseding |= generation > self.generation();
-        });
+        self.with_link(id, |link| link.stream = Some(registered));
+        let own_generation = self.generation();
+        if generation > own_generation {
+            self.set_superseding(own_generation, id, true);
+        }
         // Whatever has changed while it connected has not ended this stream.
         if self.is_closed() || self.state().list.get(id) != Some(region) {
             return Err("its settings have changed".into());
@@ -138,18 +140,14 @@ impl Shared {
                 }
             });
         if matches!(outcome, Err(RegionError::RefusedByPeer(RegionRefusal::Conflict))) {
-            self.with_link(id, |link| link.is_superseding = true);
+            self.set_superseding(own_generation, id, true);
         }
         Ok(outcome?)
     }
 
-    fn with_link(&self, id: RegionId, change: impl FnOnce(&mut Link)) {
-        let mut state = self.state();
-        let Some(link) = state.links.get_mut(&id) else { return };
-        let was_superseding = link.is_superseding;
-        change(link);
-        if link.is_superseding != was_superseding {
-            self.apply_bounds(&state);
+    pub(super) fn with_link(&self, id: RegionId, change: impl FnOnce(&mut Link)) {
+        if let Some(link) = self.state().links.get_mut(&id) {
+            change(link);
         }
     }
 }

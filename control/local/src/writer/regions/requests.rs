@@ -175,14 +175,15 @@ impl Handler<'_> {
 
     fn promote(&self) -> Result<Option<WallTime>> {
         let (shared, RegionStatus { role, position, .. }) = (self.shared, self.status);
+        let is_contested = shared.is_contested();
         // A region that is out of reach may have been promoted, and would replace this one.
-        let is_contested = shared.others().iter().any(|region| {
+        let is_cut_off = shared.others().iter().any(|region| {
             let state = shared.state();
             let link = state.links.get(&region.id());
-            link.is_none_or(|link| link.is_superseding || link.state() == PeerState::Disconnected)
+            link.is_none_or(|link| link.state() == PeerState::Disconnected)
         });
         match role {
-            Role::Primary { .. } if !is_contested => {
+            Role::Primary { .. } if !is_contested && !is_cut_off => {
                 let hint = "run this command in the region that is to take over";
                 return Err(format!("this is already the primary region. Hint: {hint}").into());
             }
@@ -198,13 +199,16 @@ impl Handler<'_> {
         }
         let status = shared.open_region()?.promote(self.consult_others()?)?;
         tracing::warn!(generation = status.generation, "promoted to the primary region");
-        shared.state().links.values_mut().for_each(|link| link.is_superseding = false);
+        shared.apply_bounds(&shared.state());
+        if matches!(role, Role::Primary { .. }) && !is_contested {
+            // The command may have been meant for another region, which relies on its bound.
+            return Ok(None);
+        }
         // The other regions may be lost, and must not keep this one from committing.
         self.update(|list| {
             list.regions.iter_mut().for_each(|it| it.is_catching_up = it.id() != shared.id);
             Ok(())
         })?;
-        shared.apply_bounds(&shared.state());
         Ok(status.time.filter(|_| matches!(role, Role::Secondary { .. })).map(WallTime))
     }
 

@@ -119,6 +119,13 @@ pub(in crate::writer) fn step_down(
     shared.ending(shared.open_region().and_then(|region| Ok(region.step_down(offer)?)))
 }
 
+impl Regions {
+    /// Ends the epoch without a change of role.
+    pub(in crate::writer) fn ending(&self) -> Ending {
+        self.shared.ending(Ok(()))
+    }
+}
+
 impl Shared {
     /// Ends the epoch after an attempt to change the role. The next one reads what was stored.
     fn ending(&self, attempt: Result<()>) -> Ending {

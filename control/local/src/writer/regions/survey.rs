@@ -31,7 +31,7 @@ const SEARCH_INTERVAL: Duration = Duration::from_secs(3);
 pub(super) struct Question {
     /// The asking region, if it is about to be promoted by a failover.
     pub(super) failover: Option<RegionId>,
-    /// What the database needs, before a switchover.
+    /// What the database needs.
     pub(super) requirements: Option<Requirements>,
 }
 
@@ -48,7 +48,7 @@ pub(super) struct Standing {
     pub(super) is_bounded: bool,
     /// Why it does not meet the requirements.
     pub(super) incompatibility: Option<String>,
-    regions: Vec<RegionMember>,
+    pub(super) regions: Vec<RegionMember>,
 }
 
 impl Shared {
@@ -58,6 +58,11 @@ impl Shared {
         };
         let incompatibility = question.requirements.as_ref().and_then(|needed| needed.check().1);
         let mut state = self.state();
+        // A part of the needs can show that something is lacking, but not that nothing is.
+        let needed = question.requirements.as_ref();
+        if incompatibility.is_some() || needed.is_some_and(|all| all.require_complete().is_ok()) {
+            state.incompatibility = incompatibility;
+        }
         if let Some(region) = question.failover {
             state.overruled = Some((region, status.generation));
         }
@@ -70,7 +75,7 @@ impl Shared {
             position: status.position.map(|(point, _)| point).filter(|_| is_follower),
             is_bounded: own
                 .is_some_and(|own| own.max_loss_seconds.is_some() && !own.is_catching_up),
-            incompatibility,
+            incompatibility: state.incompatibility.clone(),
             regions: state.list.regions.clone(),
         }
     }
