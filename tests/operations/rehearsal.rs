@@ -74,7 +74,7 @@ impl Deployment {
     /// Creates a deployment in its own loopback subnet.
     fn new(name: &str, network: u32) -> Self {
         // All of 127.0.0.0/8 is local. The pid keeps concurrent test runs apart.
-        let network = format!("127.{}.", (std::process::id() * 12 + network) % 250 + 1);
+        let network = format!("127.{}.", (std::process::id() * 13 + network) % 250 + 1);
         let directory = directory(name);
         for folder in ["etc", "var/writer", "var/second"] {
             fs::create_dir_all(directory.join(folder)).unwrap();
@@ -678,6 +678,9 @@ fn a_growing_volume_is_rebuilt_at_the_addresses_of_its_lost_nodes() {
     let grow = ["write", "2097153", "grown", "--config", operator].map(String::from);
     let mut waiting = deployment.command(&grow).stdout(Stdio::null()).spawn().unwrap();
     deployment.give("write 7 meanwhile");
+    wait_until("the status reports the waiting write", || {
+        deployment.status()["writer"]["takes_writes"] == false
+    });
     deployment.give("repair --lost A,B,C --by 10.0.1.1:7001 --by 10.0.1.1:7002 --by 10.0.2.1:7001");
     waiting.wait().unwrap();
     deployment.run(&grow);
@@ -720,5 +723,38 @@ fn a_needless_rebuild_is_refused_without_a_writer_too() {
     let rebuild = ["repair", "--lost", "A", "--timeout", "1", "--config", WRITERS[0]];
     let refusal = deployment.refuse(&rebuild.map(String::from));
     assert!(refusal.contains("has a write quorum"), "{refusal}");
+    deployment.clear();
+}
+
+#[test]
+fn nodes_that_the_first_group_has_replaced_are_not_the_only_source_of_another() {
+    let mut deployment = Deployment::new("operations-only-source", 12);
+    deployment.start_all();
+    deployment.give("write 1048577 hello");
+    wait_until("all nodes have the group", || deployment.members_up() == 12);
+    let mut members = Vec::new();
+    for (old, position) in [6, 7, 0].into_iter().enumerate() {
+        let host = format!("1.1:702{old}");
+        deployment.start_replacement(&format!("new{old}"), position, &host);
+        members.push(format!(
+            "{{ position = {position}, incarnation = 1, address = \"10.0.{host}\" }}"
+        ));
+        let new = SegmentId {
+            position: Position::new(position).unwrap(),
+            incarnation: Incarnation::new(1),
+        };
+        deployment.step_first_group(Step::Replace { old: Position::new(old).unwrap(), new });
+        deployment.step_first_group(Step::Finish(Half::Older));
+    }
+    deployment.give("write 7 settled");
+    WRITERS.into_iter().for_each(|writer| deployment.kill(writer));
+    ["b2", "c1", "c2"].into_iter().for_each(|node| deployment.lose(node));
+    let operator = "/etc/quorate/operator.toml";
+    let config = fs::read_to_string(deployment.here(operator)).unwrap();
+    let members = deployment.here(&format!("members = [{}]\n", members.join(", ")));
+    fs::write(deployment.here(operator), members + &config).unwrap();
+    let rebuild = ["repair", "--lost", "D,E,F", "--timeout", "1", "--config", operator];
+    let refusal = deployment.refuse(&rebuild.map(String::from));
+    assert!(refusal.contains("of g1: according to the first group"), "{refusal}");
     deployment.clear();
 }
