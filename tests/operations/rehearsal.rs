@@ -675,6 +675,7 @@ fn a_growing_volume_is_rebuilt_at_the_addresses_of_its_lost_nodes() {
     }
     let operator = "/etc/quorate/operator.toml";
     deployment.refuse(&["repair", "--lost", "A,B,C", "--config", operator].map(String::from));
+    assert_ne!(deployment.status()["verdict"]["mood"], "good");
     let grow = ["write", "2097153", "grown", "--config", operator].map(String::from);
     let mut waiting = deployment.command(&grow).stdout(Stdio::null()).spawn().unwrap();
     deployment.give("write 7 meanwhile");

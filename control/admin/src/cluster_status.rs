@@ -36,6 +36,9 @@ const BEHIND_MAX: u64 = 10_000;
 /// The size of a write quorum.
 const QUORUM: usize = 4;
 
+/// The number of segments in a fully replicated group.
+const COPIES: usize = 6;
+
 /// The status of a cluster: the output of `quorate status --json` and `/status.json`.
 #[derive(Debug, Deserialize, Serialize)]
 pub struct ClusterStatus {
@@ -371,7 +374,12 @@ fn verdict(writer: &ActiveWriter, nodes: &[NodeStatus]) -> Verdict {
     let unsound = on("log files lost", &names(|it| it.scrub.is_some_and(|it| it.is_unsound)));
     let down = (up < all).then(|| format!("{} of {all} nodes down", all.saturating_sub(up)));
     let lagging = (lagging > 0).then(|| format!("{lagging} of {all} nodes catching up"));
-    match memory.or(disk).or(damaged).or(unsound).or(down).or(lagging) {
+    // The nodes' own status covers only the first group.
+    let first_up = writer.groups.first().map_or(0, |first| first.up.min(COPIES));
+    let short = writer.groups.iter().find(|group| group.segments < COPIES || group.up < first_up);
+    let short = short
+        .map(|GroupSummary { group, up, .. }| format!("group {group} has {up} of {COPIES} copies"));
+    match memory.or(disk).or(damaged).or(unsound).or(down).or(lagging).or(short) {
         Some(problem) => Verdict::new(Severity::Warn, format!("Accepting writes, {problem}")),
         None => Verdict::new(Severity::Good, "Accepting writes, all nodes are up".into()),
     }

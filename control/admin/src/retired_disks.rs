@@ -169,10 +169,19 @@ impl Checks {
             })?;
             let Some(Status { position, incarnation, .. }) = node else { continue };
             replaced += usize::from(!first.knows(position, incarnation));
-            // A node is declared lost with all its segments. One that the first group has replaced
-            // may still be a member here, but only a current node can vouch for that.
-            if has_retired(first, position, incarnation) || replaced == survivors.len() {
+            // A node is declared lost with all its segments.
+            if has_retired(first, position, incarnation) {
                 return Err((RebuildVerdict::Refuse, refusal(*disk, *group, "the first group")));
+            }
+            // A replaced node may still be a member here, but only a current node can confirm that.
+            if replaced == survivors.len() {
+                let problem = format!(
+                    "cannot rebuild from {disk} of {group}: according to the first group, the \
+                     nodes of all survivors were replaced, so they may lack commits. Hint: start \
+                     another member of {group}. If none is left, keep the writer running while \
+                     you copy the data, or restore a backup"
+                );
+                return Err((RebuildVerdict::Refuse, problem));
             }
         }
         let disks = Vec::from_iter(survivors.iter().map(|(disk, _)| *disk));
