@@ -368,6 +368,22 @@ pub(crate) fn fail_over(dir: &ClusterDir, notify: Notify<'_>) -> Result<Promotio
         let is_new = |(epoch, _)| epoch > before.epoch || before.role == RegionRole::Primary;
         database::primary_with_epoch(&file).is_some_and(is_new)
     };
+    let was_primary = before.role == RegionRole::Primary;
+    if was_primary {
+        notify(
+            "this region was the primary already. If another is to take over, run the command there",
+        );
+    } else if let Some(problem) = &before.problem {
+        notify(&format!("warning: {problem}"));
+    }
+    // A primary that was not contested has kept its bounds.
+    if let Some(peer) = before.awaited().filter(|_| was_primary && before.problem.is_none()) {
+        let release = dir.command(&format!("region set {} --max-loss off", peer.name));
+        notify(&format!(
+            "commits wait for region `{}`. Hint: `{release}` releases them",
+            peer.name
+        ));
+    }
     let problem = || database::problems(&file).into_values().next();
     let is_over = || is_open() || problem().is_some() || dir.is_stopped();
     let waited = notify_if_slow(notify, "waiting for PostgreSQL to recover", || {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use quorate_api::route::{Call, Route};
 use quorate_cluster::Result;
 use quorate_cluster::poll::poll_until;
+use quorate_cluster::regions::{RegionReport, RegionRole};
 use quorate_postgres::SOCKETS;
 use quorate_postgres::internal::requirements::{CHECK_INTERVAL, Requirements, pause_after};
 use quorate_postgres::pause::{PauseState, is_paused};
@@ -74,12 +75,20 @@ fn own_sockets(context: &Context) -> PathBuf {
 }
 
 fn gather(context: &Context) -> Result<Requirements> {
-    Ok(Requirements::gather(&own_sockets(context))?)
+    let sockets = own_sockets(context);
+    let report = RegionReport::load(&context.dir.running()?);
+    if report.is_some_and(|report| report.role != RegionRole::Primary) {
+        return Ok(
+            Requirements::received(&sockets).ok_or("the primary region has not sent that yet")?
+        );
+    }
+    Ok(Requirements::gather(&sockets)?)
 }
 
 /// Records the needs that were `found` in the metadata, and returns the record.
 fn record(context: &Context, found: Requirements) -> Result<Requirements> {
     let mut met = vec![found.check().0];
+    met.extend(Requirements::received(&own_sockets(context)));
     met.extend(writers(context).filter_map(|peer| Some(ask(peer, &found)?.met)));
     let earlier = recorded(context);
     let requirements = found.confirmed(&met, earlier.as_ref());
@@ -177,7 +186,13 @@ pub(crate) fn watch(context: &Context) {
     let mut gather_due = Timestamp::default();
     loop {
         thread::sleep(POLL_INTERVAL);
-        let current = own_epoch(context).map(|epoch| (epoch, context.published.get().processes));
+        let current = own_epoch(context).map(|epoch| {
+            (
+                epoch,
+                context.published.get().processes,
+                Requirements::received(&own_sockets(context)),
+            )
+        });
         let started = clock.now();
         if current.is_some() && (gathered != current || started >= gather_due) {
             gather_and_record(context);

@@ -157,6 +157,9 @@ impl Directory {
 
     /// The active writer changes the file first, so a higher revision there is left alone.
     fn write_regions(&self, metadata: &Metadata) -> Result<()> {
+        if let Some(founding) = &metadata.region_founding {
+            founding.store(&self.path)?;
+        }
         if let Some(superseding) = &metadata.superseding {
             superseding.store(&self.path)?;
         }

@@ -6,10 +6,13 @@ use std::time::Duration;
 
 use quorate_admin::cluster_status::examine;
 use quorate_cluster::Result;
+use quorate_cluster::internal::region_founding::RegionFounding;
 use quorate_cluster::internal::superseding::SupersedingRegions;
 use quorate_cluster::poll::POLL_INTERVAL;
 use quorate_cluster::regions::RegionList;
 use quorate_local::api::{OperationRequest, RepairOptions};
+use quorate_plane::internal::SOUND;
+use quorate_plane::internal::unattended::{PeerView, UnattendedWatch};
 use quorate_postgres::WalHistory;
 use quorate_postgres::restore_points::RestorePoints;
 use quorate_runtime::clock::{Clock, Timestamp};
@@ -50,6 +53,7 @@ pub(crate) struct Maintenance {
     followed: (String, Cursor),
     /// The restore point file's inode and the epoch at the last search for discarded ranges.
     searched: Option<(u64, u64)>,
+    unattended: UnattendedWatch,
 }
 
 /// Adds what only this machine knows to the metadata, if there is any.
@@ -57,6 +61,7 @@ pub(crate) fn share_local_state(context: &Context) -> Result<()> {
     let marks = WalHistory::marks(&context.dir.directory.join(&context.own.name));
     let taken = lock(&context.directory).taken_resets();
     let regions = RegionList::load(&context.dir.directory).ok().filter(|it| it.revision > 0);
+    let founding = RegionFounding::load(&context.dir.directory).ok().flatten();
     let superseding = SupersedingRegions::load(&context.dir.directory).ok();
     let superseding = superseding.filter(|own| *own != SupersedingRegions::default());
     update_if_changed(context, &|metadata| {
@@ -66,6 +71,7 @@ pub(crate) fn share_local_state(context: &Context) -> Result<()> {
             metadata.regions.clone_from(&regions);
         }
         metadata.superseding = metadata.superseding.take().max(superseding.clone());
+        metadata.region_founding = metadata.region_founding.take().or(founding.clone());
         metadata.wal_marks = WalHistory::merged(&metadata.wal_marks, &marks);
         metadata.resets.retain(|reset| !taken.contains(reset));
         replicas::apply_configuration(context, metadata);
@@ -96,7 +102,14 @@ fn update_if_changed(context: &Context, change: &dyn Fn(&mut Metadata)) -> Resul
 impl Maintenance {
     pub(crate) fn new(operator: Operator) -> Self {
         let (conditions, followed) = (BTreeMap::new(), Default::default());
-        Self { operator, clock: Clock::start(), conditions, followed, searched: None }
+        Self {
+            operator,
+            clock: Clock::start(),
+            conditions,
+            followed,
+            searched: None,
+            unattended: UnattendedWatch::default(),
+        }
     }
 
     pub(crate) fn run(mut self) {
@@ -204,6 +217,9 @@ impl Maintenance {
         let is_open = context.last_writer().is_some_and(|(state, _)| state.is_open);
         let unreachable = context.published.get().unreachable;
         let is_standby = context.published.get().writer.is_running();
+        if context.peers.iter().any(|peer| peer.state().is_some()) {
+            self.unattended.meet_peer();
+        }
         if !self.has_held(
             "closed",
             !is_open && is_standby && !unreachable.is_empty(),
@@ -211,10 +227,12 @@ impl Maintenance {
         ) {
             return Ok(());
         }
-        let active = examine(&context.dir.running()?).writer;
+        let status = examine(&context.dir.running()?);
+        let has_quorum =
+            2 * status.nodes.iter().filter(|node| node.up).count() > status.nodes.len();
+        let active = status.writer;
         let others: Vec<_> = context.peers.iter().filter_map(|peer| peer.state()).collect();
-        let is_agreed =
-            !others.is_empty() && others.iter().all(|it| it.unreachable.contains(&active.name));
+        let is_agreed = others.iter().all(|other| other.unreachable.contains(&active.name));
         // Of several standbys, one is enough.
         let rank = |state: &MachineState| {
             let priority = context.config.machine(&state.name).map(|machine| machine.priority);
@@ -222,7 +240,15 @@ impl Maintenance {
         };
         let own = rank(&context.published.get());
         let is_first = others.iter().all(|other| !other.writer.is_running() || rank(other) > own);
-        if active.up && unreachable.contains(&active.name) && is_agreed && is_first {
+        let peers = match (others.is_empty(), is_agreed && is_first) {
+            (true, _) => PeerView::Alone,
+            (false, true) => PeerView::Agreed,
+            (false, false) => PeerView::Opposed,
+        };
+        if active.up
+            && unreachable.contains(&active.name)
+            && self.unattended.step(SOUND, peers, has_quorum)
+        {
             tracing::warn!(machine = active.name, "taking over from an unreachable machine");
             context.order(|orders| orders.take_over = true);
         }

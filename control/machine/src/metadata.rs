@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use quorate_api::operation::Record;
 use quorate_cluster::compute::ComputeSettings;
+use quorate_cluster::internal::region_founding::RegionFounding;
 use quorate_cluster::internal::superseding::SupersedingRegions;
 use quorate_cluster::regions::RegionList;
 use quorate_core::id::SEGMENTS_MAX;
@@ -46,6 +47,8 @@ pub(crate) struct Metadata {
     pub(crate) regions: Option<RegionList>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) superseding: Option<SupersedingRegions>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) region_founding: Option<RegionFounding>,
     /// What the database needs of a machine. It is untyped, because later versions may add kinds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) requirements: Option<serde_json::Value>,

@@ -5,6 +5,7 @@ pub mod founding;
 pub mod offers;
 pub mod takeover;
 pub mod tenure;
+pub mod unattended;
 
 /// A rule that a model switches off, to show that it detects the consequence.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
@@ -39,6 +40,12 @@ pub enum PlaneBug {
     HigherGenerationWins,
     /// A rebuilt or reverted primary region is followed.
     SourceNotChecked,
+    /// Regions do not compare their foundings.
+    FoundingsNotCompared,
+    /// A supervisor that reaches no other never takes over.
+    NeverAlone,
+    /// A supervisor that reaches no other takes over repeatedly.
+    AloneRepeatedly,
 }
 
 /// The seeded bug of a model.

@@ -3,7 +3,7 @@
 use std::os::unix::net::UnixStream;
 
 use quorate_core::global::{Offer, RegionRefusal};
-use quorate_core::id::RegionId;
+use quorate_core::id::{InstanceId, RegionId};
 use quorate_core::lsn::Lsn;
 use quorate_fs::layout::SUPERBLOCK;
 use quorate_plane::internal::SOUND;
@@ -61,6 +61,12 @@ pub fn send(
 #[must_use]
 pub fn fall_back(gate: &LagGate, region: RegionId, kept: Lsn) -> bool {
     gate.fall_back(region, kept)
+}
+
+/// Returns the first writer of the volume, if `region` is the first region of its database.
+#[must_use]
+pub fn founder(region: &LocalRegion) -> Option<InstanceId> {
+    region.founder.filter(|_| region.status().database == region.id)
 }
 
 impl LocalRegion {

@@ -5,7 +5,7 @@ use std::sync::Mutex;
 
 use quorate_core::epoch::VolumeEpoch;
 use quorate_core::global::{Point, Region, RegionState, Role};
-use quorate_core::id::{PageId, RegionId};
+use quorate_core::id::{InstanceId, PageId, RegionId};
 use quorate_core::lsn::Lsn;
 use quorate_fs::layout::SUPERBLOCK;
 use quorate_runtime::tls::Access;
@@ -23,6 +23,8 @@ const UNKNOWN_TIME: i64 = 0;
 #[derive(Debug)]
 pub struct LocalRegion {
     pub(crate) id: RegionId,
+    /// The first writer of its volume.
+    pub(crate) founder: Option<InstanceId>,
     pub(crate) storage: Storage,
     /// Locked for the whole of each write of the region's state.
     pub(crate) current: Mutex<Current>,
@@ -81,10 +83,18 @@ impl LocalRegion {
         let read = storage.read(&[SUPERBLOCK], Consistency::Snapshot)?.pop();
         let (bytes, lsn) = read.map(|page| (page.bytes, page.lsn)).unwrap_or_default();
         let StatePage { state, time } = StatePage::decode(id, &bytes, volume.vdl() == Lsn::ZERO)?;
-        let machine = Region::new(id, storage.history()?, state, lsn.unwrap_or_default());
+        let history = storage.history()?;
+        let founder = history.ranges().first().map(|range| range.epoch().instance());
+        let machine = Region::new(id, history, state, lsn.unwrap_or_default());
         storage.volume.hold(machine.hold());
         let current = Current { machine, time, session: 0 };
-        Ok(Self { id, storage, status: Mutex::new(current.status()), current: Mutex::new(current) })
+        Ok(Self {
+            id,
+            founder,
+            storage,
+            status: Mutex::new(current.status()),
+            current: Mutex::new(current),
+        })
     }
 
     /// Returns the region's identity.

@@ -152,3 +152,36 @@ fn both_regions_warn_of_what_the_secondary_lacks() {
         wait_long_until("it warns", || region.status()["problem"].to_string().contains("plpgsql"));
     }
 }
+
+#[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
+fn a_failback_is_refused_while_a_bounded_region_has_later_commits() {
+    let [east, west, north] = three("bounded-failback");
+    east.add("west", &west, &[]);
+    east.add("north", &north, &[]);
+    let east = east.down();
+    west.run(&["region", "failover"]);
+    west.run(&["region", "set", "north", "--max-loss", "0s"]);
+    wait_long_until("the bound applies", || north.status()["max_loss_seconds"] == 0);
+    west.down();
+    Region::start(east, ALONE).refuses(&["region", "failover"], "commits that this one lacks");
+}
+
+#[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
+fn a_promoted_region_of_another_founding_is_not_followed() {
+    require::postgres();
+    let east = Region::primary("founding-east", ALONE);
+    let west = Region::empty("founding-west", ALONE);
+    east.add("west", &west, &[]);
+    let [own, copied] = [&east, &west].map(|region| region.home.join("founding.toml"));
+    assert_eq!(fs::read(&own).unwrap(), fs::read(copied).unwrap());
+    let west = west.down();
+    let east = east.down();
+    fs::write(own, "id = '000000000000f00d'").unwrap();
+    let east = Region::start(east, ALONE);
+    east.run(&["region", "failover"]);
+    let west = Region::start(west, ALONE);
+    east.wait_for_peer("west", |peer| peer["problem"].to_string().contains("another database"));
+    assert_eq!(west.status()["generation"], 0);
+}

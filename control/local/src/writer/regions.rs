@@ -16,6 +16,7 @@ use std::time::Duration;
 use quorate_backup::settings::ArchivePolicy;
 use quorate_cluster::Result;
 use quorate_cluster::database_settings::DatabaseSettings;
+use quorate_cluster::internal::region_founding::RegionFounding;
 use quorate_cluster::internal::superseding::SupersedingRegions;
 use quorate_cluster::regions::{PeerState, RegionList, RegionMember, region_of};
 use quorate_core::global::{Offer, Role};
@@ -23,6 +24,7 @@ use quorate_core::id::RegionId;
 use quorate_fs::layout::SUPERBLOCK;
 use quorate_fs::pages::{MountedVolume, Pages};
 use quorate_postgres::forwarded::RemotePrimary;
+use quorate_postgres::internal::requirements::Requirements;
 use quorate_postgres::{REGION_SOCKET, state};
 use quorate_regions::{Channels, LagGate, LocalRegion, stored_role};
 use quorate_runtime::tls::{Access, Settings, Transport};
@@ -34,6 +36,7 @@ use self::outbound::Link;
 use crate::control_socket::ControlListener;
 
 mod compatibility;
+mod founding;
 mod inbound;
 mod monitor;
 mod outbound;
@@ -92,6 +95,7 @@ struct Shared {
     is_primary: bool,
     /// Opened only once it is needed: most databases have one region.
     region: OnceLock<LocalRegion>,
+    founding: OnceLock<RegionFounding>,
     gate: Arc<LagGate>,
     /// Held for the whole of each change of the list, and of the role by an operator.
     changing: Mutex<()>,
@@ -137,6 +141,8 @@ struct Following {
 struct Notice {
     regions: Vec<RegionMember>,
     primary: Option<RemotePrimary>,
+    /// Version 0.1.0 sends none.
+    founding: Option<RegionFounding>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -159,6 +165,7 @@ impl Regions {
             gate: Arc::new(LagGate::new(setup.volume.vdl())),
             setup,
             region: OnceLock::new(),
+            founding: OnceLock::new(),
             changing: Mutex::default(),
             state: Mutex::default(),
             unmounted: Mutex::default(),
@@ -173,6 +180,7 @@ impl Regions {
             state::save_lineage(&shared.setup.sockets, &lineage)?;
         }
         shared.state().superseding = SupersedingRegions::load(&shared.setup.directory)?;
+        Requirements::withdraw(&shared.setup.sockets);
         shared.activate(list);
         if is_primary && shared.setup.has_postgres {
             let own = Arc::downgrade(&shared);

@@ -11,6 +11,7 @@ mod founding;
 mod offers;
 mod takeover;
 mod tenure;
+mod unattended;
 
 /// Checks all properties and witnesses, and returns the number of states.
 fn verify<M>(model: M) -> usize

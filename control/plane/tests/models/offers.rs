@@ -7,7 +7,7 @@ use quorate_core::id::{InstanceId, RegionId};
 use quorate_core::lsn::Lsn;
 use quorate_core::rules::{Bug, Rules};
 use quorate_core::truncation::{History, TruncationRange};
-use quorate_plane::internal::offers::{Mandate, OfferVerdict, judge};
+use quorate_plane::internal::offers::{Mandate, OfferVerdict, are_foreign, judge};
 use quorate_plane::internal::{PlaneBug, SOUND, Seeded};
 use stateright::{Model, Property};
 
@@ -39,6 +39,7 @@ struct Site {
     overruled_by: Option<usize>,
     /// The number of the failover from which it has its role, directly or through switchovers.
     failover: u8,
+    founding: u64,
 }
 
 impl Site {
@@ -84,6 +85,7 @@ struct World {
     required: Commits,
     is_overthrown: bool,
     has_false_base: bool,
+    has_merged: bool,
 }
 
 impl World {
@@ -135,12 +137,24 @@ impl Regions {
         let state = if index == 0 { RegionState::first } else { RegionState::empty }(id(index));
         let region =
             Region::new_under(CoreRules(self.core_bug), id(index), history, state, Lsn::ZERO);
-        Site { region, log: vec![0], is_failover: false, overruled_by: None, failover: 0 }
+        Site {
+            region,
+            log: vec![0],
+            is_failover: false,
+            overruled_by: None,
+            failover: 0,
+            founding: instances[0],
+        }
     }
 
     fn offer(&self, world: &mut World, from: usize, to: usize) -> Option<()> {
         let [source, target] = world.sites.get_disjoint_mut([from, to]).unwrap();
         let offer = source.region.offer(source.vdl())?;
+        if offer.generation != target.region.state().generation()
+            && are_foreign(self.bug, Some(source.founding), Some(target.founding))
+        {
+            return None;
+        }
         let admission = target.region.admit(&offer).ok()?;
         let is_overruled = target.overruled_by == Some(from);
         let mandate = Mandate { is_failover: target.is_failover, is_overruled };
@@ -149,6 +163,7 @@ impl Regions {
             OfferVerdict::SaveFirst(lsn) => world.saved |= target.at(lsn).unwrap(),
             OfferVerdict::Accept => {}
         }
+        world.has_merged |= source.founding != target.founding;
         if admission == Admission::StepDown {
             if target.region.is_writable() {
                 world.saved |= target.commits();
@@ -203,6 +218,7 @@ impl Model for Regions {
             required: 0,
             is_overthrown: false,
             has_false_base: false,
+            has_merged: false,
         };
         for to in [1, 1, 2, 2] {
             self.offer(&mut world, 0, to).unwrap();
@@ -270,6 +286,7 @@ impl Model for Regions {
             }),
             Property::<Self>::always("the later failover stays", |_, world| !world.is_overthrown),
             Property::<Self>::always("copies are whole", |_, world| !world.has_false_base),
+            Property::<Self>::always("foundings stay apart", |_, world| !world.has_merged),
             Property::<Self>::sometimes("all follow one primary again", |model, world| {
                 let primaries = world.sites.iter().filter(|site| site.region.term().is_some());
                 world.used == model.bounds && primaries.count() == 1
@@ -287,7 +304,7 @@ const LOSS: Counts = Counts { commits: 2, failovers: 1, switchovers: 0, losses: 
 fn no_offer_overwrites_the_only_copy_or_a_later_failover() {
     let states = [FAILOVERS, SWITCHOVER, MISSED, LOSS]
         .map(|bounds| verify(Regions { bug: SOUND, core_bug: None, bounds }));
-    assert_eq!(states, [6281, 15_443, 38_275, 13_693]);
+    assert_eq!(states, [6281, 15_443, 38_275, 12_039]);
 }
 
 #[test]
@@ -296,6 +313,7 @@ fn each_rule_for_offers_is_needed() {
         (Some(PlaneBug::SecondaryNotSaved), None, LOSS, "a copy stays"),
         (Some(PlaneBug::SourceNotChecked), None, LOSS, "a copy stays"),
         (Some(PlaneBug::HigherGenerationWins), None, MISSED, "the later failover stays"),
+        (Some(PlaneBug::FoundingsNotCompared), None, LOSS, "foundings stay apart"),
         (SOUND, Some(Bug::CommonPointIgnoresBacktrack), LOSS, "copies are whole"),
     ] {
         assert!(violates(Regions { bug, core_bug, bounds }, property), "{bug:?} {core_bug:?}");

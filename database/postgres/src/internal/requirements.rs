@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
+use std::{fs, io};
 
 use quorate_runtime::clock::{Clock, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -22,6 +23,9 @@ const PAUSE_FACTOR: u32 = 100;
 
 /// A check may also have been slow for another reason.
 const PAUSE_MAX: Duration = Duration::from_secs(300);
+
+/// The file next to the sockets of a secondary region's writer that has the primary's needs.
+const RECEIVED_FILE: &str = "requirements";
 
 /// Lists the names as bytes, because each is in the encoding of the database that created it.
 const DATABASES: &str = r"
@@ -228,6 +232,25 @@ impl Requirements {
             }));
         }
         Ok(Self { major: programs.major(), programs: programs.directory().into(), needs })
+    }
+
+    /// Publishes the needs that a secondary region has received. It cannot gather them itself,
+    /// because some are those of the primary's machine.
+    pub fn publish(&self, sockets: &Path) -> io::Result<()> {
+        let path = sockets.with_file_name(RECEIVED_FILE);
+        let new = path.with_extension("new");
+        fs::write(&new, serde_json::to_vec(self)?).and_then(|()| fs::rename(new, path))
+    }
+
+    /// Removes what an earlier epoch has published.
+    pub fn withdraw(sockets: &Path) {
+        let _ = fs::remove_file(sockets.with_file_name(RECEIVED_FILE));
+    }
+
+    /// Returns what [`Self::publish`] has written.
+    #[must_use]
+    pub fn received(sockets: &Path) -> Option<Self> {
+        serde_json::from_slice(&fs::read(sockets.with_file_name(RECEIVED_FILE)).ok()?).ok()
     }
 
     /// Fails if a database has not responded.

@@ -56,9 +56,8 @@ impl Shared {
     fn check(&self, regions: &[RegionMember], found: &Requirements) {
         let question = Question { requirements: Some(found.check().0), failover: None };
         for region in regions {
-            // An answer without regions stands for a closed connection.
             if let Ok(standing) = self.ask(region, &question)
-                && !standing.regions.is_empty()
+                && standing.is_answer()
             {
                 self.with_link(region.id(), |link| link.incompatibility = standing.incompatibility);
             }

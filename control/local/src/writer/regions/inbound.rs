@@ -78,13 +78,17 @@ impl RegionHost for Shared {
 impl Shared {
     /// Takes what the session on `stream` has learned about the primary region.
     fn observe(&self, upstream: &Upstream, stream: &Arc<UnixStream>) {
-        let Ok(Notice { regions, primary }) = serde_json::from_str(&upstream.notice) else {
+        let Ok(Notice { regions, primary, founding }) = serde_json::from_str(&upstream.notice)
+        else {
             return;
         };
         let changing = lock(&self.changing);
         // A promotion or a removal has ended the session.
         if self.has_term() || self.others().is_empty() {
             return;
+        }
+        if let Some(founding) = self.founding().or(founding) {
+            self.adopt_founding(founding);
         }
         let (stream, channels) = (Arc::clone(stream), Arc::clone(&upstream.channels));
         let (mut primary, mut state) = (primary.filter(|_| upstream.has_caught_up), self.state());

@@ -146,12 +146,13 @@ impl Shared {
         let RegionSetup { sockets, opened, .. } = &self.setup;
         let lineage = format!("{}.{}", self.generation(), opened.kept_since.counter());
         let primary = RemotePrimary::describe(sockets, lineage);
+        let founding = self.founding();
         let mut state = self.state();
         let mut regions = state.list.regions.clone();
         for region in &mut regions {
             region.is_catching_up |= self.gate.lag(region.id()).lacks_unbounded;
         }
-        let notice = Notice { regions, primary };
+        let notice = Notice { regions, primary, founding };
         let notice = serde_json::to_string(&notice).unwrap_or_default();
         if *state.notice != notice {
             state.notice = notice.into();

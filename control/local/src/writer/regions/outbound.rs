@@ -34,6 +34,8 @@ pub(super) struct Link {
     pub(super) problem: Option<String>,
     /// What it lacked when it was last asked.
     pub(super) incompatibility: Option<String>,
+    /// Whether its last answer named another founding.
+    pub(super) is_foreign: bool,
     pub(super) has_taken_over: bool,
 }
 
@@ -122,6 +124,9 @@ impl Shared {
         let registered = stream.try_clone()?;
         self.with_link(id, |link| link.stream = Some(registered));
         let own_generation = self.generation();
+        if generation != own_generation {
+            self.require_same_founding(region)?;
+        }
         if generation > own_generation {
             self.set_superseding(own_generation, id, true);
         }
@@ -140,6 +145,7 @@ impl Shared {
                 }
             });
         if matches!(outcome, Err(RegionError::RefusedByPeer(RegionRefusal::Conflict))) {
+            self.require_same_founding(region)?;
             self.set_superseding(own_generation, id, true);
         }
         Ok(outcome?)

@@ -6,7 +6,7 @@ use std::sync::{Arc, MutexGuard};
 use quorate_cluster::Result;
 use quorate_cluster::regions::{PeerState, RegionList, RegionMember};
 use quorate_cluster::restore::WallTime;
-use quorate_core::global::Role;
+use quorate_core::global::{Point, Role};
 use quorate_postgres::internal::requirements::Requirements;
 use quorate_regions::RegionStatus;
 use quorate_wire::config::VolumeId;
@@ -217,18 +217,30 @@ impl Handler<'_> {
     fn consult_others(&self) -> Result<u64> {
         let shared = self.shared;
         let mut awaited = shared.others();
+        let presumed_lost = match self.status.role {
+            Role::Secondary { source, .. } => Some(source.region),
+            Role::HandingOver { to, .. } => Some(to),
+            // A region can only have followed another primary if there are three.
+            Role::Empty | Role::Primary { .. } => {
+                awaited.first().filter(|_| awaited.len() == 1).map(RegionMember::id)
+            }
+        };
         awaited.retain(|region| {
-            let Role::Secondary { source, .. } = self.status.role else { return false };
-            region.max_loss_seconds.is_some() && region.id() != source.region
+            region.max_loss_seconds.is_some() && Some(region.id()) != presumed_lost
         });
         let others = shared.survey(awaited);
         // Read last: while the old primary runs, all positions advance.
         let own = shared.open_region()?.status().position.map(|(point, _)| point);
-        let is_secondary = matches!(self.status.role, Role::Secondary { .. });
-        let ahead = others.iter().filter(|(_, other)| other.is_bounded && other.position > own);
-        if let Some((region, _)) =
-            ahead.max_by_key(|(_, other)| other.position).filter(|_| is_secondary)
-        {
+        let is_missing = |point: Point| {
+            if matches!(self.status.role, Role::Secondary { .. }) {
+                return Some(point) > own;
+            }
+            point.term.region != shared.id && point.term.generation >= self.status.generation
+        };
+        let ahead = others
+            .iter()
+            .filter(|(_, other)| other.is_bounded && other.position.is_some_and(is_missing));
+        if let Some((region, _)) = ahead.max_by_key(|(_, other)| other.position) {
             let name = &region.name;
             return Err(format!(
                 "region `{name}` has a bound on loss, and commits that this one lacks. Nothing has \

@@ -6,6 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use quorate_cluster::Result;
+use quorate_cluster::internal::region_founding::RegionFounding;
 use quorate_cluster::poll::retry;
 use quorate_cluster::regions::RegionMember;
 use quorate_core::global::{Point, Role};
@@ -48,7 +49,15 @@ pub(super) struct Standing {
     pub(super) is_bounded: bool,
     /// Why it does not meet the requirements.
     pub(super) incompatibility: Option<String>,
-    pub(super) regions: Vec<RegionMember>,
+    pub(super) founding: Option<RegionFounding>,
+    regions: Vec<RegionMember>,
+}
+
+impl Standing {
+    /// Returns false if this stands for a connection that was closed without an answer.
+    pub(super) fn is_answer(&self) -> bool {
+        !self.regions.is_empty()
+    }
 }
 
 impl Shared {
@@ -57,6 +66,12 @@ impl Shared {
             return Standing::default();
         };
         let incompatibility = question.requirements.as_ref().and_then(|needed| needed.check().1);
+        if let Some(requirements) = &question.requirements
+            && let Err(error) = requirements.publish(&self.setup.sockets)
+        {
+            tracing::warn!(%error, "cannot publish what the database needs");
+        }
+        let founding = self.founding();
         let mut state = self.state();
         // A part of the needs can show that something is lacking, but not that nothing is.
         let needed = question.requirements.as_ref();
@@ -76,6 +91,7 @@ impl Shared {
             is_bounded: own
                 .is_some_and(|own| own.max_loss_seconds.is_some() && !own.is_catching_up),
             incompatibility: state.incompatibility.clone(),
+            founding,
             regions: state.list.regions.clone(),
         }
     }
@@ -113,6 +129,7 @@ impl Shared {
             let timeout = if awaited.is_empty() { SURVEY_TIMEOUT } else { AWAITED_TIMEOUT };
             let Ok((region, standing)) = answers.recv_timeout(timeout) else { return found };
             awaited.retain(|other| other.id() != region.id());
+            let standing = standing.filter(|other| !self.is_foreign(other));
             found.extend(standing.map(|standing| (region, standing)));
         }
     }
