@@ -370,9 +370,7 @@ pub(crate) fn fail_over(dir: &ClusterDir, notify: Notify<'_>) -> Result<Promotio
     };
     let was_primary = before.role == RegionRole::Primary;
     if was_primary {
-        notify(
-            "this region was the primary already. If another is to take over, run the command there",
-        );
+        notify("this was already the primary region. To promote another, run the command there");
     } else if let Some(problem) = &before.problem {
         notify(&format!("warning: {problem}"));
     }

@@ -75,8 +75,8 @@ pub fn judge<R: Rules>(
     }
 }
 
-/// Returns whether two regions are known to come from different foundings. [`judge`] recognizes that
-/// only within one generation, so a primary checks this before an offer to another generation.
+/// Returns whether two regions are known to come from different foundings. [`judge`] recognizes
+/// that only within one generation, so a primary checks this before an offer to another generation.
 #[must_use]
 pub fn are_foreign<Id: PartialEq>(bug: Seeded, own: Option<Id>, other: Option<Id>) -> bool {
     own.zip(other).is_some_and(|(own, other)| own != other)
