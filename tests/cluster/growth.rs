@@ -556,6 +556,7 @@ fn stalled_growth_is_reported() {
     wait_until("the status names the cause", || {
         String::from_utf8_lossy(&quorate(&directory, &["status"]).stdout).contains("must grow")
     });
+    assert_eq!(groups(&mut connect(&cluster)), 1);
     drop(cluster);
     fs::remove_dir_all(&directory).unwrap();
 }

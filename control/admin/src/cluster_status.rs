@@ -14,6 +14,7 @@ use quorate_runtime::hosts;
 use quorate_runtime::tls::Access;
 use quorate_volume::client::{Client, ClientError};
 use quorate_volume::cluster_file::{ClusterFile, Member};
+use quorate_volume::internal::stalled_group;
 use quorate_volume::membership::in_flight;
 use quorate_volume::status;
 use quorate_wire::memory::Memory;
@@ -229,6 +230,7 @@ pub struct ActiveWriter {
 struct WriterReply {
     status: WriterStatus,
     members: VolumeMembers,
+    stalled: Option<PgId>,
 }
 
 impl From<VolumeEpoch> for Epoch {
@@ -275,12 +277,11 @@ pub fn examine(file: &ClusterFile) -> ClusterStatus {
             _ => others.extend(writer.replace(next)),
         }
     }
-    let (member, mut writer) = match writer {
+    let (member, writer) = match writer {
         Some((member, response)) => (member, response.map_err(describe)),
         None => (&file.writer, Err("no writer is running".into())),
     };
-    let groups = writer.as_mut().ok().map(|reply| &mut reply.status.groups);
-    let stalled = groups.and_then(|groups| groups.pop_if(|group| group.segments.is_empty()));
+    let stalled = writer.as_ref().ok().and_then(|reply| reply.stalled);
     let others = others.into_iter().map(|(member, response)| OtherWriter {
         name: member.name.clone(),
         address: member.address,
@@ -322,7 +323,7 @@ pub fn examine(file: &ClusterFile) -> ClusterStatus {
     nodes.sort_by(|one, other| (&one.zone, &one.name).cmp(&(&other.zone, &other.name)));
     let writer = active_writer(member, writer, has_quorums && stalled.is_none(), pgcl);
     let verdict = match stalled.filter(|_| has_quorums) {
-        Some(GroupStatus { group, .. }) => {
+        Some(group) => {
             let cause = format!("the volume must grow, but cannot create {group} on four nodes");
             Verdict::new(Severity::Bad, format!("Writes blocked: {cause}"))
         }
@@ -430,7 +431,11 @@ fn describe(inactive: Inactive) -> String {
 fn query_writer(address: SocketAddr, access: &Access) -> Result<WriterReply, Inactive> {
     let ask = || {
         let mut client = Client::connect(address, access, RESPONSE_TIMEOUT)?;
-        Ok(WriterReply { status: client.status()?, members: client.members()? })
+        Ok(WriterReply {
+            status: client.status()?,
+            members: client.members()?,
+            stalled: stalled_group(&client),
+        })
     };
     ask().map_err(|error| {
         if matches!(error, ClientError::Hello(HelloRefusal::Standby)) {

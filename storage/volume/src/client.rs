@@ -147,6 +147,8 @@ pub struct Client {
     welcome: ClientWelcome,
     last: u64,
     patience: Duration,
+    /// See [`crate::internal::stalled_group`].
+    pub(crate) stalled_group: Option<PgId>,
 }
 
 impl Client {
@@ -174,7 +176,7 @@ impl Client {
             (Envelope::Refused(refusal), _) => return Err(ClientError::Hello(refusal)),
             _ => return Err(ClientError::Unexpected),
         };
-        Ok(Self { connection, address, welcome, last: 0, patience })
+        Ok(Self { connection, address, welcome, last: 0, patience, stalled_group: None })
     }
 
     /// Connects to the writer of `epoch` in this process, which listens at `address`.
@@ -363,7 +365,11 @@ impl Client {
             }
             Answer::Reader(status) => Outcome::Reader(status),
             Answer::Refused(refusal) => Outcome::Refused(refusal),
-            Answer::Status(status) => Outcome::Status(status),
+            Answer::Status(mut status) => {
+                let stalled = status.groups.pop_if(|last| last.segments.is_empty());
+                self.stalled_group = stalled.map(|last| last.group);
+                Outcome::Status(status)
+            }
             Answer::Written(committed) => Outcome::Written(committed),
             Answer::Members(members) => Outcome::Members(members),
             Answer::Stepped(stepped) => Outcome::Stepped(stepped),

@@ -146,7 +146,17 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
     fn tell_status(&mut self, token: Token, ticket: Ticket) {
         let answer = match (self.over(), self.status()) {
             (Some(error), _) => Answer::Refused(error.into()),
-            (None, Some(status)) => Answer::Status(Box::new(status)),
+            (None, Some(mut status)) => {
+                if let Some(writer) = self.writer.as_ref().filter(|_| self.is_growth_stalled()) {
+                    let group = PgId::new(writer.geometry().groups_count());
+                    status.groups.push(GroupStatus {
+                        group,
+                        pgcl: Lsn::ZERO,
+                        segments: Vec::new(),
+                    });
+                }
+                Answer::Status(Box::new(status))
+            }
             (None, None) => Answer::Refused(ClientRefusal::Stopped),
         };
         self.outbox.replies.push((token, ClientReply { ticket, answer }, Vec::new()));
@@ -190,11 +200,6 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
     pub fn status(&self) -> Option<WriterStatus> {
         let writer = self.writer.as_ref()?;
         let groups = writer.geometry().groups().filter_map(|group| self.group_status(group));
-        let stalled = self.is_growth_stalled().then(|| GroupStatus {
-            group: PgId::new(writer.geometry().groups_count()),
-            pgcl: Lsn::ZERO,
-            segments: Vec::new(),
-        });
         Some(WriterStatus {
             epoch: writer.epoch(),
             recovery_point: self.recovery_point,
@@ -202,7 +207,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
             vdl: writer.vdl()?,
             tail: writer.tail()?,
             allowance: writer.allowance()?,
-            groups: groups.chain(stalled).collect(),
+            groups: groups.collect(),
             connections: self.callers.len() as u64,
             writes_under_way: self.commits.len() as u64,
             writes_waiting: self.writes.len() as u64,
