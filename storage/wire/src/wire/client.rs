@@ -362,8 +362,8 @@ pub struct WriterStatus {
     pub tail: Lsn,
     /// How many more LSNs may be allocated before the VDL advances.
     pub allowance: u64,
-    /// The protection groups, by number. While growth is stalled, the group that writes wait for is
-    /// the last, and has no segments.
+    /// The protection groups, by number. On the wire, a group without segments follows them while
+    /// growth is stalled. The volume's client removes it.
     #[serde(deserialize_with = "list::deserialize_at_most::<_, _, GROUPS_MAX>")]
     pub groups: Vec<GroupStatus>,
     /// How many clients are connected.
