@@ -28,7 +28,7 @@ use quorate_fs::mounting::{MountOptions, Mounting};
 use quorate_fs::overlay::{Overlay, Snapshot};
 use quorate_fs::pinned::Pinned;
 use quorate_fs::source::Source;
-use quorate_postgres::internal::activity;
+use quorate_postgres::internal::{activity, replica_refusal};
 use quorate_postgres::pause::{Hold, is_paused};
 use quorate_postgres::replica::{self, ReadReplica, ReplicaOptions, Upstream, Waiting};
 use quorate_postgres::state::{self, is_importing};
@@ -278,6 +278,7 @@ impl ReplicaProcess<'_> {
                     thread::sleep(POLL_INTERVAL);
                 }
             });
+            let mut logged = None;
             // A server exits with the thread that started it, so this one starts them all.
             while !stop.is_over() {
                 let is_draining = self.is_draining();
@@ -291,11 +292,18 @@ impl ReplicaProcess<'_> {
                     continue;
                 };
                 match self.replace(&programs, &stop, &slots, &publisher, slot) {
-                    Ok(()) => (0..2).for_each(|slot| self.publish_problem(slot, None)),
+                    Ok(()) => {
+                        logged = None;
+                        (0..2).for_each(|slot| self.publish_problem(slot, None));
+                    }
                     Err(_) if stop.is_over() || self.is_draining() => {}
                     Err(error) => {
-                        tracing::warn!(%error, "cannot start the replica");
-                        self.publish_problem(slot, Some(&error.to_string()));
+                        let problem = Some(error.to_string());
+                        if problem != logged {
+                            tracing::warn!(%error, "cannot start the replica");
+                        }
+                        self.publish_problem(slot, problem.as_deref());
+                        logged = problem;
                         thread::sleep(RETRY_DELAY);
                     }
                 }
@@ -373,7 +381,12 @@ impl ReplicaProcess<'_> {
         };
         Waiting::Primary.publish(&slot.join(SOCKETS));
         let leader = loop {
-            match primary() {
+            let open = primary();
+            // A writer publishes this before it opens.
+            if let Some(reason) = replica_refusal::load(&writers) {
+                return Err(reason.into());
+            }
+            match open {
                 Some(leader) => break leader,
                 None if stop.is_over() || self.is_draining() => {
                     return Err(PostgresError::Ended.into());

@@ -155,6 +155,9 @@ pub(crate) fn refresh(context: &Arc<Context>) -> Option<JoinHandle<()>> {
 /// Publishes what this machine lacks, and returns when to check again.
 pub(crate) fn check_own(context: &Context) -> Duration {
     let found = recorded(context).map(|all| {
+        if let Err(error) = all.store(&context.dir.directory) {
+            tracing::warn!(%error, "cannot store what the database needs");
+        }
         let (met, lack) = all.check();
         (all.sorts_differently(&met), lack)
     });

@@ -3,6 +3,7 @@
 pub mod disk_history;
 pub mod founding;
 pub mod offers;
+pub mod succession;
 pub mod takeover;
 pub mod tenure;
 pub mod unattended;
@@ -38,6 +39,10 @@ pub enum PlaneBug {
     SecondaryNotSaved,
     /// A higher generation always replaces a primary region.
     HigherGenerationWins,
+    /// A secondary region leaves its primary for any higher generation.
+    SecondaryFollowsAnyFailover,
+    /// A failover replaces only the primaries that respond to it.
+    RivalsForgotten,
     /// A rebuilt or reverted primary region is followed.
     SourceNotChecked,
     /// Regions do not compare their foundings.

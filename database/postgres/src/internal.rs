@@ -2,6 +2,7 @@
 
 pub mod activity;
 pub mod postmaster;
+pub mod replica_refusal;
 pub mod requirements;
 
 pub use crate::restore_points::ambiguity::{Ambiguity, ambiguity};

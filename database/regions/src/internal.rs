@@ -20,7 +20,7 @@ pub trait RegionHost {
     /// Answers a question that another region has sent with [`ask`].
     fn answer(&self, question: &str) -> String;
 
-    /// Returns whether `region` has announced a failover since this one became the primary.
+    /// Returns whether `region` has shown that it was promoted after this one's primary.
     fn is_overruled_by(&self, region: RegionId) -> bool;
 
     /// Saves the volume's state at `lsn` outside the volume.

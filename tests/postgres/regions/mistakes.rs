@@ -1,13 +1,14 @@
 //! Failovers to the wrong region, and regions that return with an outdated view.
 
 use std::fs;
+use std::path::PathBuf;
 use std::process::Command;
 
 use super::{ROWS, Region};
 use crate::support::cluster::Up;
 use crate::support::machines::output_of;
 use crate::support::postgres::status;
-use crate::support::{PROGRAM, directory, require, text, unused_path, wait_long_until};
+use crate::support::{PROGRAM, directory, require, run, text, unused_path, wait_long_until};
 
 const ALONE: &[&str] = &["--no-standby"];
 
@@ -104,9 +105,11 @@ fn a_failover_back_to_a_primary_that_missed_the_first_one_is_kept() {
     let east = Region::start(east, ALONE);
     east.run(&["region", "failover"]);
     east.query("insert into t values (1)");
+    east.run(&["pg", "reader", "add"]);
     let west = Region::start(west, ALONE);
     wait_long_until("they contest", || east.status()["problem"].is_string());
     wait_long_until("it stops answering", || status(&east.home)["answers"] == false);
+    east.wait_for_replica_refusal("another region may be the primary");
 
     // It remembers that without the other region.
     let west = west.down();
@@ -115,9 +118,40 @@ fn a_failover_back_to_a_primary_that_missed_the_first_one_is_kept() {
     assert_eq!(status(&east.home)["answers"], false);
     let west = Region::start(west, ALONE);
     wait_long_until("the other does too", || west.status()["problem"].is_string());
+
+    // The choice holds although the other region misses it.
+    let west = west.down();
     east.run(&["region", "failover"]);
+    east.wait_for_replica("1");
+    let west = Region::start(west, ALONE);
     east.wait_until_caught_up("west");
     assert_eq!(west.query(ROWS), "1");
+}
+
+#[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
+fn a_secondary_region_keeps_a_failover_from_an_old_primary_of_a_higher_generation() {
+    let [east, west, north] = three("repeated");
+    east.add("west", &west, &["--primary-name", "east"]);
+    east.add("north", &north, &[]);
+    let [west, north] = [west, north].map(Region::down);
+    east.wait_for_peer("west", |peer| peer["state"] == "disconnected");
+    for _ in 0..2 {
+        east.run(&["region", "failover"]);
+    }
+    let east = east.down();
+    let [west, north] = [west, north].map(|home| Region::start(home, ALONE));
+    west.run(&["region", "failover"]);
+    west.query("insert into t values (1)");
+    west.wait_until_caught_up("north");
+    west.down();
+
+    let east = Region::start(east, ALONE);
+    wait_long_until("the old primary is contested", || east.status()["problem"].is_string());
+    assert_eq!(north.status()["primary"], "west");
+    north.run(&["region", "failover"]);
+    north.wait_until_caught_up("east");
+    assert_eq!(east.query(ROWS), "1");
 }
 
 #[test]
@@ -140,17 +174,37 @@ fn a_failover_in_the_primary_keeps_the_bound_of_a_disconnected_region() {
 fn both_regions_warn_of_what_the_secondary_lacks() {
     require::postgres();
     let east = Region::primary("lacking-east", ALONE);
-    let home = directory("regions-lacking-west");
-    let mut command = Command::new("unshare");
-    let hide = r#"mount -t tmpfs tmpfs "$(pg_config --sharedir)/extension" && exec "$0" "$@""#;
-    command.args(["--mount", "sh", "-c", hide, PROGRAM, "up", "--json", "--secondary"]);
-    command.args(["--postgres=0", "--readers-port=0", "--dir", text(&home)]).args(ALONE);
-    let west = Region { up: Up::spawn(&home, command), home };
-    wait_long_until("it is up", || west.status()["role"] == "empty");
+    east.query(r#"create table names (name text collate "und-x-icu" primary key)"#);
+    let other_icu = r#"printf '#!/bin/sh\necho libicui18n.so.1\n' >"$HOME/ldd"
+        chmod 755 "$HOME/ldd"; mount --bind "$HOME/ldd" "$(command -v ldd)""#;
+    let no_extensions = r#"mount -t tmpfs tmpfs "$(pg_config --sharedir)/extension""#;
+    let scratch = directory("regions-lacking-scratch");
+    let start = |home: PathBuf, change: &str| {
+        let script = format!("{change}\nexec \"$0\" \"$@\"");
+        let mut command = Command::new("unshare");
+        command.env("HOME", &scratch).args(["--mount", "sh", "-ec", &script, PROGRAM, "up"]);
+        command.args(["--json", "--secondary", "--readers=1", "--postgres=0", "--readers-port=0"]);
+        command.args(["--dir", text(&home)]).args(ALONE);
+        let region = Region { up: Up::spawn(&home, command), home };
+        wait_long_until("it is up", || {
+            let printed = run(&region.arguments(&["region", "status"]));
+            printed.status.success()
+        });
+        region
+    };
+    let await_warning = |region: &Region, lack: &str| {
+        wait_long_until("it warns", || region.status()["problem"].to_string().contains(lack));
+    };
+    let west = start(directory("regions-lacking-west"), other_icu);
     east.add("west", &west, &[]);
-    for region in [&east, &west] {
-        wait_long_until("it warns", || region.status()["problem"].to_string().contains("plpgsql"));
-    }
+    await_warning(&east, "sorts text");
+    await_warning(&west, "sorts text");
+    west.wait_for_replica_refusal("glibc or ICU differs");
+
+    // It knows the needs without the primary region.
+    let west = west.down();
+    east.down();
+    await_warning(&start(west, no_extensions), "plpgsql");
 }
 
 #[test]

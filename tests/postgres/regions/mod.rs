@@ -99,6 +99,14 @@ impl Region {
         wait_long_until("the replica has the rows", || query_replica(&self.home, &sql) == rows);
     }
 
+    /// Waits until the replica of this region does not run, because of `cause`.
+    fn wait_for_replica_refusal(&self, cause: &str) {
+        wait_long_until("the replica is refused", || {
+            let replica = &status(&self.home)["readers"]["servers"][0];
+            replica["problem"].to_string().contains(cause) && replica["answers"] == false
+        });
+    }
+
     /// Restores the state that this region has last saved, and returns its rows.
     fn saved_rows(&self, name: &str) -> String {
         let lost = self.status()["lost_commits"].clone();

@@ -1,11 +1,12 @@
-//! A primary region's record of the regions that know another primary. It keeps the region from
-//! committing after a restart, when those regions may be out of reach.
+//! A region's record of other primaries. After a restart, when the other regions may be out of
+//! reach, it keeps a contested primary from committing, and a settled contest from starting again.
 
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::Path;
 
 use quorate_core::id::RegionId;
+use quorate_plane::internal::succession::Succession;
 use quorate_runtime::config_file::{self, ConfigFileError};
 use quorate_wire::config::VolumeId;
 use serde::{Deserialize, Serialize};
@@ -15,13 +16,18 @@ const FILE: &str = "superseding.toml";
 /// The record. Of two copies, the greater one is newer.
 #[derive(Clone, Debug, Default, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub struct SupersedingRegions {
-    /// The region's own generation. A promotion raises that, and so voids the record.
+    /// The region's own generation. A promotion raises that, and so voids `volumes`.
     generation: u64,
     revision: u64,
+    /// The regions that know another primary.
     volumes: BTreeSet<String>,
+    #[serde(default)]
+    succession: Succession<String>,
 }
 
-fn volume_of(region: RegionId) -> String {
+/// Returns the name of `region` in this record.
+#[must_use]
+pub fn volume_of(region: RegionId) -> String {
     VolumeId::new(region.get()).to_string()
 }
 
@@ -64,15 +70,40 @@ impl SupersedingRegions {
         if generation < self.generation || self.contains(generation, region) == is_superseding {
             return false;
         }
-        if generation > self.generation {
-            *self = Self { generation, ..Self::default() };
-        }
-        self.revision += 1;
+        self.revise(generation);
         if is_superseding {
             self.volumes.insert(volume_of(region))
         } else {
             self.volumes.remove(&volume_of(region))
         }
+    }
+
+    /// Returns what the region knows of the promotions of all regions.
+    #[must_use]
+    pub const fn succession(&self) -> &Succession<String> {
+        &self.succession
+    }
+
+    /// Changes that, in a region that has `generation`.
+    pub fn update_succession(
+        &mut self,
+        generation: u64,
+        change: impl FnOnce(&mut Succession<String>),
+    ) {
+        let mut succession = self.succession.clone();
+        change(&mut succession);
+        if generation >= self.generation && succession != self.succession {
+            self.revise(generation);
+            self.succession = succession;
+        }
+    }
+
+    fn revise(&mut self, generation: u64) {
+        if generation > self.generation {
+            self.generation = generation;
+            self.volumes.clear();
+        }
+        self.revision += 1;
     }
 }
 
@@ -95,5 +126,7 @@ mod tests {
 
         let mut record = stored.clone();
         assert!(record.set(3, north, true) && record > stored && !record.contains(3, west));
+        assert!(record.succession().earlier().includes(&volume_of(north), 1));
+        assert_eq!(record.succession().after_failover(&Default::default()).earlier().highest(), 4);
     }
 }

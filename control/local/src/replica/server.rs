@@ -7,6 +7,7 @@ use std::time::Duration;
 use quorate_fs::mounting::Mounting;
 use quorate_fs::overlay::Overlay;
 use quorate_fs::source::{Source, SourceError};
+use quorate_postgres::internal::replica_refusal;
 use quorate_postgres::pause;
 use quorate_postgres::replica::{Lag, ReadReplica, Upstream};
 use quorate_postgres::state::{is_backtracked_since, is_replaced, lineage};
@@ -127,6 +128,9 @@ impl ReplicaServer {
         }
         if let Some(error) = self.mounting.files().failed() {
             return Some(format!("its file system failed: {error}"));
+        }
+        if let Some(reason) = replica_refusal::load(&self.writers) {
+            return Some(reason);
         }
         if is_backtracked_since(&self.writers, self.source().epoch().counter()) {
             return Some(SourceError::Left.to_string());

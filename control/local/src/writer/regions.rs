@@ -24,6 +24,7 @@ use quorate_core::id::RegionId;
 use quorate_fs::layout::SUPERBLOCK;
 use quorate_fs::pages::{MountedVolume, Pages};
 use quorate_postgres::forwarded::RemotePrimary;
+use quorate_postgres::internal::replica_refusal;
 use quorate_postgres::internal::requirements::Requirements;
 use quorate_postgres::{REGION_SOCKET, state};
 use quorate_regions::{Channels, LagGate, LocalRegion, stored_role};
@@ -32,7 +33,9 @@ use quorate_volume::volume::{Opened, VolumeError, VolumeHandle};
 use quorate_wire::identity::CertifiedRole;
 use serde::{Deserialize, Serialize};
 
+use self::compatibility::Compatibility;
 use self::outbound::Link;
+use self::succession::Promotions;
 use crate::control_socket::ControlListener;
 
 mod compatibility;
@@ -43,6 +46,7 @@ mod outbound;
 mod requests;
 mod roles;
 mod saving;
+mod succession;
 mod survey;
 
 pub(super) use self::roles::{follow, hand_over, step_down};
@@ -109,8 +113,8 @@ struct Shared {
 struct State {
     list: RegionList,
     superseding: SupersedingRegions,
-    /// What this secondary region lacked when the primary last asked.
-    incompatibility: Option<String>,
+    /// Whether this secondary region has what the database needs.
+    compatibility: Compatibility,
     /// The connections from this region, while it has a term.
     links: BTreeMap<RegionId, Link>,
     /// The connections from other regions.
@@ -124,7 +128,7 @@ struct State {
     change: Option<Change>,
     /// Why this region cannot step down.
     problem: Option<String>,
-    /// The region that has last announced a failover, and this one's generation then.
+    /// The region that has last shown a later promotion, and this one's generation then.
     overruled: Option<(RegionId, u64)>,
 }
 
@@ -141,8 +145,9 @@ struct Following {
 struct Notice {
     regions: Vec<RegionMember>,
     primary: Option<RemotePrimary>,
-    /// Version 0.1.0 sends none.
+    /// Version 0.1.0 sends neither this nor the next.
     founding: Option<RegionFounding>,
+    promotions: Option<Promotions>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -182,6 +187,9 @@ impl Regions {
         shared.state().superseding = SupersedingRegions::load(&shared.setup.directory)?;
         Requirements::withdraw(&shared.setup.sockets);
         shared.activate(list);
+        if !is_primary {
+            shared.check_stored_needs();
+        }
         if is_primary && shared.setup.has_postgres {
             let own = Arc::downgrade(&shared);
             thread::Builder::new()
@@ -273,6 +281,17 @@ impl Shared {
 
     fn is_closed(&self) -> bool {
         self.is_closed.load(Ordering::SeqCst)
+    }
+
+    /// Returns whether PostgreSQL accepts connections through this writer.
+    fn is_open(&self) -> bool {
+        state::State::load(&self.setup.sockets).is_some_and(|server| server.is_open)
+    }
+
+    /// Stops this region's replicas for `reason`, or lets them run.
+    fn refuse_replicas(&self, reason: Option<&str>) {
+        // The caller repeats this in each round.
+        let _ = replica_refusal::publish(&self.setup.sockets, reason);
     }
 
     /// Returns the region. Only one thread at a time may call this.

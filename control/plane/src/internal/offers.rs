@@ -22,12 +22,12 @@ pub enum OfferVerdict {
     Foreign,
 }
 
-/// What a primary region knows about its own promotion.
+/// What a region knows about the promotion of its primary, which may be the region itself.
 #[derive(Clone, Copy, Debug)]
 pub struct Mandate {
-    /// Whether that was a failover.
+    /// Whether that was a failover. It matters only in the primary.
     pub is_failover: bool,
-    /// Whether the offering region has announced a failover since.
+    /// Whether it precedes the offering region's, by that region's [record](super::succession).
     pub is_overruled: bool,
 }
 
@@ -64,7 +64,15 @@ pub fn judge<R: Rules>(
                     || bug == Some(PlaneBug::SourceNotChecked);
             if is_known { OfferVerdict::Accept } else { OfferVerdict::Foreign }
         }
-        (Role::Secondary { .. }, _) => {
+        (Role::Secondary { source, .. }, _) => {
+            let is_later = source.generation == 0
+                || source.region == offer.lineage.region
+                || mandate.is_overruled
+                || has_followed(offer, Point { term: source, lsn: Lsn::ZERO })
+                || bug == Some(PlaneBug::SecondaryFollowsAnyFailover);
+            if offer.generation > source.generation && !is_later {
+                return OfferVerdict::Contest;
+            }
             let is_kept = |point| has_written(offer, point) || has_passed(offer, region, point);
             let unsaved = position.filter(|anchor| {
                 !is_kept(anchor.point) && bug != Some(PlaneBug::SecondaryNotSaved)

@@ -2,12 +2,13 @@
 //! primary. A copy is one step here: the models of the global database interrupt it.
 
 use quorate_core::epoch::VolumeEpoch;
-use quorate_core::global::{Admission, Progress, Region, RegionState, Role};
+use quorate_core::global::{Admission, Progress, Region, RegionRefusal, RegionState, Role};
 use quorate_core::id::{InstanceId, RegionId};
 use quorate_core::lsn::Lsn;
 use quorate_core::rules::{Bug, Rules};
 use quorate_core::truncation::{History, TruncationRange};
 use quorate_plane::internal::offers::{Mandate, OfferVerdict, are_foreign, judge};
+use quorate_plane::internal::succession::{Promotions, Succession};
 use quorate_plane::internal::{PlaneBug, SOUND, Seeded};
 use stateright::{Model, Property};
 
@@ -36,8 +37,12 @@ struct Site {
     /// Its commits at each LSN.
     log: Vec<Commits>,
     is_failover: bool,
-    overruled_by: Option<usize>,
-    /// The number of the failover from which it has its role, directly or through switchovers.
+    succession: Succession<u64>,
+    /// The last promotion that has contested it, and that which its last failover has replaced.
+    rival: Option<(u64, u64)>,
+    loser: Option<(u64, u64)>,
+    /// The number of the failover from which its primary has its role, directly or through
+    /// switchovers.
     failover: u8,
     founding: u64,
 }
@@ -64,7 +69,20 @@ impl Site {
         self.store(self.commits());
         self.is_failover = is_failover;
         self.failover = failover;
-        self.overruled_by = None;
+        self.loser = self.rival.take().filter(|_| is_failover);
+    }
+
+    /// Returns its primary, and the generation of that.
+    fn promotion(&self) -> (u64, u64) {
+        let state = self.region.state();
+        let source =
+            if let Role::Secondary { source, .. } = state.role { Some(source) } else { None };
+        (source.or(self.region.term()).unwrap().region.get(), state.generation())
+    }
+
+    fn promotions(&self) -> Promotions<u64> {
+        let (primary, generation) = self.promotion();
+        self.succession.earlier().clone().with(primary, generation)
     }
 }
 
@@ -86,6 +104,7 @@ struct World {
     is_overthrown: bool,
     has_false_base: bool,
     has_merged: bool,
+    is_choice_contested: bool,
 }
 
 impl World {
@@ -141,7 +160,9 @@ impl Regions {
             region,
             log: vec![0],
             is_failover: false,
-            overruled_by: None,
+            succession: Succession::default(),
+            rival: None,
+            loser: None,
             failover: 0,
             founding: instances[0],
         }
@@ -155,19 +176,38 @@ impl Regions {
         {
             return None;
         }
-        let admission = target.region.admit(&offer).ok()?;
-        let is_overruled = target.overruled_by == Some(from);
+        let followed = (target.region.state().role != Role::Empty).then(|| target.promotion());
+        let is_overruled = followed.is_some_and(|(primary, generation)| {
+            source.succession.earlier().includes(&primary, generation)
+        });
         let mandate = Mandate { is_failover: target.is_failover, is_overruled };
-        match judge(self.bug, &target.region, mandate, &offer) {
+        let admission = target.region.admit(&offer);
+        let verdict = judge(self.bug, &target.region, mandate, &offer);
+        if verdict == OfferVerdict::Contest
+            || admission == Err(RegionRefusal::Conflict)
+            || target.region.state().generation() > offer.generation
+        {
+            world.is_choice_contested |= source.loser == followed;
+            // Only a later failover reads these.
+            if world.used.failovers < self.bounds.failovers {
+                source.rival = followed;
+                source.succession.contested_by(self.bug, &target.promotions());
+            }
+            return Some(());
+        }
+        let admission = admission.ok()?;
+        match verdict {
             OfferVerdict::Contest | OfferVerdict::Foreign => return None,
             OfferVerdict::SaveFirst(lsn) => world.saved |= target.at(lsn).unwrap(),
             OfferVerdict::Accept => {}
         }
         world.has_merged |= source.founding != target.founding;
+        let is_handing_over = target.region.handover().is_some();
+        world.is_overthrown |= source.failover < target.failover && !is_handing_over;
+        target.failover = source.failover;
         if admission == Admission::StepDown {
             if target.region.is_writable() {
                 world.saved |= target.commits();
-                world.is_overthrown |= source.failover < target.failover;
             }
             target.region.step_down(&offer, target.vdl()).unwrap();
             target.store(target.commits());
@@ -186,20 +226,23 @@ impl Regions {
         let copied = changed(source, plan.source) | changed(target, plan.target);
         world.has_false_base |= (source.commits() ^ target.commits()) & !copied != 0;
         target.region.apply(progress).unwrap();
+        target.succession.follow(source.promotions());
         target.store(source.commits());
         Some(())
     }
 }
 
 fn fail_over(world: &mut World, to: usize, reaches_others: bool) -> Option<()> {
-    let mut heard = 0;
-    for other in (0..3).filter(|other| reaches_others && *other != to) {
-        let other = &mut world.sites[other];
-        heard = other.region.state().generation().max(heard);
-        other.overruled_by = other.region.is_writable().then_some(to);
+    let mut heard = Promotions::default();
+    for other in (0..3).filter(|other| reaches_others || *other == to) {
+        heard.merge(&world.sites[other].promotions());
     }
     let site = &mut world.sites[to];
-    site.region.begin_promotion(heard).ok()?;
+    if let Some(handover) = site.region.handover() {
+        heard = heard.with(handover.to.get(), handover.generation + 1);
+    }
+    site.succession = site.succession.after_failover(&heard);
+    site.region.begin_promotion(site.succession.earlier().highest()).ok()?;
     site.region.promote(true).unwrap();
     world.used.failovers += 1;
     site.become_primary(true, world.used.failovers);
@@ -219,6 +262,7 @@ impl Model for Regions {
             is_overthrown: false,
             has_false_base: false,
             has_merged: false,
+            is_choice_contested: false,
         };
         for to in [1, 1, 2, 2] {
             self.offer(&mut world, 0, to).unwrap();
@@ -287,6 +331,7 @@ impl Model for Regions {
             Property::<Self>::always("the later failover stays", |_, world| !world.is_overthrown),
             Property::<Self>::always("copies are whole", |_, world| !world.has_false_base),
             Property::<Self>::always("foundings stay apart", |_, world| !world.has_merged),
+            Property::<Self>::always("a choice is final", |_, world| !world.is_choice_contested),
             Property::<Self>::sometimes("all follow one primary again", |model, world| {
                 let primaries = world.sites.iter().filter(|site| site.region.term().is_some());
                 world.used == model.bounds && primaries.count() == 1
@@ -298,13 +343,14 @@ impl Model for Regions {
 const FAILOVERS: Counts = Counts { commits: 1, failovers: 2, switchovers: 0, losses: 0 };
 const SWITCHOVER: Counts = Counts { commits: 1, failovers: 1, switchovers: 1, losses: 0 };
 const MISSED: Counts = Counts { commits: 0, failovers: 1, switchovers: 2, losses: 0 };
+const REPEATED: Counts = Counts { commits: 0, failovers: 3, switchovers: 0, losses: 0 };
 const LOSS: Counts = Counts { commits: 2, failovers: 1, switchovers: 0, losses: 1 };
 
 #[test]
 fn no_offer_overwrites_the_only_copy_or_a_later_failover() {
-    let states = [FAILOVERS, SWITCHOVER, MISSED, LOSS]
+    let states = [FAILOVERS, SWITCHOVER, MISSED, REPEATED, LOSS]
         .map(|bounds| verify(Regions { bug: SOUND, core_bug: None, bounds }));
-    assert_eq!(states, [6281, 15_443, 38_275, 12_039]);
+    assert_eq!(states, [5697, 15_229, 74_369, 24_387, 7631]);
 }
 
 #[test]
@@ -313,6 +359,8 @@ fn each_rule_for_offers_is_needed() {
         (Some(PlaneBug::SecondaryNotSaved), None, LOSS, "a copy stays"),
         (Some(PlaneBug::SourceNotChecked), None, LOSS, "a copy stays"),
         (Some(PlaneBug::HigherGenerationWins), None, MISSED, "the later failover stays"),
+        (Some(PlaneBug::SecondaryFollowsAnyFailover), None, REPEATED, "the later failover stays"),
+        (Some(PlaneBug::RivalsForgotten), None, FAILOVERS, "a choice is final"),
         (Some(PlaneBug::FoundingsNotCompared), None, LOSS, "foundings stay apart"),
         (SOUND, Some(Bug::CommonPointIgnoresBacktrack), LOSS, "copies are whole"),
     ] {

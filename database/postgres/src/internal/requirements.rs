@@ -27,6 +27,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(300);
 /// The file next to the sockets of a secondary region's writer that has the primary's needs.
 const RECEIVED_FILE: &str = "requirements";
 
+/// The file in a cluster directory that has the last known needs.
+const STORED_FILE: &str = "requirements.json";
+
 /// Lists the names as bytes, because each is in the encoding of the database that created it.
 const DATABASES: &str = r"
     select coalesce(json_agg(array(
@@ -237,9 +240,28 @@ impl Requirements {
     /// Publishes the needs that a secondary region has received. It cannot gather them itself,
     /// because some are those of the primary's machine.
     pub fn publish(&self, sockets: &Path) -> io::Result<()> {
-        let path = sockets.with_file_name(RECEIVED_FILE);
+        self.write(&sockets.with_file_name(RECEIVED_FILE))
+    }
+
+    /// Keeps the needs in a cluster's `directory`, for a start without the primary region.
+    pub fn store(&self, directory: &Path) -> io::Result<()> {
+        if Self::stored(directory).as_ref() == Some(self) {
+            return Ok(());
+        }
+        self.write(&directory.join(STORED_FILE))
+    }
+
+    /// Returns what [`Self::store`] has written.
+    #[must_use]
+    pub fn stored(directory: &Path) -> Option<Self> {
+        serde_json::from_slice(&fs::read(directory.join(STORED_FILE)).ok()?).ok()
+    }
+
+    fn write(&self, path: &Path) -> io::Result<()> {
         let new = path.with_extension("new");
-        fs::write(&new, serde_json::to_vec(self)?).and_then(|()| fs::rename(new, path))
+        fs::write(&new, serde_json::to_vec(self)?)?;
+        fs::File::open(&new)?.sync_all()?;
+        fs::rename(new, path)
     }
 
     /// Removes what an earlier epoch has published.
@@ -278,6 +300,13 @@ impl Requirements {
         let kept = earlier.filter(|need| is_partial || (keeps_icu && matches!(need, Need::Icu(_))));
         self.needs.extend(kept.cloned());
         self
+    }
+
+    /// Adds the `earlier` needs, if a database has not responded.
+    #[must_use]
+    pub fn completed_by(self, earlier: Option<&Self>) -> Self {
+        let own = [self.clone()];
+        self.confirmed(&own, earlier)
     }
 
     /// Returns whether a machine that has `met` only those needs would misread indexes on text.

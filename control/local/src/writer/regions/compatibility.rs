@@ -5,15 +5,44 @@ use std::sync::Weak;
 use std::thread;
 use std::time::Duration;
 
+use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::regions::{PeerState, RegionMember};
-use quorate_postgres::State;
 use quorate_postgres::internal::requirements::{Requirements, pause_after};
 use quorate_runtime::clock::{Clock, Timestamp};
 
 use super::Shared;
-use super::survey::Question;
+use super::survey::{Question, Standing};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How much sooner a failed check is repeated. A new region's replicas wait for it.
+const RETRY_FACTOR: u32 = 4;
+
+/// How a secondary region's active writer compares with what the database needs.
+#[derive(Debug, Default)]
+pub(super) struct Compatibility {
+    /// The last known needs.
+    needs: Option<Requirements>,
+    /// The first of them that it does not meet.
+    pub(super) lack: Option<String>,
+    sorts_differently: bool,
+    /// Whether the primary sends the needs. Version 0.1.0 does not.
+    pub(super) is_promised: bool,
+}
+
+impl Compatibility {
+    /// Returns why this region's replicas could miss rows.
+    pub(super) fn replica_refusal(&self) -> Option<&'static str> {
+        if self.sorts_differently {
+            return Some(
+                "this region's version of glibc or ICU differs from the primary region's, so index \
+                 scans could miss rows. Hint: install the same version",
+            );
+        }
+        (self.is_promised && self.needs.is_none())
+            .then_some("the primary region has not sent the database's collation versions yet")
+    }
+}
 
 /// Asks the streaming regions periodically, and whenever they change, until the epoch ends.
 pub(super) fn watch(shared: &Weak<Shared>) {
@@ -25,19 +54,18 @@ pub(super) fn watch(shared: &Weak<Shared>) {
         let Some(shared) = shared.upgrade().filter(|shared| !shared.is_closed()) else { return };
         let regions = shared.streaming();
         let started = clock.now();
-        if regions.is_empty()
-            || !State::load(&shared.setup.sockets).is_some_and(|server| server.is_open)
-        {
+        if regions.is_empty() || !shared.is_open() {
             asked.clear();
             continue;
         }
         if regions != asked || started >= due {
             let found = Requirements::gather(&shared.setup.sockets);
-            due = clock.now().after(pause_after(clock.now().since(started)));
-            match found {
-                Ok(found) => shared.check(&regions, &found),
-                Err(error) => tracing::warn!(%error, "cannot list what the database needs"),
-            }
+            let pause = pause_after(clock.now().since(started));
+            let found = found.inspect_err(|error| {
+                tracing::warn!(%error, "cannot list what the database needs");
+            });
+            let is_delivered = found.is_ok_and(|found| shared.check(&regions, &found));
+            due = clock.now().after(if is_delivered { pause } else { pause / RETRY_FACTOR });
         }
         asked = regions;
     }
@@ -53,14 +81,56 @@ impl Shared {
         regions
     }
 
-    fn check(&self, regions: &[RegionMember], found: &Requirements) {
-        let question = Question { requirements: Some(found.check().0), failover: None };
+    /// Returns whether all `regions` were reached.
+    fn check(&self, regions: &[RegionMember], found: &Requirements) -> bool {
+        let needs = found.check().0;
+        // They apply to this region too, once another is the primary.
+        self.store_needs(
+            &needs.clone().completed_by(Requirements::stored(&self.setup.directory).as_ref()),
+        );
+        let question = Question { requirements: Some(needs), replaces: None };
+        let mut is_delivered = true;
         for region in regions {
-            if let Ok(standing) = self.ask(region, &question)
-                && standing.is_answer()
-            {
+            let standing = self.ask(region, &question);
+            is_delivered &= standing.is_ok();
+            if let Some(standing) = standing.ok().filter(Standing::is_answer) {
                 self.with_link(region.id(), |link| link.incompatibility = standing.incompatibility);
             }
         }
+        is_delivered
+    }
+
+    /// Checks this secondary region against the needs that it has last known.
+    pub(super) fn check_stored_needs(&self) {
+        Requirements::stored(&self.setup.directory)
+            .into_iter()
+            .for_each(|needs| self.check_own(needs));
+    }
+
+    /// Checks this secondary region against the needs that the primary has `sent`.
+    pub(super) fn receive_needs(&self, sent: &Requirements) {
+        if let Err(error) = sent.publish(&self.setup.sockets) {
+            tracing::warn!(%error, "cannot publish what the database needs");
+        }
+        let needs = sent.clone().completed_by(self.state().compatibility.needs.as_ref());
+        self.store_needs(&needs);
+        self.check_own(needs);
+    }
+
+    fn store_needs(&self, needs: &Requirements) {
+        // On several machines, the supervisor writes the file from the metadata.
+        if !ClusterDir::new(&self.setup.directory).is_machine()
+            && let Err(error) = needs.store(&self.setup.directory)
+        {
+            tracing::warn!(%error, "cannot store what the database needs");
+        }
+    }
+
+    fn check_own(&self, needs: Requirements) {
+        let (met, lack) = needs.check();
+        let compatibility = &mut self.state().compatibility;
+        compatibility.sorts_differently = needs.sorts_differently(&met);
+        compatibility.lack = lack;
+        compatibility.needs = Some(needs);
     }
 }

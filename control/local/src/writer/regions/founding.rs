@@ -8,7 +8,7 @@ use quorate_plane::internal::offers::are_foreign;
 use quorate_regions::internal::founder;
 
 use super::Shared;
-use super::survey::{Question, Standing};
+use super::survey::Standing;
 
 impl Shared {
     /// Returns the founding, if this region knows it. Only the first region derives it, so the
@@ -39,10 +39,13 @@ impl Shared {
         are_foreign(SOUND, self.founding().as_ref(), other.founding.as_ref())
     }
 
-    /// Fails if `region` belongs to another founding.
-    pub(super) fn require_same_founding(&self, region: &RegionMember) -> Result<()> {
-        let standing = self.ask(region, &Question::default())?;
-        let mut is_foreign = self.is_foreign(&standing);
+    /// Fails if `region`, which has this `standing`, belongs to another founding.
+    pub(super) fn require_same_founding(
+        &self,
+        region: &RegionMember,
+        standing: &Standing,
+    ) -> Result<()> {
+        let mut is_foreign = self.is_foreign(standing);
         self.with_link(region.id(), |link| {
             if standing.is_answer() {
                 link.is_foreign = is_foreign;

@@ -78,10 +78,8 @@ impl RegionHost for Shared {
 impl Shared {
     /// Takes what the session on `stream` has learned about the primary region.
     fn observe(&self, upstream: &Upstream, stream: &Arc<UnixStream>) {
-        let Ok(Notice { regions, primary, founding }) = serde_json::from_str(&upstream.notice)
-        else {
-            return;
-        };
+        let Ok(notice) = serde_json::from_str(&upstream.notice) else { return };
+        let Notice { regions, primary, founding, promotions } = notice;
         let changing = lock(&self.changing);
         // A promotion or a removal has ended the session.
         if self.has_term() || self.others().is_empty() {
@@ -98,6 +96,10 @@ impl Shared {
             state.change.get_or_insert(Change::Lineage);
         }
         state.problem = None;
+        state.compatibility.is_promised = promotions.is_some();
+        if let Some(promotions) = promotions {
+            state.superseding.update_succession(self.generation(), |own| own.follow(promotions));
+        }
         if state.following.replace(Following { stream, channels, primary }).is_none() {
             tracing::info!("following the primary region");
         }

@@ -12,7 +12,6 @@ use quorate_cluster::regions::{
 use quorate_cluster::restore::WallTime;
 use quorate_cluster::{Result, direct};
 use quorate_core::global::Role;
-use quorate_postgres::State as ServerState;
 use quorate_postgres::forwarded::RemotePrimary;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::hosts;
@@ -40,6 +39,8 @@ const CAUGHT_UP: Duration = Duration::from_secs(1);
 /// sooner, and makes it step down.
 const CONTESTED_TIMEOUT: Duration = Duration::from_secs(3);
 
+const CONTESTED: &str = "another region may be the primary, so this region's data may be discarded";
+
 pub(super) fn run(shared: &Arc<Shared>) {
     let (clock, mut listener) = (Clock::start(), None);
     let (mut reloaded, mut published) = (clock.now(), (None, Timestamp::default()));
@@ -55,8 +56,15 @@ pub(super) fn run(shared: &Arc<Shared>) {
             if is_contested || is_reload_due { shared.store_superseding() } else { Ok(()) };
         if !is_contested {
             uncontested = now;
-        } else if stored.is_ok() && now.since(uncontested) >= CONTESTED_TIMEOUT {
+        }
+        let is_overdue = now.since(uncontested) >= CONTESTED_TIMEOUT;
+        if is_overdue && stored.is_ok() {
             shared.stop_answering();
+        }
+        if shared.is_primary {
+            let is_deposed = is_overdue || (is_contested && !shared.is_open());
+            let is_deposed = is_deposed && shared.has_role_of_primary();
+            shared.refuse_replicas(is_deposed.then_some(CONTESTED));
         }
         let maintained = stored.and(shared.maintain_list(is_reload_due));
         let problem = maintained.and(shared.listen(&mut listener)).err();
@@ -100,7 +108,7 @@ impl Shared {
     }
 
     /// Stores the record of superseding regions, or takes over a newer one from another machine.
-    fn store_superseding(&self) -> Result<()> {
+    pub(super) fn store_superseding(&self) -> Result<()> {
         let own = self.state().superseding.clone();
         let stored = own.store(&self.setup.directory)?;
         let mut state = self.state();
@@ -111,11 +119,16 @@ impl Shared {
         Ok(())
     }
 
+    /// Returns false during a switchover, which discards nothing.
+    fn has_role_of_primary(&self) -> bool {
+        self.region.get().is_some_and(|region| matches!(region.status().role, Role::Primary { .. }))
+    }
+
     /// Ends the epoch if this is a contested primary whose PostgreSQL is open. In the next epoch,
     /// its crash recovery waits at the gate.
     fn stop_answering(&self) {
         let Ok(_changing) = self.changing.try_lock() else { return };
-        let is_open = ServerState::load(&self.setup.sockets).is_some_and(|server| server.is_open);
+        let is_open = self.is_open();
         let mut state = self.state();
         if self.is_primary
             && is_open
@@ -147,12 +160,13 @@ impl Shared {
         let lineage = format!("{}.{}", self.generation(), opened.kept_since.counter());
         let primary = RemotePrimary::describe(sockets, lineage);
         let founding = self.founding();
+        let promotions = Some(self.promotions());
         let mut state = self.state();
         let mut regions = state.list.regions.clone();
         for region in &mut regions {
             region.is_catching_up |= self.gate.lag(region.id()).lacks_unbounded;
         }
-        let notice = Notice { regions, primary, founding };
+        let notice = Notice { regions, primary, founding, promotions };
         let notice = serde_json::to_string(&notice).unwrap_or_default();
         if *state.notice != notice {
             state.notice = notice.into();
@@ -184,7 +198,7 @@ impl Shared {
         });
         let rival = rival.filter(|_| role == RegionRole::Primary);
         let lacks = state.links.iter().map(|(id, link)| (*id, &link.incompatibility));
-        let lack = lacks.chain([(self.id, &state.incompatibility)]).find_map(|(id, lack)| {
+        let lack = lacks.chain([(self.id, &state.compatibility.lack)]).find_map(|(id, lack)| {
             let name = state.list.name_of(id);
             Some(format!("region `{name}` cannot run the database correctly: {}", lack.as_ref()?))
         });

@@ -125,10 +125,10 @@ impl Shared {
         self.with_link(id, |link| link.stream = Some(registered));
         let own_generation = self.generation();
         if generation != own_generation {
-            self.require_same_founding(region)?;
-        }
-        if generation > own_generation {
-            self.set_superseding(own_generation, id, true);
+            let standing = self.introduce(region)?;
+            if generation > own_generation {
+                self.note_rival(own_generation, id, &standing);
+            }
         }
         // Whatever has changed while it connected has not ended this stream.
         if self.is_closed() || self.state().list.get(id) != Some(region) {
@@ -145,8 +145,7 @@ impl Shared {
                 }
             });
         if matches!(outcome, Err(RegionError::RefusedByPeer(RegionRefusal::Conflict))) {
-            self.require_same_founding(region)?;
-            self.set_superseding(own_generation, id, true);
+            self.note_rival(own_generation, id, &self.introduce(region)?);
         }
         Ok(outcome?)
     }

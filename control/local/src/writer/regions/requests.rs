@@ -4,6 +4,7 @@ use std::os::unix::net::UnixStream;
 use std::sync::{Arc, MutexGuard};
 
 use quorate_cluster::Result;
+use quorate_cluster::internal::superseding::volume_of;
 use quorate_cluster::regions::{PeerState, RegionList, RegionMember};
 use quorate_cluster::restore::WallTime;
 use quorate_core::global::{Point, Role};
@@ -11,7 +12,7 @@ use quorate_postgres::internal::requirements::Requirements;
 use quorate_regions::RegionStatus;
 use quorate_wire::config::VolumeId;
 
-use super::survey::Question;
+use super::survey::{Question, Standing};
 use super::{Change, Shared, lock};
 use crate::control_socket::{Reply, receive, send};
 use crate::regions::{AddRegion, RegionFacts, RegionReply, RegionRequest, SetRegion};
@@ -158,7 +159,7 @@ impl Handler<'_> {
         let found = Requirements::gather(&self.shared.setup.sockets)?;
         found.require_complete()?;
         let requirements = Some(found.check().0);
-        let standing = self.shared.ask(&region, &Question { requirements, failover: None })?;
+        let standing = self.shared.ask(&region, &Question { requirements, replaces: None })?;
         if let Some(lack) = standing.incompatibility {
             return Err(
                 format!("cannot switch over to `{name}`: {lack}. Nothing has changed").into()
@@ -197,7 +198,22 @@ impl Handler<'_> {
             | Role::HandingOver { .. }
             | Role::Secondary { .. } => {}
         }
-        let status = shared.open_region()?.promote(self.consult_others()?)?;
+        let others = self.consult_others()?;
+        let mut heard = shared.promotions();
+        others.iter().for_each(|other| heard.merge(&other.promotions));
+        if let Role::HandingOver { generation, to } = role {
+            // Its successor may have taken over.
+            heard = heard.with(volume_of(to), generation.saturating_add(1));
+        }
+        let succession = shared.state().superseding.succession().after_failover(&heard);
+        // A region of version 0.1.0 gives only its generation.
+        let generations = others.iter().map(|other| other.generation);
+        let highest = generations.fold(succession.earlier().highest(), u64::max);
+        let status = shared.open_region()?.promote(highest)?;
+        shared.state().superseding.update_succession(status.generation, |own| *own = succession);
+        if let Err(error) = shared.store_superseding() {
+            tracing::warn!(%error, "cannot record which primaries the failover replaces");
+        }
         tracing::warn!(generation = status.generation, "promoted to the primary region");
         shared.apply_bounds(&shared.state());
         if matches!(role, Role::Primary { .. }) && !is_contested {
@@ -212,9 +228,9 @@ impl Handler<'_> {
         Ok(status.time.filter(|_| matches!(role, Role::Secondary { .. })).map(WallTime))
     }
 
-    /// Announces a failover to the other regions that respond, and returns their highest
-    /// generation. Fails if it would lose commits that one of them keeps under a bound.
-    fn consult_others(&self) -> Result<u64> {
+    /// Returns the standing of the other regions that respond. Fails if a failover would lose
+    /// commits that one of them keeps under a bound.
+    fn consult_others(&self) -> Result<Vec<Standing>> {
         let shared = self.shared;
         let mut awaited = shared.others();
         let presumed_lost = match self.status.role {
@@ -249,10 +265,6 @@ impl Handler<'_> {
             )
             .into());
         }
-        for (region, _) in others.iter().filter(|(_, other)| other.is_primary) {
-            // A primary that misses this may contest the failover, which can then be repeated.
-            let _ = shared.ask(region, &Question { failover: Some(shared.id), requirements: None });
-        }
-        Ok(others.iter().map(|(_, other)| other.generation).max().unwrap_or(0))
+        Ok(others.into_iter().map(|(_, standing)| standing).collect())
     }
 }

@@ -51,18 +51,26 @@ pub(in crate::writer) fn follow(
     let own = Arc::clone(shared);
     thread::Builder::new().name("survey".into()).spawn(move || own.look_for_primary())?;
     while !stop.wait(POLL_INTERVAL) {
-        let (primary, change) = {
-            let state = shared.state();
-            (state.following.as_ref().and_then(|it| it.primary.clone()), state.change.clone())
-        };
+        let state = shared.state();
+        let primary = state.following.as_ref().and_then(|following| following.primary.clone());
+        let change = state.change.clone();
+        let mut refusal = state.compatibility.replica_refusal();
+        drop(state);
         match (volume.fenced(), change) {
             (Some(error), _) | (None, Some(Change::Lost(error))) => return Ok(Ending::Lost(error)),
             (None, Some(_)) => return Ok(Ending::Reopen),
             (None, None) => {}
         }
-        if matches!(region.status().role, Role::Primary { .. }) {
+        let status = region.status();
+        if matches!(status.role, Role::Primary { .. }) {
             return Ok(Ending::Reopen);
         }
+        let is_secondary = matches!(status.role, Role::Secondary { .. });
+        if is_secondary && status.position.is_some() && status.time.is_none() {
+            // The replicas of an old primary have commits that the new one may lack.
+            refusal = Some("this region is catching up with the primary region");
+        }
+        shared.refuse_replicas(refusal);
         // Clients wait for the next round.
         let _ = forwarded.publish(primary);
     }

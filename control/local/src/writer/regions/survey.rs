@@ -16,7 +16,7 @@ use quorate_regions::RegionError;
 use quorate_regions::internal::ask;
 use serde::{Deserialize, Serialize};
 
-use super::{Shared, lock};
+use super::{Promotions, Shared, lock};
 
 /// How long a survey waits for the next region. A failover waits so long for a lost one.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -30,8 +30,8 @@ const SEARCH_INTERVAL: Duration = Duration::from_secs(3);
 #[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub(super) struct Question {
-    /// The asking region, if it is about to be promoted by a failover.
-    pub(super) failover: Option<RegionId>,
+    /// The asking primary region, and the promotions that precede its own.
+    pub(super) replaces: Option<(RegionId, Promotions)>,
     /// What the database needs.
     pub(super) requirements: Option<Requirements>,
 }
@@ -41,8 +41,8 @@ pub(super) struct Question {
 #[serde(default)]
 pub(super) struct Standing {
     pub(super) generation: u64,
-    /// Whether it is a primary that accepts writes.
-    pub(super) is_primary: bool,
+    /// The promotion of its primary, and those that precede it.
+    pub(super) promotions: Promotions,
     /// What a failover to it would keep, if it is a secondary region.
     pub(super) position: Option<Point>,
     /// Whether its bound on loss applies.
@@ -65,32 +65,25 @@ impl Shared {
         let Some(status) = self.region.get().map(|region| region.status()) else {
             return Standing::default();
         };
-        let incompatibility = question.requirements.as_ref().and_then(|needed| needed.check().1);
-        if let Some(requirements) = &question.requirements
-            && let Err(error) = requirements.publish(&self.setup.sockets)
-        {
-            tracing::warn!(%error, "cannot publish what the database needs");
+        if let Some(requirements) = &question.requirements {
+            self.receive_needs(requirements);
+        }
+        if let Some((region, replaces)) = &question.replaces {
+            self.note_replacement(*region, replaces);
         }
         let founding = self.founding();
-        let mut state = self.state();
-        // A part of the needs can show that something is lacking, but not that nothing is.
-        let needed = question.requirements.as_ref();
-        if incompatibility.is_some() || needed.is_some_and(|all| all.require_complete().is_ok()) {
-            state.incompatibility = incompatibility;
-        }
-        if let Some(region) = question.failover {
-            state.overruled = Some((region, status.generation));
-        }
+        let promotions = self.promotions();
+        let state = self.state();
         // Without a time, it has only its own state from before a failover.
         let is_follower = matches!(status.role, Role::Secondary { .. }) && status.time.is_some();
         let own = state.list.get(self.id);
         Standing {
             generation: status.generation,
-            is_primary: matches!(status.role, Role::Primary { .. }),
+            promotions,
             position: status.position.map(|(point, _)| point).filter(|_| is_follower),
             is_bounded: own
                 .is_some_and(|own| own.max_loss_seconds.is_some() && !own.is_catching_up),
-            incompatibility: state.incompatibility.clone(),
+            incompatibility: state.compatibility.lack.clone(),
             founding,
             regions: state.list.regions.clone(),
         }

@@ -1,0 +1,60 @@
+//! Exchanges the regions' records of which promotion has followed which.
+
+use quorate_cluster::Result;
+use quorate_cluster::internal::superseding::volume_of;
+use quorate_cluster::regions::RegionMember;
+use quorate_core::global::Role;
+use quorate_core::id::RegionId;
+use quorate_plane::internal::{SOUND, succession};
+
+use super::Shared;
+use super::survey::{Question, Standing};
+
+/// Promotions of regions, which are named by their volumes.
+pub(super) type Promotions = succession::Promotions<String>;
+
+impl Shared {
+    /// Returns the primary that this region is or follows, and its generation.
+    fn promotion(&self) -> (String, u64) {
+        match self.region.get().map(|region| region.status().role) {
+            Some(Role::Secondary { source, .. }) => (volume_of(source.region), source.generation),
+            Some(Role::Primary { generation } | Role::HandingOver { generation, .. }) => {
+                (volume_of(self.id), generation)
+            }
+            Some(Role::Empty) | None => (volume_of(self.id), 0),
+        }
+    }
+
+    /// Returns the promotion of this region's primary, and those that precede it.
+    pub(super) fn promotions(&self) -> Promotions {
+        let (primary, generation) = self.promotion();
+        self.state().superseding.succession().earlier().clone().with(primary, generation)
+    }
+
+    /// Shows `region` which promotions this primary replaces, and returns its standing. Fails if it
+    /// belongs to another founding.
+    pub(super) fn introduce(&self, region: &RegionMember) -> Result<Standing> {
+        let earlier = self.state().superseding.succession().earlier().clone();
+        let question = Question { replaces: Some((self.id, earlier)), requirements: None };
+        let standing = self.ask(region, &question)?;
+        self.require_same_founding(region, &standing)?;
+        Ok(standing)
+    }
+
+    /// Admits the next offer of `region` if it `replaces` this region's primary.
+    pub(super) fn note_replacement(&self, region: RegionId, replaces: &Promotions) {
+        let (primary, generation) = self.promotion();
+        if replaces.includes(&primary, generation) {
+            self.state().overruled = Some((region, generation));
+        }
+    }
+
+    /// Records that `region`, which has this `standing`, does not follow this primary of
+    /// `generation`.
+    pub(super) fn note_rival(&self, generation: u64, region: RegionId, standing: &Standing) {
+        self.state().superseding.update_succession(generation, |succession| {
+            succession.contested_by(SOUND, &standing.promotions);
+        });
+        self.set_superseding(generation, region, true);
+    }
+}
