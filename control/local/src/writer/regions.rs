@@ -145,9 +145,11 @@ struct Following {
 struct Notice {
     regions: Vec<RegionMember>,
     primary: Option<RemotePrimary>,
-    /// Version 0.1.0 sends neither this nor the next.
+    /// Version 0.1.0 sends none of the following.
     founding: Option<RegionFounding>,
     promotions: Option<Promotions>,
+    #[serde(default)]
+    rivals: Promotions,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

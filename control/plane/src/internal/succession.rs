@@ -50,7 +50,7 @@ impl<Id: Clone + Ord> Promotions<Id> {
 pub struct Succession<Id: Ord> {
     /// Those that its primary replaces without a contest.
     earlier: Promotions<Id>,
-    /// Those that have contested it. Its next failover replaces them.
+    /// Others that it has heard of. Its next failover replaces them.
     rivals: Promotions<Id>,
 }
 
@@ -61,8 +61,14 @@ impl<Id: Clone + Default + Ord> Succession<Id> {
         &self.earlier
     }
 
-    /// Records that a region which knows these `promotions` does not follow this primary.
-    pub fn contested_by(&mut self, bug: Seeded, promotions: &Promotions<Id>) {
+    /// Returns the other promotions that this region has heard of.
+    #[must_use]
+    pub const fn rivals(&self) -> &Promotions<Id> {
+        &self.rivals
+    }
+
+    /// Records `promotions` that have happened, and may contest this region's primary.
+    pub fn hear_of(&mut self, bug: Seeded, promotions: &Promotions<Id>) {
         if bug != Some(PlaneBug::RivalsForgotten) {
             self.rivals.merge(promotions);
         }

@@ -191,7 +191,11 @@ impl Regions {
             // Only a later failover reads these.
             if world.used.failovers < self.bounds.failovers {
                 source.rival = followed;
-                source.succession.contested_by(self.bug, &target.promotions());
+                source.succession.hear_of(self.bug, &target.promotions());
+                if verdict == OfferVerdict::Contest {
+                    target.rival = Some(source.promotion());
+                    target.succession.hear_of(self.bug, &source.promotions());
+                }
             }
             return Some(());
         }
@@ -227,6 +231,7 @@ impl Regions {
         world.has_false_base |= (source.commits() ^ target.commits()) & !copied != 0;
         target.region.apply(progress).unwrap();
         target.succession.follow(source.promotions());
+        target.succession.hear_of(self.bug, source.succession.rivals());
         target.store(source.commits());
         Some(())
     }
@@ -238,9 +243,6 @@ fn fail_over(world: &mut World, to: usize, reaches_others: bool) -> Option<()> {
         heard.merge(&world.sites[other].promotions());
     }
     let site = &mut world.sites[to];
-    if let Some(handover) = site.region.handover() {
-        heard = heard.with(handover.to.get(), handover.generation + 1);
-    }
     site.succession = site.succession.after_failover(&heard);
     site.region.begin_promotion(site.succession.earlier().highest()).ok()?;
     site.region.promote(true).unwrap();
@@ -344,13 +346,14 @@ const FAILOVERS: Counts = Counts { commits: 1, failovers: 2, switchovers: 0, los
 const SWITCHOVER: Counts = Counts { commits: 1, failovers: 1, switchovers: 1, losses: 0 };
 const MISSED: Counts = Counts { commits: 0, failovers: 1, switchovers: 2, losses: 0 };
 const REPEATED: Counts = Counts { commits: 0, failovers: 3, switchovers: 0, losses: 0 };
+const ABANDONED: Counts = Counts { commits: 0, failovers: 2, switchovers: 1, losses: 0 };
 const LOSS: Counts = Counts { commits: 2, failovers: 1, switchovers: 0, losses: 1 };
 
 #[test]
 fn no_offer_overwrites_the_only_copy_or_a_later_failover() {
-    let states = [FAILOVERS, SWITCHOVER, MISSED, REPEATED, LOSS]
+    let states = [FAILOVERS, SWITCHOVER, MISSED, REPEATED, ABANDONED, LOSS]
         .map(|bounds| verify(Regions { bug: SOUND, core_bug: None, bounds }));
-    assert_eq!(states, [5697, 15_229, 74_369, 24_387, 7631]);
+    assert_eq!(states, [5961, 16_925, 92_309, 25_839, 97_037, 7631]);
 }
 
 #[test]

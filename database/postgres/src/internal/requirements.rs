@@ -1,6 +1,7 @@
 //! What a database needs of the machine that runs it, besides its own files.
 
 use std::collections::BTreeSet;
+use std::mem::discriminant;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -99,6 +100,10 @@ pub struct Requirements {
     /// Where the primary's machine has the programs.
     programs: PathBuf,
     needs: BTreeSet<Need>,
+    /// The versions of the C library and of ICU with which the primary sorts text, if it uses them.
+    /// A replica needs these, whatever versions the catalog records.
+    #[serde(default)]
+    sorting: BTreeSet<Need>,
 }
 
 /// What this machine has.
@@ -214,6 +219,7 @@ impl Requirements {
         let programs = Programs::of_server(sockets)?;
         let own = Installation::of(&programs);
         let mut needs = BTreeSet::new();
+        let mut sorting = BTreeSet::new();
         let names: Vec<Vec<u8>> = query(sockets, "postgres", DATABASES)?;
         // The client library cannot connect to the others.
         for database in names.into_iter().flat_map(String::from_utf8) {
@@ -223,6 +229,11 @@ impl Requirements {
                     needs.insert(Need::Unknown(database));
                     Vec::new()
                 });
+            sorting.extend(rows.iter().filter_map(|(kind, _)| match &**kind {
+                "libc" => Some(Need::Libc(own.libc.clone())),
+                "icu" => Some(Need::Icu(own.icu.clone())),
+                _ => None,
+            }));
             needs.extend(rows.into_iter().map(|(kind, name)| match &*kind {
                 "libc" if name.is_empty() => Need::Libc(own.libc.clone()),
                 "libc" => Need::Libc(name),
@@ -234,7 +245,7 @@ impl Requirements {
                 _ => Need::Library(name),
             }));
         }
-        Ok(Self { major: programs.major(), programs: programs.directory().into(), needs })
+        Ok(Self { major: programs.major(), programs: programs.directory().into(), needs, sorting })
     }
 
     /// Publishes the needs that a secondary region has received. It cannot gather them itself,
@@ -296,6 +307,13 @@ impl Requirements {
             matches!(need, Need::Libc(_))
                 || met.iter().chain(earlier).any(|other| other.needs.contains(need))
         });
+        if let Some(earlier) = earlier.filter(|_| is_partial) {
+            // The database that has not responded may be the only user of a library.
+            let own = self.sorting.clone();
+            let is_unused =
+                |old: &&Need| own.iter().all(|new| discriminant(new) != discriminant(old));
+            self.sorting.extend(earlier.sorting.iter().filter(is_unused).cloned());
+        }
         let earlier = earlier.into_iter().flat_map(|earlier| &earlier.needs);
         let kept = earlier.filter(|need| is_partial || (keeps_icu && matches!(need, Need::Icu(_))));
         self.needs.extend(kept.cloned());
@@ -306,25 +324,27 @@ impl Requirements {
     #[must_use]
     pub fn completed_by(self, earlier: Option<&Self>) -> Self {
         let own = [self.clone()];
+        let earlier = earlier.filter(|_| self.require_complete().is_err());
         self.confirmed(&own, earlier)
     }
 
-    /// Returns whether a machine that has `met` only those needs would misread indexes on text.
+    /// Returns whether a machine that has `met` only those needs would misread the primary's indexes.
     #[must_use]
     pub fn sorts_differently(&self, met: &Self) -> bool {
-        self.needs.difference(&met.needs).any(|need| matches!(need, Need::Libc(_) | Need::Icu(_)))
+        !self.sorting.is_subset(&met.sorting)
     }
 
     /// Returns the needs that this machine meets, and the first thing that it lacks.
     #[must_use]
     pub fn check(&self) -> (Self, Option<String>) {
-        let mut met = Self { needs: BTreeSet::new(), ..self.clone() };
+        let mut met = Self { needs: BTreeSet::new(), sorting: BTreeSet::new(), ..self.clone() };
         let major = self.major.to_string();
         let Ok(programs) = Programs::find().and_then(|any| any.of_version(&major, &self.programs))
         else {
             return (met, Some(format!("it lacks PostgreSQL {major}")));
         };
         let own = Installation::of(&programs);
+        met.sorting.extend(self.sorting.iter().filter(|need| own.lack(need).is_none()).cloned());
         let mut first = None;
         for need in &self.needs {
             let lack = own.lack(need);
@@ -347,6 +367,7 @@ mod tests {
             major: 15,
             programs: PathBuf::new(),
             needs: needs.iter().copied().cloned().collect(),
+            sorting: BTreeSet::new(),
         };
         let earlier = of(&[&library, &icu]);
         assert_eq!(of(&[&library]).confirmed(&[of(&[])], None), of(&[]));
@@ -354,8 +375,26 @@ mod tests {
         assert_eq!(of(&[&library]).confirmed(&[], Some(&earlier)), of(&[&library]));
         let libc = of(&[&Need::Libc("glibc 2.28".into())]);
         assert_eq!(libc.clone().confirmed(&[of(&[])], None), libc);
-        assert!(libc.sorts_differently(&earlier) && !earlier.sorts_differently(&of(&[&icu])));
         assert_eq!(of(&[&Need::EarlierIcu]).confirmed(&[], Some(&earlier)), of(&[&icu]));
         assert_eq!(of(&[&Need::Unknown("app".into())]).confirmed(&[], Some(&earlier)), earlier);
+    }
+
+    #[test]
+    fn a_region_is_compared_with_the_primary_and_not_with_the_catalog() {
+        let of = |needs: &[Need], version: &str| Requirements {
+            major: 15,
+            programs: PathBuf::new(),
+            needs: needs.iter().cloned().collect(),
+            sorting: [Need::Icu(version.into())].into(),
+        };
+        let before = of(&[Need::Icu("72".into())], "72");
+        let upgraded = of(&[Need::EarlierIcu], "76").completed_by(Some(&before));
+        assert_eq!(upgraded, of(&[], "76"));
+        assert!(upgraded.sorts_differently(&before) && !upgraded.sorts_differently(&upgraded));
+
+        let unknown = [Need::Unknown("app".into())];
+        let silent = Requirements { sorting: BTreeSet::new(), ..of(&unknown, "") };
+        assert_eq!(silent.completed_by(Some(&before)), before);
+        assert_eq!(of(&unknown, "76").completed_by(Some(&before)).sorting, upgraded.sorting);
     }
 }

@@ -26,8 +26,8 @@ pub(super) struct Compatibility {
     /// The first of them that it does not meet.
     pub(super) lack: Option<String>,
     sorts_differently: bool,
-    /// Whether the primary sends the needs. Version 0.1.0 does not.
-    pub(super) is_promised: bool,
+    /// Whether the first primary of this epoch sends the needs. Version 0.1.0 does not.
+    pub(super) is_promised: Option<bool>,
 }
 
 impl Compatibility {
@@ -39,7 +39,7 @@ impl Compatibility {
                  scans could miss rows. Hint: install the same version",
             );
         }
-        (self.is_promised && self.needs.is_none())
+        (self.is_promised == Some(true) && self.needs.is_none())
             .then_some("the primary region has not sent the database's collation versions yet")
     }
 }
@@ -88,7 +88,7 @@ impl Shared {
         self.store_needs(
             &needs.clone().completed_by(Requirements::stored(&self.setup.directory).as_ref()),
         );
-        let question = Question { requirements: Some(needs), replaces: None };
+        let question = Question { requirements: Some(needs), primary: None };
         let mut is_delivered = true;
         for region in regions {
             let standing = self.ask(region, &question);
@@ -130,7 +130,8 @@ impl Shared {
         let (met, lack) = needs.check();
         let compatibility = &mut self.state().compatibility;
         compatibility.sorts_differently = needs.sorts_differently(&met);
-        compatibility.lack = lack;
+        let differs = "it sorts text with another version of glibc or ICU than the primary";
+        compatibility.lack = lack.or(compatibility.sorts_differently.then(|| differs.into()));
         compatibility.needs = Some(needs);
     }
 }

@@ -8,6 +8,7 @@ use quorate_api::peering::Acceptor;
 use quorate_cluster::regions::region_of;
 use quorate_core::id::RegionId;
 use quorate_core::lsn::Lsn;
+use quorate_plane::internal::SOUND;
 use quorate_regions::internal::{self, RegionHost};
 use quorate_regions::{Received, RegionError, Upstream};
 use quorate_runtime::tls::Settings;
@@ -79,7 +80,7 @@ impl Shared {
     /// Takes what the session on `stream` has learned about the primary region.
     fn observe(&self, upstream: &Upstream, stream: &Arc<UnixStream>) {
         let Ok(notice) = serde_json::from_str(&upstream.notice) else { return };
-        let Notice { regions, primary, founding, promotions } = notice;
+        let Notice { regions, primary, founding, promotions, rivals } = notice;
         let changing = lock(&self.changing);
         // A promotion or a removal has ended the session.
         if self.has_term() || self.others().is_empty() {
@@ -96,9 +97,13 @@ impl Shared {
             state.change.get_or_insert(Change::Lineage);
         }
         state.problem = None;
-        state.compatibility.is_promised = promotions.is_some();
+        // An upgrade of the primary region must not stop the replicas that are running.
+        state.compatibility.is_promised.get_or_insert(promotions.is_some());
         if let Some(promotions) = promotions {
-            state.superseding.update_succession(self.generation(), |own| own.follow(promotions));
+            state.superseding.update_succession(self.generation(), |own| {
+                own.follow(promotions);
+                own.hear_of(SOUND, &rivals);
+            });
         }
         if state.following.replace(Following { stream, channels, primary }).is_none() {
             tracing::info!("following the primary region");

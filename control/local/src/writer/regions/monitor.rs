@@ -166,7 +166,8 @@ impl Shared {
         for region in &mut regions {
             region.is_catching_up |= self.gate.lag(region.id()).lacks_unbounded;
         }
-        let notice = Notice { regions, primary, founding, promotions };
+        let rivals = state.superseding.succession().rivals().clone();
+        let notice = Notice { regions, primary, founding, promotions, rivals };
         let notice = serde_json::to_string(&notice).unwrap_or_default();
         if *state.notice != notice {
             state.notice = notice.into();

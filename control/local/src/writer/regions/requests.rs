@@ -4,7 +4,6 @@ use std::os::unix::net::UnixStream;
 use std::sync::{Arc, MutexGuard};
 
 use quorate_cluster::Result;
-use quorate_cluster::internal::superseding::volume_of;
 use quorate_cluster::regions::{PeerState, RegionList, RegionMember};
 use quorate_cluster::restore::WallTime;
 use quorate_core::global::{Point, Role};
@@ -159,7 +158,7 @@ impl Handler<'_> {
         let found = Requirements::gather(&self.shared.setup.sockets)?;
         found.require_complete()?;
         let requirements = Some(found.check().0);
-        let standing = self.shared.ask(&region, &Question { requirements, replaces: None })?;
+        let standing = self.shared.ask(&region, &Question { requirements, primary: None })?;
         if let Some(lack) = standing.incompatibility {
             return Err(
                 format!("cannot switch over to `{name}`: {lack}. Nothing has changed").into()
@@ -201,10 +200,6 @@ impl Handler<'_> {
         let others = self.consult_others()?;
         let mut heard = shared.promotions();
         others.iter().for_each(|other| heard.merge(&other.promotions));
-        if let Role::HandingOver { generation, to } = role {
-            // Its successor may have taken over.
-            heard = heard.with(volume_of(to), generation.saturating_add(1));
-        }
         let succession = shared.state().superseding.succession().after_failover(&heard);
         // A region of version 0.1.0 gives only its generation.
         let generations = others.iter().map(|other| other.generation);

@@ -34,27 +34,29 @@ impl Shared {
     /// Shows `region` which promotions this primary replaces, and returns its standing. Fails if it
     /// belongs to another founding.
     pub(super) fn introduce(&self, region: &RegionMember) -> Result<Standing> {
-        let earlier = self.state().superseding.succession().earlier().clone();
-        let question = Question { replaces: Some((self.id, earlier)), requirements: None };
+        let question = Question { primary: Some((self.id, self.promotions())), requirements: None };
         let standing = self.ask(region, &question)?;
         self.require_same_founding(region, &standing)?;
         Ok(standing)
     }
 
-    /// Admits the next offer of `region` if it `replaces` this region's primary.
-    pub(super) fn note_replacement(&self, region: RegionId, replaces: &Promotions) {
+    /// Admits the next offer of `region` if its `promotions` include this region's primary.
+    pub(super) fn note_introduction(&self, region: RegionId, promotions: &Promotions) {
         let (primary, generation) = self.promotion();
-        if replaces.includes(&primary, generation) {
-            self.state().overruled = Some((region, generation));
+        let mut state = self.state();
+        if promotions.includes(&primary, generation) {
+            state.overruled = Some((region, generation));
+        } else {
+            state.superseding.update_succession(generation, |own| own.hear_of(SOUND, promotions));
         }
     }
 
     /// Records that `region`, which has this `standing`, does not follow this primary of
     /// `generation`.
     pub(super) fn note_rival(&self, generation: u64, region: RegionId, standing: &Standing) {
-        self.state().superseding.update_succession(generation, |succession| {
-            succession.contested_by(SOUND, &standing.promotions);
-        });
+        // A region of version 0.1.0 gives only its generation. Its next promotion exceeds that.
+        let heard = standing.promotions.clone().with(volume_of(region), standing.generation);
+        self.state().superseding.update_succession(generation, |own| own.hear_of(SOUND, &heard));
         self.set_superseding(generation, region, true);
     }
 }

@@ -30,8 +30,8 @@ const SEARCH_INTERVAL: Duration = Duration::from_secs(3);
 #[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub(super) struct Question {
-    /// The asking primary region, and the promotions that precede its own.
-    pub(super) replaces: Option<(RegionId, Promotions)>,
+    /// The asking primary region, with its promotion and those that precede it.
+    pub(super) primary: Option<(RegionId, Promotions)>,
     /// What the database needs.
     pub(super) requirements: Option<Requirements>,
 }
@@ -68,8 +68,8 @@ impl Shared {
         if let Some(requirements) = &question.requirements {
             self.receive_needs(requirements);
         }
-        if let Some((region, replaces)) = &question.replaces {
-            self.note_replacement(*region, replaces);
+        if let Some((region, promotions)) = &question.primary {
+            self.note_introduction(*region, promotions);
         }
         let founding = self.founding();
         let promotions = self.promotions();
