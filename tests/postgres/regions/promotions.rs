@@ -1,6 +1,7 @@
 //! Switchovers, failovers, and the bound on loss.
 
 use std::io::Write;
+use std::process::Command;
 
 use serde_json::Value;
 
@@ -147,4 +148,43 @@ fn an_interrupted_switchover_is_completed_or_taken_back() {
     west.run(&["region", "remove", "main"]);
     west.add("main", &east, &[]);
     assert_eq!(west.status()["name"], "west");
+}
+
+#[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
+fn an_abandoned_switchover_does_not_replace_a_later_failover_of_its_successor() {
+    require::postgres();
+    let east = Region::primary("abandon-east", &["--no-standby"]);
+    let west = Region::empty("abandon-west", &["--no-standby"]);
+    east.add("west", &west, &[]);
+    east.query("checkpoint");
+    east.wait_until_caught_up("west");
+    let nodes = west.up.file().nodes;
+    nodes.iter().for_each(|node| signal("-STOP", node.pid));
+    let command = Process::start(&east.arguments(&["region", "switchover", "west"]));
+    wait_long_until("it is handing over", || east.status()["role"] == "handing_over");
+    drop(command);
+    let Region { up, home: west } = west;
+    drop(up);
+    // The kernel may already have ended them with their parent.
+    for pid in nodes.iter().filter_map(|node| node.pid) {
+        Command::new("kill").args(["-KILL", &pid.to_string()]).output().unwrap();
+    }
+    wait_long_until("it has exited", || {
+        quorate_cluster::cluster::running(&west).unwrap().is_none()
+    });
+    east.run(&["region", "failover"]);
+    let east = east.down();
+
+    let west = Region::start(west, &["--no-standby"]);
+    west.run(&["region", "failover"]);
+    west.query("insert into t values (1)");
+    let east = Region::start(east, &["--no-standby"]);
+    wait_long_until("one of them has yielded", || {
+        east.status()["problem"].is_string() || west.status()["role"] == "secondary"
+    });
+    assert_eq!(west.status()["role"], "primary");
+    west.run(&["region", "failover"]);
+    west.wait_until_caught_up("main");
+    assert_eq!(west.query(ROWS), "1");
 }
