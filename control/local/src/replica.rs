@@ -383,10 +383,11 @@ impl ReplicaProcess<'_> {
         let leader = loop {
             let open = primary();
             // A writer publishes this before it opens.
-            if let Some(reason) = replica_refusal::load(&writers) {
+            let refusal = replica_refusal::load(&writers);
+            if let Some(reason) = refusal.clone().filter(|why| why != replica_refusal::UNCHECKED) {
                 return Err(reason.into());
             }
-            match open {
+            match open.filter(|_| refusal.is_none()) {
                 Some(leader) => break leader,
                 None if stop.is_over() || self.is_draining() => {
                     return Err(PostgresError::Ended.into());

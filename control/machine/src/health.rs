@@ -17,10 +17,10 @@ use quorate_runtime::clock::{Timestamp, since_boot};
 use rustix::process::{Signal, pidfd_send_signal};
 
 use crate::context::Context;
-use crate::lock;
 use crate::metadata::Node;
 use crate::peers::MachineState;
 use crate::standby::WriterState;
+use crate::{compatibility, lock};
 
 const INTERVAL: Duration = Duration::from_millis(100);
 
@@ -93,6 +93,11 @@ pub(crate) fn warnings(context: &Context) -> Vec<String> {
         warnings.extend(condition.disk_warnings.iter().cloned());
         let what =
             if condition.sorts_differently { "the primary or a replica" } else { "the primary" };
+        if condition.incompatibility.is_none() && compatibility::forbids_replicas(context, name) {
+            warnings.push(format!(
+                "`{name}` cannot run a replica: its glibc or ICU differs from the primary's"
+            ));
+        }
         let incompatibility = condition.incompatibility.iter();
         warnings.extend(incompatibility.map(|why| format!("`{name}` cannot run {what}: {why}")));
         warnings

@@ -82,7 +82,7 @@ pub(crate) fn choose<'a>(context: &'a Context, named: Option<&str>) -> Result<&'
     let problem = |machine: &Machine| match context.state_of(&machine.name) {
         Some(state) if !state.is_leaving => state.postgres_problem.clone().or_else(|| {
             crate::compatibility::forbids_replicas(context, &state.name)
-                .then(|| "its version of glibc or ICU differs from the database's".into())
+                .then(|| "its version of glibc or ICU differs from the primary's".into())
         }),
         Some(_) | None => Some("it is unreachable".into()),
     };

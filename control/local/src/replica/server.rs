@@ -129,7 +129,8 @@ impl ReplicaServer {
         if let Some(error) = self.mounting.files().failed() {
             return Some(format!("its file system failed: {error}"));
         }
-        if let Some(reason) = replica_refusal::load(&self.writers) {
+        let refusal = replica_refusal::load(&self.writers);
+        if let Some(reason) = refusal.filter(|reason| reason != replica_refusal::UNCHECKED) {
             return Some(reason);
         }
         if is_backtracked_since(&self.writers, self.source().epoch().counter()) {

@@ -9,6 +9,9 @@ use crate::State;
 /// The file next to a writer's sockets.
 pub const FILE: &str = "replica-refusal";
 
+/// The only reason that lets a running replica continue: it was checked when it started.
+pub const UNCHECKED: &str = "the primary region has not sent its collation versions yet";
+
 /// Publishes the `reason` of the writer whose sockets are in `sockets`, or that there is none.
 pub fn publish(sockets: &Path, reason: Option<&str>) -> io::Result<()> {
     let path = sockets.with_file_name(FILE);

@@ -28,8 +28,13 @@ const PAUSE_MAX: Duration = Duration::from_secs(300);
 /// The file next to the sockets of a secondary region's writer that has the primary's needs.
 const RECEIVED_FILE: &str = "requirements";
 
+/// The file next to a primary's sockets that has its [`LoadedVersions`].
+const LOADED_FILE: &str = "loaded-versions";
+
 /// The file in a cluster directory that has the last known needs.
 const STORED_FILE: &str = "requirements.json";
+
+const START_TIME: &str = "select to_json(extract(epoch from pg_postmaster_start_time())::text)";
 
 /// Lists the names as bytes, because each is in the encoding of the database that created it.
 const DATABASES: &str = r"
@@ -39,7 +44,8 @@ const DATABASES: &str = r"
     where datallowconn and not datistemplate and datconnlimit <> -2";
 
 /// Lists a database's needs as pairs of a kind and a name. The settings are those of the next
-/// start. The name for ICU says whether the indexes were built with another version.
+/// start. The name for ICU says whether the indexes were built with another version. `pg_depend`
+/// omits built-in collations, such as `unicode`.
 const NEEDS: &str = r#"
     with settings as (
         (select distinct on (lower(name)) lower(name) as name, setting from pg_file_settings
@@ -52,7 +58,8 @@ const NEEDS: &str = r#"
         from pg_database d where datname = current_database()
         union select collprovider::text, collcollate::text, collversion
         from pg_collation where oid in
-            (select refobjid from pg_depend where refclassid = 'pg_collation'::regclass)),
+            (select refobjid from pg_depend where refclassid = 'pg_collation'::regclass
+                union select unnest(indcollation::oid[]) from pg_index)),
     needs (kind, name) as (
         select 'library', probin from pg_proc where probin is not null
         union select 'library', btrim(unnest(string_to_array(setting, ',')), ' "')
@@ -116,6 +123,40 @@ struct Installation {
     locales: BTreeSet<String>,
     libc: String,
     icu: String,
+}
+
+/// The libraries with which a running server sorts text. It keeps them when packages are upgraded.
+#[derive(Deserialize, Serialize)]
+struct LoadedVersions {
+    start_time: String,
+    libc: String,
+    icu: String,
+}
+
+impl LoadedVersions {
+    /// Returns the versions that were `installed` at the first check of the server at `sockets`.
+    fn of(sockets: &Path, start_time: String, installed: &Installation) -> Self {
+        let path = sockets.with_file_name(LOADED_FILE);
+        let first = read::<Self>(&path).filter(|first| first.start_time == start_time);
+        first.unwrap_or_else(|| {
+            let versions =
+                Self { start_time, libc: installed.libc.clone(), icu: installed.icu.clone() };
+            // The next check repeats a failure.
+            let _ = write(&path, &versions);
+            versions
+        })
+    }
+}
+
+fn read<T: serde::de::DeserializeOwned>(path: &Path) -> Option<T> {
+    serde_json::from_slice(&fs::read(path).ok()?).ok()
+}
+
+fn write(path: &Path, value: &impl Serialize) -> io::Result<()> {
+    let new = path.with_extension("new");
+    fs::write(&new, serde_json::to_vec(value)?)?;
+    fs::File::open(&new)?.sync_all()?;
+    fs::rename(new, path)
 }
 
 /// Returns how long to wait after a check of this `duration`.
@@ -220,6 +261,7 @@ impl Requirements {
         let own = Installation::of(&programs);
         let mut needs = BTreeSet::new();
         let mut sorting = BTreeSet::new();
+        let loaded = LoadedVersions::of(sockets, query(sockets, "postgres", START_TIME)?, &own);
         let names: Vec<Vec<u8>> = query(sockets, "postgres", DATABASES)?;
         // The client library cannot connect to the others.
         for database in names.into_iter().flat_map(String::from_utf8) {
@@ -230,8 +272,8 @@ impl Requirements {
                     Vec::new()
                 });
             sorting.extend(rows.iter().filter_map(|(kind, _)| match &**kind {
-                "libc" => Some(Need::Libc(own.libc.clone())),
-                "icu" => Some(Need::Icu(own.icu.clone())),
+                "libc" => Some(Need::Libc(loaded.libc.clone())),
+                "icu" => Some(Need::Icu(loaded.icu.clone())),
                 _ => None,
             }));
             needs.extend(rows.into_iter().map(|(kind, name)| match &*kind {
@@ -251,7 +293,7 @@ impl Requirements {
     /// Publishes the needs that a secondary region has received. It cannot gather them itself,
     /// because some are those of the primary's machine.
     pub fn publish(&self, sockets: &Path) -> io::Result<()> {
-        self.write(&sockets.with_file_name(RECEIVED_FILE))
+        write(&sockets.with_file_name(RECEIVED_FILE), self)
     }
 
     /// Keeps the needs in a cluster's `directory`, for a start without the primary region.
@@ -259,20 +301,13 @@ impl Requirements {
         if Self::stored(directory).as_ref() == Some(self) {
             return Ok(());
         }
-        self.write(&directory.join(STORED_FILE))
+        write(&directory.join(STORED_FILE), self)
     }
 
     /// Returns what [`Self::store`] has written.
     #[must_use]
     pub fn stored(directory: &Path) -> Option<Self> {
-        serde_json::from_slice(&fs::read(directory.join(STORED_FILE)).ok()?).ok()
-    }
-
-    fn write(&self, path: &Path) -> io::Result<()> {
-        let new = path.with_extension("new");
-        fs::write(&new, serde_json::to_vec(self)?)?;
-        fs::File::open(&new)?.sync_all()?;
-        fs::rename(new, path)
+        read(&directory.join(STORED_FILE))
     }
 
     /// Removes what an earlier epoch has published.
@@ -283,7 +318,7 @@ impl Requirements {
     /// Returns what [`Self::publish`] has written.
     #[must_use]
     pub fn received(sockets: &Path) -> Option<Self> {
-        serde_json::from_slice(&fs::read(sockets.with_file_name(RECEIVED_FILE)).ok()?).ok()
+        read(&sockets.with_file_name(RECEIVED_FILE))
     }
 
     /// Fails if a database has not responded.
@@ -328,7 +363,7 @@ impl Requirements {
         self.confirmed(&own, earlier)
     }
 
-    /// Returns whether a machine that has `met` only those needs would misread the primary's indexes.
+    /// Returns whether a machine that has `met` only those would misread the primary's indexes.
     #[must_use]
     pub fn sorts_differently(&self, met: &Self) -> bool {
         !self.sorting.is_subset(&met.sorting)

@@ -7,15 +7,21 @@ use std::time::Duration;
 
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::regions::{PeerState, RegionMember};
+use quorate_core::id::RegionId;
+use quorate_postgres::internal::replica_refusal;
 use quorate_postgres::internal::requirements::{Requirements, pause_after};
 use quorate_runtime::clock::{Clock, Timestamp};
 
 use super::Shared;
 use super::survey::{Question, Standing};
 
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The replicas of the other regions restart this much later after a promotion.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How much sooner a failed check is repeated. A new region's replicas wait for it.
+/// The same interval without regions.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How much sooner a failed check is repeated. A region's replicas wait for it to start.
 const RETRY_FACTOR: u32 = 4;
 
 /// How a secondary region's active writer compares with what the database needs.
@@ -26,8 +32,10 @@ pub(super) struct Compatibility {
     /// The first of them that it does not meet.
     pub(super) lack: Option<String>,
     sorts_differently: bool,
-    /// Whether the first primary of this epoch sends the needs. Version 0.1.0 does not.
-    pub(super) is_promised: Option<bool>,
+    /// Whether the primary sends the needs. Version 0.1.0 does not.
+    pub(super) is_promised: bool,
+    /// Whether it has done so in this epoch. Stored needs may be those of another primary.
+    is_current: bool,
 }
 
 impl Compatibility {
@@ -39,26 +47,28 @@ impl Compatibility {
                  scans could miss rows. Hint: install the same version",
             );
         }
-        (self.is_promised == Some(true) && self.needs.is_none())
-            .then_some("the primary region has not sent the database's collation versions yet")
+        (self.is_promised && !self.is_current).then_some(replica_refusal::UNCHECKED)
     }
 }
 
-/// Asks the streaming regions periodically, and whenever they change, until the epoch ends.
+/// Asks the streaming regions periodically, and at each new session, until the epoch ends.
 pub(super) fn watch(shared: &Weak<Shared>) {
     let clock = Clock::start();
     let mut asked = Vec::new();
+    let mut interval = POLL_INTERVAL;
     let mut due = Timestamp::default();
     loop {
-        thread::sleep(POLL_INTERVAL);
+        thread::sleep(interval);
         let Some(shared) = shared.upgrade().filter(|shared| !shared.is_closed()) else { return };
+        interval = if shared.others().is_empty() { IDLE_INTERVAL } else { POLL_INTERVAL };
         let regions = shared.streaming();
+        let sessions = shared.sessions(&regions);
         let started = clock.now();
         if regions.is_empty() || !shared.is_open() {
             asked.clear();
             continue;
         }
-        if regions != asked || started >= due {
+        if sessions != asked || started >= due {
             let found = Requirements::gather(&shared.setup.sockets);
             let pause = pause_after(clock.now().since(started));
             let found = found.inspect_err(|error| {
@@ -67,7 +77,7 @@ pub(super) fn watch(shared: &Weak<Shared>) {
             let is_delivered = found.is_ok_and(|found| shared.check(&regions, &found));
             due = clock.now().after(if is_delivered { pause } else { pause / RETRY_FACTOR });
         }
-        asked = regions;
+        asked = sessions;
     }
 }
 
@@ -81,7 +91,14 @@ impl Shared {
         regions
     }
 
-    /// Returns whether all `regions` were reached.
+    /// Identifies the session with each of `regions`, by the bytes that earlier ones have sent.
+    fn sessions(&self, regions: &[RegionMember]) -> Vec<(RegionId, u64)> {
+        let state = self.state();
+        let session = |id| Some((id, state.links.get(&id)?.sent_before));
+        regions.iter().map(RegionMember::id).filter_map(session).collect()
+    }
+
+    /// Returns whether all `regions` have answered.
     fn check(&self, regions: &[RegionMember], found: &Requirements) -> bool {
         let needs = found.check().0;
         // They apply to this region too, once another is the primary.
@@ -91,9 +108,9 @@ impl Shared {
         let question = Question { requirements: Some(needs), primary: None };
         let mut is_delivered = true;
         for region in regions {
-            let standing = self.ask(region, &question);
-            is_delivered &= standing.is_ok();
-            if let Some(standing) = standing.ok().filter(Standing::is_answer) {
+            let standing = self.ask(region, &question).ok().filter(Standing::is_answer);
+            is_delivered &= standing.is_some();
+            if let Some(standing) = standing {
                 self.with_link(region.id(), |link| link.incompatibility = standing.incompatibility);
             }
         }
@@ -115,6 +132,7 @@ impl Shared {
         let needs = sent.clone().completed_by(self.state().compatibility.needs.as_ref());
         self.store_needs(&needs);
         self.check_own(needs);
+        self.state().compatibility.is_current = true;
     }
 
     fn store_needs(&self, needs: &Requirements) {

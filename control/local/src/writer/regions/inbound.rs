@@ -97,8 +97,7 @@ impl Shared {
             state.change.get_or_insert(Change::Lineage);
         }
         state.problem = None;
-        // An upgrade of the primary region must not stop the replicas that are running.
-        state.compatibility.is_promised.get_or_insert(promotions.is_some());
+        state.compatibility.is_promised = promotions.is_some();
         if let Some(promotions) = promotions {
             state.superseding.update_succession(self.generation(), |own| {
                 own.follow(promotions);
