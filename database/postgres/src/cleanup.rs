@@ -5,7 +5,7 @@ use std::{fs, io};
 
 use quorate_fs::mounting;
 
-use crate::internal::activity;
+use crate::internal::{activity, replica_refusal, requirements};
 use crate::{
     CONTROL_SOCKET, REGION_FILE, REGION_SOCKET, datadir, direct, fail_stop, instance, pause,
     replica, shutdown, state, temporary,
@@ -36,6 +36,11 @@ pub fn tidy(files: &Path) {
         let sized =
             [instance::STATUS_FILE, instance::STORED_FILE, instance::KILLED_FILE, "instance.new"];
         let region = [REGION_FILE, "region.new", REGION_SOCKET, state::LINEAGE];
+        let needs = [requirements::RECEIVED_FILE, requirements::LOADED_FILE, replica_refusal::FILE];
+        for name in needs {
+            let _ = fs::remove_file(home.join(name));
+            let _ = fs::remove_file(home.join(name).with_extension("new"));
+        }
         for name in names.chain(pause).chain(sized).chain(region).chain(direct::FILES) {
             let _ = fs::remove_file(home.join(name));
         }

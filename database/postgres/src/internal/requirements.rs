@@ -26,10 +26,10 @@ const PAUSE_FACTOR: u32 = 100;
 const PAUSE_MAX: Duration = Duration::from_secs(300);
 
 /// The file next to the sockets of a secondary region's writer that has the primary's needs.
-const RECEIVED_FILE: &str = "requirements";
+pub(crate) const RECEIVED_FILE: &str = "requirements";
 
 /// The file next to a primary's sockets that has its [`LoadedVersions`].
-const LOADED_FILE: &str = "loaded-versions";
+pub(crate) const LOADED_FILE: &str = "loaded-versions";
 
 /// The file in a cluster directory that has the last known needs.
 const STORED_FILE: &str = "requirements.json";
