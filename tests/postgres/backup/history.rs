@@ -50,9 +50,11 @@ fn a_backtrack_by_72_hours_survives_a_kill_and_is_undone() {
     let before = first.query(CHECKSUM);
     // An archive that is behind has no restore points.
     first.wait_until_archived();
-    // The shutdown may leave its last writes to the next writer, so a later time may be in a gap.
     let old =
         first.query(&format!("select '{}'::timestamptz - '72h'::interval", first.quiet_time()));
+    // The shutdown may leave its last writes to the next writer. The time since the last archived
+    // write is then a gap, so one must follow `old`.
+    first.query("checkpoint");
     first.wait_until_archived();
     let home = first.home.clone();
     first.up.down();
