@@ -204,8 +204,9 @@ fn render(WithMachines { status, machines }: &WithMachines<ClusterStatus>) -> St
             "\n  replacing {old} with {new} in group {group}: LSN {scl} of {target}"
         ));
     }
-    // Only the verdict has the warnings about machines.
-    if !machines.is_empty() && status.verdict.severity != Severity::Good {
+    // Only the verdict has the warnings about machines and indexes.
+    let has_warnings = !machines.is_empty() || status.postgres.is_some();
+    if has_warnings && status.verdict.severity != Severity::Good {
         lines.push(format!("\n  warning: {}", status.verdict.message));
     }
     lines.join("\n")

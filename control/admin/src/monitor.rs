@@ -14,6 +14,7 @@ use quorate_cluster::restore::{RESTORE_POINTS_FILE, RestorePoint};
 use quorate_cluster::{Result, archive, clones, database};
 use quorate_core::lsn::Lsn;
 use quorate_postgres::instance::{self, InstanceStatus};
+use quorate_postgres::internal::text_order;
 use quorate_postgres::pause::PauseState;
 use quorate_postgres::replica::Lag;
 use quorate_postgres::restore_points::RestorePoints;
@@ -144,6 +145,7 @@ impl Monitor {
         let base = status.nodes.iter().filter_map(|node| node.base).max();
         let mut oldest = None;
         let mut archive_warning = None;
+        let mut index_warning = None;
         if let Some((file, directory)) = local
             && let Some(address) = file.postgres
         {
@@ -154,6 +156,7 @@ impl Monitor {
             });
             status.archive = archive::status(&file).map(Into::into);
             archive_warning = assurance(&file).and_then(|mut known| known.warnings.pop());
+            index_warning = text_order::load_warning(&database::all_sockets(&file));
             status.region = RegionReport::load(&file).filter(|_| status.writer.up);
         }
         let archived = status.archive.as_ref().and_then(|archive| archive.oldest);
@@ -178,7 +181,7 @@ impl Monitor {
             status.verdict =
                 Verdict::new(Severity::Warn, format!("PostgreSQL is up, but {reason}"));
         }
-        if let Some(warnings) = warnings::load(file.volume()) {
+        for warnings in warnings::load(file.volume()).into_iter().chain(index_warning) {
             let Verdict { severity, message } = status.verdict;
             let severity = if severity == Severity::Good { Severity::Warn } else { severity };
             status.verdict = Verdict::new(severity, format!("{message}; {warnings}"));

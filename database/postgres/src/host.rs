@@ -40,8 +40,8 @@ pub(crate) fn put(programs: &Programs, path: &Path, text: &str) -> Result<(), Po
 /// Atomically replaces one of the server's files, as the server's user, who alone can read it.
 pub(crate) fn store(programs: &Programs, path: &Path, text: &str) -> Result<(), PostgresError> {
     // If this process is killed, the input ends early.
-    let script =
-        r#"umask 077; cat >"$0.new" && [ $(wc -c <"$0.new") = $1 ] && mv -f "$0.new" "$0""#;
+    let script = r#"umask 077; cat >"$0.new" && [ $(wc -c <"$0.new") = $1 ] && sync "$0.new" &&
+        mv -f "$0.new" "$0""#;
     let mut command = programs.command_at(Path::new("sh"));
     command.args(["-c", script]).arg(path).arg(text.len().to_string());
     feed(command, text)

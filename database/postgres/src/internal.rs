@@ -4,5 +4,6 @@ pub mod activity;
 pub mod postmaster;
 pub mod replica_refusal;
 pub mod requirements;
+pub mod text_order;
 
 pub use crate::restore_points::ambiguity::{Ambiguity, ambiguity};

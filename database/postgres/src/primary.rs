@@ -14,7 +14,7 @@ use crate::guard::RecoveryGuard;
 use crate::history::WalHistory;
 use crate::import::{ImportRecord, NoEarlyPromotion};
 use crate::instance::{MemorySettings, SizeRange};
-use crate::internal::activity;
+use crate::internal::{activity, text_order};
 use crate::memory::MemoryShare;
 use crate::offline::Offline;
 use crate::overrides::Role;
@@ -155,6 +155,7 @@ impl Server {
         }
         let mut server = run(launch)?;
         server.memory = launch.memory_settings();
+        server.order_watch = text_order::check(programs, places, &**files);
         server.open()?;
         Ok(server)
     }

@@ -18,6 +18,7 @@ use crate::direct::{self, DirectListener};
 use crate::import::NoEarlyPromotion;
 use crate::instance::{InstanceStatus, MemorySettings, Scaler, Scaling};
 use crate::internal::activity;
+use crate::internal::text_order::OrderWatch;
 use crate::logs::ServerLog;
 use crate::overrides::{self, Role};
 use crate::storage::Storage;
@@ -58,6 +59,7 @@ pub struct Server {
     /// What its memory settings were derived from, unless they are PostgreSQL's.
     pub(super) memory: Option<MemorySettings>,
     scaler: Option<Scaler>,
+    pub(super) order_watch: Option<OrderWatch>,
 }
 
 // `dyn Storage` would remove these auto traits from the public API. Its state is behind mutexes.
@@ -122,6 +124,7 @@ impl Server {
             is_listening: direct.is_some(),
             exposed_access: None,
             no_early_promotion: None,
+            order_watch: None,
             memory: None,
             scaler: None,
         })

@@ -10,6 +10,7 @@ use std::{fs, io};
 use quorate_runtime::clock::{Clock, Timestamp};
 use serde::{Deserialize, Serialize};
 
+use super::text_order::{self, OrderRecord};
 use crate::sql::Session;
 use crate::{PostgresError, Programs, doing};
 
@@ -41,12 +42,11 @@ const DATABASES: &str = r"
     select coalesce(json_agg(array(
         select get_byte(bytes, place) from generate_series(0, length(bytes) - 1) place)), '[]')
     from pg_database, decode(replace(datname, e'\\', e'\\\\'), 'escape') bytes
-    where datallowconn and not datistemplate and datconnlimit <> -2";
+    where datallowconn and datconnlimit <> -2";
 
 /// Lists a database's needs as pairs of a kind and a name. The settings are those of the next
 /// start. The name for ICU says whether the indexes were built with another version. `pg_depend`
-/// omits built-in collations, such as `unicode`. The name for `C.UTF-8` is the lowest and the
-/// highest file number of its indexes.
+/// omits built-in collations, such as `unicode`.
 const NEEDS: &str = r#"
     with settings as (
         (select distinct on (lower(name)) lower(name) as name, setting from pg_file_settings
@@ -69,21 +69,11 @@ const NEEDS: &str = r#"
             where name ~ '^((shared|session|local)_preload_libraries|archive_library)$'
                 and (name !~ '^local' or file ~ '^([$]libdir/plugins/)?[^/]+$')
         union select plugin::text from pg_replication_slots),
-    c_utf8 (id) as (
-        select oid from pg_collation where collprovider = 'c' and collcollate ~ '^C[.]'
-        union select 100 from pg_database d where datname = current_database()
-            and datcollate ~ '^C[.]' and coalesce(to_jsonb(d) ->> 'datlocprovider', 'c') = 'c'),
     needs (kind, name) as (
         select 'library', file from libraries
         union select 'library', directory || '/' || file
             from libraries, settings, unnest(string_to_array(setting, ':')) directory
             where name = 'dynamic_library_path' and file !~ '/'
-        union select 'c-utf8', min(relfilenode) || ' ' || max(relfilenode)
-            from pg_index join pg_class on oid = indexrelid
-            where relfilenode <> 0 and array(select id::oid from c_utf8) && (indcollation::oid[]
-                || array(select 100::oid from pg_attribute join pg_type t on t.oid = atttypid
-                    where attrelid = indexrelid
-                        and (typtype in ('c', 'm', 'r') or typname = 'jsonb')))
         union select 'extension', extname || '--' || extversion from pg_extension
         union select 'dictionary', file[1] || suffix
             from pg_ts_dict, regexp_matches(dictinitoption, '''([a-z0-9_]+)''', 'g') file,
@@ -99,9 +89,6 @@ const NEEDS: &str = r#"
     select coalesce(json_agg(json_build_array(kind, name)), '[]') from needs
     where name is not null"#;
 
-/// Characters in the order of their code points, which glibc's `C.UTF-8` follows since 2.35.
-const CODE_POINTS: &str = "A\na\n\u{e9}\n\u{378}\n\u{4e2d}\n\u{ffff}\n\u{1f600}\n\u{10fffd}";
-
 /// One thing that a machine must have.
 #[derive(Clone, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 enum Need {
@@ -115,9 +102,8 @@ enum Need {
     Libc(String),
     /// The same for ICU.
     Icu(String),
-    /// The order of `C.UTF-8`, and the lowest and highest file number of the indexes that have it.
-    /// PostgreSQL records no version for that locale.
-    CUtf8(String, [u32; 2]),
+    /// An order of `C.UTF-8` in which some indexes were built.
+    CUtf8(String),
     /// A version of ICU that is unknown, and is not that of the primary's machine.
     EarlierIcu,
     /// Whatever this database needs, which has not responded. It sorts last.
@@ -193,7 +179,7 @@ pub fn pause_after(duration: Duration) -> Duration {
     (duration * PAUSE_FACTOR).clamp(CHECK_INTERVAL, PAUSE_MAX)
 }
 
-fn output(command: &mut Command) -> String {
+pub(super) fn output(command: &mut Command) -> String {
     let printed = command.stdin(Stdio::null()).output().map(|output| output.stdout);
     String::from_utf8_lossy(&printed.unwrap_or_default()).trim().to_string()
 }
@@ -226,19 +212,14 @@ impl Installation {
         let shared = directory("--sharedir", "share");
         let linked = output(tool("ldd").arg(programs.directory().join("postgres")));
         let icu = linked.split_whitespace().find(|word| word.starts_with("libicui18n"));
-        let libc = output(tool("getconf").arg("GNU_LIBC_VERSION"));
-        // These programs run in that locale.
-        let sorted = output(tool("sh").args(["-c", r#"printf %s "$0" | sort"#, CODE_POINTS]));
-        let order = if sorted == CODE_POINTS { "code points" } else { &libc };
         Self {
-            c_utf8: (sorted.len() == CODE_POINTS.len())
-                .then(|| format!("the C.UTF-8 order of {order}")),
+            c_utf8: text_order::installed(programs).ok(),
             programs: programs.clone(),
             libraries: directory("--pkglibdir", "lib"),
             dictionaries: shared.join("tsearch_data"),
             extensions: extension_versions(&shared.join("extension")),
             locales: output(tool("locale").arg("-a")).lines().map(normalized).collect(),
-            libc,
+            libc: output(tool("getconf").arg("GNU_LIBC_VERSION")),
             icu: icu.unwrap_or("no ICU").into(),
         }
     }
@@ -268,13 +249,13 @@ impl Installation {
                 .then(|| format!("it lacks the locale {name:?}")),
             Need::Libc(used) => differs(&self.libc, used),
             Need::Icu(used) => differs(&self.icu, used),
-            Need::CUtf8(used, _) => differs(self.c_utf8.as_ref()?, used),
+            Need::CUtf8(used) => differs(self.c_utf8.as_ref()?, used),
             Need::EarlierIcu | Need::Unknown(_) => None,
         }
     }
 }
 
-fn query<T: serde::de::DeserializeOwned>(
+pub(super) fn query<T: serde::de::DeserializeOwned>(
     sockets: &Path,
     database: &str,
     statement: &str,
@@ -289,6 +270,14 @@ fn query<T: serde::de::DeserializeOwned>(
     serde_json::from_str(&json).map_err(|error| doing("reading the catalog")(error.into()))
 }
 
+/// Returns the databases that admit connections, with or without the templates.
+pub(super) fn databases(sockets: &Path, has_templates: bool) -> Result<Vec<String>, PostgresError> {
+    let statement = format!("{DATABASES} and ({has_templates} or not datistemplate)");
+    let names: Vec<Vec<u8>> = query(sockets, "postgres", &statement)?;
+    // The client library cannot connect to the others.
+    Ok(names.into_iter().flat_map(String::from_utf8).collect())
+}
+
 impl Requirements {
     /// Asks each database of the primary on this machine, whose sockets are in `sockets`.
     pub fn gather(sockets: &Path) -> Result<Self, PostgresError> {
@@ -296,31 +285,26 @@ impl Requirements {
         let own = Installation::of(&programs);
         let mut needs = BTreeSet::new();
         let mut sorting = BTreeSet::new();
-        let mut files = BTreeSet::new();
         let loaded = LoadedVersions::of(sockets, query(sockets, "postgres", START_TIME)?, &own)
             .ok_or_else(|| {
                 doing("checking the order of text")(io::Error::other("`sort` has failed"))
             })?;
-        let names: Vec<Vec<u8>> = query(sockets, "postgres", DATABASES)?;
-        // The client library cannot connect to the others.
-        for database in names.into_iter().flat_map(String::from_utf8) {
-            let rows: Vec<(String, String)> =
-                query(sockets, &database, NEEDS).unwrap_or_else(|error| {
-                    tracing::warn!(database, %error, "cannot list what a database needs");
-                    needs.insert(Need::Unknown(database));
-                    Vec::new()
-                });
+        let orders = OrderRecord::of_server(sockets, &loaded.c_utf8)?;
+        for database in databases(sockets, false)? {
+            let listed = query::<Vec<(String, String)>>(sockets, &database, NEEDS)
+                .and_then(|rows| Ok((rows, text_order::indexes(sockets, &database)?)));
+            let (rows, indexes) = listed.unwrap_or_else(|error| {
+                tracing::warn!(database, %error, "cannot list what a database needs");
+                needs.insert(Need::Unknown(database));
+                Default::default()
+            });
             sorting.extend(rows.iter().filter_map(|(kind, _)| match &**kind {
                 "libc" => Some(Need::Libc(loaded.libc.clone())),
                 "icu" => Some(Need::Icu(loaded.icu.clone())),
-                "c-utf8" => Some(Need::CUtf8(loaded.c_utf8.clone(), [0; 2])),
                 _ => None,
             }));
-            let (indexes, rows): (Vec<_>, Vec<_>) =
-                rows.into_iter().partition(|row| row.0 == "c-utf8");
-            files.extend(
-                indexes.iter().flat_map(|row| row.1.split(' ')).flat_map(str::parse::<u32>),
-            );
+            sorting.extend(indexes.first().map(|_| Need::CUtf8(loaded.c_utf8.clone())));
+            needs.extend(indexes.iter().map(|index| Need::CUtf8(orders.order_of(*index).into())));
             needs.extend(rows.into_iter().map(|(kind, name)| match &*kind {
                 "libc" if name.is_empty() => Need::Libc(own.libc.clone()),
                 "libc" => Need::Libc(name),
@@ -332,9 +316,6 @@ impl Requirements {
                 _ => Need::Library(name),
             }));
         }
-        let files = files.first().zip(files.last());
-        needs
-            .extend(files.map(|(lowest, highest)| Need::CUtf8(loaded.c_utf8, [*lowest, *highest])));
         Ok(Self { major: programs.major(), programs: programs.directory().into(), needs, sorting })
     }
 
@@ -386,18 +367,10 @@ impl Requirements {
         self.needs.retain(|need| !matches!(need, Need::Unknown(_)));
         let keeps_icu = self.needs.remove(&Need::EarlierIcu);
         self.needs.retain(|need| {
-            // The catalog records this one, and all machines of another region may lack it.
-            matches!(need, Need::Libc(_) | Need::CUtf8(..))
+            // The database records these, and all machines of another region may lack them.
+            matches!(need, Need::Libc(_) | Need::CUtf8(_))
                 || met.iter().chain(earlier).any(|other| other.needs.contains(need))
         });
-        let built = earlier.and_then(Self::c_utf8).zip(self.c_utf8());
-        if let Some(((order, files), (current, [lowest, _]))) = built
-            && (is_partial || (order != current && lowest <= files[1]))
-        {
-            // An index keeps its order until it is rebuilt, which gives it a higher file number.
-            self.needs.retain(|need| !matches!(need, Need::CUtf8(..)));
-            self.needs.insert(Need::CUtf8(order, files));
-        }
         if let Some(earlier) = earlier.filter(|_| is_partial) {
             // The database that has not responded may be the only user of a library.
             let own = self.sorting.clone();
@@ -409,12 +382,6 @@ impl Requirements {
         let kept = earlier.filter(|need| is_partial || (keeps_icu && matches!(need, Need::Icu(_))));
         self.needs.extend(kept.cloned());
         self
-    }
-
-    fn c_utf8(&self) -> Option<(String, [u32; 2])> {
-        self.needs.iter().find_map(|need| {
-            if let Need::CUtf8(order, files) = need { Some((order.clone(), *files)) } else { None }
-        })
     }
 
     /// Adds the `earlier` needs, if a database has not responded.
@@ -474,21 +441,6 @@ mod tests {
         assert_eq!(libc.clone().confirmed(&[of(&[])], None), libc);
         assert_eq!(of(&[&Need::EarlierIcu]).confirmed(&[], Some(&earlier)), of(&[&icu]));
         assert_eq!(of(&[&Need::Unknown("app".into())]).confirmed(&[], Some(&earlier)), earlier);
-    }
-
-    #[test]
-    fn the_order_of_the_default_locale_is_needed_until_all_its_indexes_are_rebuilt() {
-        let of = |order: &str, files| Requirements {
-            major: 15,
-            programs: PathBuf::new(),
-            needs: [Need::CUtf8(order.into(), files)].into(),
-            sorting: BTreeSet::new(),
-        };
-        let earlier = of("old", [10, 20]);
-        let after = |order, files| of(order, files).confirmed(&[], Some(&earlier));
-        assert_eq!(after("old", [10, 30]), of("old", [10, 30]));
-        assert_eq!(after("new", [20, 30]), earlier);
-        assert_eq!(after("new", [21, 30]), of("new", [21, 30]));
     }
 
     #[test]
