@@ -4,6 +4,7 @@ use quorate_backup::internal::Assurance;
 use quorate_postgres::State;
 use quorate_volume::cluster_file::ClusterFile;
 
+pub mod free_space;
 pub mod process_work;
 pub mod region_founding;
 pub mod superseding;

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use std::{fs, io, thread};
 
+use quorate_cluster::internal::free_space;
 use quorate_plane::internal::SOUND;
 use quorate_plane::internal::disk_history::{DiskHistory, Mark};
 use quorate_runtime::clock::{Timestamp, since_boot};
@@ -76,7 +77,11 @@ impl DiskWatch {
                 next_tick = now.after(TICK_INTERVAL);
                 self.tick();
                 let warnings = self.warnings();
-                lock(&context.condition).disk_warnings = warnings;
+                let nodes = context.disks.states().into_keys();
+                let free = free_space::of_nodes(nodes.map(|name| context.dir.directory.join(name)));
+                let mut condition = lock(&context.condition);
+                condition.disk_warnings = warnings;
+                condition.free_space = free;
             }
             if is_due || has_new_marks {
                 // A full disk is reported elsewhere, and the marks in memory still count.

@@ -121,6 +121,13 @@ pub(crate) fn warnings(context: &Context) -> Vec<String> {
     warnings
 }
 
+/// Returns the free bytes of each node on the reachable machines.
+pub(crate) fn free_space(context: &Context) -> Vec<u64> {
+    let machines = context.config.machines.iter();
+    let states = machines.filter_map(|machine| context.state_of(&machine.name));
+    states.flat_map(|state| state.condition.free_space.clone()).collect()
+}
+
 impl HealthWatch {
     pub(crate) fn new(context: &Arc<Context>, endpoints: Vec<Endpoint>) -> Self {
         Self {

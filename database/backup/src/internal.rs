@@ -10,7 +10,7 @@ use crate::BackupError;
 use crate::bugs::SOUND;
 pub use crate::outline::Outline;
 pub use crate::repository::KnownRepository;
-use crate::rewind;
+use crate::rewind::{self, Advance, Rewriter};
 use crate::status::{ArchiveStatus, STATUS_FILE};
 
 /// What an archiver publishes in the same file as its [`ArchiveStatus`].
@@ -50,6 +50,11 @@ impl Assurance {
 #[must_use]
 pub fn keeps_versions(superblock: &[u8]) -> bool {
     rewind::keeps_versions(SOUND, superblock)
+}
+
+/// Reads the pages of a rewind once, and returns about how many bytes a node needs for them.
+pub fn check_rewind(rewriter: &Rewriter, advance: Advance<'_>) -> crate::Result<u64> {
+    rewriter.measure(advance)
 }
 
 /// Returns whether a rewind is rolled back that has been `failing` without progress, last with

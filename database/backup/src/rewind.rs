@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use lz4_flex::block as lz4;
 use quorate_core::id::PageId;
 use quorate_core::lsn::Lsn;
 use quorate_fs::journal::Journal;
@@ -29,6 +30,9 @@ const BATCH_PAGES: usize = 64;
 
 /// The most mini-transactions in flight.
 const WRITES_MAX: usize = 8;
+
+/// A node has a page, compressed, in its log and in its page store.
+const STORED_COPIES: u64 = 2;
 
 /// For how long a rewind waits for a repository that does not respond.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -132,10 +136,20 @@ pub struct Rewriter {
 impl Rewriter {
     /// Reads the pages once, so that a damaged backup is found before anything changes.
     pub fn check(&self, advance: Advance<'_>) -> Result<()> {
-        self.pages.chunks(BATCH_PAGES).enumerate().try_for_each(|(index, batch)| {
+        self.measure(advance).map(drop)
+    }
+
+    /// Does the same, and returns about how many bytes a storage node needs for them.
+    pub(crate) fn measure(&self, advance: Advance<'_>) -> Result<u64> {
+        let mut bytes = 0;
+        let mut compressed = vec![0; lz4::get_maximum_output_size(layout::BLOCK_BYTES)];
+        for (index, batch) in self.pages.chunks(BATCH_PAGES).enumerate() {
             advance(index * BATCH_PAGES, self.pages.len())?;
-            self.snapshot.images(batch).map(drop)
-        })
+            for page in self.snapshot.images(batch)? {
+                bytes += lz4::compress_into(&page, &mut compressed).unwrap_or(page.len()) as u64;
+            }
+        }
+        Ok(bytes * STORED_COPIES)
     }
 
     /// Writes the pages to `volume`, whose writer has the instance `writer` and whose VDL `vdl`

@@ -7,6 +7,7 @@ mod history;
 mod ownership;
 mod points;
 mod stores;
+mod surroundings;
 mod week;
 
 use std::path::{Path, PathBuf};

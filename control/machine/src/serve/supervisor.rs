@@ -9,7 +9,7 @@ use std::{io, thread};
 
 use quorate_cluster::Result;
 use quorate_cluster::exit::ExitReason;
-use quorate_cluster::internal::{waiting, warnings};
+use quorate_cluster::internal::{free_space, waiting, warnings};
 use quorate_cluster::locate::HOSTS_FILE;
 use quorate_local::supervisor::{own_executable, watch_stuck_mounts};
 use quorate_postgres::instance::Capacity;
@@ -132,12 +132,14 @@ impl<'a> Supervisor<'a> {
             self.publish(&orders, now);
             // The next round tries again.
             let _ = warnings::publish(volume, &health::warnings(self.context));
+            let _ = free_space::publish(volume, health::free_space(self.context));
             if orders.leave && self.nodes.is_empty() && !self.has_servers() {
                 break;
             }
             thread::park_timeout(INTERVAL);
         }
         let _ = warnings::publish(volume, &[]);
+        let _ = free_space::publish(volume, Vec::new());
         self.servers.stop();
         if is_duplicate {
             return Err(format!(
