@@ -9,6 +9,7 @@ mod manual;
 mod network;
 mod outages;
 mod pause;
+mod reconfiguration;
 mod regions;
 mod scaling;
 mod torture;
