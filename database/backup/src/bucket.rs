@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, LazyLock, Mutex};
+use std::sync::{Arc, LazyLock, Mutex, mpsc};
 use std::time::Duration;
 use std::{fmt, io, thread};
 
@@ -97,7 +97,7 @@ impl Bucket {
     /// Prepares the client, without a request.
     pub(crate) fn open(settings: &BackupSettings) -> Result<Self> {
         let (store, key) = match &settings.url {
-            Location::Directory(path) => (directory::open(path)?, None),
+            Location::Directory(path) => (on_disk(&settings.url, path, directory::open)??, None),
             Location::S3 { .. } => {
                 let key = AccessKey::find(settings)?;
                 (s3::client(settings, key.as_ref(), false)?, key)
@@ -109,7 +109,8 @@ impl Bucket {
     /// Like [`Self::open`], but creates a missing directory, which only its owner can read.
     pub(crate) fn create(settings: &BackupSettings) -> Result<Self> {
         if let Location::Directory(path) = &settings.url {
-            directory::create(path).map_err(|error| unavailable(&settings.url, &error))?;
+            let created = on_disk(&settings.url, path, directory::create)?;
+            created.map_err(|error| unavailable(&settings.url, &error))?;
         }
         Self::open(settings)
     }
@@ -228,7 +229,9 @@ impl Bucket {
 
     fn prepare(&self, name: &str) -> Result<()> {
         let Location::Directory(root) = self.location() else { return Ok(()) };
-        directory::prepare(root, name).map_err(|error| unavailable(self.location(), &error))
+        let name = name.to_owned();
+        let prepared = on_disk(self.location(), root, move |root| directory::prepare(root, &name))?;
+        prepared.map_err(|error| unavailable(self.location(), &error))
     }
 
     /// Deletes an object, if it exists.
@@ -283,13 +286,17 @@ impl Bucket {
     /// Returns the space on the disk of a directory repository.
     pub(crate) fn disk_space(&self) -> Option<DiskSpace> {
         let Location::Directory(path) = self.location() else { return None };
-        directory::space(path)
+        on_disk(self.location(), path, directory::space).ok()?
     }
 
     /// Removes the temporary files that killed uploads have left in a directory repository.
     pub(crate) fn remove_stale_uploads(&self) {
         if let Location::Directory(path) = self.location() {
-            directory::remove_stale_uploads(path, crate::now());
+            let now = crate::now();
+            // It continues after a timeout.
+            let _ = on_disk(self.location(), path, move |root| {
+                directory::remove_stale_uploads(root, now);
+            });
         }
     }
 
@@ -352,6 +359,20 @@ impl Bucket {
         let store = s3::client(&self.settings, key.as_ref(), sends_checksums);
         store.map(|store| *client = Client { store, key, sends_checksums }).is_ok()
     }
+}
+
+/// Runs `work` on the directory `root` of a repository. It fails if that hangs, as a share can.
+fn on_disk<T: Send + 'static>(
+    location: &Location,
+    root: &std::path::Path,
+    work: impl FnOnce(&std::path::Path) -> T + Send + 'static,
+) -> Result<T> {
+    let runtime = RUNTIME.as_ref().map_err(|error| unavailable(location, error))?;
+    let root = root.to_owned();
+    let (done, outcome) = mpsc::channel();
+    runtime.spawn_blocking(move || drop(done.send(work(&root))));
+    let stalled = |_| Failure::stalled(STALL_TIMEOUT).describe(location, "", None);
+    outcome.recv_timeout(STALL_TIMEOUT).map_err(stalled)
 }
 
 async fn within<T>(
