@@ -395,7 +395,10 @@ fn print_startup(
     }
     if let Some(policy) = archive::policy(directory).ok().flatten().filter(|it| it.budget.is_none())
     {
-        writeln!(out, "Backup:     {} (retention: {})", policy.settings.url, policy.retention)?;
+        let encryption =
+            if policy.settings.key_file.is_some() { "encrypted" } else { "not encrypted" };
+        let url = &policy.settings.url;
+        writeln!(out, "Backup:     {url} (retention: {}, {encryption})", policy.retention)?;
         if let Err(error) = Repository::check_secrets(&policy.settings) {
             writeln!(out, "\nWARNING: nothing is being backed up: {error}")?;
         }

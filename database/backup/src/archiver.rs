@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{io, thread};
 
+use quorate_core::lsn::Lsn;
 use quorate_runtime::clock::{Clock, Timestamp};
 
 pub use self::live::{LiveVolume, VolumeReader};
@@ -63,6 +64,7 @@ enum Activity {
 enum Warning {
     Clock,
     Verification,
+    Key,
 }
 
 /// What the threads of an archiver share.
@@ -80,6 +82,8 @@ struct Shared {
     uploading: Mutex<()>,
     /// Whether the newest chain is unusable, so that the next layer must be a base.
     needs_base: AtomicBool,
+    /// The VDL when this writer last began to replace a damaged chain.
+    replaced_at: Mutex<Lsn>,
     /// Whether the backtrack history has been given up for lack of space.
     is_suspended: AtomicBool,
     /// Whether changes are uploaded without waiting for their interval to end.
@@ -104,6 +108,7 @@ impl Shared {
             warnings: Mutex::default(),
             uploading: Mutex::default(),
             needs_base: AtomicBool::default(),
+            replaced_at: Mutex::default(),
             is_suspended: AtomicBool::default(),
             is_draining: AtomicBool::default(),
             is_drained: AtomicBool::default(),
@@ -175,11 +180,16 @@ impl Shared {
     }
 
     /// Starts a new full copy because of `loss`, unless one is running for that reason.
-    fn replace_chain(&self, loss: &dyn std::fmt::Display) {
+    fn replace_chain(&self, archive: &Archive, loss: &dyn std::fmt::Display) {
         if !self.has_failed(Activity::Verification) {
             tracing::error!(%loss, "objects of the backup are lost; starting a new full copy");
             let problem = format!("{loss}. A new full copy will replace it");
             self.report(Activity::Verification, Some(&problem));
+            let newest = archive.newest().map_or(Lsn::ZERO, |newest| newest.lsn);
+            let newest = self.volume.vdl().unwrap_or(newest);
+            *lock(&self.replaced_at) = newest;
+            // The housekeeper repeats a failure.
+            let _ = archive.repository.record_damage(newest);
             self.needs_base.store(true, Ordering::Relaxed);
         }
     }

@@ -139,15 +139,25 @@ impl Repository {
     /// `catalog` is lost. With read-only credentials, this has no effect.
     pub fn report_damage(&self, catalog: &Catalog, error: &BackupError) {
         if error.is_loss() {
-            let newest = catalog.layers().last().map_or(Lsn::ZERO, |layer| layer.to.lsn);
-            let _ = self.put(DAMAGE, newest.to_string());
+            let _ =
+                self.record_damage(catalog.layers().last().map_or(Lsn::ZERO, |last| last.to.lsn));
         }
     }
 
-    /// Removes the report of damage, and returns the newest LSN that its author knew.
-    pub(crate) fn take_damage(&self) -> Result<Option<Lsn>> {
-        let Some(report) = self.bucket().find(DAMAGE)? else { return Ok(None) };
-        self.bucket().delete(DAMAGE).map(|()| serde_json::from_slice(&report).ok())
+    /// Records that the chain of the `newest` layer is damaged. The report stays until a new full
+    /// copy is complete, so that every later writer finds it.
+    pub(crate) fn record_damage(&self, newest: Lsn) -> Result<()> {
+        self.put(DAMAGE, newest.to_string())
+    }
+
+    /// Returns the newest LSN that the author of the report of damage knew, if there is one.
+    pub(crate) fn damage(&self) -> Result<Option<Lsn>> {
+        let report = self.bucket().find(DAMAGE)?;
+        Ok(report.map(|report| serde_json::from_slice(&report).unwrap_or_default()))
+    }
+
+    pub(crate) fn withdraw_damage(&self) -> Result<()> {
+        self.bucket().delete(DAMAGE)
     }
 
     pub(crate) fn leases(&self) -> Result<Vec<Listed>> {

@@ -157,6 +157,11 @@ impl Repository {
         })
     }
 
+    /// Fails unless the key file of `settings` still has this repository's key.
+    pub(crate) fn check_key(&self, settings: &BackupSettings) -> Result<()> {
+        self.manifest.key(settings).map(drop)
+    }
+
     fn with_key(self) -> Result<Self> {
         self.require_key().map(|()| self)
     }

@@ -180,6 +180,46 @@ fn a_backtrack_that_loses_its_repository_is_rolled_back() {
 }
 
 #[test]
+#[ignore = "system: needs PostgreSQL, FUSE and SeaweedFS"]
+fn the_next_writer_knows_of_damage_and_a_replaced_key_is_reported() {
+    require::postgres();
+    let mut s3 = S3::start("backup-forgotten-s3");
+    let proxy = s3.add_proxy();
+    let database = Database::with_backup("forgotten", &s3, URL, &[]);
+    let is_held = Arc::new(AtomicBool::new(true));
+    let handler = |has_lost_pages: bool| {
+        let is_held = Arc::clone(&is_held);
+        move |request: &Request| {
+            if request.method == "GET" && request.has_pages() && has_lost_pages {
+                return Response::error(404, "NoSuchKey", "");
+            }
+            while request.method == "PUT" && request.has_pages() && is_held.load(Ordering::SeqCst) {
+                thread::sleep(Duration::from_millis(50));
+            }
+            request.forward()
+        }
+    };
+    proxy.handle(handler(true));
+    let reports_damage = || database.archive()["problem"].to_string().contains("new full copy");
+    assert!(fail(&["backup", "verify", "--dir", text(&database.home)]).contains("is missing"));
+    wait_long_until("the writer reports the damage", reports_damage);
+
+    // Only the repository can tell the next writer.
+    proxy.handle(handler(false));
+    database.fail_over();
+    wait_long_until("the next writer reports it", reports_damage);
+
+    let key = fs::read(&s3.key).unwrap();
+    fs::write(&s3.key, "another key".repeat(4)).unwrap();
+    is_held.store(false, Ordering::SeqCst);
+    let warns = || database.status()["archive_warnings"].to_string().contains("put the key back");
+    wait_long_until("the status warns of the key", warns);
+    fs::write(&s3.key, key).unwrap();
+    wait_long_until("all is well", || !warns() && database.archive()["problem"].is_null());
+    database.up.down();
+}
+
+#[test]
 #[ignore = "long: needs PostgreSQL, FUSE and SeaweedFS"]
 fn slow_requests_leave_no_gap_and_the_backup_is_read_back() {
     require::postgres();

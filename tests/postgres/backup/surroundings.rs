@@ -1,13 +1,16 @@
-//! Restores and backtracks on a machine that sorts text differently, or has little disk space.
+//! Restores and backtracks on a machine that sorts text differently, or has a full or hung disk.
 
 use std::fs;
+use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::{CHECKSUM, Database};
 use crate::support::cluster::Up;
 use crate::support::postgres::restore_point;
-use crate::support::{PROGRAM, directory, fail, require, text, unused_path, wait_long_until};
+use crate::support::{
+    PROGRAM, Process, directory, fail, require, text, unused_path, wait_for_copy, wait_long_until,
+};
 
 const WARNING: &str = "index scans can miss rows";
 
@@ -110,4 +113,46 @@ fn a_backtrack_that_does_not_fit_on_the_nodes_is_refused_first() {
     database.backtrack(&["--to", &time]);
     assert_eq!(database.query(CHECKSUM), before);
     database.up.down();
+}
+
+/// A file system whose writes can be made to hang, as those to an NFS share do.
+struct Share(PathBuf);
+
+impl Share {
+    fn run(&self, script: &str) -> bool {
+        Command::new("sh").args(["-ec", script]).arg(&self.0).status().unwrap().success()
+    }
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        self.run(r#"fsfreeze -u "$0" || true; umount --lazy "$0""#);
+    }
+}
+
+#[test]
+#[ignore = "long: needs PostgreSQL, FUSE, root and e2fsprogs"]
+fn a_backtrack_ends_although_its_repository_hangs() {
+    require::postgres();
+    let share = Share(directory("backup-hung-share").join("share"));
+    assert!(share.run(
+        r#"truncate -s 1G "$0.img"; mkfs.ext4 -q "$0.img"; mkdir "$0"; mount -o loop "$0.img" "$0""#
+    ));
+    let backup = share.0.join("repository");
+    let database = Database::start("hung", &["--backup", text(&backup), "--backtrack-window=100"]);
+    database.fill(2000);
+    let before = database.query(CHECKSUM);
+    database.succeed(&["backup", "snapshot", "good"]);
+    database.query("update rows set words = reverse(words); checkpoint");
+    database.prepare_takeover();
+
+    let home = text(&database.home);
+    let mut command = Process::start(&["pg", "backtrack", "--snapshot=good", "--dir", home]);
+    let mut lines = BufReader::new(command.0.stderr.take().unwrap()).lines();
+    assert!(lines.any(|line| line.unwrap().contains("Unlogged tables")));
+    assert!(share.run(r#"fsfreeze -f "$0""#));
+    wait_for_copy("the backtrack has ended", || command.0.try_wait().unwrap().is_some());
+    database.wait_for_primary();
+    assert_eq!(database.query(CHECKSUM), before);
+    drop(share);
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_core::lsn::Lsn;
 use quorate_runtime::clock::Clock;
 
-use super::{Activity, POLL, Shared};
+use super::{Activity, POLL, Shared, Warning};
 use crate::archive::Archive;
 use crate::bugs::SOUND;
 use crate::layer::Layer;
@@ -25,7 +25,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// The longest time between two checks of the retention.
 const ENFORCE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// How often the repository is checked for a report of damage.
+/// How often the repository is checked for a report of damage, and the key file for a change.
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// An audit lists one hour's directory in this time, to notice objects that have disappeared.
@@ -70,8 +70,6 @@ struct Housekeeper<'a> {
     unaudited: Option<BTreeSet<i64>>,
     /// Since when the disk has been short of space.
     shortage: Option<Clock>,
-    /// The VDL when a new base was last requested.
-    requested: Lsn,
 }
 
 pub(super) fn run(shared: &Shared) -> Result<()> {
@@ -99,7 +97,6 @@ pub(super) fn run(shared: &Shared) -> Result<()> {
             audit_stepped: Clock::start(),
             unaudited: None,
             shortage: None,
-            requested: Lsn::ZERO,
         };
         housekeeper.run()?;
     }
@@ -123,7 +120,7 @@ impl Housekeeper<'_> {
             if let Some(loss) =
                 failure.as_ref().filter(|error| error.is_loss() && replaced != failure)
             {
-                self.request_base(loss);
+                shared.replace_chain(self.archive, loss);
                 self.audit_started = Timer::default();
                 replaced.clone_from(&failure);
             }
@@ -153,28 +150,52 @@ impl Housekeeper<'_> {
         lock(&self.shared.upkeep).ages.advance(milliseconds, newest.lsn, retention);
     }
 
-    /// Replaces the chain that a command has found damaged, unless that has begun already.
     fn probe(&mut self) -> Result<()> {
         if !self.probed.is_due(PROBE_INTERVAL) {
             return Ok(());
         }
-        let reported = self.archive.repository.take_damage()?;
-        self.probed.restart();
-        let Some(lsn) = reported.filter(|lsn| *lsn > self.requested) else { return Ok(()) };
+        self.check_key();
+        self.check_damage().map(|()| self.probed.restart())
+    }
+
+    /// The uploads continue with the key in memory, whose only other copy may have been that file.
+    fn check_key(&self) {
+        let settings = &self.shared.policy.settings;
+        let failure = self.archive.repository.check_key(settings).err();
+        let warning = settings.key_file.as_ref().filter(|_| failure.is_some()).map(|path| {
+            format!(
+                "{} no longer has the key of the backup, which cannot be restored without it. \
+                 Hint: put the key back. If it is lost, back up to a new prefix",
+                path.display()
+            )
+        });
+        self.shared.warn(Warning::Key, warning);
+    }
+
+    /// Replaces the chain that a command or an earlier writer has found damaged, unless that has
+    /// begun already. Removes the report once it is replaced.
+    fn check_damage(&mut self) -> Result<()> {
+        let Self { shared, archive, .. } = *self;
+        let is_replacing = shared.has_failed(Activity::Verification);
+        let lsn = match archive.repository.damage()? {
+            None if is_replacing => {
+                return archive.repository.record_damage(*lock(&shared.replaced_at));
+            }
+            Some(lsn) if !is_replacing => lsn,
+            Some(_) | None => return Ok(()),
+        };
         // A full copy that the uploader has made or started by itself is newer than the report.
-        let progress = lock(&self.shared.status).progress;
+        let progress = lock(&shared.status).progress;
         let is_newer = |layer: &Layer| layer.is_base() && layer.to.lsn > lsn;
-        let is_replaced = self.archive.state().catalog.layers().iter().any(is_newer);
-        if !is_replaced && progress.is_none_or(|progress| progress.task != Task::FullCopy) {
-            self.request_base(&"a command has found the newest state damaged");
+        let is_replaced = archive.state().catalog.layers().iter().any(is_newer);
+        if lsn <= *lock(&shared.replaced_at) || is_replaced {
+            return archive.repository.withdraw_damage();
+        }
+        if progress.is_none_or(|progress| progress.task != Task::FullCopy) {
+            shared.replace_chain(archive, &"the newest state has been found damaged");
             self.audit_started = Timer::default();
         }
         Ok(())
-    }
-
-    fn request_base(&mut self, loss: &dyn std::fmt::Display) {
-        self.requested = self.shared.volume.vdl().unwrap_or(self.requested);
-        self.shared.replace_chain(loss);
     }
 
     /// Takes the next step in comparing the catalog with the repository.

@@ -64,7 +64,7 @@ pub(super) fn run(shared: &Shared) -> Result<()> {
                 shared.pause(DAMAGE_DELAY)?;
             }
             Err(error) if error.is_loss() && shared.proceed_with(&archive).is_ok() => {
-                shared.replace_chain(&error);
+                shared.replace_chain(&archive, &error);
             }
             Err(BackupError::NoPoint(_) | BackupError::Interrupted) => {}
             Err(error) => {

@@ -117,8 +117,8 @@ pub struct Requirements {
     /// Where the primary's machine has the programs.
     programs: PathBuf,
     needs: BTreeSet<Need>,
-    /// The versions of the C library and of ICU with which the primary sorts text, if it uses them.
-    /// A replica needs these, whatever versions the catalog records.
+    /// The primary's order of `C.UTF-8`, and its versions of the C library and of ICU if it uses
+    /// them. A replica needs these, whatever versions the catalog records.
     #[serde(default)]
     sorting: BTreeSet<Need>,
 }
@@ -284,11 +284,12 @@ impl Requirements {
         let programs = Programs::of_server(sockets)?;
         let own = Installation::of(&programs);
         let mut needs = BTreeSet::new();
-        let mut sorting = BTreeSet::new();
         let loaded = LoadedVersions::of(sockets, query(sockets, "postgres", START_TIME)?, &own)
             .ok_or_else(|| {
                 doing("checking the order of text")(io::Error::other("`sort` has failed"))
             })?;
+        // The first index with the default locale may be created at any time.
+        let mut sorting = BTreeSet::from([Need::CUtf8(loaded.c_utf8.clone())]);
         let orders = OrderRecord::of_server(sockets, &loaded.c_utf8)?;
         for database in databases(sockets, false)? {
             let listed = query::<Vec<(String, String)>>(sockets, &database, NEEDS)
@@ -303,7 +304,6 @@ impl Requirements {
                 "icu" => Some(Need::Icu(loaded.icu.clone())),
                 _ => None,
             }));
-            sorting.extend(indexes.first().map(|_| Need::CUtf8(loaded.c_utf8.clone())));
             needs.extend(indexes.iter().map(|index| Need::CUtf8(orders.order_of(*index).into())));
             needs.extend(rows.into_iter().map(|(kind, name)| match &*kind {
                 "libc" if name.is_empty() => Need::Libc(own.libc.clone()),
