@@ -182,12 +182,22 @@ impl Archive {
         self.state().catalog.set_heartbeat(Some(newest));
     }
 
+    /// Records that the volume is still at the `newest` restore point `now`.
+    pub(crate) fn confirm(&self, newest: &mut Heartbeat, now: i64) {
+        newest.time = newest.time.max(now);
+        let catalog = &mut self.state().catalog;
+        catalog.set_heartbeat(Some(*newest));
+        catalog.confirm(now);
+    }
+
     /// Writes the heartbeat, and returns whether there is one.
     pub(crate) fn beat(&self, upkeep: Upkeep) -> Result<bool> {
         let writer = self.claim().writer;
         let _beating = lock(&self.beating);
         let Some(newest) = self.newest() else { return Ok(false) };
-        self.repository.beat(&HeartbeatRecord { newest, writer, upkeep }).map(|()| true)
+        let set_back = self.state().catalog.set_back.filter(|other| other.lsn == newest.lsn);
+        let set_back = set_back.map(|heartbeat| heartbeat.time);
+        self.repository.beat(&HeartbeatRecord { newest, set_back, writer, upkeep }).map(|()| true)
     }
 
     /// Deletes the heartbeat, before the layer that it names is deleted.

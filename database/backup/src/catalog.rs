@@ -88,7 +88,10 @@ pub struct Catalog {
     /// Ordered by their ends.
     layers: Vec<Layer>,
     routes: HashMap<Point, Route>,
+    /// Its time is the highest that the clock has shown at that point.
     heartbeat: Option<Heartbeat>,
+    /// The last time at that point, if the clock has been set back since.
+    pub(crate) set_back: Option<Heartbeat>,
     /// By layer: the sizes of its parts, once those have been listed. A lost one has none.
     parts: BTreeMap<u64, Vec<Option<u64>>>,
 }
@@ -206,6 +209,12 @@ impl Catalog {
 
     pub(crate) const fn set_heartbeat(&mut self, heartbeat: Option<Heartbeat>) {
         self.heartbeat = heartbeat;
+    }
+
+    /// Records that the volume is still at the point of the heartbeat, and the clock shows `now`.
+    pub(crate) fn confirm(&mut self, now: i64) {
+        let ahead = self.heartbeat.filter(|heartbeat| heartbeat.time > now + STEP_MS_MIN);
+        self.set_back = ahead.map(|heartbeat| Heartbeat { time: now, ..heartbeat });
     }
 
     /// Returns the size of the part `number` of `layer`, if that has been listed.

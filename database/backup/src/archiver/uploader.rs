@@ -150,8 +150,7 @@ impl<'a> Uploader<'a> {
             self.upload(archive)?;
         } else if self.pending.is_none() && self.fuzzy.is_none() {
             if shared.volume.changes.oldest().is_none() {
-                self.newest.time = now.max(self.newest.time);
-                archive.set_newest(self.newest);
+                archive.confirm(&mut self.newest, now);
             }
             shared.update(|status| status.pending_since = None);
             shared.report(Activity::Upload, None);

@@ -20,6 +20,11 @@ pub(super) fn is_gap(layer: &Layer) -> bool {
     !layer.is_span() && !(0..=INEXACT_MS).contains(&(layer.timing.last - layer.timing.first))
 }
 
+/// Returns the time of `heartbeat`, if that was at the end of `layer`.
+fn time_at(heartbeat: Option<Heartbeat>, layer: &Layer) -> Option<i64> {
+    heartbeat.filter(|heartbeat| heartbeat.lsn == layer.to.lsn).map(|heartbeat| heartbeat.time)
+}
+
 fn shown(point: RestorePoint) -> String {
     format!("{} (LSN {})", instant(point.time), point.point.lsn)
 }
@@ -84,11 +89,10 @@ impl Catalog {
                     None
                 }
                 Some(next) => (next.timing.previous == layer.to.lsn).then_some(next.timing.first),
-                None => {
-                    self.heartbeat.filter(|beat| beat.lsn == layer.to.lsn).map(|beat| beat.time)
-                }
+                None => time_at(self.heartbeat, layer),
             };
-            [layer.timing.last].into_iter().chain(left).map(move |time| (time, layer))
+            let times = [Some(layer.timing.last), left, time_at(self.set_back, layer)];
+            times.into_iter().flatten().map(move |time| (time, layer))
         });
         readings.map(|(time, layer)| (time, layer.into()))
     }
@@ -134,10 +138,10 @@ impl Catalog {
             Some(_) => last,
             None if heartbeat.is_some_and(|it| it.lsn > layer.to.lsn) => last,
             None => {
-                let heartbeat = heartbeat.filter(|it| it.lsn == layer.to.lsn);
+                let confirmed = time_at(self.set_back, layer).or(time_at(heartbeat, layer));
                 // Any write before the next heartbeat would have been uploaded by then.
                 let unconfirmed = if inexact > 0 { HEARTBEAT_MS + inexact } else { 0 };
-                heartbeat.map_or(last, |it| last.max(it.time)) + unconfirmed
+                confirmed.map_or(last, |time| last.max(time)) + unconfirmed
             }
         }
     }

@@ -27,6 +27,9 @@ pub(crate) struct Upkeep {
 pub(crate) struct HeartbeatRecord {
     #[serde(flatten)]
     pub(crate) newest: Heartbeat,
+    /// The last time at that point, if the clock has been set back since `newest`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) set_back: Option<i64>,
     #[serde(default)]
     pub(crate) writer: u64,
     #[serde(default)]

@@ -77,6 +77,7 @@ impl Repository {
             }
         }
         let mut catalog = Catalog::new(layers, heartbeat.as_ref().map(|record| record.newest));
+        heartbeat.iter().filter_map(|record| record.set_back).for_each(|now| catalog.confirm(now));
         let divided = spans::divided(catalog.layers());
         self.unfold(&mut catalog, &divided)?;
         if depth != Depth::Recent {

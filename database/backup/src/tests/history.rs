@@ -230,3 +230,23 @@ fn a_time_that_the_clock_has_repeated_names_its_candidates() {
     world.enforce(3600, None);
     assert_eq!(world.outline().at_lsn(good.to.lsn).unwrap().point, good.to);
 }
+
+#[test]
+fn a_clock_that_was_ahead_does_not_extend_the_backup() {
+    for writes_ahead in [false, true] {
+        let mut world = World::in_memory();
+        let mut last = world.write([1], 10);
+        let corrected = world.now + 60_000;
+        world.now += 3_600_000;
+        if writes_ahead {
+            last = world.write([2], 10);
+        }
+        let mut newest = Heartbeat { lsn: last.to.lsn, time: world.now };
+        world.archive.confirm(&mut newest, corrected);
+        world.archive.beat(Upkeep::default()).unwrap();
+        // The commits of the next minute are never uploaded.
+        let error = world.outline().at_time(corrected + 60_000).unwrap_err().to_string();
+        let cause = if writes_ahead { "is ambiguous" } else { "after the end" };
+        assert!(error.contains(cause), "{error}");
+    }
+}
