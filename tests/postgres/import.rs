@@ -203,6 +203,24 @@ fn assert_password_is_hidden(home: &Path) {
 }
 
 #[test]
+#[ignore = "system: needs PostgreSQL, FUSE and the sources of locales"]
+fn a_source_that_sorts_the_default_locale_differently_is_refused() {
+    require::postgres();
+    let (source, up) = (Source::create("import-order"), cluster("import-order"));
+    let mut localedef = Command::new("localedef");
+    localedef.args(["-i", "en_US", "-f", "UTF-8"]).arg(source.home.join("C.utf8"));
+    stdout(localedef.output().unwrap());
+    source.stop("fast");
+    let mut start = source.command("pg_ctl");
+    start.args(["start", "--pgdata", text(&source.home), "--log=server.log"]);
+    stdout(start.env("LOCPATH", &source.home).output().unwrap());
+    assert_eq!(source.query("select 'a' < 'B'"), "t");
+
+    assert!(refusal(source.import(&up)).contains("sorts C.UTF-8 differently"));
+    up.down();
+}
+
+#[test]
 #[ignore = "long: needs PostgreSQL and FUSE"]
 fn an_import_is_checked_first_and_can_be_cancelled() {
     require::postgres();

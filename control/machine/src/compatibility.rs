@@ -29,7 +29,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// How long a machine may take to inspect its installation.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a planned stop waits for [`refresh`].
+/// How long a planned stop or a new replica waits for [`refresh`].
 pub(crate) const REFRESH_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Held from gathering the needs to recording them, so that older ones never replace newer ones.
@@ -66,8 +66,27 @@ fn ask(peer: &Peer, requirements: &Requirements) -> Option<CompatibilityResponse
     peer.client.call(Route::PeerPrograms, &call, RESPONSE_TIMEOUT).ok()
 }
 
+/// What the metadata has.
+#[derive(Deserialize, Serialize)]
+struct Record {
+    #[serde(flatten)]
+    requirements: Requirements,
+    /// The epoch of the primary that has reported them.
+    epoch: Option<u64>,
+}
+
+fn load_record(context: &Context) -> Option<Record> {
+    Record::deserialize(context.store.chosen()?.value.requirements.as_ref()?).ok()
+}
+
 fn recorded(context: &Context) -> Option<Requirements> {
-    Requirements::deserialize(context.store.chosen()?.value.requirements.as_ref()?).ok()
+    Some(load_record(context)?.requirements)
+}
+
+/// Returns whether the record is that of an earlier primary.
+fn is_stale(context: &Context) -> bool {
+    let epoch = context.last_writer().map(|(state, _)| state.epoch);
+    load_record(context).is_some_and(|record| record.epoch < epoch)
 }
 
 fn own_sockets(context: &Context) -> PathBuf {
@@ -92,18 +111,21 @@ fn record(context: &Context, found: Requirements) -> Result<Requirements> {
     met.extend(writers(context).filter_map(|peer| Some(ask(peer, &found)?.met)));
     let earlier = recorded(context);
     let requirements = found.confirmed(&met, earlier.as_ref());
-    if earlier.as_ref() != Some(&requirements) {
-        let value = serde_json::to_value(&requirements)?;
+    if earlier.as_ref() != Some(&requirements) || is_stale(context) {
+        let epoch = context.last_writer().map(|(state, _)| state.epoch);
+        let value = serde_json::to_value(Record { requirements: requirements.clone(), epoch })?;
         context.update(&|metadata| metadata.requirements = Some(value.clone()))?;
     }
     Ok(requirements)
 }
 
-fn gather_and_record(context: &Context) {
+/// Returns whether it has succeeded.
+fn gather_and_record(context: &Context) -> bool {
     let _gathering = lock(&GATHERING);
-    if let Err(error) = gather(context).and_then(|found| record(context, found)) {
-        tracing::warn!(%error, "cannot record what the database needs");
-    }
+    let recorded = gather(context).and_then(|found| record(context, found));
+    recorded
+        .inspect_err(|error| tracing::warn!(%error, "cannot record the database's needs"))
+        .is_ok()
 }
 
 /// Returns what each other machine that may run the primary lacks, and this one has. If this
@@ -133,8 +155,8 @@ fn own_epoch(context: &Context) -> Option<u64> {
     (machine == context.own.name && state.is_open && !is_paused(&sockets)).then_some(state.epoch)
 }
 
-/// Records the latest needs before this machine's primary stops, if it has one. The thread ends
-/// once the other machines have published what they lack.
+/// Records the latest needs of this machine's primary, if it has one. The thread ends once the
+/// other machines have published what they lack.
 pub(crate) fn refresh(context: &Arc<Context>) -> Option<JoinHandle<()>> {
     own_epoch(context)?;
     let context = Arc::clone(context);
@@ -177,7 +199,15 @@ pub(crate) fn forbids_replicas(context: &Context, machine: &str) -> bool {
     let differs =
         |name: &str| context.state_of(name).map(|state| state.condition.sorts_differently);
     let mut writers = context.config.machines.iter().filter(|other| other.is_writer);
-    differs(machine) == Some(true) && writers.any(|other| differs(&other.name) == Some(false))
+    match differs(machine) {
+        Some(true) => writers.any(|other| differs(&other.name) == Some(false)),
+        // It sorts as the last primary did, and the current one does not.
+        Some(false) => {
+            let primary = context.last_writer().filter(|(state, _)| state.is_open);
+            primary.is_some_and(|(_, name)| differs(name) == Some(true)) && is_stale(context)
+        }
+        None => false,
+    }
 }
 
 /// Keeps the record and this machine's verdict up to date.
@@ -198,11 +228,16 @@ pub(crate) fn watch(context: &Context) {
         });
         let started = clock.now();
         if current.is_some() && (gathered != current || started >= gather_due) {
-            gather_and_record(context);
+            // A `REINDEX` may end what this machine lacks, and then a handover would undo it.
+            let is_settled =
+                gather_and_record(context) && lock(&context.condition).incompatibility.is_none();
+            let duration = clock.now().since(started);
+            let pause =
+                if is_settled { pause_after(duration) } else { RECHECK_INTERVAL + duration * 2 };
             // One check must fall between the last client and a pause of the primary.
             let idle = PauseState::load(&own_sockets(context)).map(|state| state.idle_seconds);
             let limit = idle.map_or(Duration::MAX, Duration::from_secs) / 2;
-            gather_due = clock.now().after(pause_after(clock.now().since(started)).min(limit));
+            gather_due = clock.now().after(pause.min(limit));
             gathered = current;
         }
         let requirements = recorded(context);

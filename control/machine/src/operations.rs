@@ -98,7 +98,7 @@ impl Operator {
                 self.executor.execute(request, task)
             }
             OperationRequest::AddReplica { machine } => {
-                to_json(replicas::add(context, machine.as_deref(), task)?)
+                to_json(replicas::add(&self.context, machine.as_deref(), task)?)
             }
             OperationRequest::RemoveReplica { name } => to_json(replicas::remove(context, &name)?),
             OperationRequest::Resize(request) => {

@@ -1,11 +1,15 @@
 //! Places read replicas on machines.
 
+use std::sync::Arc;
+
 use quorate_api::operation::Task;
 use quorate_cluster::Result;
+use quorate_cluster::poll::poll_until;
 use quorate_local::api::AddedReplica;
 use quorate_local::replica;
 use quorate_runtime::hosts;
 
+use crate::compatibility;
 use crate::config::{Machine, REPLICAS_MAX};
 use crate::context::Context;
 use crate::metadata::{Metadata, Replica};
@@ -14,7 +18,15 @@ use crate::metadata::{Metadata, Replica};
 pub(crate) const HOME: &str = "readers";
 
 /// Adds a replica on the machine `named`, or on the best one, and waits until it is open.
-pub(crate) fn add(context: &Context, named: Option<&str>, task: &Task) -> Result<AddedReplica> {
+pub(crate) fn add(
+    context: &Arc<Context>,
+    named: Option<&str>,
+    task: &Task,
+) -> Result<AddedReplica> {
+    // The database may have begun to use a collation since the last check.
+    if let Some(refresh) = compatibility::refresh(context) {
+        poll_until(compatibility::REFRESH_TIMEOUT, || refresh.is_finished());
+    }
     let (machine, operation) = (choose(context, named)?, Some(task.id()));
     let find = |it: &Metadata| it.replicas.iter().find(|it| it.operation == operation).cloned();
     if find(&context.metadata()?).is_none() {
@@ -81,7 +93,7 @@ pub(crate) fn choose<'a>(context: &'a Context, named: Option<&str>) -> Result<&'
     let metadata = context.metadata()?;
     let problem = |machine: &Machine| match context.state_of(&machine.name) {
         Some(state) if !state.is_leaving => state.postgres_problem.clone().or_else(|| {
-            crate::compatibility::forbids_replicas(context, &state.name)
+            compatibility::forbids_replicas(context, &state.name)
                 .then(|| "its version of glibc or ICU differs from the primary's".into())
         }),
         Some(_) | None => Some("it is unreachable".into()),

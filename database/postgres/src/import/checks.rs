@@ -10,6 +10,7 @@ use super::REFUSED;
 use super::configuration::Setting;
 use super::source::Source;
 use crate::control::ControlFile;
+use crate::internal::text_order::{order_statement, used_collation_statement};
 use crate::mounted::refusal;
 use crate::sql::{ROLE, Session};
 use crate::{MountedDatabase, PostgresError};
@@ -182,6 +183,7 @@ pub(super) fn examine(
             .try_for_each(|(it, version)| target.check_extension(it, version))?;
         found.libraries.iter().try_for_each(|library| target.check_library(library))?;
         collations.extend(found.collations);
+        target.check_text_order(source, name)?;
         unlogged.extend(found.unlogged.iter().map(|table| format!("{name}.{table}")));
     }
     collations.iter().try_for_each(|collation| target.check_collation(collation))?;
@@ -339,6 +341,20 @@ impl Target<'_> {
             (Ok(_), _) => return Ok(()),
         };
         self.obstacles.insert(obstacle);
+        Ok(())
+    }
+
+    /// PostgreSQL records no version for `C.UTF-8`, which is this server's default.
+    fn check_text_order(&mut self, source: &Source<'_>, name: &str) -> Result<(), PostgresError> {
+        let used: Option<String> = source.query(Some(name), &[&used_collation_statement()])?;
+        let Some(collation) = used else { return Ok(()) };
+        let order: String = source.query(Some(name), &[&order_statement(&collation)])?;
+        let own = self.session.ask(&order_statement(r#""default""#), self.is_over)?;
+        self.refuse_if(
+            own.trim_matches('"') != order,
+            "the source sorts C.UTF-8 differently, so indexes would be corrupt. Hint: use the same \
+             operating system release, or pg_dump",
+        );
         Ok(())
     }
 

@@ -25,43 +25,67 @@ pub const WARNING_FILE: &str = "order-warning";
 /// How often a primary that has such indexes checks whether they have been rebuilt.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 
+/// How often a starting primary tries to list the indexes. It may be busy after a failover.
+const ATTEMPTS: usize = 3;
+
 /// Characters in the order of their code points, which glibc's `C.UTF-8` follows since 2.35.
 const CODE_POINTS: &str = "A\na\n\u{e9}\n\u{378}\n\u{4e2d}\n\u{ffff}\n\u{1f600}\n\u{10fffd}";
 
-/// Lists the file numbers of a database's indexes that depend on the order. Composite types, ranges
-/// and `jsonb` compare their text with the default collation, whose ID is 100.
-const INDEXES: &str = "
+/// Defines `c_utf8`, the collations of a database that have the order. The default's ID is 100.
+const COLLATIONS: &str = "
     with c_utf8 (id) as (
         select oid from pg_collation where collprovider = 'c' and collcollate ~ '^C[.]'
         union select 100 from pg_database d where datname = current_database()
-            and datcollate ~ '^C[.]' and coalesce(to_jsonb(d) ->> 'datlocprovider', 'c') = 'c')
-    select coalesce(json_agg(relfilenode::bigint), '[]')
-    from pg_index join pg_class on oid = indexrelid
-    where relfilenode <> 0 and array(select id::oid from c_utf8) && (indcollation::oid[]
-        || array(select 100::oid from pg_attribute join pg_type t on t.oid = atttypid
-            where attrelid = indexrelid and (typtype in ('c', 'm', 'r') or typname = 'jsonb')))";
+            and datcollate ~ '^C[.]' and coalesce(to_jsonb(d) ->> 'datlocprovider', 'c') = 'c')";
+
+/// Lists the file numbers of the indexes that may depend on those, and the IDs of such tables that
+/// are partitioned by range. Expressions and values with parts may compare text in any way.
+const INDEXES: &str = "
+    , keys (id, collations, classes, has_expression) as (
+        select relfilenode, indcollation::oid[], indclass::oid[],
+                coalesce(indexprs, indpred) is not null
+            from pg_index join pg_class on oid = indexrelid where relfilenode <> 0
+        union all select partrelid, partcollation::oid[], partclass::oid[], false
+            from pg_partitioned_table where partstrat = 'r')
+    select coalesce(json_agg(id::bigint), '[]') from keys
+    where collations && array(select id::oid from c_utf8)
+        or (exists(select from c_utf8 where id = 100) and (has_expression or classes && array(
+            select oid from pg_opclass where opcintype::regtype::text
+                in ('jsonb', 'record', 'anyarray', 'anyrange', 'anymultirange'))))";
+
+/// Names one of them that is in use, or returns null.
+const USED_COLLATION: &str = "
+    select coalesce(
+        to_json(min(collnamespace::regnamespace || '.' || quote_ident(collname))), 'null')
+    from c_utf8 join pg_collation on oid = id
+    where id = 100 or id in
+        (select refobjid from pg_depend where refclassid = 'pg_collation'::regclass)";
 
 /// Which order each index has. An index is known by its file number, which a rebuild changes, and
-/// which an upgrade and a copy of its database keep.
-#[derive(Debug, Default, Deserialize, PartialEq, Serialize)]
+/// which an upgrade and a copy of its database keep. A partitioned table counts as an index.
+#[derive(Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
 pub(super) struct OrderRecord {
-    /// The order of the last primary, and of all indexes that are not listed.
+    /// The order of all indexes that are not listed.
     order: String,
     /// The indexes that primaries with different orders have used, by the order of the first.
     mixed: BTreeMap<String, BTreeSet<u32>>,
+    /// Whether a primary with another order has used all indexes, and could not list them.
+    is_unlisted: bool,
 }
 
 impl OrderRecord {
     /// Returns the record of a database that had none: its indexes are taken to have `order`.
     fn new(order: &str) -> Self {
-        Self { order: order.into(), mixed: BTreeMap::new() }
+        Self { order: order.into(), ..Self::default() }
     }
 
     /// Reads the record through the primary at `sockets`, which sorts in `order`.
     pub(super) fn of_server(sockets: &Path, order: &str) -> Result<Self, PostgresError> {
         let path = format!("'../{RECORD_FILE}'");
         let read = format!(
-            "select coalesce(pg_read_file({path}, 0, (pg_stat_file({path}, true)).size, true), 'null')"
+            "select coalesce(
+                pg_read_file({path}, 0, (pg_stat_file({path}, true)).size, true), 'null')"
         );
         let record: Option<Self> = query(sockets, "postgres", &read)?;
         Ok(record.unwrap_or_else(|| Self::new(order)))
@@ -85,9 +109,9 @@ impl OrderRecord {
         changed
     }
 
-    /// Returns whether scans of `index` may miss rows on a primary that sorts in `order`.
-    fn is_suspect(&self, index: u32, order: &str) -> bool {
-        self.order != order || self.first_order(index).is_some()
+    /// Returns whether scans of `index` may miss rows.
+    fn is_suspect(&self, index: u32) -> bool {
+        self.is_unlisted || self.first_order(index).is_some()
     }
 
     fn save(&self, programs: &Programs, volume: &Path) -> Result<(), PostgresError> {
@@ -116,7 +140,22 @@ pub(super) fn installed(programs: &Programs) -> Result<String, PostgresError> {
 
 /// Returns the indexes of `database` that depend on the order.
 pub(super) fn indexes(sockets: &Path, database: &str) -> Result<Vec<u32>, PostgresError> {
-    query(sockets, database, INDEXES)
+    query(sockets, database, &format!("{COLLATIONS} {INDEXES}"))
+}
+
+/// Returns the statement that names a collation in use that has the order, as JSON.
+pub(crate) fn used_collation_statement() -> String {
+    format!("{COLLATIONS} {USED_COLLATION}")
+}
+
+/// Returns a statement whose result, in JSON, differs between the orders that `collation` can have.
+pub(crate) fn order_statement(collation: &str) -> String {
+    let hex: String = CODE_POINTS.bytes().map(|byte| format!("{byte:02x}")).collect();
+    format!(
+        "select to_json(string_agg(place::text, ' ' order by line collate {collation}))
+        from unnest(string_to_array(convert_from(decode('{hex}', 'hex'), 'UTF8'), chr(10)))
+            with ordinality lines (line, place)"
+    )
 }
 
 /// Ends the checks for rebuilt indexes when it is dropped.
@@ -133,19 +172,19 @@ pub(crate) fn check(
     storage: &dyn Storage,
 ) -> Option<OrderWatch> {
     let sockets = places.sockets.clone();
-    let (record, order) = match update(programs, places, storage) {
-        Ok(found) => found,
+    let record = match update(programs, places, storage) {
+        Ok(record) => record,
         Err(error) => {
             publish(&sockets, Some(&format!("it is unknown whether indexes miss rows: {error}")));
             return None;
         }
     };
-    if record == OrderRecord::new(&order) {
+    if record.mixed.is_empty() && !record.is_unlisted {
         publish(&sockets, None);
         return None;
     }
     let warns = move || {
-        let warning = warning(&sockets, &record, &order);
+        let warning = warning(&sockets, &record);
         publish(&sockets, warning.as_deref());
         warning.is_some()
     };
@@ -161,30 +200,35 @@ pub(crate) fn check(
     Some(OrderWatch { _alive: alive })
 }
 
-/// Returns the record, and the order of the primary. They differ if not all indexes can be listed.
 fn update(
     programs: &Programs,
     places: &ServerPaths,
     storage: &dyn Storage,
-) -> Result<(OrderRecord, String), PostgresError> {
+) -> Result<OrderRecord, PostgresError> {
     let order = installed(programs)?;
     let stored = datadir::read(storage, RECORD_FILE)?;
     if stored.is_empty() {
         let record = OrderRecord::new(&order);
-        return record.save(programs, &places.files).map(|()| (record, order));
+        return record.save(programs, &places.files).map(|()| record);
     }
     let mut record: OrderRecord =
         serde_json::from_str(&stored).map_err(|error| failure(error.into()))?;
-    if record.order != order {
+    if record.order == order && !record.is_unlisted {
+        return Ok(record);
+    }
+    // Background workers may be writing already, and the listing may fail.
+    record.is_unlisted = true;
+    record.save(programs, &places.files)?;
+    for _ in 0..ATTEMPTS {
         match all_indexes(&places.sockets) {
             Ok(indexes) => {
-                record = record.changed_to(&order, indexes.into_values().flatten());
-                record.save(programs, &places.files)?;
+                let changed = record.changed_to(&order, indexes.into_values().flatten());
+                return changed.save(programs, &places.files).map(|()| changed);
             }
             Err(error) => tracing::warn!(%error, "cannot list the indexes that use C.UTF-8"),
         }
     }
-    Ok((record, order))
+    Ok(record)
 }
 
 /// Includes templates, whose indexes new databases copy.
@@ -193,19 +237,20 @@ fn all_indexes(sockets: &Path) -> Result<BTreeMap<String, Vec<u32>>, PostgresErr
     databases(sockets, true)?.into_iter().map(listed).collect()
 }
 
-fn warning(sockets: &Path, record: &OrderRecord, order: &str) -> Option<String> {
+fn warning(sockets: &Path, record: &OrderRecord) -> Option<String> {
     let place = match all_indexes(sockets) {
         Ok(mut found) => {
-            found.retain(|_, indexes| indexes.iter().any(|index| record.is_suspect(*index, order)));
+            found.retain(|_, indexes| indexes.iter().any(|index| record.is_suspect(*index)));
             let names = found.into_keys().map(|name| format!("{name:?}"));
             names.reduce(|list, name| format!("{list}, {name}"))?
         }
         Err(_) => "each database".into(),
     };
-    let restart = if record.order == order { "" } else { "restart the primary, and then " };
+    let restart = if record.is_unlisted { "restart the primary, and then " } else { "" };
     Some(format!(
         "index scans can miss rows, because machines that sort C.UTF-8 differently have run the \
-         primary. Hint: {restart}run `REINDEX DATABASE` in {place}"
+         primary. Hint: {restart}run `REINDEX DATABASE` in {place}, and recreate any table there that \
+         is partitioned by ranges of text"
     ))
 }
 
@@ -240,16 +285,17 @@ mod tests {
     #[test]
     fn an_index_keeps_its_first_order_until_it_is_rebuilt() {
         let first = OrderRecord::new("old");
-        assert!(!first.is_suspect(20, "old") && first.is_suspect(20, "new"));
+        assert!(!first.is_suspect(20));
+        assert!(OrderRecord { is_unlisted: true, ..OrderRecord::new("old") }.is_suspect(20));
 
         let moved = first.changed_to("new", [20, 30]);
         // After a wraparound, a rebuild gives a lower number.
         assert_eq!([20, 30, 10].map(|index| moved.order_of(index)), ["old", "old", "new"]);
-        assert_eq!([20, 10].map(|index| moved.is_suspect(index, "new")), [true, false]);
+        assert_eq!([20, 10].map(|index| moved.is_suspect(index)), [true, false]);
 
         // Rows that the other primary has inserted are in the wrong place for the first order.
         let back = moved.changed_to("old", [20, 10]);
         assert_eq!([20, 10, 30].map(|index| back.order_of(index)), ["old", "new", "old"]);
-        assert_eq!([20, 10, 30].map(|index| back.is_suspect(index, "old")), [true, true, false]);
+        assert_eq!([20, 10, 30].map(|index| back.is_suspect(index)), [true, true, false]);
     }
 }
