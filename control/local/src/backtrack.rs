@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use quorate_admin::cluster_status::examine;
 use quorate_backup::BackupError;
-use quorate_backup::internal::check_rewind;
+use quorate_backup::internal::{RewindSize, check_rewind};
 use quorate_backup::layer::Point;
 use quorate_backup::rewind::Rewind;
 use quorate_backup::status::Task;
 use quorate_cluster::database::{self, START_TIMEOUT};
-use quorate_cluster::internal::{free_space, waiting};
+use quorate_cluster::internal::waiting;
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::{Notify, notify_if_slow};
 use quorate_cluster::regions::region_of;
@@ -43,6 +43,7 @@ use self::undo::Undo;
 use crate::progress::Percentage;
 use crate::target::{self, ArchivedPoint, Found, describe};
 
+mod room;
 mod undo;
 
 /// The timeout of one read or write.
@@ -251,7 +252,7 @@ fn prepare(
         if database::all_sockets(file).iter().any(|it| is_run_by_first_release(it)) {
             return Err("a writer of release a005357 runs, which cannot use the archive".into());
         }
-        check_archived(archived, &|| free_space::per_node(dir, file), is_cancelled, notify)?;
+        check_archived(archived, &|size| room::check(dir, file, size), is_cancelled, notify)?;
     }
     Ok((found, undo))
 }
@@ -269,11 +270,11 @@ fn check_region(file: &ClusterFile, superblock: &PageVersion, target: Option<Lsn
     }
 }
 
-/// Reads the pages that the rewind will need, protects them from retention, and checks that they
-/// fit into the `free` bytes of the nodes.
+/// Reads the pages that the rewind will need, protects them from retention, and checks that it
+/// `fits` on the nodes.
 fn check_archived(
     archived: &ArchivedPoint,
-    free: &dyn Fn() -> Option<u64>,
+    fits: &dyn Fn(RewindSize) -> Result<()>,
     is_cancelled: &dyn Fn() -> bool,
     notify: Notify<'_>,
 ) -> Result<()> {
@@ -287,15 +288,7 @@ fn check_archived(
             shown.show((done * 100 / total) as u64);
             if is_cancelled() { Err(BackupError::Interrupted) } else { Ok(()) }
         })?;
-        free().filter(|free| *free < needed).map_or(Ok(()), |free| {
-            Err(format!(
-                "the backtrack needs about {} MiB on each storage node, and four of them must have \
-                 that; they have {} MiB. Hint: free disk space, or restore the backup elsewhere",
-                needed.div_ceil(1 << 20),
-                free >> 20
-            )
-            .into())
-        })
+        fits(needed)
     });
     // Otherwise the writer that rewrites the pages releases it.
     checked.inspect_err(|_| lease.release())

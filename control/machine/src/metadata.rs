@@ -52,6 +52,9 @@ pub(crate) struct Metadata {
     /// What the database needs of a machine. It is untyped, because later versions may add kinds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) requirements: Option<serde_json::Value>,
+    /// What the backup lacked at the last stop, which a repeated one reports again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) unarchived: Option<String>,
     /// The fields of later versions, which an update during a rolling upgrade must keep.
     #[serde(flatten)]
     unknown: serde_json::Map<String, serde_json::Value>,

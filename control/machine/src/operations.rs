@@ -10,6 +10,7 @@ use quorate_api::route::{Call, Route};
 use quorate_cluster::Result;
 use quorate_cluster::internal::waiting;
 use quorate_cluster::poll::{notify_if_slow, poll_until};
+use quorate_cluster::regions::{RegionReport, RegionRole};
 use quorate_fs::timeouts;
 use quorate_local::api::{Executor, OperationRequest, to_json};
 use quorate_local::settings;
@@ -27,6 +28,9 @@ const PROGRAMS_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How long the servers may take to exit after the shutdown timeout.
 const STOP_MARGIN: Duration = Duration::from_secs(30);
+
+const UNCONFIRMED: &str = "the database has stopped and its data is kept, but no primary was \
+    running, so its backup may lack commits. Hint: run `quorate pg start`, and stop it again";
 
 /// Starts operations on this machine.
 #[derive(Clone, Debug)]
@@ -144,7 +148,10 @@ impl Operator {
             }
             OperationRequest::Stop {} => to_json(self.stop_database(task)?),
             OperationRequest::Start {} => {
-                context.update(&|metadata| metadata.is_stopped = false)?;
+                context.update(&|metadata| {
+                    metadata.is_stopped = false;
+                    metadata.unarchived = None;
+                })?;
                 self.executor.execute(request, task)
             }
             _ => self.executor.execute(request, task),
@@ -179,6 +186,10 @@ impl Operator {
             poll_until(compatibility::REFRESH_TIMEOUT, || refresh.is_finished());
         }
         let shutdown = ShutdownWatch::new(&file, &context.dir.directory);
+        let is_secondary =
+            RegionReport::load(&file).is_some_and(|report| report.role != RegionRole::Primary);
+        let has_backup = context.config.backup().is_ok() && !is_secondary;
+        let was_stopped = context.metadata()?.is_stopped;
         context.update(&|metadata| metadata.is_stopped = true)?;
         let is_stopped = || {
             let mut states =
@@ -198,7 +209,17 @@ impl Operator {
         });
         shutdown.verdict()?;
         waited.map_err(|stalled| format!("a server has not stopped yet: {stalled}"))?;
-        Ok(shutdown.check_archived()?)
+        let unarchived = if was_stopped {
+            shutdown.check_archived().err().or(context.metadata()?.unarchived)
+        } else if has_backup && !shutdown.has_outcome() {
+            Some(UNCONFIRMED.into())
+        } else {
+            shutdown.check_archived().err()
+        };
+        if context.metadata()?.unarchived != unarchived {
+            context.update(&|metadata| metadata.unarchived.clone_from(&unarchived))?;
+        }
+        unarchived.map_or(Ok(()), |reason| Err(reason.into()))
     }
 }
 

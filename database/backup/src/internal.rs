@@ -52,8 +52,17 @@ pub fn keeps_versions(superblock: &[u8]) -> bool {
     rewind::keeps_versions(SOUND, superblock)
 }
 
-/// Reads the pages of a rewind once, and returns about how many bytes a node needs for them.
-pub fn check_rewind(rewriter: &Rewriter, advance: Advance<'_>) -> crate::Result<u64> {
+/// What a rewind adds to each storage node, which discards nothing meanwhile.
+#[derive(Clone, Copy, Debug)]
+pub struct RewindSize {
+    /// The most records.
+    pub records: u64,
+    /// An estimate of the bytes on its disk.
+    pub bytes: u64,
+}
+
+/// Reads the pages of a rewind once, and returns its size.
+pub fn check_rewind(rewriter: &Rewriter, advance: Advance<'_>) -> crate::Result<RewindSize> {
     rewriter.measure(advance)
 }
 

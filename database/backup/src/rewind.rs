@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::bugs::{Bug, Seeded};
 use crate::catalog::Catalog;
+use crate::internal::RewindSize;
 use crate::layer::{Kind, Layer, Point, Timing};
 use crate::repository::Repository;
 use crate::snapshot::{BackupSnapshot, Reader};
@@ -139,8 +140,8 @@ impl Rewriter {
         self.measure(advance).map(drop)
     }
 
-    /// Does the same, and returns about how many bytes a storage node needs for them.
-    pub(crate) fn measure(&self, advance: Advance<'_>) -> Result<u64> {
+    /// Does the same, and returns what a storage node needs for them.
+    pub(crate) fn measure(&self, advance: Advance<'_>) -> Result<RewindSize> {
         let mut bytes = 0;
         let mut compressed = vec![0; lz4::get_maximum_output_size(layout::BLOCK_BYTES)];
         for (index, batch) in self.pages.chunks(BATCH_PAGES).enumerate() {
@@ -149,7 +150,7 @@ impl Rewriter {
                 bytes += lz4::compress_into(&page, &mut compressed).unwrap_or(page.len()) as u64;
             }
         }
-        Ok(bytes * STORED_COPIES)
+        Ok(RewindSize { records: self.pages.len() as u64, bytes: bytes * STORED_COPIES })
     }
 
     /// Writes the pages to `volume`, whose writer has the instance `writer` and whose VDL `vdl`

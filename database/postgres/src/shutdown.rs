@@ -219,6 +219,13 @@ impl ShutdownWatch {
         ))
     }
 
+    /// Returns whether a writer has recorded how it stopped.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_outcome(&self) -> bool {
+        !self.outcomes().is_empty()
+    }
+
     fn outcomes(&self) -> Vec<String> {
         let outcomes = self.writers.iter().filter_map(|(home, _)| {
             let record = fs::read_to_string(home.join(OUTCOME)).ok()?;

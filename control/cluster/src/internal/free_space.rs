@@ -29,7 +29,8 @@ pub fn of_nodes(directories: impl IntoIterator<Item = PathBuf>) -> Vec<u64> {
 }
 
 /// Returns what a write quorum of the `nodes` has free, if that many are known.
-fn of_quorum(mut nodes: Vec<u64>) -> Option<u64> {
+#[must_use]
+pub fn of_quorum(mut nodes: Vec<u64>) -> Option<u64> {
     nodes.sort_unstable();
     nodes.into_iter().rev().nth(WRITE_QUORUM - 1)
 }

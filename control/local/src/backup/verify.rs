@@ -124,12 +124,21 @@ fn check_layers(
     let mut shown = Percentage::new("verifying checksums", notify);
     let mut advance = |checked| {
         done += checked;
-        shown.show(done * 100 / bytes.max(1));
+        shown.show((done * 100 / bytes.max(1)).min(100));
         if is_over() { Err(BackupError::Interrupted) } else { Ok(()) }
     };
     let mut verify = |layers| checked.verify(repository, catalog, layers, &mut advance);
     verify(&chain).inspect_err(|error| archived.report_damage(error))?;
     verify(&others)?;
+    let mut snapshots = if all_layers { repository.snapshots()? } else { Vec::new() };
+    // The catalog omits a snapshot that was incomplete when its restore point expired.
+    snapshots.retain(|snapshot| restorable.iter().all(|point| point.lsn != snapshot.lsn));
+    for snapshot in snapshots {
+        let mut outline = archived.outline.clone();
+        let found = outline.at_pin(snapshot.lsn)?;
+        let chain = outline.chain(found.point)?;
+        checked.verify(repository, outline.catalog(), &chain, &mut advance)?;
+    }
     Ok(Verified { point: (point.time, point.point.lsn).into(), layers: layers.len(), bytes })
 }
 

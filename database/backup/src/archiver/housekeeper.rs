@@ -146,8 +146,16 @@ impl Housekeeper<'_> {
         let passed = elapsed(std::mem::replace(&mut self.aged, Clock::start()));
         let Some(newest) = self.archive.newest() else { return };
         let milliseconds = passed.as_millis().try_into().unwrap_or_default();
-        let retention = self.shared.policy.retention.milliseconds();
+        let retention = self.retention();
         lock(&self.shared.upkeep).ages.advance(milliseconds, newest.lsn, retention);
+    }
+
+    fn retention(&self) -> i64 {
+        let policy = &self.shared.policy;
+        let claim = self.archive.claim();
+        // No copy shares a backtrack history.
+        let is_established = policy.budget.is_some() || claim.established >= claim.number;
+        lock(&self.shared.upkeep).retention(policy.retention.milliseconds(), is_established)
     }
 
     fn probe(&mut self) -> Result<()> {
@@ -268,6 +276,7 @@ impl Housekeeper<'_> {
         if shared.policy.budget.is_none() && ownership::outlasts_retention(SOUND, held, retention) {
             self.archive.establish()?;
         }
+        let retention = self.retention();
         let limits = Limits { now: crate::now(), retention, budget, pinned: Vec::new() };
         let ages = lock(&shared.upkeep).ages.clone();
         let goal = Goal::new(SOUND, &self.archive.view(), &limits, &ages);

@@ -15,12 +15,23 @@ const HEARTBEAT: &str = "heartbeat.json";
 #[serde(default)]
 pub(crate) struct Upkeep {
     pub(crate) ages: Ages,
+    /// The retention in force, in milliseconds.
+    retention: i64,
     /// When the backup was last read back, in Unix milliseconds.
     pub(crate) verified: Option<i64>,
     /// The end of the last layer that an unfinished verification has read.
     pub(crate) verified_through: Lsn,
     /// The ID of the base of the chain that it reads.
     pub(crate) verified_base: u64,
+}
+
+impl Upkeep {
+    /// Returns the retention in force for a writer with this `configured` one. Until its claim is
+    /// established it may be a copy's, whose settings must not shorten the original's backup.
+    pub(crate) fn retention(&mut self, configured: i64, is_established: bool) -> i64 {
+        self.retention = if is_established { configured } else { self.retention.max(configured) };
+        self.retention
+    }
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -54,5 +65,23 @@ impl Repository {
     /// Forgets the heartbeat, before the layer that it names is deleted.
     pub(crate) fn forget_heartbeat(&self) -> Result<()> {
         self.bucket.delete(HEARTBEAT)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_successor_shortens_the_retention_only_once_it_cannot_be_a_copy() -> serde_json::Result<()>
+    {
+        let mut original = Upkeep::default();
+        assert_eq!(original.retention(700, false), 700);
+        let mut successor: Upkeep = serde_json::from_str(&serde_json::to_string(&original)?)?;
+        assert_eq!(
+            [false, true, false].map(|is_sure| successor.retention(20, is_sure)),
+            [700, 20, 20]
+        );
+        Ok(())
     }
 }

@@ -53,7 +53,13 @@ const INDEXES: &str = "
             select oid from pg_opclass where opcintype::regtype::text
                 in ('jsonb', 'record', 'anyarray', 'anyrange', 'anymultirange'))))";
 
-/// Names one of them that is in use, or returns null.
+/// Lists all file numbers of the databases that admit no connection.
+const CLOSED_FILES: &str = "
+    select coalesce(json_agg(name::bigint), '[]')
+    from pg_database, pg_ls_dir('base/' || oid, true, false) name
+    where not datallowconn and datname <> 'template0' and name ~ '^[0-9]+$'";
+
+/// Names one of `c_utf8` that is in use, or returns null.
 const USED_COLLATION: &str = "
     select coalesce(
         to_json(min(collnamespace::regnamespace || '.' || quote_ident(collname))), 'null')
@@ -183,17 +189,18 @@ pub(crate) fn check(
         publish(&sockets, None);
         return None;
     }
-    let warns = move || {
+    let must_recheck = move || {
         let warning = warning(&sockets, &record);
         publish(&sockets, warning.as_deref());
-        warning.is_some()
+        // A closed database may be opened again.
+        warning.is_some() || !closed_files(&sockets).is_ok_and(|files| files.is_empty())
     };
     let (alive, dropped) = mpsc::channel();
-    if warns() {
+    if must_recheck() {
         let run = move || {
             let is_alive =
                 || dropped.recv_timeout(RECHECK_INTERVAL) == Err(RecvTimeoutError::Timeout);
-            while is_alive() && warns() {}
+            while is_alive() && must_recheck() {}
         };
         thread::Builder::new().name("text-order".into()).spawn(run).ok()?;
     }
@@ -220,15 +227,20 @@ fn update(
     record.is_unlisted = true;
     record.save(programs, &places.files)?;
     for _ in 0..ATTEMPTS {
-        match all_indexes(&places.sockets) {
-            Ok(indexes) => {
-                let changed = record.changed_to(&order, indexes.into_values().flatten());
+        let sockets = &places.sockets;
+        match all_indexes(sockets).and_then(|open| Ok((open, closed_files(sockets)?))) {
+            Ok((open, closed)) => {
+                let changed = record.changed_to(&order, open.into_values().flatten().chain(closed));
                 return changed.save(programs, &places.files).map(|()| changed);
             }
             Err(error) => tracing::warn!(%error, "cannot list the indexes that use C.UTF-8"),
         }
     }
     Ok(record)
+}
+
+fn closed_files(sockets: &Path) -> Result<Vec<u32>, PostgresError> {
+    query(sockets, "postgres", CLOSED_FILES)
 }
 
 /// Includes templates, whose indexes new databases copy.
