@@ -26,6 +26,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a machine that lacks something looks again. An upgrade may be in progress.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(3);
 
+/// The primary's machine then also pauses for this multiple of the duration of a check.
+const RECHECK_FACTOR: u32 = 4;
+
 /// How long a machine may take to inspect its installation.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -232,8 +235,11 @@ pub(crate) fn watch(context: &Context) {
             let is_settled =
                 gather_and_record(context) && lock(&context.condition).incompatibility.is_none();
             let duration = clock.now().since(started);
-            let pause =
-                if is_settled { pause_after(duration) } else { RECHECK_INTERVAL + duration * 2 };
+            let pause = if is_settled {
+                pause_after(duration)
+            } else {
+                RECHECK_INTERVAL + duration * RECHECK_FACTOR
+            };
             // One check must fall between the last client and a pause of the primary.
             let idle = PauseState::load(&own_sockets(context)).map(|state| state.idle_seconds);
             let limit = idle.map_or(Duration::MAX, Duration::from_secs) / 2;

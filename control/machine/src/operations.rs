@@ -29,8 +29,8 @@ const PROGRAMS_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long the servers may take to exit after the shutdown timeout.
 const STOP_MARGIN: Duration = Duration::from_secs(30);
 
-const UNCONFIRMED: &str = "the database has stopped and its data is kept, but no primary was \
-    running, so its backup may lack commits. Hint: run `quorate pg start`, and stop it again";
+const UNCONFIRMED: &str = "the database has stopped and its data is kept, but no primary has \
+    confirmed that the backup has every commit. Hint: run `quorate pg start`, and stop it again";
 
 /// Starts operations on this machine.
 #[derive(Clone, Debug)]
@@ -148,10 +148,7 @@ impl Operator {
             }
             OperationRequest::Stop {} => to_json(self.stop_database(task)?),
             OperationRequest::Start {} => {
-                context.update(&|metadata| {
-                    metadata.is_stopped = false;
-                    metadata.unarchived = None;
-                })?;
+                context.update(&|metadata| metadata.is_stopped = false)?;
                 self.executor.execute(request, task)
             }
             _ => self.executor.execute(request, task),
@@ -189,8 +186,11 @@ impl Operator {
         let is_secondary =
             RegionReport::load(&file).is_some_and(|report| report.role != RegionRole::Primary);
         let has_backup = context.config.backup().is_ok() && !is_secondary;
-        let was_stopped = context.metadata()?.is_stopped;
-        context.update(&|metadata| metadata.is_stopped = true)?;
+        context.update(&|metadata| {
+            if !std::mem::replace(&mut metadata.is_stopped, true) {
+                metadata.unarchived = has_backup.then(|| UNCONFIRMED.into());
+            }
+        })?;
         let is_stopped = || {
             let mut states =
                 context.config.machines.iter().filter_map(|it| context.state_of(&it.name));
@@ -209,12 +209,10 @@ impl Operator {
         });
         shutdown.verdict()?;
         waited.map_err(|stalled| format!("a server has not stopped yet: {stalled}"))?;
-        let unarchived = if was_stopped {
-            shutdown.check_archived().err().or(context.metadata()?.unarchived)
-        } else if has_backup && !shutdown.has_outcome() {
-            Some(UNCONFIRMED.into())
-        } else {
+        let unarchived = if shutdown.was_final() {
             shutdown.check_archived().err()
+        } else {
+            context.metadata()?.unarchived
         };
         if context.metadata()?.unarchived != unarchived {
             context.update(&|metadata| metadata.unarchived.clone_from(&unarchived))?;

@@ -31,6 +31,9 @@ pub(super) const FINAL: &str = "shutdown.final";
 /// The file next to them that ends that wait.
 pub(super) const BRIEF: &str = "shutdown.brief";
 
+/// The outcome of a clean shutdown that has left the last uploads to a successor.
+const HANDOVER: &str = "clean handover";
+
 const POLL: Duration = Duration::from_millis(20);
 
 /// Returns the progress of a shutdown.
@@ -82,7 +85,8 @@ impl ShutdownReport {
 
     /// Records that the shutdown was clean, or else the reason.
     pub fn finish(&self, forced: Option<&str>) {
-        self.record(&forced.map_or_else(|| "clean".into(), |reason| format!("forced {reason}")));
+        let clean = if self.sockets.with_file_name(FINAL).exists() { "clean" } else { HANDOVER };
+        self.record(&forced.map_or_else(|| clean.into(), |reason| format!("forced {reason}")));
     }
 
     fn record(&self, outcome: &str) {
@@ -219,11 +223,11 @@ impl ShutdownWatch {
         ))
     }
 
-    /// Returns whether a writer has recorded how it stopped.
+    /// Returns whether a writer has stopped that knew that none would follow it.
     #[doc(hidden)]
     #[must_use]
-    pub fn has_outcome(&self) -> bool {
-        !self.outcomes().is_empty()
+    pub fn was_final(&self) -> bool {
+        self.outcomes().iter().any(|outcome| outcome != HANDOVER)
     }
 
     fn outcomes(&self) -> Vec<String> {

@@ -132,7 +132,10 @@ fn check_layers(
     verify(&others)?;
     let mut snapshots = if all_layers { repository.snapshots()? } else { Vec::new() };
     // The catalog omits a snapshot that was incomplete when its restore point expired.
-    snapshots.retain(|snapshot| restorable.iter().all(|point| point.lsn != snapshot.lsn));
+    snapshots.retain(|snapshot| {
+        Some(snapshot.lsn) <= end.map(|end| end.lsn)
+            && restorable.iter().all(|point| point.lsn != snapshot.lsn)
+    });
     for snapshot in snapshots {
         let mut outline = archived.outline.clone();
         let found = outline.at_pin(snapshot.lsn)?;

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::requirements::{databases, output, query};
 use crate::storage::Storage;
-use crate::{PostgresError, Programs, ServerPaths, State, datadir, doing, store};
+use crate::{PostgresError, Programs, ServerPaths, State, datadir, doing, state, store};
 
 /// The file in the volume, next to the data directory.
 const RECORD_FILE: &str = "c-utf8-order.json";
@@ -42,8 +42,9 @@ const COLLATIONS: &str = "
 /// are partitioned by range. Expressions and values with parts may compare text in any way.
 const INDEXES: &str = "
     , keys (id, collations, classes, has_expression) as (
-        select relfilenode, indcollation::oid[], indclass::oid[],
-                coalesce(indexprs, indpred) is not null
+        select relfilenode, indcollation::oid[] || array(select attcollation from pg_attribute
+                    where attrelid = indrelid and coalesce(indexprs, indpred) is not null),
+                indclass::oid[], coalesce(indexprs, indpred) is not null
             from pg_index join pg_class on oid = indexrelid where relfilenode <> 0
         union all select partrelid, partcollation::oid[], partclass::oid[], false
             from pg_partitioned_table where partstrat = 'r')
@@ -189,11 +190,15 @@ pub(crate) fn check(
         publish(&sockets, None);
         return None;
     }
+    let rebuilt = OrderRecord::new(&record.order);
+    let is_unlisted = record.is_unlisted;
     let must_recheck = move || {
         let warning = warning(&sockets, &record);
         publish(&sockets, warning.as_deref());
         // A closed database may be opened again.
-        warning.is_some() || !closed_files(&sockets).is_ok_and(|files| files.is_empty())
+        is_unlisted
+            || warning.is_some()
+            || !closed_files(&sockets).is_ok_and(|files| files.is_empty())
     };
     let (alive, dropped) = mpsc::channel();
     if must_recheck() {
@@ -202,9 +207,12 @@ pub(crate) fn check(
                 || dropped.recv_timeout(RECHECK_INTERVAL) == Err(RecvTimeoutError::Timeout);
             while is_alive() && must_recheck() {}
         };
-        thread::Builder::new().name("text-order".into()).spawn(run).ok()?;
+        let thread = thread::Builder::new().name("text-order".into()).spawn(run);
+        return thread.ok().map(|_| OrderWatch { _alive: alive });
     }
-    Some(OrderWatch { _alive: alive })
+    // The next start repeats a failure.
+    let _ = rebuilt.save(programs, &places.files);
+    None
 }
 
 fn update(
@@ -226,6 +234,10 @@ fn update(
     // Background workers may be writing already, and the listing may fail.
     record.is_unlisted = true;
     record.save(programs, &places.files)?;
+    if state::is_importing(&places.sockets) {
+        // More indexes with the source's order will arrive.
+        return Ok(record);
+    }
     for _ in 0..ATTEMPTS {
         let sockets = &places.sockets;
         match all_indexes(sockets).and_then(|open| Ok((open, closed_files(sockets)?))) {

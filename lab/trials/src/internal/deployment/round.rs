@@ -230,12 +230,14 @@ impl Round<'_> {
         let servers = self.cluster.servers_of(HOME);
         for (index, server) in servers.filter(|(index, _)| faults.responds(*index)) {
             let host = server.machine.host();
-            let serves = self.cluster.query_through(index, PROBE).is_ok();
+            let probe = self.cluster.query_through(index, PROBE);
+            let serves = probe.is_ok();
             let passes =
                 |path| self.cluster.run(&format!("curl -fsm 8 {host}:7400/{path}")).is_ok();
             if passes("health") != serves {
-                let verb = if serves { "commits" } else { "cannot commit" };
-                return Err(format!("/health of {host} is wrong: a client {verb} there").into());
+                let failure = |error| format!("cannot commit there: {error}");
+                let outcome = probe.map_or_else(failure, |_| "commits there".into());
+                return Err(format!("/health of {host} is wrong: a client {outcome}").into());
             }
             if !serves && faults.allow_commits() && passes("ready") {
                 return Err(format!("{host} is ready, but a client cannot commit there").into());
