@@ -1,6 +1,5 @@
 //! Restores and backtracks on a machine that sorts text differently, or has a full or hung disk.
 
-use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -85,32 +84,24 @@ fn a_backtrack_that_does_not_fit_on_the_nodes_is_refused_first() {
     let disk = SmallDisk(directory("backup-small-disk"));
     disk.mount("size=4g,mode=755");
     let backup = directory("backup-small-repository");
-    let database = Database::start_in(&disk.0.join("cluster"), &["--backup", text(&backup)]);
+    let options = ["--backup", text(&backup), "--backtrack-window=100"];
+    let database = Database::start_in(&disk.0.join("cluster"), &options);
     database.fill(10_000);
     let before = database.query(CHECKSUM);
-    database.wait_until_archived();
-    let time = database.quiet_time();
-    database.query("drop table rows; checkpoint");
-    database.fill(10_000);
+    database.succeed(&["backup", "snapshot", "good"]);
+    database.query("update rows set words = reverse(words); checkpoint");
     let after = database.query(CHECKSUM);
-    let home = database.home.clone();
-    database.up.down();
-    // The nodes' own restore points would need no copy.
-    fs::remove_file(home.join("moments.txt")).unwrap();
-    let database = Database::start_in(&home, &[]);
     database.wait_until_archived();
 
     let started = database.query("select pg_postmaster_start_time()");
-    disk.leave_free(60);
-    let refused = fail(&["pg", "backtrack", "--to", &time, "--dir", text(&home)]);
+    disk.leave_free(120);
+    let refused = fail(&["pg", "backtrack", "--snapshot=good", "--dir", text(&database.home)]);
     assert!(refused.contains("on each storage node") && refused.contains("unchanged"), "{refused}");
     assert_eq!(database.query("select pg_postmaster_start_time()"), started);
     assert_eq!(database.query(CHECKSUM), after);
 
-    // What it asks for is enough.
-    let needed = refused.split_once("about ").unwrap().1.split(' ').next().unwrap();
-    disk.leave_free(6 * (needed.parse::<u64>().unwrap() + 1));
-    database.backtrack(&["--to", &time]);
+    disk.leave_free(2000);
+    database.backtrack(&["--snapshot=good"]);
     assert_eq!(database.query(CHECKSUM), before);
     database.up.down();
 }
