@@ -160,8 +160,8 @@ impl Catalog {
         let earlier = shown(before.into());
         match self.next(before.to) {
             Some(next) if self.is_followed(before.to) => BackupError::NoPoint(format!(
-                "{target} is in a gap of the backup, as after an outage, a failover or a backtrack. \
-                 The nearest restore points are {earlier} and {}",
+                "{target} is in a gap of the backup, as after an outage, a failover or a \
+                 backtrack. The nearest restore points are {earlier} and {}",
                 shown(next.into())
             )),
             Some(next) => BackupError::NoPoint(format!(

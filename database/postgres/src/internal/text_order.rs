@@ -273,8 +273,8 @@ fn warning(sockets: &Path, record: &OrderRecord) -> Option<String> {
     let restart = if record.is_unlisted { "restart the primary, and then " } else { "" };
     Some(format!(
         "index scans can miss rows, because machines that sort C.UTF-8 differently have run the \
-         primary. Hint: {restart}run `REINDEX DATABASE` in {place}, and recreate any table there that \
-         is partitioned by ranges of text"
+         primary. Hint: {restart}run `REINDEX DATABASE` in {place}, and recreate any table there \
+         that is partitioned by ranges of text"
     ))
 }
 
