@@ -8,6 +8,7 @@ use std::time::Duration;
 use quorate_cluster::archive::RESTORE_FILE;
 use quorate_cluster::clones::{self, IncompleteClone};
 use quorate_cluster::cluster::{self, Stopped};
+use quorate_cluster::database_settings::DatabaseSettings;
 use quorate_cluster::internal::{process_work, waiting};
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::{IDLE_INTERVAL, Notify, poll_until};
@@ -92,9 +93,25 @@ pub fn stop(directory: &Path, now: bool, notify: Notify<'_>) -> Result<StoppedCl
         clones = clones::incomplete(&file, directory);
         poll_until(CLEANUP_TIMEOUT, || !file.mounts().exists());
         shutdown.as_ref().map_or(Ok(()), ShutdownWatch::verdict)?;
-        shutdown.as_ref().map_or(Ok(()), ShutdownWatch::check_archived)?;
+        shutdown.as_ref().map_or(Ok(()), |watch| check_backup(watch, directory, now))?;
     }
     Ok(StoppedCluster { was_running: pid.is_some(), pid, clones })
+}
+
+/// Checks that the backup of the stopped cluster in `directory` has every commit. During a
+/// failover, no writer uploads the last ones.
+pub(crate) fn check_backup(watch: &ShutdownWatch, directory: &Path, is_brief: bool) -> Result<()> {
+    let dir = ClusterDir::new(directory);
+    let has_backup = !dir.is_machine() && DatabaseSettings::active_backup(directory).is_some();
+    if has_backup && !is_brief && !watch.was_final() {
+        return Err(format!(
+            "the database has stopped and its data is kept, but no primary has confirmed that the \
+             backup has every commit. Hint: run `{}`, and stop it again",
+            dir.command("up")
+        )
+        .into());
+    }
+    Ok(watch.check_archived()?)
 }
 
 /// Returns the progress of a cluster's shutdown. While a writer runs, the nodes' writes may be

@@ -30,6 +30,7 @@ use signal_hook::iterator::Signals;
 use crate::api::LocalApi;
 use crate::autoscaler::Autoscaler;
 use crate::replica::LocalFleet;
+use crate::shutdown::check_backup;
 use crate::{mount, warn_if_plain};
 
 mod endpoints;
@@ -335,6 +336,7 @@ pub fn run(directory: &Path, options: &SupervisorOptions, observe: Observer<'_>)
     let mut shutdown = ShutdownWatch::new(&file, directory);
     shutdown.set_final();
     let killed = cluster.end_while(STOP_TIMEOUT, || shutdown.is_progressing())?;
+    let is_brief = shutdown.is_brief();
     if file.postgres.is_some() {
         file.writers().for_each(|it| quorate_postgres::tidy(&file.files_of(&it.name)));
     }
@@ -349,7 +351,7 @@ pub fn run(directory: &Path, options: &SupervisorOptions, observe: Observer<'_>)
         )
         .into());
     }
-    Ok(shutdown.check_archived()?)
+    check_backup(&shutdown, directory, is_brief)
 }
 
 /// Returns the path that this process was started from. It is looked up once, because the kernel

@@ -170,6 +170,13 @@ impl ShutdownWatch {
         self.mark(BRIEF, is_brief);
     }
 
+    /// Returns whether the writers were told that.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_brief(&self) -> bool {
+        self.writers.iter().any(|(_, sockets)| sockets.with_file_name(BRIEF).exists())
+    }
+
     fn mark(&self, name: &str, is_set: bool) {
         for (_, sockets) in &self.writers {
             let path = sockets.with_file_name(name);
