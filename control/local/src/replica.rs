@@ -28,7 +28,7 @@ use quorate_fs::mounting::{MountOptions, Mounting};
 use quorate_fs::overlay::{Overlay, Snapshot};
 use quorate_fs::pinned::Pinned;
 use quorate_fs::source::Source;
-use quorate_postgres::internal::{activity, replica_refusal};
+use quorate_postgres::internal::{activity, replica_refusal, sort_versions};
 use quorate_postgres::pause::{Hold, is_paused};
 use quorate_postgres::replica::{self, ReadReplica, ReplicaOptions, Upstream, Waiting};
 use quorate_postgres::state::{self, is_importing};
@@ -267,7 +267,7 @@ impl ReplicaProcess<'_> {
             priority::start_session();
         }
         let programs = Programs::find()?;
-        let slots = Mutex::new(Slots::new());
+        let slots = Mutex::new(Slots::new(self.dir.directory.clone()));
         let publisher = Publisher::new(self.dir.directory.join(self.name));
         thread::scope(|scope| {
             scope.spawn(|| publisher.run(&stop));
@@ -467,6 +467,7 @@ impl ReplicaProcess<'_> {
             .with_size((scaling.size)());
         let mut follower =
             ReadReplica::launch(programs, &places, files, leader.clone(), &replica, &is_over)?;
+        sort_versions::check_replica(&places.sockets, &leader.sockets, &directory)?;
         follower.scale(scaling);
         let server =
             ReplicaServer::new(follower, watchdog, mounting, index, writers, lineage, clock);

@@ -10,7 +10,7 @@ use std::{fs, io};
 use quorate_api::route::Call;
 use quorate_api::tunnel::Listener;
 use quorate_backup::status::STATUS_FILE;
-use quorate_postgres::internal::{activity, replica_refusal, text_order};
+use quorate_postgres::internal::{activity, replica_refusal, sort_versions, text_order};
 use quorate_postgres::pause::{self, HOLD_SOCKET, PauseState};
 use quorate_postgres::{REGION_FILE, SOCKETS, State, instance, socket, state};
 use serde::{Deserialize, Serialize};
@@ -21,7 +21,7 @@ use crate::peers::Peer;
 pub(crate) const LAG: &str = "lag";
 
 /// The files that are mirrored. `state` is last, because its readers rely on the others.
-const FILES: [&str; 18] = [
+const FILES: [&str; 19] = [
     "kept",
     "version",
     state::LINEAGE,
@@ -34,6 +34,7 @@ const FILES: [&str; 18] = [
     "waiting",
     activity::FILE,
     replica_refusal::FILE,
+    sort_versions::FILE,
     text_order::WARNING_FILE,
     pause::STATE_FILE,
     instance::STATUS_FILE,

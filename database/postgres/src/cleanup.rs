@@ -5,7 +5,7 @@ use std::{fs, io};
 
 use quorate_fs::mounting;
 
-use crate::internal::{activity, replica_refusal, requirements, text_order};
+use crate::internal::{activity, replica_refusal, requirements, sort_versions, text_order};
 use crate::{
     CONTROL_SOCKET, REGION_FILE, REGION_SOCKET, datadir, direct, fail_stop, instance, pause,
     replica, shutdown, state, temporary,
@@ -36,7 +36,7 @@ pub fn tidy(files: &Path) {
         let sized =
             [instance::STATUS_FILE, instance::STORED_FILE, instance::KILLED_FILE, "instance.new"];
         let region = [REGION_FILE, "region.new", REGION_SOCKET, state::LINEAGE];
-        let needs = [requirements::RECEIVED_FILE, requirements::LOADED_FILE, replica_refusal::FILE];
+        let needs = [requirements::RECEIVED_FILE, sort_versions::FILE, replica_refusal::FILE];
         for name in needs.into_iter().chain([text_order::WARNING_FILE]) {
             let _ = fs::remove_file(home.join(name));
             let _ = fs::remove_file(home.join(name).with_extension("new"));

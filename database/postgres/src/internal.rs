@@ -4,6 +4,7 @@ pub mod activity;
 pub mod postmaster;
 pub mod replica_refusal;
 pub mod requirements;
+pub mod sort_versions;
 pub mod text_order;
 
 pub use crate::restore_points::ambiguity::{Ambiguity, ambiguity};

@@ -148,6 +148,7 @@ impl Server {
                 Self::run(programs, places, files, launch, is_over)
             })
         };
+        let order = text_order::prepare(programs, places, &**files)?;
         if launch.direct.is_some() && replication_settings::has_attached_subscriptions(places)? {
             // A direct client could connect before they are detached.
             let closed = launch.clone().with_direct(None);
@@ -155,7 +156,7 @@ impl Server {
         }
         let mut server = run(launch)?;
         server.memory = launch.memory_settings();
-        server.order_watch = text_order::check(programs, places, &**files);
+        server.order_watch = text_order::check(programs, places, &**files, &order);
         server.open()?;
         Ok(server)
     }

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::instance::InstanceStatus;
+use crate::internal::sort_versions::SortVersions;
 use crate::internal::{activity, replica_refusal};
 use crate::pause::{PauseState, is_paused};
 use crate::{PostgresError, doing};
@@ -53,6 +54,7 @@ pub fn expect(directory: &Path, epoch: u64, kept_since: u64) {
     let _ = directory.parent().map(fs::create_dir_all);
     activity::withdraw(directory);
     let _ = replica_refusal::publish(directory, None);
+    SortVersions::withdraw(directory);
     PauseState::withdraw(directory);
     InstanceStatus::withdraw(directory);
     let _ = fs::write(directory.with_file_name("kept"), kept_since.to_string());

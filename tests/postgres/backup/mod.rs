@@ -82,6 +82,10 @@ impl Database {
         query(&self.home, statement)
     }
 
+    fn query_in(&self, database: &str, statement: &str) {
+        succeed(&["pg", "psql", "--dir", text(&self.home), "--", "-d", database, "-Xc", statement]);
+    }
+
     fn run(&self, arguments: &[&str]) -> std::process::Output {
         run(&[arguments, &["--dir", text(&self.home)]].concat())
     }

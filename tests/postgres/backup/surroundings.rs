@@ -6,7 +6,7 @@ use std::process::Command;
 
 use super::{CHECKSUM, Database};
 use crate::support::cluster::Up;
-use crate::support::postgres::restore_point;
+use crate::support::postgres::{kill_primary, restore_point};
 use crate::support::{
     PROGRAM, Process, directory, fail, require, text, unused_path, wait_for_copy, wait_long_until,
 };
@@ -14,12 +14,12 @@ use crate::support::{
 const WARNING: &str = "index scans can miss rows";
 
 /// Restores `backup` where `sort` reverses the lines, which stands for another order of `C.UTF-8`.
-fn restore_with_other_order(backup: &Path) -> Database {
+fn restore_with_other_order(name: &str, backup: &Path) -> Database {
     let script = r#"printf '#!/bin/sh\n{ cat; echo; } | tac\n' >"$HOME/sort"; chmod 755 "$HOME/sort"
         mount --bind "$HOME/sort" "$(command -v sort)"; exec "$0" "$@""#;
-    let home = unused_path("backup-order-restored");
+    let home = unused_path(&format!("backup-{name}-restored"));
     let mut command = Command::new("unshare");
-    command.env("HOME", directory("backup-order-scratch"));
+    command.env("HOME", directory(&format!("backup-{name}-scratch")));
     command.args(["--mount", "sh", "-ec", script, PROGRAM, "backup", "restore", "--from"]);
     command.args([backup, &home]).args(["--json", "--port=0", "--readers-port=0"]);
     let up = Up::spawn(&home, command);
@@ -36,22 +36,70 @@ fn indexes_keep_their_order_of_text_through_a_restore_and_a_backtrack() {
     original.query("create table names (name text primary key)");
     original.query("create table documents (body jsonb primary key)");
     original.query("create table numbers (n int primary key)");
+    original.query("create database closed");
+    original.query_in("closed", "create table parts (name text) partition by range (name)");
+    original.query_in("closed", "create table part partition of parts default");
+    original.query("alter database closed allow_connections false");
     let original = original.restart(&[]);
     assert!(!original.succeed(&["status"]).contains(WARNING));
     original.up.down();
 
-    let restored = restore_with_other_order(&backup);
+    let restored = restore_with_other_order("order", &backup);
     let warns = || restored.succeed(&["status"]).contains(WARNING);
     assert!(warns());
     wait_long_until("the restore is complete", || restored.status()["copied"].is_null());
     restored.query("reindex table names");
     let before = restore_point(&restored.home, "insert into numbers select count(*) from numbers");
+    restored.query("create tablespace other location ''");
+    restored.query("alter index documents_pkey set tablespace other");
+    restored.query("alter database closed allow_connections true");
+    wait_long_until("the partitions and the moved index are reported", || {
+        restored.succeed(&["status"]).contains(r#"in "closed", "postgres""#)
+    });
+    restored.query_in("closed", "drop table parts");
     restored.query("reindex table documents");
     wait_long_until("the warning has ended", || !warns());
 
     restored.backtrack(&["--to", &before]);
     assert!(warns(), "the index of jsonb values is the old one again");
     restored.up.down();
+}
+
+#[test]
+#[ignore = "system: needs PostgreSQL, FUSE and root"]
+fn another_order_of_text_is_noticed_before_a_server_uses_it() {
+    require::postgres();
+    let backup = directory("backup-early-order-repository");
+    let original = Database::start("early-order", &["--backup", text(&backup)]);
+    original.wait_until_archived();
+    original.up.down();
+    let database = restore_with_other_order("early-order", &backup);
+    wait_long_until("the restore is complete", || database.status()["copied"].is_null());
+    database.query("create table names (name text primary key)");
+    let in_namespace = |script: &str| {
+        let mut command = Command::new("nsenter");
+        command.args(["--mount", "--target", &database.up.process.0.id().to_string()]);
+        assert!(
+            command.args(["sh", "-ec", script]).arg(&database.home).status().unwrap().success()
+        );
+    };
+
+    // The running primary keeps its order, as it does when packages are upgraded.
+    in_namespace(r#"cp "$(command -v sort)" "$0/sort"; umount --lazy "$(command -v sort)""#);
+    let adding = Process::start(&["pg", "reader", "add", "--dir", text(&database.home)]);
+    let shown = || String::from_utf8(database.run(&["pg", "status"]).stdout).unwrap();
+    wait_long_until("the replica is refused", || shown().contains("it sorts text with"));
+    drop(adding);
+
+    // The primary with the other order never gets as far as accepting connections.
+    database.query("alter system set shared_preload_libraries = absent");
+    database.prepare_takeover();
+    kill_primary(&database.up);
+    wait_long_until("the start has failed", || database.status().to_string().contains("absent"));
+    in_namespace(r#"mount --bind "$0/sort" "$(command -v sort)""#);
+    database.succeed(&["pg", "reset", "shared_preload_libraries"]);
+    database.wait_for_primary();
+    assert!(database.succeed(&["status"]).contains(WARNING));
 }
 
 /// A file system in memory.
@@ -104,6 +152,25 @@ fn a_backtrack_that_does_not_fit_on_the_nodes_is_refused_first() {
     database.backtrack(&["--snapshot=good"]);
     assert_eq!(database.query(CHECKSUM), before);
     database.up.down();
+}
+
+#[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
+fn a_stop_without_a_primary_does_not_claim_a_complete_backup() {
+    require::postgres();
+    let backup = directory("backup-unconfirmed-repository");
+    let options = ["--backup", text(&backup), "--no-standby", "--no-repair"];
+    let mut database = Database::start("unconfirmed", &options);
+    database.query("create table last ()");
+    let sockets = quorate_cluster::database::all_sockets(&database.up.file());
+    let (last, sockets) = quorate_postgres::State::last(&sockets).unwrap();
+    kill_primary(&database.up);
+    // A successor publishes this before it mounts the volume.
+    quorate_postgres::expect(sockets, last.epoch + 1, 0);
+    let printed = fail(&["down", "--dir", text(&database.home)]);
+    assert!(printed.contains("no primary has confirmed"), "{printed}");
+    assert!(!database.up.process.0.wait().unwrap().success());
+    Database::start_in(&database.home, &[]).up.down();
 }
 
 /// A file system whose writes can be made to hang, as those to an NFS share do.

@@ -1,13 +1,13 @@
 //! One server of a read replica: following the primary, and deciding when it must be replaced.
 
 use std::io::ErrorKind;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_fs::mounting::Mounting;
 use quorate_fs::overlay::Overlay;
 use quorate_fs::source::{Source, SourceError};
-use quorate_postgres::internal::replica_refusal;
+use quorate_postgres::internal::{replica_refusal, sort_versions};
 use quorate_postgres::pause;
 use quorate_postgres::replica::{Lag, ReadReplica, Upstream};
 use quorate_postgres::state::{is_backtracked_since, is_replaced, lineage};
@@ -148,7 +148,7 @@ impl ReplicaServer {
     }
 
     /// Follows the primary, also across a failover. Fails with the reason if the server is lost.
-    pub(super) fn follow(&mut self, programs: &Programs) -> Result<(), String> {
+    pub(super) fn follow(&mut self, programs: &Programs, cluster: &Path) -> Result<(), String> {
         let exit = self.replica.failed().map_err(|error| error.to_string())?;
         if let Some(reason) = self.invalidated().or(exit) {
             return Err(reason);
@@ -176,6 +176,7 @@ impl ReplicaServer {
             self.streamed = now;
         }
         let Some(primary) = primary.filter(|primary| primary.epoch == epoch) else { return Ok(()) };
+        sort_versions::check_replica(&self.sockets(), &primary.sockets, cluster)?;
         if followed != epoch {
             tracing::info!(epoch, "following a new primary");
             self.replica.follow(primary).map_err(|error| error.to_string())?;

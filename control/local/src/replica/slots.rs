@@ -1,5 +1,6 @@
 //! The two servers of a replica: the current one, and the one that it replaced.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use quorate_postgres::{PostgresError, Programs, explain};
@@ -18,6 +19,8 @@ const IDLE_MAX: Duration = Duration::from_secs(1);
 
 /// The running servers of a replica.
 pub(super) struct Slots {
+    /// The cluster directory.
+    cluster: PathBuf,
     clock: Clock,
     /// The server that receives new connections, and since when.
     current: Option<(ReplicaServer, Timestamp)>,
@@ -31,9 +34,9 @@ pub(super) struct Slots {
 }
 
 impl Slots {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(cluster: PathBuf) -> Self {
         let (clock, delay, due) = (Clock::start(), RestartDelay::default(), Timestamp::default());
-        Self { clock, current: None, draining: None, outdated: None, delay, due }
+        Self { cluster, clock, current: None, draining: None, outdated: None, delay, due }
     }
 
     /// Keeps both servers following the primary, and stops those that are lost or drained. If
@@ -41,7 +44,7 @@ impl Slots {
     pub(super) fn poll(&mut self, programs: &Programs, limits: ReplicaLimits, is_leaving: bool) {
         let now = self.clock.now();
         if let Some((server, since)) = &mut self.current {
-            match server.follow(programs) {
+            match server.follow(programs, &self.cluster) {
                 Ok(()) => self.outdated = server.outdated(limits),
                 Err(reason) => {
                     tracing::warn!(reason, "reinitializing the replica");
@@ -65,7 +68,9 @@ impl Slots {
         let Some((server, since)) = &mut self.draining else { return };
         let elapsed = now.since(*since);
         // Its overlay has no size limit, and storage nodes may share the disk.
-        if let Err(reason) = server.follow(programs).and_then(|()| server.check_disk()) {
+        if let Err(reason) =
+            server.follow(programs, &self.cluster).and_then(|()| server.check_disk())
+        {
             tracing::warn!(reason, "the replaced server was stopped");
             self.draining = None;
         } else if elapsed > DRAIN_MIN && !server.replica.has_clients() {

@@ -10,6 +10,7 @@ use std::{fs, io};
 use quorate_runtime::clock::{Clock, Timestamp};
 use serde::{Deserialize, Serialize};
 
+use super::sort_versions::SortVersions;
 use super::text_order::{self, OrderRecord};
 use crate::sql::Session;
 use crate::{PostgresError, Programs, doing};
@@ -29,13 +30,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(300);
 /// The file next to the sockets of a secondary region's writer that has the primary's needs.
 pub(crate) const RECEIVED_FILE: &str = "requirements";
 
-/// The file next to a primary's sockets that has its [`LoadedVersions`].
-pub(crate) const LOADED_FILE: &str = "loaded-versions";
-
 /// The file in a cluster directory that has the last known needs.
 const STORED_FILE: &str = "requirements.json";
-
-const START_TIME: &str = "select to_json(extract(epoch from pg_postmaster_start_time())::text)";
 
 /// Lists the names as bytes, because each is in the encoding of the database that created it.
 const DATABASES: &str = r"
@@ -131,42 +127,14 @@ struct Installation {
     /// Each `NAME--VERSION` that a script installs, or updates from or to.
     extensions: BTreeSet<String>,
     locales: BTreeSet<String>,
-    libc: String,
-    icu: String,
-    /// Unknown if the probe has failed.
-    c_utf8: Option<String>,
+    versions: SortVersions,
 }
 
-/// The libraries with which a running server sorts text. It keeps them when packages are upgraded.
-#[derive(Deserialize, Serialize)]
-struct LoadedVersions {
-    start_time: String,
-    libc: String,
-    icu: String,
-    c_utf8: String,
-}
-
-impl LoadedVersions {
-    /// Returns the versions that were `installed` at the first check of the server at `sockets`.
-    fn of(sockets: &Path, start_time: String, installed: &Installation) -> Option<Self> {
-        let path = sockets.with_file_name(LOADED_FILE);
-        let first = read::<Self>(&path).filter(|first| first.start_time == start_time);
-        first.or_else(|| {
-            let Installation { libc, icu, c_utf8, .. } = installed;
-            let versions =
-                Self { start_time, libc: libc.clone(), icu: icu.clone(), c_utf8: c_utf8.clone()? };
-            // The next check repeats a failure.
-            let _ = write(&path, &versions);
-            Some(versions)
-        })
-    }
-}
-
-fn read<T: serde::de::DeserializeOwned>(path: &Path) -> Option<T> {
+pub(super) fn read<T: serde::de::DeserializeOwned>(path: &Path) -> Option<T> {
     serde_json::from_slice(&fs::read(path).ok()?).ok()
 }
 
-fn write(path: &Path, value: &impl Serialize) -> io::Result<()> {
+pub(super) fn write(path: &Path, value: &impl Serialize) -> io::Result<()> {
     let new = path.with_extension("new");
     fs::write(&new, serde_json::to_vec(value)?)?;
     fs::File::open(&new)?.sync_all()?;
@@ -210,17 +178,13 @@ impl Installation {
             if path.is_dir() { path } else { programs.directory().with_file_name(usual) }
         };
         let shared = directory("--sharedir", "share");
-        let linked = output(tool("ldd").arg(programs.directory().join("postgres")));
-        let icu = linked.split_whitespace().find(|word| word.starts_with("libicui18n"));
         Self {
-            c_utf8: text_order::installed(programs).ok(),
             programs: programs.clone(),
             libraries: directory("--pkglibdir", "lib"),
             dictionaries: shared.join("tsearch_data"),
             extensions: extension_versions(&shared.join("extension")),
             locales: output(tool("locale").arg("-a")).lines().map(normalized).collect(),
-            libc: output(tool("getconf").arg("GNU_LIBC_VERSION")),
-            icu: icu.unwrap_or("no ICU").into(),
+            versions: SortVersions::installed(programs),
         }
     }
 
@@ -247,9 +211,9 @@ impl Installation {
                 .then(|| format!("it lacks the text search file {name:?}")),
             Need::Locale(name) => (!self.locales.contains(&normalized(name)))
                 .then(|| format!("it lacks the locale {name:?}")),
-            Need::Libc(used) => differs(&self.libc, used),
-            Need::Icu(used) => differs(&self.icu, used),
-            Need::CUtf8(used) => differs(self.c_utf8.as_ref()?, used),
+            Need::Libc(used) => differs(&self.versions.libc, used),
+            Need::Icu(used) => differs(&self.versions.icu, used),
+            Need::CUtf8(used) => differs(self.versions.c_utf8.as_ref()?, used),
             Need::EarlierIcu | Need::Unknown(_) => None,
         }
     }
@@ -282,15 +246,13 @@ impl Requirements {
     /// Asks each database of the primary on this machine, whose sockets are in `sockets`.
     pub fn gather(sockets: &Path) -> Result<Self, PostgresError> {
         let programs = Programs::of_server(sockets)?;
-        let own = Installation::of(&programs);
+        let own = SortVersions::installed(&programs);
         let mut needs = BTreeSet::new();
-        let loaded = LoadedVersions::of(sockets, query(sockets, "postgres", START_TIME)?, &own)
-            .ok_or_else(|| {
-                doing("checking the order of text")(io::Error::other("`sort` has failed"))
-            })?;
+        let loaded = SortVersions::load(sockets).unwrap_or_else(|| own.clone());
+        let order = loaded.c_utf8.map_or_else(|| text_order::installed(&programs), Ok)?;
         // The first index with the default locale may be created at any time.
-        let mut sorting = BTreeSet::from([Need::CUtf8(loaded.c_utf8.clone())]);
-        let orders = OrderRecord::of_server(sockets, &loaded.c_utf8)?;
+        let mut sorting = BTreeSet::from([Need::CUtf8(order.clone())]);
+        let orders = OrderRecord::of_server(sockets, &order)?;
         for database in databases(sockets, false)? {
             let listed = query::<Vec<(String, String)>>(sockets, &database, NEEDS)
                 .and_then(|rows| Ok((rows, text_order::indexes(sockets, &database)?)));
@@ -304,7 +266,9 @@ impl Requirements {
                 "icu" => Some(Need::Icu(loaded.icu.clone())),
                 _ => None,
             }));
-            needs.extend(indexes.iter().map(|index| Need::CUtf8(orders.order_of(*index).into())));
+            needs.extend(
+                indexes.iter().map(|index| Need::CUtf8(orders.order_of(index.file).into())),
+            );
             needs.extend(rows.into_iter().map(|(kind, name)| match &*kind {
                 "libc" if name.is_empty() => Need::Libc(own.libc.clone()),
                 "libc" => Need::Libc(name),
@@ -396,6 +360,14 @@ impl Requirements {
     #[must_use]
     pub fn sorts_differently(&self, met: &Self) -> bool {
         !self.sorting.is_subset(&met.sorting)
+    }
+
+    pub(super) fn uses_libc(&self) -> bool {
+        self.sorting.iter().any(|need| matches!(need, Need::Libc(_)))
+    }
+
+    pub(super) fn uses_icu(&self) -> bool {
+        self.sorting.iter().any(|need| matches!(need, Need::Icu(_)))
     }
 
     /// Returns the needs that this machine meets, and the first thing that it lacks.

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::time::Duration;
-use std::{fs, io, thread};
+use std::{fs, io, iter, thread};
 
 use serde::{Deserialize, Serialize};
 
@@ -38,17 +38,24 @@ const COLLATIONS: &str = "
         union select 100 from pg_database d where datname = current_database()
             and datcollate ~ '^C[.]' and coalesce(to_jsonb(d) ->> 'datlocprovider', 'c') = 'c')";
 
-/// Lists the file numbers of the indexes that may depend on those, and the IDs of such tables that
-/// are partitioned by range. Expressions and values with parts may compare text in any way.
+/// Lists each [`Index`] that may depend on those. Expressions and values with parts may compare
+/// text in any way.
 const INDEXES: &str = "
-    , keys (id, collations, classes, has_expression) as (
-        select relfilenode, indcollation::oid[] || array(select attcollation from pg_attribute
+    , keys (id, file, tablespace, partitions, collations, classes, has_expression) as (
+        select indexrelid, relfilenode, reltablespace, '{}'::oid[],
+                indcollation::oid[] || array(select attcollation from pg_attribute
                     where attrelid = indrelid and coalesce(indexprs, indpred) is not null),
                 indclass::oid[], coalesce(indexprs, indpred) is not null
             from pg_index join pg_class on oid = indexrelid where relfilenode <> 0
-        union all select partrelid, partcollation::oid[], partclass::oid[], false
+        union all select partrelid, partrelid, 0, array(
+                    with recursive tree (id) as (select partrelid
+                        union select inhrelid from pg_inherits join tree on inhparent = id)
+                    select relfilenode from tree join pg_class on oid = id),
+                partcollation::oid[], partclass::oid[], false
             from pg_partitioned_table where partstrat = 'r')
-    select coalesce(json_agg(id::bigint), '[]') from keys
+    select coalesce(json_agg(json_build_array(
+        (select oid from pg_database where datname = current_database()) || '/' || id,
+        file::bigint, tablespace::bigint, partitions::bigint[])), '[]') from keys
     where collations && array(select id::oid from c_utf8)
         or (exists(select from c_utf8 where id = 100) and (has_expression or classes && array(
             select oid from pg_opclass where opcintype::regtype::text
@@ -68,15 +75,29 @@ const USED_COLLATION: &str = "
     where id = 100 or id in
         (select refobjid from pg_depend where refclassid = 'pg_collation'::regclass)";
 
+/// An index, or a table that is partitioned by range.
+#[derive(Debug, Deserialize)]
+pub(super) struct Index {
+    /// The OIDs of its database and of itself.
+    id: String,
+    /// Its file number. A partitioned table has its OID here.
+    pub(super) file: u32,
+    tablespace: u32,
+    /// The file numbers of a table's partitions.
+    partitions: Vec<u32>,
+}
+
 /// Which order each index has. An index is known by its file number, which a rebuild changes, and
-/// which an upgrade and a copy of its database keep. A partitioned table counts as an index.
-#[derive(Debug, Default, Deserialize, Serialize)]
+/// which an upgrade and a copy of its database keep.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(default)]
 pub(super) struct OrderRecord {
     /// The order of all indexes that are not listed.
     order: String,
     /// The indexes that primaries with different orders have used, by the order of the first.
     mixed: BTreeMap<String, BTreeSet<u32>>,
+    /// The last known file number and tablespace of those, by [`Index::id`].
+    locations: BTreeMap<String, (u32, u32)>,
     /// Whether a primary with another order has used all indexes, and could not list them.
     is_unlisted: bool,
 }
@@ -116,6 +137,21 @@ impl OrderRecord {
         changed
     }
 
+    /// Adds the `indexes` that are not listed, but have not been rebuilt: a move to another
+    /// tablespace changes the file number too, and of a closed database only the files are known.
+    fn track<'a>(&mut self, indexes: impl IntoIterator<Item = &'a Index>) {
+        for index in indexes {
+            let moved = self.locations.remove(&index.id).filter(|last| last.1 != index.tablespace);
+            let earlier = moved.map(|(file, _)| file).into_iter().chain(index.partitions.clone());
+            let order =
+                iter::once(index.file).chain(earlier).find_map(|file| self.first_order(file));
+            if let Some(order) = order.cloned() {
+                self.mixed.entry(order).or_default().insert(index.file);
+                self.locations.insert(index.id.clone(), (index.file, index.tablespace));
+            }
+        }
+    }
+
     /// Returns whether scans of `index` may miss rows.
     fn is_suspect(&self, index: u32) -> bool {
         self.is_unlisted || self.first_order(index).is_some()
@@ -146,7 +182,7 @@ pub(super) fn installed(programs: &Programs) -> Result<String, PostgresError> {
 }
 
 /// Returns the indexes of `database` that depend on the order.
-pub(super) fn indexes(sockets: &Path, database: &str) -> Result<Vec<u32>, PostgresError> {
+pub(super) fn indexes(sockets: &Path, database: &str) -> Result<Vec<Index>, PostgresError> {
     query(sockets, database, &format!("{COLLATIONS} {INDEXES}"))
 }
 
@@ -171,15 +207,34 @@ pub(crate) struct OrderWatch {
     _alive: Sender<()>,
 }
 
+/// Returns the order of the primary that is about to start. If that is another one, it is recorded
+/// first: background workers write at once, and the primary may be lost before [`check`].
+pub(crate) fn prepare(
+    programs: &Programs,
+    places: &ServerPaths,
+    storage: &dyn Storage,
+) -> Result<String, PostgresError> {
+    let order = installed(programs)?;
+    // `check` creates a missing record, and reports a damaged one.
+    if let Ok(record) = serde_json::from_str::<OrderRecord>(&datadir::read(storage, RECORD_FILE)?)
+        && record.order != order
+        && !record.is_unlisted
+    {
+        OrderRecord { is_unlisted: true, ..record }.save(programs, &places.files)?;
+    }
+    Ok(order)
+}
+
 /// Brings the record up to date for a primary that admits no client yet, and publishes the warning.
 /// A failure becomes the warning: the database must be able to run for its indexes to be rebuilt.
 pub(crate) fn check(
     programs: &Programs,
     places: &ServerPaths,
     storage: &dyn Storage,
+    order: &str,
 ) -> Option<OrderWatch> {
     let sockets = places.sockets.clone();
-    let record = match update(programs, places, storage) {
+    let mut record = match update(programs, places, storage, order) {
         Ok(record) => record,
         Err(error) => {
             publish(&sockets, Some(&format!("it is unknown whether indexes miss rows: {error}")));
@@ -192,8 +247,16 @@ pub(crate) fn check(
     }
     let rebuilt = OrderRecord::new(&record.order);
     let is_unlisted = record.is_unlisted;
-    let must_recheck = move || {
-        let warning = warning(&sockets, &record);
+    let mut stored = record.clone();
+    let tools = programs.clone();
+    let volume = places.files.clone();
+    let mut must_recheck = move || {
+        let found = all_indexes(&sockets).ok();
+        record.track(found.iter().flat_map(BTreeMap::values).flatten());
+        if record != stored && record.save(&tools, &volume).is_ok() {
+            stored = record.clone();
+        }
+        let warning = warning(found, &record);
         publish(&sockets, warning.as_deref());
         // A closed database may be opened again.
         is_unlisted
@@ -219,30 +282,26 @@ fn update(
     programs: &Programs,
     places: &ServerPaths,
     storage: &dyn Storage,
+    order: &str,
 ) -> Result<OrderRecord, PostgresError> {
-    let order = installed(programs)?;
     let stored = datadir::read(storage, RECORD_FILE)?;
     if stored.is_empty() {
-        let record = OrderRecord::new(&order);
+        let record = OrderRecord::new(order);
         return record.save(programs, &places.files).map(|()| record);
     }
     let mut record: OrderRecord =
         serde_json::from_str(&stored).map_err(|error| failure(error.into()))?;
-    if record.order == order && !record.is_unlisted {
-        return Ok(record);
-    }
-    // Background workers may be writing already, and the listing may fail.
-    record.is_unlisted = true;
-    record.save(programs, &places.files)?;
-    if state::is_importing(&places.sockets) {
-        // More indexes with the source's order will arrive.
+    // During an import, more indexes with the source's order will arrive.
+    if !record.is_unlisted || state::is_importing(&places.sockets) {
         return Ok(record);
     }
     for _ in 0..ATTEMPTS {
         let sockets = &places.sockets;
         match all_indexes(sockets).and_then(|open| Ok((open, closed_files(sockets)?))) {
             Ok((open, closed)) => {
-                let changed = record.changed_to(&order, open.into_values().flatten().chain(closed));
+                record.track(open.values().flatten());
+                let files = open.values().flatten().map(|index| index.file);
+                let changed = record.changed_to(order, files.chain(closed));
                 return changed.save(programs, &places.files).map(|()| changed);
             }
             Err(error) => tracing::warn!(%error, "cannot list the indexes that use C.UTF-8"),
@@ -256,25 +315,25 @@ fn closed_files(sockets: &Path) -> Result<Vec<u32>, PostgresError> {
 }
 
 /// Includes templates, whose indexes new databases copy.
-fn all_indexes(sockets: &Path) -> Result<BTreeMap<String, Vec<u32>>, PostgresError> {
+fn all_indexes(sockets: &Path) -> Result<BTreeMap<String, Vec<Index>>, PostgresError> {
     let listed = |name: String| Ok((name.clone(), indexes(sockets, &name)?));
     databases(sockets, true)?.into_iter().map(listed).collect()
 }
 
-fn warning(sockets: &Path, record: &OrderRecord) -> Option<String> {
-    let place = match all_indexes(sockets) {
-        Ok(mut found) => {
-            found.retain(|_, indexes| indexes.iter().any(|index| record.is_suspect(*index)));
+fn warning(found: Option<BTreeMap<String, Vec<Index>>>, record: &OrderRecord) -> Option<String> {
+    let place = match found {
+        Some(mut found) => {
+            found.retain(|_, indexes| indexes.iter().any(|index| record.is_suspect(index.file)));
             let names = found.into_keys().map(|name| format!("{name:?}"));
             names.reduce(|list, name| format!("{list}, {name}"))?
         }
-        Err(_) => "each database".into(),
+        None => "each database".into(),
     };
     let restart = if record.is_unlisted { "restart the primary, and then " } else { "" };
     Some(format!(
         "index scans can miss rows, because machines that sort C.UTF-8 differently have run the \
-         primary. Hint: {restart}run `REINDEX DATABASE` in {place}, and recreate any table there \
-         that is partitioned by ranges of text"
+         primary. Hint: {restart}run `REINDEX DATABASE` in {place}, and copy the rows of any table \
+         there that is partitioned by ranges of text into a new table"
     ))
 }
 

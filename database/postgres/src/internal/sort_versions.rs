@@ -1,0 +1,70 @@
+//! The libraries with which a server sorts text. It keeps them when packages are upgraded, so each
+//! server publishes them at its start.
+
+use std::fs;
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+use super::requirements::{Requirements, output, read, write};
+use super::text_order;
+use crate::Programs;
+
+/// The file next to a server's sockets.
+pub const FILE: &str = "loaded-versions";
+
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+pub(crate) struct SortVersions {
+    pub(super) libc: String,
+    pub(super) icu: String,
+    /// Unknown if the probe has failed.
+    pub(super) c_utf8: Option<String>,
+}
+
+impl SortVersions {
+    /// Returns those of a server that starts on this machine now.
+    pub(crate) fn installed(programs: &Programs) -> Self {
+        let tool = |name: &str| programs.command_at(Path::new(name));
+        let linked = output(tool("ldd").arg(programs.directory().join("postgres")));
+        let icu = linked.split_whitespace().find(|word| word.starts_with("libicui18n"));
+        Self {
+            libc: output(tool("getconf").arg("GNU_LIBC_VERSION")),
+            icu: icu.unwrap_or("no ICU").into(),
+            c_utf8: text_order::installed(programs).ok(),
+        }
+    }
+
+    pub(crate) fn publish(&self, sockets: &Path) {
+        if let Err(error) = write(&sockets.with_file_name(FILE), self) {
+            tracing::warn!(%error, "cannot publish the server's collation versions");
+            Self::withdraw(sockets);
+        }
+    }
+
+    pub(crate) fn withdraw(sockets: &Path) {
+        let _ = fs::remove_file(sockets.with_file_name(FILE));
+    }
+
+    pub(super) fn load(sockets: &Path) -> Option<Self> {
+        read(&sockets.with_file_name(FILE))
+    }
+}
+
+/// Fails if the server at the sockets `replica` would misread indexes that the one at `primary`
+/// writes. The `cluster` directory records which libraries the database uses.
+pub fn check_replica(replica: &Path, primary: &Path, cluster: &Path) -> Result<(), String> {
+    let both = SortVersions::load(replica).zip(SortVersions::load(primary));
+    let Some((own, other)) = both.filter(|(own, other)| own != other) else { return Ok(()) };
+    let needs = Requirements::stored(cluster);
+    let used = [
+        own.c_utf8.zip(other.c_utf8),
+        needs.as_ref().is_some_and(Requirements::uses_libc).then_some((own.libc, other.libc)),
+        needs.as_ref().is_some_and(Requirements::uses_icu).then_some((own.icu, other.icu)),
+    ];
+    used.into_iter().flatten().find(|(own, other)| own != other).map_or(Ok(()), |(own, other)| {
+        Err(format!(
+            "it sorts text with {own}, and the primary with {other}, so index scans could miss \
+             rows. Hint: install the same version, and restart the primary if it has an older one"
+        ))
+    })
+}
