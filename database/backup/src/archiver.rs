@@ -16,7 +16,7 @@ pub use self::live::{LiveVolume, VolumeReader};
 use self::uploader::Uploader;
 use crate::archive::Archive;
 use crate::internal::Assurance;
-use crate::layer::Point;
+use crate::layer::{Layer, Point};
 use crate::repository::KnownRepository;
 use crate::repository::heartbeat::Upkeep;
 use crate::settings::ArchivePolicy;
@@ -47,6 +47,8 @@ const DRAIN_STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// For how long it waits for a full copy, which may take hours, or for a backtrack history.
 const DRAIN_OPTIONAL_TIMEOUT: Duration = Duration::from_secs(10);
+
+const REPORTED_DAMAGE: &str = "the newest state has been found damaged";
 
 /// What may keep the newest state from being restorable. The status shows the first that does.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -194,6 +196,13 @@ impl Shared {
         }
     }
 
+    /// Returns whether a full copy has begun since a report of damage at `lsn`.
+    fn has_replaced(&self, archive: &Archive, lsn: Lsn) -> bool {
+        let is_newer = |layer: &Layer| layer.is_base() && layer.to.lsn > lsn;
+        let has_newer_base = archive.state().catalog.layers().iter().any(is_newer);
+        has_newer_base || lsn <= *lock(&self.replaced_at)
+    }
+
     /// Brings what the status says about the repository up to date.
     fn summarize(&self, archive: &Archive) {
         let state = archive.state();
@@ -297,10 +306,16 @@ impl Archiver {
         if status.pending_since.is_none() && !shared.has_failed(Activity::Verification) {
             let archive = shared.archive().filter(|_| status.problem.is_none())?;
             let shared = Arc::clone(&self.0);
-            let beat = thread::spawn(move || heartbeats::beat(&shared, &archive));
+            let beat = thread::spawn(move || {
+                heartbeats::beat(&shared, &archive)?;
+                // The housekeeper may not have seen a recent report.
+                let damage = archive.repository.damage()?;
+                Ok::<_, BackupError>(damage.is_some_and(|lsn| !shared.has_replaced(&archive, lsn)))
+            });
             while !beat.is_finished() && may_wait() {}
             let cause = match beat.is_finished().then(|| beat.join()) {
-                Some(Ok(outcome)) => outcome.err()?.to_string(),
+                Some(Ok(Ok(is_damaged))) => is_damaged.then_some(REPORTED_DAMAGE)?.into(),
+                Some(Ok(Err(error))) => error.to_string(),
                 Some(Err(_)) | None => "it does not respond".into(),
             };
             return Some(format!("may be incomplete: {cause}"));

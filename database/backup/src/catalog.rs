@@ -238,6 +238,11 @@ impl Catalog {
         Some((index, self.layers.get(index)?))
     }
 
+    /// Returns the end of the base of the best chain to `point`.
+    pub(crate) fn base_of(&self, point: Point) -> Option<Lsn> {
+        self.routes.get(&point).map(|route| route.base)
+    }
+
     /// Returns the layers that restore `point`, starting with the base.
     pub fn chain(&self, point: Point) -> Result<Vec<Layer>> {
         let (mut chain, mut end) = (Vec::new(), point);

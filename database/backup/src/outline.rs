@@ -81,7 +81,7 @@ impl Outline {
         };
         match exactly(self) {
             Err(error) if error.is_loss() && !self.survey.exclusions.expired.is_empty() => {
-                let mut wider = self.reload(Depth::WithExpired)?;
+                let mut wider = Self::at_depth(Arc::clone(&self.repository), Depth::WithExpired)?;
                 exactly(&mut wider).inspect(|_| *self = wider)
             }
             found => found,

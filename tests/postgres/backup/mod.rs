@@ -6,6 +6,7 @@ mod first_copy;
 mod history;
 mod ownership;
 mod points;
+mod replacement;
 mod stores;
 mod surroundings;
 mod week;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_core::lsn::Lsn;
 use quorate_runtime::clock::Clock;
 
-use super::{Activity, POLL, Shared, Warning};
+use super::{Activity, POLL, REPORTED_DAMAGE, Shared, Warning};
 use crate::archive::Archive;
 use crate::bugs::SOUND;
 use crate::layer::Layer;
@@ -194,13 +194,11 @@ impl Housekeeper<'_> {
         };
         // A full copy that the uploader has made or started by itself is newer than the report.
         let progress = lock(&shared.status).progress;
-        let is_newer = |layer: &Layer| layer.is_base() && layer.to.lsn > lsn;
-        let is_replaced = archive.state().catalog.layers().iter().any(is_newer);
-        if lsn <= *lock(&shared.replaced_at) || is_replaced {
+        if shared.has_replaced(archive, lsn) {
             return archive.repository.withdraw_damage();
         }
         if progress.is_none_or(|progress| progress.task != Task::FullCopy) {
-            shared.replace_chain(archive, &"the newest state has been found damaged");
+            shared.replace_chain(archive, &REPORTED_DAMAGE);
             self.audit_started = Timer::default();
         }
         Ok(())

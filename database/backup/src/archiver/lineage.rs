@@ -51,10 +51,13 @@ impl Lineage<'_> {
 
     /// Returns the newest layer that the volume's current state descends from.
     pub(super) fn head(&self, catalog: &Catalog) -> Option<Layer> {
+        // The volume is copied again when its chain is damaged. A backtrack must not return to that.
+        let copy = catalog.layers().iter().rfind(|layer| layer.is_base() && layer.level == 0);
+        let oldest_base = copy.map_or(Lsn::ZERO, |copy| copy.to.lsn);
         let is_usable = |layer: &&Layer| {
             let mut backtracks = self.ranges.iter().filter(|range| range.is_backtrack());
             let lsn = layer.to.lsn;
-            catalog.last_layer(layer.to).is_some()
+            catalog.base_of(layer.to).is_some_and(|base| base >= oldest_base)
                 && !backtracks.any(|range| range.after() < lsn && lsn <= range.through())
                 && self.has_had(layer.to)
                 // A fuzzy layer may have versions that the backtrack has undone.
@@ -73,7 +76,23 @@ mod tests {
     use quorate_core::id::InstanceId;
 
     use super::*;
-    use crate::layer::Timing;
+    use crate::layer::{BASE_LEVEL, Timing};
+
+    #[test]
+    fn a_chain_that_a_full_copy_has_replaced_is_not_continued() {
+        let epoch = VolumeEpoch::new(1, InstanceId::new(1));
+        let ranges = [TruncationRange::new(epoch, Lsn::ZERO, Lsn::new(5)).unwrap()];
+        let lineage = Lineage { ranges: &ranges, end: Lsn::new(40) };
+        let point = |lsn| Point { lsn: Lsn::new(lsn), writer: 1 };
+        let layer = |from, to| Layer::new(from, point(to), Timing::default());
+        let link = Layer { kind: Kind::Link, ..layer(point(10), 30) };
+        // A rebase says nothing about the earlier base.
+        for (level, head) in [(0, 20), (BASE_LEVEL, 30)] {
+            let second = Layer { level, ..layer(Point::EMPTY, 20) };
+            let catalog = Catalog::new(vec![layer(Point::EMPTY, 10), second, link], None);
+            assert_eq!(lineage.head(&catalog).unwrap().to, point(head));
+        }
+    }
 
     #[test]
     fn a_copy_does_not_take_over_the_repository_by_rewinding() {

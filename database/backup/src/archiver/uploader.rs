@@ -270,7 +270,14 @@ impl<'a> Uploader<'a> {
             pending.pages = volume.used(pending.end)?;
         }
         let first = self.fuzzy.map_or(pending.first, |(first, _)| first);
-        let timing = self.newest.timing_of_next(first, pending.last);
+        // A new full copy of an idle volume must not move its restore point in time.
+        let repeated = archive.state().catalog.exact().next_back().copied();
+        let repeated = repeated.filter(|newest| newest.to.lsn == pending.end);
+        let timing = repeated.map_or_else(
+            || self.newest.timing_of_next(first, pending.last),
+            |newest| newest.timing,
+        );
+        let time = pending.last;
         let end = Point { lsn: pending.end, writer: volume.epoch.instance().get() };
         let retry = |error: &BackupError| self.is_persistent && retry(shared, archive, error);
         let (mut kind, mut done, total) = (Kind::Exact, 0, pending.pages.count());
@@ -316,7 +323,7 @@ impl<'a> Uploader<'a> {
         }
         (self.head, self.pending) = (end, None);
         if kind == Kind::Exact {
-            self.newest = Heartbeat { lsn: end.lsn, time: timing.last };
+            self.newest = Heartbeat { lsn: end.lsn, time };
             archive.set_newest(self.newest);
             shared
                 .update(|it| (it.newest, it.pending_since) = (Some((timing.last, end.lsn)), None));

@@ -147,3 +147,15 @@ fn an_audit_names_a_lost_snapshot_and_a_lost_layer_of_a_sealed_hour() {
     let error = world.outline().audit().unwrap_err().to_string();
     assert!(error.contains("the snapshot `year-end`"), "{error}");
 }
+
+#[test]
+fn an_audit_accepts_a_snapshot_whose_layers_have_expired_and_still_exist() {
+    let (mut world, [base, _]) = before_rebase();
+    let old = world.archive.view().layers().to_vec();
+    world.head = Point::EMPTY;
+    world.write([1], 10);
+    world.repository.create_snapshot("repaired".parse().unwrap(), (&base).into()).unwrap();
+    world.maintenance().delete(&old).unwrap();
+    assert!(world.outline().at_lsn(base.to.lsn).is_err());
+    world.outline().audit().unwrap();
+}

@@ -1,0 +1,57 @@
+//! A new full copy replaces a damaged chain.
+
+use std::fs;
+
+use quorate_backup::repository::Repository;
+use quorate_backup::settings::{BackupSettings, Location};
+
+use super::Database;
+use crate::support::{directory, fail, require, run, succeed, text, wait_long_until};
+
+#[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
+fn a_new_full_copy_keeps_its_time_and_a_backtrack_does_not_return_to_the_damage() {
+    require::postgres();
+    let backup = directory("backup-replaced-repository");
+    let database = Database::start("replaced", &["--backup", text(&backup), "--pause-after=1s"]);
+    database.wait_until_archived();
+    database.query("create table kept ()");
+    let before = database.quiet_time();
+    database.query("drop table kept");
+    let repository = Repository::open(&BackupSettings::new(Location::Directory(backup.clone())));
+    let catalog = || repository.as_ref().unwrap().catalog().unwrap();
+    wait_long_until("the database is paused", || {
+        let log = fs::read_to_string(database.home.join("writer/messages.txt")).unwrap();
+        log.rfind("PostgreSQL is paused") > log.rfind("PostgreSQL accepts")
+    });
+    database.wait_until_archived();
+    let idle = catalog().latest().unwrap();
+
+    let base = backup.join(catalog().layers()[0].name());
+    fs::write(base, "truncated").unwrap();
+    fail(&["backup", "verify", "--from", text(&backup)]);
+    wait_long_until("the chain is replaced", || !backup.join("damage.json").exists());
+    assert_eq!(catalog().at_time(idle.time).unwrap(), idle);
+    assert!(catalog().layers().iter().all(|layer| layer.timing.previous < layer.to.lsn));
+
+    database.backtrack(&["--to", &before]);
+    database.query("table kept");
+    database.wait_until_archived();
+    database.up.down();
+    succeed(&["backup", "verify", "--from", text(&backup)]);
+}
+
+#[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
+fn a_stop_just_after_a_report_of_damage_fails_or_has_replaced_the_chain() {
+    require::postgres();
+    let backup = directory("backup-reported-repository");
+    let database = Database::start("reported", &["--backup", text(&backup)]);
+    database.wait_until_archived();
+    let repository = Repository::open(&BackupSettings::new(Location::Directory(backup.clone())));
+    let base = repository.unwrap().catalog().unwrap().layers()[0];
+    fs::write(backup.join(base.name()), "truncated").unwrap();
+    let verify = ["backup", "verify", "--from", text(&backup)];
+    fail(&verify);
+    assert!(!database.run(&["down"]).status.success() || run(&verify).status.success());
+}
