@@ -10,6 +10,7 @@ use std::time::Duration;
 use quorate_api::route::{Call, Route};
 use quorate_cluster::Result;
 use quorate_cluster::restore::RESTORE_POINTS_FILE;
+use quorate_postgres::internal::{load_last_seen, store_last_seen};
 use quorate_postgres::restore_points::RestorePoints;
 use serde::{Deserialize, Serialize};
 
@@ -33,6 +34,9 @@ pub(crate) struct Lines {
     text: String,
     is_continued: bool,
     cursor: Cursor,
+    /// How far the primary's clock has come.
+    #[serde(default)]
+    last_seen: Option<i64>,
 }
 
 pub(crate) fn path(context: &Context) -> PathBuf {
@@ -52,7 +56,12 @@ pub(crate) fn read(path: &Path, after: &Cursor) -> io::Result<Lines> {
     let line = text.split_inclusive('\n').next_back().unwrap_or_default();
     let cursor =
         Cursor { offset: after.offset + (text.len() - line.len()) as u64, line: line.into() };
-    Ok(Lines { text: new.into(), is_continued: !after.line.is_empty(), cursor })
+    Ok(Lines {
+        text: new.into(),
+        is_continued: !after.line.is_empty(),
+        cursor,
+        last_seen: load_last_seen(path),
+    })
 }
 
 /// Adds the restore points of `peer` after `cursor` to this machine's. Returns the next cursor.
@@ -61,6 +70,9 @@ pub(crate) fn pull(context: &Context, peer: &Peer, cursor: &Cursor) -> Result<Cu
     if !lines.text.is_empty() {
         let add = if lines.is_continued { RestorePoints::append } else { RestorePoints::merge };
         add(&path(context), &lines.text)?;
+    }
+    if context.last_writer().is_some_and(|(_, primary)| primary == peer.name) {
+        lines.last_seen.map_or(Ok(()), |time| store_last_seen(&path(context), time))?;
     }
     Ok(lines.cursor)
 }

@@ -8,3 +8,4 @@ pub mod sort_versions;
 pub mod text_order;
 
 pub use crate::restore_points::ambiguity::{Ambiguity, ambiguity};
+pub use crate::restore_points::last_seen::{load_last_seen, store_last_seen};

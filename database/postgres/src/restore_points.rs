@@ -8,6 +8,7 @@ use quorate_core::lsn::Lsn;
 use quorate_fs::files;
 
 pub(crate) mod ambiguity;
+pub(crate) mod last_seen;
 
 /// The maximum number of restore points. Under continuous writes, that covers more than three hours
 /// at 100 ms resolution, and the ten hours before at one second.
@@ -26,7 +27,7 @@ pub struct RestorePoints {
     path: PathBuf,
     last: (i64, Lsn),
     count: usize,
-    /// The time of the last call of [`Self::note`].
+    /// The time of the last call of [`Self::note`], by this writer or the one before it.
     seen: i64,
 }
 
@@ -143,7 +144,8 @@ impl RestorePoints {
     pub fn open(path: &Path) -> io::Result<Self> {
         let moments = read(path);
         let last = moments.last().copied().unwrap_or_default();
-        Ok(Self { path: path.to_path_buf(), last, count: moments.len(), seen: 0 })
+        let seen = last_seen::load_last_seen(path).unwrap_or_default();
+        Ok(Self { path: path.to_path_buf(), last, count: moments.len(), seen })
     }
 
     /// Returns the newest restore point, in the form of [`RestorePoints::find`].
@@ -166,6 +168,10 @@ impl RestorePoints {
         if time < seen - APART && self.count > 0 {
             // The times up to there will occur again, and are ambiguous.
             self.record(seen, self.last.1)?;
+        }
+        if time / 1000 != seen / 1000 {
+            // A failure must not cost a restore point, and the next second repeats it.
+            let _ = last_seen::store_last_seen(&self.path, time);
         }
         // Recording continues if the clock is set back.
         if time.abs_diff(self.last.0) < APART.unsigned_abs() || vdl == self.last.1 {
