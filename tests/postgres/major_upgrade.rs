@@ -90,6 +90,15 @@ fn an_upgrade_keeps_data_and_settings_and_can_be_backtracked() {
     let db = Database::create("major-upgrade");
     let (home, dir) = (&db.home, text(&db.home));
     assert!(fail(&["pg", "upgrade", "--to", "99", "--dir", dir]).contains("99"));
+    db.query(r#"create table tags (name text collate "und-x-icu" primary key)"#);
+    // The two installations may have the same ICU.
+    let file = db.up.file();
+    let sockets = database::sockets(&file, &database::primary(&file).unwrap());
+    let path = sockets.with_file_name(quorate_postgres::internal::sort_versions::FILE);
+    let versions = std::fs::read_to_string(&path).unwrap();
+    std::fs::write(&path, versions.replace("libicu", "other-libicu")).unwrap();
+    assert!(fail(&db.upgrade(&[])).contains("ICU collations"));
+    db.query("drop table tags");
     db.query("alter system set work_mem = '7MB'");
     db.query("select pg_reload_conf()");
     db.query("copy (select '# mine') to program 'tee notes.txt >>pg_hba.conf'");

@@ -28,7 +28,7 @@ use quorate_fs::mounting::{MountOptions, Mounting};
 use quorate_fs::overlay::{Overlay, Snapshot};
 use quorate_fs::pinned::Pinned;
 use quorate_fs::source::Source;
-use quorate_postgres::internal::{activity, replica_refusal, sort_versions};
+use quorate_postgres::internal::{activity, replica_refusal};
 use quorate_postgres::pause::{Hold, is_paused};
 use quorate_postgres::replica::{self, ReadReplica, ReplicaOptions, Upstream, Waiting};
 use quorate_postgres::state::{self, is_importing};
@@ -462,12 +462,12 @@ impl ReplicaProcess<'_> {
         let set = ReplicaSet::load(&directory).ok_or("the cluster has no read-only endpoint")?;
         let mut scaling = MountCaches::new(files, |_, _| ()).scaling(&directory, Some(self.name));
         let replica = ReplicaOptions::new(self.name, set.address.port())
+            .in_cluster(&directory)
             .with_direct(direct)
             .with_memory(memory)
             .with_size((scaling.size)());
         let mut follower =
             ReadReplica::launch(programs, &places, files, leader.clone(), &replica, &is_over)?;
-        sort_versions::check_replica(&places.sockets, &leader.sockets, &directory)?;
         follower.scale(scaling);
         let server =
             ReplicaServer::new(follower, watchdog, mounting, index, writers, lineage, clock);

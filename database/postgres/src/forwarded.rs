@@ -13,6 +13,7 @@ use rustix::io::Errno;
 use rustix::net::{Shutdown, sockopt};
 use serde::{Deserialize, Serialize};
 
+use crate::internal::sort_versions::SortVersions;
 use crate::{Programs, SERVER_POLL, State, internal_role, socket, state};
 
 /// What another region needs to know about an open primary.
@@ -22,6 +23,8 @@ pub struct RemotePrimary {
     pub lineage: String,
     /// The description of its database.
     database: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    versions: Option<SortVersions>,
 }
 
 impl RemotePrimary {
@@ -30,7 +33,14 @@ impl RemotePrimary {
     pub fn describe(sockets: &Path, lineage: String) -> Option<Self> {
         State::load(sockets).filter(|state| state.is_open)?;
         let database = fs::read_to_string(sockets.with_file_name(state::VERSION)).ok()?;
-        Some(Self { lineage, database })
+        Some(Self { lineage, database, versions: SortVersions::load(sockets) })
+    }
+
+    /// Returns whether a replica of `other` may replay its WAL without a check.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn continues(&self, other: &Self) -> bool {
+        self.lineage == other.lineage && self.versions == other.versions
     }
 
     /// Returns the socket that only the primary of `epoch` has, among its `sockets`.
@@ -83,7 +93,8 @@ impl ForwardedPrimary {
         if primary == self.published {
             return Ok(());
         }
-        if let Some(RemotePrimary { lineage, database }) = &primary {
+        if let Some(RemotePrimary { lineage, database, versions }) = &primary {
+            versions.iter().for_each(|versions| versions.publish(&self.sockets));
             state::save_lineage(&self.sockets, lineage)?;
             let new = self.sockets.with_file_name("version.new");
             fs::write(&new, database)?;

@@ -14,6 +14,7 @@ use crate::guard::RecoveryGuard;
 use crate::history::WalHistory;
 use crate::import::{ImportRecord, NoEarlyPromotion};
 use crate::instance::{MemorySettings, SizeRange};
+use crate::internal::sort_versions::SortVersions;
 use crate::internal::{activity, text_order};
 use crate::memory::MemoryShare;
 use crate::offline::Offline;
@@ -148,7 +149,6 @@ impl Server {
                 Self::run(programs, places, files, launch, is_over)
             })
         };
-        let order = text_order::prepare(programs, places, &**files)?;
         if launch.direct.is_some() && replication_settings::has_attached_subscriptions(places)? {
             // A direct client could connect before they are detached.
             let closed = launch.clone().with_direct(None);
@@ -156,7 +156,6 @@ impl Server {
         }
         let mut server = run(launch)?;
         server.memory = launch.memory_settings();
-        server.order_watch = text_order::check(programs, places, &**files, &order);
         server.open()?;
         Ok(server)
     }
@@ -200,9 +199,16 @@ impl Server {
         let (storage, begin_recovery) = (&**files, &begin_recovery);
         let offline = Offline { programs, places, data, storage, begin_recovery, is_over };
         let startup = Startup { offline: &offline, files, launch };
+        let versions = SortVersions::installed(programs);
+        versions.publish(&places.sockets);
+        text_order::prepare(programs, places, storage, &versions)?;
+        let checked = |mut server: Server| {
+            server.order_watch = text_order::check(programs, places, storage, &versions);
+            server
+        };
         if let Some(settings) = standby {
             internal_role::admit(&offline)?;
-            return startup.follow(settings);
+            return startup.follow(settings).map(checked);
         }
         if let Some(history) = &launch.history {
             history.prepare(&offline)?;
@@ -216,7 +222,7 @@ impl Server {
         files.take_fault();
         let _ = launch.record_history(files);
         replication_settings::detach_subscriptions(places, &|| files.failed().is_some())?;
-        Ok(server)
+        Ok(checked(server))
     }
 }
 

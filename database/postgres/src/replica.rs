@@ -24,7 +24,9 @@ use crate::direct::DirectListener;
 use crate::guard::NoPromotion;
 use crate::instance::{MemorySettings, Scaling, SizeRange};
 use crate::internal::activity;
+use crate::internal::sort_versions::{self, SortVersions};
 use crate::memory::MemoryShare;
+use crate::mounted::refusal;
 use crate::overrides::{self, Role};
 use crate::server::{self, Spawn};
 use crate::sql::Session;
@@ -141,6 +143,7 @@ pub struct ReplicaOptions {
     direct: Option<DirectListener>,
     memory: Option<Arc<MemoryShare>>,
     size: Option<SizeRange>,
+    cluster: Option<PathBuf>,
     /// Additional settings, for tests.
     pub(super) settings: Vec<String>,
 }
@@ -156,8 +159,17 @@ impl ReplicaOptions {
             direct: None,
             memory: None,
             size: None,
+            cluster: None,
             settings: Vec::new(),
         }
+    }
+
+    /// Refuses the start if the replica would misread the indexes of the cluster in `directory`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn in_cluster(mut self, directory: &Path) -> Self {
+        self.cluster = Some(directory.into());
+        self
     }
 
     /// Sizes the server's buffers from `share`, which is held for as long as the server runs.
@@ -271,6 +283,11 @@ impl ReadReplica {
         let programs = &datadir::programs_for(programs, &**files)?;
         let system = ControlFile::read(&**files)?.system;
         state::save_database(&places.sockets, programs.major(), system, None);
+        SortVersions::installed(programs).publish(&places.sockets);
+        if let Some(cluster) = &options.cluster {
+            sort_versions::check_replica(&places.sockets, &leader.sockets, cluster)
+                .map_err(|cause| refusal("cannot start the replica", cause))?;
+        }
         let upstream = leader.sockets.clone();
         let is_over = &|| is_over() || state::is_replaced(&places.sockets, &upstream);
         if !has_checkpoint(&**files)? {

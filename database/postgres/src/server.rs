@@ -18,7 +18,6 @@ use crate::direct::{self, DirectListener};
 use crate::import::NoEarlyPromotion;
 use crate::instance::{InstanceStatus, MemorySettings, Scaler, Scaling};
 use crate::internal::activity;
-use crate::internal::sort_versions::SortVersions;
 use crate::internal::text_order::OrderWatch;
 use crate::logs::ServerLog;
 use crate::overrides::{self, Role};
@@ -113,7 +112,6 @@ impl Server {
         }
         let child = command.stdin(Stdio::null()).stdout(log.file()?).stderr(log.file()?).spawn();
         let child = child.map_err(doing("starting the server"))?;
-        SortVersions::installed(programs).publish(&places.sockets);
         let storage: Weak<Files<P>> = Arc::downgrade(files);
         Ok(Self {
             child,

@@ -12,6 +12,7 @@ use postgres_protocol::escape::{escape_identifier, escape_literal};
 use serde::Deserialize;
 
 use crate::control::ControlFile;
+use crate::internal::text_order;
 use crate::mounted::{OLD, refusal};
 use crate::settings::OWN;
 use crate::sql::{ROLE, Session};
@@ -192,6 +193,7 @@ impl<'a> Upgrade<'a> {
             );
             return Err(refusal(REFUSED, cause));
         }
+        text_order::check_upgrade(&self.database.places.sockets, &self.new)?;
         (self.notify)(&format!("creating a data directory for PostgreSQL {}", self.new.major()));
         self.database.create_directory(WORK)?;
         self.database.write(&format!("{WORK}/hba.conf"), "local all all trust\n")?;

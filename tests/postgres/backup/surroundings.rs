@@ -102,6 +102,30 @@ fn another_order_of_text_is_noticed_before_a_server_uses_it() {
     assert!(database.succeed(&["status"]).contains(WARNING));
 }
 
+#[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
+fn indexes_that_another_glibc_or_icu_has_used_are_reported() {
+    require::postgres();
+    let database = Database::start("libraries", &[]);
+    // The machine may have no locale but C.
+    database.query(
+        r#"create collation other (locale = 'C');
+        create table libc (name text collate other primary key);
+        update pg_collation set collcollate = 'de_DE' where collname = 'other';
+        create table icu (name text collate "und-x-icu" primary key);
+        copy (select '{"order": "other"}') to program 'tee ../libc-order.json >../icu-order.json'"#,
+    );
+    database.succeed(&["pg", "switch"]);
+    let reported = || {
+        let status = database.succeed(&["status"]);
+        ["of C.UTF-8", "of glibc", "of ICU"].map(|name| status.contains(name))
+    };
+    assert_eq!(reported(), [false, true, true]);
+    database.query("reindex table icu");
+    wait_long_until("the warning of ICU has ended", || reported() == [false, true, false]);
+    database.up.down();
+}
+
 /// A file system in memory.
 struct SmallDisk(PathBuf);
 

@@ -2,7 +2,10 @@
 
 use std::fs;
 
+use quorate_cluster::database::all_sockets;
 use quorate_cluster::regions::{REGIONS_FILE, RegionList};
+use quorate_postgres::State;
+use quorate_postgres::internal::sort_versions;
 
 use super::{ROWS, Region};
 use crate::support::postgres::client;
@@ -143,4 +146,24 @@ fn a_region_survives_growth_lost_disks_and_a_long_outage() {
 fn a_region_joins_a_database_of_two_gigabytes() {
     require::postgres();
     join_and_survive("large", 160, "32768");
+}
+
+#[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
+fn the_replicas_of_a_region_learn_how_the_primary_sorts_text() {
+    require::postgres();
+    let east = Region::primary("versions-east", &[]);
+    let west = Region::empty("versions-west", &[]);
+    east.add("west", &west, &[]);
+    let published = |region: &Region| {
+        let writers = all_sockets(&region.up.file());
+        let (state, sockets) = State::last(&writers).unwrap();
+        (state.epoch, sockets.with_file_name(sort_versions::FILE))
+    };
+    let versions = |region| fs::read_to_string(published(region).1).unwrap_or_default();
+    wait_long_until("west has the versions", || versions(&west) == versions(&east));
+    let epoch = published(&west).0;
+    fs::write(published(&east).1, versions(&east).replace("order of", "order of other")).unwrap();
+    wait_long_until("west has the new versions", || versions(&west).contains("order of other"));
+    assert!(published(&west).0 > epoch, "a replica could reconnect before it has compared them");
 }

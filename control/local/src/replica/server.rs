@@ -171,12 +171,15 @@ impl ReplicaServer {
         if primary.as_ref().is_some_and(|it| lineage(&it.sockets) != self.lineage) {
             return Err("the primary region has changed, or was backtracked".into());
         }
+        // A primary publishes its versions before it starts.
+        if let Some((_, sockets)) = State::last(&self.writers) {
+            sort_versions::check_replica(&self.sockets(), sockets, cluster)?;
+        }
         // Without a primary there is no WAL to receive.
         if is_paused || primary.as_ref().is_none_or(|it| streaming == Some(it.epoch)) {
             self.streamed = now;
         }
         let Some(primary) = primary.filter(|primary| primary.epoch == epoch) else { return Ok(()) };
-        sort_versions::check_replica(&self.sockets(), &primary.sockets, cluster)?;
         if followed != epoch {
             tracing::info!(epoch, "following a new primary");
             self.replica.follow(primary).map_err(|error| error.to_string())?;

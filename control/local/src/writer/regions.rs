@@ -77,7 +77,7 @@ pub(super) enum Change {
     StepDown(Offer),
     /// Another region knows another primary, so PostgreSQL must stop answering.
     Contested,
-    /// The primary region's WAL has another lineage than the one that this epoch has forwarded.
+    /// The primary has another lineage, or other collation versions, than this epoch's first one.
     Lineage,
     /// A write of a secondary region has failed.
     Lost(VolumeError),
@@ -121,8 +121,8 @@ struct State {
     inbound: Vec<(RegionId, Arc<UnixStream>)>,
     /// The session that this region follows.
     following: Option<Following>,
-    /// The lineage of the first primary that this epoch has forwarded to.
-    lineage: Option<String>,
+    /// The first primary that this epoch has forwarded to.
+    first_primary: Option<RemotePrimary>,
     /// The [`Notice`] for the secondary regions, as JSON.
     notice: Arc<str>,
     change: Option<Change>,

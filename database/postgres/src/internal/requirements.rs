@@ -11,7 +11,7 @@ use quorate_runtime::clock::{Clock, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::sort_versions::SortVersions;
-use super::text_order::{self, OrderRecord};
+use super::text_order::{self, Family, OrderRecord};
 use crate::sql::Session;
 use crate::{PostgresError, Programs, doing};
 
@@ -47,7 +47,7 @@ const NEEDS: &str = r#"
     with settings as (
         (select distinct on (lower(name)) lower(name) as name, setting from pg_file_settings
             order by lower(name), seqno desc)
-        union select split_part(line, '=', 1), split_part(line, '=', 2)
+        union select lower(split_part(line, '=', 1)), split_part(line, '=', 2)
             from pg_db_role_setting, unnest(setconfig) line),
     collations (provider, locale, version) as (
         select coalesce(to_jsonb(d) ->> 'datlocprovider', 'c'), datcollate::text,
@@ -74,6 +74,8 @@ const NEEDS: &str = r#"
         union select 'dictionary', file[1] || suffix
             from pg_ts_dict, regexp_matches(dictinitoption, '''([a-z0-9_]+)''', 'g') file,
                 unnest(array['.affix', '.dict', '.rules', '.stop', '.syn', '.ths']) suffix
+        union select 'setting', name || '=' || setting from settings
+            where name in ('timezone', 'log_timezone', 'timezone_abbreviations')
         union select 'locale', setting from settings where starts_with(name, 'lc_')
         union select 'locale', unnest(array[datcollate, datctype])::text from pg_database
         union select 'locale', locale from collations where provider = 'c'
@@ -94,6 +96,8 @@ enum Need {
     /// A file of a text search dictionary.
     Dictionary(String),
     Locale(String),
+    /// `NAME=VALUE`, where the value names a file of time zone data.
+    Setting(String),
     /// A version of the C library, whose collations order some indexes.
     Libc(String),
     /// The same for ICU.
@@ -211,6 +215,21 @@ impl Installation {
                 .then(|| format!("it lacks the text search file {name:?}")),
             Need::Locale(name) => (!self.locales.contains(&normalized(name)))
                 .then(|| format!("it lacks the locale {name:?}")),
+            Need::Setting(setting) => {
+                let mut server = self.programs.command("postgres");
+                server.args([
+                    "-D",
+                    "/",
+                    "-c",
+                    "config_file=/dev/null",
+                    "-C",
+                    "port",
+                    "-c",
+                    setting,
+                ]);
+                let is_valid = server.output().ok()?.status.success();
+                (!is_valid).then(|| format!("it lacks the time zone data for {setting:?}"))
+            }
             Need::Libc(used) => differs(&self.versions.libc, used),
             Need::Icu(used) => differs(&self.versions.icu, used),
             Need::CUtf8(used) => differs(self.versions.c_utf8.as_ref()?, used),
@@ -254,8 +273,10 @@ impl Requirements {
         let mut sorting = BTreeSet::from([Need::CUtf8(order.clone())]);
         let orders = OrderRecord::of_server(sockets, &order)?;
         for database in databases(sockets, false)? {
-            let listed = query::<Vec<(String, String)>>(sockets, &database, NEEDS)
-                .and_then(|rows| Ok((rows, text_order::indexes(sockets, &database)?)));
+            let listed =
+                query::<Vec<(String, String)>>(sockets, &database, NEEDS).and_then(|rows| {
+                    Ok((rows, text_order::indexes(Family::CUtf8, sockets, &database)?))
+                });
             let (rows, indexes) = listed.unwrap_or_else(|error| {
                 tracing::warn!(database, %error, "cannot list what a database needs");
                 needs.insert(Need::Unknown(database));
@@ -276,6 +297,7 @@ impl Requirements {
                 "icu" => Need::Icu(own.icu.clone()),
                 "extension" => Need::Extension(name),
                 "dictionary" => Need::Dictionary(name),
+                "setting" => Need::Setting(name),
                 "locale" => Need::Locale(name),
                 _ => Need::Library(name),
             }));

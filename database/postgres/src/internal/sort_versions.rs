@@ -13,7 +13,7 @@ use crate::Programs;
 /// The file next to a server's sockets.
 pub const FILE: &str = "loaded-versions";
 
-#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct SortVersions {
     pub(super) libc: String,
     pub(super) icu: String,
@@ -45,7 +45,7 @@ impl SortVersions {
         let _ = fs::remove_file(sockets.with_file_name(FILE));
     }
 
-    pub(super) fn load(sockets: &Path) -> Option<Self> {
+    pub(crate) fn load(sockets: &Path) -> Option<Self> {
         read(&sockets.with_file_name(FILE))
     }
 }

@@ -1,5 +1,6 @@
-//! The order in which the indexes with the locale `C.UTF-8` were built. That order changed in glibc
-//! 2.35, and PostgreSQL records no version for it.
+//! The order of text in which each index was built. PostgreSQL records no version for `C.UTF-8`,
+//! whose order changed in glibc 2.35. For other collations, it does not remember that a server
+//! with another version has written to the indexes.
 //!
 //! The record is on the volume, so that a restore, a clone, a backtrack and another region get the
 //! one that belongs to their indexes.
@@ -13,11 +14,10 @@ use std::{fs, io, iter, thread};
 use serde::{Deserialize, Serialize};
 
 use super::requirements::{databases, output, query};
+use super::sort_versions::SortVersions;
+use crate::mounted::refusal;
 use crate::storage::Storage;
 use crate::{PostgresError, Programs, ServerPaths, State, datadir, doing, state, store};
-
-/// The file in the volume, next to the data directory.
-const RECORD_FILE: &str = "c-utf8-order.json";
 
 /// The file next to a primary's sockets that names the databases with indexes to rebuild.
 pub const WARNING_FILE: &str = "order-warning";
@@ -31,14 +31,7 @@ const ATTEMPTS: usize = 3;
 /// Characters in the order of their code points, which glibc's `C.UTF-8` follows since 2.35.
 const CODE_POINTS: &str = "A\na\n\u{e9}\n\u{378}\n\u{4e2d}\n\u{ffff}\n\u{1f600}\n\u{10fffd}";
 
-/// Defines `c_utf8`, the collations of a database that have the order. The default's ID is 100.
-const COLLATIONS: &str = "
-    with c_utf8 (id) as (
-        select oid from pg_collation where collprovider = 'c' and collcollate ~ '^C[.]'
-        union select 100 from pg_database d where datname = current_database()
-            and datcollate ~ '^C[.]' and coalesce(to_jsonb(d) ->> 'datlocprovider', 'c') = 'c')";
-
-/// Lists each [`Index`] that may depend on those. Expressions and values with parts may compare
+/// Lists each [`Index`] that may depend on the collations of `family`. Expressions and values with parts may compare
 /// text in any way.
 const INDEXES: &str = "
     , keys (id, file, tablespace, partitions, collations, classes, has_expression) as (
@@ -56,8 +49,8 @@ const INDEXES: &str = "
     select coalesce(json_agg(json_build_array(
         (select oid from pg_database where datname = current_database()) || '/' || id,
         file::bigint, tablespace::bigint, partitions::bigint[])), '[]') from keys
-    where collations && array(select id::oid from c_utf8)
-        or (exists(select from c_utf8 where id = 100) and (has_expression or classes && array(
+    where collations && array(select id::oid from family)
+        or (exists(select from family where id = 100) and (has_expression or classes && array(
             select oid from pg_opclass where opcintype::regtype::text
                 in ('jsonb', 'record', 'anyarray', 'anyrange', 'anymultirange'))))";
 
@@ -67,13 +60,58 @@ const CLOSED_FILES: &str = "
     from pg_database, pg_ls_dir('base/' || oid, true, false) name
     where not datallowconn and datname <> 'template0' and name ~ '^[0-9]+$'";
 
-/// Names one of `c_utf8` that is in use, or returns null.
+/// Names one of `family` that is in use, or returns null.
 const USED_COLLATION: &str = "
     select coalesce(
         to_json(min(collnamespace::regnamespace || '.' || quote_ident(collname))), 'null')
-    from c_utf8 join pg_collation on oid = id
+    from family join pg_collation on oid = id
     where id = 100 or id in
         (select refobjid from pg_depend where refclassid = 'pg_collation'::regclass)";
+
+/// The collations whose order changes together.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Family {
+    CUtf8,
+    Libc,
+    Icu,
+}
+
+impl Family {
+    const ALL: [Self; 3] = [Self::CUtf8, Self::Libc, Self::Icu];
+
+    /// Returns its file in the volume, next to the data directory.
+    const fn record_file(self) -> &'static str {
+        match self {
+            Self::CUtf8 => "c-utf8-order.json",
+            Self::Libc => "libc-order.json",
+            Self::Icu => "icu-order.json",
+        }
+    }
+
+    fn order(self, versions: &SortVersions) -> Result<&str, PostgresError> {
+        match self {
+            Self::CUtf8 => versions.c_utf8.as_deref().ok_or_else(probe_failure),
+            Self::Libc => Ok(&versions.libc),
+            Self::Icu => Ok(&versions.icu),
+        }
+    }
+
+    /// Defines `family`, its collations in a database, for `query`. The default's ID is 100.
+    fn statement(self, query: &str) -> String {
+        let condition = match self {
+            Self::CUtf8 => "provider = 'c' and locale ~ '^C[.]'",
+            Self::Libc => "provider = 'c' and locale !~ '^(C|POSIX)([.]|$)'",
+            Self::Icu => "provider = 'i'",
+        };
+        format!(
+            "with known (id, provider, locale) as (
+                select oid, collprovider::text, collcollate::text from pg_collation
+                union select 100, coalesce(to_jsonb(d) ->> 'datlocprovider', 'c'), datcollate::text
+                    from pg_database d where datname = current_database()),
+            family (id) as (select id from known where {condition}) {query}"
+        )
+    }
+}
 
 /// An index, or a table that is partitioned by range.
 #[derive(Debug, Deserialize)]
@@ -108,9 +146,9 @@ impl OrderRecord {
         Self { order: order.into(), ..Self::default() }
     }
 
-    /// Reads the record through the primary at `sockets`, which sorts in `order`.
+    /// Reads the record of `C.UTF-8` through the primary at `sockets`, which sorts in `order`.
     pub(super) fn of_server(sockets: &Path, order: &str) -> Result<Self, PostgresError> {
-        let path = format!("'../{RECORD_FILE}'");
+        let path = format!("'../{}'", Family::CUtf8.record_file());
         let read = format!(
             "select coalesce(
                 pg_read_file({path}, 0, (pg_stat_file({path}, true)).size, true), 'null')"
@@ -157,38 +195,55 @@ impl OrderRecord {
         self.is_unlisted || self.first_order(index).is_some()
     }
 
-    fn save(&self, programs: &Programs, volume: &Path) -> Result<(), PostgresError> {
+    fn has_suspects(&self) -> bool {
+        self.is_unlisted || !self.mixed.is_empty()
+    }
+
+    fn save(
+        &self,
+        family: Family,
+        programs: &Programs,
+        volume: &Path,
+    ) -> Result<(), PostgresError> {
         let json = serde_json::to_string(self).map_err(|error| failure(error.into()))?;
-        store(programs, &volume.join(RECORD_FILE), &json)?;
+        store(programs, &volume.join(family.record_file()), &json)?;
         programs.run_tool("sync", &[volume])
     }
 }
 
 fn failure(error: io::Error) -> PostgresError {
-    doing("checking the order of C.UTF-8")(error)
+    doing("checking the order of text")(error)
 }
 
-/// Returns the order that a server has if it starts on this machine now.
+fn probe_failure() -> PostgresError {
+    failure(io::Error::other("`sort` has failed"))
+}
+
+/// Returns the order of `C.UTF-8` that a server has if it starts on this machine now.
 pub(super) fn installed(programs: &Programs) -> Result<String, PostgresError> {
     let tool = |name: &str| programs.command_at(Path::new(name));
     // These programs run in that locale.
     let sorted = output(tool("sh").args(["-c", r#"printf %s "$0" | sort"#, CODE_POINTS]));
     if sorted.len() != CODE_POINTS.len() {
-        return Err(failure(io::Error::other("`sort` has failed")));
+        return Err(probe_failure());
     }
     let libc = || output(tool("getconf").arg("GNU_LIBC_VERSION"));
     let order = if sorted == CODE_POINTS { "code points".into() } else { libc() };
     Ok(format!("the C.UTF-8 order of {order}"))
 }
 
-/// Returns the indexes of `database` that depend on the order.
-pub(super) fn indexes(sockets: &Path, database: &str) -> Result<Vec<Index>, PostgresError> {
-    query(sockets, database, &format!("{COLLATIONS} {INDEXES}"))
+/// Returns the indexes of `database` that depend on the order of `family`.
+pub(super) fn indexes(
+    family: Family,
+    sockets: &Path,
+    database: &str,
+) -> Result<Vec<Index>, PostgresError> {
+    query(sockets, database, &family.statement(INDEXES))
 }
 
-/// Returns the statement that names a collation in use that has the order, as JSON.
+/// Returns the statement that names a collation in use with the locale `C.UTF-8`, as JSON.
 pub(crate) fn used_collation_statement() -> String {
-    format!("{COLLATIONS} {USED_COLLATION}")
+    Family::CUtf8.statement(USED_COLLATION)
 }
 
 /// Returns a statement whose result, in JSON, differs between the orders that `collation` can have.
@@ -203,91 +258,111 @@ pub(crate) fn order_statement(collation: &str) -> String {
 
 /// Ends the checks for rebuilt indexes when it is dropped.
 #[derive(Debug)]
-pub(crate) struct OrderWatch {
-    _alive: Sender<()>,
+pub(crate) struct OrderWatch(Option<(Sender<()>, thread::JoinHandle<()>)>);
+
+impl Drop for OrderWatch {
+    fn drop(&mut self) {
+        if let Some((alive, thread)) = self.0.take() {
+            drop(alive);
+            // It must not overwrite the record of the next server.
+            let _ = thread.join();
+        }
+    }
 }
 
-/// Returns the order of the primary that is about to start. If that is another one, it is recorded
-/// first: background workers write at once, and the primary may be lost before [`check`].
+/// Records which `versions` of the primary that is about to start are new. Background workers write
+/// at once, and the primary may be lost before [`check`].
 pub(crate) fn prepare(
     programs: &Programs,
     places: &ServerPaths,
     storage: &dyn Storage,
-) -> Result<String, PostgresError> {
-    let order = installed(programs)?;
-    // `check` creates a missing record, and reports a damaged one.
-    if let Ok(record) = serde_json::from_str::<OrderRecord>(&datadir::read(storage, RECORD_FILE)?)
-        && record.order != order
-        && !record.is_unlisted
-    {
-        OrderRecord { is_unlisted: true, ..record }.save(programs, &places.files)?;
+    versions: &SortVersions,
+) -> Result<(), PostgresError> {
+    for family in Family::ALL {
+        let order = family.order(versions)?;
+        let stored = datadir::read(storage, family.record_file())?;
+        // `check` creates a missing record, and reports a damaged one.
+        if let Ok(record) = serde_json::from_str::<OrderRecord>(&stored)
+            && record.order != order
+            && !record.is_unlisted
+        {
+            OrderRecord { is_unlisted: true, ..record }.save(family, programs, &places.files)?;
+        }
     }
-    Ok(order)
+    Ok(())
 }
 
-/// Brings the record up to date for a primary that admits no client yet, and publishes the warning.
+/// Brings the records up to date for a primary that admits no client yet, and publishes the warning.
 /// A failure becomes the warning: the database must be able to run for its indexes to be rebuilt.
 pub(crate) fn check(
     programs: &Programs,
     places: &ServerPaths,
     storage: &dyn Storage,
-    order: &str,
+    versions: &SortVersions,
 ) -> Option<OrderWatch> {
-    let sockets = places.sockets.clone();
-    let mut record = match update(programs, places, storage, order) {
-        Ok(record) => record,
-        Err(error) => {
-            publish(&sockets, Some(&format!("it is unknown whether indexes miss rows: {error}")));
-            return None;
-        }
+    let updated = |family| Ok((family, update(family, programs, places, storage, versions)?));
+    let records: Result<Vec<_>, PostgresError> = Family::ALL.into_iter().map(updated).collect();
+    let report = |error: &PostgresError| {
+        let warning = format!("it is unknown whether indexes miss rows: {error}");
+        publish(&places.sockets, Some(&warning));
     };
-    if record.mixed.is_empty() && !record.is_unlisted {
-        publish(&sockets, None);
+    let mut records = records.inspect_err(report).ok()?;
+    if !recheck(&mut records, programs, places) {
         return None;
     }
-    let rebuilt = OrderRecord::new(&record.order);
-    let is_unlisted = record.is_unlisted;
-    let mut stored = record.clone();
-    let tools = programs.clone();
-    let volume = places.files.clone();
-    let mut must_recheck = move || {
-        let found = all_indexes(&sockets).ok();
-        record.track(found.iter().flat_map(BTreeMap::values).flatten());
-        if record != stored && record.save(&tools, &volume).is_ok() {
-            stored = record.clone();
-        }
-        let warning = warning(found, &record);
-        publish(&sockets, warning.as_deref());
-        // A closed database may be opened again.
-        is_unlisted
-            || warning.is_some()
-            || !closed_files(&sockets).is_ok_and(|files| files.is_empty())
-    };
     let (alive, dropped) = mpsc::channel();
-    if must_recheck() {
-        let run = move || {
-            let is_alive =
-                || dropped.recv_timeout(RECHECK_INTERVAL) == Err(RecvTimeoutError::Timeout);
-            while is_alive() && must_recheck() {}
-        };
-        let thread = thread::Builder::new().name("text-order".into()).spawn(run);
-        return thread.ok().map(|_| OrderWatch { _alive: alive });
+    let programs = programs.clone();
+    let places = places.clone();
+    let run = move || {
+        let is_alive = || dropped.recv_timeout(RECHECK_INTERVAL) == Err(RecvTimeoutError::Timeout);
+        while is_alive() && recheck(&mut records, &programs, &places) {}
+    };
+    let thread = thread::Builder::new().name("text-order".into()).spawn(run).ok()?;
+    Some(OrderWatch(Some((alive, thread))))
+}
+
+/// Compares the `records` with the catalog, and publishes the warning. Returns whether any of them
+/// still has indexes to rebuild.
+fn recheck(
+    records: &mut [(Family, OrderRecord)],
+    programs: &Programs,
+    places: &ServerPaths,
+) -> bool {
+    let sockets = &places.sockets;
+    let mut warnings = Vec::new();
+    for (family, record) in records.iter_mut().filter(|(_, record)| record.has_suspects()) {
+        // A closed database may be opened at any time.
+        let are_all_open = || closed_files(sockets).is_ok_and(|files| files.is_empty());
+        let were_all_open = are_all_open();
+        let found = all_indexes(*family, sockets).ok();
+        let mut next = record.clone();
+        next.track(found.iter().flat_map(BTreeMap::values).flatten());
+        let warning = warning(*family, found, &next);
+        if warning.is_none() && !next.is_unlisted && were_all_open && are_all_open() {
+            next = OrderRecord::new(&next.order);
+        }
+        // The next check repeats a failure.
+        if next != *record && next.save(*family, programs, &places.files).is_ok() {
+            *record = next;
+        }
+        warnings.extend(warning);
     }
-    // The next start repeats a failure.
-    let _ = rebuilt.save(programs, &places.files);
-    None
+    publish(sockets, warnings.into_iter().reduce(|all, next| all + ". Also, " + &next).as_deref());
+    records.iter().any(|(_, record)| record.has_suspects())
 }
 
 fn update(
+    family: Family,
     programs: &Programs,
     places: &ServerPaths,
     storage: &dyn Storage,
-    order: &str,
+    versions: &SortVersions,
 ) -> Result<OrderRecord, PostgresError> {
-    let stored = datadir::read(storage, RECORD_FILE)?;
+    let order = family.order(versions)?;
+    let stored = datadir::read(storage, family.record_file())?;
     if stored.is_empty() {
         let record = OrderRecord::new(order);
-        return record.save(programs, &places.files).map(|()| record);
+        return record.save(family, programs, &places.files).map(|()| record);
     }
     let mut record: OrderRecord =
         serde_json::from_str(&stored).map_err(|error| failure(error.into()))?;
@@ -297,17 +372,32 @@ fn update(
     }
     for _ in 0..ATTEMPTS {
         let sockets = &places.sockets;
-        match all_indexes(sockets).and_then(|open| Ok((open, closed_files(sockets)?))) {
+        match all_indexes(family, sockets).and_then(|open| Ok((open, closed_files(sockets)?))) {
             Ok((open, closed)) => {
                 record.track(open.values().flatten());
                 let files = open.values().flatten().map(|index| index.file);
                 let changed = record.changed_to(order, files.chain(closed));
-                return changed.save(programs, &places.files).map(|()| changed);
+                return changed.save(family, programs, &places.files).map(|()| changed);
             }
-            Err(error) => tracing::warn!(%error, "cannot list the indexes that use C.UTF-8"),
+            Err(error) => tracing::warn!(%error, ?family, "cannot list the indexes"),
         }
     }
     Ok(record)
+}
+
+/// Fails if the `new` programs would misread indexes of the primary at `sockets`.
+pub(crate) fn check_upgrade(sockets: &Path, new: &Programs) -> Result<(), PostgresError> {
+    let new = SortVersions::installed(new).icu;
+    let Some(old) = SortVersions::load(sockets).filter(|old| old.icu != new) else { return Ok(()) };
+    let found = all_indexes(Family::Icu, sockets)?.into_iter().find(|(_, all)| !all.is_empty());
+    let Some((database, _)) = found else { return Ok(()) };
+    let cause = format!(
+        "database {database:?} has indexes or partitions with ICU collations, which were built with \
+         {}, and the new programs have {new}. Hint: use programs with the same ICU, or drop those \
+         indexes and create them again afterwards",
+        old.icu
+    );
+    Err(refusal("cannot upgrade", cause))
 }
 
 fn closed_files(sockets: &Path) -> Result<Vec<u32>, PostgresError> {
@@ -315,12 +405,19 @@ fn closed_files(sockets: &Path) -> Result<Vec<u32>, PostgresError> {
 }
 
 /// Includes templates, whose indexes new databases copy.
-fn all_indexes(sockets: &Path) -> Result<BTreeMap<String, Vec<Index>>, PostgresError> {
-    let listed = |name: String| Ok((name.clone(), indexes(sockets, &name)?));
+fn all_indexes(
+    family: Family,
+    sockets: &Path,
+) -> Result<BTreeMap<String, Vec<Index>>, PostgresError> {
+    let listed = |name: String| Ok((name.clone(), indexes(family, sockets, &name)?));
     databases(sockets, true)?.into_iter().map(listed).collect()
 }
 
-fn warning(found: Option<BTreeMap<String, Vec<Index>>>, record: &OrderRecord) -> Option<String> {
+fn warning(
+    family: Family,
+    found: Option<BTreeMap<String, Vec<Index>>>,
+    record: &OrderRecord,
+) -> Option<String> {
     let place = match found {
         Some(mut found) => {
             found.retain(|_, indexes| indexes.iter().any(|index| record.is_suspect(index.file)));
@@ -330,10 +427,15 @@ fn warning(found: Option<BTreeMap<String, Vec<Index>>>, record: &OrderRecord) ->
         None => "each database".into(),
     };
     let restart = if record.is_unlisted { "restart the primary, and then " } else { "" };
+    let difference = match family {
+        Family::CUtf8 => "orders of C.UTF-8",
+        Family::Libc => "versions of glibc",
+        Family::Icu => "versions of ICU",
+    };
     Some(format!(
-        "index scans can miss rows, because machines that sort C.UTF-8 differently have run the \
-         primary. Hint: {restart}run `REINDEX DATABASE` in {place}, and copy the rows of any table \
-         there that is partitioned by ranges of text into a new table"
+        "index scans can miss rows, because primaries with different {difference} have run. Hint: \
+         {restart}run `REINDEX DATABASE` in {place}, and copy the rows of any table there that is \
+         partitioned by ranges of text into a new table"
     ))
 }
 

@@ -91,9 +91,11 @@ impl Shared {
         }
         let (stream, channels) = (Arc::clone(stream), Arc::clone(&upstream.channels));
         let (mut primary, mut state) = (primary.filter(|_| upstream.has_caught_up), self.state());
-        // A replica must not receive the WAL of another lineage through the socket of this epoch.
-        let mut is_first = |it: &String| it == state.lineage.get_or_insert_with(|| it.clone());
-        if primary.take_if(|primary| !is_first(&primary.lineage)).is_some() {
+        // Replicas reconnect to the socket of this epoch by themselves. It must not lead to another
+        // lineage, or to a primary that sorts text differently.
+        let first = &mut state.first_primary;
+        if primary.take_if(|new| !new.continues(first.get_or_insert_with(|| new.clone()))).is_some()
+        {
             state.change.get_or_insert(Change::Lineage);
         }
         state.problem = None;
