@@ -2,10 +2,12 @@
 //! clients on a fourth.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic)]
 
+mod backup;
 mod commands;
 mod deployment;
 mod disasters;
 mod manual;
+mod mistakes;
 mod network;
 mod outages;
 mod pause;

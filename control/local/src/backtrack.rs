@@ -103,10 +103,22 @@ pub fn run(
     is_cancelled: &dyn Fn() -> bool,
     notify: Notify<'_>,
 ) -> Result<Backtracked> {
+    run_checked(dir, request, &|| Ok(()), is_cancelled, notify)
+}
+
+/// The same, where `check_writers` fails unless the other machines can read the archive too.
+pub(crate) fn run_checked(
+    dir: &ClusterDir,
+    request: &BacktrackRequest,
+    check_writers: &dyn Fn() -> Result<()>,
+    is_cancelled: &dyn Fn() -> bool,
+    notify: Notify<'_>,
+) -> Result<Backtracked> {
     let (file, _) = database::running(dir)?;
     let points = dir.directory.join(RESTORE_POINTS_FILE);
     // Opening the volume disconnects all clients, so everything possible is checked first.
-    let (found, undo) = prepare(dir, &file, request, is_cancelled, notify).map_err(unchanged)?;
+    let (found, undo) =
+        prepare(dir, &file, request, check_writers, is_cancelled, notify).map_err(unchanged)?;
     let sockets = database::all_sockets(&file);
     let state = || State::last(&sockets).map(|(state, _)| state);
     let before = state().map_or(0, |state| state.epoch);
@@ -131,6 +143,8 @@ pub fn run(
     if is_cancelled() {
         return Err(unchanged("the backtrack was cancelled".into()));
     }
+    // This process may be lost before it reports the outcome.
+    left.inspect(|point| notify(&format!("the current state is saved as LSN {}", point.lsn)));
     let mut rewound_in = None;
     let (point, time) = match &found {
         Found::OnNodes(lsn) => {
@@ -216,6 +230,7 @@ fn prepare(
     dir: &ClusterDir,
     file: &ClusterFile,
     request: &BacktrackRequest,
+    check_writers: &dyn Fn() -> Result<()>,
     is_cancelled: &dyn Fn() -> bool,
     notify: Notify<'_>,
 ) -> Result<(Found, Undo)> {
@@ -252,6 +267,7 @@ fn prepare(
         if database::all_sockets(file).iter().any(|it| is_run_by_first_release(it)) {
             return Err("a writer of release a005357 runs, which cannot use the archive".into());
         }
+        check_writers()?;
         check_archived(archived, &|size| room::check(dir, file, size), is_cancelled, notify)?;
     }
     Ok((found, undo))

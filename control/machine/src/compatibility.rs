@@ -59,7 +59,7 @@ impl CompatibilityRequest {
 }
 
 /// Returns the other reachable machines that may run the primary.
-fn writers(context: &Context) -> impl Iterator<Item = &Peer> {
+pub(crate) fn writers(context: &Context) -> impl Iterator<Item = &Peer> {
     let writers = context.config.machines.iter().filter(|machine| machine.is_writer);
     writers.filter_map(|machine| context.peer(&machine.name)).filter(|peer| peer.state().is_some())
 }

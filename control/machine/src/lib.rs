@@ -8,6 +8,7 @@
 //! - [`remote`] is what a command on any machine needs.
 #![forbid(unsafe_code)]
 
+mod backup_access;
 mod compatibility;
 mod compute;
 mod condition;

@@ -21,7 +21,9 @@ use serde_json::Value;
 
 use crate::context::Context;
 use crate::metadata::Node;
-use crate::{compatibility, compute, lock, maintenance, repairs, replicas, restore_points};
+use crate::{
+    backup_access, compatibility, compute, lock, maintenance, repairs, replicas, restore_points,
+};
 
 /// How long a machine may take to look for PostgreSQL's programs.
 const PROGRAMS_TIMEOUT: Duration = Duration::from_secs(20);
@@ -91,11 +93,11 @@ impl Operator {
                 let request = OperationRequest::Switchover { to: None, drain_seconds };
                 self.switch_over(to.as_deref(), request, task)
             }
-            OperationRequest::Backtrack(_) => {
+            OperationRequest::Backtrack(options) => {
                 restore_points::pull_all(context);
                 // The next primary must not reuse a WAL position, whichever machine runs it.
                 maintenance::share_local_state(context)?;
-                self.executor.execute(request, task)
+                self.executor.backtrack(&options, &|| backup_access::check(context), task)
             }
             OperationRequest::PrepareClone(_) => {
                 restore_points::pull_all(context);

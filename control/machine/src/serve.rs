@@ -31,6 +31,7 @@ use crate::maintenance::Maintenance;
 use crate::operations::Operator;
 use crate::{compatibility, endpoints, lock};
 
+mod directory_watch;
 mod servers;
 mod supervisor;
 mod writer;
@@ -75,6 +76,7 @@ pub fn run(options: &ServeOptions) -> Result<()> {
     let postgres_problem = check(&config, &own)?;
     let directory = std::path::absolute(&options.directory)?;
     let _lock = claim(&directory, &config, &own)?;
+    let replaced = directory_watch::start(directory.join(OWNER_FILE))?;
     hosts::remember_in(&directory.join(HOSTS_FILE));
     let api = endpoints::bind(&own, "api", config.ports.api)?;
     let credentials = config.credentials(CertifiedRole::Writer)?;
@@ -121,8 +123,16 @@ pub fn run(options: &ServeOptions) -> Result<()> {
     thread::Builder::new().name("maintenance".into()).spawn(|| Maintenance::new(operator).run())?;
     let _autoscaler = Autoscaler::start(context.dir.clone(), MachineFleet(Arc::clone(&context)))?;
     tracing::info!(machine = own.name, volume = %config.volume, "machine started");
-    let outcome = supervisor.run(&|| stop.is_over());
+    let outcome = supervisor.run(&|| stop.is_over() || replaced.is_finished());
     tracing::info!(machine = own.name, "machine stopped");
+    if replaced.is_finished() {
+        return Err(format!(
+            "the data directory {} was emptied or replaced while the machine was running. Hint: \
+             check its mount, and start the service again",
+            directory.display()
+        )
+        .into());
+    }
     outcome
 }
 

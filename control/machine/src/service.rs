@@ -19,6 +19,7 @@ use quorate_postgres::USER;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
+use crate::backup_access::BackupAccessRequest;
 use crate::compatibility::CompatibilityRequest;
 use crate::context::Context;
 use crate::health::HUNG_DISK;
@@ -107,6 +108,9 @@ impl Operator {
             }
             Route::PeerRestorePoints => {
                 to_json(restore_points::read(&restore_points::path(context), &call.parse()?)?)
+            }
+            Route::PeerPrograms if let Ok(request) = call.parse::<BackupAccessRequest>() => {
+                to_json(request.answer(&self.context)?)
             }
             Route::PeerPrograms => match call.parse::<CompatibilityRequest>() {
                 Ok(request) => to_json(request.answer()),

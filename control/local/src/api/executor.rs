@@ -23,7 +23,7 @@ use quorate_wire::config::FIRST;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::request::{AddedReplica, OperationRequest, RepairOptions};
+use super::request::{AddedReplica, BacktrackOptions, OperationRequest, RepairOptions};
 use crate::regions::{self, RegionRequest};
 use crate::resize::{self, ResizeRequest};
 use crate::{backtrack, backup, clone, import, replica, settings, switchover, upgrade};
@@ -91,6 +91,22 @@ impl Executor {
         }
     }
 
+    /// Runs a backtrack. One from the archive first calls `check_writers`.
+    #[doc(hidden)]
+    pub fn backtrack(
+        &self,
+        options: &BacktrackOptions,
+        check_writers: &dyn Fn() -> Result<()>,
+        task: &Task,
+    ) -> Result<Value> {
+        regions::require_primary(&self.dir)?;
+        let _turn = self.turn()?;
+        let is_cancelled = &|| task.cancellation().load(Ordering::Relaxed);
+        let notify = &|message: &str| task.notify(message);
+        let request = &options.request()?;
+        to_json(backtrack::run_checked(&self.dir, request, check_writers, is_cancelled, notify)?)
+    }
+
     /// Runs an operation to its end.
     pub fn execute(&self, request: OperationRequest, task: &Task) -> Result<Value> {
         let (dir, notify) = (&self.dir, &|message: &str| task.notify(message));
@@ -104,10 +120,7 @@ impl Executor {
                 let (_turn, drain) = (self.turn()?, Duration::from_secs(drain_seconds.into()));
                 to_json(switchover::run(dir, drain, &*self.supervisor, is_cancelled, notify)?)
             }
-            OperationRequest::Backtrack(options) => {
-                let _turn = self.turn()?;
-                to_json(backtrack::run(dir, &options.request()?, is_cancelled, notify)?)
-            }
+            OperationRequest::Backtrack(options) => self.backtrack(&options, &|| Ok(()), task),
             OperationRequest::PrepareClone(options) => {
                 to_json(clone::prepare(dir, options.target()?.as_ref(), notify)?)
             }

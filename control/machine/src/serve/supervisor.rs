@@ -174,14 +174,14 @@ impl<'a> Supervisor<'a> {
         {
             tracing::warn!(%error, "cannot mirror the servers of other machines");
         }
-        if context.own.is_writer && is_written {
+        if context.own.is_writer && (is_written || orders.leave) {
             let command = || command(context, options, "writer", &context.own.name);
             self.writer.update(context, metadata, orders, now, command);
         }
         let mut others = context.peers.iter().filter_map(|peer| peer.state());
         let is_needed = self.has_servers()
             || (self.may_linger && others.any(|it| it.is_leaving && it.writer.is_running()));
-        if is_written {
+        if is_written || (orders.leave && !is_needed) {
             self.update_nodes(metadata, (!orders.leave || is_needed) && !is_outnumbered, now);
         }
         self.record_writers(metadata, now);

@@ -1,0 +1,48 @@
+//! Checks that the other machines can open the backup. Any of them may have to finish a backtrack.
+
+use std::time::Duration;
+
+use quorate_api::route::{Call, Route};
+use quorate_backup::repository::Repository;
+use quorate_cluster::Result;
+use quorate_wire::config::VolumeId;
+use serde::{Deserialize, Serialize};
+
+use crate::compatibility::writers;
+use crate::context::Context;
+
+/// Longer than a machine retries a repository that it cannot reach.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(45);
+
+/// A request to the route on which a machine inspects itself.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct BackupAccessRequest {
+    backup_of: VolumeId,
+}
+
+impl BackupAccessRequest {
+    pub(crate) fn answer(&self, context: &Context) -> Result<()> {
+        let found = Repository::open(&context.config.backup()?)?.volume();
+        if found != self.backup_of {
+            return Err(format!("it finds the backup of volume {found}").into());
+        }
+        Ok(())
+    }
+}
+
+/// Fails unless each reachable machine that may run the primary can open the backup.
+pub(crate) fn check(context: &Context) -> Result<()> {
+    let call = Call::with(&BackupAccessRequest { backup_of: context.config.volume });
+    writers(context).try_for_each(|peer| {
+        peer.client.call(Route::PeerPrograms, &call, RESPONSE_TIMEOUT).map_err(|error| {
+            let cause = error.to_string();
+            let cause = cause.split(". Hint: ").next().unwrap_or_default();
+            format!(
+                "`{}` may have to finish the backtrack, and cannot open the backup: {cause}. Hint: \
+                 give it this machine's version, mounts and key files, or stop its service",
+                peer.name
+            )
+            .into()
+        })
+    })
+}
