@@ -27,3 +27,30 @@ fn the_primary_avoids_a_missing_time_zone_and_leaves_an_emptied_directory() {
     deployment.wait_until_healthy();
     assert_eq!(deployment.client().query("show timezone"), "Europe/Berlin");
 }
+
+#[test]
+#[ignore = "system: needs PostgreSQL, FUSE, root and dnsmasq"]
+fn disks_that_are_mounted_under_running_services_keep_their_database() {
+    let mut deployment = Deployment::start("machines-late-mount", Family::V4);
+    deployment.client().query("create table kept as select 7");
+    deployment.machines.iter_mut().for_each(|machine| machine.power_off());
+    for index in 0..3 {
+        deployment.machines[index].power_on();
+        deployment.machines[index].run("mkdir /var/lib/real; mv /var/lib/quorate/* /var/lib/real");
+        deployment.restart_service(index);
+    }
+    deployment.wait_until_healthy();
+
+    let sums = "cd /var/lib/real; md5sum metadata.json */vote.json */runs.json moments.txt";
+    let before = deployment.machines.each_ref().map(|machine| machine.run(sums));
+    for machine in &deployment.machines {
+        machine.run("mount --bind /var/lib/real /var/lib/quorate");
+    }
+    for service in deployment.services.iter_mut().flatten() {
+        wait_long_until("the service has exited", || service.exit_status().is_some());
+    }
+    assert_eq!(deployment.machines.each_ref().map(|machine| machine.run(sums)), before);
+    (0..3).for_each(|index| deployment.restart_service(index));
+    deployment.wait_until_healthy();
+    assert_eq!(deployment.client().query("table kept"), "7");
+}

@@ -180,7 +180,7 @@ pub(crate) fn refresh(context: &Arc<Context>) -> Option<JoinHandle<()>> {
 /// Publishes what this machine lacks, and returns when to check again.
 pub(crate) fn check_own(context: &Context) -> Duration {
     let found = recorded(context).map(|all| {
-        if let Err(error) = all.store(&context.dir.directory) {
+        if let Err(error) = context.disks.root().and_then(|root| all.store(root)) {
             tracing::warn!(%error, "cannot store what the database needs");
         }
         let (met, lack) = all.check();

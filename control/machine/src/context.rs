@@ -161,7 +161,7 @@ impl Context {
 
     pub(crate) fn write_directory(&self) {
         let mut directory = lock(&self.directory);
-        let Some(entry) = self.store.chosen() else { return };
+        let Some(entry) = self.store.chosen().filter(|_| self.disks.root().is_ok()) else { return };
         let written = directory.update(&entry.value, &self.usable_nodes(&entry.value));
         if let (false, Err(error)) =
             (self.is_stale.swap(written.is_err(), Ordering::Relaxed), written)

@@ -2,7 +2,7 @@
 //! a disk that has gone back in time, and the same writes show whether a disk hangs or fails.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -85,8 +85,9 @@ impl DiskWatch {
             }
             if is_due || has_new_marks {
                 // A full disk is reported elsewhere, and the marks in memory still count.
-                let path = context.dir.directory.join(WITNESSED_FILE);
-                is_failing = stored::write(&path, &self.witnessed).is_err_and(|error| {
+                let write =
+                    |root: &Path| stored::write(&root.join(WITNESSED_FILE), &self.witnessed);
+                is_failing = context.disks.root().and_then(write).is_err_and(|error| {
                     matches!(Errno::from_io_error(&error), Some(Errno::IO | Errno::ROFS))
                 });
                 let mut condition = lock(&context.condition);
@@ -116,8 +117,8 @@ impl DiskWatch {
         for (name, disk) in disks {
             let history = self.histories.entry(disk.id).or_default();
             let next = history.advanced(self.context.process);
-            let path = self.context.dir.directory.join(name).join(HISTORY_FILE);
-            if stored::write(&path, &next).is_ok() {
+            let home = self.context.disks.home(&name);
+            if home.and_then(|home| stored::write(&home.join(HISTORY_FILE), &next)).is_ok() {
                 *history = next;
             }
         }
@@ -151,9 +152,9 @@ impl DiskWatch {
                 others.iter().filter_map(|state| state.condition.witnessed.get(&disk.id));
             let Some(missed) = marks.find(|mark| history.lacks(SOUND, **mark)) else { continue };
             tracing::error!(node = name, "the node's directory was replaced by an older copy");
+            let Ok(home) = self.context.disks.home(&name) else { continue };
             self.context.disks.forget(&name);
             has_found = true;
-            let home = self.context.dir.directory.join(&name);
             // If this fails, the next start finds the same evidence.
             let _ = stored::replace(&home.join(REVERTED_FILE), &[]).and_then(|()| {
                 stored::write(&home.join(HISTORY_FILE), &DiskHistory::after_revert(*missed))

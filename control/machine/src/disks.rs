@@ -3,12 +3,13 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::{fs, io};
 
 use quorate_cluster::cluster::has_no_log;
 use quorate_plane::internal::founding::Founding;
 use quorate_runtime::env::real::random;
+use quorate_runtime::internal::pinned_directory::PinnedDirectory;
 use serde::{Deserialize, Serialize};
 
 use crate::identity::is_foreign;
@@ -46,7 +47,9 @@ pub(crate) struct DiskState {
 
 #[derive(Debug)]
 pub(crate) struct Disks {
-    directory: PathBuf,
+    directory: PinnedDirectory,
+    /// By node name. A node may have a mount of its own.
+    homes: Mutex<BTreeMap<String, Arc<PinnedDirectory>>>,
     /// By node name. Held while a vote is written.
     disks: Mutex<BTreeMap<String, Disk>>,
     /// The same in brief, for readers that must not wait for a disk.
@@ -69,7 +72,21 @@ impl Disks {
             }
         }
         let states = Mutex::new(summary(&disks));
-        Ok(Self { directory: directory.into(), disks: Mutex::new(disks), states })
+        let directory = PinnedDirectory::new(directory);
+        Ok(Self { directory, homes: Mutex::default(), disks: Mutex::new(disks), states })
+    }
+
+    /// Returns the machine's directory for a write, unless another has replaced it.
+    pub(crate) fn root(&self) -> io::Result<&Path> {
+        self.directory.path()
+    }
+
+    /// The same for the directory of the node `name`.
+    pub(crate) fn home(&self, name: &str) -> io::Result<PathBuf> {
+        let path = self.root()?.join(name);
+        let pin = || Arc::new(PinnedDirectory::new(&path));
+        let pinned = Arc::clone(lock(&self.homes).entry(name.into()).or_insert_with(pin));
+        pinned.path().map(Into::into)
     }
 
     pub(crate) fn states(&self) -> BTreeMap<String, DiskState> {
@@ -84,7 +101,7 @@ impl Disks {
 
     /// Returns the ID of the unused directory `name`, which is created if necessary.
     pub(crate) fn create(&self, name: &str) -> io::Result<Voter> {
-        let (home, mut disks) = (self.directory.join(name), lock(&self.disks));
+        let (home, mut disks) = (self.root()?.join(name), lock(&self.disks));
         if !has_no_log(&home) || disks.get(name).is_some_and(|disk| disk.has_started) {
             return Err(io::Error::other(format!("{} holds a node's data", home.display())));
         }
@@ -92,6 +109,7 @@ impl Disks {
             return Ok(disk.id);
         }
         let disk = Disk { id: random()?, has_started: false, acceptor: Acceptor::new() };
+        lock(&self.homes).remove(name);
         fs::create_dir_all(&home)?;
         stored::sync_parent(&home)?;
         self.save(&mut disks, name, disk.clone()).map(|()| disk.id)
@@ -121,8 +139,10 @@ impl Disks {
     /// Records which nodes have created their logs, and forgets those whose files are gone.
     pub(crate) fn check(&self) -> io::Result<()> {
         let mut disks = lock(&self.disks);
+        // The disk of a lost node may have to be unmounted.
+        lock(&self.homes).retain(|name, _| disks.contains_key(name));
         let changed = disks.iter().filter_map(|(name, disk)| {
-            let home = self.directory.join(name);
+            let Ok(home) = self.home(name) else { return Some((name.clone(), disk.clone(), true)) };
             let has_log = !has_no_log(&home);
             let is_lost =
                 (disk.has_started && !has_log) || matches!(home.join(FILE).try_exists(), Ok(false));
@@ -147,7 +167,7 @@ impl Disks {
     }
 
     fn save(&self, disks: &mut BTreeMap<String, Disk>, name: &str, disk: Disk) -> io::Result<()> {
-        stored::write(&self.directory.join(name).join(FILE), &disk)?;
+        stored::write(&self.home(name)?.join(FILE), &disk)?;
         disks.insert(name.into(), disk);
         *lock(&self.states) = summary(disks);
         Ok(())

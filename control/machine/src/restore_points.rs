@@ -67,6 +67,7 @@ pub(crate) fn read(path: &Path, after: &Cursor) -> io::Result<Lines> {
 /// Adds the restore points of `peer` after `cursor` to this machine's. Returns the next cursor.
 pub(crate) fn pull(context: &Context, peer: &Peer, cursor: &Cursor) -> Result<Cursor> {
     let lines: Lines = peer.client.call(Route::PeerRestorePoints, &Call::with(cursor), TIMEOUT)?;
+    context.disks.root()?;
     if !lines.text.is_empty() {
         let add = if lines.is_continued { RestorePoints::append } else { RestorePoints::merge };
         add(&path(context), &lines.text)?;

@@ -123,16 +123,8 @@ pub fn run(options: &ServeOptions) -> Result<()> {
     thread::Builder::new().name("maintenance".into()).spawn(|| Maintenance::new(operator).run())?;
     let _autoscaler = Autoscaler::start(context.dir.clone(), MachineFleet(Arc::clone(&context)))?;
     tracing::info!(machine = own.name, volume = %config.volume, "machine started");
-    let outcome = supervisor.run(&|| stop.is_over() || replaced.is_finished());
+    let outcome = supervisor.run(&|| stop.is_over(), &|| replaced.is_finished());
     tracing::info!(machine = own.name, "machine stopped");
-    if replaced.is_finished() {
-        return Err(format!(
-            "the data directory {} was emptied or replaced while the machine was running. Hint: \
-             check its mount, and start the service again",
-            directory.display()
-        )
-        .into());
-    }
     outcome
 }
 

@@ -1,7 +1,7 @@
 //! Reads and updates the cluster metadata over the network.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 use std::time::Duration;
@@ -44,7 +44,6 @@ pub(crate) struct Update<'a> {
 
 #[derive(Debug)]
 pub(crate) struct Store {
-    path: PathBuf,
     disks: Arc<Disks>,
     peers: Vec<Arc<Client>>,
     chosen: Mutex<Option<Arc<Entry<Metadata>>>>,
@@ -73,7 +72,6 @@ impl Store {
         let chosen = Mutex::new(chosen.map(Arc::new));
         let founding_of_disks = disks.foundings().into_values().next();
         Ok(Self {
-            path,
             disks,
             peers,
             chosen,
@@ -106,7 +104,9 @@ impl Store {
             return;
         }
         *lock(&self.chosen) = Some(Arc::new(entry.clone()));
-        if let Err(error) = stored::write(&self.path, &entry) {
+        if let Err(error) =
+            self.disks.root().and_then(|root| stored::write(&root.join(FILE), &entry))
+        {
             tracing::warn!(%error, "cannot save the cluster metadata");
         }
         // This brings a voter up to date that missed the update.

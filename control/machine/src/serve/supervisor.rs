@@ -92,14 +92,27 @@ impl<'a> Supervisor<'a> {
         Ok(supervisor)
     }
 
-    /// Runs until `is_over`, and then stops the processes in order.
-    pub(super) fn run(&mut self, is_over: &dyn Fn() -> bool) -> Result<()> {
+    /// Runs until `is_over`, and then stops the processes in order. If the data directory
+    /// `is_replaced`, they are killed instead, because an orderly stop writes to it.
+    pub(super) fn run(
+        &mut self,
+        is_over: &dyn Fn() -> bool,
+        is_replaced: &dyn Fn() -> bool,
+    ) -> Result<()> {
         let volume = self.context.config.volume;
         let mut linger = None;
         let mut refresh = None;
         let mut undisputed = self.clock.now();
         let mut is_duplicate = false;
         loop {
+            if is_replaced() {
+                return Err(format!(
+                    "the data directory {} was emptied or replaced while the machine was running. \
+                     Hint: check its mount, and start the service again",
+                    self.context.dir.directory.display()
+                )
+                .into());
+            }
             let now = self.clock.now();
             if !identity::is_disputed(self.context, &self.context.others()) {
                 undisputed = now;
@@ -174,14 +187,14 @@ impl<'a> Supervisor<'a> {
         {
             tracing::warn!(%error, "cannot mirror the servers of other machines");
         }
-        if context.own.is_writer && (is_written || orders.leave) {
+        if context.own.is_writer && is_written {
             let command = || command(context, options, "writer", &context.own.name);
             self.writer.update(context, metadata, orders, now, command);
         }
         let mut others = context.peers.iter().filter_map(|peer| peer.state());
         let is_needed = self.has_servers()
             || (self.may_linger && others.any(|it| it.is_leaving && it.writer.is_running()));
-        if is_written || (orders.leave && !is_needed) {
+        if is_written {
             self.update_nodes(metadata, (!orders.leave || is_needed) && !is_outnumbered, now);
         }
         self.record_writers(metadata, now);

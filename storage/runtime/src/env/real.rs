@@ -1,10 +1,10 @@
 //! The real environment: sockets and readiness through mio, TLS, files, the monotonic clock, and
 //! the operating system's random source.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, IoSlice, Read, Write};
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use rustix::net::sockopt;
 use super::{Environment, Event, LogFileError, Stream, Token, Waker};
 use crate::clock::{Clock, Timestamp};
 use crate::hosts::{self, Attempt};
+use crate::internal::pinned_directory::PinnedDirectory;
 use crate::mailbox::Mailbox;
 use crate::recording::{self, Line};
 use crate::tls::Transport;
@@ -53,6 +54,8 @@ pub struct RealEnvironment {
     reported: VecDeque<Event>,
     /// The queues through which other threads pass connections to this loop.
     doors: Vec<(Token, Arc<ConnectionQueue>)>,
+    /// The directories in which it has read or written files.
+    directories: BTreeMap<PathBuf, PinnedDirectory>,
     /// Unused random values.
     random: Vec<u64>,
     transport: Transport,
@@ -85,10 +88,16 @@ impl RealEnvironment {
             reports: Arc::new(Mailbox::new(REPORTS_MAX)),
             reported: VecDeque::new(),
             doors: Vec::new(),
+            directories: BTreeMap::new(),
             random: Vec::new(),
             transport,
             waker,
         })
+    }
+
+    fn check_unchanged(&mut self, directory: &Path) -> io::Result<()> {
+        let entry = self.directories.entry(directory.into());
+        entry.or_insert_with(|| PinnedDirectory::new(directory)).path().map(drop)
     }
 
     fn token(&mut self) -> mio::Token {
@@ -202,11 +211,14 @@ impl Environment for RealEnvironment {
     }
 
     fn open_log(&mut self, directory: &Path, header: &[u8]) -> Result<RealLog, LogFileError> {
-        self.open_log_in(RealDirectory::create(directory)?, Layout::STANDARD, header)
+        let files = RealDirectory::create(directory)?;
+        self.check_unchanged(directory)?;
+        self.open_log_in(files, Layout::STANDARD, header)
     }
 
     fn keep(&mut self, directory: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
         std::fs::create_dir_all(directory)?;
+        self.check_unchanged(directory)?;
         // A command may save a file while a writer does.
         let draft = directory.join(format!("{name}.{}.new", std::process::id()));
         let mut file = std::fs::File::create(&draft)?;
@@ -218,6 +230,7 @@ impl Environment for RealEnvironment {
     }
 
     fn kept(&mut self, directory: &Path, name: &str) -> io::Result<Option<Vec<u8>>> {
+        self.check_unchanged(directory)?;
         match std::fs::read(directory.join(name)) {
             Ok(bytes) => Ok(Some(bytes)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

@@ -8,10 +8,12 @@ use std::fmt::Debug;
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use redb::{Builder, Database, DatabaseError};
+
+use crate::internal::pinned_directory::PinnedDirectory;
 
 /// The directory of one log.
 pub trait Directory: Clone + Send + 'static {
@@ -84,7 +86,7 @@ pub trait DirectoryFile: Debug + Send + 'static {
 
 /// A directory of the operating system.
 #[derive(Clone, Debug)]
-pub struct RealDirectory(Arc<PathBuf>);
+pub struct RealDirectory(Arc<PinnedDirectory>);
 
 impl RealDirectory {
     /// Creates the directory if it isn't there, durably.
@@ -102,7 +104,7 @@ impl RealDirectory {
                 synced?;
             }
         }
-        Ok(Self(Arc::new(path)))
+        Ok(Self(Arc::new(PinnedDirectory::new(&path))))
     }
 }
 
@@ -186,18 +188,18 @@ impl Directory for RealDirectory {
     type File = RealFile;
 
     fn names(&self) -> io::Result<Vec<OsString>> {
-        std::fs::read_dir(&*self.0)?.map(|entry| Ok(entry?.file_name())).collect()
+        std::fs::read_dir(self.0.path()?)?.map(|entry| Ok(entry?.file_name())).collect()
     }
 
     fn create(&self, name: &str) -> io::Result<RealFile> {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(true);
-        RealFile::open(&options, &self.0.join(name))
+        RealFile::open(&options, &self.0.path()?.join(name))
     }
 
     fn open(&self, name: &str) -> io::Result<Option<RealFile>> {
         let mut options = OpenOptions::new();
-        match RealFile::open(options.read(true).write(true), &self.0.join(name)) {
+        match RealFile::open(options.read(true).write(true), &self.0.path()?.join(name)) {
             Ok(file) => Ok(Some(file)),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
@@ -205,25 +207,27 @@ impl Directory for RealDirectory {
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        std::fs::rename(self.0.join(from), self.0.join(to))
+        std::fs::rename(self.0.path()?.join(from), self.0.path()?.join(to))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        std::fs::remove_file(self.0.join(name))
+        std::fs::remove_file(self.0.path()?.join(name))
     }
 
     fn sync(&self) -> io::Result<()> {
-        File::open(&*self.0)?.sync_all()
+        File::open(self.0.path()?)?.sync_all()
     }
 }
 
 impl SegmentDirectory for RealDirectory {
     #[cfg(target_os = "linux")]
     fn evict(&self) {
-        let path = Arc::clone(&self.0);
+        let directory = Arc::clone(&self.0);
         // This is slow for gigabytes. It is only advice: if it fails, reads hit the cache.
         let _ = std::thread::Builder::new().name("evict".into()).spawn(move || {
-            for entry in std::fs::read_dir(&*path).into_iter().flatten().flatten() {
+            for entry in
+                directory.path().and_then(std::fs::read_dir).into_iter().flatten().flatten()
+            {
                 if entry.file_type().is_ok_and(|kind| kind.is_file())
                     && let Ok(file) = File::open(entry.path())
                 {
@@ -236,7 +240,7 @@ impl SegmentDirectory for RealDirectory {
     fn lock(&self, name: &str) -> io::Result<Option<RealFile>> {
         let mut options = OpenOptions::new();
         options.create(true).truncate(false).write(true);
-        let cached = options.open(self.0.join(name))?;
+        let cached = options.open(self.0.path()?.join(name))?;
         match cached.try_lock() {
             Ok(()) => Ok(Some(RealFile { cached, direct: None })),
             Err(TryLockError::WouldBlock) => Ok(None),
@@ -250,7 +254,7 @@ impl SegmentDirectory for RealDirectory {
         name: &str,
         is_new: bool,
     ) -> Result<Database, DatabaseError> {
-        let path = self.0.join(name);
+        let path = self.0.path()?.join(name);
         if is_new { builder.create(path) } else { builder.open(path) }
     }
 }
