@@ -202,7 +202,7 @@ impl Server {
         let versions = SortVersions::installed(programs);
         versions.publish(&places.sockets);
         text_order::prepare(programs, places, storage, &versions)?;
-        let checked = |mut server: Server| {
+        let checked = |mut server: Self| {
             server.order_watch = text_order::check(programs, places, storage, &versions);
             server
         };

@@ -112,7 +112,8 @@ fn indexes_that_another_glibc_or_icu_has_used_are_reported() {
         r#"create collation other (locale = 'C');
         create table libc (name text collate other primary key);
         update pg_collation set collcollate = 'de_DE' where collname = 'other';
-        create table icu (name text collate "und-x-icu" primary key);
+        create type label as (name text collate "und-x-icu");
+        create table icu (name label primary key);
         copy (select '{"order": "other"}') to program 'tee ../libc-order.json >../icu-order.json'"#,
     );
     database.succeed(&["pg", "switch"]);

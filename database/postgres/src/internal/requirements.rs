@@ -10,7 +10,7 @@ use std::{fs, io};
 use quorate_runtime::clock::{Clock, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::sort_versions::SortVersions;
+use super::sort_versions::{SortVersions, UNKNOWN};
 use super::text_order::{self, Family, OrderRecord};
 use crate::sql::Session;
 use crate::{PostgresError, Programs, doing};
@@ -194,7 +194,8 @@ impl Installation {
 
     fn lack(&self, need: &Need) -> Option<String> {
         let differs = |own: &String, used: &String| {
-            (own != used).then(|| format!("it sorts text with {own}, and the database with {used}"))
+            (own != used && own != UNKNOWN && used != UNKNOWN)
+                .then(|| format!("it sorts text with {own}, and the database with {used}"))
         };
         match need {
             Need::Library(name) => {

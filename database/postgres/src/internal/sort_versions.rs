@@ -13,6 +13,9 @@ use crate::Programs;
 /// The file next to a server's sockets.
 pub const FILE: &str = "loaded-versions";
 
+/// The version of a library whose probe has failed. That is no change of the version.
+pub(super) const UNKNOWN: &str = "";
+
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct SortVersions {
     pub(super) libc: String,
@@ -29,7 +32,7 @@ impl SortVersions {
         let icu = linked.split_whitespace().find(|word| word.starts_with("libicui18n"));
         Self {
             libc: output(tool("getconf").arg("GNU_LIBC_VERSION")),
-            icu: icu.unwrap_or("no ICU").into(),
+            icu: icu.unwrap_or(if linked.is_empty() { UNKNOWN } else { "no ICU" }).into(),
             c_utf8: text_order::installed(programs).ok(),
         }
     }
@@ -61,7 +64,9 @@ pub fn check_replica(replica: &Path, primary: &Path, cluster: &Path) -> Result<(
         needs.as_ref().is_some_and(Requirements::uses_libc).then_some((own.libc, other.libc)),
         needs.as_ref().is_some_and(Requirements::uses_icu).then_some((own.icu, other.icu)),
     ];
-    used.into_iter().flatten().find(|(own, other)| own != other).map_or(Ok(()), |(own, other)| {
+    let mut known =
+        used.into_iter().flatten().filter(|(own, other)| own != UNKNOWN && other != UNKNOWN);
+    known.find(|(own, other)| own != other).map_or(Ok(()), |(own, other)| {
         Err(format!(
             "it sorts text with {own}, and the primary with {other}, so index scans could miss \
              rows. Hint: install the same version, and restart the primary if it has an older one"

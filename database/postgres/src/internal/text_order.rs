@@ -14,7 +14,7 @@ use std::{fs, io, iter, thread};
 use serde::{Deserialize, Serialize};
 
 use super::requirements::{databases, output, query};
-use super::sort_versions::SortVersions;
+use super::sort_versions::{SortVersions, UNKNOWN};
 use crate::mounted::refusal;
 use crate::storage::Storage;
 use crate::{PostgresError, Programs, ServerPaths, State, datadir, doing, state, store};
@@ -31,13 +31,16 @@ const ATTEMPTS: usize = 3;
 /// Characters in the order of their code points, which glibc's `C.UTF-8` follows since 2.35.
 const CODE_POINTS: &str = "A\na\n\u{e9}\n\u{378}\n\u{4e2d}\n\u{ffff}\n\u{1f600}\n\u{10fffd}";
 
-/// Lists each [`Index`] that may depend on the collations of `family`. Expressions and values with parts may compare
-/// text in any way.
+/// Lists each [`Index`] that may depend on the collations of `family`. Expressions and values
+/// with parts may compare text in any way.
 const INDEXES: &str = "
     , keys (id, file, tablespace, partitions, collations, classes, has_expression) as (
         select indexrelid, relfilenode, reltablespace, '{}'::oid[],
                 indcollation::oid[] || array(select attcollation from pg_attribute
-                    where attrelid = indrelid and coalesce(indexprs, indpred) is not null),
+                    where attrelid = indrelid and coalesce(indexprs, indpred) is not null)
+                    || array(select refobjid from pg_depend where objid = indexrelid
+                        and classid = 'pg_class'::regclass
+                        and refclassid = 'pg_collation'::regclass),
                 indclass::oid[], coalesce(indexprs, indpred) is not null
             from pg_index join pg_class on oid = indexrelid where relfilenode <> 0
         union all select partrelid, partrelid, 0, array(
@@ -52,7 +55,11 @@ const INDEXES: &str = "
     where collations && array(select id::oid from family)
         or (exists(select from family where id = 100) and (has_expression or classes && array(
             select oid from pg_opclass where opcintype::regtype::text
-                in ('jsonb', 'record', 'anyarray', 'anyrange', 'anymultirange'))))";
+                in ('jsonb', 'record', 'anyarray', 'anyrange', 'anymultirange'))))
+        or (exists(select from family where id in
+                (select attcollation from pg_attribute union select rngcollation from pg_range))
+            and classes && array(select oid from pg_opclass where opcintype::regtype::text
+                in ('record', 'anyarray', 'anyrange', 'anymultirange')))";
 
 /// Lists all file numbers of the databases that admit no connection.
 const CLOSED_FILES: &str = "
@@ -283,7 +290,7 @@ pub(crate) fn prepare(
         let stored = datadir::read(storage, family.record_file())?;
         // `check` creates a missing record, and reports a damaged one.
         if let Ok(record) = serde_json::from_str::<OrderRecord>(&stored)
-            && record.order != order
+            && ![&*record.order, UNKNOWN].contains(&order)
             && !record.is_unlisted
         {
             OrderRecord { is_unlisted: true, ..record }.save(family, programs, &places.files)?;
@@ -292,7 +299,7 @@ pub(crate) fn prepare(
     Ok(())
 }
 
-/// Brings the records up to date for a primary that admits no client yet, and publishes the warning.
+/// Brings the records up to date for a primary that has no clients yet, and publishes the warning.
 /// A failure becomes the warning: the database must be able to run for its indexes to be rebuilt.
 pub(crate) fn check(
     programs: &Programs,
@@ -362,12 +369,15 @@ fn update(
     let stored = datadir::read(storage, family.record_file())?;
     if stored.is_empty() {
         let record = OrderRecord::new(order);
-        return record.save(family, programs, &places.files).map(|()| record);
+        if order != UNKNOWN {
+            record.save(family, programs, &places.files)?;
+        }
+        return Ok(record);
     }
     let mut record: OrderRecord =
         serde_json::from_str(&stored).map_err(|error| failure(error.into()))?;
     // During an import, more indexes with the source's order will arrive.
-    if !record.is_unlisted || state::is_importing(&places.sockets) {
+    if !record.is_unlisted || order == UNKNOWN || state::is_importing(&places.sockets) {
         return Ok(record);
     }
     for _ in 0..ATTEMPTS {
@@ -392,9 +402,9 @@ pub(crate) fn check_upgrade(sockets: &Path, new: &Programs) -> Result<(), Postgr
     let found = all_indexes(Family::Icu, sockets)?.into_iter().find(|(_, all)| !all.is_empty());
     let Some((database, _)) = found else { return Ok(()) };
     let cause = format!(
-        "database {database:?} has indexes or partitions with ICU collations, which were built with \
-         {}, and the new programs have {new}. Hint: use programs with the same ICU, or drop those \
-         indexes and create them again afterwards",
+        "database {database:?} has indexes or partitions with ICU collations, which were built \
+         with {}, and the new programs have {new}. Hint: use programs with the same ICU, or drop \
+         those indexes and create them again afterwards",
         old.icu
     );
     Err(refusal("cannot upgrade", cause))
