@@ -303,8 +303,8 @@ fn check_archived(
         let needed = check_rewind(&archived.outline.prepare(rewind)?, &mut |done, total| {
             shown.show((done * 100 / total) as u64);
             if is_cancelled() { Err(BackupError::Interrupted) } else { Ok(()) }
-        })?;
-        fits(needed)
+        });
+        fits(needed.inspect_err(|error| archived.report_damage(error))?)
     });
     // Otherwise the writer that rewrites the pages releases it.
     checked.inspect_err(|_| lease.release())

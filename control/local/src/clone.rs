@@ -235,6 +235,7 @@ impl<'a> CopyMonitor<'a> {
         if let Some(restore) = &restore {
             // In a thread of its own, because a start that waits for the backup blocks the writer.
             let (snapshot, sockets) = (Arc::downgrade(&restore.snapshot), sockets.to_path_buf());
+            let outline = restore.outline.clone();
             thread::spawn(move || {
                 let mut published = None;
                 while let Some(problem) = snapshot.upgrade().map(|snapshot| snapshot.problem()) {
@@ -243,6 +244,7 @@ impl<'a> CopyMonitor<'a> {
                             &sockets,
                             problem.as_ref().map(ToString::to_string).as_deref(),
                         );
+                        problem.iter().for_each(|error| outline.report_shared_damage(error));
                         published = problem;
                     }
                     thread::sleep(PROGRESS_INTERVAL);

@@ -101,11 +101,12 @@ impl ArchivedPoint {
         Ok(self.outline.protect(self.point.point, holder)?)
     }
 
-    /// Asks the archiver for a new full copy if `error` means that this point is lost, and it is
-    /// the newest.
+    /// Asks the archiver for a new full copy if `error` means that the newest point is lost.
     pub(crate) fn report_damage(&self, error: &BackupError) {
         if self.outline.catalog().latest().ok() == Some(self.point) {
             self.repository().report_damage(self.outline.catalog(), error);
+        } else {
+            self.outline.report_shared_damage(error);
         }
     }
 
@@ -114,7 +115,10 @@ impl ArchivedPoint {
         let snapshot =
             self.outline.open(self.point.point).inspect_err(|error| self.report_damage(error))?;
         let checked = crate::import::check_archived(&snapshot, self.point.point.lsn);
-        snapshot.problem().map_or(checked, |cause| Err(cause.into()))?;
+        snapshot
+            .problem()
+            .inspect(|error| self.report_damage(error))
+            .map_or(checked, |cause| Err(cause.into()))?;
         Ok(snapshot)
     }
 }

@@ -17,7 +17,7 @@ pub(crate) mod spans;
 pub(crate) const HEARTBEAT_MS: i64 = 5000;
 
 /// Two threads may read the same clock out of order, but not by this much.
-const STEP_MS_MIN: i64 = 1000;
+pub(crate) const STEP_MS_MIN: i64 = 1000;
 
 /// The bytes that take as long to download as one more request.
 const REQUEST_BYTES: u64 = 1 << 20;
@@ -236,6 +236,12 @@ impl Catalog {
     pub(crate) fn last_layer(&self, point: Point) -> Option<(usize, &Layer)> {
         let index = self.routes.get(&point)?.layer;
         Some((index, self.layers.get(index)?))
+    }
+
+    /// Returns whether a base with all its parts ends at `lsn`.
+    pub(crate) fn has_base_at(&self, lsn: Lsn) -> bool {
+        let mut bases = self.layers.iter().filter(|layer| layer.is_base());
+        bases.any(|base| base.to.lsn == lsn && self.missing_part(base).is_none())
     }
 
     /// Returns the end of the base of the best chain to `point`.

@@ -139,6 +139,11 @@ impl Layer {
         format!("{}/{number:06}", self.part_directory())
     }
 
+    /// Returns whether `name` has the name of one of its objects.
+    pub(crate) fn is_named_in(&self, name: &str) -> bool {
+        name.contains(&self.identity()) || name.contains(&self.part_directory())
+    }
+
     pub(crate) fn part_directory(&self) -> String {
         format!("{PARTS}/{:016x}", self.id)
     }

@@ -139,8 +139,10 @@ impl Repository {
     /// `catalog` is lost. With read-only credentials, this has no effect.
     pub fn report_damage(&self, catalog: &Catalog, error: &BackupError) {
         if error.is_loss() {
-            let _ =
-                self.record_damage(catalog.layers().last().map_or(Lsn::ZERO, |last| last.to.lsn));
+            let newest = catalog.layers().last().map_or(Lsn::ZERO, |last| last.to.lsn);
+            // That base must not be taken for the replacement.
+            let later = newest.get() + u64::from(catalog.has_base_at(newest));
+            let _ = self.record_damage(Lsn::new(later));
         }
     }
 

@@ -198,6 +198,22 @@ impl Outline {
         }
     }
 
+    /// Asks the archiver for a new full copy if `error`, from reading any restore point, names an
+    /// object that the newest one needs too.
+    pub fn report_shared_damage(&self, error: &BackupError) {
+        let (BackupError::Missing(object) | BackupError::Damaged { object, .. }) = error else {
+            return;
+        };
+        let Ok(mut current) = self.reload(Depth::Recent) else { return };
+        let is_shared = match current.latest().and_then(|newest| current.chain(newest.point)) {
+            Ok(chain) => chain.iter().any(|layer| layer.is_named_in(object)),
+            Err(error) => error.is_loss(),
+        };
+        if is_shared {
+            self.repository.report_damage(current.catalog(), error);
+        }
+    }
+
     /// Fails if a named snapshot cannot be restored.
     pub fn check_snapshots(&self, snapshots: &[NamedSnapshot]) -> Result<()> {
         snapshots.iter().try_for_each(|snapshot| {

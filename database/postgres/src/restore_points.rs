@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_core::lsn::Lsn;
 use quorate_fs::files;
+use quorate_runtime::internal::pinned_directory::PinnedDirectory;
 
 pub(crate) mod ambiguity;
 pub(crate) mod last_seen;
@@ -25,6 +26,7 @@ const APART: i64 = 100;
 #[derive(Debug)]
 pub struct RestorePoints {
     path: PathBuf,
+    directory: PinnedDirectory,
     last: (i64, Lsn),
     count: usize,
     /// The time of the last call of [`Self::note`], by this writer or the one before it.
@@ -144,8 +146,9 @@ impl RestorePoints {
     pub fn open(path: &Path) -> io::Result<Self> {
         let moments = read(path);
         let last = moments.last().copied().unwrap_or_default();
-        let seen = last_seen::load_last_seen(path).unwrap_or_default();
-        Ok(Self { path: path.to_path_buf(), last, count: moments.len(), seen })
+        let seen = last_seen::inherited(path, now());
+        let directory = PinnedDirectory::new(&path.with_file_name("."));
+        Ok(Self { path: path.to_path_buf(), directory, last, count: moments.len(), seen })
     }
 
     /// Returns the newest restore point, in the form of [`RestorePoints::find`].
@@ -169,7 +172,7 @@ impl RestorePoints {
             // The times up to there will occur again, and are ambiguous.
             self.record(seen, self.last.1)?;
         }
-        if time / 1000 != seen / 1000 {
+        if time / 1000 != seen / 1000 && self.directory.path().is_ok() {
             // A failure must not cost a restore point, and the next second repeats it.
             let _ = last_seen::store_last_seen(&self.path, time);
         }
@@ -181,6 +184,7 @@ impl RestorePoints {
     }
 
     fn record(&mut self, time: i64, vdl: Lsn) -> io::Result<()> {
+        self.directory.path()?;
         let _lock = lock(&self.path);
         if self.count >= RESTORE_POINTS_MAX {
             let kept = thinned(&read(&self.path));

@@ -34,6 +34,14 @@ fn a_new_full_copy_keeps_its_time_and_a_backtrack_does_not_return_to_the_damage(
     assert_eq!(catalog().at_time(idle.time).unwrap(), idle);
     assert!(catalog().layers().iter().all(|layer| layer.timing.previous < layer.to.lsn));
 
+    // The replacement is damaged too, at the same LSN.
+    let second = *catalog().layers().iter().rfind(|layer| layer.is_base()).unwrap();
+    fs::write(backup.join(second.name()), "truncated").unwrap();
+    fail(&["backup", "verify", "--from", text(&backup)]);
+    wait_long_until("the writer reports that", || database.archive()["problem"].is_string());
+    database.query("create table later ()");
+    wait_long_until("it is replaced", || database.archive()["problem"].is_null());
+
     database.backtrack(&["--to", &before]);
     database.query("table kept");
     database.wait_until_archived();

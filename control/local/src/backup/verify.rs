@@ -129,7 +129,7 @@ fn check_layers(
     };
     let mut verify = |layers| checked.verify(repository, catalog, layers, &mut advance);
     verify(&chain).inspect_err(|error| archived.report_damage(error))?;
-    verify(&others)?;
+    verify(&others).inspect_err(|error| archived.outline.report_shared_damage(error))?;
     let mut snapshots = if all_layers { repository.snapshots()? } else { Vec::new() };
     // The catalog omits a snapshot that was incomplete when its restore point expired.
     snapshots.retain(|snapshot| {

@@ -55,6 +55,7 @@ pub(crate) struct Restore {
     pub(crate) origin: Origin,
     pub(crate) snapshot: Arc<BackupSnapshot>,
     pub(crate) lease: Lease,
+    pub(crate) outline: Box<Outline>,
 }
 
 /// A volume that is open, and not mounted yet.
@@ -225,6 +226,6 @@ impl Unmounted<'_> {
         let snapshot = Arc::new(point.open()?);
         tracing::info!(point = %point.restore_point(), from = %source.from.url, "restoring");
         let origin = Origin { directory: BACKUP.into(), volume, at: point.point.point.lsn };
-        Ok(Some(Restore { origin, snapshot, lease }))
+        Ok(Some(Restore { origin, snapshot, lease, outline: Box::new(point.outline) }))
     }
 }

@@ -51,13 +51,16 @@ impl Lineage<'_> {
 
     /// Returns the newest layer that the volume's current state descends from.
     pub(super) fn head(&self, catalog: &Catalog) -> Option<Layer> {
-        // The volume is copied again when its chain is damaged. A backtrack must not return to that.
+        // The volume is copied again if its chain is damaged, and a backtrack must not return to
+        // that chain. A later rebase may have replaced the copy.
+        let newest_base = catalog.layers().iter().rfind(|layer| layer.is_base());
         let copy = catalog.layers().iter().rfind(|layer| layer.is_base() && layer.level == 0);
         let oldest_base = copy.map_or(Lsn::ZERO, |copy| copy.to.lsn);
         let is_usable = |layer: &&Layer| {
             let mut backtracks = self.ranges.iter().filter(|range| range.is_backtrack());
             let lsn = layer.to.lsn;
             catalog.base_of(layer.to).is_some_and(|base| base >= oldest_base)
+                && newest_base.is_none_or(|base| lsn >= base.to.lsn)
                 && !backtracks.any(|range| range.after() < lsn && lsn <= range.through())
                 && self.has_had(layer.to)
                 // A fuzzy layer may have versions that the backtrack has undone.
@@ -91,6 +94,8 @@ mod tests {
             let second = Layer { level, ..layer(Point::EMPTY, 20) };
             let catalog = Catalog::new(vec![layer(Point::EMPTY, 10), second, link], None);
             assert_eq!(lineage.head(&catalog).unwrap().to, point(head));
+            let before = Lineage { ranges: &ranges, end: Lsn::new(15) };
+            assert_eq!(before.head(&catalog), None);
         }
     }
 

@@ -16,7 +16,7 @@ use super::live::Pin;
 use super::{Activity, POLL, Shared, attachment};
 use crate::archive::Archive;
 use crate::catalog::selection::INEXACT_MS;
-use crate::catalog::{HEARTBEAT_MS, Heartbeat};
+use crate::catalog::{HEARTBEAT_MS, Heartbeat, STEP_MS_MIN};
 use crate::layer::{Kind, Layer, Point};
 use crate::status::{Progress, Task};
 use crate::upload::Upload;
@@ -134,6 +134,11 @@ impl<'a> Uploader<'a> {
             let first = self.pending.as_ref().map_or(now, |pending| pending.first);
             let first = shared.volume.changes.oldest().map_or(first, |oldest| oldest.min(first));
             self.head = Point::EMPTY;
+            if shared.has_failed(Activity::Verification) && archive.state().catalog.has_base_at(end)
+            {
+                // A reader could not tell the new base from the damaged one.
+                self.fuzzy = Some((first, Lsn::new(end.get() + 1)));
+            }
             self.pending = Some(Interval { first, last: now, end, ..Interval::default() });
         }
         if archive
@@ -219,6 +224,10 @@ impl<'a> Uploader<'a> {
         }
         self.head = head.map_or(Point::EMPTY, |head| head.to);
         self.newest = known.unwrap_or(Heartbeat { lsn: Lsn::ZERO, time: 0 });
+        if self.newest.time > crate::now() + STEP_MS_MIN {
+            // This clock also repeats the time after the previous writer's last heartbeat.
+            self.newest.time += HEARTBEAT_MS;
+        }
         archive.set_newest(self.newest);
         let fuzzy = head.filter(|head| head.kind == Kind::Fuzzy);
         self.fuzzy = fuzzy.map(|head| (head.timing.first, read_until));

@@ -193,3 +193,17 @@ fn an_index_that_could_not_be_read_is_not_written() {
     let error = write(&Repository::open(&settings).unwrap()).unwrap_err().to_string();
     assert!(error.contains("its index exceeds"), "{error}");
 }
+
+#[test]
+fn damage_in_an_older_point_is_reported_if_the_newest_shares_it() {
+    let mut world = World::in_memory();
+    let replaced = world.write([1], 10);
+    world.head = Point::EMPTY;
+    let base = world.write([2], 10);
+    world.write([3], 10);
+    for (layer, is_reported) in [(replaced, false), (base, true)] {
+        world.repository.bucket().put(&layer.name(), "truncated").unwrap();
+        world.outline().report_shared_damage(&world.outline().open(layer.to).unwrap_err());
+        assert_eq!(world.repository.damage().unwrap().is_some(), is_reported);
+    }
+}

@@ -7,6 +7,16 @@ use std::{fs, io};
 
 const EXTENSION: &str = "seen";
 
+/// How much further it may have come: it is stored every second, and then copied to other machines.
+const LAG_MS_MAX: i64 = 2000;
+
+/// Returns the last time of the previous primary, for one whose clock shows `now`. If that is
+/// behind, the result is an upper bound.
+pub(super) fn inherited(path: &Path, now: i64) -> i64 {
+    let seen = load_last_seen(path).unwrap_or_default();
+    if seen > now { seen.saturating_add(LAG_MS_MAX) } else { seen }
+}
+
 /// Returns that time for the restore point file at `path`, in Unix milliseconds.
 #[must_use]
 pub fn load_last_seen(path: &Path) -> Option<i64> {
@@ -37,6 +47,7 @@ mod tests {
         let mut first = RestorePoints::open(&path)?;
         first.note_at(at(0), Lsn::new(1))?;
         first.note_at(at(60), Lsn::new(1))?;
+        assert_eq!([20, 61].map(|now| inherited(&path, at(now))), [at(62), at(60)]);
         RestorePoints::open(&path)?.note_at(at(20), Lsn::new(2))?;
         let ambiguous = [10, 40, 70].map(|time| ambiguity(&path, at(time)).is_some());
         assert_eq!(ambiguous, [false, true, false]);
