@@ -10,7 +10,7 @@ use std::{fs, io};
 use quorate_runtime::clock::{Clock, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::sort_versions::{SortVersions, UNKNOWN};
+use super::sort_versions::SortVersions;
 use super::text_order::{self, Family, OrderRecord};
 use crate::sql::Session;
 use crate::{PostgresError, Programs, doing};
@@ -56,6 +56,7 @@ const NEEDS: &str = r#"
         union select collprovider::text, collcollate::text, collversion
         from pg_collation where oid in
             (select refobjid from pg_depend where refclassid = 'pg_collation'::regclass
+                union select attcollation from pg_attribute union select rngcollation from pg_range
                 union select unnest(indcollation::oid[]) from pg_index
                 union select unnest(partcollation::oid[]) from pg_partitioned_table)),
     libraries (file) as (
@@ -194,8 +195,7 @@ impl Installation {
 
     fn lack(&self, need: &Need) -> Option<String> {
         let differs = |own: &String, used: &String| {
-            (own != used && own != UNKNOWN && used != UNKNOWN)
-                .then(|| format!("it sorts text with {own}, and the database with {used}"))
+            (own != used).then(|| format!("it sorts text with {own}, and the database with {used}"))
         };
         match need {
             Need::Library(name) => {

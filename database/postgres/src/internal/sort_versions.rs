@@ -3,6 +3,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use serde::{Deserialize, Serialize};
 
@@ -13,8 +14,12 @@ use crate::Programs;
 /// The file next to a server's sockets.
 pub const FILE: &str = "loaded-versions";
 
-/// The version of a library whose probe has failed. That is no change of the version.
-pub(super) const UNKNOWN: &str = "";
+/// A probe that fails this often counts as another version, because it may hide one.
+const PROBE_ATTEMPTS: usize = 3;
+
+fn probe(command: &mut Command) -> String {
+    (0..PROBE_ATTEMPTS).map(|_| output(command)).find(|text| !text.is_empty()).unwrap_or_default()
+}
 
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct SortVersions {
@@ -28,11 +33,11 @@ impl SortVersions {
     /// Returns those of a server that starts on this machine now.
     pub(crate) fn installed(programs: &Programs) -> Self {
         let tool = |name: &str| programs.command_at(Path::new(name));
-        let linked = output(tool("ldd").arg(programs.directory().join("postgres")));
+        let linked = probe(tool("ldd").arg(programs.directory().join("postgres")));
         let icu = linked.split_whitespace().find(|word| word.starts_with("libicui18n"));
         Self {
-            libc: output(tool("getconf").arg("GNU_LIBC_VERSION")),
-            icu: icu.unwrap_or(if linked.is_empty() { UNKNOWN } else { "no ICU" }).into(),
+            libc: probe(tool("getconf").arg("GNU_LIBC_VERSION")),
+            icu: icu.unwrap_or("no ICU").into(),
             c_utf8: text_order::installed(programs).ok(),
         }
     }
@@ -64,9 +69,7 @@ pub fn check_replica(replica: &Path, primary: &Path, cluster: &Path) -> Result<(
         needs.as_ref().is_some_and(Requirements::uses_libc).then_some((own.libc, other.libc)),
         needs.as_ref().is_some_and(Requirements::uses_icu).then_some((own.icu, other.icu)),
     ];
-    let mut known =
-        used.into_iter().flatten().filter(|(own, other)| own != UNKNOWN && other != UNKNOWN);
-    known.find(|(own, other)| own != other).map_or(Ok(()), |(own, other)| {
+    used.into_iter().flatten().find(|(own, other)| own != other).map_or(Ok(()), |(own, other)| {
         Err(format!(
             "it sorts text with {own}, and the primary with {other}, so index scans could miss \
              rows. Hint: install the same version, and restart the primary if it has an older one"

@@ -14,7 +14,7 @@ use std::{fs, io, iter, thread};
 use serde::{Deserialize, Serialize};
 
 use super::requirements::{databases, output, query};
-use super::sort_versions::{SortVersions, UNKNOWN};
+use super::sort_versions::SortVersions;
 use crate::mounted::refusal;
 use crate::storage::Storage;
 use crate::{PostgresError, Programs, ServerPaths, State, datadir, doing, state, store};
@@ -34,20 +34,21 @@ const CODE_POINTS: &str = "A\na\n\u{e9}\n\u{378}\n\u{4e2d}\n\u{ffff}\n\u{1f600}\
 /// Lists each [`Index`] that may depend on the collations of `family`. Expressions and values
 /// with parts may compare text in any way.
 const INDEXES: &str = "
-    , keys (id, file, tablespace, partitions, collations, classes, has_expression) as (
+    , keys (id, file, tablespace, partitions, collations, classes, has_expression, owner, columns)
+    as (
         select indexrelid, relfilenode, reltablespace, '{}'::oid[],
                 indcollation::oid[] || array(select attcollation from pg_attribute
                     where attrelid = indrelid and coalesce(indexprs, indpred) is not null)
                     || array(select refobjid from pg_depend where objid = indexrelid
                         and classid = 'pg_class'::regclass
                         and refclassid = 'pg_collation'::regclass),
-                indclass::oid[], coalesce(indexprs, indpred) is not null
+                indclass::oid[], coalesce(indexprs, indpred) is not null, indrelid, indkey::int2[]
             from pg_index join pg_class on oid = indexrelid where relfilenode <> 0
         union all select partrelid, partrelid, 0, array(
                     with recursive tree (id) as (select partrelid
                         union select inhrelid from pg_inherits join tree on inhparent = id)
                     select relfilenode from tree join pg_class on oid = id),
-                partcollation::oid[], partclass::oid[], false
+                partcollation::oid[], partclass::oid[], false, partrelid, partattrs::int2[]
             from pg_partitioned_table where partstrat = 'r')
     select coalesce(json_agg(json_build_array(
         (select oid from pg_database where datname = current_database()) || '/' || id,
@@ -58,8 +59,9 @@ const INDEXES: &str = "
                 in ('jsonb', 'record', 'anyarray', 'anyrange', 'anymultirange'))))
         or (exists(select from family where id in
                 (select attcollation from pg_attribute union select rngcollation from pg_range))
-            and classes && array(select oid from pg_opclass where opcintype::regtype::text
-                in ('record', 'anyarray', 'anyrange', 'anymultirange')))";
+            and exists(select from pg_attribute join pg_type on oid = atttypid
+                where oid >= 16384 and typcategory in ('A', 'C', 'R') and (attrelid = keys.id
+                    or attrelid = owner and (has_expression or attnum = any(columns)))))";
 
 /// Lists all file numbers of the databases that admit no connection.
 const CLOSED_FILES: &str = "
@@ -290,7 +292,7 @@ pub(crate) fn prepare(
         let stored = datadir::read(storage, family.record_file())?;
         // `check` creates a missing record, and reports a damaged one.
         if let Ok(record) = serde_json::from_str::<OrderRecord>(&stored)
-            && ![&*record.order, UNKNOWN].contains(&order)
+            && record.order != order
             && !record.is_unlisted
         {
             OrderRecord { is_unlisted: true, ..record }.save(family, programs, &places.files)?;
@@ -369,15 +371,12 @@ fn update(
     let stored = datadir::read(storage, family.record_file())?;
     if stored.is_empty() {
         let record = OrderRecord::new(order);
-        if order != UNKNOWN {
-            record.save(family, programs, &places.files)?;
-        }
-        return Ok(record);
+        return record.save(family, programs, &places.files).map(|()| record);
     }
     let mut record: OrderRecord =
         serde_json::from_str(&stored).map_err(|error| failure(error.into()))?;
     // During an import, more indexes with the source's order will arrive.
-    if !record.is_unlisted || order == UNKNOWN || state::is_importing(&places.sockets) {
+    if !record.is_unlisted || state::is_importing(&places.sockets) {
         return Ok(record);
     }
     for _ in 0..ATTEMPTS {
