@@ -53,8 +53,19 @@ impl ArchivedPoint {
         repository: Arc<Repository>,
         target: Option<&RestoreTarget>,
     ) -> Result<Self> {
-        let mut outline = Outline::load(Arc::clone(&repository))?;
-        let point = match target {
+        let mut outline = Outline::load(repository)?;
+        let point = Self::choose(&mut outline, target).inspect_err(|error| {
+            error.downcast_ref().into_iter().for_each(|error| outline.report_shared_damage(error));
+        })?;
+        Ok(Self { settings: settings.clone(), outline, point })
+    }
+
+    fn choose(
+        outline: &mut Outline,
+        target: Option<&RestoreTarget>,
+    ) -> Result<catalog::RestorePoint> {
+        let repository = Arc::clone(outline.repository());
+        Ok(match target {
             None => outline
                 .latest()
                 .inspect_err(|error| repository.report_damage(outline.catalog(), error))?,
@@ -72,8 +83,7 @@ impl ArchivedPoint {
                 }
                 point
             }
-        };
-        Ok(Self { settings: settings.clone(), outline, point })
+        })
     }
 
     /// Finds the restore point at `lsn` again, which a lease has kept.

@@ -83,7 +83,7 @@ impl Undo {
             Ok(()) | Err(BackupError::NoPoint(_)) => Ok(self),
             Err(error) if error.is_loss() => Err(format!(
                 "the backtrack could not be undone: {error}. Hint: a new full copy starts within \
-                 ten seconds. Retry after it, or add `--no-undo`"
+                 ten seconds, or with the next write. Retry after it, or add `--no-undo`"
             )
             .into()),
             Err(error @ BackupError::Interrupted) => Err(error.into()),

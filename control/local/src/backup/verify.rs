@@ -103,7 +103,8 @@ fn check_layers(
     let point = archived.point;
     let end = archived.outline.catalog().layers().last().map(|layer| layer.to);
     let chain = archived.outline.chain(point.point)?;
-    let complete = all_layers.then(|| archived.outline.audit()).transpose()?;
+    let complete = all_layers.then(|| archived.outline.audit()).transpose();
+    let complete = complete.inspect_err(|error| archived.outline.report_shared_damage(error))?;
     let repository = archived.repository();
     let catalog = complete.as_ref().unwrap_or(archived.outline.catalog());
     let needed: HashSet<u64> = chain.iter().map(|layer| layer.id).collect();
