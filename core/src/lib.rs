@@ -42,6 +42,8 @@ pub mod global;
 pub mod hold;
 pub mod id;
 pub mod image;
+#[doc(hidden)]
+pub mod internal;
 pub mod list;
 mod log;
 pub mod lsn;
@@ -59,5 +61,7 @@ pub mod region;
 pub mod relay;
 pub mod rules;
 pub mod segment;
+#[doc(hidden)]
+mod split;
 pub mod truncation;
 pub mod writer;

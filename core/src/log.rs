@@ -10,6 +10,7 @@ use crate::pages::Pages;
 use crate::record::Record;
 use crate::records::Records;
 use crate::rules::{Bug, Rules};
+use crate::split::anchors;
 use crate::truncation::TruncationRange;
 
 /// The durable records of one segment, by LSN, and the end of the unbroken backlink chain.
@@ -144,6 +145,26 @@ impl Log {
             self.scl = anchor;
             self.extend_chain();
         }
+    }
+
+    /// Forgets the records at or below `point`, except their [`anchors`].
+    pub(crate) fn release(&mut self, point: Lsn) {
+        let kept = anchors(self.records.up_to(point));
+        self.records.retain(|record| {
+            let is_kept = record.lsn > point || kept.contains(&record.lsn);
+            if !is_kept {
+                self.pages.remove(record.page, record.lsn);
+            }
+            is_kept
+        });
+        self.records.shrink();
+    }
+
+    /// Replaces the records by ascending ones that differ only at or below the base.
+    pub(crate) fn replace(&mut self, records: Vec<Record>) {
+        self.pages = Pages::default();
+        records.iter().for_each(|record| self.pages.insert(record.page, record.lsn));
+        self.records = records.into();
     }
 
     pub(crate) const fn base(&self) -> Lsn {

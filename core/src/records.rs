@@ -133,6 +133,12 @@ impl Records {
         self.newer.retain(is_kept);
     }
 
+    /// Frees unused memory, but leaves room to grow.
+    pub(crate) fn shrink(&mut self) {
+        self.older.extend(core::mem::take(&mut self.newer));
+        self.older.shrink_to(self.older.len().saturating_mul(2));
+    }
+
     fn range(&self, range: Range<usize>) -> impl DoubleEndedIterator<Item = &Record> + Clone {
         let within = self.older.len();
         let older = self.older.get(range.start.min(within)..range.end.min(within));

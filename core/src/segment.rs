@@ -20,6 +20,7 @@ mod fence;
 mod gossip;
 mod locate;
 mod read;
+mod released;
 
 /// One replica of a protection group's log. Its states, in terms of epochs:
 ///
@@ -209,6 +210,7 @@ impl<R: Rules> Segment<R> {
         }
         if self.durable.history.epoch() != epoch {
             self.floor = GarbageFloor::ZERO;
+            self.hydration.take_if(|it| self.durable.history.lowered(it.base, epoch) < it.base);
         }
         if self.hydration.is_some_and(|hydration| hydration.base <= self.durable.scl().lsn()) {
             self.hydration = None;

@@ -12,6 +12,7 @@ mod reader;
 mod refusals;
 mod regions;
 mod robustness;
+mod split;
 mod strict;
 mod support;
 mod truncation;

@@ -60,7 +60,11 @@ impl<R: Rules> Segment<R> {
         if pulled.base <= scl {
             return (self.hydration, Lsn::ZERO);
         }
-        let resumes = |known: Hydration| known.base <= pulled.base && pulled.after <= known.through;
+        let resumes = |known: Hydration| {
+            // A backtrack below the base revives versions that the partial copy has skipped.
+            let kept = pulled.history.lowered(known.base, self.durable.history.epoch());
+            known.base <= pulled.base.min(kept) && pulled.after <= known.through
+        };
         if pulled.after > scl && !self.hydration.is_some_and(resumes) {
             // A response to an outdated request.
             return (self.hydration, Lsn::ZERO);

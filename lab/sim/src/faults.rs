@@ -2,7 +2,7 @@
 //!
 //! A segment's log runs on an in-memory disk. All code above
 //! [`quorate_runtime::env::real::Directory`] is a storage node's own, including its threads and its
-//! database. The disk records every change, so each state that a power loss could leave can be
+//! page store. The disk records every change, so each state that a power loss could leave can be
 //! reconstructed and started. It can also inject every kind of disk fault at every call site that
 //! accesses it.
 
@@ -16,7 +16,7 @@ use self::trials::Trials;
 mod bytes;
 mod checker;
 mod crash;
-mod database;
+mod directory;
 mod disk;
 mod kind;
 mod model;
@@ -144,6 +144,8 @@ pub fn run(options: &Options) -> Result<Findings, Failure> {
     }
 }
 
+#[cfg(test)]
+mod conversion_tests;
 #[cfg(test)]
 mod full_disk_tests;
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 mod durability;
 mod hosting;
+mod staged;
 
 pub use durability::{Finding, Replayed, SegmentRow, replay};
 pub use hosting::{Hosted, HostingError, host};

@@ -18,8 +18,10 @@ use quorate_runtime::clock::Timestamp;
 use quorate_runtime::env::{
     Environment, Event, LogFile, LogFileError, MarkerPolicy, Stream, Token, Waker,
 };
+use quorate_runtime::internal::split_log::SplitLog;
 use quorate_runtime::recording::Line;
 use quorate_store::format::Marker;
+use quorate_store::internal::{self, MemoryFiles, OpenStore, PageStore, Root, Staged, StoreFile};
 use quorate_store::store::{Snapshot, StoreError, Stored};
 use quorate_wire::identity::PeerIdentity;
 
@@ -125,7 +127,10 @@ impl Environment for SimulatedEnvironment {
         let length = length.ok_or(LogFileError::Locked)?;
         let (process, machine) = (self.process, self.machine);
         let notes = self.world.borrow().notes(machine);
-        Ok(SimulatedLog { world: Rc::clone(&self.world), process, machine, length, notes })
+        let files = self.world.borrow_mut().disk(machine).and_then(|disk| disk.store());
+        let store =
+            SimulatedStore { files: files.unwrap_or_default(), ..SimulatedStore::default() };
+        Ok(SimulatedLog { world: Rc::clone(&self.world), process, machine, length, notes, store })
     }
 
     fn keep(&mut self, directory: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
@@ -222,6 +227,39 @@ pub(crate) struct SimulatedLog {
     machine: usize,
     length: u64,
     notes: Vec<Marker>,
+    store: SimulatedStore,
+}
+
+#[derive(Debug, Default)]
+struct SimulatedStore {
+    files: Rc<MemoryFiles>,
+    salt: u64,
+    open: OpenStore,
+    /// The root of the checkpoint in progress.
+    next: Option<Root>,
+    staged: RefCell<Staged>,
+}
+
+impl SimulatedStore {
+    fn adopt(&mut self, root: Root) {
+        let needed = root.files();
+        self.files.0.borrow_mut().retain(|file, _| needed.contains(file));
+        self.open = OpenStore::new(root);
+    }
+}
+
+impl SplitLog for SimulatedStore {
+    fn store(&self) -> PageStore<'_> {
+        self.open.on(&*self.files)
+    }
+
+    fn resident(&self) -> Result<Option<Stored>, StoreError> {
+        Ok(internal::load(&*self.files, self.salt)?.1)
+    }
+
+    fn stage(&self, staged: Staged) {
+        self.staged.replace(staged);
+    }
 }
 
 impl LogFile for SimulatedLog {
@@ -242,16 +280,28 @@ impl LogFile for SimulatedLog {
         true
     }
 
-    fn open_store(&mut self, _salt: u64) -> Result<(), StoreError> {
+    fn open_store(&mut self, salt: u64) -> Result<(), StoreError> {
+        let files = &*self.store.files;
+        files.0.borrow_mut().entry(StoreFile::Checkpoint).or_insert(internal::blank(salt)?);
+        let (root, stored) = internal::load(files, salt)?;
+        if stored.is_some() {
+            self.world.borrow_mut().trace.fire(Fault::Restored);
+        }
+        self.store.salt = salt;
+        self.store.adopt(root);
         Ok(())
     }
 
+    fn as_split(&self) -> Option<&dyn SplitLog> {
+        Some(&self.store)
+    }
+
     fn stored(&self) -> Result<Option<Stored>, StoreError> {
-        self.world.borrow_mut().stored(self.machine)
+        self.store.whole()
     }
 
     fn read_stored(&self, lsn: Lsn) -> Result<Option<Vec<u8>>, StoreError> {
-        self.world.borrow().read_stored(self.machine, lsn)
+        self.store.image(lsn)
     }
 
     fn holds(&mut self, _kept: u64, _at: u64) -> bool {
@@ -259,10 +309,14 @@ impl LogFile for SimulatedLog {
     }
 
     fn checkpoint(&mut self, snapshot: Snapshot) {
-        self.world.borrow_mut().checkpoint(self.process, self.machine, &snapshot);
+        let input = (self.store.open.root(), &snapshot, &self.store.staged.take());
+        self.store.next = self.world.borrow_mut().checkpoint(self.process, self.machine, input);
     }
 
     fn trim(&mut self, kept: u64) {
+        if let Some(root) = self.store.next.take() {
+            self.store.adopt(root);
+        }
         self.world.borrow_mut().trim(self.machine, kept);
     }
 

@@ -1,12 +1,14 @@
 //! Controls how glibc's allocator treats freed memory. It has no effect on other allocators.
 
-use quorate_wire::wire::PAYLOAD_BYTES_MAX;
-
-/// Makes the allocator reuse the memory of large frames. During a repair, mapping and zeroing it
-/// for every frame costs more than TLS. glibc retains twice the size of the largest block that has
-/// been freed (mallopt(3), `M_MMAP_THRESHOLD`).
+/// Makes the allocator reuse the memory of gossip frames, which have up to 2 MiB. During a repair,
+/// mapping and zeroing it for every frame costs more than TLS. The thresholds are fixed: by default
+/// they grow with the arrays of a checkpoint, until each arena keeps up to 64 MiB (mallopt(3)).
 pub fn keep_freed_memory() {
-    drop(std::hint::black_box(Vec::<u8>::with_capacity(PAYLOAD_BYTES_MAX)));
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    {
+        glibc::mallopt(glibc::M_MMAP_THRESHOLD, 3 << 20);
+        glibc::mallopt(glibc::M_TRIM_THRESHOLD, 8 << 20);
+    }
 }
 
 /// Returns free memory to the system (`malloc_trim(3)`). Each thread has an arena that retains its

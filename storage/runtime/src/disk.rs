@@ -200,7 +200,7 @@ impl<L: LogFile> SegmentLog<L> {
         file: L,
         expected: &LogIdentity,
     ) -> Result<(Self, SegmentImage, Replay), OpenError> {
-        Self::try_open(file, expected).map_err(|(error, _)| error)
+        Self::try_open(file, expected).map_err(|(error, _)| error).and_then(Self::with_all_records)
     }
 
     /// Like [`SegmentLog::open`], but replaces a log whose durable bytes are damaged.
@@ -215,11 +215,28 @@ impl<L: LogFile> SegmentLog<L> {
         file: L,
         expected: &LogIdentity,
     ) -> Result<(Self, SegmentImage, Replay), OpenError> {
+        Self::open_split(file, expected).and_then(Self::with_all_records)
+    }
+
+    fn with_all_records(
+        (log, image, replay): (Self, SegmentImage, Replay),
+    ) -> Result<(Self, SegmentImage, Replay), OpenError> {
+        let image = log.split(&image).whole()?;
+        Ok((log, image, replay))
+    }
+
+    /// Like [`SegmentLog::open_or_replace`], but leaves the released records in the page store.
+    #[doc(hidden)]
+    pub fn open_split(
+        file: L,
+        expected: &LogIdentity,
+    ) -> Result<(Self, SegmentImage, Replay), OpenError> {
         match Self::try_open(file, expected) {
             Ok(opened) => Ok(opened),
             Err((OpenError::Corrupt(damage), mut file)) if damage.reason.is_of_the_disk() => {
                 let aside = replace(&mut file, &damage)?;
-                let (log, image, replay) = Self::open(file, expected)?;
+                let (log, image, replay) =
+                    Self::try_open(file, expected).map_err(|(error, _)| error)?;
                 let replaced = Some(Box::new(Replaced { damage: *damage, aside }));
                 Ok((log, image, Replay { replaced, ..replay }))
             }
@@ -345,8 +362,8 @@ impl<L: LogFile> SegmentLog<L> {
     /// Starts a checkpoint of `image`, the segment's durable state, from which the next startup
     /// resumes. No other checkpoint may be in progress.
     ///
-    /// Payloads of records at or below the base are copied out of the log, except those in its last
-    /// `recent` bytes: many of these are superseded before a copy would be needed.
+    /// Payloads of records at or below the base are copied out of the log, although a
+    /// [`LogFile`] may leave those in its last `recent` bytes.
     pub fn checkpoint(&mut self, image: &SegmentImage, recent: u64) {
         assert!(!self.is_checkpointing);
         self.is_checkpointing = true;

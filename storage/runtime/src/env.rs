@@ -19,6 +19,7 @@ use quorate_store::store::{Checkpointed, Snapshot, StoreError, Stored};
 use quorate_wire::identity::PeerIdentity;
 
 use crate::clock::Timestamp;
+use crate::internal::split_log::SplitLog;
 use crate::recording::Line;
 
 pub mod real;
@@ -153,8 +154,7 @@ pub trait LogFile {
         true
     }
 
-    /// Opens the page store of the log with this salt. Creates it if there is none and the log has
-    /// never been trimmed.
+    /// Opens the page store of the log with this salt. Creates it if the log is new.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -185,7 +185,7 @@ pub trait LogFile {
     /// that part.
     fn trim(&mut self, kept: u64);
 
-    /// Drops all cached data of the log and the page store, so that reads reach the disk.
+    /// Starts a scrub pass, whose reads must reach the disk.
     ///
     /// Returns whether the files that a restart needs for `durable` bytes exist with their full
     /// lengths. No checkpoint may be in progress.
@@ -246,6 +246,12 @@ pub trait LogFile {
     /// Starts to make the submitted frames durable, and returns the result if it is already known.
     /// An event loop calls this before it waits for events.
     fn commit(&mut self) -> Option<Event>;
+
+    /// Without this, the segment keeps all its records in memory.
+    #[doc(hidden)]
+    fn as_split(&self) -> Option<&dyn SplitLog> {
+        None
+    }
 }
 
 /// When a durability marker is also written to a slot at the end of the file.

@@ -15,9 +15,10 @@ use quorate_runtime::clock::Timestamp;
 use quorate_runtime::connection::Connection;
 use quorate_runtime::disk::Replay;
 use quorate_runtime::env::{Environment, Event, Token, is_full};
+use quorate_runtime::internal::prefetch::Prefetch;
 use quorate_runtime::link::Link;
 use quorate_runtime::recording::Line;
-use quorate_wire::wire::{self, Envelope, HelloRefusal, Status};
+use quorate_wire::wire::{self, Envelope, Frame, HelloRefusal, Status};
 
 use crate::config::NodeConfig;
 use crate::gossip::Gossip;
@@ -30,17 +31,20 @@ mod inbound;
 mod maintenance;
 mod opening;
 mod peers;
+mod reading;
 mod receiving;
 mod removal;
 mod scrubbing;
 mod shedding;
+mod throttle;
 
 use arrivals::Arrivals;
 pub use error::NodeError;
 use inbound::{CallerRole, HANDSHAKE_TIMEOUT, InboundConnection, is_paused, obeys, waits_for_disk};
-use maintenance::{COLLECT_LSNS, MARK_AFTER};
+use maintenance::{COLLECT_LSNS, MARK_AFTER, checkpoint_every};
 use scrubbing::Scrubbing;
 use shedding::Shedding;
+use throttle::Throttle;
 
 /// The maximum number of inbound connections.
 const CALLERS_MAX: usize = 64;
@@ -81,6 +85,7 @@ pub struct Node<E: Environment, R: Rules = Sound> {
     /// The earliest time for the next low-memory warning.
     warn_at: Timestamp,
     shedding: Shedding,
+    throttle: Throttle,
     gossip: Gossip,
     /// No pull is sent until this many writes are durable: it would fetch the last response again.
     gossip_after: u64,
@@ -112,6 +117,12 @@ pub struct Node<E: Environment, R: Rules = Sound> {
     /// Links that may have something to read.
     busy_links: BTreeSet<Position>,
     outgoing: Vec<Outgoing>,
+    /// Requests that wait for the disk.
+    deferred: Vec<(Prefetch, reading::Request)>,
+    /// A gossip response that waits for a checkpoint, and its sender.
+    held: Option<(Position, Frame)>,
+    /// When to make a checkpoint next, however little it frees.
+    checkpoint_at: Timestamp,
 }
 
 impl<E: Environment> Node<E> {
@@ -166,10 +177,11 @@ impl<E: Environment, R: Rules> Node<E, R> {
             further,
             keep_at: None,
             unkept: BTreeSet::new(),
-            scrubbing: Scrubbing::new(config.scrub_period, config.position, now),
+            scrubbing: Scrubbing::new(&mut env, &config),
             share,
             warn_at: now,
             shedding: Shedding::default(),
+            throttle: Throttle::default(),
             gossip: Gossip::new(now),
             gossip_after: 0,
             marked: 0,
@@ -188,6 +200,9 @@ impl<E: Environment, R: Rules> Node<E, R> {
             busy: BTreeSet::new(),
             busy_links: BTreeSet::new(),
             outgoing: Vec::new(),
+            deferred: Vec::new(),
+            held: None,
+            checkpoint_at: now.after(checkpoint_every(0)),
         };
         if !is_kept {
             node.keep_soon();
@@ -215,7 +230,9 @@ impl<E: Environment, R: Rules> Node<E, R> {
     pub fn turn(&mut self) -> Result<(), NodeError> {
         self.tick()?;
         self.flush();
-        if let Some(event) = self.host.commit() {
+        if self.throttle.admits(self.host.checkpoint_backlog(), self.env.now())
+            && let Some(event) = self.host.commit()
+        {
             self.take_event(event)?;
             self.flush();
         }
@@ -228,6 +245,7 @@ impl<E: Environment, R: Rules> Node<E, R> {
         if self.is_accepting {
             self.accept();
         }
+        self.answer_deferred()?;
         self.serve_links()?;
         self.serve_callers()
     }
@@ -245,6 +263,7 @@ impl<E: Environment, R: Rules> Node<E, R> {
             }
             Event::Checkpointed(checkpoint) => {
                 self.host.checkpointed(checkpoint);
+                self.host.release();
                 self.scrubbing.is_closing = false;
                 Ok(())
             }
@@ -368,7 +387,10 @@ impl<E: Environment, R: Rules> Node<E, R> {
         self.collect(now)?;
         self.keep_book(now)?;
         self.scrub(now)?;
-        self.checkpoint();
+        // Both the end and the start of a checkpoint can make room for the response.
+        self.retry_held(now)?;
+        self.checkpoint(now);
+        self.retry_held(now)?;
         self.account(now);
         self.unstick(now)?;
 
@@ -383,6 +405,7 @@ impl<E: Environment, R: Rules> Node<E, R> {
         }
         if (self.host.settled() >= self.gossip_after || self.host.can_ask_ahead())
             && !self.shedding.is_yielding()
+            && self.held.is_none()
             && let Some(peer) = self.gossip.choose(now)
         {
             let pulled = self.host.pull(peer, &mut self.outgoing);
@@ -411,7 +434,10 @@ impl<E: Environment, R: Rules> Node<E, R> {
         let is_waiting = |token: &Token| {
             self.callers.get(token).is_some_and(|caller| !is_paused(&self.host, caller))
         };
-        if self.is_accepting || self.busy.iter().any(is_waiting) {
+        if self.is_accepting
+            || self.busy.iter().any(is_waiting)
+            || self.deferred.iter().any(|it| self.can_answer(it))
+        {
             return now;
         }
         let links = self.links.values().filter_map(Link::deadline);
@@ -421,7 +447,7 @@ impl<E: Environment, R: Rules> Node<E, R> {
             .filter(|caller| matches!(caller.role, CallerRole::Unknown))
             .map(|caller| caller.since.after(HANDSHAKE_TIMEOUT));
         let mark = self.is_mark_due().then(|| self.wrote.1.after(MARK_AFTER));
-        let due = links.chain(greetings).chain(mark).chain(self.keep_at);
+        let due = links.chain(greetings).chain(mark).chain(self.keep_at).chain(self.throttle.until);
         due.fold(self.gossip.deadline(now).min(self.scrubbing.scrubber.deadline()), Timestamp::min)
     }
 

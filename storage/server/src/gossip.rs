@@ -85,6 +85,11 @@ impl Gossip {
         Some(peer)
     }
 
+    /// Extends the timeout of the pull whose response the segment is holding back.
+    pub(crate) fn restart_timeout(&mut self, now: Timestamp) {
+        self.asked = self.asked.map(|(peer, _)| (peer, now.after(PULL_TIMEOUT)));
+    }
+
     /// Handles a response from `peer`, which may have more records.
     pub(crate) fn answered(&mut self, peer: Position, has_more: bool) {
         if self.asked.is_some_and(|(asked, _)| asked == peer) {

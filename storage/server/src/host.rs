@@ -16,7 +16,7 @@ use quorate_runtime::disk::{ReadError, SegmentLog};
 use quorate_runtime::env::{Event, LogFile};
 use quorate_runtime::recording::{Entry, Name};
 use quorate_store::format::LogIdentity;
-use quorate_store::store::Checkpointed;
+use quorate_store::store::{Checkpointed, StoreError};
 use quorate_wire::error::WireError;
 use quorate_wire::memory::Memory;
 use quorate_wire::payload::{Deltas, Parcel, delta};
@@ -26,12 +26,12 @@ use quorate_wire::wire::{self, Envelope, Status, WriterLiveness};
 
 mod payloads;
 mod shedding;
+mod split;
 
-/// Payloads from this many recent checkpoint intervals are not copied to the page store, so a page
-/// that is overwritten within that time is written only once. The log is longer by that much.
+/// A log file may leave the payloads of this many recent checkpoint intervals in the log.
 const RECENT_CHECKPOINTS: u64 = 2;
 
-/// A checkpoint copies and compares all records, so its interval doubles at this many records, and
+/// A checkpoint saves all records in memory, so its interval doubles at this many records, and
 /// again at twice as many. A longer interval would delay a restart, which replays it.
 const CHECKPOINT_RECORDS: u64 = 1 << 17;
 
@@ -47,6 +47,11 @@ pub enum HostError {
     /// It produced a message or a write that exceeds the maximum frame size.
     #[error("cannot encode a message or a log write of the segment: {0}")]
     Wire(#[from] WireError),
+}
+
+/// Returns the error of a segment whose page store cannot be read.
+pub(crate) const fn unreadable(error: StoreError) -> HostError {
+    HostError::Read(ReadError::Store(error))
 }
 
 /// A frame that a segment needs to send.
@@ -94,12 +99,17 @@ pub struct SegmentHost<L, R: Rules = Sound> {
     is_full: bool,
     /// The number of records dropped from memory that a restart would still load.
     forgotten: u64,
+    /// The number of records written since the last checkpoint started.
+    added: u64,
     /// The latest memory usage of the whole node.
     memory: Memory,
     /// Requested records whose payloads are unreadable, with the reason.
     missed: Vec<(Record, ReadError)>,
     /// The segment's name in a recording, and the steps not yet recorded.
     recorded: Option<(Name, Vec<Entry>)>,
+    staging: split::Staging,
+    /// Whether responses have only the headers of records.
+    pub(crate) omits_payloads: bool,
 }
 
 /// When memory is short, a checkpoint is forced only if it frees at least this many payload
@@ -125,9 +135,12 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
             effects: Vec::new(),
             is_full: false,
             forgotten: 0,
+            added: 0,
             memory: Memory::default(),
             missed: Vec::new(),
             recorded: None,
+            staging: split::Staging::default(),
+            omits_payloads: false,
         }
     }
 
@@ -180,6 +193,12 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
             }
             return Ok(());
         }
+        if self.may_stage(&payloads)
+            && let ToSegment::Pulled(pulled) = message
+        {
+            self.stage(from, pulled, &payloads);
+            return self.carry_out(&payloads, outgoing);
+        }
         self.step(SegmentInput::Receive { from, message }, &payloads, outgoing)
     }
 
@@ -190,11 +209,13 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
         records.iter().all(|record| {
             let Some(Parcel::Delta(delta)) = payloads.get(record.lsn) else { return true };
             let Some(base) = delta::base(delta) else { return false };
-            base == Lsn::ZERO
+            // A delta builds on the previous version of its page, which the base includes.
+            base <= self.segment.durable().base()
                 || held.get(record.lsn).is_some()
                 || held.get(base).is_some()
                 || payloads.get(base).is_some()
                 || self.log.is_waiting(base)
+                || self.has_staged(base, record.page)
         })
     }
 
@@ -222,7 +243,7 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
         self.is_full = false;
         self.log.settle(through);
         while let Some((_, id)) = self.writes.pop_front_if(|(number, _)| *number <= through) {
-            self.give(SegmentInput::Durable(id));
+            self.give(SegmentInput::Durable(id))?;
         }
         self.log.note(self.segment.durable());
         keep_last_acks(&mut self.effects);
@@ -245,7 +266,8 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
     pub(crate) fn needs(&self) -> u64 {
         let records =
             self.segment.durable().records().len().saturating_add(self.log.waiting().count());
-        Memory::of_segment(records as u64, self.log.places())
+        let index = self.log.store().map_or(0, |store| store.root().memory_bytes());
+        Memory::of_segment(records as u64, self.log.places()).saturating_add(index)
     }
 
     /// Updates the memory usage of the whole node.
@@ -293,10 +315,11 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
         let spare = self.log.places().saturating_sub(records);
         let is_tight = since > 0 && spare >= self.memory.room().saturating_mul(2).max(PLACES_MIN);
         let interval = every.saturating_mul(1 << (records / CHECKPOINT_RECORDS).min(2));
-        let is_due = is_owed || is_tight || self.log.is_checkpoint_due(interval);
+        let is_due =
+            is_owed || is_tight || self.has_much_to_store() || self.log.is_checkpoint_due(interval);
         if is_due {
             let recent = if is_tight { 0 } else { every.saturating_mul(RECENT_CHECKPOINTS) };
-            self.log.checkpoint(self.segment.durable(), recent);
+            self.start_checkpoint(recent);
         }
         is_due
     }
@@ -304,6 +327,7 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
     /// Handles the report that a checkpoint has failed without changing anything.
     pub fn abandon_checkpoint(&mut self) {
         self.log.abandon_checkpoint();
+        self.stop_staging();
     }
 
     /// Handles the report that a checkpoint is durable.
@@ -318,17 +342,33 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
         payloads: &Payloads<'_>,
         outgoing: &mut Vec<Outgoing>,
     ) -> Result<(), HostError> {
-        self.give(input);
+        self.give(input)?;
         self.carry_out(payloads, outgoing)
     }
 
-    fn give(&mut self, input: SegmentInput) {
-        let Some((name, steps)) = &mut self.recorded else {
-            return self.segment.step(input, &mut self.effects);
-        };
-        let before = self.effects.len();
-        self.segment.step(input.clone(), &mut self.effects);
-        steps.push(Entry::stepped(*name, input, self.effects.split_at(before).1));
+    fn give(&mut self, input: SegmentInput) -> Result<(), HostError> {
+        let (before, copy) = (self.effects.len(), self.for_recording(|| input.clone()));
+        self.segment.step_split(input, self.log.store(), &mut self.effects).map_err(unreadable)?;
+        self.record_step(copy, before);
+        Ok(())
+    }
+
+    /// Returns an input as it is recorded, if it is. A replay does not learn of failed checkpoints,
+    /// so a gossip response has a base only if it completes a transfer, and then from any progress.
+    fn for_recording(&self, input: impl FnOnce() -> SegmentInput) -> Option<SegmentInput> {
+        let mut input = self.recorded.is_some().then(input)?;
+        if let SegmentInput::Receive { message: ToSegment::Pulled(pulled), .. } = &mut input {
+            let base = if self.segment.ends_transfer(pulled) { pulled.base } else { Lsn::ZERO };
+            (pulled.base, pulled.after) = (base, Lsn::ZERO);
+        }
+        Some(input)
+    }
+
+    /// Records the step for `input`, whose effects begin at `first`.
+    fn record_step(&mut self, input: Option<SegmentInput>, first: usize) {
+        if let (Some((name, steps)), Some(input)) = (&mut self.recorded, input) {
+            steps.push(Entry::stepped(*name, input, self.effects.split_at(first).1));
+        }
     }
 
     fn carry_out(
@@ -408,6 +448,7 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
             write.records.iter().map(payload).collect::<Result<_, ReadError>>()?;
         let number = self.log.append(write, &parcels)?;
         self.memory.take(write.records.len());
+        self.added = self.added.saturating_add(write.records.len() as u64);
         self.writes.push_back((number, id));
         Ok(())
     }
@@ -431,7 +472,7 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
             history_ranges: durable.history().ranges().len() as u64,
             base: durable.base(),
             floor: self.segment.floor(),
-            records: durable.records().len() as u64,
+            records: self.record_count(),
             log_bytes: self.log.bytes(),
             writes: self.log.settled(),
             waiting_bytes: self.log.waiting_bytes(),

@@ -22,6 +22,7 @@ use quorate_runtime::connection::HELLO_BYTES_MAX;
 use quorate_runtime::disk::Replay;
 use quorate_runtime::env::real::{RealEnvironment, RealListener, RealStream};
 use quorate_runtime::env::{Environment, Event, Stream, Token};
+use quorate_runtime::internal::open_files::{self, STORAGE_FILES};
 use quorate_wire::config::{FIRST, further};
 use quorate_wire::permission;
 use quorate_wire::wire::{self, Decoded, Envelope, Hello, Role, Status};
@@ -46,6 +47,9 @@ const HANDSHAKES_MAX: usize = 256;
 /// The maximum number of connections accepted per loop iteration.
 const ACCEPTS_PER_TURN: usize = 64;
 
+/// The pause after a connection could not be accepted.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
+
 /// A segment that has started.
 #[derive(Debug)]
 pub struct Started {
@@ -65,8 +69,8 @@ pub struct NodeProcess<R: Rules = Sound> {
     config: NodeConfig,
     listener: RealListener,
     listener_token: Token,
-    /// Whether a connection may be waiting to be accepted.
-    is_accepting: bool,
+    /// When to accept next, if a connection may be waiting.
+    accept_at: Option<Timestamp>,
     /// The connections with a pending handshake, and when each was accepted.
     greetings: BTreeMap<Token, (RealStream, Timestamp)>,
     segments: Segments,
@@ -84,6 +88,7 @@ impl<R: Rules + Send + 'static> NodeProcess<R> {
     ) -> Result<(Self, Vec<Started>), NodeError> {
         config.check()?;
         allocator::keep_freed_memory();
+        open_files::raise_limit(STORAGE_FILES);
         let mut founded = SegmentManifest::load(&mut env, &config.directory)?;
         let mut configs = vec![config.clone()];
         configs.extend(segments::restarted(&mut env, &config, &mut founded)?);
@@ -105,17 +110,9 @@ impl<R: Rules + Send + 'static> NodeProcess<R> {
         let address = config.listen;
         let (listener_token, listener) =
             env.listen(address).map_err(|error| NodeError::Listen { address, error })?;
-        let (is_accepting, greetings) = (false, BTreeMap::new());
-        let node = Self {
-            env,
-            rules,
-            config,
-            listener,
-            listener_token,
-            is_accepting,
-            greetings,
-            segments,
-        };
+        let (accept_at, greetings) = (None, BTreeMap::new());
+        let node =
+            Self { env, rules, config, listener, listener_token, accept_at, greetings, segments };
         Ok((node, started))
     }
 
@@ -135,13 +132,13 @@ impl<R: Rules + Send + 'static> NodeProcess<R> {
         let now = self.env.now();
         self.greetings.retain(|_, (_, since)| now.since(*since) < HANDSHAKE_TIMEOUT);
         let oldest = self.greetings.values().map(|(_, since)| since.after(HANDSHAKE_TIMEOUT)).min();
-        let deadline = if self.is_accepting { Some(now) } else { oldest };
+        let deadline = oldest.into_iter().chain(self.accept_at).min();
         let mut events = Vec::new();
         self.env.wait(deadline, &mut events)?;
         for event in events {
             match event {
                 Event::Ready { token, .. } if token == self.listener_token => {
-                    self.is_accepting = true;
+                    self.accept_at.get_or_insert(now);
                 }
                 Event::Ready { token, .. } => self.look_at(token)?,
                 // There is no log here; a segment's thread wakes this one when it ends.
@@ -154,7 +151,7 @@ impl<R: Rules + Send + 'static> NodeProcess<R> {
                 | Event::Woken => {}
             }
         }
-        if self.is_accepting {
+        if self.accept_at.is_some_and(|at| at <= self.env.now()) {
             self.accept();
         }
         self.segments.check(&self.env)
@@ -170,11 +167,14 @@ impl<R: Rules + Send + 'static> NodeProcess<R> {
                     self.greetings.insert(token, (stream, self.env.now()));
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    self.is_accepting = false;
+                    self.accept_at = None;
                     return;
                 }
-                // The error concerns one connection, whose peer will retry. Others may be waiting.
-                Err(_) => {}
+                // Without a free descriptor, the next attempt would fail too.
+                Err(_) => {
+                    self.accept_at = Some(self.env.now().after(ACCEPT_PAUSE));
+                    return;
+                }
             }
         }
     }

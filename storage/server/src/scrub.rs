@@ -11,13 +11,13 @@ use std::time::Duration;
 use quorate_core::id::{PageId, Position, SegmentSet};
 use quorate_core::lsn::Lsn;
 use quorate_core::record::Record;
-use quorate_core::records::Records;
 use quorate_runtime::clock::Timestamp;
 
 /// The number of payloads read per step, during which the segment serves no requests.
-const STEP_RECORDS: usize = 16;
+pub(crate) const STEP_RECORDS: usize = 16;
 
-/// The longest pause between steps, and the pause of an urgent pass.
+/// The longest pause between steps, and the pause of an urgent pass. The segments of a node share
+/// these rates.
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 
@@ -44,6 +44,8 @@ pub(crate) struct Scrubber {
     /// Until when the next pass is postponed; no wake-up is needed earlier.
     postponed: Timestamp,
     pass: Option<Pass>,
+    /// Where the first pass continues one that a restart has interrupted.
+    pub(crate) resumed: Lsn,
     /// Whether the next pass is urgent.
     is_urgent: bool,
     damaged: BTreeMap<Lsn, Damaged>,
@@ -86,7 +88,8 @@ impl Damaged {
 #[derive(Debug, Eq, PartialEq)]
 pub(crate) enum Step {
     Begin,
-    Read(Vec<Record>),
+    /// Verify the next records above this LSN, and report that with [`Scrubber::advance`].
+    Read(Lsn),
     End,
 }
 
@@ -101,6 +104,7 @@ impl Scrubber {
             next,
             postponed: now,
             pass: None,
+            resumed: Lsn::ZERO,
             is_urgent: false,
             damaged: BTreeMap::new(),
             ask_at: None,
@@ -113,44 +117,52 @@ impl Scrubber {
         self.ask_again(now);
     }
 
-    /// Returns the next step, if one is due, for a segment that holds `records`. A new pass starts
-    /// only if `may_begin`.
+    /// Returns the next step, if one is due, for a segment that has `held` a number of records up
+    /// to an LSN, while `sharing` segments of its node scrub. A new pass starts only if
+    /// `may_begin`.
     pub(crate) fn step(
         &mut self,
-        records: &Records,
+        held: impl FnOnce() -> (u64, Lsn),
+        sharing: u32,
         may_begin: bool,
         now: Timestamp,
     ) -> Option<Step> {
         let Some(pass) = &mut self.pass else {
             self.postponed = if may_begin { now } else { now.after(PAUSE_MAX) };
-            return (may_begin && self.next <= now).then(|| self.begin_pass(records, now));
+            return (may_begin && self.next <= now).then(|| self.begin_pass(held(), now));
         };
         if now < pass.step_at {
             return None;
         }
-        pass.step_at = now.after(pass.pause);
+        pass.step_at = now.after(pass.pause.clamp(PAUSE_MIN * sharing, PAUSE_MAX * sharing));
         let asked = self.damaged.values().filter(|damaged| damaged.asked.0 <= 1).count();
         if asked >= ASKED_MAX {
             return None;
         }
-        let left = records.above(pass.after).take_while(|record| record.lsn <= pass.through);
-        let next: Vec<Record> = left.take(STEP_RECORDS).copied().collect();
-        let Some(last) = next.last() else {
+        if pass.after >= pass.through {
             // The pass ends once the peers have had time to respond.
             return self.pass.take_if(|_| asked == 0).map(|_| Step::End);
-        };
-        pass.after = last.lsn;
-        Some(Step::Read(next))
+        }
+        Some(Step::Read(pass.after))
     }
 
-    fn begin_pass(&mut self, records: &Records, now: Timestamp) -> Step {
+    /// Records the `last` record that a step has verified, if it found any.
+    pub(crate) fn advance(&mut self, last: Option<Lsn>) {
+        self.pass.iter_mut().for_each(|pass| pass.after = last.unwrap_or(pass.through));
+    }
+
+    /// Makes the next step due at `time`.
+    pub(crate) fn reschedule(&mut self, time: Timestamp) {
+        self.pass.iter_mut().for_each(|pass| pass.step_at = time);
+    }
+
+    fn begin_pass(&mut self, (count, through): (u64, Lsn), now: Timestamp) -> Step {
         // Aim for half the period, so that a busy segment also finishes in time.
-        let steps = u32::try_from(records.len().div_ceil(STEP_RECORDS)).unwrap_or(u32::MAX);
-        let pause = (self.period / 2 / steps.max(1)).clamp(PAUSE_MIN, PAUSE_MAX);
-        let pause = if std::mem::take(&mut self.is_urgent) { PAUSE_MIN } else { pause };
-        let through = records.last().map_or(Lsn::ZERO, |record| record.lsn);
-        // Caches are being emptied meanwhile.
-        self.pass = Some(Pass { after: Lsn::ZERO, through, pause, step_at: now.after(PAUSE_MAX) });
+        let steps = u32::try_from(count.div_ceil(STEP_RECORDS as u64)).unwrap_or(u32::MAX);
+        let regular = (std::mem::take(&mut self.resumed), self.period / 2 / steps.max(1));
+        let is_urgent = std::mem::take(&mut self.is_urgent);
+        let (after, pause) = if is_urgent { (Lsn::ZERO, PAUSE_MIN) } else { regular };
+        self.pass = Some(Pass { after, through, pause, step_at: now });
         self.next = now.after(self.period);
         Step::Begin
     }
@@ -204,13 +216,17 @@ impl Scrubber {
         }
     }
 
-    /// Returns the records to request from all peers now. Those no longer in `records` were
+    /// Returns the records to request from all peers now. Those no longer held were
     /// annulled or superseded, and are dropped.
-    pub(crate) fn wanted(&mut self, records: &Records, now: Timestamp) -> Vec<Record> {
+    pub(crate) fn wanted(
+        &mut self,
+        is_held: impl Fn(&Record) -> bool,
+        now: Timestamp,
+    ) -> Vec<Record> {
         if self.ask_at.is_none_or(|at| now < at) {
             return Vec::new();
         }
-        self.damaged.retain(|lsn, damaged| records.get(*lsn) == Some(&damaged.record));
+        self.damaged.retain(|_, damaged| is_held(&damaged.record));
         let due = self.damaged.values_mut().filter(|damaged| damaged.due() <= now);
         let ask = |damaged: &mut Damaged| {
             damaged.asked = (damaged.asked.0.saturating_add(1), now);
@@ -271,6 +287,7 @@ impl Scrubber {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
+    use quorate_core::records::Records;
     use quorate_wire::testing::record;
 
     use super::*;
@@ -290,9 +307,11 @@ mod tests {
         let mut read = Vec::new();
         loop {
             let now = scrubber.deadline();
-            match scrubber.step(held, true, now) {
+            match scrubber.step(|| (held.len() as u64, Lsn::new(held.len() as u64)), 1, true, now) {
                 Some(Step::End) => return (read, now),
-                Some(Step::Read(next)) => {
+                Some(Step::Read(after)) => {
+                    let next: Vec<_> = held.above(after).take(STEP_RECORDS).copied().collect();
+                    scrubber.advance(next.last().map(|last| last.lsn));
                     for record in next.iter().filter(|_| is_rotten) {
                         scrubber.found(*record, now);
                     }
@@ -300,7 +319,7 @@ mod tests {
                 }
                 Some(Step::Begin) | None => {}
             }
-            assert!(scrubber.wanted(held, now).len() <= ASKED_MAX);
+            assert!(scrubber.wanted(|_| true, now).len() <= ASKED_MAX);
             assert!(now < Timestamp::new(24 * HOUR), "it never ends");
         }
     }
@@ -316,6 +335,26 @@ mod tests {
                 assert!(ended < Timestamp::new(HOUR * round), "{count}");
             }
         }
+    }
+
+    #[test]
+    fn only_a_regular_pass_is_resumed() {
+        for (is_urgent, first) in [(false, 60), (true, 100)] {
+            let mut scrubber = Scrubber { resumed: Lsn::new(40), is_urgent, ..hourly() };
+            let counts = [(); 2].map(|()| pass(&mut scrubber, &records(100), false).0.len());
+            assert_eq!(counts, [first, 100]);
+        }
+    }
+
+    #[test]
+    fn the_segments_of_a_node_share_one_rate() {
+        let mut scrubber = hourly();
+        scrubber.begin(Timestamp::default());
+        let times = [(); 2].map(|()| {
+            scrubber.step(|| (100, Lsn::new(100)), 8, true, scrubber.deadline());
+            scrubber.deadline()
+        });
+        assert_eq!(times[1].since(times[0]), 8 * PAUSE_MIN);
     }
 
     /// Unrepairable damage must neither hide later damage for ever nor exhaust memory.

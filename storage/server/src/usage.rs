@@ -1,6 +1,7 @@
 //! Node-wide usage counters. Each segment has its own thread, but all share one disk and one memory
 //! limit.
 
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// The counters of one segment, or their sums.
@@ -18,9 +19,9 @@ pub struct Usage {
     pub bytes: u64,
 }
 
-/// The sums of a node.
+/// The sums of a node, and the number of its segments that are scrubbing.
 #[derive(Clone, Debug, Default)]
-pub struct Total(Arc<Mutex<Usage>>);
+pub struct Total(Arc<Mutex<Usage>>, Arc<AtomicU32>);
 
 impl Total {
     pub(crate) fn get(&self) -> Usage {
@@ -33,12 +34,13 @@ impl Total {
 pub struct Share {
     own: Usage,
     total: Total,
+    is_scrubbing: bool,
 }
 
 impl Share {
     /// Creates an empty share of `total`.
     pub fn of(total: Total) -> Self {
-        Self { own: Usage::default(), total }
+        Self { own: Usage::default(), total, is_scrubbing: false }
     }
 
     /// Reserves `bytes` if the new total passes `fit`.
@@ -46,7 +48,7 @@ impl Share {
         let mut sums = total.0.lock().unwrap_or_else(PoisonError::into_inner);
         sums.bytes = Some(sums.bytes.saturating_add(bytes)).filter(|all| fit(*all))?;
         drop(sums);
-        Some(Self { own: Usage { bytes, ..Usage::default() }, total })
+        Some(Self { own: Usage { bytes, ..Usage::default() }, total, is_scrubbing: false })
     }
 
     /// Replaces this segment's usage, and updates the total.
@@ -65,6 +67,16 @@ impl Share {
         }
     }
 
+    /// Records whether this segment is scrubbing, and returns how many of the node are.
+    pub(crate) fn set_scrubbing(&mut self, is_scrubbing: bool) -> u32 {
+        let count = &self.total.1;
+        match (std::mem::replace(&mut self.is_scrubbing, is_scrubbing), is_scrubbing) {
+            (false, true) => count.fetch_add(1, Ordering::Relaxed) + 1,
+            (true, false) => count.fetch_sub(1, Ordering::Relaxed) - 1,
+            _ => count.load(Ordering::Relaxed),
+        }
+    }
+
     pub(crate) fn total(&self) -> Usage {
         self.total.get()
     }
@@ -72,6 +84,7 @@ impl Share {
 
 impl Drop for Share {
     fn drop(&mut self) {
+        self.set_scrubbing(false);
         // The repair counter never decreases.
         self.set(Usage { mended: self.own.mended, ..Usage::default() });
     }

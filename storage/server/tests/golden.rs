@@ -610,7 +610,7 @@ fn stored() -> Vec<(String, Vec<u8>)> {
 /// A log must be readable by every build of the version that wrote it.
 #[test]
 fn the_disk_format_is_unchanged() {
-    assert_eq!(format::FORMAT_VERSION, 9, "a new version has new golden files");
+    assert_eq!(format::FORMAT_VERSION, 10, "a new version has new golden files");
     let writes = writes();
     let payloads = |write: &SegmentWrite| vec![Parcel::Image(PAYLOAD); write.records.len()];
     let mut lines = vec![

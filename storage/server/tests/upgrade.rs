@@ -3,8 +3,7 @@
 //! The golden files show that this build writes the same bytes as before. This test shows that it
 //! reads what was written with any earlier version of redb and LZ4, so these directories are never
 //! regenerated. For a new format, `QUORATE_GOLDEN=write cargo test --test upgrade`
-//! adds a directory. Each older one must be opened, or rejected because of its version and left
-//! unchanged.
+//! adds a directory.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic, missing_docs)]
 
 use std::collections::BTreeMap;
@@ -21,7 +20,7 @@ use quorate_core::record::Record;
 use quorate_runtime::disk::{OpenError, SegmentLog};
 use quorate_runtime::env::real::{RealEnvironment, RealLog};
 use quorate_runtime::env::{Environment, Event};
-use quorate_store::format::{self, FORMAT_VERSION, HeaderError, LogIdentity};
+use quorate_store::format::{self, FORMAT_VERSION, LogIdentity};
 use quorate_wire::config::{self, FIRST, VolumeId};
 use quorate_wire::payload::{self, PAGE_BYTES_MAX, Parcel, delta};
 use quorate_wire::wire;
@@ -163,9 +162,8 @@ fn keep(kept: &Path) {
     }
 }
 
-/// After an upgrade, the user must find the pages readable or the directory unchanged.
 #[test]
-fn directories_of_earlier_builds_are_opened_or_left_unchanged() {
+fn directories_of_earlier_builds_are_opened() {
     let all = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/formats");
     let own = all.join(FORMAT_VERSION.to_string());
     if !own.exists() && std::env::var_os("QUORATE_GOLDEN").is_some_and(|value| value == "write") {
@@ -181,20 +179,11 @@ fn directories_of_earlier_builds_are_opened_or_left_unchanged() {
             assert_eq!(block::decompress_into(packed, &mut bytes).unwrap(), bytes.len());
             fs::write(directory.join(name), bytes).unwrap();
         }
-        let before = files(&directory);
-        match Open::new(&directory) {
-            Ok(mut open) => {
-                open.assert_serves(LAST);
-                open.append(LAST + 1);
-                open.checkpoint();
-                drop(open);
-                Open::new(&directory).unwrap().assert_serves(LAST + 1);
-            }
-            Err(OpenError::Header(HeaderError::UnsupportedVersion { found, .. })) => {
-                assert!(found == version && version != FORMAT_VERSION);
-                assert!(files(&directory) == before, "format {version} is changed");
-            }
-            Err(error) => panic!("format {version}: {error}"),
-        }
+        let mut open = Open::new(&directory).unwrap();
+        open.assert_serves(LAST);
+        open.append(LAST + 1);
+        open.checkpoint();
+        drop(open);
+        Open::new(&directory).unwrap().assert_serves(LAST + 1);
     }
 }

@@ -93,7 +93,10 @@ use quorate_wire::wire::{self, ENVELOPE_BYTES_MAX, PAYLOAD_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 
 /// The version of this format.
-pub const FORMAT_VERSION: u32 = 9;
+pub const FORMAT_VERSION: u32 = 10;
+
+/// The oldest version that is read. Its log is the same, and its page store is converted.
+pub(crate) const OLDEST_VERSION: u32 = 9;
 
 /// The length of the part of the header that is the same in every version.
 pub const PRELUDE_BYTES: usize = 16;
@@ -179,6 +182,12 @@ pub enum HeaderError {
     },
 }
 
+/// Returns the first bytes of a log of this format `version`.
+pub(crate) fn prelude(version: u32) -> Vec<u8> {
+    let covered = [&FILE_MAGIC[..], &version.to_le_bytes()].concat();
+    [&covered[..], &crc32c::crc32c(&covered).to_le_bytes()].concat()
+}
+
 /// Encodes the header of a log.
 ///
 /// # Errors
@@ -190,9 +199,7 @@ pub fn encode_header(identity: &LogIdentity) -> Result<Vec<u8>, WireError> {
     }
     let length = u32::try_from(body.len()).map_err(|_| WireError::Oversized)?.to_le_bytes();
     let mut header = Vec::with_capacity(HEADER_BYTES + body.len());
-    header.extend_from_slice(&FILE_MAGIC);
-    header.extend_from_slice(&FORMAT_VERSION.to_le_bytes());
-    header.extend_from_slice(&crc32c::crc32c(&header).to_le_bytes());
+    header.extend_from_slice(&prelude(FORMAT_VERSION));
     header.extend_from_slice(&length);
     let checksum = crc32c::crc32c_append(crc32c::crc32c(&length), &body);
     header.extend_from_slice(&checksum.to_le_bytes());
@@ -218,7 +225,7 @@ pub fn decode_header(bytes: &[u8]) -> Result<(LogIdentity, usize), HeaderError> 
         return Err(HeaderError::Corrupt);
     }
     let found = u32::from_le_bytes([v0, v1, v2, v3]);
-    if found != FORMAT_VERSION {
+    if !(OLDEST_VERSION..=FORMAT_VERSION).contains(&found) {
         return Err(HeaderError::UnsupportedVersion { found, supported: FORMAT_VERSION });
     }
     let (length, rest) = rest.split_first_chunk::<4>().ok_or(HeaderError::Corrupt)?;

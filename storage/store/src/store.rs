@@ -1,5 +1,5 @@
-//! A segment's page store: the newest checkpoint, and the payloads that have been moved out of the
-//! log.
+//! The page store of disk format 9: the newest checkpoint, and the payloads that have been moved
+//! out of the log. A node only reads it, to convert it.
 //!
 //! A checkpoint is one transaction on a database with four tables, so a crash leaves either all of
 //! it or the previous one. Payloads of records at or below the base are copied to the store once

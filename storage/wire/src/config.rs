@@ -143,9 +143,11 @@ pub fn geometry(groups: u32) -> Result<VolumeGeometry, ConfigError> {
     geometry.ok().filter(|_| groups <= GROUPS_MAX).ok_or(ConfigError::Groups { groups })
 }
 
-/// The default number of pages per group: 8 GiB of full pages, about the size of Aurora's segments.
-/// A volume can then grow to 512 GiB, and a repair copies a segment in a few minutes.
+/// The pages per group of the clusters that version 0.1.0 created: 8 GiB, or 512 GiB in all.
 pub const GROUP_PAGES: u64 = 1 << 20;
+
+/// The pages per group of a new cluster: 64 GiB, so that its volume can grow to 4 TiB.
+pub const DEFAULT_GROUP_PAGES: u64 = 1 << 23;
 
 /// Returns the geometry of a volume that starts with `groups` groups (see [`geometry`]) of `pages`
 /// pages each, and grows by adding groups. If `pages` is zero, the groups are unbounded and the

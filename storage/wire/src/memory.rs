@@ -1,6 +1,6 @@
 //! Memory accounting, which keeps a node within its limit.
 //!
-//! Payloads are on disk. What grows is the record index, which cannot be evicted. A node therefore
+//! Payloads are on disk. What grows is the index of the records in the log. A node therefore
 //! computes the worst-case usage of its segments, during checkpoints, and refuses records beyond
 //! the limit. Writes then wait, as on a full disk, and reads continue. An out-of-memory kill would
 //! not help, because the process would need as much memory after a restart.

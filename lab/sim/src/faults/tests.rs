@@ -3,9 +3,8 @@
 use quorate_runtime::testing::in_own_process;
 
 use super::disk::Injection;
-use super::model::Model;
 use super::player::Step;
-use super::trials::{Recorded, environment};
+use super::trials::Recorded;
 use super::*;
 
 /// How many states are tried between two changes of a disk: `quorate faults` tries more.
@@ -105,27 +104,24 @@ fn a_missing_file_is_detected_at_any_point() {
     every_call_fails(steps, Call::Open, Kind::MissingFile);
 }
 
-/// Startup and scrubbing open the store at the same call site, of which a scenario fails only one
-/// call.
+/// The files of the page store share call sites, of which a scenario fails only one call.
 #[test]
-fn reopening_a_store_survives_every_fault() {
-    in_own_process("reopening_a_store_survives_every_fault", || {
-        let begin = [Step::Open, Step::Obey, append(100), append(2000)];
-        let story = |more: &[Step]| played([&begin, more, &[append(100), Step::Close]].concat());
-        let (_, without) = story(&[]);
-        let (mut trials, with) = story(&[Step::Mend]);
-        let mut failed = Vec::new();
-        for (site, count) in with.sites.iter().filter(|(site, _)| site.file.ends_with("pages.rs")) {
-            for skipped in without.sites.get(site).copied().unwrap_or(0)..*count {
-                for kind in Kind::ALL.into_iter().filter(|kind| kind.concerns(site.call)) {
-                    let has_fired = trials.fail(Injection { kind, site: *site, skipped });
-                    assert_eq!(has_fired, Ok(true), "{kind:?} at call {skipped} of {site}");
-                    failed.push(site.call);
-                }
+fn a_store_survives_every_fault_at_every_change() {
+    let mut steps = started_twice();
+    steps.extend([Step::Open, Step::Mend, Step::Checkpoint, append(100), Step::Close]);
+    let (mut trials, recorded) = played(steps);
+    let is_own = |site: &Site| site.file.ends_with("store_files.rs") && site.call.is_change();
+    let mut fired = 0;
+    for (site, count) in recorded.sites.into_iter().filter(|(site, _)| is_own(site)) {
+        for kind in Kind::ALL.into_iter().filter(|kind| kind.concerns(site.call)) {
+            for skipped in 0..count {
+                let has_fired = trials.fail(Injection { kind, site, skipped });
+                assert_eq!(has_fired, Ok(true), "{kind:?} at call {skipped} of {site}");
+                fired += 1;
             }
         }
-        assert!(failed.contains(&Call::Open) && failed.contains(&Call::Length), "{failed:?}");
-    });
+    }
+    assert!(fired > 100, "{fired}");
 }
 
 fn every_call_fails(steps: Vec<Step>, call: Call, kind: Kind) {
@@ -137,28 +133,4 @@ fn every_call_fails(steps: Vec<Step>, call: Call, kind: Kind) {
             failed.unwrap_or_else(|flaw| panic!("call {skipped} of {site}: {flaw}"));
         }
     }
-}
-
-/// A node whose page store is damaged must report that and exit. A panic would hide the cause.
-#[test]
-fn a_damaged_store_stops_the_log_without_a_panic() {
-    in_own_process("a_damaged_store_stops_the_log_without_a_panic", || {
-        let (mut trials, recorded) = played(started_twice());
-        let mut model = Model::default();
-        recorded.changes.iter().for_each(|change| model.apply(change));
-        let model = model.durable();
-        let file = *model.names.get("pages.redb").unwrap();
-        let env = environment().unwrap();
-        let bytes = &model.files.get(file).unwrap().now;
-        let written: Vec<usize> = (0..bytes.length()).filter(|at| bytes.is_written(*at)).collect();
-        for (at, bit) in written.iter().step_by(89).zip((0..8).cycle()) {
-            let flipped = trials.flip_one(&env, &model, &recorded.script, (file, *at, bit));
-            flipped.unwrap_or_else(|flaw| panic!("bit {bit} of byte {at}: {flaw}"));
-        }
-        assert!(
-            trials.findings.flips > 500 && trials.findings.refused > 5,
-            "{:?}",
-            trials.findings
-        );
-    });
 }

@@ -22,6 +22,8 @@ use quorate_runtime::recording::{Entry, Line, Name, Recording, said};
 use quorate_wire::config::{FIRST, VolumeId};
 use serde::Serialize;
 
+use super::staged::StagedRecords;
+
 /// The result of a replay.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize)]
 pub struct Replayed {
@@ -128,7 +130,12 @@ fn replay_under<R: Rules>(rules: R, lines: &[Line]) -> Replayed {
     let mut replayed = Replayed::default();
     let mut last = None;
     for Line { volume, entry } in lines {
-        let new = || Volume { rules, segments: BTreeMap::new(), told: BTreeMap::new() };
+        let new = || Volume {
+            rules,
+            segments: BTreeMap::new(),
+            staged: BTreeMap::new(),
+            told: BTreeMap::new(),
+        };
         replayed.entries += 1;
         last = Some(volume);
         if let Err(finding) = volumes.entry(*volume).or_insert_with(new).take(entry, &mut replayed)
@@ -146,6 +153,7 @@ fn replay_under<R: Rules>(rules: R, lines: &[Line]) -> Replayed {
 struct Volume<R: Rules> {
     rules: R,
     segments: BTreeMap<Name, Segment<R>>,
+    staged: BTreeMap<Name, StagedRecords>,
     /// The last commit that each writer has acknowledged.
     told: BTreeMap<VolumeEpoch, Lsn>,
 }
@@ -174,7 +182,11 @@ impl<R: Rules> Volume<R> {
                 let standing =
                     |it: &SegmentImage| (it.history().epoch(), it.membership().epoch(), it.base());
                 let before = standing(machine.durable());
-                machine.step(input.clone().into(), &mut effects);
+                self.staged.entry(segment).or_default().step(
+                    machine,
+                    input.clone().into(),
+                    &mut effects,
+                );
                 let replayed = said(&effects);
                 if replayed != *recorded {
                     return Err(Finding::Diverged {

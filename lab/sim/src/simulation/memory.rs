@@ -29,8 +29,8 @@ fn restart(steady: &mut Steady, records: u64) {
     }
 }
 
-fn limited() -> Steady {
-    let mut steady = Steady::start_with(1, 500);
+fn limited(window: u64) -> Steady {
+    let mut steady = Steady::start_with(1, window);
     restart(&mut steady, RECORDS);
     steady
 }
@@ -48,7 +48,7 @@ fn fill(steady: &mut Steady) -> Pending<Committed> {
 /// Garbage that can be collected must never block a write permanently.
 #[test]
 fn pages_that_fit_can_be_overwritten_indefinitely() {
-    let mut steady = limited();
+    let mut steady = limited(500);
     let pages: Vec<u64> = (0..200).collect();
     for turn in 0..400u32 {
         let write = steady.write_all(&pages, &turn.to_le_bytes());
@@ -57,8 +57,21 @@ fn pages_that_fit_can_be_overwritten_indefinitely() {
 }
 
 #[test]
+fn more_pages_than_fit_into_memory_are_stored_and_copied() {
+    let mut steady = limited(500);
+    steady.power_off(LAST);
+    for first in (0..10 * RECORDS).step_by(200) {
+        let write = steady.write_all(&Vec::from_iter(first..first + 200), b"new");
+        steady.wait(&write);
+    }
+    steady.power_on(LAST);
+    assert_catches_up(&mut steady);
+    assert!(last(&steady).records >= 10 * RECORDS, "{:?}", last(&steady));
+}
+
+#[test]
 fn writes_wait_for_memory_and_reads_continue() {
-    let mut steady = limited();
+    let mut steady = limited(4 * RECORDS);
     let waiting = fill(&mut steady);
     let statuses = || steady.nodes.values().map(|(_, node)| node.status());
     assert!(statuses().all(|status| status.records >= RECORDS));
@@ -73,7 +86,7 @@ fn writes_wait_for_memory_and_reads_continue() {
 /// Reads need a writer, so opening the volume must succeed on full nodes.
 #[test]
 fn a_volume_opens_on_full_nodes() {
-    let mut steady = limited();
+    let mut steady = limited(4 * RECORDS);
     fill(&mut steady);
     let writer = steady.writer;
     steady.world.with(|state| state.freeze(writer, false));
@@ -107,7 +120,7 @@ fn last(steady: &Steady) -> Status {
 /// gap.
 #[test]
 fn a_node_that_is_behind_keeps_room_to_catch_up() {
-    let mut steady = limited();
+    let mut steady = limited(500);
     fall_behind(&mut steady, 50);
     assert!((200..RECORDS / 2).contains(&last(&steady).records), "{:?}", last(&steady));
     steady.part(LAST, &[0, 1, 2, 3, 4], false);

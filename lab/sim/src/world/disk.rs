@@ -3,12 +3,18 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_core::internal::Split;
 use quorate_core::lsn::Lsn;
 use quorate_core::record::Record;
 use quorate_store::format::{self, Marker};
-use quorate_store::store::{self, Checkpointed, MemoryTables, Snapshot, StoreError, Table, Tables};
+use quorate_store::internal::{
+    self as store, MemoryFiles, OpenStore, Root, Sources, Staged, StoreFile,
+};
+use quorate_store::store::{Checkpointed, Snapshot, StoreError};
 
 use super::random::Random;
 use super::trace::{Fault, Trace};
@@ -56,10 +62,10 @@ struct File {
     durable: usize,
     /// The two newest durability markers that survive a power loss, oldest first.
     notes: Vec<Marker>,
-    /// The page store, as of its last committed transaction.
-    store: MemoryTables,
-    /// The result of the checkpoint transaction in progress.
-    checkpointing: Option<(MemoryTables, Checkpointed)>,
+    /// The files of the page store.
+    store: Rc<MemoryFiles>,
+    /// The checkpoint file that is about to be committed.
+    checkpointing: Option<(Vec<u8>, Checkpointed)>,
     /// The checkpoint in the store.
     checkpoint: Option<Checkpointed>,
     /// The bytes before this offset are gone, except for the header.
@@ -101,7 +107,7 @@ impl Disk {
             contents: header.to_vec(),
             durable: header.len(),
             notes: Vec::new(),
-            store: MemoryTables::default(),
+            store: Rc::default(),
             checkpointing: None,
             checkpoint: None,
             trimmed: 0,
@@ -138,33 +144,31 @@ impl Disk {
         self.file.as_ref().map(|file| file.notes.clone()).unwrap_or_default()
     }
 
-    /// Runs `job` on the page store.
-    pub(super) fn stored<T>(
-        &self,
-        job: impl FnOnce(&MemoryTables) -> Result<T, StoreError>,
-    ) -> Result<T, StoreError> {
-        job(&self.file.as_ref().ok_or(StoreError::Gone)?.store)
+    /// Returns the files of the page store.
+    pub(super) fn store(&self) -> Option<Rc<MemoryFiles>> {
+        self.file.as_ref().map(|file| Rc::clone(&file.store))
     }
 
-    /// Begins a checkpoint.
-    pub(super) fn checkpoint(&mut self, snapshot: &Snapshot) -> Result<(), StoreError> {
-        let file = self.file.as_ref().ok_or(StoreError::Gone)?;
-        let (identity, _) =
-            format::decode_header(&file.contents).map_err(|_| StoreError::Damaged)?;
-        let mut tables = file.store.clone();
-        let read = |at, into: &mut [u8]| self.read(at, into);
-        let made = store::write(&mut tables, identity.salt, snapshot, &read)?;
+    /// Begins the checkpoint after `old`, and returns its root.
+    pub(super) fn checkpoint(
+        &mut self,
+        (old, snapshot, staged): (&Arc<Root>, &Snapshot, &Staged),
+    ) -> Result<Root, StoreError> {
+        let sources =
+            Sources { log: &|at, into| self.read(at, into), staged, converted: None, retries: 0 };
+        let written =
+            store::write(&*self.store().ok_or(StoreError::Gone)?, old, snapshot, sources)?;
         if let Some(file) = &mut self.file {
-            file.checkpointing = Some((tables, made));
+            file.checkpointing = Some((written.file, written.made));
         }
-        Ok(())
+        Ok(written.root)
     }
 
     /// Commits the checkpoint in progress.
     pub(super) fn end_checkpoint(&mut self) -> Option<Checkpointed> {
         let file = self.file.as_mut()?;
-        let (tables, made) = file.checkpointing.take()?;
-        file.store = tables;
+        let (bytes, made) = file.checkpointing.take()?;
+        file.store.0.borrow_mut().insert(StoreFile::Checkpoint, bytes);
         file.checkpoint = Some(made);
         Some(made)
     }
@@ -238,12 +242,22 @@ impl Disk {
     pub(super) fn decay(&mut self, mut is_hit: impl FnMut(&Record, Lsn) -> bool) -> bool {
         let Some(file) = &mut self.file else { return false };
         let Ok((identity, _)) = format::decode_header(&file.contents) else { return false };
-        let Ok(Some(stored)) = store::load(&file.store, identity.salt) else { return false };
+        let Ok((root, Some(stored))) = store::load(&*file.store, identity.salt) else {
+            return false;
+        };
+        let open = OpenStore::new(root);
+        let store = open.on(&*file.store);
+        let Ok(whole) = (Split { image: &stored.image, store }).whole() else { return false };
         let places: BTreeMap<_, _> = stored.payloads.into_iter().collect();
         let (vdl, mut is_any) = (stored.image.vdl().lsn(), false);
-        for record in stored.image.records().iter().filter(|record| is_hit(record, vdl)) {
+        for record in whole.records().iter().filter(|record| is_hit(record, vdl)) {
             let Some(place) = places.get(&record.lsn) else {
-                is_any |= file.store.put(Table::Payloads, record.lsn.get(), b"decayed").is_ok();
+                if let Some((name, at)) = store.locate(record)
+                    && let Some(byte) =
+                        file.store.0.borrow_mut().get_mut(&name).and_then(|it| it.get_mut(at))
+                {
+                    (*byte, is_any) = (byte.wrapping_add(1), true);
+                }
                 continue;
             };
             let within = record.payload.checksum.checked_rem(place.length);

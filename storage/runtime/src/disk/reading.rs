@@ -2,14 +2,18 @@
 
 use std::io;
 
+use quorate_core::image::SegmentImage;
+use quorate_core::internal::Split;
 use quorate_core::lsn::Lsn;
 use quorate_core::record::Record;
+use quorate_store::internal::PageStore;
 use quorate_store::store::{self, StoreError};
 use quorate_wire::payload::delta::{self, Found};
 use quorate_wire::payload::{self, Extent};
 
 use super::SegmentLog;
 use crate::env::LogFile;
+use crate::internal::split_log::SplitLog;
 
 /// Why a payload cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -51,11 +55,9 @@ impl<L: LogFile> SegmentLog<L> {
     pub fn read(&self, record: &Record) -> Result<Vec<u8>, ReadError> {
         let lsn = record.lsn;
         let Some(extent) = self.payloads.get(&lsn) else {
-            let is_stored = lsn <= self.checkpoint.base;
-            return if is_stored {
-                Ok(store::payload_of(record, self.file.read_stored(lsn))?)
-            } else {
-                Err(ReadError::Unknown { lsn })
+            return match self.read_stored(lsn, record) {
+                Ok(None) if lsn > self.checkpoint.base => Err(ReadError::Unknown { lsn }),
+                bytes => Ok(store::payload_of(record, bytes)?),
             };
         };
         // The lowest log offset that may be damaged. A delta has its own checksum, which can clear
@@ -73,7 +75,7 @@ impl<L: LogFile> SegmentLog<L> {
                     Ok(Some(if is_delta { Found::Delta(bytes) } else { Found::Image(bytes) }))
                 }
             };
-            let store = |lsn| Ok::<_, ReadError>(self.file.read_stored(lsn)?);
+            let store = |lsn| Ok::<_, ReadError>(self.read_stored(lsn, record)?);
             delta::resolve(lsn, log, store)?.unwrap_or_default()
         } else {
             suspect = Some(extent.offset);
@@ -100,6 +102,38 @@ impl<L: LogFile> SegmentLog<L> {
             }
             Some(_) | None => self.read(record).map(Found::Image),
         }
+    }
+
+    /// Returns `record` compressed, in a form that needs no delta base.
+    #[doc(hidden)]
+    pub fn read_packed(&self, record: &Record) -> Result<Found, ReadError> {
+        if let Some(store) = self.store().filter(|_| !self.payloads.contains_key(&record.lsn))
+            && let Some(found) = store.payload(record.lsn, record.page)?
+        {
+            return Ok(found);
+        }
+        Ok(delta::compressed(record, self.read(record)?))
+    }
+
+    /// Returns the unverified payload with this LSN, which belongs to the page `of` a record.
+    fn read_stored(&self, lsn: Lsn, of: &Record) -> Result<Option<Vec<u8>>, StoreError> {
+        self.store().map_or_else(|| self.file.read_stored(lsn), |store| store.image(lsn, of.page))
+    }
+
+    #[doc(hidden)]
+    pub fn as_split(&self) -> Option<&dyn SplitLog> {
+        self.file.as_split()
+    }
+
+    #[doc(hidden)]
+    pub fn store(&self) -> Option<PageStore<'_>> {
+        self.as_split().map(SplitLog::store)
+    }
+
+    /// Returns the records of `image` together with those in the page store.
+    #[doc(hidden)]
+    pub fn split<'a>(&'a self, image: &'a SegmentImage) -> Split<'a, Option<PageStore<'a>>> {
+        Split { image, store: self.store() }
     }
 
     /// Returns the length of what [`SegmentLog::read_kept`] reads, if that is a delta.

@@ -18,6 +18,7 @@ use quorate_wire::payload::{Deltas, Extent};
 
 use super::{Corruption, Damage, OpenError, cap, extents, said_at_most};
 use crate::env::LogFile;
+use crate::internal::split_log::SplitLog;
 
 const _: () = assert!(SLOT_BYTES <= FRAME_HEADER_BYTES);
 
@@ -56,7 +57,7 @@ pub(super) fn begin<L: LogFile>(
     first: u64,
 ) -> Result<Begin, OpenError> {
     let LogIdentity { group, geometry, incarnation, .. } = *identity;
-    let Some(stored) = file.stored()? else {
+    let Some(stored) = file.as_split().map_or_else(|| file.stored(), SplitLog::resident)? else {
         let image = SegmentImage::join(group, geometry, incarnation)
             .ok_or(OpenError::OtherSegment { found: *identity })?;
         let checkpoint = Checkpointed { base: Lsn::ZERO, frames: 0, at: first, kept: 0, copied: 0 };

@@ -22,8 +22,8 @@ use crate::tls::Transport;
 use crate::tls::session::Session;
 
 mod log;
+mod old_store;
 mod overlay;
-mod pages;
 mod panics;
 
 pub use log::{Directory, DirectoryFile, RealDirectory, RealFile, RealLog, SegmentDirectory};

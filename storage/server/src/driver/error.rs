@@ -371,10 +371,7 @@ fn store_remedy(error: &StoreError) -> &'static str {
             "The disk is full: free some space, then start the node"
         }
         StoreError::Failed(_) => "Check the disk and the permissions, then start the node",
-        StoreError::OtherLog => {
-            "Restore this segment's own pages.redb to the directory of its \
-            log"
-        }
+        StoreError::OtherLog => "Restore this segment's own page store to the directory of its log",
         StoreError::Copy { .. }
         | StoreError::Damaged
         | StoreError::Gone

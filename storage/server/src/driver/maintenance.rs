@@ -22,7 +22,7 @@ pub(super) const COLLECT_LSNS: u64 = 4096;
 
 /// A collection scans all records, so it waits until the horizon has passed this fraction of them,
 /// or of the remaining room. Each record is then scanned only a few times, however many there are.
-const COLLECT_SHARE: u64 = 2;
+const COLLECT_SHARE: u64 = 4;
 
 /// The collection interval of a segment with few records.
 const COLLECT_EVERY: Duration = Duration::from_secs(1);
@@ -42,6 +42,11 @@ fn collect_after(records: u64, room: u64, random: u64) -> u64 {
 fn collect_every(records: u64) -> Duration {
     let more = u32::try_from(records / COLLECT_RECORDS).unwrap_or(u32::MAX);
     COLLECT_EVERY.saturating_mul(more.saturating_add(1))
+}
+
+/// Returns how long a segment keeps what a checkpoint would free. Each saves all its `records`.
+pub(super) fn checkpoint_every(records: usize) -> Duration {
+    Duration::from_secs((10 + records as u64 / 5000).min(60))
 }
 
 impl<E: Environment, R: Rules> Node<E, R> {
@@ -128,7 +133,7 @@ mod tests {
     fn garbage_collection_cost_per_record_is_bounded() {
         let room = u64::MAX;
         for records in [0, 100, 8192, 100_000, 10_000_000] {
-            let most = (records / 2).max(4096);
+            let most = (records / 4).max(4096);
             assert_eq!(collect_after(records, room, 0), most);
             let spread: Vec<u64> =
                 (0..1000).map(|n| collect_after(records, room, n * (most / 7))).collect();
@@ -136,7 +141,7 @@ mod tests {
             assert!(spread.iter().any(|after| *after < most - most / 3), "{records}");
         }
         // Garbage must not fill a log.
-        assert_eq!(collect_after(10_000_000, 100_000, 0), 50_000);
+        assert_eq!(collect_after(10_000_000, 100_000, 0), 25_000);
         assert_eq!(collect_after(10_000_000, 0, 0), 4096);
         assert_eq!(collect_every(100), COLLECT_EVERY);
         assert_eq!(collect_every(10 << 14), COLLECT_EVERY * 11);

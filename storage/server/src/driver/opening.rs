@@ -34,16 +34,17 @@ pub(super) fn open<E: Environment, R: Rules>(
     let file = env
         .open_log(directory, &header)
         .map_err(|error| NodeError::Log { directory: directory.clone(), error })?;
-    let (log, image, replay) = SegmentLog::open_or_replace(file, &identity)
+    let (log, image, replay) = SegmentLog::open_split(file, &identity)
         .map_err(|error| NodeError::Open { directory: directory.clone(), error })?;
     let mut host = SegmentHost::new_under(rules, image, log);
     if env.is_recording() {
-        env.record(Line {
-            volume: *volume,
-            entry: Entry::started(rules, *position, host.durable()),
-        });
+        let whole = host.all().whole();
+        let whole = whole
+            .map_err(|it| NodeError::Open { directory: directory.clone(), error: it.into() })?;
+        env.record(Line { volume: *volume, entry: Entry::started(rules, *position, &whole) });
         host.record();
     }
+    host.release();
     if let Some(replaced) = &replay.replaced {
         env.warn(&error::replaced(directory, replaced, host.has_vote()));
     } else if !host.has_vote() {

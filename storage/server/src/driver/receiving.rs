@@ -4,6 +4,7 @@ use quorate_core::id::Position;
 use quorate_core::lsn::Lsn;
 use quorate_core::message::{Peer, ToSegment};
 use quorate_core::rules::Rules;
+use quorate_runtime::clock::Timestamp;
 use quorate_runtime::env::{Environment, Token};
 use quorate_runtime::link::LinkEvent;
 use quorate_wire::payload::Deltas;
@@ -11,6 +12,7 @@ use quorate_wire::wire::scrub::Scrub;
 use quorate_wire::wire::{Envelope, Frame};
 
 use super::inbound::{CallerRole, asks_too_much, epoch_of, is_paused, obeys};
+use super::reading::Request;
 use super::{Node, NodeError};
 use crate::host::Outgoing;
 
@@ -38,7 +40,20 @@ impl<E: Environment, R: Rules> Node<E, R> {
         Ok(())
     }
 
+    /// Takes the gossip response that was held back, once it need not wait any more.
+    pub(super) fn retry_held(&mut self, now: Timestamp) -> Result<(), NodeError> {
+        let Some((from, frame)) = self.held.take() else { return Ok(()) };
+        self.gossip.restart_timeout(now);
+        self.take_answer(from, frame)
+    }
+
     fn take_answer(&mut self, from: Position, frame: Frame) -> Result<(), NodeError> {
+        if let Envelope::ToSegment(ToSegment::Pulled(it)) = &frame.envelope
+            && self.host.must_hold(it)
+        {
+            self.held = Some((from, frame));
+            return Ok(());
+        }
         let message = match frame.envelope {
             Envelope::Scrub(answer) => return self.borrow(from, answer, &frame.payload),
             Envelope::Seats(seats) if self.is_foreign(&seats) => {
@@ -212,6 +227,9 @@ impl<E: Environment, R: Rules> Node<E, R> {
         message: ToSegment,
         payload: (&Deltas, &[u8]),
     ) -> Result<Option<()>, NodeError> {
+        if matches!(message, ToSegment::Pull(_) | ToSegment::Read(_)) {
+            return self.answer(Request { token, from, message, prefetches: 0 }).map(Some);
+        }
         if let ToSegment::Append(append) = &message
             && payload.0.cut(&append.records, payload.1).any(|it| self.builds_on_damage(it))
         {

@@ -2,8 +2,7 @@
 //!
 //! A peer's copy is appended to the log like any other write. Nothing is overwritten, so a crash
 //! leaves either the damage or the copy. The checkpoint at the end of a pass moves the damage out
-//! of the part of the log that is replayed at startup, and reads all of the page store except its
-//! payloads.
+//! of the part of the log that is replayed at startup.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,16 +15,26 @@ use quorate_core::rules::Rules;
 use quorate_core::truncation::History;
 use quorate_runtime::clock::Timestamp;
 use quorate_runtime::env::{Environment, Token};
+use quorate_runtime::internal::prefetch::{Prefetch, ReadKind};
+use quorate_store::internal::PageStore;
 use quorate_store::store::StoreError;
 use quorate_wire::payload::{Parcel, delta};
 use quorate_wire::wire::scrub::{Scrub, ScrubStatus};
 use quorate_wire::wire::{self, Envelope};
 
+use super::maintenance::checkpoint_every;
+use super::reading::PREFETCHES_MAX;
 use super::{Node, NodeError, error};
-use crate::scrub::{Scrubber, Step};
+use crate::config::NodeConfig;
+use crate::host::unreadable;
+use crate::scrub::{STEP_RECORDS, Scrubber, Step};
 
 /// How long a segment lets a recovery wait for a payload of which it finds no copy.
 const COPY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The file with the LSN that a pass has reached, and how often it is written.
+const CURSOR_FILE: &str = "scrub-cursor";
+const CURSOR_INTERVAL: Duration = Duration::from_secs(300);
 
 /// The event loop's scrubbing state.
 #[derive(Debug)]
@@ -33,6 +42,8 @@ pub(super) struct Scrubbing {
     pub(super) scrubber: Scrubber,
     /// Whether the last pass found a missing or truncated log file, or a damaged header.
     pub(super) is_unsound: bool,
+    /// Whether the page files have been looked for since the start.
+    has_checked_files: bool,
     checked: u64,
     pub(super) mended: u64,
     /// The number of repaired records at the last log message.
@@ -45,13 +56,25 @@ pub(super) struct Scrubbing {
     pub(super) is_closing: bool,
     /// The payload that the last checkpoint failed at.
     obstacle: Option<Lsn>,
+    /// What the next step waits for, and how often it has waited.
+    prefetch: Option<Prefetch>,
+    prefetches: u32,
+    /// The contents of [`CURSOR_FILE`], and when it is written next.
+    cursor: (Lsn, Timestamp),
 }
 
 impl Scrubbing {
-    pub(super) fn new(period: Duration, position: Position, now: Timestamp) -> Self {
+    pub(super) fn new(env: &mut impl Environment, config: &NodeConfig) -> Self {
+        let mut scrubber = Scrubber::new(config.scrub_period, config.position, env.now());
+        let saved = env.kept(&config.directory, CURSOR_FILE).ok().flatten().unwrap_or_default();
+        scrubber.resumed = Lsn::new(String::from_utf8_lossy(&saved).parse().unwrap_or_default());
         Self {
-            scrubber: Scrubber::new(period, position, now),
+            cursor: (scrubber.resumed, env.now()),
+            scrubber,
+            prefetch: None,
+            prefetches: 0,
             is_unsound: false,
+            has_checked_files: false,
             checked: 0,
             mended: 0,
             told: 0,
@@ -76,7 +99,8 @@ impl<E: Environment, R: Rules> Node<E, R> {
     /// Returns a record with an unreadable payload that no record at or below `base` supersedes.
     /// Reads all payloads.
     pub fn find_damage(&self, base: Lsn) -> Option<Lsn> {
-        let records = self.host.durable().records();
+        let Ok(whole) = self.host.all().whole() else { return Some(self.host.durable().base()) };
+        let records = whole.records();
         let is_needed = |old: &&Record| {
             !records.above(old.lsn).any(|new| new.page == old.page && new.lsn <= base)
         };
@@ -84,9 +108,10 @@ impl<E: Environment, R: Rules> Node<E, R> {
         damaged.find(is_needed).map(|record| record.lsn)
     }
 
-    /// Returns the newest record of each page.
+    /// Returns the newest record of each page, or none if the page store cannot be read.
     pub fn newest(&self) -> BTreeMap<PageId, Record> {
-        self.host.durable().records().iter().map(|record| (record.page, *record)).collect()
+        let records = self.host.all().above(Lsn::ZERO, usize::MAX, &[]).unwrap_or_default();
+        records.into_iter().map(|record| (record.page, record)).collect()
     }
 
     /// Returns the durable history.
@@ -104,17 +129,31 @@ impl<E: Environment, R: Rules> Node<E, R> {
                 self.warn_of_damage(&why);
             }
         }
-        match self.scrubbing.scrubber.step(
-            self.host.durable().records(),
-            self.host.can_reopen(),
-            now,
-        ) {
-            None => {}
-            Some(Step::Begin) => self.reopen()?,
-            Some(Step::Read(records)) => records.iter().for_each(|it| self.read_back(it, now)),
-            Some(Step::End) => self.conclude(),
+        let (own, host) = (&mut self.scrubbing, &self.host);
+        if !std::mem::replace(&mut own.has_checked_files, true)
+            && host.all().store.is_some_and(PageStore::lacks_pages)
+        {
+            tracing::warn!("a page file is missing or truncated; scrubbing");
+            own.scrubber.begin(now);
         }
-        for record in self.scrubbing.scrubber.wanted(self.host.durable().records(), now) {
+        if own.prefetch.take_if(|prefetch| prefetch.is_done()).is_some() {
+            own.scrubber.reschedule(now);
+        }
+        let last = host.durable().records().last().map_or(Lsn::ZERO, |record| record.lsn);
+        let sharing = self.share.set_scrubbing(own.scrubber.is_under_way());
+        match own.scrubber.step(|| (host.record_count(), last), sharing, host.can_reopen(), now) {
+            Some(Step::Begin) => {
+                own.cursor.1 = now.after(CURSOR_INTERVAL);
+                self.reopen()?;
+            }
+            Some(Step::Read(after)) if own.prefetch.is_none() => self.read_back(after, now)?,
+            Some(Step::Read(_)) | None => {}
+            Some(Step::End) => {
+                self.save_cursor(Lsn::ZERO, now);
+                self.conclude();
+            }
+        }
+        for record in self.scrubbing.scrubber.wanted(|it| self.host.holds(it) != Ok(false), now) {
             let frame = Arc::new(wire::encode(&Envelope::Scrub(Scrub::Wanted(record)), &[])?);
             for link in self.links.values_mut() {
                 link.send(&frame);
@@ -137,9 +176,9 @@ impl<E: Environment, R: Rules> Node<E, R> {
     /// Returns whether a parcel is a delta to a version that is known to be unreadable here.
     pub(super) fn builds_on_damage(&self, (record, parcel): (&Record, Parcel<'_>)) -> bool {
         let Parcel::Delta(delta) = parcel else { return false };
-        let base = || self.host.durable().records().get(delta::base(delta)?);
+        let base = || self.host.all().get(delta::base(delta)?, record.page).ok()?;
         self.scrubbing.scrubber.is_suspect(record.page)
-            && base().is_some_and(|base| self.host.payload(base).is_err())
+            && base().is_some_and(|base| self.host.payload(&base).is_err())
     }
 
     /// Checks the files as a restart would, bypassing all caches.
@@ -155,12 +194,48 @@ impl<E: Environment, R: Rules> Node<E, R> {
         Ok(())
     }
 
-    fn read_back(&mut self, record: &Record, now: Timestamp) {
-        self.scrubbing.checked = self.scrubbing.checked.saturating_add(1);
-        if let Err(why) = self.host.verify(record, self.scrubbing.scrubber.is_suspect(record.page))
-            && self.scrubbing.scrubber.found(*record, now)
+    /// Verifies the next payloads above `after`, unless they must be prefetched first.
+    fn read_back(&mut self, after: Lsn, now: Timestamp) -> Result<(), NodeError> {
+        let own = &mut self.scrubbing;
+        let kind = (own.prefetches < PREFETCHES_MAX).then_some(ReadKind::Scrub);
+        let read = self.host.without_waiting(kind, |host| {
+            let (records, mut damaged) = (host.all().above(after, STEP_RECORDS, &[])?, Vec::new());
+            for record in &records {
+                let is_suspect = own.scrubber.is_suspect(record.page)
+                    || damaged.iter().any(|(it, _): &(Record, _)| it.page == record.page);
+                damaged.extend(host.verify(record, is_suspect).err().map(|why| (*record, why)));
+            }
+            Ok((records, damaged))
+        });
+        let (records, damaged) = match read {
+            Ok(read) => self.check(read.map_err(unreadable))?,
+            Err(prefetch) => {
+                (own.prefetch, own.prefetches) = (Some(prefetch), own.prefetches + 1);
+                return Ok(());
+            }
+        };
+        let own = &mut self.scrubbing;
+        (own.checked, own.prefetches) = (own.checked.saturating_add(records.len() as u64), 0);
+        own.scrubber.advance(records.last().map(|record| record.lsn));
+        // A restart forgets the damage, and must find it again.
+        if own.cursor.1 <= now && own.scrubber.damaged().next().is_none() {
+            self.save_cursor(after, now);
+        }
+        for (record, why) in damaged {
+            if self.scrubbing.scrubber.found(record, now) {
+                self.warn_of_damage(&why);
+            }
+        }
+        Ok(())
+    }
+
+    fn save_cursor(&mut self, lsn: Lsn, now: Timestamp) {
+        let (saved, text) = (&mut self.scrubbing.cursor, lsn.get().to_string());
+        saved.1 = now.after(CURSOR_INTERVAL);
+        if saved.0 != lsn
+            && self.env.keep(&self.config.directory, CURSOR_FILE, text.as_bytes()).is_ok()
         {
-            self.warn_of_damage(&why);
+            saved.0 = lsn;
         }
     }
 
@@ -188,7 +263,8 @@ impl<E: Environment, R: Rules> Node<E, R> {
     /// Responds to a peer's request for the payload of `record`. Returns `None` if the connection
     /// is closed.
     pub(super) fn lend(&mut self, token: Token, record: Record) -> Option<()> {
-        let is_held = self.host.durable().records().get(record.lsn) == Some(&record);
+        // An unreadable index must not make the record pass for garbage.
+        let is_held = self.host.holds(&record) != Ok(false);
         let Some(bytes) = is_held.then(|| self.host.payload(&record).ok()).flatten() else {
             let is_garbage = !is_held && record.lsn <= self.host.durable().base();
             let answer = if is_garbage { Scrub::Discarded } else { Scrub::Lacking };
@@ -227,14 +303,20 @@ impl<E: Environment, R: Rules> Node<E, R> {
     }
 
     /// Begins a checkpoint if it is time for one, unless it would fail as the last one did.
-    pub(super) fn checkpoint(&mut self) {
+    pub(super) fn checkpoint(&mut self, now: Timestamp) {
         let own = &mut self.scrubbing;
         if own.is_obstructed() || own.obstacle.is_some_and(|lsn| self.host.is_waiting(lsn)) {
             return;
         }
         own.obstacle = None;
         let is_owed = own.owed.is_some_and(|writes| self.host.settled() >= writes);
-        if self.host.checkpoint(self.config.checkpoint_bytes, is_owed) {
+        let is_late = self.checkpoint_at <= now;
+        let is_wanted = is_owed || self.held.is_some() || (is_late && self.host.has_leftovers());
+        let has_started = self.host.checkpoint(self.config.checkpoint_bytes, is_wanted);
+        if has_started || is_late {
+            self.checkpoint_at = now.after(checkpoint_every(self.host.durable().records().len()));
+        }
+        if has_started {
             if is_owed {
                 (own.owed, own.is_closing) = (None, true);
             }
@@ -249,7 +331,8 @@ impl<E: Environment, R: Rules> Node<E, R> {
         if let StoreError::Copy { lsn } = error
             && lsn <= durable.base()
         {
-            let (record, now) = (durable.records().get(lsn).copied(), self.env.now());
+            let (record, now) =
+                (self.check(self.host.find(lsn).map_err(unreadable))?, self.env.now());
             self.host.abandon_checkpoint();
             let own = &mut self.scrubbing;
             (own.obstacle, own.is_closing) = (Some(lsn), false);

@@ -68,6 +68,7 @@ impl<E: Environment, R: Rules> Node<E, R> {
         // A response omits the records that its pull listed. With a base, it would pass for a
         // complete transfer, so no response to an earlier pull may arrive. Close the links, as a
         // restart would.
+        self.held = None;
         let peers: Vec<Position> = self.links.keys().copied().collect();
         peers.into_iter().for_each(|peer| self.give_up_on(peer));
         self.deliver(None);

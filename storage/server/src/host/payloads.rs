@@ -9,29 +9,26 @@ use quorate_core::rules::Rules;
 use quorate_runtime::disk::ReadError;
 use quorate_runtime::env::LogFile;
 use quorate_store::store::StoreError;
-use quorate_wire::payload::delta::Found;
-use quorate_wire::payload::{Deltas, Parcel};
+use quorate_wire::payload::Parcel;
+use quorate_wire::payload::delta::{self, Found};
 use quorate_wire::wire::{self, Envelope};
 
-use super::{HostError, SegmentHost};
+use super::{HostError, SegmentHost, unreadable};
 
 impl<L: LogFile, R: Rules> SegmentHost<L, R> {
     /// Encodes a message with its records' payloads from the log. If a payload is damaged, a read
     /// is refused and any other message is dropped; the requester then tries another segment.
     pub(super) fn frame(&mut self, envelope: &Envelope) -> Result<Option<Vec<u8>>, HostError> {
         let is_kept = matches!(envelope, Envelope::ToSegment(_));
-        let (records, base) = (envelope.records(), self.segment.durable().base());
-        let delta =
-            |it: &Record| self.log.delta_length(it.lsn).filter(|_| is_kept && it.lsn > base);
-        let deltas = Deltas::with(records.iter().map(delta));
-        let bytes = deltas.lengths(records).map(|(_, length, _)| length).sum();
-        // Copy each payload into the frame while it is still in the CPU cache.
-        let mut frame = wire::begin_frame(envelope, &deltas, bytes)?;
-        for record in records {
-            let read =
-                if is_kept { self.kept(record) } else { self.payload(record).map(Found::Image) };
+        let mut payloads = Vec::with_capacity(envelope.records().len());
+        for record in envelope.records() {
+            let read = match is_kept {
+                true if self.omits_payloads => Ok(Found::Delta(delta::omitted(record))),
+                true => self.kept(record),
+                false => self.payload(record).map(Found::Image),
+            };
             match read {
-                Ok(found) => frame.extend_from_slice(found.parcel().bytes()),
+                Ok(found) => payloads.push(found),
                 // Disk damage cannot cause this.
                 Err(error @ ReadError::Unknown { .. }) => return Err(error.into()),
                 Err(error) => {
@@ -42,7 +39,8 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
                 }
             }
         }
-        Ok(Some(frame))
+        let parcels: Vec<_> = payloads.iter().map(Found::parcel).collect();
+        Ok(Some(wire::encode_parcels(envelope, &parcels)?))
     }
 
     /// Returns `record` in the form to send to another segment. The peer has or receives all
@@ -52,7 +50,7 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
         if record.lsn > self.segment.durable().base() {
             self.log.read_kept(record)
         } else {
-            self.log.read(record).map(Found::Image)
+            self.log.read_packed(record)
         }
     }
 
@@ -76,8 +74,7 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
         self.log.is_waiting(lsn)
     }
 
-    /// Returns whether no checkpoint is in progress, and there is disk space to close the page
-    /// store.
+    /// Returns whether no checkpoint is in progress, and there is disk space for one.
     pub(crate) const fn can_reopen(&self) -> bool {
         self.log.since_checkpoint().is_some() && !self.is_full
     }
@@ -96,7 +93,7 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
     /// neither the state machine nor a replay: if a write in flight annuls or discards the record,
     /// it stays annulled or discarded.
     pub(crate) fn mend(&mut self, record: Record, payload: &[u8]) -> Result<(), HostError> {
-        if self.segment.durable().records().get(record.lsn) == Some(&record) {
+        if self.holds(&record).map_err(unreadable)? {
             let write = SegmentWrite { records: vec![record], ..SegmentWrite::default() };
             self.log.append(&write, &[Parcel::Image(payload)])?;
         }

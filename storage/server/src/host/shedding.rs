@@ -22,7 +22,7 @@ use quorate_runtime::env::LogFile;
 use quorate_runtime::recording::Entry;
 use quorate_wire::payload::delta::{self, Found};
 
-use super::{HostError, SegmentHost};
+use super::{HostError, SegmentHost, unreadable};
 
 /// A writer's records above a hole must leave this multiple of their number free for records from
 /// peers.
@@ -86,7 +86,7 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
     /// earlier pull may be delivered to the segment.
     ///
     /// # Errors
-    /// [`HostError`] never in practice: the state stays valid without any of these records.
+    /// [`HostError`] if a recording cannot read the page store.
     pub(crate) fn shed(&mut self) -> Result<bool, HostError> {
         if !self.is_idle() || !self.has_hole() {
             return Ok(false);
@@ -104,10 +104,11 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
         let image = SegmentImage::restore(durable.checkpoint(), kept, aside)?;
         self.log.retain(|lsn| is_kept(lsn) || records.get(lsn).is_none());
         if let Some((_, steps)) = &mut self.recorded {
-            steps.push(Entry::started(self.rules, self.log.identity().position, &image));
+            let whole = self.log.split(&image).whole().map_err(unreadable)?;
+            steps.push(Entry::started(self.rules, self.log.identity().position, &whole));
         }
         self.segment = Segment::recover_under(self.rules, image);
-        self.log.checkpoint(self.segment.durable(), 0);
+        self.start_checkpoint(0);
         self.forgotten = self.forgotten.saturating_add(forgotten);
         Ok(true)
     }

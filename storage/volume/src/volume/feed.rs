@@ -29,6 +29,9 @@ pub(super) struct State {
     pub(super) hold: Option<Lsn>,
     /// Whether the GC horizon stays where it is.
     pub(super) keeps_versions: bool,
+    /// The backtrack window starts no earlier.
+    pub(super) window_start: Lsn,
+    pub(super) oldest_pin: Option<Lsn>,
 }
 
 impl Feed {
@@ -40,7 +43,7 @@ impl Feed {
 impl State {
     /// Ends the subscriptions, and continues at the `position` of a new epoch, if there is one.
     pub(super) fn restart(&mut self, position: Option<(VolumeEpoch, Lsn)>) {
-        self.position = position;
+        (self.position, self.window_start) = (position, Lsn::ZERO);
         self.subscribers.drain(..).filter_map(|it| it.upgrade()).for_each(|it| it.close());
     }
 

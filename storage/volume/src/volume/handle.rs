@@ -89,6 +89,19 @@ impl VolumeHandle {
         self.feed.lock().keeps_versions = keeps;
     }
 
+    /// Shortens the backtrack window, so that the nodes discard what is superseded at `lsn`.
+    #[doc(hidden)]
+    pub fn start_window_at(&self, lsn: Lsn) {
+        self.feed.lock().window_start = lsn;
+    }
+
+    /// Returns the lowest point that a client has pinned.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn oldest_pin(&self) -> Option<Lsn> {
+        self.feed.lock().oldest_pin
+    }
+
     pub(super) fn ask(&self, command: Command) -> Result<(), VolumeError> {
         let is_asleep = self.commands.post(command).map_err(|_| VolumeError::Closed)?;
         if is_asleep {

@@ -209,6 +209,12 @@ impl Images {
         }
     }
 
+    /// Returns the LSN and the bytes of the version of `page` at `at`, if that is the cached one.
+    pub(super) fn version(&self, page: PageId, at: Lsn) -> Option<(Lsn, Vec<u8>)> {
+        let newest = self.newest.peek(&page).filter(|newest| newest.lsn <= at)?;
+        Some((newest.lsn, newest.image.to_vec()))
+    }
+
     fn keep(&mut self, page: PageId, newest: Newest) {
         let Some((other, dropped)) = self.newest.push(page, newest) else { return };
         if other != page {
@@ -308,6 +314,16 @@ mod tests {
         assert_eq!(write(&mut images, 2, 104), Some(7));
         images.read(&read, Lsn::new(103), &old());
         assert_eq!(write(&mut images, 2, 105), Some(104));
+    }
+
+    /// A backup would otherwise get a page from after its point.
+    #[test]
+    fn a_cached_image_serves_only_reads_from_its_lsn_on() {
+        let mut images = Images::new(2);
+        write(&mut images, 2, 102);
+        write(&mut images, 2, 104);
+        let version = |at| images.version(PageId::new(2), Lsn::new(at)).map(|(lsn, _)| lsn.get());
+        assert_eq!([103, 104, 105].map(version), [None, Some(104), Some(104)]);
     }
 
     /// A delta on a stale image would build on a record that is not the page's newest.

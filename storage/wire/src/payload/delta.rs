@@ -4,16 +4,17 @@
 //! page is available, the record can be sent and stored as the difference, because a database
 //! usually changes only a few bytes of a page that it writes. A segment that holds a delta also
 //! holds its base record (see `quorate_server::host`), and the reconstructed image is verified
-//! against the record's checksum. The page store holds only full images.
+//! against the record's checksum. The page store holds only deltas against an empty image.
 //!
 //! ```text
 //!   0  CRC-32C of the record's group, page and LSN, and of all that follows
 //!   4  LSN of the base record, zero for an empty image
 //!  12  length of the new image, 16 bits
-//!  14  encoding: 0 or 1
+//!  14  encoding: 0, 1 or 2
 //!  15  0: runs, each with the number of unchanged bytes to skip and the number of new bytes (16
 //!      bits each), then the new bytes; the old image is padded with zeros
 //!      1: an LZ4 block with the old image as its dictionary, for bytes that have moved
+//!      2: nothing, in the response to a change scan
 //! ```
 
 use quorate_core::id::{PageId, PgId};
@@ -31,6 +32,7 @@ const HEADER_BYTES: usize = 15;
 
 const RUNS: u8 = 0;
 const LZ4: u8 = 1;
+const OMITTED: u8 = 2;
 
 /// For shorter images, searching for moved bytes is not worth the time.
 const LZ4_BYTES_MIN: usize = 2048;
@@ -74,24 +76,49 @@ impl Encoder {
         delta: &mut Vec<u8>,
     ) -> Option<()> {
         let most = (new.len() - new.len() / 8).checked_sub(HEADER_BYTES)?;
-        let runs = find_runs(old, new, most, &mut self.runs).map(|()| self.runs.as_slice());
+        // Against zeros, long runs are no shorter than LZ4, so they are not worth finding.
+        let is_alone = old.is_empty() && new.len() >= LZ4_BYTES_MIN;
+        let runs_max = if is_alone { new.len() / 16 } else { most };
+        let runs = find_runs(old, new, runs_max, &mut self.runs).map(|()| self.runs.as_slice());
         let is_short = runs.is_some_and(|runs| runs.len() <= RUNS_BYTES_MIN);
         let moved = (new.len() >= LZ4_BYTES_MIN && !is_short)
             .then(|| compress(old, new, &mut self.block))
             .flatten()
             .filter(|moved| moved.len() < runs.map_or(most, <[u8]>::len));
         let (kind, body) = moved.map(|moved| (LZ4, moved)).or(runs.map(|runs| (RUNS, runs)))?;
-        delta.clear();
-        delta.reserve(HEADER_BYTES.saturating_add(body.len()));
-        delta.extend_from_slice(&[0; 4]);
-        delta.extend_from_slice(&base.get().to_le_bytes());
-        delta.extend_from_slice(&u16::try_from(new.len()).ok()?.to_le_bytes());
-        delta.push(kind);
-        delta.extend_from_slice(body);
-        let (sum, rest) = delta.split_first_chunk_mut::<4>()?;
-        *sum = checksum(place, rest).to_le_bytes();
+        assemble(place, (base, u16::try_from(new.len()).ok()?, kind), body, delta);
         Some(())
     }
+}
+
+fn assemble(place: Place, (base, length, kind): (Lsn, u16, u8), body: &[u8], delta: &mut Vec<u8>) {
+    delta.clear();
+    delta.reserve(HEADER_BYTES.saturating_add(body.len()));
+    delta.extend_from_slice(&[0; 4]);
+    delta.extend_from_slice(&base.get().to_le_bytes());
+    delta.extend_from_slice(&length.to_le_bytes());
+    delta.push(kind);
+    delta.extend_from_slice(body);
+    if let Some((sum, rest)) = delta.split_first_chunk_mut::<4>() {
+        *sum = checksum(place, rest).to_le_bytes();
+    }
+}
+
+/// Returns a delta that stands for the payload of `record` in a change scan. It cannot be applied,
+/// and no segment stores it, because none has its base.
+#[doc(hidden)]
+#[must_use]
+pub fn omitted(record: &Record) -> Vec<u8> {
+    let mut delta = Vec::new();
+    assemble(place_of(record), (Lsn::new(u64::MAX), 0, OMITTED), &[], &mut delta);
+    delta
+}
+
+/// Returns the shortest form of the `image` of `record` that depends on no other record.
+#[doc(hidden)]
+#[must_use]
+pub fn compressed(record: &Record, image: Vec<u8>) -> Found {
+    encode(place_of(record), Lsn::ZERO, &[], &image).map_or(Found::Image(image), Found::Delta)
 }
 
 /// Compresses `new` into `room` as an LZ4 block with `old` as the dictionary.

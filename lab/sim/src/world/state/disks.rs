@@ -1,12 +1,13 @@
 //! The disks of the machines.
 
 use std::io;
+use std::sync::Arc;
 
-use quorate_core::lsn::Lsn;
 use quorate_core::record::Record;
 use quorate_runtime::env::Event;
-use quorate_store::format::{self, Marker};
-use quorate_store::store::{self, Snapshot, StoreError, Stored, Table, Tables};
+use quorate_store::format::Marker;
+use quorate_store::internal::{Root, Staged};
+use quorate_store::store::Snapshot;
 
 use super::super::disk::{CHECKPOINT_MAX, CHECKPOINT_MIN, Disk, SPACE_AFTER, Synced};
 use super::super::random::nanoseconds;
@@ -39,45 +40,20 @@ impl State {
         machine.disk.read(at, into)
     }
 
-    /// Returns the checkpoint on a disk whose log header is intact.
-    pub(in crate::world) fn stored(
-        &mut self,
-        machine: usize,
-    ) -> Result<Option<Stored>, StoreError> {
-        let disk = &self.machines.get(machine).ok_or(StoreError::Gone)?.disk;
-        let mut header = vec![0; format::HEADER_BYTES + format::IDENTITY_BYTES_MAX];
-        disk.read(0, &mut header)?;
-        let (identity, _) = format::decode_header(&header).map_err(|_| StoreError::Damaged)?;
-        let stored = disk.stored(|tables| store::load(tables, identity.salt))?;
-        if stored.is_some() {
-            self.trace.fire(Fault::Restored);
-        }
-        Ok(stored)
-    }
-
-    pub(in crate::world) fn read_stored(
-        &self,
-        machine: usize,
-        lsn: Lsn,
-    ) -> Result<Option<Vec<u8>>, StoreError> {
-        let machine = self.machines.get(machine).ok_or(StoreError::Gone)?;
-        machine.disk.stored(|tables| tables.get(Table::Payloads, lsn.get()))
-    }
-
     pub(in crate::world) fn checkpoint(
         &mut self,
         process: ProcessId,
         machine: usize,
-        made: &Snapshot,
-    ) {
-        let Some(slot) = self.machines.get_mut(machine) else { return };
-        if let Err(error) = slot.disk.checkpoint(made) {
-            return self.tell(process, Event::CheckpointFailed { error });
-        }
-        let generation = slot.disk.generation;
+        input: (&Arc<Root>, &Snapshot, &Staged),
+    ) -> Option<Root> {
+        let disk = self.disk(machine)?;
+        let (generation, root) = (disk.generation, disk.checkpoint(input));
+        let root =
+            root.map_err(|error| self.tell(process, Event::CheckpointFailed { error })).ok()?;
         let time = self.random.span(CHECKPOINT_MIN, CHECKPOINT_MAX);
         let at = self.now.saturating_add(time);
         self.push(at, Pending::Checkpoint { machine, process, generation });
+        Some(root)
     }
 
     pub(in crate::world) fn end_checkpoint(

@@ -1,6 +1,7 @@
 //! A segment's log in a directory. The event loop writes it while the disk is fast, and a dedicated
 //! thread while it is slow. Another thread prepares the next file in advance.
 
+use std::cell::RefCell;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
@@ -12,21 +13,25 @@ use quorate_core::lsn::Lsn;
 pub use self::directory::{Directory, DirectoryFile, RealDirectory, RealFile, SegmentDirectory};
 use self::files::{Keep, Reader, Writer, is_first, is_log};
 pub use self::layout::{Layout, Place};
-use self::priority::BackgroundPriority;
 use quorate_store::format::Marker;
+use quorate_store::internal::{self, OpenStore, PageStore, Staged};
 use quorate_store::store::{Snapshot, StoreError, Stored};
 
+use self::checkpointing::Checkpointing;
 use self::creation::Blank;
-use self::opened::Files;
 use self::preparing::{Job, Preparing};
+use self::store_files::StoreFiles;
 use super::RealWaker;
-use super::pages::Pages;
 use crate::clock::{Clock, Timestamp};
 use crate::env::{Event, LogFile, LogFileError, MARKER_INTERVAL, MarkerPolicy, Waker, is_full};
 use crate::group_commit::{Claim, GroupCommitBuffer};
+use crate::internal::prefetch::{Prefetch, ReadKind};
+use crate::internal::split_log::SplitLog;
 use crate::mailbox::Mailbox;
 
 mod blocks;
+mod checkpointing;
+mod conversion;
 mod creation;
 mod directory;
 mod files;
@@ -35,6 +40,7 @@ mod opened;
 mod preparing;
 mod priority;
 mod replacing;
+mod store_files;
 
 /// The name of the log's first file.
 pub const LOG_NAME: &str = "segment.000000.log";
@@ -52,9 +58,6 @@ const OWN_WRITE_MAX: Duration = Duration::from_millis(25);
 /// Larger groups, such as those of a repair, go to the thread, so that the loop keeps receiving.
 const OWN_BYTES_MAX: usize = 1536 << 10;
 
-/// The retry delay of a checkpoint on a full disk.
-const RETRY_AFTER: Duration = Duration::from_secs(1);
-
 /// The retry delay of an append on a full disk.
 const APPEND_RETRY_AFTER: Duration = Duration::from_millis(250);
 
@@ -67,8 +70,13 @@ pub struct RealLog<D: SegmentDirectory = RealDirectory> {
     reader: Reader<D>,
     directory: D,
     layout: Layout,
-    /// Open from [`LogFile::open_store`] on.
-    pages: Option<Arc<Pages<D>>>,
+    /// Empty until [`LogFile::open_store`].
+    store: OpenStore,
+    store_files: StoreFiles<D>,
+    /// The checkpoint that opening the store has read, until the replay takes it.
+    loaded: RefCell<Option<Box<Stored>>>,
+    /// What the next checkpoint adds to the store.
+    staged: RefCell<Staged>,
     checkpointing: Option<Checkpointing>,
     writing: Option<Writing<D>>,
     /// Whether a submission has failed. No frame may be written after a missing one.
@@ -77,13 +85,6 @@ pub struct RealLog<D: SegmentDirectory = RealDirectory> {
     /// Held open: the lock is released with it, or when the process exits. It is dropped last,
     /// because the next holder opens the files that the other fields hold.
     _lock: D::File,
-}
-
-/// The current or the last checkpoint.
-#[derive(Debug)]
-struct Checkpointing {
-    is_over: Arc<AtomicBool>,
-    thread: JoinHandle<()>,
 }
 
 /// The write path, created at the first submission.
@@ -195,12 +196,15 @@ impl<D: SegmentDirectory> RealLog<D> {
             lock.sync()?;
         }
         let reports = Reports { events, waker };
-        let (pages, checkpointing, writing) = (None, None, None);
+        let (store, loaded, staged, checkpointing, writing) = Default::default();
         Ok(Self {
             reader,
+            store_files: StoreFiles::new(directory.clone()),
             directory,
             layout,
-            pages,
+            store,
+            loaded,
+            staged,
             checkpointing,
             writing,
             has_failed: false,
@@ -209,60 +213,12 @@ impl<D: SegmentDirectory> RealLog<D> {
         })
     }
 
-    /// Makes a checkpoint on a thread of its own, which reads the log by itself.
-    fn start_checkpoint(&mut self, snapshot: Snapshot) -> Result<(), StoreError> {
-        self.end_checkpoint();
-        let pages = Arc::clone(self.pages.as_ref().ok_or(StoreError::Gone)?);
-        let (directory, layout, snapshot) =
-            (self.directory.clone(), self.layout, Arc::new(snapshot));
-        let (salt, reports) = (self.reader.salt(), self.reports.clone());
-        let is_over = Arc::new(AtomicBool::new(false));
-        let ends = Arc::clone(&is_over);
-        let ended = Arc::clone(&is_over);
-        let open_log = move || {
-            let (files, courtesy) = (Files::new(directory, layout), BackgroundPriority::begin());
-            move |at, into: &mut [u8]| {
-                courtesy.look();
-                if ended.load(Ordering::Relaxed) {
-                    return Err(io::ErrorKind::Interrupted.into());
-                }
-                files.read_at(at, into)
-            }
-        };
-        let job = move || {
-            let mut is_reported = false;
-            loop {
-                match pages.write(salt, Arc::clone(&snapshot), open_log.clone()) {
-                    Ok(made) => {
-                        reports.send(Event::Checkpointed(made));
-                    }
-                    Err(_) if ends.load(Ordering::Relaxed) => {}
-                    Err(StoreError::Failed(error)) if is_full(error) && pages.reopen().is_ok() => {
-                        // The log continues without the checkpoint as long as it has space.
-                        if !std::mem::replace(&mut is_reported, true) {
-                            reports.send(Event::LogCramped { error });
-                        }
-                        thread::park_timeout(RETRY_AFTER);
-                        continue;
-                    }
-                    Err(error) => {
-                        reports.send(Event::CheckpointFailed { error });
-                    }
-                }
-                return;
-            }
-        };
-        let thread = thread::Builder::new().name("checkpoint".into()).spawn(job)?;
-        self.checkpointing = Some(Checkpointing { is_over, thread });
-        Ok(())
-    }
-
-    /// Cancels the checkpoint thread and waits for it.
-    fn end_checkpoint(&mut self) {
-        if let Some(Checkpointing { is_over, thread }) = self.checkpointing.take() {
-            is_over.store(true, Ordering::Relaxed);
-            thread.thread().unpark();
-            let _ = thread.join();
+    /// Reads the store of the last checkpoint from now on, if that is durable.
+    fn adopt_checkpoint(&mut self) {
+        self.loaded.take();
+        if let Some(root) = self.checkpointing.as_ref().and_then(Checkpointing::adopt) {
+            self.store = OpenStore::new(root);
+            self.store_files.close();
         }
     }
 
@@ -347,7 +303,7 @@ impl<D: SegmentDirectory> Writing<D> {
 
 impl<D: SegmentDirectory> LogFile for RealLog<D> {
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
-        self.reader.read_at(offset, into)
+        self.reader.files.read_through(&self.store_files.gate, offset, into)
     }
 
     fn length(&self) -> u64 {
@@ -372,24 +328,25 @@ impl<D: SegmentDirectory> LogFile for RealLog<D> {
 
     fn open_store(&mut self, salt: u64) -> Result<(), StoreError> {
         debug_assert_eq!(salt, self.reader.salt());
-        if self.pages.is_some() {
-            return Ok(());
-        }
-        let pages = match Pages::open(self.directory.clone())? {
-            Some(pages) => pages,
-            None if self.reader.is_trimmed() => return Err(StoreError::Gone),
-            None => Pages::create(self.directory.clone())?,
-        };
-        self.pages = Some(Arc::new(pages));
+        conversion::prepare(&self.directory, &mut self.reader)?;
+        let (root, stored) = internal::load(&self.store_files, salt)?;
+        // The checkpoint file may have got its name just before a crash.
+        self.directory.sync()?;
+        self.store_files.sweep(&root.files())?;
+        (self.store, self.loaded) = (OpenStore::new(root), RefCell::new(stored.map(Box::new)));
         Ok(())
     }
 
     fn stored(&self) -> Result<Option<Stored>, StoreError> {
-        self.pages.as_ref().ok_or(StoreError::Gone)?.load(self.reader.salt())
+        self.whole()
     }
 
     fn read_stored(&self, lsn: Lsn) -> Result<Option<Vec<u8>>, StoreError> {
-        self.pages.as_ref().ok_or(StoreError::Gone)?.read(lsn)
+        self.image(lsn)
+    }
+
+    fn as_split(&self) -> Option<&dyn SplitLog> {
+        Some(self)
     }
 
     fn holds(&mut self, kept: u64, at: u64) -> bool {
@@ -397,12 +354,23 @@ impl<D: SegmentDirectory> LogFile for RealLog<D> {
     }
 
     fn checkpoint(&mut self, snapshot: Snapshot) {
-        if let Err(error) = self.start_checkpoint(snapshot) {
-            self.reports.send(Event::CheckpointFailed { error });
+        self.adopt_checkpoint();
+        let job = checkpointing::Job {
+            directory: self.directory.clone(),
+            layout: self.layout,
+            reports: self.reports.clone(),
+            old: Arc::clone(self.store.root()),
+            snapshot,
+            staged: self.staged.take(),
+        };
+        match Checkpointing::start(job, self.checkpointing.take()) {
+            Ok(started) => self.checkpointing = Some(started),
+            Err(error) => drop(self.reports.send(Event::CheckpointFailed { error: error.into() })),
         }
     }
 
     fn trim(&mut self, kept: u64) {
+        self.adopt_checkpoint();
         let first = self.reader.trim(kept);
         if let Some(trims) = self.writing.as_ref().and_then(|writing| writing.trims.as_ref()) {
             // If the thread has exited, it has reported why.
@@ -411,8 +379,10 @@ impl<D: SegmentDirectory> LogFile for RealLog<D> {
     }
 
     fn reopen(&mut self, durable: u64) -> Result<bool, StoreError> {
-        self.directory.evict();
-        self.pages.as_ref().ok_or(StoreError::Gone)?.reopen()?;
+        self.store_files = StoreFiles::new(self.directory.clone());
+        self.store = OpenStore::new(Arc::clone(self.store.root()));
+        // The header is verified next. Scrubbing evicts the other files as it reads them.
+        self.directory.open(LOG_NAME).ok().flatten().inspect(DirectoryFile::evict);
         let is_whole = |index| match self.directory.open(&files::name(index)) {
             Ok(Some(file)) => file.length().is_ok_and(|it| it >= self.layout.file_bytes(index)),
             Ok(None) | Err(_) => false,
@@ -450,9 +420,34 @@ impl<D: SegmentDirectory> LogFile for RealLog<D> {
     }
 }
 
+impl<D: SegmentDirectory> SplitLog for RealLog<D> {
+    fn store(&self) -> PageStore<'_> {
+        self.store.on(&self.store_files)
+    }
+
+    fn resident(&self) -> Result<Option<Stored>, StoreError> {
+        match self.loaded.take() {
+            Some(stored) => Ok(Some(*stored)),
+            None => Ok(internal::load(&self.store_files, self.reader.salt())?.1),
+        }
+    }
+
+    fn stage(&self, staged: Staged) {
+        self.staged.replace(staged);
+    }
+
+    fn forbid_waits(&self, kind: ReadKind) {
+        self.store_files.gate.close(kind);
+    }
+
+    fn allow_waits(&self) -> Option<Prefetch> {
+        self.store_files.gate.open(&self.directory, &self.reports.waker)
+    }
+}
+
 impl<D: SegmentDirectory> Drop for RealLog<D> {
     fn drop(&mut self) {
-        self.end_checkpoint();
+        self.checkpointing = None;
         if let Some(mut writing) = self.writing.take() {
             writing.is_closing.store(true, Ordering::Relaxed);
             writing.submissions.close();

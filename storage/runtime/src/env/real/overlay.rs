@@ -1,8 +1,6 @@
 //! A redb backend that reads a file and keeps all writes in memory.
 //!
-//! After a failed write redb refuses reads until it is reopened, and opening it writes the file's
-//! header. On a full copy-on-write file system that write fails too, so the page store is opened
-//! on this backend and stays readable.
+//! Opening and closing a database write to it, and a store that is converted must stay unchanged.
 
 use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};

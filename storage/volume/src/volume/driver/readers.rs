@@ -190,6 +190,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         let ended: Vec<Token> =
             self.leases.pins.extract_if(.., is_over).map(|(client, _)| client).collect();
         ended.into_iter().for_each(|client| self.callers.hang_up(client));
+        self.feed.lock().oldest_pin = self.leases.pins.values().map(|(at, _)| at.lsn()).min();
     }
 
     /// Updates the writer's holds: the lowest point at which this process may still read, and the
@@ -201,7 +202,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
             return;
         }
         let window = vdl.lsn().get().saturating_sub(self.config.backtrack_window);
-        let window = Lsn::new(window);
+        let window = self.feed.lock().window_start.clamp(Lsn::new(window), vdl.lsn());
         self.points.forget_below(window);
         let pinned = self.leases.pins.values().map(|(point, _)| point.lsn());
         let lowest =
@@ -216,6 +217,8 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
                 Holds::new().with(HoldName::Writer, lowest).with(HoldName::Backtrack, window);
             let holds = holds.with(HoldName::Ship(0), region);
             self.step(WriterInput::Hold { holds });
+            // Groups without writes need the GC horizon too.
+            self.step(WriterInput::Publish);
         }
     }
 }

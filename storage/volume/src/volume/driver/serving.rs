@@ -184,6 +184,14 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
             }
             Consistency::AtLeast(_) | Consistency::Snapshot | Consistency::Strict => None,
         };
+        // The archiver reads back every page soon after it was written.
+        if let (true, Reply::Waiter(_), Some(read_point)) =
+            (self.config.is_mounted, &reply, read_point)
+            && let Some((lsn, bytes)) = self.images.version(page, read_point.lsn())
+        {
+            let version = PageVersion { page, read_point, lsn: Some(lsn), bytes };
+            return reply.send(Ok(version), &mut self.outbox);
+        }
         self.reads.take(page, consistency, read_point, reply, vdl, self.env.now());
     }
 

@@ -116,6 +116,11 @@ impl<D: Directory> FilePool<D> {
         if is_changed { self.directory.sync() } else { Ok(()) }
     }
 
+    /// Removes the files that are kept for recycling. After a failure, a later trim finds them.
+    pub(super) fn clear(&mut self) {
+        self.spare.drain(..).for_each(|own| drop(self.directory.remove(&name(own))));
+    }
+
     /// Creates file `index`, from a recycled file if there is one.
     ///
     /// # Errors

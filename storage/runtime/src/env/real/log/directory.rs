@@ -48,6 +48,13 @@ pub trait SegmentDirectory: Debug + Directory + Sync {
     /// Evicts the files from the operating system's page cache, asynchronously.
     fn evict(&self) {}
 
+    /// Opens a file that will only be read.
+    #[doc(hidden)]
+    #[track_caller]
+    fn open_to_read(&self, name: &str) -> io::Result<Option<Self::File>> {
+        self.open(name)
+    }
+
     /// Opens the database in a file. With `is_new`, creates it if it does not exist.
     fn database(
         &self,
@@ -64,6 +71,16 @@ pub trait DirectoryFile: Debug + Send + 'static {
 
     /// Reads at `offset`, up to the end of the file. Returns the number of bytes read.
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<usize>;
+
+    /// Reads likewise, or returns `None` if that would wait for the disk.
+    #[doc(hidden)]
+    fn read_cached(&self, offset: u64, into: &mut [u8]) -> io::Result<Option<usize>> {
+        self.read_at(offset, into).map(Some)
+    }
+
+    /// Evicts the file from the operating system's page cache.
+    #[doc(hidden)]
+    fn evict(&self) {}
 
     /// Writes all of `bytes`. Not durable before a sync.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
@@ -237,6 +254,13 @@ impl SegmentDirectory for RealDirectory {
         });
     }
 
+    fn open_to_read(&self, name: &str) -> io::Result<Option<RealFile>> {
+        match File::open(self.0.path()?.join(name)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            cached => Ok(Some(RealFile { cached: cached?, direct: None })),
+        }
+    }
+
     fn lock(&self, name: &str) -> io::Result<Option<RealFile>> {
         let mut options = OpenOptions::new();
         options.create(true).truncate(false).write(true);
@@ -275,6 +299,29 @@ impl DirectoryFile for RealFile {
             }
         }
         Ok(done)
+    }
+
+    #[cfg(target_os = "linux")]
+    fn read_cached(&self, offset: u64, into: &mut [u8]) -> io::Result<Option<usize>> {
+        use rustix::io::{Errno, ReadWriteFlags, preadv2};
+
+        match preadv2(
+            &self.cached,
+            &mut [io::IoSliceMut::new(into)],
+            offset,
+            ReadWriteFlags::NOWAIT,
+        ) {
+            Ok(count) if count == into.len() => Ok(Some(count)),
+            Ok(count) => Ok((offset + count as u64 >= self.length()?).then_some(count)),
+            Err(Errno::AGAIN) => Ok(None),
+            // Some file systems cannot tell.
+            Err(_) => self.read_at(offset, into).map(Some),
+        }
+    }
+
+    #[cfg(target_os = "linux")]
+    fn evict(&self) {
+        let _ = rustix::fs::fadvise(&self.cached, 0, None, rustix::fs::Advice::DontNeed);
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {

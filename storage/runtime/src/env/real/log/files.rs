@@ -82,7 +82,7 @@ struct Slot {
 pub(super) struct Reader<D: Directory> {
     directory: D,
     layout: Layout,
-    files: Files<D>,
+    pub(super) files: Files<D>,
     /// The numbers of the files found at startup.
     indices: BTreeSet<u32>,
     /// The first required file, apart from file 0.

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::io;
 
-use super::directory::{Directory, DirectoryFile};
+use super::directory::Directory;
 use super::files::{INDEX_MAX, name};
 use super::layout::Layout;
+use crate::internal::prefetch::ReadGate;
 
 /// The files of a log, opened when they are first read.
 #[derive(Debug)]
@@ -50,6 +51,16 @@ impl<D: Directory> Files<D> {
 
     /// Fills `into` with the log's bytes from `offset` on, zeros where there are none.
     pub(super) fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
+        self.read_through(&ReadGate::default(), offset, into)
+    }
+
+    /// Reads likewise, as far as `gate` allows.
+    pub(super) fn read_through(
+        &self,
+        gate: &ReadGate,
+        offset: u64,
+        into: &mut [u8],
+    ) -> io::Result<()> {
         let mut at = offset;
         let mut rest = into;
         while !rest.is_empty() {
@@ -60,7 +71,9 @@ impl<D: Directory> Files<D> {
             }
             let length = usize::try_from(place.left).unwrap_or(rest.len()).min(rest.len());
             let Some((piece, others)) = rest.split_at_mut_checked(length) else { break };
-            let read = self.with(place.index, |file| file.read_at(place.within, piece))?;
+            let name = || name(place.index);
+            let read =
+                self.with(place.index, |file| gate.read((file, name), place.within, piece))?;
             if let Some(missing) = piece.get_mut(read.unwrap_or(0)..) {
                 missing.fill(0);
             }

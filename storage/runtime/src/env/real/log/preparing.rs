@@ -20,6 +20,9 @@ const RETRY_AFTER: Duration = Duration::from_millis(250);
 /// How often a thread that waits for space checks whether the log is closing.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// After this long without a request, the log is idle and keeps no files for recycling.
+const IDLE_AFTER: Duration = Duration::from_secs(90);
+
 /// The result of a request.
 #[derive(Debug)]
 enum Answer<F> {
@@ -250,11 +253,12 @@ impl<D: Directory> Preparer<D> {
     /// writer that had only seen the full disk.
     fn next_after(&mut self, done: Option<u32>) -> Option<u32> {
         loop {
-            match self.requests.recv().ok()? {
-                Job::End => return None,
-                Job::Prepare(asked) if Some(asked) != done => return Some(asked),
-                Job::Prepare(_) => {}
-                Job::Trim(first) => self.trim(first)?,
+            match self.requests.recv_timeout(IDLE_AFTER) {
+                Ok(Job::End) | Err(RecvTimeoutError::Disconnected) => return None,
+                Ok(Job::Prepare(asked)) if Some(asked) != done => return Some(asked),
+                Ok(Job::Prepare(_)) => {}
+                Ok(Job::Trim(first)) => self.trim(first)?,
+                Err(RecvTimeoutError::Timeout) => self.stock.clear(),
             }
         }
     }

@@ -13,6 +13,10 @@ const BEHIND_OWN: i32 = 10;
 /// responsive, but the log grows until the checkpoint completes.
 const BEHIND_ALL: Duration = Duration::from_secs(10);
 
+/// The thread yields the CPU after this many reads of the log. Otherwise, on a kernel that preempts
+/// only at ticks, it runs for milliseconds while a write waits for an event loop.
+const YIELD_STEPS: u32 = 128;
+
 /// The priority of a checkpoint thread. Correctness does not depend on it.
 #[derive(Debug)]
 pub(super) struct BackgroundPriority {
@@ -20,6 +24,7 @@ pub(super) struct BackgroundPriority {
     own: i32,
     clock: Clock,
     is_over: Cell<bool>,
+    steps: Cell<u32>,
 }
 
 impl BackgroundPriority {
@@ -27,12 +32,17 @@ impl BackgroundPriority {
     pub(super) fn begin() -> Self {
         let own = priority().unwrap_or_default();
         set_priority(own.max(0).saturating_add(BEHIND_OWN));
-        Self { own, clock: Clock::start(), is_over: Cell::new(false) }
+        Self { own, clock: Clock::start(), is_over: Cell::new(false), steps: Cell::new(0) }
     }
 
     /// After the time limit, yields only to the threads of its own process. For an unprivileged
     /// process, which has the default priority, nothing changes.
     pub(super) fn look(&self) {
+        self.steps.update(|steps| steps.wrapping_add(1));
+        if !self.steps.get().is_multiple_of(YIELD_STEPS) {
+            return;
+        }
+        std::thread::yield_now();
         if !self.is_over.get() && self.clock.now() > Timestamp::new(BEHIND_ALL) {
             self.is_over.set(true);
             set_priority(self.own.saturating_add(BEHIND_OWN));
@@ -66,7 +76,7 @@ mod tests {
             assert_eq!(priority(), Some(-10), "this test needs root");
             let courtesy = BackgroundPriority::begin();
             assert_eq!(priority(), Some(BEHIND_OWN));
-            courtesy.look();
+            (0..YIELD_STEPS).for_each(|_| courtesy.look());
             assert_eq!(priority(), Some(BEHIND_OWN), "too soon");
         };
         assert!(thread::spawn(work).join().is_ok());

@@ -1,20 +1,18 @@
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic)]
 
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use quorate_core::image::SegmentImage;
+use quorate_store::format;
 use quorate_store::testing::identity;
-use quorate_store::{format, store};
-use quorate_wire::payload::{Extent, PAGE_BYTES_MAX, images};
+use quorate_wire::payload::{PAGE_BYTES_MAX, images};
 use quorate_wire::testing::{append, payload_of, record};
 
 use super::*;
 use crate::disk::SegmentLog;
 use crate::env::Environment;
 use crate::env::real::RealEnvironment;
-use crate::testing::in_own_process;
 
 fn directory(name: &str) -> PathBuf {
     let directory = std::env::temp_dir().join(format!("quorate-{}-{name}", std::process::id()));
@@ -314,136 +312,35 @@ fn a_log_with_a_checkpoint_round_trips() {
     std::fs::remove_dir_all(directory).unwrap();
 }
 
-/// Returns the snapshot of a checkpoint that removes all payloads.
-fn without_records(image: &SegmentImage) -> Arc<Snapshot> {
-    let (state, records, aside, added) = (image.checkpoint(), Vec::new(), Vec::new(), Vec::new());
-    Arc::new(Snapshot { state, records, aside, frames: 99, at: 0, added, copied: 0 })
+/// A base transfer is not in the log, so replaying all of that could silently lack pages.
+#[test]
+fn a_deleted_store_is_not_recreated() {
+    let (directory, _) = with_checkpoint("storeless", 8);
+    std::fs::remove_file(directory.join("store.checkpoint")).unwrap();
+    let mut log = RealEnvironment::new().unwrap().open_log(&directory, &[]).unwrap();
+    assert_eq!(log.open_store(identity().salt), Err(StoreError::Gone));
+    std::fs::remove_dir_all(directory).unwrap();
 }
 
-/// On some damage to its metadata, redb panics in a commit and again in a destructor. That must not
-/// abort the process.
+/// A scrub pass evicts each file, so its first read of one always misses.
 #[test]
-fn a_checkpoint_into_a_damaged_store_ends_no_process() {
-    in_own_process("a_checkpoint_into_a_damaged_store_ends_no_process", || {
-        let (directory, image) = with_checkpoint("aborting", 8);
-        let path = directory.join("pages.redb");
-        let whole = std::fs::read(&path).unwrap();
-        let snapshot = without_records(&image);
-        let (mut refused, mut stuck) = (0, 0);
-        // There the first entries of each page begin.
-        for at in (0..whole.len()).filter(|at| (40..56).contains(&(at % 4096))) {
-            let mut bytes = whole.clone();
-            bytes[at] = !bytes[at];
-            // The file before may stay locked.
-            std::fs::remove_file(&path).unwrap();
-            std::fs::write(&path, &bytes).unwrap();
-            let open = || Pages::open(RealDirectory::create(&directory).unwrap());
-            let Ok(Some(pages)) = open() else { continue };
-            let written = pages.write(identity().salt, Arc::clone(&snapshot), || |_, _| Ok(()));
-            drop(pages);
-            refused += usize::from(written == Err(StoreError::Damaged));
-            stuck +=
-                usize::from(matches!(open(), Err(StoreError::Failed(io::ErrorKind::ResourceBusy))));
+fn a_read_that_would_wait_succeeds_after_its_prefetches() {
+    let (directory, image) = with_checkpoint("prefetch", 8);
+    let mut real = Real::open(&directory);
+    real.log.reopen().unwrap();
+    let (log, record) = (real.log.as_split().unwrap(), image.records().iter().next().unwrap());
+    let mut prefetches = 0;
+    let read = loop {
+        log.forbid_waits(ReadKind::Scrub);
+        let read = real.log.read(record);
+        let Some(prefetch) = log.allow_waits() else { break read };
+        assert!(read.is_err());
+        prefetches += 1;
+        while !prefetch.is_done() {
+            real.env.wait(None, &mut Vec::new()).unwrap();
         }
-        assert!(refused >= stuck && stuck > 0, "{refused} refused, {stuck} with two panics");
-        std::fs::remove_dir_all(directory).unwrap();
-    });
-}
-
-/// A node that is its own parent makes redb's writes recurse until the stack overflows. A child
-/// beyond the end of the file fails a read, and then a checkpoint with "broken pipe". Both must be
-/// reported as damage.
-#[test]
-fn a_store_whose_tree_is_damaged_says_so_to_whoever_comes_first_and_after() {
-    in_own_process("a_store_whose_tree_is_damaged_says_so", || {
-        const PAGE: usize = 4096;
-        let (directory, image) = with_checkpoint("tangled", 60);
-        let snapshot = without_records(&image);
-        // More payloads than a leaf holds. The place of each in the log is its LSN.
-        let mut full = Snapshot { copied: u64::MAX, ..Snapshot::clone(&snapshot) };
-        for lsn in 1..=50 {
-            full.records.push(record(lsn, lsn - 1, 1, &payload_of(lsn, 256)));
-            full.added.push((Lsn::new(lsn), Extent { offset: lsn, length: 256, is_delta: false }));
-        }
-        let log = |at, into: &mut [u8]| (&mut *into).write_all(&payload_of(at, 256));
-        let pages = Pages::create(RealDirectory::create(&directory).unwrap()).unwrap();
-        pages.write(identity().salt, Arc::new(full), move || log).unwrap();
-        drop(pages);
-        let path = directory.join("pages.redb");
-        let whole = std::fs::read(&path).unwrap();
-        let mut refused = 0;
-        // In redb's file the first page is the header, and a branch begins with a 2.
-        for (number, page) in whole.chunks(PAGE).skip(1).enumerate().filter(|it| it.1[0] == 2) {
-            let children = usize::from(u16::from_le_bytes([page[2], page[3]])) + 1;
-            let pointers = (number + 1) * PAGE + 8 + 16 * children;
-            for (child, is_read) in [(number, false), (number, true), (1 << 19, true)] {
-                let mut bytes = whole.clone();
-                for pointer in bytes[pointers..].chunks_mut(8).take(children) {
-                    pointer.copy_from_slice(&(child as u64).to_le_bytes());
-                }
-                std::fs::remove_file(&path).unwrap();
-                std::fs::write(&path, &bytes).unwrap();
-                let Ok(Some(pages)) = Pages::open(RealDirectory::create(&directory).unwrap())
-                else {
-                    continue;
-                };
-                if is_read && pages.read(Lsn::new(1)).is_ok() {
-                    continue;
-                }
-                let written = pages.write(identity().salt, Arc::clone(&snapshot), || |_, _| Ok(()));
-                if is_read || written.is_err() {
-                    assert_eq!(written, Err(StoreError::Damaged), "{number} {child}");
-                    assert_eq!(pages.reopen(), Err(StoreError::Damaged), "{number} {child}");
-                    refused += 1;
-                }
-            }
-        }
-        assert!(refused >= 3, "{refused}");
-        std::fs::remove_dir_all(directory).unwrap();
-    });
-}
-
-/// After any damage to the database, the segment must be unchanged or rejected, and a page read
-/// must be correct or fail.
-#[test]
-fn no_damage_to_the_store_is_taken_for_a_segment() {
-    in_own_process("no_damage_to_the_store_is_taken_for_a_segment", || {
-        let (directory, image) = with_checkpoint("rotten", 40);
-        let path = directory.join("pages.redb");
-        let whole = std::fs::read(&path).unwrap();
-        let (mut refused, mut bad, mut harmless) = (0, 0, 0);
-        let used = whole.len().min(300 << 10);
-        for at in (0..used).step_by(701) {
-            let mut bytes = whole.clone();
-            bytes[at..(at + 48).min(whole.len())].iter_mut().for_each(|byte| *byte = !*byte);
-            std::fs::remove_file(&path).unwrap();
-            std::fs::write(&path, &bytes).unwrap();
-            let pages = match Pages::open(RealDirectory::create(&directory).unwrap()) {
-                Ok(pages) => pages.unwrap(),
-                Err(_) => {
-                    refused += 1;
-                    continue;
-                }
-            };
-            match pages.load(identity().salt) {
-                Err(_) => refused += 1,
-                Ok(stored) => {
-                    let stored = stored.unwrap();
-                    assert_eq!(stored.image, image, "{at}");
-                    let under = |lsn: &Lsn| *lsn <= image.base();
-                    for record in image.records().iter().filter(|record| under(&record.lsn)) {
-                        match store::payload_of(record, pages.read(record.lsn)) {
-                            Ok(bytes) => {
-                                assert_eq!(bytes, payload_of(record.lsn.get(), PAGE_BYTES_MAX));
-                                harmless += 1;
-                            }
-                            Err(_) => bad += 1,
-                        }
-                    }
-                }
-            }
-        }
-        assert!(refused > 5 && bad > 2 && harmless > 100, "{refused} {bad} {harmless}");
-        std::fs::remove_dir_all(directory).unwrap();
-    });
+    };
+    assert_eq!(read.unwrap(), payload_of(record.lsn.get(), PAGE_BYTES_MAX));
+    assert!(prefetches >= 2, "the index and the page file");
+    std::fs::remove_dir_all(directory).unwrap();
 }

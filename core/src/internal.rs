@@ -1,0 +1,3 @@
+//! Items that only Quorate's own crates share. They may change in any release.
+
+pub use crate::split::{RecordStore, Split, SplitBug, anchors, is_needed};
