@@ -1,9 +1,11 @@
 //! Items that only Quorate's own crates share. They may change in any release.
 
 pub mod clock_steps;
+pub mod cutover;
 pub mod disk_history;
 pub mod founding;
 pub mod offers;
+pub mod sliding;
 pub mod succession;
 pub mod takeover;
 pub mod tenure;
@@ -56,6 +58,14 @@ pub enum PlaneBug {
     NeverAlone,
     /// A supervisor that reaches no other takes over repeatedly.
     AloneRepeatedly,
+    /// A clone records its new point before it has copied the pages that have changed.
+    SlideRecordedFirst,
+    /// A clone needs the very point to which it has slid.
+    OnlyLastPointPinned,
+    /// A clone reads at the target of any backtrack.
+    PinsBeforeClone,
+    /// The cut-over of a logical import leaves this step out.
+    CutoverSkips(cutover::CutoverStep),
 }
 
 /// The seeded bug of a model.

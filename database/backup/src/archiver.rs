@@ -76,6 +76,8 @@ struct Shared {
     /// The last one that this writer has attached to. It may be stale.
     archive: Mutex<Option<Arc<Archive>>>,
     known: Mutex<Option<KnownRepository>>,
+    /// How far the previous writer's clock may have come, if that was ahead of this one.
+    previous_clock: Option<i64>,
     upkeep: Mutex<Upkeep>,
     status: Mutex<ArchiveStatus>,
     problems: Mutex<BTreeMap<Activity, String>>,
@@ -104,6 +106,7 @@ impl Shared {
             volume,
             archive: Mutex::default(),
             known: Mutex::new(known),
+            previous_clock: None,
             upkeep: Mutex::default(),
             status: Mutex::new(status),
             problems: Mutex::default(),
@@ -221,17 +224,21 @@ pub struct Archiver(Arc<Shared>);
 impl Archiver {
     /// Starts to archive `volume`.
     pub fn start(policy: ArchivePolicy, volume: LiveVolume) -> io::Result<Self> {
-        Self::resume(policy, volume, None)
+        Self::resume(policy, volume, None, 0)
     }
 
     /// Like [`Self::start`], for a volume that may have been archived to a `known` repository.
+    /// `previous_clock` is the latest time that the previous writer's clock may have shown.
     #[doc(hidden)]
     pub fn resume(
         policy: ArchivePolicy,
         volume: LiveVolume,
         known: Option<KnownRepository>,
+        previous_clock: i64,
     ) -> io::Result<Self> {
-        let archiver = Self(Arc::new(Shared::new(policy, volume, known)));
+        let mut shared = Shared::new(policy, volume, known);
+        shared.previous_clock = Some(previous_clock).filter(|time| *time > crate::now());
+        let archiver = Self(Arc::new(shared));
         let spawn = |name: &str, run: fn(&Shared) -> Result<()>| {
             let shared = Arc::clone(&archiver.0);
             thread::Builder::new().name(name.into()).spawn(move || run(&shared))

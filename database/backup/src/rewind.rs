@@ -15,8 +15,10 @@ use quorate_fs::layout::{self, SUPERBLOCK};
 use quorate_fs::pages::Pages;
 use serde::{Deserialize, Serialize};
 
+use crate::bucket::concurrently;
 use crate::bugs::{Bug, Seeded};
 use crate::catalog::Catalog;
+use crate::format::Images;
 use crate::internal::RewindSize;
 use crate::layer::{Kind, Layer, Point, Timing};
 use crate::repository::Repository;
@@ -30,7 +32,13 @@ const MAGIC: [u8; 8] = *b"rewind1\n";
 const BATCH_PAGES: usize = 64;
 
 /// The most mini-transactions in flight.
-const WRITES_MAX: usize = 8;
+const WRITES_MAX: usize = 32;
+
+/// The batches of this many pages are read concurrently.
+const STEP_PAGES: usize = 4 * BATCH_PAGES;
+
+/// One in this many pages is compressed to estimate the size of all.
+const SAMPLE_PAGES: usize = 7;
 
 /// A node has a page, compressed, in its log and in its page store.
 const STORED_COPIES: u64 = 2;
@@ -143,12 +151,11 @@ impl Rewriter {
     /// Does the same, and returns what a storage node needs for them.
     pub(crate) fn measure(&self, advance: Advance<'_>) -> Result<RewindSize> {
         let mut bytes = 0;
-        let mut compressed = vec![0; lz4::get_maximum_output_size(layout::BLOCK_BYTES)];
-        for (index, batch) in self.pages.chunks(BATCH_PAGES).enumerate() {
-            advance(index * BATCH_PAGES, self.pages.len())?;
-            for page in self.snapshot.images(batch)? {
-                bytes += lz4::compress_into(&page, &mut compressed).unwrap_or(page.len()) as u64;
-            }
+        for (index, pages) in self.pages.chunks(STEP_PAGES).enumerate() {
+            advance(index * STEP_PAGES, self.pages.len())?;
+            let size = |batch: &&[PageId]| Ok(compressed_size(&self.snapshot.images(batch)?));
+            let sizes = concurrently(&Vec::from_iter(pages.chunks(BATCH_PAGES)), size)?;
+            bytes += sizes.into_iter().sum::<usize>() as u64;
         }
         Ok(RewindSize { records: self.pages.len() as u64, bytes: bytes * STORED_COPIES })
     }
@@ -162,17 +169,17 @@ impl Rewriter {
         advance: Advance<'_>,
     ) -> Result<()> {
         let journal = Journal::new();
-        for (index, batch) in self.pages.chunks(BATCH_PAGES).enumerate() {
-            advance(index * BATCH_PAGES, self.pages.len())?;
-            let images = batch.iter().copied().zip(self.snapshot.images(batch)?);
-            let images = images.zip(volume.read(batch)?);
-            let differing = images.filter(|((_, wanted), found)| wanted != found);
-            let differing: Vec<_> = differing.map(|(image, _)| image).collect();
-            if !differing.is_empty() {
-                journal.add(volume.write(differing)?);
-            }
-            if index % WRITES_MAX == WRITES_MAX - 1 {
+        let changes = |batch: &&[PageId]| {
+            differing(volume, batch.iter().copied().zip(self.snapshot.images(batch)?).collect())
+        };
+        for (index, pages) in self.pages.chunks(STEP_PAGES).enumerate() {
+            advance(index * STEP_PAGES, self.pages.len())?;
+            let batches = concurrently(&Vec::from_iter(pages.chunks(BATCH_PAGES)), changes)?;
+            if (index * STEP_PAGES).is_multiple_of(WRITES_MAX * BATCH_PAGES) {
                 journal.sync()?;
+            }
+            for batch in batches.into_iter().filter(|batch| !batch.is_empty()) {
+                journal.add(volume.write(batch)?);
             }
         }
         journal.sync()?;
@@ -188,4 +195,28 @@ impl Rewriter {
         journal.add(volume.write(vec![(SUPERBLOCK, superblock)])?);
         Ok(journal.sync()?)
     }
+}
+
+/// Estimates the size of `pages` on a node. The longest of each few stands for them.
+fn compressed_size(pages: &[Vec<u8>]) -> usize {
+    let mut block = vec![0; lz4::get_maximum_output_size(layout::BLOCK_BYTES)];
+    let size = |few: &[Vec<u8>]| {
+        let sample = few.iter().max_by_key(|page| page.len())?;
+        let size = lz4::compress_into(sample, &mut block).unwrap_or(sample.len());
+        Some(few.iter().map(|page| size.min(page.len())).sum::<usize>())
+    };
+    pages.chunks(SAMPLE_PAGES).filter_map(size).sum()
+}
+
+/// Returns at least those `images` that `volume` lacks. If both ends of a batch differ, so do most
+/// pages between them, and reading those would cost more than it saves.
+fn differing(volume: &impl Pages, mut images: Images) -> Result<Images> {
+    if let [(first, one), .., (last, other)] = &images[..]
+        && volume.read(&[*first, *last])?.iter().zip([one, other]).all(|(old, new)| old != new)
+    {
+        return Ok(images);
+    }
+    let mut found = volume.read(&Vec::from_iter(images.iter().map(|(page, _)| *page)))?.into_iter();
+    images.retain(|(_, image)| found.next().as_ref() != Some(image));
+    Ok(images)
 }

@@ -15,6 +15,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use quorate_core::id::PageId;
+use quorate_plane::internal::SOUND;
+use quorate_plane::internal::sliding::{self, SlideStep};
 use quorate_volume::volume::VolumeError;
 
 use crate::journal::Journal;
@@ -63,6 +65,8 @@ pub struct Copying<P, S> {
     to_copy: AtomicU64,
     /// The number of pages read from the source on demand.
     missed: AtomicU64,
+    /// How often the origin has moved.
+    slides: AtomicU64,
 }
 
 /// The set of pages that the clone itself holds.
@@ -100,6 +104,8 @@ impl PresentPages {
 #[derive(Debug)]
 pub struct BackgroundCopy<P: Pages> {
     left: VecDeque<Extent>,
+    /// The number of pages that are left or being copied.
+    remaining: u64,
     /// The pages being copied.
     pages: Vec<PageId>,
     journal: Arc<Journal<P::Commit>>,
@@ -110,8 +116,9 @@ impl<P: Pages> BackgroundCopy<P> {
     /// Creates a task that copies the missing pages among `used`.
     #[must_use]
     pub fn new(used: Vec<Extent>) -> Self {
+        let remaining = used.iter().map(|extent| extent.count).sum();
         let (left, pages, journal) = (used.into(), Vec::new(), Journal::new());
-        Self { left, pages, journal, writes: 0 }
+        Self { left, remaining, pages, journal, writes: 0 }
     }
 
     /// Selects the next batch of pages, unless the current one has not been copied yet.
@@ -164,8 +171,16 @@ impl<P: Sparse, S: Snapshot> Copying<P, S> {
     }
 
     fn over(own: P, source: Option<Arc<S>>, here: PresentPages) -> Self {
-        let [copied, to_copy, missed] = [const { AtomicU64::new(0) }; 3];
-        Self { own, source: RwLock::new(source), here: Mutex::new(here), copied, to_copy, missed }
+        let [copied, to_copy, missed, slides] = [const { AtomicU64::new(0) }; 4];
+        Self {
+            own,
+            source: RwLock::new(source),
+            here: Mutex::new(here),
+            copied,
+            to_copy,
+            missed,
+            slides,
+        }
     }
 
     /// Records the origin in the superblock, and grows the clone to `pages` pages.
@@ -209,9 +224,8 @@ impl<P: Sparse, S: Snapshot> Copying<P, S> {
         let Some(source) = self.source() else { return Ok(false) };
         filling.next();
         let count = filling.pages.len() as u64;
-        let left = filling.left.iter().fold(count, |sum, left| sum.saturating_add(left.count));
         let copied = self.copied.load(Ordering::Relaxed);
-        self.to_copy.store(copied.saturating_add(left), Ordering::Relaxed);
+        self.to_copy.store(copied.saturating_add(filling.remaining), Ordering::Relaxed);
         if count == 0 {
             filling.journal.sync()?;
             self.settle(vec![(SUPERBLOCK, layout::superblock())])?;
@@ -220,13 +234,53 @@ impl<P: Sparse, S: Snapshot> Copying<P, S> {
             *self.here() = PresentPages { words: Vec::new(), are_others: true };
             return Ok(false);
         }
-        let lacking = self.lacking(&filling.pages)?;
+        // An empty page reads the same as a missing one.
+        self.copy(&source, &filling.pages.clone(), |bytes| !bytes.is_empty(), filling)?;
+        filling.pages.clear();
+        filling.remaining -= count;
+        self.copied.fetch_add(count, Ordering::Relaxed);
+        Ok(true)
+    }
+
+    /// Durably copies the pages that have `changed` in the source. Then makes the `target` its
+    /// origin, and returns whether it did.
+    pub(crate) fn slide(
+        &self,
+        filling: &mut BackgroundCopy<P>,
+        changed: &[PageId],
+        target: &Origin,
+    ) -> Result<bool, VolumeError> {
+        let Some(source) = self.source() else { return Ok(false) };
+        let Some(superblock) = layout::incomplete(target) else { return Ok(false) };
+        for step in sliding::steps(SOUND) {
+            match step {
+                SlideStep::Copy => {
+                    for pages in changed.chunks(usize::try_from(PAGES_AT_ONCE).unwrap_or(1)) {
+                        self.copy(&source, pages, |_| true, filling)?;
+                    }
+                    filling.journal.sync()?;
+                }
+                SlideStep::Record => self.settle(vec![(SUPERBLOCK, superblock.clone())])?,
+            }
+        }
+        self.slides.fetch_add(1, Ordering::SeqCst);
+        Ok(true)
+    }
+
+    /// Copies those of `pages` that the clone lacks, if their contents are needed.
+    fn copy(
+        &self,
+        source: &S,
+        pages: &[PageId],
+        is_needed: fn(&[u8]) -> bool,
+        filling: &mut BackgroundCopy<P>,
+    ) -> Result<(), VolumeError> {
+        let lacking = self.lacking(pages)?;
         let copies = source.read(&lacking)?;
         let mut copies: Vec<(PageId, Vec<u8>)> = lacking.into_iter().zip(copies).collect();
         // The lock prevents writes between the presence check and the copy.
         let mut here = self.here();
-        // An empty page reads the same as a missing one.
-        copies.retain(|(page, bytes)| !here.has(*page) && !bytes.is_empty());
+        copies.retain(|(page, bytes)| !here.has(*page) && is_needed(bytes));
         if !copies.is_empty() {
             copies.iter().for_each(|(page, _)| here.insert(*page));
             filling.journal.add(self.own.write(copies)?);
@@ -236,13 +290,12 @@ impl<P: Sparse, S: Snapshot> Copying<P, S> {
         if filling.writes.is_multiple_of(WRITES_MAX) {
             filling.journal.sync()?;
         }
-        filling.pages.clear();
-        self.copied.fetch_add(count, Ordering::Relaxed);
-        Ok(true)
+        Ok(())
     }
 
     /// Reads pages from the clone, falling back to the snapshot in `source`.
     fn read_over(&self, source: &S, pages: &[PageId]) -> Result<Vec<Vec<u8>>, VolumeError> {
+        let slides = self.slides.load(Ordering::SeqCst);
         let (known, are_others): (Vec<bool>, bool) = {
             let here = self.here();
             (pages.iter().map(|page| here.has(*page)).collect(), here.are_others)
@@ -257,9 +310,12 @@ impl<P: Sparse, S: Snapshot> Copying<P, S> {
         let lacking: Vec<PageId> = lacking.map(|(page, _)| *page).collect();
         self.missed.fetch_add(lacking.len() as u64, Ordering::Relaxed);
         let mut others = source.read(&lacking)?.into_iter();
+        // The source may have moved on, after these pages were copied.
+        let has_moved = self.slides.load(Ordering::SeqCst) != slides;
+        let mut copies = self.own.find(if has_moved { &lacking } else { &[] })?.into_iter();
         for (page, found) in pages.iter().zip(&mut read) {
             if found.is_none() {
-                *found = others.next();
+                *found = copies.next().flatten().or(others.next());
             }
             if *page == SUPERBLOCK {
                 *found = Some(layout::superblock());

@@ -322,7 +322,8 @@ impl<P: Pages> Filesystem for Mounted<P> {
     ) {
         let (mode, owner) = (permissions(mode, umask), ownership(owner));
         let new = New { kind: Kind::Directory, mode, owner, target: &[] };
-        let created = self.files.create(page(parent), name.as_bytes(), new);
+        let admitted = self.files.admit_name(page(parent), name.as_bytes(), None);
+        let created = admitted.and_then(|()| self.files.create(page(parent), name.as_bytes(), new));
         entry(reply, self.told(request, created));
     }
 
@@ -352,7 +353,8 @@ impl<P: Pages> Filesystem for Mounted<P> {
     ) {
         let (owner, target) = (ownership(owner), target.as_os_str().as_bytes());
         let new = New { kind: Kind::Symlink, mode: 0o777, owner, target };
-        let created = self.files.create(page(parent), name.as_bytes(), new);
+        let admitted = self.files.admit_name(page(parent), name.as_bytes(), None);
+        let created = admitted.and_then(|()| self.files.create(page(parent), name.as_bytes(), new));
         entry(reply, self.told(request, created));
     }
 

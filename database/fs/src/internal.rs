@@ -2,6 +2,12 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use quorate_core::geometry::VolumeGeometry;
+use quorate_wire::config::further;
+
+pub use crate::reclaiming::Reclaimer;
+pub use crate::source::sliding::{SLIDE_LSNS, Slide};
+
 static PAGES_READ: AtomicU64 = AtomicU64::new(0);
 
 /// Returns how many pages this process has received from volumes, snapshots and backups. Cache hits
@@ -13,4 +19,11 @@ pub fn pages_read() -> u64 {
 
 pub(crate) fn count_read(pages: usize) {
     PAGES_READ.fetch_add(pages as u64, Ordering::Relaxed);
+}
+
+/// Returns the number of pages to which a volume can grow.
+#[must_use]
+pub fn capacity_pages(geometry: &VolumeGeometry) -> u64 {
+    let groups = further(geometry).last().map(|last| last.get() as usize + 1);
+    crate::pages::count(&groups.and_then(|it| geometry.with_groups(it)).unwrap_or(*geometry))
 }

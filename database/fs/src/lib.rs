@@ -24,6 +24,8 @@ pub mod mounting;
 pub mod overlay;
 pub mod pages;
 pub mod pinned;
+#[doc(hidden)]
+mod reclaiming;
 pub mod source;
 pub mod space;
 pub mod stuck;

@@ -21,7 +21,9 @@ use crate::files::{self, Files, FilesError, PendingSyncs, Reads, Syncs};
 use crate::fuse::{KernelCache, Mounted, THREADS, Users};
 use crate::layout::Origin;
 use crate::pages::{MountedVolume, Pages};
+use crate::source::sliding::SLIDE_LSNS;
 use crate::source::{Source, SourceError};
+use crate::space::Extent;
 use crate::tree::Ownership;
 
 /// How far the kernel reads ahead in a cached file: enough to keep six nodes busy.
@@ -289,7 +291,8 @@ impl Mounting {
         origin: Option<&Origin>,
         options: &MountOptions,
     ) -> Result<Self, MountError> {
-        let pages = Copying::open(MountedVolume::new(volume), origin, Source::connect)?;
+        let pages =
+            Copying::open(MountedVolume::new(volume), origin, |it| Source::resume(it, origin))?;
         Self::copying(pages, options)
     }
 
@@ -416,11 +419,21 @@ fn raise_read_ahead(at: &Path) {
 /// Copies a clone's missing pages in the background while it is mounted.
 fn fill(files: &Weak<Files<WritableVolume>>) {
     give_way(files);
-    let used = files.upgrade().and_then(|files| files.look(|tree| Ok(tree.used())).ok());
-    let mut filling = BackgroundCopy::new(used.unwrap_or_default());
+    // What has freed the other pages must be durable before the copy counts on that.
+    let used = |files: Arc<Files<_>>| {
+        files.look(|tree| Ok(tree.used())).ok().filter(|_| files.sync_all().is_ok())
+    };
+    let Some(used) = files.upgrade().and_then(used) else { return };
+    let (mut filling, mut slid) = (BackgroundCopy::new(used.clone()), Clock::start());
     while let Some(files) = files.upgrade()
         && files.failed().is_none()
     {
+        if slid.now() > Timestamp::new(RETRY_INTERVAL) {
+            if let Err(error) = slide(files.pages(), &mut filling, &used) {
+                tracing::warn!(%error, "cannot move the pin of the clone's origin");
+            }
+            slid = Clock::start();
+        }
         match files.pages().fill(&mut filling) {
             Ok(true) => {}
             Ok(false) => return,
@@ -428,6 +441,22 @@ fn fill(files: &Weak<Files<WritableVolume>>) {
             Err(_) => thread::sleep(RETRY_INTERVAL),
         }
     }
+}
+
+/// Moves the pin of a clone's origin forward, if that is due.
+fn slide(
+    pages: &WritableVolume,
+    filling: &mut BackgroundCopy<MountedVolume>,
+    used: &[Extent],
+) -> Result<(), Box<dyn std::error::Error>> {
+    if let Some(source) = pages.source()
+        && let Some(slide) = source.slide(SLIDE_LSNS)?
+        && pages.slide(filling, &slide.changed_among(used), &slide.target())?
+    {
+        slide.finish();
+        tracing::info!("the pin of the clone's origin has moved");
+    }
+    Ok(())
 }
 
 /// Waits until a clone's on-demand reads have stopped, for at most [`FIRST_READS`]. A recovering

@@ -84,10 +84,7 @@ impl<S: Snapshot> Overlay<S> {
     /// # Errors
     /// [`io::ErrorKind::StorageFull`], with the space that is needed and available.
     pub fn check_room(&self, extents: &[Extent]) -> io::Result<()> {
-        let is_wanted = |page: &&PageId| {
-            let next = extents.partition_point(|extent| extent.end() <= page.get());
-            extents.get(next).is_some_and(|extent| extent.start <= page.get())
-        };
+        let is_wanted = |page: &&PageId| Extent::any_contains(extents, **page);
         let present = if extents.is_empty() {
             0
         } else {
@@ -191,9 +188,10 @@ impl<S: Snapshot> Pages for Overlay<S> {
                 Err(_) if wanted.iter().all(is_local) => self.read(&wanted)?,
                 images => images?,
             };
-            for ((index, _), bytes) in others.iter().zip(images) {
+            for (((index, _), page), bytes) in others.iter().zip(&wanted).zip(images) {
                 if let Some(place) = read.get_mut(*index) {
-                    *place = bytes;
+                    // The snapshot may have moved on, after the page was copied.
+                    *place = if is_local(page) { self.read(&[*page])?.concat() } else { bytes };
                 }
             }
         }
@@ -284,6 +282,12 @@ mod tests {
         let overlay = racing(|overlay| overlay.write(vec![(PageId::new(1), vec![9])]).is_err());
         assert_eq!(overlay.read(&[PageId::new(1)]).unwrap(), [vec![9]]);
         assert_eq!(overlay.read(&[PageId::new(2)]), Err(VolumeError::Closed));
+    }
+
+    #[test]
+    fn a_read_in_flight_prefers_the_copy_that_a_slide_has_made() {
+        let overlay = racing(|overlay| overlay.write(vec![(PageId::new(1), vec![9])]).is_ok());
+        assert_eq!(overlay.read(&[PageId::new(1)]).unwrap(), [vec![9]]);
     }
 
     #[test]

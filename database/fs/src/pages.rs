@@ -11,7 +11,7 @@ use quorate_core::geometry::VolumeGeometry;
 use quorate_core::id::{PageId, PgId};
 use quorate_core::lsn::Lsn;
 use quorate_volume::volume::{Commit, PageImage, PageRead, Volume, VolumeError};
-use quorate_wire::config::{further, may_have};
+use quorate_wire::config::may_have;
 use quorate_wire::consistency::Consistency;
 
 use crate::change_log::ChangeLog;
@@ -195,9 +195,7 @@ impl Pages for MountedVolume {
     }
 
     fn count_max(&self) -> u64 {
-        let geometry = self.geometry();
-        let groups = further(&geometry).last().map(|last| last.get() as usize + 1);
-        count(&groups.and_then(|groups| geometry.with_groups(groups)).unwrap_or(*geometry))
+        crate::internal::capacity_pages(&self.geometry())
     }
 
     fn grow(&self, before: u64, first: Vec<u8>) -> Result<u64, VolumeError> {

@@ -9,6 +9,9 @@ use std::time::Duration;
 
 use quorate_core::epoch::VolumeEpoch;
 use quorate_core::id::PageId;
+use quorate_core::lsn::Lsn;
+use quorate_plane::internal::SOUND;
+use quorate_plane::internal::sliding::can_read_at;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::config_file::ConfigFileError;
 use quorate_volume::client::{Client, ClientError};
@@ -23,6 +26,8 @@ use crate::layout::Origin;
 use crate::overlay::Snapshot;
 use crate::pinned::Pinned;
 use crate::timeouts;
+
+pub(crate) mod sliding;
 
 /// The timeout for a request to the source volume's writer.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -84,6 +89,7 @@ impl SourceError {
 /// A snapshot of a volume that stays readable across changes of its writer.
 #[derive(Debug)]
 pub struct Source {
+    /// The snapshot. Its pin may have slid to a later point.
     origin: Origin,
     /// Whether the history after the snapshot must also remain part of the volume.
     is_followed: bool,
@@ -123,25 +129,34 @@ fn connect(
     }
 }
 
-/// Pins the snapshot with the volume's active writer. `since` is as for [`connect`].
-fn pin(origin: &Origin, since: Option<VolumeEpoch>) -> Result<Pinned, SourceError> {
-    let (file, client, epoch) = connect(origin, since)?;
+/// Pins the snapshot with the volume's active writer. If a backtrack has annulled its point, the
+/// backtrack's target serves as well, down to `first`. `since` is as for [`connect`].
+fn pin(origin: &Origin, first: Lsn, since: Option<VolumeEpoch>) -> Result<Pinned, SourceError> {
+    let (file, mut client, epoch) = connect(origin, since)?;
     let unread = |error| SourceError::Unread { origin: origin.clone(), error };
-    let pinned =
-        Pinned::at(client, origin.at, &file.access(), REQUEST_TIMEOUT).map_err(|error| {
-            let is_gone = matches!(
-                error,
-                ClientError::Refused(
-                    ClientRefusal::NoPoint { .. }
-                        | ClientRefusal::PointAhead
-                        | ClientRefusal::PointDiscarded { .. }
-                )
-            );
-            if is_gone { SourceError::Discarded(origin.clone()) } else { unread(error) }
-        })?;
+    let status = client.status().map_err(unread)?;
+    let mut last = origin.at.min(status.vdl.lsn());
+    // That is the response for a point that the last opening has annulled.
+    if matches!(client.pin_at(last), Err(ClientError::Refused(ClientRefusal::PointAhead))) {
+        last = last.min(status.recovery_point.lsn());
+    }
+    let pinned = Pinned::near(client, last, &file.access(), REQUEST_TIMEOUT).map_err(|error| {
+        let is_gone = matches!(
+            error,
+            ClientError::Refused(
+                ClientRefusal::NoPoint { .. }
+                    | ClientRefusal::PointAhead
+                    | ClientRefusal::PointDiscarded { .. }
+            )
+        );
+        if is_gone { SourceError::Discarded(origin.clone()) } else { unread(error) }
+    })?;
     if epoch.is_some_and(|epoch| epoch != pinned.epoch()) {
         // The volume may have been backtracked between the two requests.
         return Err(unread(ClientError::Unexpected));
+    }
+    if !can_read_at(SOUND, pinned.point(), (first, origin.at)) {
+        return Err(SourceError::Discarded(origin.clone()));
     }
     Ok(pinned)
 }
@@ -152,9 +167,17 @@ impl Source {
     /// # Errors
     /// [`SourceError`] says why it can't be read.
     pub fn connect(origin: &Origin) -> Result<(Self, u64), SourceError> {
-        let pinned = pin(origin, None)?;
+        Self::resume(origin, None)
+    }
+
+    /// Does the same for a clone of `first` whose pin may have slid to `origin`.
+    #[doc(hidden)]
+    pub fn resume(origin: &Origin, first: Option<&Origin>) -> Result<(Self, u64), SourceError> {
+        let first = first.filter(|it| it.volume == origin.volume && it.at < origin.at);
+        let at = first.unwrap_or(origin).at;
+        let pinned = pin(origin, at, None)?;
         let pages = pinned.pages();
-        Ok((Self::new(pinned, origin.clone(), false), pages))
+        Ok((Self::new(pinned, Origin { at, ..origin.clone() }, false), pages))
     }
 
     /// Wraps `pinned`, a snapshot of the cluster in `directory`, for a replica that follows the
@@ -279,7 +302,7 @@ impl Source {
         if self.is_released() || failed.is_some_and(is_recent) {
             return None;
         }
-        let found = pin(&self.origin, self.is_followed.then(|| self.epoch()));
+        let found = pin(&self.origin(), self.origin.at, self.is_followed.then(|| self.epoch()));
         *failed = found.is_err().then(|| self.clock.now());
         let mut state = self.state();
         match found {

@@ -31,6 +31,12 @@ impl Extent {
         (Self { count, ..self }, rest)
     }
 
+    /// Returns whether `page` is in one of the sorted `extents`.
+    pub(crate) fn any_contains(extents: &[Self], page: PageId) -> bool {
+        let next = extents.partition_point(|extent| extent.end() <= page.get());
+        extents.get(next).is_some_and(|extent| extent.start <= page.get())
+    }
+
     /// Returns its pages.
     pub fn pages(self) -> impl Iterator<Item = PageId> {
         (self.start..self.end()).map(PageId::new)
@@ -46,6 +52,7 @@ pub struct Space {
     by_count: BTreeSet<(u64, u64)>,
     pages: u64,
     end: u64,
+    released: Option<Vec<Extent>>,
 }
 
 impl Space {
@@ -79,6 +86,25 @@ impl Space {
             start = end;
             (used.count > 0).then_some(used)
         })
+    }
+
+    pub(crate) fn unused(&self) -> impl Iterator<Item = Extent> + '_ {
+        self.free.iter().map(|(start, count)| Extent { start: *start, count: *count })
+    }
+
+    /// Frees pages that have been written.
+    pub(crate) fn release(&mut self, extent: Extent) {
+        self.released.iter_mut().for_each(|released| released.push(extent));
+        self.give(extent);
+    }
+
+    /// Returns what has been released since the last call. The first one starts the recording.
+    pub(crate) fn take_released(&mut self) -> Vec<Extent> {
+        self.released.replace(Vec::new()).unwrap_or_default()
+    }
+
+    pub(crate) fn is_free(&self, page: PageId) -> bool {
+        self.from(page.get()).is_some()
     }
 
     /// Returns the first page after the end of the volume.

@@ -68,7 +68,7 @@ pub struct Ownership {
 #[derive(Debug)]
 pub struct Tree {
     inodes: HashMap<PageId, Inode>,
-    space: Space,
+    pub(crate) space: Space,
 }
 
 #[derive(Debug)]
@@ -406,9 +406,8 @@ impl Tree {
             && let Some(inode) = self.inodes.remove(&id)
         {
             let own = Extent { start: id.get(), count: 1 };
-            for extent in inode.blocks.pages().chain([own, inode.window]) {
-                self.space.give(extent);
-            }
+            inode.blocks.pages().chain([own]).for_each(|extent| self.space.release(extent));
+            self.space.give(inode.window);
         }
     }
 

@@ -7,9 +7,11 @@ use std::hash::Hash;
 use stateright::{Checker, Model};
 
 mod census;
+mod cutover;
 mod disk_history;
 mod founding;
 mod offers;
+mod sliding;
 mod takeover;
 mod tenure;
 mod unattended;

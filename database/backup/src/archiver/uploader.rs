@@ -224,9 +224,13 @@ impl<'a> Uploader<'a> {
         }
         self.head = head.map_or(Point::EMPTY, |head| head.to);
         self.newest = known.unwrap_or(Heartbeat { lsn: Lsn::ZERO, time: 0 });
+        // This clock may also repeat the time after the previous writer's last heartbeat.
         if self.newest.time > crate::now() + STEP_MS_MIN {
-            // This clock also repeats the time after the previous writer's last heartbeat.
             self.newest.time += HEARTBEAT_MS;
+        } else if let Some(previous) = shared.previous_clock
+            && known.is_some_and(|known| known.lsn <= start)
+        {
+            self.newest.time = self.newest.time.max(previous);
         }
         archive.set_newest(self.newest);
         let fuzzy = head.filter(|head| head.kind == Kind::Fuzzy);

@@ -76,9 +76,23 @@ impl Sparse for Memory {
     }
 }
 
-/// The source snapshot, whose reads can be made to fail.
+/// The source snapshot, whose reads can be made to fail, and the LSN of its pin.
 #[derive(Debug, Default)]
-struct Numbers(AtomicBool);
+struct Numbers(AtomicBool, AtomicU64);
+
+/// Returns the LSN at which the source overwrites `page`, after the clone's starting point.
+const fn changed_at(page: PageId) -> u64 {
+    8 + page.get() % 7
+}
+
+/// Moves the pin of the source by one LSN.
+fn slide(clone: &Copying<Memory, Numbers>, filling: &mut BackgroundCopy<Memory>) {
+    let Some(source) = clone.source() else { return };
+    let at = source.1.load(Ordering::Relaxed) + 1;
+    let changed: Vec<PageId> = all().into_iter().filter(|page| changed_at(*page) == at).collect();
+    assert!(clone.slide(filling, &changed, &Origin { at: Lsn::new(at), ..origin() }).unwrap());
+    source.1.store(at, Ordering::Relaxed);
+}
 
 /// Some pages are free there, and others empty.
 fn number(page: PageId) -> Vec<u8> {
@@ -94,7 +108,11 @@ impl Snapshot for Numbers {
         if self.0.load(Ordering::Relaxed) {
             return Err(VolumeError::TimedOut);
         }
-        Ok(pages.iter().copied().map(number).collect())
+        let at = self.1.load(Ordering::Relaxed);
+        Ok(pages
+            .iter()
+            .map(|it| if changed_at(*it) <= at { vec![9] } else { number(*it) })
+            .collect())
     }
 }
 
@@ -104,8 +122,8 @@ fn origin() -> Origin {
 
 fn open(own: Memory) -> Copying<Memory, Numbers> {
     Copying::open(own, Some(&origin()), |found| {
-        assert_eq!(found, &origin());
-        Ok::<_, CloneError>((Numbers::default(), PAGES))
+        assert_eq!(found, &Origin { at: found.at, ..origin() });
+        Ok::<_, CloneError>((Numbers(false.into(), found.at.get().into()), PAGES))
     })
     .unwrap()
 }
@@ -120,6 +138,7 @@ enum Step {
     Fill,
     /// The same while the other volume can't be read.
     Fail,
+    Slide,
     /// Another process opens the volume as it was after so many writes, of 256.
     Reopen(u8),
 }
@@ -129,6 +148,7 @@ fn step() -> impl Strategy<Value = Step> {
         3 => prop::collection::btree_map(1..PAGES, 0..3u8, 1..6).prop_map(Step::Write),
         2 => Just(Step::Fill),
         1 => Just(Step::Fail),
+        2 => Just(Step::Slide),
         1 => any::<u8>().prop_map(Step::Reopen),
     ]
 }
@@ -162,6 +182,7 @@ proptest! {
                     let is_more = clone.fill(&mut filling).unwrap();
                     prop_assert_eq!(is_more, clone.source().is_some());
                 }
+                Step::Slide => slide(&clone, &mut filling),
                 Step::Fail => {
                     let source = clone.source();
                     let fail = |is_failing| {

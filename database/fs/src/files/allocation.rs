@@ -1,4 +1,4 @@
-//! `fallocate`: allocating the blocks of a file, and punching holes into it.
+//! Allocates the blocks of a file, punches holes into it, and empties freed pages.
 
 use std::sync::Arc;
 
@@ -10,6 +10,7 @@ use super::{BATCH_PAGES, Files, now, part, patch, trimmed};
 use crate::cache::zeros;
 use crate::layout::BLOCK_BYTES;
 use crate::pages::Pages;
+use crate::space::Extent;
 use crate::tree::{Changes, Tree};
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
@@ -58,6 +59,21 @@ impl<P: Pages> Files<P> {
             at = self.with_room(|| self.allocate(id, at, length, grows))?;
         }
         Ok(())
+    }
+
+    /// Returns the pages that were freed since the last call.
+    pub(crate) fn take_freed(&self) -> Vec<Extent> {
+        self.lock().tree.space.take_released()
+    }
+
+    /// Empties those of `pages` that are free, and returns their number. Under the lock, that write
+    /// follows the change that freed them, and precedes any reuse.
+    pub(crate) fn discard(&self, pages: &[PageId]) -> Result<u64, Errno> {
+        self.change(|tree, _, changes| {
+            let free = pages.iter().filter(|page| tree.space.is_free(**page));
+            free.clone().for_each(|page| changes.put(*page, Vec::new()));
+            Ok(free.count() as u64)
+        })
     }
 
     /// Allocates the holes in a range. Returns the offset up to which there was room.

@@ -19,6 +19,9 @@ use crate::tree::Tree;
 /// The maximum number of blocks that read-ahead extends a request to.
 const AHEAD_BLOCKS: u64 = 128;
 
+/// The length of a run from which a file that the kernel caches is read ahead here too.
+const KERNEL_RUN_BLOCKS: u64 = 64;
+
 /// How long a thread waits for a block that another thread is fetching before it fetches it too.
 const SHARED_MAX: Duration = Duration::from_secs(1);
 
@@ -180,11 +183,14 @@ impl<P: Pages> Files<P> {
         let run =
             if offset == 0 { Some(AHEAD_BLOCKS) } else { self.lock().next.pop(&(id, offset)) };
         let run = run.unwrap_or_default();
+        // The kernel may have the next blocks already, and it reads ahead for short runs itself.
+        let is_left = run < KERNEL_RUN_BLOCKS && self.is_cached(id);
         let ahead = |tree: &Tree| {
             let (_, first, count) = range(tree).unwrap_or_default();
             // A large request is the kernel's own read-ahead.
             let ahead = run.saturating_mul(4).min(AHEAD_BLOCKS.saturating_sub(count));
-            let pages = tree.pages_of(id, first.saturating_add(count), ahead);
+            let pages =
+                tree.pages_of(id, first.saturating_add(count), if is_left { 0 } else { ahead });
             pages.unwrap_or_default().into_iter().flatten().collect()
         };
         self.with_blocks(Some(id), ahead, wanted, |state, blocks| {

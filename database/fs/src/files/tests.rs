@@ -492,6 +492,12 @@ proptest! {
             // Only batched operations can be deferred.
             let least = usize::from(has_changed && is_idle);
             prop_assert!((least..=2).contains(&writes), "{:?} makes {} writes", step, writes);
+            if moments.len() % 4 == 1 {
+                // Some of these pages are in use again.
+                for freed in pair.files.take_freed() {
+                    pair.files.discard(&Vec::from_iter(freed.pages())).unwrap();
+                }
+            }
         }
         prop_assert_eq!(dump(&pair.files), pair.reference.dump());
         memory.set_lag(0);

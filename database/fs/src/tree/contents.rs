@@ -148,7 +148,8 @@ impl Tree {
         inode.attributes.size = size;
         inode.attributes.times.modified = now;
         inode.attributes.times.changed = now;
-        freed.into_iter().chain([window]).for_each(|extent| self.space.give(extent));
+        freed.into_iter().for_each(|extent| self.space.release(extent));
+        self.space.give(window);
         self.save(id, changes);
         Ok(())
     }
@@ -168,7 +169,7 @@ impl Tree {
         let freed = inode.blocks.remove(blocks, &mut spare);
         inode.attributes.times.modified = now;
         inode.attributes.times.changed = now;
-        freed.into_iter().for_each(|extent| self.space.give(extent));
+        freed.into_iter().for_each(|extent| self.space.release(extent));
         self.give_pages(spare);
         self.save(id, changes);
         Ok(())

@@ -1,0 +1,205 @@
+//! Returns the space of freed pages to the storage nodes, by writing an empty version of each.
+//!
+//! Those writes push older states out of the nodes' backtrack window, and the state before a `DROP`
+//! is the likeliest target of a backtrack. They therefore wait until that state is *expendable*: it
+//! has left the window anyway, or is archived, or is a day old. They come in portions, and wait
+//! again before each, because a later mistake needs the window too.
+
+use std::ops::RangeInclusive;
+use std::sync::Weak;
+use std::thread;
+use std::time::Duration;
+
+use quorate_core::id::PageId;
+use quorate_core::lsn::Lsn;
+use quorate_core::page_set::PageSet;
+use quorate_runtime::clock::{Clock, Timestamp};
+
+use crate::files::{self, Files};
+use crate::mounting::WritableVolume;
+use crate::pages::Sparse;
+use crate::source::sliding::SLIDE_LSNS;
+use crate::space::Extent;
+
+/// How long a page stays free first. The WAL reuses many of its own pages sooner.
+const FREE_FOR: Duration = Duration::from_secs(20);
+
+/// The age at which a state is expendable without an archive.
+const EXPENDABLE_AFTER: Duration = Duration::from_secs(24 * 3600);
+
+/// Fewer freed pages than these 16 MiB wait for more, or for their reuse.
+const PAGES_MIN: u64 = 2048;
+
+/// From these 512 MiB on, the window is shortened, because an idle database never moves it.
+const SHORTENING_PAGES: u64 = 65_536;
+
+/// The pages per request, and the pause after each: at most 100 MiB are reclaimed per second.
+const BATCH_PAGES: usize = 64;
+const BATCH_PAUSE: Duration = Duration::from_millis(5);
+
+/// After a mount, one in this many free pages is read, to find those that an earlier one has left.
+const SAMPLE_PAGES: u64 = 64;
+
+/// The writes pause while a pin is older, so that it can slide before it expires.
+const PIN_AGE_MAX: u64 = 5 * SLIDE_LSNS;
+
+const POLL: Duration = Duration::from_secs(1);
+
+/// The background task of one mount. It ends when the files are dropped or have failed.
+pub struct Reclaimer<A> {
+    pub files: Weak<Files<WritableVolume>>,
+    /// The nodes' backtrack window, in LSNs.
+    pub window: u64,
+    /// Returns the restore points of the archive, without those before a gap that has ended after
+    /// the given Unix time in milliseconds.
+    pub archived: A,
+}
+
+/// Freed pages, and the last LSN and time at which they were still few.
+struct Freed {
+    pages: PageSet,
+    since: (Lsn, i64),
+}
+
+impl<A: Fn(i64) -> Option<RangeInclusive<Lsn>> + Send + 'static> Reclaimer<A> {
+    /// Starts the task. A failure only leaves space in use.
+    pub fn start(self) {
+        self.with(Files::take_freed);
+        let _ = thread::Builder::new().name("reclaim".into()).spawn(move || self.run());
+    }
+
+    fn run(&self) -> Option<()> {
+        let new = || Some(Freed { pages: PageSet::default(), since: self.now()? });
+        let mut freed = new()?;
+        self.wait_for(&mut freed, |files| files.pages().source().is_none())?;
+        freed.pages.extend(self.find_leftovers()?.iter());
+        loop {
+            while freed.pages.count() < PAGES_MIN {
+                self.pause(&mut freed)?;
+            }
+            let due = std::mem::replace(&mut freed, new()?);
+            let count = self.empty(&due, &mut freed)?;
+            if count >= SHORTENING_PAGES {
+                tracing::info!(pages = count, "freed pages returned to the storage nodes");
+                let end = self.wait_until_expendable(&due, Duration::ZERO, &mut freed)?;
+                // Only the window keeps the point of a clone while that fails over.
+                self.wait_for(&mut freed, |files| oldest_pin(files).is_none_or(|pin| pin >= end))?;
+                self.with(|files| files.pages().own().volume().handle().start_window_at(end))?;
+            }
+        }
+    }
+
+    /// Empties the `due` pages that are still free, and returns their number.
+    fn empty(&self, due: &Freed, freed: &mut Freed) -> Option<u64> {
+        let (mut pages, mut count, mut least) = (due.pages.iter().peekable(), 0, FREE_FOR);
+        while pages.peek().is_some() {
+            self.wait_until_expendable(due, std::mem::take(&mut least), freed)?;
+            let end = count + (self.window / 4).max(PAGES_MIN);
+            while count < end && pages.peek().is_some() {
+                let (vdl, _) = self.now()?;
+                if self.with(oldest_pin)?.is_some_and(|pin| vdl.since(pin) > PIN_AGE_MAX) {
+                    break;
+                }
+                // A page that was freed again waits for the next round.
+                let batch = pages.by_ref().filter(|page| !freed.pages.contains(*page));
+                let batch: Vec<PageId> = batch.take(BATCH_PAGES).collect();
+                count += self.with(|files| files.discard(&batch))?.ok()?;
+                thread::sleep(BATCH_PAUSE);
+            }
+        }
+        Some(count)
+    }
+
+    fn with<T>(&self, job: impl FnOnce(&Files<WritableVolume>) -> T) -> Option<T> {
+        self.files.upgrade().filter(|files| files.failed().is_none()).map(|files| job(&files))
+    }
+
+    /// Returns the VDL and the time.
+    fn now(&self) -> Option<(Lsn, i64)> {
+        self.with(|files| (files.pages().own().volume().vdl(), files::now().milliseconds()))
+    }
+
+    /// Waits a moment, and adds to the `freed` pages. Returns the VDL.
+    fn pause(&self, freed: &mut Freed) -> Option<Lsn> {
+        thread::sleep(POLL);
+        let now = self.now()?;
+        freed.pages.extend(self.with(Files::take_freed)?.into_iter().flat_map(Extent::pages));
+        if freed.pages.count() < PAGES_MIN {
+            freed.since = now;
+        }
+        Some(now.0)
+    }
+
+    /// Waits until a condition `holds` throughout [`FREE_FOR`].
+    fn wait_for(
+        &self,
+        freed: &mut Freed,
+        holds: impl Fn(&Files<WritableVolume>) -> bool,
+    ) -> Option<()> {
+        let mut clock = Clock::start();
+        while clock.now() < Timestamp::new(FREE_FOR) {
+            self.pause(freed)?;
+            if !self.with(&holds)? {
+                clock = Clock::start();
+            }
+        }
+        Some(())
+    }
+
+    /// Waits until the states from before the `due` pages were freed up to the current one are
+    /// expendable, and at `least` so long. Returns the LSN of that.
+    fn wait_until_expendable(
+        &self,
+        due: &Freed,
+        least: Duration,
+        freed: &mut Freed,
+    ) -> Option<Lsn> {
+        let (clock, last, (first, time)) = (Clock::start(), self.pause(freed)?, due.since);
+        loop {
+            let (vdl, archived) = (self.pause(freed)?, (self.archived)(time));
+            let has_left = |lsn| vdl.since(lsn) >= self.window;
+            let is_archived = archived.is_some_and(|points| {
+                last <= *points.end() && (*points.start() <= first || has_left(first))
+            });
+            let needed = if has_left(last) || is_archived { least } else { EXPENDABLE_AFTER };
+            if clock.now() >= Timestamp::new(needed) {
+                return Some(last);
+            }
+        }
+    }
+
+    /// Returns the free pages near those samples that are not empty.
+    fn find_leftovers(&self) -> Option<PageSet> {
+        let mut found = PageSet::default();
+        for mut free in
+            self.with(|files| files.look(|tree| Ok(Vec::from_iter(tree.space.unused()))))?.ok()?
+        {
+            while free.count > 0 {
+                let mut parts = Vec::new();
+                while free.count > 0 && parts.len() < 4 * BATCH_PAGES {
+                    let (part, rest) = free.cut(SAMPLE_PAGES);
+                    parts.push(part);
+                    free = rest;
+                }
+                let samples: Vec<PageId> = parts.iter().map(|it| PageId::new(it.start)).collect();
+                let read =
+                    self.with(|files| files.pages().own().find(&samples))?.unwrap_or_default();
+                for (part, bytes) in parts.iter().zip(&read) {
+                    if bytes.as_ref().is_some_and(|bytes| !bytes.is_empty()) {
+                        found.extend(part.pages());
+                    }
+                }
+                thread::sleep(BATCH_PAUSE);
+                // Beyond so many pages that were never written, the volume has not been used.
+                if read.iter().all(Option::is_none) {
+                    break;
+                }
+            }
+        }
+        Some(found)
+    }
+}
+
+fn oldest_pin(files: &Files<WritableVolume>) -> Option<Lsn> {
+    files.pages().own().volume().handle().oldest_pin()
+}
