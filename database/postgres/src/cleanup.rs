@@ -5,7 +5,9 @@ use std::{fs, io};
 
 use quorate_fs::mounting;
 
-use crate::internal::{activity, replica_refusal, requirements, sort_versions, text_order};
+use crate::internal::{
+    activity, replica_refusal, requirements, server_notice, sort_versions, text_order,
+};
 use crate::{
     CONTROL_SOCKET, REGION_FILE, REGION_SOCKET, datadir, direct, fail_stop, instance, pause,
     replica, shutdown, state, temporary,
@@ -25,6 +27,7 @@ pub fn tidy(files: &Path) {
         // A postmaster that exits later would unlink the socket of its successor.
         fail_stop::kill(&home.join("sockets"));
         let _ = fs::remove_dir_all(home.join("sockets"));
+        let _ = fs::remove_file(crate::socket(home));
         let progress = ["copying", "copying.new", "kept", "lag", "lag.new", "leader", "leader.new"];
         let others = ["password", "problem", "state", "state.new", datadir::MEMORY_FILE];
         let newer = [shutdown::HEARTBEAT, state::VERSION, replica::WAITING_FILE, "waiting.new"];
@@ -37,7 +40,7 @@ pub fn tidy(files: &Path) {
             [instance::STATUS_FILE, instance::STORED_FILE, instance::KILLED_FILE, "instance.new"];
         let region = [REGION_FILE, "region.new", REGION_SOCKET, state::LINEAGE];
         let needs = [requirements::RECEIVED_FILE, sort_versions::FILE, replica_refusal::FILE];
-        for name in needs.into_iter().chain([text_order::WARNING_FILE]) {
+        for name in needs.into_iter().chain([text_order::WARNING_FILE, server_notice::FILE]) {
             let _ = fs::remove_file(home.join(name));
             let _ = fs::remove_file(home.join(name).with_extension("new"));
         }

@@ -1,8 +1,9 @@
-//! The start of `pg_control`, whose layout has not changed since PostgreSQL 11.
+//! The start of `pg_control`, whose layout has not changed since PostgreSQL 12.
 //!
 //! ```text
 //! 0 system identifier   8 control version   12 catalog version   16 state
 //! 24 time   32 checkpoint   40 the checkpoint's redo position   48 its timeline
+//! 64 its next transaction ID
 //! ```
 
 use std::io;
@@ -30,6 +31,7 @@ pub(super) struct ControlFile {
     pub(super) redo: Position,
     /// The timeline of the last checkpoint.
     pub(super) timeline: u32,
+    pub(super) next_transaction: u64,
 }
 
 impl ControlFile {
@@ -45,10 +47,11 @@ impl ControlFile {
                 state: u32::from_ne_bytes(field(bytes, 16)?),
                 redo: Position(u64::from_ne_bytes(field(bytes, 40)?)),
                 timeline: u32::from_ne_bytes(field(bytes, 48)?),
+                next_transaction: u64::from_ne_bytes(field(bytes, 64)?),
             })
         };
         storage
-            .read_at(&format!("{directory}/global/pg_control"), 0, 52)
+            .read_at(&format!("{directory}/global/pg_control"), 0, 72)
             .and_then(|bytes| parse(&bytes).ok_or_else(|| io::ErrorKind::UnexpectedEof.into()))
             .map_err(doing("reading pg_control"))
     }

@@ -1,17 +1,20 @@
 //! Creates a data directory, and prepares an existing one for a server.
 
-use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::{fs, io};
 
-use quorate_fs::files::is_relation_name;
-use quorate_fs::layout::BLOCK_BYTES;
-use rustix::fs::{Mode, OFlags};
+use quorate_fs::files::{Files, is_relation_name};
+use quorate_fs::layout::{BLOCK_BYTES, ROOT};
+use quorate_fs::pages::Pages;
+use rustix::fs::{Mode, OFlags, XattrFlags};
 
 use crate::instance::MemorySettings;
+use crate::internal::locale;
 use crate::storage::{Storage, field};
 use crate::{
-    DATA, PROCESS, PostgresError, Programs, ServerPaths, USER, chown, doing, prepend, put,
+    DATA, PROCESS, PostgresError, Programs, ServerPaths, USER, chown, doing, job, prepend, put,
 };
 
 /// The size of a WAL segment. It is small because a promotion copies the last one.
@@ -20,12 +23,13 @@ pub(super) const WAL_FILE_BYTES: u64 = 4 << 20;
 /// What a new database adds to PostgreSQL's configuration. Checkpoints are frequent, because they
 /// cause no full-page writes here and keep recovery short. Replicas catch up from retained WAL.
 /// Pages come over the network, so replay prefetches many. A commit goes to six copies, so grouping
-/// commits pays.
-const CONFIGURATION: &str = "
+/// commits pays. Each of 15 replicas needs two WAL senders while it replaces its server.
+pub(super) const CONFIGURATION: &str = "
 # Added by Quorate.
 checkpoint_timeout = 1min
 commit_delay = 700
 max_wal_size = 256MB
+max_wal_senders = 40
 wal_level = replica
 wal_keep_size = 256MB
 maintenance_io_concurrency = 200
@@ -36,8 +40,10 @@ allow_in_place_tablespaces = on
 /// that a base backup restored onto an ordinary disk does not inherit them.
 const DEFAULTS_FILE: &str = "quorate.conf";
 
-/// The volume writes each page atomically, so recovery needs no full-page images.
-const DEFAULTS: &str = "full_page_writes = off\n";
+/// The volume writes each page atomically, so recovery needs no full-page images. Before version
+/// 17, `ALTER SYSTEM` accepts only a custom setting that is defined already.
+const DEFAULTS: [(&str, &str); 2] =
+    [("full_page_writes", "off"), ("quorate.max_replica_lag", "30s")];
 
 /// The file with the defaults of the memory settings, which depend on the server's size or machine.
 /// It is next to the mount point, so that no other server inherits it.
@@ -46,11 +52,15 @@ pub(super) const MEMORY_FILE: &str = "quorate-memory.conf";
 /// Comments out `shared_buffers` if it is exactly as `initdb` wrote it.
 const DISABLE_INITIAL_BUFFERS: &str = r"s/^shared_buffers = 128MB\t*# min 128kB$/#&/";
 
-/// Creates the database unless it exists. Returns its directory and the programs of its version.
-pub(super) fn prepare(
+/// An extended attribute of the root, once it has held a database. Unlike a file, it survives an
+/// `rm -r` of the runtime directory, after which a new, empty database would look healthy.
+const CREATED: &[u8] = b"user.quorate.database";
+
+/// Creates the database of a new volume. Returns its directory and the programs of its version.
+pub(super) fn prepare<P: Pages>(
     programs: &Programs,
     places: &ServerPaths,
-    storage: &dyn Storage,
+    files: &Files<P>,
 ) -> Result<(PathBuf, Programs), PostgresError> {
     let device = |path: &Path| fs::metadata(path).ok().map(|found| found.dev());
     if device(&places.files) == places.files.parent().and_then(device) {
@@ -58,10 +68,23 @@ pub(super) fn prepare(
         return Err(PostgresError::Ended);
     }
     let data = places.files.join(DATA);
+    let is_marked = files.look(|tree| tree.xattrs(ROOT)).is_ok_and(|it| it.contains_key(CREATED));
     if !data.join("PG_VERSION").try_exists().map_err(doing("looking for the database"))? {
+        if is_marked {
+            return Err(doing("looking for the database")(io::Error::other(
+                "its files were deleted from the volume. Hint: return to before that with \
+                 `quorate pg backtrack`, or restore a backup",
+            )));
+        }
         create(programs, places, &data)?;
     }
-    let programs = programs_for(programs, storage)?;
+    if !is_marked {
+        let marked = files.change(|tree, now, changes| {
+            tree.set_xattr(ROOT, (CREATED, Some(&[])), XattrFlags::empty(), now, changes)
+        });
+        marked.map_err(io::Error::from).map_err(doing("marking the database as created"))?;
+    }
+    let programs = programs_for(programs, files)?;
     remove_stale_lock(&data);
     Ok((data, programs))
 }
@@ -85,7 +108,7 @@ pub(super) fn programs_record(version: &str) -> String {
 /// Returns the contents of a configuration file.
 pub(super) fn read(storage: &dyn Storage, path: &str) -> Result<String, PostgresError> {
     let bytes = match storage.read_at(path, 0, usize::MAX) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         read => read.map_err(doing("reading the server's configuration"))?,
     };
     Ok(String::from_utf8_lossy(&bytes).into_owned())
@@ -119,8 +142,9 @@ pub(super) fn include_defaults(
     files: &Path,
     storage: &dyn Storage,
 ) -> Result<(), PostgresError> {
-    if read(storage, DEFAULTS_FILE)?.is_empty() {
-        put(programs, &files.join(DEFAULTS_FILE), DEFAULTS)?;
+    let present = read(storage, DEFAULTS_FILE)?;
+    for (name, value) in DEFAULTS.into_iter().filter(|(name, _)| !present.contains(name)) {
+        put(programs, &files.join(DEFAULTS_FILE), &format!("\n{name} = {value}\n"))?;
     }
     let line = defaults_include();
     if read(storage, "data/postgresql.conf")?.lines().any(|it| it == line) {
@@ -161,6 +185,15 @@ pub(super) fn has_standard_pages(storage: &dyn Storage) -> bool {
     catalogs.iter().find_map(page_size) == Some(BLOCK_BYTES)
 }
 
+/// Returns the command that creates a database in `directory`, with `owner` as its first role.
+pub(super) fn initdb(programs: &Programs, directory: &Path, owner: &str) -> Command {
+    let mut command = programs.job("initdb");
+    command.args(["--data-checksums", "--no-sync", "--username", owner]);
+    command.arg(format!("--wal-segsize={}", WAL_FILE_BYTES >> 20)).args(locale::initdb_options());
+    command.arg("--pgdata").arg(directory);
+    command
+}
+
 /// Runs `initdb` next to `data` and renames the result, so that a crash leaves no partial database.
 fn create(programs: &Programs, places: &ServerPaths, data: &Path) -> Result<(), PostgresError> {
     let new = places.files.join("data.new");
@@ -173,12 +206,9 @@ fn create(programs: &Programs, places: &ServerPaths, data: &Path) -> Result<(), 
     let password = places.sockets.with_file_name("password");
     fs::copy(&places.password, &password).map_err(doing("reading the password"))?;
     chown(&password, programs.owner())?;
-    let segment_size = format!("--wal-segsize={}", WAL_FILE_BYTES >> 20);
-    let flags = ["--data-checksums", "--no-sync", &segment_size, "--auth=scram-sha-256"];
-    let mut arguments = flags.map(Path::new).to_vec();
-    arguments.extend(["--username", USER, "--pwfile"].map(Path::new));
-    arguments.extend([&password, Path::new("--pgdata"), &new]);
-    let made = programs.run("initdb", &arguments);
+    let mut command = initdb(programs, &new, USER);
+    command.args(["--auth=scram-sha-256", "--pwfile"]).arg(&password);
+    let made = job::run("initdb", command, &|| false, &mut |_| {});
     fs::remove_file(&password).map_err(doing("removing a copy of the password"))?;
     made?;
     put(programs, &new.join("postgresql.conf"), CONFIGURATION)?;
@@ -218,7 +248,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_does_not_inherit_the_status_of_one_with_the_same_pid() -> std::io::Result<()> {
+    fn a_server_does_not_inherit_the_status_of_one_with_the_same_pid() -> io::Result<()> {
         let data = std::env::temp_dir().join(format!("quorate-stale-lock-{}", std::process::id()));
         fs::create_dir_all(&data)?;
         // Above the kernel's limit, so no process has it.

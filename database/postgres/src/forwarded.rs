@@ -115,7 +115,7 @@ impl Drop for ForwardedPrimary {
 }
 
 /// Accepts connections until `listener` is shut down.
-fn accept(listener: &UnixListener, users: &[u32], forward: &dyn Fn(UnixStream)) {
+pub(crate) fn accept(listener: &UnixListener, users: &[u32], forward: &dyn Fn(UnixStream)) {
     let is_admitted = |stream: &UnixStream| {
         sockopt::socket_peercred(stream).is_ok_and(|peer| users.contains(&peer.uid.as_raw()))
     };

@@ -48,10 +48,6 @@ impl RecoveryGuard {
     }
 }
 
-fn wal_name(path: &str) -> Option<&str> {
-    path.strip_prefix(wal::DIRECTORY)?.strip_prefix('/')
-}
-
 /// Returns where the newest timeline of a history file forks from its parent.
 fn fork_position(history: &str) -> Option<Position> {
     let line = history.lines().rfind(|line| !line.trim().is_empty())?;
@@ -66,13 +62,7 @@ impl<P: Pages> Gate<P> for RecoveryGuard {
         offset: u64,
         bytes: &[u8],
     ) -> Result<(), Errno> {
-        if !files.look(|tree| Ok(tree.is_in(file, b"pg_wal")))? {
-            return Ok(());
-        }
-        let (path, size) = (files.path(file), files.show(file)?.attributes.size);
-        let Some(segment) = wal_name(&path).and_then(|name| WalFile::parse(name, size)) else {
-            return Ok(());
-        };
+        let Some(segment) = WalFile::of(files, file)? else { return Ok(()) };
         let start = segment.start.saturating_add(offset);
         let below = usize::try_from(self.durable.0.saturating_sub(start)).unwrap_or(usize::MAX);
         // The last page is rewritten with the same records and more.
@@ -89,7 +79,7 @@ impl<P: Pages> Gate<P> for RecoveryGuard {
         path: &str,
         existing: Option<PageId>,
     ) -> Result<(), Errno> {
-        let is_history = wal_name(path).is_some_and(|name| name.ends_with(".history"));
+        let is_history = wal::file_name(path).is_some_and(|name| name.ends_with(".history"));
         let Some(file) = existing.filter(|_| is_history) else { return Ok(()) };
         let offset = files.show(file)?.attributes.size.saturating_sub(HISTORY_TAIL.into());
         let tail = files.read(file, offset, HISTORY_TAIL.into())?;
@@ -98,12 +88,15 @@ impl<P: Pages> Gate<P> for RecoveryGuard {
     }
 }
 
-/// Makes `pg_promote()` fail on a read replica, whose writes are discarded when it restarts.
+/// Refuses on a read replica what its next server would not have: a promotion, a replication slot
+/// and `ALTER SYSTEM`.
 #[derive(Debug)]
-pub(super) struct NoPromotion;
+pub(super) struct NoLastingState;
 
-impl<P: Pages> Gate<P> for NoPromotion {
+impl<P: Pages> Gate<P> for NoLastingState {
     fn before_naming(&self, _: &Files<P>, path: &str, _: Option<PageId>) -> Result<(), Errno> {
-        if path == "data/promote" { Err(Errno::PERM) } else { Ok(()) }
+        let is_refused = ["data/promote", "data/postgresql.auto.conf.tmp"].contains(&path)
+            || path.starts_with("data/pg_replslot/");
+        if is_refused { Err(Errno::PERM) } else { Ok(()) }
     }
 }

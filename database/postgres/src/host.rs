@@ -34,11 +34,16 @@ pub const READY: &str = "ready";
 pub(crate) fn put(programs: &Programs, path: &Path, text: &str) -> Result<(), PostgresError> {
     let mut command = programs.command_at(Path::new("tee"));
     command.arg("-a").arg(path);
-    feed(command, text)
+    feed(command, text.as_bytes())
 }
 
 /// Atomically replaces one of the server's files, as the server's user, who alone can read it.
-pub(crate) fn store(programs: &Programs, path: &Path, text: &str) -> Result<(), PostgresError> {
+pub(crate) fn store(
+    programs: &Programs,
+    path: &Path,
+    text: impl AsRef<[u8]>,
+) -> Result<(), PostgresError> {
+    let text = text.as_ref();
     // If this process is killed, the input ends early.
     let script = r#"umask 077; cat >"$0.new" && [ $(wc -c <"$0.new") = $1 ] && sync "$0.new" &&
         mv -f "$0.new" "$0""#;
@@ -47,11 +52,11 @@ pub(crate) fn store(programs: &Programs, path: &Path, text: &str) -> Result<(), 
     feed(command, text)
 }
 
-fn feed(mut command: Command, text: &str) -> Result<(), PostgresError> {
+fn feed(mut command: Command, text: &[u8]) -> Result<(), PostgresError> {
     command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
     let done = command.spawn().and_then(|mut child| {
         // If it has already exited, its status says why.
-        let _ = child.stdin.take().map(|mut input| input.write_all(text.as_bytes()));
+        let _ = child.stdin.take().map(|mut input| input.write_all(text));
         let output = child.wait_with_output()?;
         let error = || io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_string());
         if output.status.success() { Ok(()) } else { Err(error()) }

@@ -9,6 +9,8 @@
 //! | following | none | the copy | a standby of the source |
 //! | finishing | finish | the copy | promoted |
 //! | cancelling | cancel | the copy, then the previous database | a primary |
+//!
+//! The copy of a [logical] import is a subscriber, and not a standby.
 
 use std::{fs, io};
 
@@ -18,12 +20,12 @@ use quorate_fs::overlay::Snapshot;
 use quorate_fs::pages::PAGES_MAX;
 use quorate_fs::pages::Pages;
 use quorate_fs::tree::Tree;
-use quorate_wire::config::VolumeId;
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
-use self::configuration::Setting;
+use self::configuration::{ClusterSettings, Setting};
 pub use self::conninfo::ConnectionString;
+use self::logical::LogicalImport;
 use self::source::Source;
 pub use self::source::SourceState;
 pub use self::watch::{ReplayReport, SourceWatch};
@@ -31,12 +33,18 @@ use crate::control::ControlFile;
 use crate::mounted::{OLD, refusal};
 use crate::sql::{MAKE, ROLE, Session};
 use crate::storage::Storage;
-use crate::{DATA, MountedDatabase, PostgresError, USER, datadir, doing, job, state};
+use crate::{DATA, MountedDatabase, PostgresError, USER, datadir, doing, overrides, state};
 
-mod checks;
+mod access;
+mod comparison;
 mod configuration;
 mod conninfo;
+mod findings;
+pub(crate) mod logical;
+mod physical;
+mod session;
 mod source;
+mod target;
 mod watch;
 
 /// The record of the import in progress. It holds the source's password.
@@ -55,6 +63,12 @@ const COPY: &str = "import/data";
 const PASSWORDS: &str = "import/pgpass";
 
 const REFUSED: &str = "cannot import";
+
+/// Whether the server or a database is read-only by default, as a source is made before a cut-over.
+const IS_READ_ONLY: &str = "
+select bool_or(setting ~* '^default_transaction_read_only=(on|t|y|1)') from (
+  select name || '=' || setting from pg_file_settings
+  union all select unnest(setconfig) from pg_db_role_setting where setrole = 0) _ (setting)";
 
 /// How an import ends. A decision is never changed.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -77,12 +91,25 @@ pub struct ImportRecord {
     pub notes: Vec<String>,
     /// How the import ends, once that is decided.
     pub decision: Option<ImportDecision>,
-    /// The source's system identifier.
+    /// The copy's system identifier.
     system: u64,
-    /// The superuser that `source` logs in as.
+    /// The role that `source` logs in as.
     role: String,
     settings: Vec<Setting>,
+    /// Only earlier releases read this.
     has_md5_passwords: bool,
+    #[serde(default)]
+    cluster_settings: ClusterSettings,
+    /// The source's rules for `pg_hba.conf`.
+    #[serde(default)]
+    access: Vec<String>,
+    #[serde(default)]
+    obstacles: Vec<String>,
+    #[serde(default)]
+    unlogged: Vec<String>,
+    #[serde(default)]
+    skips_unlogged: bool,
+    logical: Option<LogicalImport>,
 }
 
 /// Returns whether an import was in progress at the point of `snapshot`.
@@ -131,34 +158,11 @@ impl ImportRecord {
         load(&*database.storage, FINISHED)
     }
 
-    /// Checks that `source` can be imported into the running `database` on `volume`, and returns
-    /// the record to [begin](Self::begin) with. Neither server is changed.
-    ///
-    /// # Errors
-    /// Lists every obstacle.
-    pub fn plan(
-        database: &MountedDatabase,
-        volume: VolumeId,
-        source: ConnectionString,
-        skips_unlogged: bool,
-        is_over: &dyn Fn() -> bool,
-    ) -> Result<Self, PostgresError> {
-        checks::require_empty(database, is_over)?;
-        let programs = database.programs()?;
-        let server = Source { programs: &programs, connection: &source, is_over };
-        let (facts, mut notes) = checks::examine(database, &server, skips_unlogged)?;
-        let settings = configuration::portable(facts.settings, &mut notes);
-        configuration::validate(&programs, &settings)?;
-        Ok(Self {
-            source,
-            slot: format!("quorate_import_{volume}"),
-            notes,
-            decision: None,
-            system: facts.system.cast_unsigned(),
-            role: facts.role,
-            settings,
-            has_md5_passwords: facts.has_md5_passwords,
-        })
+    /// Returns whether the import uses logical replication.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_logical(&self) -> bool {
+        self.logical.is_some()
     }
 
     /// Begins the import. The server must have been shut down, and is read-only from now on.
@@ -213,33 +217,18 @@ impl ImportRecord {
         on_progress: &dyn Fn(u64, u64),
     ) -> Result<(), PostgresError> {
         // A client may have written between the first check and the shutdown.
-        checks::require_empty(database, is_over)?;
+        target::require_empty(database, is_over)?;
         let programs = database.programs()?;
         let source = Source { programs: &programs, connection: &self.source, is_over };
-        source.drop_slot(&self.slot)?;
         database.remove(COPY)?;
-        let mut command = source.command("pg_basebackup", None);
-        command.args(["--wal-method=stream", "--create-slot", "--slot", &self.slot]);
-        command.args(["--checkpoint=fast", "--no-sync", "--no-manifest", "--no-clean"]);
-        command.arg("--progress").arg("--pgdata").arg(database.path(COPY));
-        let mut warnings = Vec::new();
-        job::run("pg_basebackup", command, is_over, &mut |line| {
-            let kilobytes = || {
-                let (copied, total) = line.split(' ').next()?.split_once('/')?;
-                copied.parse::<u64>().ok().zip(total.parse::<u64>().ok())
-            };
-            kilobytes().inspect(|(copied, total)| on_progress(copied << 10, total << 10));
-            // A skipped file, such as a link that was made after the checks, is only a warning.
-            warnings.extend(line.strip_prefix("WARNING:").map(|it| it.trim().to_string()));
-        })?;
-        if !warnings.is_empty() {
-            let cause = format!("the copy may be incomplete: {}", warnings.join("; "));
-            return Err(refusal(REFUSED, cause));
+        if self.is_logical() {
+            logical::copy::run(self, database, &source, on_progress)?;
+            let system = ControlFile::read_in(&*database.storage, COPY)?.system;
+            Self { system, ..Self::load(database)?.ok_or(PostgresError::Ended)? }
+                .save(database, RECORD)?;
+        } else {
+            physical::copy(self, database, &source, on_progress)?;
         }
-        if ControlFile::read_in(&*database.storage, COPY)?.system != self.system {
-            return Err(refusal(REFUSED, "another database has replaced the source"));
-        }
-        configuration::adopt(database, self)?;
         database.commit(COPY)
     }
 
@@ -253,7 +242,7 @@ impl ImportRecord {
         is_over: &dyn Fn() -> bool,
     ) -> Result<(), PostgresError> {
         let programs = &database.programs()?;
-        Source { programs, connection: &self.source, is_over }.execute("checkpoint")
+        Source { programs, connection: &self.source, is_over }.run(None, &["checkpoint"]).map(drop)
     }
 
     /// Prepares the data directory for a server. Returns the role of Quorate's sessions with it,
@@ -268,6 +257,9 @@ impl ImportRecord {
         }
         if !self.is_copied(database)? {
             return Ok((Some(ROLE), Some(settings)));
+        }
+        if self.is_logical() {
+            return Ok((Some(ROLE), None));
         }
         configuration::admit(database, &self.role)?;
         let passwords = database.path(PASSWORDS);
@@ -296,6 +288,7 @@ impl ImportRecord {
         let sockets = &database.places.sockets;
         let session = Session::connect(sockets, is_over)?;
         session.ask("select pg_promote(true, 600) where pg_is_in_recovery()", is_over)?;
+        self.unsubscribe(database, is_over)?;
         for (role, create) in [(ROLE, MAKE), (USER, "create role postgres superuser login")] {
             if session.ask(&format!("select to_regrole('{role}') is null"), is_over)? == "t" {
                 session.ask(create, is_over)?;
@@ -311,11 +304,70 @@ impl ImportRecord {
         state::save_database(sockets, database.programs()?.major(), self.system, None);
         configuration::dismiss(database)?;
         session.ask("select pg_reload_conf()", is_over)?;
-        Self { source: self.source.without_password(), ..self.clone() }.save(database, FINISHED)?;
+        let notes = [self.notes.clone(), self.final_notes(database, is_over)?].concat();
+        Self { source: self.source.without_password(), notes, ..self.clone() }
+            .save(database, FINISHED)?;
         self.forget(database)
     }
 
-    /// Drops the replication slot on the source.
+    /// Releases the source of a logical import, and returns what is left to do after a cut-over.
+    fn final_notes(
+        &self,
+        database: &MountedDatabase,
+        is_over: &dyn Fn() -> bool,
+    ) -> Result<Vec<String>, PostgresError> {
+        let mut notes = Vec::new();
+        if let Some(reopening) = self.reopening() {
+            notes.push(format!(
+                "the source admits only superusers. To undo that, run in template1: {reopening}"
+            ));
+            let source =
+                Source { programs: &database.programs()?, connection: &self.source, is_over };
+            notes
+                .extend(self.drop_logical_slots(&source).err().map(|error| self.slot_note(&error)));
+        } else {
+            let unchecked = |error| [format!("the last check has failed: {error}")].into();
+            notes.extend(physical::late_obstacles(database, is_over).unwrap_or_else(unchecked));
+        }
+        let pending = format!(
+            "select string_agg(name, ', ') from pg_file_settings \
+             where error is not null and name <> all('{{{}}}')",
+            Vec::from_iter(overrides::names()).join(",")
+        );
+        let session = Session::connect(&database.places.sockets, is_over)?;
+        notes.extend((session.ask(IS_READ_ONLY, is_over)? == "t").then(|| {
+            "default_transaction_read_only is on, as on the source. Reset it to allow writes".into()
+        }));
+        let pending = session.ask(&pending, is_over)?;
+        notes.extend((!pending.is_empty()).then(|| {
+            format!("changed settings need a restart: {pending}. Run `quorate pg switch`")
+        }));
+        Ok(notes)
+    }
+
+    fn slot_note(&self, error: &PostgresError) -> String {
+        format!(
+            "the source may still have a replication slot, which keeps its WAL from being removed \
+             ({error}). Run `SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots \
+             WHERE slot_name LIKE '{}%'` there",
+            self.slot
+        )
+    }
+
+    /// Returns what the user must undo on the source, after this `error` of [`Self::drop_slot`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn leftovers(&self, error: &PostgresError) -> String {
+        let mut note = self.slot_note(error);
+        note.extend(self.reopening().map(|statement| format!(", and `{statement}` in template1")));
+        note.extend(
+            self.is_logical()
+                .then(|| format!(", and `DROP PUBLICATION {}` in each database", self.slot)),
+        );
+        note
+    }
+
+    /// Drops the replication slot on the source, and whatever else the import has changed there.
     ///
     /// # Errors
     /// When the source cannot be queried.
@@ -325,7 +377,12 @@ impl ImportRecord {
         is_over: &dyn Fn() -> bool,
     ) -> Result<(), PostgresError> {
         let programs = &database.programs()?;
-        Source { programs, connection: &self.source, is_over }.drop_slot(&self.slot)
+        let source = Source { programs, connection: &self.source, is_over };
+        if self.is_logical() {
+            self.restore_source(&source)
+        } else {
+            source.drop_slots(None, &self.slot)
+        }
     }
 
     /// Removes the record and the password. The import is over.
@@ -340,7 +397,7 @@ impl ImportRecord {
 }
 
 /// Makes `pg_promote()` fail until the cut-over is decided. The source's later commits would be
-/// lost otherwise.
+/// lost otherwise. Also stops the replay of a new tablespace, whose directory is the source's.
 #[derive(Debug)]
 pub(super) struct NoEarlyPromotion;
 
@@ -348,9 +405,26 @@ impl<P: Pages> Gate<P> for NoEarlyPromotion {
     fn before_naming(&self, files: &Files<P>, path: &str, _: Option<PageId>) -> Result<(), Errno> {
         let is_decided =
             || load(files, RECORD).is_ok_and(|it| it.is_none_or(|it| it.decision.is_some()));
-        if path.strip_prefix(DATA) == Some("/promote") && !is_decided() {
+        let is_promotion = path.strip_prefix(DATA) == Some("/promote");
+        if (is_promotion || path.starts_with("data/pg_tblspc/")) && !is_decided() {
             return Err(Errno::PERM);
         }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_of_075f0a9c_is_a_physical_import() -> serde_json::Result<()> {
+        let record: ImportRecord = serde_json::from_str(
+            r#"{"source": {"parameters": {"host": "old"}, "password": null}, "slot": "s",
+            "notes": [], "decision": null, "system": 7, "role": "admin", "has_md5_passwords": true,
+            "settings": [{"name": "work_mem", "value": "7MB", "is_altered": false}]}"#,
+        )?;
+        assert_eq!((record.is_logical(), record.obstacles(), record.system), (false, None, 7));
         Ok(())
     }
 }

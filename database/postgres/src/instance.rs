@@ -9,6 +9,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::cgroup::Cgroup;
 pub(crate) use self::scaler::Scaler;
 pub use self::scaler::{Caches, Scaling};
 pub(crate) use self::settings::MemorySettings;

@@ -19,7 +19,8 @@ pub(super) const ACCESS: [&str; 2] =
     ["local all quorate peer map=quorate", "local replication quorate peer map=quorate"];
 
 /// The first lines of `pg_hba.conf` that apply to TCP connections, on a server that accepts them.
-const NO_TCP: [&str; 2] = ["host all quorate all reject", "host replication quorate all reject"];
+pub(super) const NO_TCP: [&str; 2] =
+    ["host all quorate all reject", "host replication quorate all reject"];
 
 /// Returns whether the contents of a `pg_hba.conf` keep TCP clients from using Quorate's role.
 pub(super) fn is_rejected_over_tcp(access: &str) -> bool {
@@ -27,6 +28,12 @@ pub(super) fn is_rejected_over_tcp(access: &str) -> bool {
         line.split_whitespace().next().is_some_and(|kind| kind != "local" && !kind.starts_with('#'))
     };
     access.lines().filter(applies).take(NO_TCP.len()).eq(NO_TCP)
+}
+
+/// Returns whether they begin with the lines that admit that role.
+pub(super) fn is_admitted_first(access: &str) -> bool {
+    let lines = access.lines().filter(|line| !line.trim().is_empty() && !line.starts_with('#'));
+    lines.take(ACCESS.len()).eq(ACCESS)
 }
 
 /// Moves Quorate's lines to the top of `pg_hba.conf`, unless it rejects the role over TCP already.
@@ -53,8 +60,7 @@ pub(super) fn reject_over_tcp(
 pub(super) fn admit(offline: &Offline<'_>) -> Result<(), PostgresError> {
     let Offline { programs, data, storage, .. } = offline;
     let access = datadir::read(*storage, "data/pg_hba.conf")?;
-    let lines = access.lines().filter(|line| !line.trim().is_empty() && !line.starts_with('#'));
-    if !lines.take(ACCESS.len()).eq(ACCESS) {
+    if !is_admitted_first(&access) {
         let make = format!("if to_regrole('{ROLE}') is null then {MAKE}; end if");
         offline.execute(&format!("do $$ begin {make}; end $$"))?;
         prepend(programs, &data.join("pg_hba.conf"), &ACCESS)?;

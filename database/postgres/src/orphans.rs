@@ -68,25 +68,38 @@ pub(super) fn signal_children(postmaster: u32, signal: Signal) {
     }
 }
 
-/// Sends SIGTERM to the children of a postmaster whose process titles contain `title`. SQL cannot
-/// do this during a shutdown, and titles are not translated.
+/// Returns the children of a postmaster whose process titles contain `title`. SQL cannot do this
+/// during a shutdown, and titles are not translated.
+pub(super) fn titled(postmaster: u32, title: &[u8]) -> Vec<Pid> {
+    matching(postmaster, |own| own.windows(title.len()).any(|part| part == title))
+}
+
+/// Sends SIGTERM to those children.
 pub(super) fn terminate(postmaster: u32, title: &[u8]) {
-    terminate_matching(postmaster, |own| own.windows(title.len()).any(|part| part == title));
+    terminate_all(titled(postmaster, title));
 }
 
 /// Terminates the sessions that are idle outside a transaction, as [`terminate`] does.
 pub(super) fn terminate_idle(postmaster: u32) {
     // A title is padded with NULs or spaces.
     let is_idle = |title: &str| title.trim_end_matches(['\0', ' ']).ends_with(" idle");
-    terminate_matching(postmaster, |title| is_idle(&String::from_utf8_lossy(title)));
+    terminate_all(matching(postmaster, |title| is_idle(&String::from_utf8_lossy(title))));
 }
 
-fn terminate_matching(postmaster: u32, is_title: impl Fn(&[u8]) -> bool) {
+fn matching(postmaster: u32, is_title: impl Fn(&[u8]) -> bool) -> Vec<Pid> {
     let matches = |process: &Pid| is_title(&command_line(process.as_raw_pid().cast_unsigned()));
-    for process in children(postmaster.cast_signed()).into_iter().filter(matches) {
+    children(postmaster.cast_signed()).into_iter().filter(matches).collect()
+}
+
+fn terminate_all(processes: Vec<Pid>) {
+    for process in processes {
         let _ = process::kill_process(process, Signal::TERM);
     }
 }
+
+pub(super) const ARCHIVER: &[u8] = b": archiver ";
+
+pub(super) const OWN_WAL_SENDER: &[u8] = b": walsender quorate ";
 
 pub(super) const WAL_RECEIVER: &[u8] = b": walreceiver";
 

@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 pub use self::pauser::Pauser;
 use crate::{PostgresError, SERVER_POLL, State, doing};
 
+mod idleness;
 mod pauser;
 
 /// The socket next to a primary's socket directory, at which its writer accepts holds.

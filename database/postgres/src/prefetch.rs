@@ -4,20 +4,20 @@
 use std::collections::HashSet;
 use std::ffi::OsString;
 use std::path::Path;
-use std::sync::{Mutex, PoisonError, Weak, mpsc};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, Weak, mpsc};
 use std::{fs, thread};
 
-use quorate_fs::files::Files;
+use quorate_core::id::PageId;
+use quorate_fs::files::{Files, Gate};
 use quorate_fs::layout::BLOCK_BYTES;
 use quorate_fs::pages::Pages;
+use rustix::io::Errno;
 
-use crate::DATA;
 use crate::control::ControlFile;
-use crate::storage::field;
-use crate::wal::WalReader;
-
-/// Blocks of a relation in one of its files.
-const FILE_BLOCKS: u64 = 131_072;
+use crate::wal::{self, WalFile, WalReader};
+use crate::wal_blocks::locate;
+use crate::{DATA, SERVER_POLL};
 
 /// How many blocks are fetched together.
 const BLOCKS_AT_ONCE: usize = 128;
@@ -25,10 +25,48 @@ const BLOCKS_AT_ONCE: usize = 128;
 /// The number of batches in flight.
 const FETCHERS: usize = 4;
 
+/// Where the recovering server reads its WAL. Prefetching stops when this is dropped.
+#[derive(Debug, Default)]
+pub(super) struct ReplayPosition {
+    wal: AtomicU64,
+    /// The blocks of each file that the kernel has read, possibly ahead, and will not ask for
+    /// again.
+    read: Mutex<HashSet<(PageId, u64)>>,
+}
+
+impl ReplayPosition {
+    fn has_read<P: Pages>(&self, files: &Files<P>, (path, block): &(String, u64)) -> bool {
+        files.look(|tree| tree.resolve(path)).is_ok_and(|file| {
+            self.read.lock().unwrap_or_else(PoisonError::into_inner).contains(&(file, *block))
+        })
+    }
+}
+
+impl<P: Pages> Gate<P> for ReplayPosition {
+    fn before_read(&self, files: &Files<P>, file: PageId, offset: u64) -> Result<(), Errno> {
+        if let Ok(Some(segment)) = WalFile::of(files, file) {
+            // Not the maximum: the checkpoint record is read first, and replay starts before it.
+            self.wal.store(segment.start.saturating_add(offset), Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    fn after_read(&self, file: PageId, offset: u64, length: usize) {
+        let behind = offset.saturating_add(length as u64) / BLOCK_BYTES as u64;
+        let mut read = self.read.lock().unwrap_or_else(PoisonError::into_inner);
+        read.extend((offset / BLOCK_BYTES as u64..behind).map(|block| (file, block)));
+    }
+}
+
 /// Fetches in the background the blocks that the WAL changes after the last checkpoint. `major` is
 /// PostgreSQL's version. A failure only makes recovery slower.
-pub(super) fn start<P: Pages>(major: u32, files: Weak<Files<P>>) {
-    let _ = thread::Builder::new().name("prefetch".into()).spawn(move || fetch(major, &files));
+pub(super) fn start<P: Pages>(major: u32, files: &Arc<Files<P>>) -> Arc<ReplayPosition> {
+    let replay = files.install(ReplayPosition::default());
+    let watched = Arc::downgrade(&replay);
+    let files = Arc::clone(files);
+    let run = move || fetch(major, &files, &watched);
+    let _ = thread::Builder::new().name("prefetch".into()).spawn(run);
+    replay
 }
 
 /// Warms the cache in the background with the database in `data`, small files first, up to three
@@ -68,123 +106,48 @@ fn relations(data: &Path) -> Vec<(String, u64)> {
     found
 }
 
-fn fetch<P: Pages>(major: u32, files: &Weak<Files<P>>) -> Option<()> {
-    let storage = files.upgrade()?;
-    let mut position = ControlFile::read(&*storage).ok()?.redo;
-    // Under a write load the WAL has no end, and the reader must not keep the volume open.
-    let end = crate::wal::files(&*storage).last()?.end();
-    let mut reader = WalReader::new(&*storage);
-    let records = std::iter::from_fn(|| {
-        let is_wanted = position.0 < end && storage.failed().is_none();
-        is_wanted.then(|| reader.next(&mut position).ok()?)?
-    });
-    fetch_all(records.flat_map(|it| blocks(it.body(), it.length(), major)), files);
-    Some(())
-}
-
-/// Fetches `blocks`, each once, in their order.
-fn fetch_all<P: Pages>(blocks: impl Iterator<Item = (String, u64)>, files: &Weak<Files<P>>) {
-    let (wanted, of_all) = mpsc::channel::<Vec<(String, u64)>>();
-    let of_all = Mutex::new(of_all);
-    let fetch = || {
-        loop {
-            let blocks = of_all.lock().unwrap_or_else(PoisonError::into_inner).recv();
-            // The prefetch must not keep a closed volume open.
-            let (Ok(blocks), Some(files)) = (blocks, files.upgrade()) else { return };
-            files.prefetch(&blocks);
-        }
+/// Fetches each block once, and at most half a cache ahead of `replay`. A block that is evicted
+/// before its use would be read again, alone.
+fn fetch<P: Pages>(major: u32, files: &Files<P>, replay: &Weak<ReplayPosition>) -> Option<()> {
+    let mut position = ControlFile::read(files).ok()?.redo;
+    let end = wal::files(files).last()?.end();
+    let mut reader = WalReader::new(files);
+    let replayed = || {
+        let replay = replay.upgrade().filter(|_| files.failed().is_none())?;
+        Some(replay.wal.load(Ordering::Relaxed))
     };
-    thread::scope(|scope| {
+    let (sender, receiver) = mpsc::sync_channel::<Vec<(String, u64)>>(0);
+    let receiver = Mutex::new(receiver);
+    let next_batch = || receiver.lock().unwrap_or_else(PoisonError::into_inner).recv().ok();
+    let ahead_max = (usize::try_from(files.cache_blocks()).ok()? / 2 / BLOCKS_AT_ONCE).max(1);
+    thread::scope(move |scope| {
         for _ in 0..FETCHERS {
-            scope.spawn(fetch);
+            scope.spawn(move || {
+                while let Some(mut batch) = next_batch() {
+                    batch.retain(|it| replay.upgrade().is_some_and(|own| !own.has_read(files, it)));
+                    files.prefetch(&batch);
+                }
+            });
         }
         let mut known = HashSet::new();
-        let mut next = Vec::new();
-        for block in blocks.filter(|found| known.insert(found.clone())) {
-            next.push(block);
-            if next.len() >= BLOCKS_AT_ONCE {
-                let _ = wanted.send(std::mem::take(&mut next));
+        let mut batch = Vec::new();
+        let mut batch_ends = Vec::new();
+        while position.0 < end
+            && let Ok(Some(record)) = reader.next(&mut position)
+        {
+            replayed()?;
+            let changed = record.blocks(major);
+            batch.extend(changed.filter(|block| known.insert(*block)).filter_map(locate));
+            if batch.len() < BLOCKS_AT_ONCE {
+                continue;
             }
+            batch_ends.push(position.0);
+            let awaited = batch_ends.iter().nth_back(ahead_max).copied().unwrap_or_default();
+            while replayed()? < awaited {
+                thread::sleep(SERVER_POLL);
+            }
+            sender.send(std::mem::take(&mut batch)).ok()?;
         }
-        let _ = wanted.send(next);
-        drop(wanted);
-    });
-}
-
-/// Returns the blocks that a record of `length` bytes changes, from the headers at the start of its
-/// `body` (`xlogrecord.h`): the path of a file in the volume, and a block number in that file. Only
-/// the standard tablespaces are included.
-fn blocks(body: &[u8], length: usize, major: u32) -> Vec<(String, u64)> {
-    const BLOCK_ID_MAX: u8 = 32;
-    const HAS_IMAGE: u8 = 0x10;
-    const SAME_RELATION: u8 = 0x80;
-    const IMAGE_HAS_HOLE: u8 = 0x01;
-    let is_compressed = if major >= 15 { 0x1c } else { 0x02 };
-    let short = |at| field(body, at).map(u16::from_ne_bytes).map(usize::from);
-    let long = |at| field(body, at).map(u32::from_ne_bytes);
-    // The record's header and the data of the blocks so far. What remains is more headers.
-    let (mut at, mut other_bytes, mut relation) = (0, 24, None);
-    let next = || {
-        let [id, flags] = field(body, at).filter(|_| at + other_bytes < length)?;
-        (id <= BLOCK_ID_MAX).then_some(())?;
-        other_bytes += short(at + 2)?;
-        at += 4;
-        if flags & HAS_IMAGE != 0 {
-            let [image] = field(body, at + 4)?;
-            other_bytes += short(at)?;
-            at += if image & IMAGE_HAS_HOLE != 0 && image & is_compressed != 0 { 7 } else { 5 };
-        }
-        if flags & SAME_RELATION == 0 {
-            relation = Some([long(at)?, long(at + 4)?, long(at + 8)?]);
-            at += 12;
-        }
-        at += 4;
-        Some(locate(relation?, flags & 0x0f, long(at - 4)?.into()))
-    };
-    std::iter::from_fn(next).flatten().collect()
-}
-
-fn locate([space, database, relation]: [u32; 3], fork: u8, block: u64) -> Option<(String, u64)> {
-    let directory = match space {
-        1663 => format!("{DATA}/base/{database}"),
-        1664 => format!("{DATA}/global"),
-        _ => return None,
-    };
-    let fork = ["", "_fsm", "_vm", "_init"].get(usize::from(fork))?;
-    let file = match block / FILE_BLOCKS {
-        0 => String::new(),
-        file => format!(".{file}"),
-    };
-    Some((format!("{directory}/{relation}{fork}{file}"), block % FILE_BLOCKS))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Prefetching the wrong blocks would go unnoticed, and make every recovery slow.
-    #[test]
-    fn the_blocks_of_a_record_are_found() {
-        let longs = |values: &[u32]| values.iter().flat_map(|it| it.to_ne_bytes()).collect();
-        let headers: [Vec<u8>; 7] = [
-            // The visibility map, with a compressed image of 0 bytes that has a hole.
-            vec![0, 0x12, 0, 0, 0, 0, 0, 0, 0x05, 0, 0],
-            longs(&[1663, 5, 16397, 0]),
-            // The main fork of the same relation.
-            vec![1, 0x80, 0, 0],
-            longs(&[131_073]),
-            vec![2, 0, 0, 0],
-            longs(&[1664, 0, 1262, 1]),
-            // Main data.
-            vec![255, 1, 7],
-        ];
-        let body = headers.concat();
-        let expected = [
-            ("data/base/5/16397_vm".to_string(), 0),
-            ("data/base/5/16397.1".to_string(), 1),
-            ("data/global/1262".to_string(), 1),
-        ];
-        assert_eq!(blocks(&body, 24 + body.len(), 15), expected);
-        assert_eq!(blocks(&[255, 1, 7], 27, 15), []);
-    }
+        sender.send(batch).ok()
+    })
 }

@@ -176,7 +176,7 @@ impl Server {
         files.take_fault();
         let database = MountedDatabase::new(programs, places, files);
         database.settle()?;
-        let (data, programs) = &datadir::prepare(programs, places, &**files)?;
+        let (data, programs) = &datadir::prepare(programs, places, files)?;
         let import = ImportRecord::load(&database)?;
         let (import_role, standby) =
             import.as_ref().map_or(Ok((None, None)), |import| import.prepare(&database))?;
@@ -192,9 +192,9 @@ impl Server {
             datadir::size_memory(programs, &places.files, &**files, settings)?;
         }
         let begin_recovery = || -> Result<Box<dyn Send>, PostgresError> {
-            prefetch::start(programs.major(), Arc::downgrade(files));
+            let prefetching = prefetch::start(programs.major(), files);
             let guard = launch.is_guarded.then(|| RecoveryGuard::new(files)).transpose()?;
-            Ok(Box::new(guard.map(|guard| files.install(guard))))
+            Ok(Box::new((prefetching, guard.map(|guard| files.install(guard)))))
         };
         let (storage, begin_recovery) = (&**files, &begin_recovery);
         let offline = Offline { programs, places, data, storage, begin_recovery, is_over };
@@ -269,7 +269,8 @@ impl<P: Pages> Startup<'_, P> {
         put(programs, &data.join(STANDBY), "")?;
         let gate = self.files.install(NoEarlyPromotion);
         let direct = self.launch.direct.as_ref();
-        let spawn = Spawn { role: Role::Primary, epoch, port, direct, settings };
+        let has_size = self.launch.size.is_some();
+        let spawn = Spawn { role: Role::Primary, epoch, port, direct, settings, has_size };
         let mut server = Server::spawn(programs, places, self.files, spawn)?;
         server.no_early_promotion = Some(gate);
         self.files.keep_temporary_in(&server.temporary_tables());
@@ -291,7 +292,8 @@ impl<P: Pages> Startup<'_, P> {
         let is_standby = data.join(STANDBY).exists();
         let settings = is_standby.then(|| "hot_standby=off".to_string()).into_iter().collect();
         let direct = self.launch.direct.as_ref();
-        let spawn = Spawn { role: Role::Primary, epoch, port, direct, settings };
+        let has_size = self.launch.size.is_some();
+        let spawn = Spawn { role: Role::Primary, epoch, port, direct, settings, has_size };
         let started = Server::spawn(programs, places, self.files, spawn).map(|mut server| {
             self.files.keep_temporary_in(&server.temporary_tables());
             (wait_ready(&mut server, data, programs, is_over), server)

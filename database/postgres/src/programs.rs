@@ -1,6 +1,7 @@
 //! PostgreSQL's binaries: their location, their version, and the user that runs them.
 
 use std::ffi::OsString;
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -29,6 +30,8 @@ pub struct Programs {
     user: Option<Ownership>,
     /// The names of the server's user and of this process's.
     names: Vec<String>,
+    /// The server's home directory, if its user cannot enter this process's.
+    home: Option<String>,
     /// The path of `setpriv`, if installed. It starts a program as another user, and can make it
     /// exit with its parent.
     setpriv: Option<PathBuf>,
@@ -111,6 +114,20 @@ fn plain(program: &Path) -> Command {
     command
 }
 
+/// Returns the home directory of the server's `user`, unless that user can enter `HOME`. libpq
+/// fails if it cannot look for certificates there.
+fn home_of(user: Ownership) -> Option<String> {
+    let admits = |found: fs::Metadata| {
+        let is_member = found.gid() == user.group;
+        found.uid() == user.user || found.mode() & if is_member { 0o010 } else { 0o001 } != 0
+    };
+    let own = env::var_os("HOME").map(PathBuf::from);
+    if own.is_some_and(|home| home.ancestors().all(|path| path.metadata().is_ok_and(admits))) {
+        return None;
+    }
+    Some(ask(Path::new("getent"), &["passwd", USER])?.split(':').nth(5)?.into())
+}
+
 fn pass_on<'a>(command: &mut Command, names: impl IntoIterator<Item = &'a str>) {
     command.envs(names.into_iter().filter_map(|name| Some((name, env::var_os(name)?))));
 }
@@ -140,7 +157,8 @@ impl Programs {
         };
         let own = ask(Path::new("id"), &["-un"]).into_iter();
         let names = own.chain(user.map(|_| USER.to_string())).collect();
-        Ok(Self { directory, version, user, names, setpriv: setpriv(), is_untrusted: false })
+        let home = user.and_then(home_of);
+        Ok(Self { directory, version, user, names, home, setpriv: setpriv(), is_untrusted: false })
     }
 
     /// Finds the binaries that match the version of the server whose sockets are in `sockets`, if
@@ -251,7 +269,7 @@ impl Programs {
 
     /// Returns `postgres`, with the environment that the user's commands and extensions need.
     pub(super) fn server(&self) -> Command {
-        Self::with_environment(self.leashed("postgres"))
+        self.with_environment(self.leashed("postgres"))
     }
 
     /// Returns `postgres` in single-user mode. It dies with this process, as it would handle
@@ -264,14 +282,18 @@ impl Programs {
 
     /// Returns a command that runs as the server does, and dies with the thread that starts it.
     pub(super) fn job(&self, program: &str) -> Command {
-        let program = self.directory.join(program);
-        Self::with_environment(self.command_with(&program, &["--pdeathsig", "KILL"]))
+        self.job_at(&self.directory.join(program))
     }
 
-    fn with_environment(mut command: Command) -> Command {
+    pub(super) fn job_at(&self, program: &Path) -> Command {
+        self.with_environment(self.command_with(program, &["--pdeathsig", "KILL"]))
+    }
+
+    fn with_environment(&self, mut command: Command) -> Command {
         let listed = env::var(PASSED_ON).unwrap_or_default();
         let listed = listed.split([',', ' ']).filter(|name| !name.is_empty());
         pass_on(&mut command, listed.chain(["HOME", "PATH"]));
+        command.envs(self.home.iter().map(|home| ("HOME", home)));
         command
     }
 
@@ -348,7 +370,8 @@ mod tests {
             let user = Some(Ownership { user: 65_533, group: 65_534 });
             let (directory, version) = (PathBuf::from("/usr/bin"), "15".into());
             let (names, is_untrusted) = (Vec::new(), false);
-            let programs = Programs { directory, version, user, names, setpriv, is_untrusted };
+            let programs =
+                Programs { home: None, directory, version, user, names, setpriv, is_untrusted };
             assert_eq!(run(programs.command_at(Path::new("sh"))), "65533\n65534\n");
             assert_eq!(run(programs.leashed("sh")), "65533\n65534\n");
         }

@@ -15,13 +15,15 @@ use quorate_fs::pages::Pages;
 use quorate_runtime::clock::Timestamp;
 use quorate_runtime::internal::stall::StallTimer;
 
+use self::configuration::ReplicaFiles;
 use self::monitor::{Monitor, Sample};
+use self::primary_watch::{PrimaryReport, PrimaryWatch};
 use self::waiting::Diagnosis;
 pub(crate) use self::waiting::WAITING_FILE;
 pub use self::waiting::Waiting;
 use crate::control::ControlFile;
 use crate::direct::DirectListener;
-use crate::guard::NoPromotion;
+use crate::guard::NoLastingState;
 use crate::instance::{MemorySettings, Scaling, SizeRange};
 use crate::internal::activity;
 use crate::internal::sort_versions::{self, SortVersions};
@@ -38,7 +40,9 @@ use crate::{
     state,
 };
 
+mod configuration;
 mod monitor;
+pub(crate) mod primary_watch;
 mod waiting;
 
 /// How long a starting replica may neither read, wait for storage, nor replay anything.
@@ -49,19 +53,18 @@ const STALL_MAX: Duration = Duration::from_secs(60);
 const RECOVERY_BYTES_MAX: u64 = 8 << 20;
 
 /// The name of the symlink to the primary's socket directory.
-const LEADER: &str = "leader";
+pub(crate) const LEADER: &str = "leader";
 
 /// How long a lag sample stays valid.
 const LAG_AGE_MAX: Duration = Duration::from_secs(5);
 
-/// Returns a query that hashes a server's configuration, which a replica copies from its primary.
+/// Returns a query that hashes the settings that a server loads only when it starts.
 /// Settings that Quorate overrides by role, or sizes for each server, are excluded.
 fn configured() -> String {
     let overridden: Vec<&str> = overrides::names().collect();
     format!(
-        "select md5(string_agg(name || '=' || setting, ' ' order by name)), \
-         md5(pg_read_binary_file(current_setting('hba_file'))) from pg_settings where \
-         source = 'configuration file' and name <> all('{{{}}}') \
+        "select md5(string_agg(name || '=' || setting, ' ' order by name)) from pg_settings \
+         where context = 'postmaster' and source = 'configuration file' and name <> all('{{{}}}') \
          and sourcefile not like '%/{}'",
         overridden.join(","),
         datadir::MEMORY_FILE
@@ -125,10 +128,11 @@ impl Lag {
 pub struct ReadReplica {
     /// `None` until the replica is opened.
     monitor: Option<Monitor>,
+    primary_watch: PrimaryWatch,
     /// Whether the reader endpoint may send it new clients.
     is_open: bool,
     server: Server,
-    _no_promotion: Arc<NoPromotion>,
+    _gate: Arc<NoLastingState>,
     _memory: Option<Arc<MemoryShare>>,
     leader: Upstream,
     /// The lag that was last published.
@@ -144,6 +148,7 @@ pub struct ReplicaOptions {
     memory: Option<Arc<MemoryShare>>,
     size: Option<SizeRange>,
     cluster: Option<PathBuf>,
+    relay: Option<PathBuf>,
     /// Additional settings, for tests.
     pub(super) settings: Vec<String>,
 }
@@ -160,6 +165,7 @@ impl ReplicaOptions {
             memory: None,
             size: None,
             cluster: None,
+            relay: None,
             settings: Vec::new(),
         }
     }
@@ -169,6 +175,14 @@ impl ReplicaOptions {
     #[must_use]
     pub fn in_cluster(mut self, directory: &Path) -> Self {
         self.cluster = Some(directory.into());
+        self
+    }
+
+    /// Receives the WAL through the relay that listens in `directory`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_relay(mut self, directory: &Path) -> Self {
+        self.relay = Some(directory.into());
         self
     }
 
@@ -296,7 +310,7 @@ impl ReadReplica {
         let data = places.files.join(DATA);
         let _ = fs::remove_file(data.join(PROCESS));
         replication_settings::remove_slots(programs, &data)?;
-        prefetch::start(programs.major(), Arc::downgrade(files));
+        let _prefetching = prefetch::start(programs.major(), files);
         put(programs, &data.join(STANDBY), "")?;
         let _memory = options.memory.clone();
         let memory = _memory.as_ref().map(|it| MemorySettings::new(options.size, it.buffers_mib()));
@@ -304,18 +318,20 @@ impl ReadReplica {
             datadir::size_memory(programs, &places.files, &**files, settings)?;
         }
         let mut settings = options.settings.clone();
+        let link = leader.point(&places.sockets)?;
         settings.push(format!(
             "primary_conninfo=host={} port={PORT} user={} application_name={} options={}",
-            quoted(&leader.point(&places.sockets)?.to_string_lossy()),
+            quoted(&options.relay.as_ref().unwrap_or(&link).to_string_lossy()),
             internal_role::ROLE,
             quoted(&options.name),
             quoted(if programs.major() >= 14 { "-c idle_session_timeout=0" } else { "" }),
         ));
-        let _no_promotion = files.install(NoPromotion);
+        let _gate = files.install(NoLastingState);
         Waiting::Replay.publish(&places.sockets);
         let mut diagnosis = Diagnosis::new(programs.major(), &leader, &options.name);
         let (port, direct) = (options.port, options.direct.as_ref());
-        let spawn = Spawn { role: Role::Replica, epoch, port, direct, settings };
+        let has_size = options.size.is_some();
+        let spawn = Spawn { role: Role::Replica, epoch, port, direct, settings, has_size };
         let mut server = Server::spawn(programs, places, files, spawn)?;
         server.memory = memory;
         let pid = server.pid();
@@ -327,11 +343,16 @@ impl ReadReplica {
             Ok(diagnosis.poll(&places.sockets, &|| is_over() || is_ready()))
         })?;
         Waiting::Replay.publish(&places.sockets);
+        let storage = Arc::<Files<P>>::downgrade(files);
+        let own = ReplicaFiles { programs: programs.clone(), mount: places.files.clone(), storage };
+        let primary_watch = PrimaryWatch::start(&server, &options.name, own)
+            .map_err(doing("watching the primary"))?;
         let mut follower = Self {
+            primary_watch,
             monitor: None,
             is_open: false,
             server,
-            _no_promotion,
+            _gate,
             _memory,
             leader,
             published: None,
@@ -452,6 +473,13 @@ impl ReadReplica {
             self.published = Some(lag);
         }
         lag
+    }
+
+    /// Returns what it knows from its primary.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn primary_report(&self) -> PrimaryReport {
+        self.primary_watch.report(self.sample().0)
     }
 
     fn sample(&self) -> (Sample, Duration) {

@@ -146,7 +146,7 @@ impl RestorePoints {
     pub fn open(path: &Path) -> io::Result<Self> {
         let moments = read(path);
         let last = moments.last().copied().unwrap_or_default();
-        let seen = last_seen::inherited(path, now());
+        let seen = last_seen::load_last_seen(path).unwrap_or_default();
         let directory = PinnedDirectory::new(&path.with_file_name("."));
         Ok(Self { path: path.to_path_buf(), directory, last, count: moments.len(), seen })
     }

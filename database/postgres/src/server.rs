@@ -1,39 +1,38 @@
-//! A running postmaster: spawning it, noticing its exit, and stopping it.
+//! A running postmaster: spawning it, and noticing its exit.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, ExitStatus, Stdio};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use std::{fs, io, thread};
+use std::{fs, thread};
 
 use quorate_fs::files::Files;
 use quorate_fs::pages::Pages;
-use quorate_fs::timeouts;
 use quorate_runtime::clock::{Clock, Timestamp};
-use quorate_runtime::internal::stall::StallTimer;
 use rustix::process::{Pid, Signal};
 
-use crate::control::ControlFile;
 use crate::direct::{self, DirectListener};
 use crate::import::NoEarlyPromotion;
-use crate::instance::{InstanceStatus, MemorySettings, Scaler, Scaling};
-use crate::internal::activity;
+use crate::instance::{Cgroup, InstanceStatus, MemorySettings, Scaler, Scaling};
+use crate::internal::server_notice::ServerNotice;
 use crate::internal::text_order::OrderWatch;
 use crate::logs::ServerLog;
 use crate::overrides::{self, Role};
+use crate::sql::{Session, after};
 use crate::storage::Storage;
 use crate::temporary::Temporary;
 use crate::{
     DATA, PostgresError, Programs, SERVER_POLL, ServerPaths, State, chown, datadir, doing,
-    fail_stop, internal_role, orphans, shutdown,
+    fail_stop, internal_role, orphans, prepend,
 };
 
-/// How long a shutdown waits for replication consumers. A logical one that does not confirm blocks
-/// the shutdown checkpoint. All can resume from the next primary.
-const CONSUMERS_MAX: Duration = Duration::from_secs(2);
+mod stop;
 
-/// How long the archiver and walsenders may continue after the shutdown checkpoint.
-const FAREWELL_MAX: Duration = Duration::from_secs(1);
+/// How long a login may take that tests `pg_hba.conf`.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The time between two of those.
+const LOGIN_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How long an immediate shutdown may take before the postmaster is killed, and how long the
 /// logging collector may take to write the last lines.
@@ -47,19 +46,24 @@ pub struct Server {
     pub(super) epoch: u64,
     log: ServerLog,
     temporary: Temporary,
-    storage: Weak<dyn Storage>,
+    pub(super) storage: Weak<dyn Storage>,
     /// The storage fault that it was stopped for.
     fault: Option<String>,
     /// Whether it accepts TCP connections.
     is_listening: bool,
-    /// The contents of `pg_hba.conf` at the last check, if it lacked Quorate's lines.
-    exposed_access: Option<String>,
+    /// The contents of `pg_hba.conf` at the last check.
+    access: String,
+    last_login: Clock,
     /// Held by the standby of an import.
     pub(super) no_early_promotion: Option<Arc<NoEarlyPromotion>>,
     /// What its memory settings were derived from, unless they are PostgreSQL's.
     pub(super) memory: Option<MemorySettings>,
     scaler: Option<Scaler>,
+    /// Its cgroup, until the scaler takes that over.
+    cgroup: Option<Cgroup>,
     pub(super) order_watch: Option<OrderWatch>,
+    /// Keeps the thread that enforces the recovery budget running.
+    pub(super) budget: Option<Arc<()>>,
 }
 
 // `dyn Storage` would remove these auto traits from the public API. Its state is behind mutexes.
@@ -75,6 +79,7 @@ pub(super) struct Spawn<'a> {
     pub(super) direct: Option<&'a DirectListener>,
     /// Additional settings, each as `name=value`.
     pub(super) settings: Vec<String>,
+    pub(super) has_size: bool,
 }
 
 /// Takes over the socket directory `sockets` for a server of `epoch`.
@@ -83,6 +88,7 @@ pub(super) fn claim(programs: &Programs, sockets: &Path, epoch: u64) -> Result<(
     chown(sockets, programs.owner())?;
     fail_stop::end_earlier(sockets);
     InstanceStatus::withdraw(sockets);
+    let _ = ServerNotice::publish(None, sockets);
     State { epoch, is_open: false }.save(sockets)
 }
 
@@ -93,7 +99,7 @@ impl Server {
         files: &Arc<Files<P>>,
         spawn: Spawn<'_>,
     ) -> Result<Self, PostgresError> {
-        let Spawn { role, epoch, port, direct, mut settings } = spawn;
+        let Spawn { role, epoch, port, direct, mut settings, has_size } = spawn;
         let direct = direct::prepare(direct, programs, places, &**files);
         let port = direct.map_or(port, DirectListener::port);
         settings.extend(direct.map(DirectListener::listen_addresses));
@@ -112,6 +118,9 @@ impl Server {
         }
         let child = command.stdin(Stdio::null()).stdout(log.file()?).stderr(log.file()?).spawn();
         let child = child.map_err(doing("starting the server"))?;
+        // Memory stays charged to the cgroup in which it was first used, so this precedes the
+        // recovery. The scaler repeats a failure, and reports it.
+        let cgroup = has_size.then(|| Cgroup::enclose(child.id().cast_signed()).ok()).flatten();
         let storage: Weak<Files<P>> = Arc::downgrade(files);
         Ok(Self {
             child,
@@ -122,11 +131,14 @@ impl Server {
             storage,
             fault: None,
             is_listening: direct.is_some(),
-            exposed_access: None,
+            access: String::new(),
+            last_login: Clock::start(),
             no_early_promotion: None,
             order_watch: None,
+            budget: None,
             memory: None,
             scaler: None,
+            cgroup,
         })
     }
 
@@ -134,10 +146,10 @@ impl Server {
     /// failure leaves the server without limits.
     pub fn scale(&mut self, scaling: Scaling) {
         let Some(memory) = self.memory else { return };
-        self.scaler =
-            Scaler::start(Pid::from_child(&self.child), self.places.clone(), memory, scaling)
-                .inspect_err(|error| tracing::warn!(%error, "cannot apply the size of the server"))
-                .ok();
+        let pid = Pid::from_child(&self.child);
+        self.scaler = Scaler::start(pid, self.cgroup.take(), self.places.clone(), memory, scaling)
+            .inspect_err(|error| tracing::warn!(%error, "cannot apply the size of the server"))
+            .ok();
     }
 
     /// Returns whether its size has changed in a way that needs a restart.
@@ -172,25 +184,42 @@ impl Server {
         let _ = State { epoch: self.epoch, is_open: false }.save(&self.places.sockets);
     }
 
-    /// Restores and reloads the lines of `pg_hba.conf` that keep TCP clients from using Quorate's
-    /// role, if a user has displaced them. Call this about once a second.
+    /// Restores and reloads Quorate's lines of `pg_hba.conf`, if a user has displaced them so that
+    /// TCP clients could use its role, or Quorate cannot. Call this about once a second.
     ///
     /// # Errors
     /// When the file cannot be read or written.
     pub fn protect_internal_role(&mut self, programs: &Programs) -> Result<(), PostgresError> {
-        let Some(storage) = self.storage.upgrade().filter(|_| self.is_listening) else {
-            return Ok(());
-        };
+        let Some(storage) = self.storage.upgrade() else { return Ok(()) };
         let access = datadir::read(&*storage, "data/pg_hba.conf")?;
-        let exposed = Some(access).filter(|it| !internal_role::is_rejected_over_tcp(it));
         // A file that has changed since the last check may still be being written.
-        if exposed.is_some() && exposed == self.exposed_access {
-            tracing::warn!("moving Quorate's lines back to the top of pg_hba.conf");
-            internal_role::reject_over_tcp(programs, &self.places.files.join(DATA), &*storage)?;
-            self.signal(Signal::HUP);
+        if access != self.access {
+            self.access = access;
+            return Ok(());
         }
-        self.exposed_access = exposed;
+        let data = self.places.files.join(DATA);
+        if self.is_listening && !internal_role::is_rejected_over_tcp(&access) {
+            internal_role::reject_over_tcp(programs, &data, &*storage)?;
+        } else if !internal_role::is_admitted_first(&access) && self.is_locked_out() {
+            prepend(programs, &data.join("pg_hba.conf"), &internal_role::ACCESS)?;
+        } else {
+            return Ok(());
+        }
+        tracing::warn!("moving Quorate's lines back to the top of pg_hba.conf");
+        self.signal(Signal::HUP);
         Ok(())
+    }
+
+    fn is_locked_out(&mut self) -> bool {
+        if self.last_login.now() < Timestamp::new(LOGIN_INTERVAL) {
+            return false;
+        }
+        self.last_login = Clock::start();
+        match Session::connect(&self.places.sockets, &after(LOGIN_TIMEOUT)) {
+            Ok(_) | Err(PostgresError::Ended) => false,
+            // The client library itself refuses a request for a password.
+            Err(error) => error.sqlstate().is_none_or(|code| code.starts_with("28")),
+        }
     }
 
     /// Returns why it exited: the storage fault that it was stopped for, or its last log lines.
@@ -229,75 +258,31 @@ impl Server {
             Err(PostgresError::Failed { program: "postgres", status, words: self.words() })
         })
     }
+}
 
-    /// Shuts it down with a checkpoint, and waits for as long as that makes progress.
-    ///
-    /// # Errors
-    /// When the shutdown checkpoint was not written. The next start is then a crash recovery.
-    pub fn end(self) -> Result<(), PostgresError> {
-        self.shut_down(timeouts::shutdown())
-    }
-
-    pub(super) fn shut_down(mut self, timeout: Duration) -> Result<(), PostgresError> {
-        let storage = self.storage.upgrade().ok_or(PostgresError::Ended)?;
-        let sockets = self.places.sockets.clone();
-        let progress = || shutdown::progress(storage.durable_writes());
-        activity::publish_during(&sockets, progress, || self.stop(&*storage, timeout))
-    }
-
-    fn stop(&mut self, storage: &dyn Storage, timeout: Duration) -> Result<(), PostgresError> {
-        let unclean = |cause: String| doing("no shutdown checkpoint")(io::Error::other(cause));
-        self.close();
-        if self.ended()?.is_none() {
-            self.signal(Signal::INT);
-        }
-        let clock = Clock::start();
-        let mut stall = StallTimer::new(timeout);
-        let mut checked = clock.now();
-        loop {
-            let has_exited = self.ended()?.is_some();
-            if let Some(error) = storage.failure() {
-                return Err(unclean(error.to_string()));
-            }
-            if has_exited || clock.now().since(checked) > FAREWELL_MAX {
-                checked = clock.now();
-                if ControlFile::read(storage)?.has_stopped() {
-                    return Ok(());
-                }
-                if has_exited {
-                    return Err(unclean(format!("it exited early: {}", self.words())));
-                }
-                if checked > Timestamp::new(CONSUMERS_MAX) {
-                    orphans::terminate(self.pid(), orphans::WAL_SENDER);
-                }
-            }
-            if let Err(stalled) = stall.check(Some(shutdown::progress(storage.durable_writes()))) {
-                return Err(unclean(stalled.to_string()));
-            }
+/// Stops a `postmaster` immediately, as in a crash, unless it has exited.
+pub(super) fn abort(postmaster: &mut Child) {
+    if matches!(postmaster.try_wait(), Ok(None)) {
+        crate::signal(postmaster, Signal::QUIT);
+        let is_late = after(EXIT_MAX);
+        while matches!(postmaster.try_wait(), Ok(None)) && !is_late() {
             thread::sleep(SERVER_POLL);
         }
+        let _ = postmaster.kill();
+        let _ = postmaster.wait();
     }
 }
 
 impl Drop for Server {
     fn drop(&mut self) {
         self.close();
-        if matches!(self.child.try_wait(), Ok(None)) {
+        if self.is_listening && matches!(self.child.try_wait(), Ok(None)) {
+            // The watchdog may have suspended it, and its sessions must not resume.
             self.signal(Signal::QUIT);
-            if self.is_listening {
-                // The watchdog may have suspended it, and its sessions must not resume.
-                orphans::signal_children(self.pid(), Signal::KILL);
-                self.signal(Signal::CONT);
-            }
-            let clock = Clock::start();
-            while matches!(self.child.try_wait(), Ok(None))
-                && clock.now() < Timestamp::new(EXIT_MAX)
-            {
-                thread::sleep(SERVER_POLL);
-            }
-            let _ = self.child.kill();
-            let _ = self.child.wait();
+            orphans::signal_children(self.pid(), Signal::KILL);
+            self.signal(Signal::CONT);
         }
+        abort(&mut self.child);
         // A process that survives this keeps the next server from starting.
         let _ = orphans::end();
     }

@@ -18,6 +18,7 @@ use quorate_runtime::internal::stall::StallTimer;
 use quorate_volume::cluster_file::ClusterFile;
 use quorate_volume::volume::VolumeError;
 
+use crate::internal::activity;
 use crate::{SOCKETS, State, state};
 
 pub(super) const HEARTBEAT: &str = "stopping";
@@ -74,10 +75,17 @@ impl ShutdownReport {
     #[must_use]
     pub fn awaits_archive(&self) -> bool {
         self.is_archiving.store(true, Ordering::Relaxed);
+        self.is_final()
+    }
+
+    /// Returns whether no writer follows, and the requester wants everything delivered.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_final(&self) -> bool {
         self.sockets.with_file_name(FINAL).exists() && !self.sockets.with_file_name(BRIEF).exists()
     }
 
-    /// Records that the shutdown was clean, but that the backup is incomplete.
+    /// Records that the shutdown was clean, but that the backup or a consumer lacks commits.
     #[doc(hidden)]
     pub fn finish_unarchived(&self, reason: &str) {
         self.record(&format!("unarchived {reason}"));
@@ -101,9 +109,15 @@ impl ShutdownReport {
 /// timeout, fails the files: without a write quorum their users would wait forever.
 pub fn supervise<P: Pages>(files: &Weak<Files<P>>, report: Option<&ShutdownReport>) {
     let mut stall = StallTimer::new(timeouts::shutdown());
+    let mut published = None;
     for beat in 0_u64.. {
         let Some(files) = files.upgrade().filter(|files| files.failed().is_none()) else { return };
         if report.is_some_and(|report| report.is_archiving.load(Ordering::Relaxed)) {
+            stall.restart();
+        }
+        // Sending WAL to consumers writes nothing.
+        let now = report.and_then(|report| activity::load(&report.sockets));
+        if std::mem::replace(&mut published, now).is_some_and(|last| Some(last) != published) {
             stall.restart();
         }
         if let Err(stalled) = stall.check(Some(progress(files.durable_writes()))) {
@@ -213,10 +227,10 @@ impl ShutdownWatch {
         Err(ForcedShutdown { reason })
     }
 
-    /// Checks that the backup has every commit, unless the shutdown was brief.
+    /// Checks that the backup and the WAL's consumers have every commit, unless the stop was brief.
     ///
     /// # Errors
-    /// What the backup lacks.
+    /// Which of them lacks what.
     #[doc(hidden)]
     pub fn check_archived(&self) -> Result<(), String> {
         let outcomes = self.outcomes();
@@ -225,8 +239,8 @@ impl ShutdownWatch {
         };
         let reason = reason.split(". Hint: ").next().unwrap_or_default();
         Err(format!(
-            "the database has stopped cleanly and its data is kept, but its backup {reason}. Hint: \
-             the next start uploads the rest"
+            "the database has stopped cleanly and its data is kept, but {reason}. Hint: the next \
+             start sends the rest"
         ))
     }
 

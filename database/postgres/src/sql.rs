@@ -4,7 +4,10 @@ use std::error::Error;
 use std::io;
 use std::path::Path;
 use std::pin::pin;
+use std::time::Duration;
 
+use quorate_runtime::clock::{Clock, Timestamp};
+use serde::de::DeserializeOwned;
 use tokio::runtime::{Builder, Runtime};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
@@ -62,7 +65,7 @@ pub(super) fn command_line(settings: impl Iterator<Item = String>) -> String {
     settings.map(|it| format!("-c {}", it.replace(' ', "\\ "))).collect::<Vec<_>>().join(" ")
 }
 
-fn probe_settings(major: u32) -> impl Iterator<Item = String> {
+pub(super) fn probe_settings(major: u32) -> impl Iterator<Item = String> {
     SETTINGS.into_iter().filter(move |(_, since)| *since <= major).map(|(it, _)| it.to_string())
 }
 
@@ -86,7 +89,7 @@ impl PostgresError {
 
 /// A connection to a server.
 #[derive(Debug)]
-pub(super) struct Session {
+pub(crate) struct Session {
     client: Client,
     runtime: Runtime,
 }
@@ -153,6 +156,22 @@ impl Session {
         });
         Ok(rows.collect::<Vec<_>>().join("\n"))
     }
+
+    /// Runs a `statement` that returns one JSON value.
+    pub(super) fn json<T: DeserializeOwned>(
+        &self,
+        statement: &str,
+        is_over: &dyn Fn() -> bool,
+    ) -> Result<T, PostgresError> {
+        serde_json::from_str(&self.ask(statement, is_over)?)
+            .map_err(|error| doing("reading the catalog")(error.into()))
+    }
+}
+
+/// Returns a condition that holds once `timeout` has passed.
+pub(super) fn after(timeout: Duration) -> impl Fn() -> bool {
+    let clock = Clock::start();
+    move || clock.now() > Timestamp::new(timeout)
 }
 
 fn wait<T>(

@@ -11,21 +11,26 @@ use std::process::Command;
 use postgres_protocol::escape::{escape_identifier, escape_literal};
 use serde::Deserialize;
 
+use self::replication::{KEPT_SINCE, ReplicationState};
 use crate::control::ControlFile;
+use crate::defaults::Defaults;
+use crate::internal::delivery::Delivery;
+use crate::internal::sort_versions::SortVersions;
 use crate::internal::text_order;
 use crate::mounted::{OLD, refusal};
 use crate::settings::OWN;
+use crate::side_server::{ISOLATED, SMALL, SideServer};
 use crate::sql::{ROLE, Session};
 use crate::wal::Position;
-use crate::{DATA, MountedDatabase, PostgresError, Programs, datadir, job, orphans};
+use crate::{DATA, MountedDatabase, PostgresError, Programs, datadir, job, orphans, put};
+
+mod replication;
 
 /// The new data directory. It is next to the old one, so that relative includes work in both.
 pub(super) const NEW: &str = "data.upgrade";
 
 /// The working directory of `pg_upgrade`.
 pub(super) const WORK: &str = "upgrade";
-
-const REFUSED: &str = "cannot upgrade";
 
 const CONFIGURATION: [&str; 4] = ["postgresql.conf", OWN, "pg_hba.conf", "pg_ident.conf"];
 
@@ -44,16 +49,8 @@ const TRANSIENT: [&str; 11] = [
     "tablespace_map.old",
 ];
 
-/// The port in the socket names of the servers that run during an upgrade. No endpoint has it.
+/// The port in the socket names of `pg_upgrade`'s servers. No endpoint has it.
 const PORT: &str = "1";
-
-/// The options of those servers: they reach no other system, and log to standard error.
-const ISOLATED: &str = "-c archive_command= -c synchronous_standby_names= -c logging_collector=off \
-    -c log_destination=stderr -c max_logical_replication_workers=0 -c restart_after_crash=off \
-    -c wal_recycle=off -c wal_init_zero=off -c external_pid_file= -c bonjour=off";
-
-/// The further options of the new version's server, which may run next to the primary.
-const SMALL: &str = "-c archive_mode=off -c shared_buffers=128MB -c huge_pages=off";
 
 /// Admits `pg_upgrade`, whose sockets only the server's user can reach. It is in [`WORK`].
 const ACCESS: &str = "-c hba_file=hba.conf";
@@ -69,12 +66,18 @@ select json_build_object(
   'has_checksums', current_setting('data_checksums')::bool,
   'encoding', pg_encoding_to_char(encoding), 'collate', datcollate, 'ctype', datctype,
   'provider', j->>'datlocprovider', 'locale', coalesce(j->>'datlocale', j->>'daticulocale'),
+  'has_icu', exists(select from pg_database e where to_jsonb(e)->>'datlocprovider' = 'i'),
+  'origins_max', current_setting('max_replication_slots')::int,
   'tablespaces', array(select spcname from pg_tablespace where oid >= 16384),
-  'slots', array(select slot_name from pg_replication_slots
-    where slot_type = 'physical' or current_setting('server_version_num')::int < 170000),
-  'has_subscriptions', exists(select from pg_subscription),
+  'physical_slots', array(select slot_name from pg_replication_slots where plugin is null),
+  'idle_slots', array(select slot_name from pg_replication_slots where plugin <> '' and not active),
+  'configured', array(select lower(name) from pg_file_settings where name is not null),
   'is_archiving', current_setting('archive_mode') <> 'off')
 from pg_database d, to_jsonb(d) j where datname = 'template0'";
+
+/// No index depends on the old version, or the upgrade would have been refused.
+const REFRESH_ICU: &str = "update pg_database set datcollversion = \
+    pg_database_collation_actual_version(oid) where datlocprovider = 'i' and datcollversion <> ''";
 
 /// What the new data directory must have in common with the old, and what it will lack.
 #[derive(Debug, Deserialize)]
@@ -88,10 +91,19 @@ struct Layout {
     ctype: String,
     provider: Option<String>,
     locale: Option<String>,
+    has_icu: bool,
+    origins_max: u32,
     tablespaces: Vec<String>,
-    slots: Vec<String>,
-    has_subscriptions: bool,
+    physical_slots: Vec<String>,
+    /// The logical slots without a consumer.
+    idle_slots: Vec<String>,
+    /// The settings that do not have their defaults.
+    configured: Vec<String>,
     is_archiving: bool,
+}
+
+fn refused(cause: String) -> PostgresError {
+    refusal("cannot upgrade", cause)
 }
 
 /// Undoes the only change that `pg_upgrade` makes to an old data directory.
@@ -110,6 +122,8 @@ pub struct Upgrade<'a> {
     old: Programs,
     new: Programs,
     layout: Layout,
+    /// Those of the old version and of the new one.
+    defaults: Vec<Defaults>,
     /// What `initdb` put into the new data directory.
     own_files: Vec<String>,
     /// The new version's checkpoint at the commit.
@@ -135,7 +149,7 @@ impl<'a> Upgrade<'a> {
         let new = match directory {
             Some(directory) => old.at(directory).ok_or_else(|| {
                 let cause = "has no postgres and initdb that the server's user can run";
-                refusal(REFUSED, format!("{} {cause}", directory.display()))
+                refused(format!("{} {cause}", directory.display()))
             })?,
             None => old.newest(to).ok_or_else(|| {
                 let cause = format!(
@@ -143,20 +157,21 @@ impl<'a> Upgrade<'a> {
                      the directory of its programs",
                     to.unwrap_or_default()
                 );
-                refusal(REFUSED, cause)
+                refused(cause)
             })?,
         };
         let (from, found) = (old.major(), new.major());
         if let Some(to) = to.filter(|to| *to != found) {
-            return Err(refusal(REFUSED, format!("the programs have version {found}, not {to}")));
+            return Err(refused(format!("the programs have version {found}, not {to}")));
         }
         if found < from {
-            return Err(refusal(REFUSED, format!("{found} is older than the database's {from}")));
+            return Err(refused(format!("{found} is older than the database's {from}")));
         }
-        let row = Session::connect(&database.places.sockets, is_over)?.ask(LAYOUT, is_over)?;
-        let layout = serde_json::from_str(&row).map_err(|it| refusal(REFUSED, it.to_string()))?;
+        let session = Session::connect(&database.places.sockets, is_over)?;
+        let layout = session.json(LAYOUT, is_over)?;
+        let defaults = vec![session.json(Defaults::QUERY, is_over)?];
         let (own_files, committed) = (Vec::new(), None);
-        Ok(Self { database, old, new, layout, own_files, committed, is_over, notify })
+        Ok(Self { database, old, new, layout, defaults, own_files, committed, is_over, notify })
     }
 
     /// Returns the old and the new major version.
@@ -168,13 +183,20 @@ impl<'a> Upgrade<'a> {
     /// Returns what the user has to do after the upgrade.
     #[must_use]
     pub fn notes(&self) -> Vec<String> {
-        let Layout { slots, has_subscriptions, is_archiving, .. } = &self.layout;
+        let Layout { physical_slots, configured, is_archiving, .. } = &self.layout;
+        let slots = format!(
+            "physical replication slots are dropped: {}. Rebuild their standbys from a new base \
+             backup",
+            physical_slots.join(", ")
+        );
+        let is_set = |name: &str| configured.iter().any(|other| other == name);
+        let changes = self.defaults.first_chunk().and_then(|[old, new]| old.changes(new, is_set));
         let has_updates = self.database.exists(&format!("{WORK}/update_extensions.sql"));
         let notes = [
             (true, "run ANALYZE in each database to refresh the planner's statistics".to_string()),
             (has_updates, "extensions have newer versions: run ALTER EXTENSION ... UPDATE".into()),
-            (!slots.is_empty(), format!("replication slots are dropped: {}", slots.join(", "))),
-            (*has_subscriptions, "check the subscriptions: they may be disabled".into()),
+            (!physical_slots.is_empty(), slots),
+            (changes.is_some(), changes.unwrap_or_default()),
             (*is_archiving, "timelines restart at 1: use a new WAL archive and base backup".into()),
         ];
         notes.into_iter().filter_map(|(applies, note)| applies.then_some(note)).collect()
@@ -185,14 +207,15 @@ impl<'a> Upgrade<'a> {
     /// # Errors
     /// Says what prevents the upgrade.
     pub fn prepare(&mut self) -> Result<(), PostgresError> {
-        if !self.layout.tablespaces.is_empty() {
-            let cause = format!(
-                "pg_upgrade cannot move the tablespaces on the volume: {}. Hint: move their \
-                 contents to pg_default, and drop them",
-                self.layout.tablespaces.join(", ")
-            );
-            return Err(refusal(REFUSED, cause));
+        self.check_tablespaces()?;
+        if self.delivery() == Delivery::Confirmed && !self.layout.idle_slots.is_empty() {
+            return Err(refused(format!(
+                "these logical replication slots have no consumer, and would lose their unsent \
+                 changes: {}. Hint: connect their consumers, or drop them",
+                self.layout.idle_slots.join(", ")
+            )));
         }
+        ReplicationState::read(&self.database.places.sockets, self.old.major(), self.is_over)?;
         text_order::check_upgrade(&self.database.places.sockets, &self.new)?;
         (self.notify)(&format!("creating a data directory for PostgreSQL {}", self.new.major()));
         self.database.create_directory(WORK)?;
@@ -229,13 +252,19 @@ impl<'a> Upgrade<'a> {
     pub fn ready(&self) -> Result<(), PostgresError> {
         let (sockets, owner) = (&self.database.places.sockets, escape_literal(&self.layout.owner));
         let rename = format!("update pg_authid set rolname = {owner} where oid = 10");
-        self.with_new_server(ACCESS, || {
-            let mut psql = self.command("psql");
-            psql.args(["-X", "--port", PORT, "--username", ROLE, "--command", &rename]);
-            psql.arg("--host").arg(sockets).arg("template1").env("PGCLIENTENCODING", "UTF8");
-            job::run("psql", psql, self.is_over, &mut |_| {}).map(drop)
-        })?;
-        Session::connect(sockets, self.is_over)?.ask("checkpoint", self.is_over).map(drop)
+        let server = self.start_new()?;
+        server.connect("template1")?.ask(&rename, self.is_over)?;
+        server.stop()?;
+        Session::connect(sockets, self.is_over)?.ask("checkpoint", self.is_over)?;
+        text_order::check_upgrade(sockets, &self.new)
+    }
+
+    /// Returns what the shutdown of the old version must deliver. No consumer can read its WAL from
+    /// the new one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn delivery(&self) -> Delivery {
+        if self.old.major() < KEPT_SINCE { Delivery::Confirmed } else { Delivery::Complete }
     }
 
     /// Upgrades the database, whose server must have been shut down, and commits the result.
@@ -243,11 +272,22 @@ impl<'a> Upgrade<'a> {
     /// # Errors
     /// When a step fails. The next start then rolls the upgrade back.
     pub fn run(&mut self) -> Result<(), PostgresError> {
-        // A setting may have changed since the check.
+        let replication = self.examine_again()?;
         self.copy_user_files()?;
         self.pg_upgrade(&self.layout.owner, &[], self.is_over, &mut |line| {
             line.strip_suffix(" ok").into_iter().for_each(|step| (self.notify)(step.trim()));
         })?;
+        let icu = |programs| SortVersions::installed(programs).icu;
+        let has_new_icu = self.layout.has_icu && icu(&self.old) != icu(&self.new);
+        if !replication.is_empty() || has_new_icu {
+            (self.notify)("restoring what pg_upgrade leaves out");
+            let server = self.start_new()?;
+            replication.restore(&server, self.is_over)?;
+            if has_new_icu {
+                server.connect("postgres")?.ask(REFRESH_ICU, self.is_over)?;
+            }
+            server.stop()?;
+        }
         let record = datadir::programs_record(&self.new.major().to_string());
         self.database.write(&record, &self.new.directory().to_string_lossy())?;
         self.committed = Some(ControlFile::read_in(&*self.database.storage, NEW)?.redo);
@@ -313,48 +353,60 @@ impl<'a> Upgrade<'a> {
         for name in self.names(DATA).filter(is_users) {
             self.database.copy(&format!("{DATA}/{name}"), &format!("{NEW}/{name}"))?;
         }
+        // Version 18 has split this limit from `max_replication_slots`. Its default is 10.
+        if self.old.major() < 18 && self.new.major() >= 18 && self.layout.origins_max > 10 {
+            let line = format!("\nmax_active_replication_origins = {}\n", self.layout.origins_max);
+            put(&self.new, &self.database.path(NEW).join(OWN), &line)?;
+        }
         Ok(())
     }
 
-    /// Starts the new version with the user's files, which may use what it no longer has.
-    fn try_configuration(&self) -> Result<(), PostgresError> {
-        self.with_new_server("", || Ok(())).map_err(|error| {
-            if matches!(error, PostgresError::Ended) {
-                return error;
-            }
-            let cause = format!(
-                "PostgreSQL {} does not start with this configuration:\n  {}\nHint: remove the \
-                 setting or install the library, and try again",
-                self.new.major(),
-                self.tail(&format!("{WORK}/server.log"))
-            );
-            refusal(REFUSED, cause)
-        })
+    fn check_tablespaces(&self) -> Result<(), PostgresError> {
+        if self.layout.tablespaces.is_empty() {
+            return Ok(());
+        }
+        Err(refused(format!(
+            "pg_upgrade cannot move the tablespaces on the volume: {}. Hint: move their contents \
+             to pg_default, and drop them",
+            self.layout.tablespaces.join(", ")
+        )))
     }
 
-    /// Runs `work` while a server with `options` runs on the new data directory.
-    fn with_new_server(
-        &self,
-        options: &str,
-        work: impl FnOnce() -> Result<(), PostgresError>,
-    ) -> Result<(), PostgresError> {
-        let sockets = self.database.places.sockets.to_string_lossy().replace('\'', "'\\''");
-        let options = format!(
-            "{ISOLATED} {SMALL} {options} -p {PORT} -c listen_addresses= \
-             -c unix_socket_permissions=0700 -c unix_socket_directories='{sockets}'"
-        );
-        let control = |arguments: &[&str]| {
-            let mut command = self.command("pg_ctl");
-            command.args(["--timeout=3600", "--pgdata"]).arg(self.database.path(NEW));
-            command.args(arguments);
-            job::run("pg_ctl", command, self.is_over, &mut |_| {}).map(drop)
-        };
-        let outcome = control(&["start", "--log=server.log", "--options", &options])
-            .and_then(|()| work())
-            .and_then(|()| control(&["stop"]));
-        // `pg_ctl` detaches its server, which this process then adopts.
-        orphans::end()?;
-        outcome
+    /// Starts the new version with the user's files, which may use what it no longer has.
+    fn try_configuration(&mut self) -> Result<(), PostgresError> {
+        let server = SideServer::start(self.database, &self.new, NEW, SMALL, self.is_over);
+        let server = server.map_err(|error| {
+            let PostgresError::Failed { words, .. } = &error else { return error };
+            refused(format!(
+                "PostgreSQL {} does not start with this configuration:\n  {words}\nHint: remove \
+                 the setting or install the library, and try again",
+                self.new.major()
+            ))
+        })?;
+        self.defaults.push(server.connect("template1")?.json(Defaults::QUERY, self.is_over)?);
+        server.stop()
+    }
+
+    /// Starts the new version as `pg_upgrade` does: nothing may write to the shared files.
+    fn start_new(&self) -> Result<SideServer<'a>, PostgresError> {
+        SideServer::start(self.database, &self.new, NEW, &format!("-b {SMALL}"), self.is_over)
+    }
+
+    /// Returns the option that keeps the old version from archiving through a library.
+    fn no_archive_library(&self) -> &'static str {
+        if self.old.major() >= 15 { "-c archive_library=" } else { "" }
+    }
+
+    /// Reads the old version's final state. Clients may have changed it since the check.
+    fn examine_again(&mut self) -> Result<ReplicationState, PostgresError> {
+        let options = format!("-b -c shared_buffers=128MB {}", self.no_archive_library());
+        let server = SideServer::start(self.database, &self.old, DATA, &options, self.is_over)?;
+        let layout = server.connect("postgres").and_then(|main| main.json(LAYOUT, self.is_over));
+        let state = ReplicationState::read(&server.sockets, self.old.major(), self.is_over);
+        // Also after a refusal, because a crash would empty the unlogged tables.
+        server.stop()?;
+        self.layout = layout?;
+        self.check_tablespaces().and(state)
     }
 
     fn pg_upgrade(
@@ -376,7 +428,7 @@ impl<'a> Upgrade<'a> {
         command.arg("--socketdir").arg(&self.database.places.sockets);
         let old_port = if arguments.is_empty() { PORT.into() } else { crate::PORT.to_string() };
         command.args(["--old-port", &old_port, "--new-port", PORT]);
-        let library = if self.old.major() >= 15 { "-c archive_library=" } else { "" };
+        let library = self.no_archive_library();
         command.args(["--old-options", &format!("{ISOLATED} {ACCESS} {library}")]);
         command.args(["--new-options", &format!("{ISOLATED} {ACCESS} {SMALL}")]);
         let outcome = job::run("pg_upgrade", command, is_over, on_line);

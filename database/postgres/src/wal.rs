@@ -11,7 +11,13 @@
 
 use std::{fmt, io};
 
+use quorate_core::id::PageId;
+use quorate_fs::files::Files;
+use quorate_fs::pages::Pages;
+use rustix::io::Errno;
+
 use crate::storage::{Storage, field};
+use crate::wal_blocks::{self, Block};
 
 /// The WAL directory in the volume.
 pub(super) const DIRECTORY: &str = "data/pg_wal";
@@ -72,6 +78,15 @@ impl WalFile {
         Some(Self { start, timeline: part(0)?, size })
     }
 
+    /// Returns the segment that the inode `file` is, if it is one.
+    pub(super) fn of<P: Pages>(files: &Files<P>, file: PageId) -> Result<Option<Self>, Errno> {
+        if !files.look(|tree| Ok(tree.is_in(file, b"pg_wal")))? {
+            return Ok(None);
+        }
+        let size = files.show(file)?.attributes.size;
+        Ok(file_name(&files.path(file)).and_then(|name| Self::parse(name, size)))
+    }
+
     pub(super) fn name(self) -> String {
         let (high, low) = (self.start >> 32, (self.start & 0xffff_ffff) / self.size);
         format!("{:08X}{high:08X}{low:08X}", self.timeline)
@@ -80,6 +95,11 @@ impl WalFile {
     pub(super) const fn end(self) -> u64 {
         self.start.saturating_add(self.size)
     }
+}
+
+/// Returns the name of the file at `path`, if that is in the WAL directory.
+pub(super) fn file_name(path: &str) -> Option<&str> {
+    path.strip_prefix(DIRECTORY)?.strip_prefix('/')
 }
 
 /// Returns the segment files, ordered by position and then by timeline.
@@ -181,6 +201,13 @@ impl Record {
     /// Returns the start of the body.
     pub(super) fn body(&self) -> &[u8] {
         self.bytes.get(RECORD_HEADER..).unwrap_or_default()
+    }
+
+    /// Returns the blocks that its replay reads. Records of the resource manager `XLOG` name blocks
+    /// only for full-page images, and with checksums any query that sets hint bits writes those.
+    pub(super) fn blocks(&self, major: u32) -> impl Iterator<Item = Block> {
+        let body = if field(&self.bytes, 17) == Some([0]) { &[] } else { self.body() };
+        wal_blocks::blocks(body, self.length(), major)
     }
 
     /// Returns whether this is `XLOG_CHECKPOINT_SHUTDOWN`.

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock};
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use quorate_runtime::internal::open_files;
 
 /// The soft limit is raised no further, which still covers the highest `max_connections`. Child
 /// processes inherit it, and some programs close every possible descriptor when they start.
@@ -67,13 +67,7 @@ impl Capacity {
     /// Returns the quotas of this process. The first call raises its soft limit of open files.
     pub(crate) fn of_process() -> Self {
         static CAPACITY: LazyLock<Capacity> = LazyLock::new(|| {
-            let limit = getrlimit(Resource::Nofile);
-            let wanted = limit.maximum.unwrap_or(FILES_MAX).min(FILES_MAX);
-            if limit.current.is_some_and(|current| current < wanted) {
-                // If this fails, the quotas follow from the unchanged limit.
-                let _ = setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), ..limit });
-            }
-            let files = getrlimit(Resource::Nofile).current.unwrap_or(FILES_MAX);
+            let files = open_files::raise_limit(FILES_MAX);
             Capacity::new(usize::try_from(files).unwrap_or(usize::MAX))
         });
         CAPACITY.clone()

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{fs, thread};
 
+use quorate_postgres::internal::server_notice;
 use quorate_postgres::replica::Lag;
 use quorate_postgres::state::kept_since;
 use quorate_postgres::{SOCKETS, State};
@@ -153,9 +154,16 @@ impl Router {
     pub(crate) fn candidates(&self, number: u64, lsn: Option<u64>, waited: Duration) -> Vec<Route> {
         let Some(primary) = self.primary() else { return Vec::new() };
         let mut open: Vec<Route> = self.replicas().collect();
-        let is_expected = !open.is_empty();
+        let mut is_expected = !open.is_empty();
         // A replica of an earlier epoch may have data that was never committed.
         open.retain(|(state, _)| state.is_open && state.epoch == primary.0.epoch);
+        is_expected &= open.is_empty();
+        // A replica cannot tell a primary that is down from one that commits out of its reach.
+        let is_cut_off = self.cut_off().is_some();
+        let is_following = |sockets: &_| Lag::load(sockets).is_some_and(|lag| lag.is_following);
+        open.retain(|(_, sockets)| {
+            !server_notice::is_stale(sockets) && (!is_cut_off || is_following(sockets))
+        });
         let now = self.clock.now();
         let mut seen = lock(&self.replica_seen);
         if !open.is_empty() {
@@ -177,7 +185,7 @@ impl Router {
             timeout = CATCH_UP_WAIT;
             open.retain(|(_, it)| Lag::load(it).is_some_and(|lag| lag.applied >= lsn));
         }
-        if primary.0.is_open && self.cut_off().is_none() && (!has_replicas || waited >= timeout) {
+        if primary.0.is_open && !is_cut_off && (!has_replicas || waited >= timeout) {
             open.insert(0, primary);
         }
         open
@@ -303,6 +311,13 @@ mod tests {
         assert_eq!(order(&reading, 0), [""; 0], "clients wait for the replicas to follow");
         publish("readers/c", 4, true);
         assert_eq!(order(&reading, 0), ["c"]);
+        let stale = server_notice::ServerNotice::Stale(String::new());
+        let notify = |notice| server_notice::ServerNotice::publish(notice, &directory("readers/c"));
+        notify(Some(&stale)).unwrap();
+        assert_eq!(order(&reading, 0), ["standby"]);
+        notify(None).unwrap();
+        reading.set_cut_off(Some(""));
+        assert_eq!(order(&reading, 0), [""; 0], "it does not follow");
         fs::remove_dir_all(home).unwrap();
     }
 }

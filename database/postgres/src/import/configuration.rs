@@ -3,21 +3,24 @@
 //! The source's files may be outside its data directory, and may name paths of its machine. They
 //! are therefore not used: the copy gets this cluster's files, plus the source's portable settings.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
-use super::{COPY, ImportRecord, REFUSED};
+use super::findings::Findings;
+use super::{COPY, ImportRecord, access};
 use crate::internal_role::ACCESS;
-use crate::mounted::refusal;
-use crate::settings::OWN;
-use crate::{MountedDatabase, PostgresError, Programs, job, overrides};
+use crate::settings::{self, OWN, SettingReset};
+use crate::{MountedDatabase, PostgresError, Programs, datadir, job, overrides};
 
 /// Settings that describe the source's machine or its links to other systems. A name that ends
 /// with `_` stands for all that begin with it.
-const LOCAL: [&str; 30] = [
+const LOCAL: [&str; 31] = [
     "archive_",
     "bonjour_",
     "cluster_name",
     "config_file",
+    "default_tablespace",
     "dynamic_library_path",
     "dynamic_shared_memory_type",
     "extension_control_path",
@@ -49,8 +52,11 @@ const LOCAL: [&str; 30] = [
 /// The user name map by which Quorate logs in as the source's superuser, until it has its own role.
 const MAP: &str = "quorate-import";
 
+/// What a new database has for its replicas.
+const WAL_SENDERS_MIN: usize = 40;
+
 /// A setting of the source.
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub(super) struct Setting {
     pub(super) name: String,
     pub(super) value: String,
@@ -65,27 +71,129 @@ impl Setting {
         overrides::names().chain(LOCAL).any(matches)
     }
 
+    pub(super) fn new(name: &str, value: &str) -> Self {
+        Self { name: name.into(), value: value.into(), is_altered: false }
+    }
+
+    fn escaped(&self) -> String {
+        self.value.replace('\\', "\\\\").replace('\n', "\\n")
+    }
+
     fn line(&self) -> String {
-        let value = self.value.replace('\\', "\\\\").replace('\'', "''").replace('\n', "\\n");
-        format!("{} = '{value}'\n", self.name)
+        format!("{} = '{}'\n", self.name, self.escaped().replace('\'', "''"))
     }
 }
 
-/// Returns the `settings` that apply here too, and names the others in `notes`.
-pub(super) fn portable(settings: Vec<Setting>, notes: &mut Vec<String>) -> Vec<Setting> {
-    let (local, portable): (Vec<_>, Vec<_>) = settings.into_iter().partition(Setting::is_local);
+/// The settings in this cluster's files before the import, and whether each is outside
+/// `postgresql.conf`, which has the choices of `initdb`.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(super) struct ClusterSettings(BTreeMap<String, bool>);
+
+impl ClusterSettings {
+    pub(super) const QUERY: &str = "select json_object_agg(name, is_own) from (select lower(name), \
+        bool_or(sourcefile not like '%/postgresql.conf') from pg_file_settings \
+        where name is not null group by 1) settings (name, is_own)";
+
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.0.contains_key(name)
+    }
+}
+
+/// Splits a setting's list of libraries.
+pub(super) fn libraries(list: &str) -> impl Iterator<Item = String> {
+    let names = list.split(',').map(|name| name.trim().trim_matches('"'));
+    names.filter(|name| !name.is_empty()).map(String::from)
+}
+
+/// Adds the settings in `postmaster.opts`. `pg_settings` lacks custom ones, and those that a role
+/// or a session overrides.
+pub(super) fn add_options(settings: &mut Vec<Setting>, command_line: &str) {
+    let quoted = command_line.trim_end().split_once(" \"").unwrap_or_default().1;
+    let mut arguments = quoted.strip_suffix('"').unwrap_or_default().split("\" \"");
+    while let Some(argument) = arguments.next() {
+        let option = argument.strip_prefix("--").or(argument.strip_prefix("-c"));
+        let option = if option == Some("") { arguments.next() } else { option };
+        if let Some((name, value)) = option.and_then(|option| option.split_once('=')) {
+            let name = name.replace('-', "_").to_lowercase();
+            settings.retain(|setting| setting.name != name);
+            settings.push(Setting::new(&name, value));
+        }
+    }
+}
+
+/// Makes the limit `name`, which has this `default`, at least `least`.
+pub(super) fn raise(settings: &mut Vec<Setting>, name: &str, default: usize, least: usize) {
+    let own = settings.iter().find(|setting| setting.name == name);
+    if own.and_then(|setting| setting.value.parse().ok()).unwrap_or(default) < least {
+        settings.retain(|setting| setting.name != name);
+        settings.push(Setting::new(name, &least.to_string()));
+    }
+}
+
+/// Returns the settings of the copy, and notes those of the source that it lacks. The source has
+/// the `explicit` ones, and otherwise its `defaults`.
+pub(super) fn carry(
+    explicit: Vec<Setting>,
+    defaults: &BTreeMap<String, String>,
+    cluster: &ClusterSettings,
+    findings: &mut Findings,
+) -> Vec<Setting> {
+    let is_tuned = |name: &str| datadir::CONFIGURATION.contains(&format!("\n{name} = "));
+    let mut kept = Vec::new();
+    let mut carried = Vec::new();
+    for (name, is_own) in
+        cluster.0.iter().filter(|(name, _)| explicit.iter().all(|it| it.name != **name))
+    {
+        match defaults.get(name).map(|value| Setting::new(name, value)) {
+            Some(setting) if *is_own || is_tuned(name) => kept.push(setting.name),
+            // Its default means the environment's, and cannot be written.
+            Some(setting) if name == "lc_messages" && setting.value.is_empty() => {}
+            setting => carried.extend(setting.filter(|setting| !setting.is_local())),
+        }
+    }
+    let (local, portable): (Vec<_>, Vec<_>) = explicit.into_iter().partition(Setting::is_local);
+    carried.extend(portable);
+    raise(&mut carried, "max_wal_senders", 0, WAL_SENDERS_MIN);
     if local.iter().any(|it| it.name == "archive_mode" && it.value != "off") {
-        notes.push("the source's WAL archiving does not continue: configure it again".into());
+        findings
+            .notes
+            .push("the source's WAL archiving does not continue: configure it again".into());
     }
-    if !local.is_empty() {
-        let names: Vec<&str> = local.iter().map(|it| it.name.as_str()).collect();
-        notes.push(format!("settings of the source's machine are left out: {}", names.join(", ")));
+    let local = Vec::from_iter(local.into_iter().map(|setting| setting.name));
+    findings.note(
+        "settings of the source's machine are left out",
+        &local,
+        "Set those that you need",
+    );
+    findings.note("these settings keep this cluster's values", &kept, "ALTER SYSTEM changes them");
+    carried
+}
+
+/// Applies to the running copy what has changed on the source since `record`.
+pub(super) fn update(
+    database: &MountedDatabase,
+    record: &ImportRecord,
+    findings: &Findings,
+) -> Result<(), PostgresError> {
+    let is_gone = |old: &&Setting| findings.settings.iter().all(|new| new.name != old.name);
+    let removed = record.settings.iter().filter(is_gone).map(|old| (old, None));
+    let changed = findings.settings.iter().filter(|new| !record.settings.contains(new));
+    let changes = removed.chain(changed.map(|new| (new, Some(new.escaped()))));
+    let resets = Vec::from_iter(
+        changes.map(|(setting, value)| SettingReset { name: setting.name.clone(), value }),
+    );
+    if !resets.is_empty() {
+        settings::reset(&database.programs()?, &database.places.files, &resets)?;
     }
-    portable
+    if findings.access != record.access {
+        let path = "data/pg_hba.conf";
+        database.write(path, &access::insert(&database.read(path)?, &findings.access))?;
+    }
+    Ok(())
 }
 
 /// Checks that `programs` accept `settings`, which may name a locale or a time zone.
-pub(super) fn validate(programs: &Programs, settings: &[Setting]) -> Result<(), PostgresError> {
+pub(super) fn validate(programs: &Programs, settings: &[Setting]) -> Result<(), String> {
     let mut command = programs.job("postgres");
     command.args(["-D", "/", "-c", "config_file=/dev/null", "-C", "port"]);
     // The settings of extensions may hold passwords, and are not checked without their libraries.
@@ -94,7 +202,7 @@ pub(super) fn validate(programs: &Programs, settings: &[Setting]) -> Result<(), 
     }
     job::run("postgres", command, &|| false, &mut |_| {}).map(drop).map_err(|error| {
         let hint = "install what it names on every machine, or change it on the source";
-        refusal(REFUSED, format!("a setting of the source is invalid here: {error}. Hint: {hint}"))
+        format!("a setting of the source is invalid here: {error}. Hint: {hint}")
     })
 }
 
@@ -110,11 +218,7 @@ pub(super) fn adopt(
     let altered = own(OWN)?;
     let altered: Vec<&str> = altered.lines().filter(|line| !line.starts_with('#')).collect();
     let (main, altered, imported) = (own("postgresql.conf")?, altered.join("\n"), lines(false));
-    let mut access = own("pg_hba.conf")?;
-    if record.has_md5_passwords {
-        // This method still uses SCRAM for the roles that have such a password.
-        access = access.replace("scram-sha-256", "md5");
-    }
+    let access = access::insert(&own("pg_hba.conf")?, &record.access);
     for (name, text) in [
         ("postgresql.conf", format!("{main}\n{altered}\n# Imported by Quorate.\n{imported}")),
         (OWN, lines(true)),
@@ -122,7 +226,7 @@ pub(super) fn adopt(
         ("pg_ident.conf", own("pg_ident.conf")?),
     ] {
         let path = format!("{COPY}/{name}");
-        if database.exists(&path) {
+        if database.exists(&path) && record.logical.is_none() {
             database.rename(&path, &format!("{path}.source"))?;
         }
         database.write(&path, &text)?;

@@ -98,11 +98,16 @@ impl ConnectionString {
     pub(super) fn with(&self, overrides: &[(&str, &str)]) -> String {
         let own = self.parameters.iter().map(|(key, value)| (key.as_str(), value.as_str()));
         let all = own.chain([("application_name", "quorate import")]);
-        let pair = |(key, value): (&str, &str)| {
-            format!("{key}='{}'", value.replace('\\', "\\\\").replace('\'', "\\'"))
-        };
-        all.chain(overrides.iter().copied()).map(pair).collect::<Vec<_>>().join(" ")
+        join(all.chain(overrides.iter().copied()))
     }
+}
+
+/// Returns the connection string with these `parameters`.
+pub(super) fn join<'a>(parameters: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
+    let pair = |(key, value): (&str, &str)| {
+        format!("{key}='{}'", value.replace('\\', "\\\\").replace('\'', "\\'"))
+    };
+    Vec::from_iter(parameters.into_iter().map(pair)).join(" ")
 }
 
 impl fmt::Display for ConnectionString {

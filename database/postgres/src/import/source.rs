@@ -41,31 +41,59 @@ pub(super) struct Source<'a> {
     pub(super) is_over: &'a dyn Fn() -> bool,
 }
 
+pub(super) fn parse<T: DeserializeOwned>(json: &str) -> Result<T, PostgresError> {
+    serde_json::from_str(json)
+        .map_err(|error| refusal("reading the source's answer", error.to_string()))
+}
+
 impl Source<'_> {
-    /// Returns a client that connects to `database`, or to that of the connection string.
-    pub(super) fn command(&self, program: &str, database: Option<&str>) -> Command {
-        let mut command = self.programs.job(program);
-        let database = database.map(|name| ("dbname", name));
-        command.arg("--no-password").arg("--dbname").arg(self.connection.with(database.as_slice()));
-        let own = ["lc_messages=C", "client_min_messages=warning"].map(String::from);
-        command.env("PGOPTIONS", sql::command_line(sql::settings(0).chain(own)));
-        command.env("PGCLIENTENCODING", "UTF8");
+    /// Returns the options of its sessions, which any role may set.
+    pub(super) fn options() -> String {
+        let settings = sql::probe_settings(0).filter(|setting| !setting.starts_with("log_"));
+        let own = ["client_min_messages=warning", "standard_conforming_strings=on", "jit=off"];
+        sql::command_line(settings.chain(own.map(String::from)))
+    }
+
+    /// Makes a client connect to it, with these further libpq `parameters`.
+    pub(super) fn connect(&self, command: &mut Command, parameters: &[(&str, &str)]) {
+        command.arg("--no-password").arg("--dbname").arg(self.connection.with(parameters));
+        command.env("PGOPTIONS", Self::options()).env("PGCLIENTENCODING", "UTF8");
         command.envs(self.connection.password().map(|password| ("PGPASSWORD", password)));
+    }
+
+    pub(super) fn command(&self, program: &str, parameters: &[(&str, &str)]) -> Command {
+        let mut command = self.programs.job(program);
+        self.connect(&mut command, parameters);
         command
     }
 
-    fn run(&self, database: Option<&str>, statements: &[&str]) -> Result<String, PostgresError> {
-        let mut command = self.command("psql", database);
+    pub(super) fn psql(&self, parameters: &[(&str, &str)]) -> Command {
+        let mut command = self.command("psql", parameters);
         command.args(["-qAtX", "--set=ON_ERROR_STOP=1"]);
-        command.args(statements.iter().flat_map(|statement| ["--command", statement]));
-        job::run("psql", command, self.is_over, &mut |_| {}).map_err(|error| {
+        command
+    }
+
+    /// Runs one of its clients.
+    pub(super) fn output(
+        &self,
+        program: &'static str,
+        command: Command,
+    ) -> Result<String, PostgresError> {
+        job::run(program, command, self.is_over, &mut |_| {}).map_err(|error| {
             let PostgresError::Failed { words, .. } = &error else { return error };
             refusal("querying the source", format!("{}: {words}", self.connection))
         })
     }
 
-    pub(super) fn execute(&self, statement: &str) -> Result<(), PostgresError> {
-        self.run(None, &[statement]).map(drop)
+    /// Runs `statements` in `database`, or in that of the connection string.
+    pub(super) fn run(
+        &self,
+        database: Option<&str>,
+        statements: &[&str],
+    ) -> Result<String, PostgresError> {
+        let mut command = self.psql(database.map(|name| ("dbname", name)).as_slice());
+        command.args(statements.iter().flat_map(|statement| ["--command", statement]));
+        self.output("psql", command)
     }
 
     /// Runs `statements`, of which one returns a JSON value.
@@ -74,16 +102,19 @@ impl Source<'_> {
         database: Option<&str>,
         statements: &[&str],
     ) -> Result<T, PostgresError> {
-        serde_json::from_str(&self.run(database, statements)?)
-            .map_err(|error| refusal("reading the source's answer", error.to_string()))
+        parse(&self.run(database, statements)?)
     }
 
-    /// Drops `slot` if it exists. A WAL sender of a killed or fenced writer may still hold it.
-    pub(super) fn drop_slot(&self, slot: &str) -> Result<(), PostgresError> {
-        let found = format!("from pg_replication_slots where slot_name = '{slot}'");
+    /// Drops the slots with this `prefix`. A killed or fenced writer may still hold one.
+    pub(super) fn drop_slots(
+        &self,
+        database: Option<&str>,
+        prefix: &str,
+    ) -> Result<(), PostgresError> {
+        let found = format!("from pg_replication_slots where starts_with(slot_name, '{prefix}')");
         let release = format!("select pg_terminate_backend(active_pid, 5000) {found}");
         let remove = format!("select pg_drop_replication_slot(slot_name) {found}");
-        self.run(None, &[&release, &remove]).map(drop)
+        self.run(database, &[&release, &remove]).map(drop)
     }
 
     /// Finds out whether the source is running.

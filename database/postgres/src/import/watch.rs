@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use quorate_runtime::clock::{Clock, Timestamp};
 
-use super::ImportRecord;
+use super::session::SourceSession;
 use super::source::{Source, SourceState};
+use super::{ImportRecord, logical};
 use crate::mounted::refusal;
 use crate::sql::Session;
 use crate::wal::{self, Position};
@@ -104,6 +105,7 @@ pub struct SourceWatch<'a> {
     record: &'a ImportRecord,
     programs: Programs,
     session: Option<Session>,
+    source_session: Option<SourceSession>,
     clock: Clock,
     witness: Witness,
     /// The last replay position that was examined, and the shutdown checkpoint that ends there.
@@ -121,7 +123,16 @@ impl<'a> SourceWatch<'a> {
     ) -> Result<Self, PostgresError> {
         let (programs, clock, (witness, examined)) =
             (database.programs()?, Clock::start(), Default::default());
-        Ok(Self { database, record, programs, session: None, clock, witness, examined })
+        Ok(Self {
+            database,
+            record,
+            programs,
+            session: None,
+            source_session: None,
+            clock,
+            witness,
+            examined,
+        })
     }
 
     /// Makes one observation. Call this several times a second.
@@ -131,6 +142,14 @@ impl<'a> SourceWatch<'a> {
     pub fn poll(&mut self, is_over: &dyn Fn() -> bool) -> Result<ReplayReport, PostgresError> {
         let sockets = &self.database.places.sockets;
         let session = self.session.take().map_or_else(|| Session::connect(sockets, is_over), Ok)?;
+        if self.record.is_logical() {
+            // A repeated start may have changed the password.
+            let record = ImportRecord::load(self.database)?.ok_or(PostgresError::Ended)?;
+            let source = Source { programs: &self.programs, connection: &record.source, is_over };
+            let report = logical::poll(self.record, &source, &mut self.source_session, &session)?;
+            self.session = Some(session).filter(|_| report.source == SourceState::Streaming);
+            return Ok(report);
+        }
         let row = session.ask(PROGRESS, is_over)?;
         self.session = Some(session);
         let [replayed, received, receiver, sent, paused] = *row.split('|').collect::<Vec<_>>()

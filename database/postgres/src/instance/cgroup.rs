@@ -31,7 +31,7 @@ struct Directories {
 
 /// A server's cgroup. It is removed on drop, if the server has exited.
 #[derive(Debug)]
-pub(super) struct Cgroup(Directories);
+pub(crate) struct Cgroup(Directories);
 
 impl Directories {
     /// Returns the cgroup in which Quorate was started.
@@ -59,8 +59,17 @@ impl Directories {
 }
 
 impl Cgroup {
-    /// Creates the cgroup of the server with this `postmaster`.
-    pub(super) fn create(postmaster: i32) -> io::Result<Self> {
+    /// Moves the server with this `postmaster` into a new cgroup without limits.
+    pub(crate) fn enclose(postmaster: i32) -> io::Result<Self> {
+        let cgroup = Self::create(postmaster)?;
+        cgroup.add(postmaster)?;
+        // A child may have exited.
+        let children = crate::orphans::children(postmaster);
+        children.into_iter().for_each(|child| drop(cgroup.add(child.as_raw_pid())));
+        Ok(cgroup)
+    }
+
+    fn create(postmaster: i32) -> io::Result<Self> {
         let parent = Directories::own()?;
         if parent.is_v2 {
             enable_controllers(&parent.memory)?;
@@ -75,7 +84,7 @@ impl Cgroup {
     }
 
     /// Moves a process into the cgroup. The processes that it starts from then on are in it too.
-    pub(super) fn add(&self, pid: i32) -> io::Result<()> {
+    fn add(&self, pid: i32) -> io::Result<()> {
         self.0.all().try_for_each(|directory| write(directory, MEMBERS, pid))
     }
 
@@ -88,6 +97,10 @@ impl Cgroup {
         });
         let unlimited = if *is_v2 { "max" } else { "-1" };
         let [quota, current, max] = values.unwrap_or_else(|| [unlimited; 3].map(String::from));
+        // Swap would let the server exceed its size. A kernel without swap lacks these files.
+        let (swap, usual) =
+            if *is_v2 { ("memory.swap.max", "max") } else { ("memory.swappiness", "60") };
+        let _ = write(memory, swap, if limits.is_some() { "0" } else { usual });
         if *is_v2 {
             write(cpu, "cpu.max", format!("{quota} {PERIOD}"))?;
             write(memory, "memory.max", &max)?;

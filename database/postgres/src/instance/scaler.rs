@@ -18,7 +18,7 @@ use super::{
     Capacity, InstanceStatus, KILLED_FILE, MemorySettings, STATUS_FILE, STORED_FILE, SizeRange,
 };
 use crate::datadir::MEMORY_FILE;
-use crate::{ServerPaths, internal_role, orphans};
+use crate::{ServerPaths, internal_role};
 
 /// The steps between two publications of the status.
 const PUBLISH_STEPS: usize = 4;
@@ -63,6 +63,7 @@ impl Scaler {
     /// Starts to scale a server that is ready. Its start and its recovery thus have no limits.
     pub(crate) fn start(
         postmaster: Pid,
+        cgroup: Option<Cgroup>,
         places: ServerPaths,
         settings: MemorySettings,
         scaling: Scaling,
@@ -76,7 +77,7 @@ impl Scaler {
             settings,
             scaling,
             flags: Arc::clone(&flags),
-            cgroup: None,
+            cgroup,
             stored: None,
         };
         let thread = thread::Builder::new().name("scaler".into()).spawn(|| instance.run())?;
@@ -214,12 +215,7 @@ impl Instance {
     /// Moves the server into a cgroup, unless it is in one.
     fn enclose(&mut self) -> io::Result<()> {
         if self.cgroup.is_none() {
-            let cgroup = Cgroup::create(self.postmaster)?;
-            cgroup.add(self.postmaster)?;
-            // A child may have exited.
-            let children = orphans::children(self.postmaster);
-            children.into_iter().for_each(|child| drop(cgroup.add(child.as_raw_pid())));
-            self.cgroup = Some(cgroup);
+            self.cgroup = Some(Cgroup::enclose(self.postmaster)?);
         }
         Ok(())
     }

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::sort_versions::SortVersions;
 use super::text_order::{self, Family, OrderRecord};
 use crate::sql::Session;
-use crate::{PostgresError, Programs, doing};
+use crate::{PostgresError, Programs};
 
 /// How long one database may take to respond.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -250,12 +250,11 @@ pub(super) fn query<T: serde::de::DeserializeOwned>(
     // A backend that waits for a lock does not notice that its client is gone.
     let timeout = QUERY_TIMEOUT.as_millis();
     session.ask(&format!("select set_config('statement_timeout', '{timeout}', false)"), is_late)?;
-    let json = session.ask(statement, is_late)?;
-    serde_json::from_str(&json).map_err(|error| doing("reading the catalog")(error.into()))
+    session.json(statement, is_late)
 }
 
 /// Returns the databases that admit connections, with or without the templates.
-pub(super) fn databases(sockets: &Path, has_templates: bool) -> Result<Vec<String>, PostgresError> {
+pub(crate) fn databases(sockets: &Path, has_templates: bool) -> Result<Vec<String>, PostgresError> {
     let statement = format!("{DATABASES} and ({has_templates} or not datistemplate)");
     let names: Vec<Vec<u8>> = query(sockets, "postgres", &statement)?;
     // The client library cannot connect to the others.

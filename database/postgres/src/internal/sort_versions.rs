@@ -24,7 +24,7 @@ fn probe(command: &mut Command) -> String {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct SortVersions {
     pub(super) libc: String,
-    pub(super) icu: String,
+    pub(crate) icu: String,
     /// Unknown if the probe has failed.
     pub(super) c_utf8: Option<String>,
 }

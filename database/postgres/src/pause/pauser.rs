@@ -11,14 +11,9 @@ use std::{fs, io, thread};
 use quorate_runtime::clock::{Clock, Timestamp};
 use rustix::net::SendFlags;
 
+use super::idleness::prepare;
 use super::{HOLD_SOCKET, PauseState, poll_input};
-use crate::{PostgresError, internal_role};
-
-/// Finds work that has not come through an endpoint, and so has no hold: a session on the server's
-/// own socket, a transaction of autovacuum or of a background worker, or a subscription.
-const IS_WORKING: &str = "select exists(select from pg_subscription where subenabled) or \
-    exists(select from pg_stat_activity where usename is distinct from current_user and \
-    (backend_type in ('client backend', 'walsender') or xact_start is not null))";
+use crate::PostgresError;
 
 /// The pause after a failed `accept` or `poll`: the process may be out of file descriptors.
 const FAILURE_DELAY: Duration = Duration::from_millis(20);
@@ -36,13 +31,6 @@ pub struct Pauser {
     used: Timestamp,
     /// The result of [`prepare`], which is cancelled when the token is dropped.
     preparation: Option<(Receiver<bool>, Arc<()>)>,
-}
-
-/// Returns whether the server has no work. If so, it has just written a checkpoint, which keeps
-/// the shutdown short, and shows that the volume accepts writes.
-fn prepare(sockets: &Path, is_over: &dyn Fn() -> bool) -> Result<bool, PostgresError> {
-    let ask = |statement| internal_role::query_while(sockets, statement, is_over);
-    Ok(ask(IS_WORKING)? == "f" && ask("checkpoint").and_then(|_| ask(IS_WORKING))? == "f")
 }
 
 impl Pauser {

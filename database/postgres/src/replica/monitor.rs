@@ -15,15 +15,19 @@ use crate::{PostgresError, doing};
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns whether the replica is streaming and replaying, the bytes of WAL left to replay, the
-/// replay delay in milliseconds, the replayed LSN, and whether replay is paused.
+/// replay delay in milliseconds, the replayed LSN, [`Sample::reached`], and whether replay is
+/// paused.
 const LAG_QUERY: &str = "select \
     (select count(*) from pg_stat_wal_receiver \
     where status = 'streaming' and not pg_is_wal_replay_paused()), \
     coalesce(pg_wal_lsn_diff((select latest_end_lsn from pg_stat_wal_receiver), \
     pg_last_wal_replay_lsn()), 0), \
-    case when pg_last_wal_receive_lsn() = pg_last_wal_replay_lsn() then 0 else \
+    case when pg_last_wal_receive_lsn() <= reached then 0 else \
     coalesce((1000 * extract(epoch from now() - pg_last_xact_replay_timestamp()))::bigint, 0) end, \
-    pg_wal_lsn_diff(pg_last_wal_replay_lsn(), '0/0'), pg_is_wal_replay_paused()";
+    pg_wal_lsn_diff(pg_last_wal_replay_lsn(), '0/0'), reached - '0/0', pg_is_wal_replay_paused() \
+    from greatest(pg_last_wal_replay_lsn(), (select received from pg_stat_get_activity(null), \
+    pg_last_wal_receive_lsn() received \
+    where wait_event = 'RecoveryWalStream' and (received - '0/0') % 8192 = 0)) reached";
 
 /// Returns a query that counts the sessions of clients, and closes those that have been idle
 /// outside a transaction for `idle_max`.
@@ -53,6 +57,9 @@ fn drain_query(idle_max: Option<Duration>) -> String {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Sample {
     pub(super) lag: Lag,
+    /// The position up to which nothing is left to replay. A primary flushes full pages even if
+    /// they end inside a record.
+    pub(super) reached: u64,
     pub(super) is_paused: bool,
     /// The number of client sessions. It is known only while the server is draining.
     pub(super) clients: Option<u64>,
@@ -134,5 +141,6 @@ fn poll(
     let row = session.ask(LAG_QUERY, is_over)?;
     let counts = drain.map(|query| session.ask(query, is_over)).transpose()?;
     let clients = counts.and_then(|counts| counts.split('|').next()?.parse().ok());
-    Ok(Lag::parse(&row).map(|lag| Sample { lag, is_paused: row.ends_with("|t"), clients }))
+    let reached = row.split('|').nth(4).and_then(|text| text.parse().ok()).unwrap_or_default();
+    Ok(Lag::parse(&row).map(|lag| Sample { lag, reached, is_paused: row.ends_with("|t"), clients }))
 }

@@ -5,29 +5,41 @@ use std::io::Write;
 use std::path::Path;
 use std::{fs, io};
 
+use procfs::{Current, Uptime};
+
 const EXTENSION: &str = "seen";
 
-/// How much further it may have come: it is stored every second, and then copied to other machines.
-const LAG_MS_MAX: i64 = 2000;
+/// How much further it may have come: it is stored every second, and then copied to other machines
+/// over links that may stall.
+const AGE_MS_MAX: i64 = 60_000;
 
-/// Returns the last time of the previous primary, for one whose clock shows `now`. If that is
-/// behind, the result is an upper bound.
-pub(super) fn inherited(path: &Path, now: i64) -> i64 {
-    let seen = load_last_seen(path).unwrap_or_default();
-    if seen > now { seen.saturating_add(LAG_MS_MAX) } else { seen }
-}
-
-/// Returns that time for the restore point file at `path`, in Unix milliseconds.
+/// Returns the latest time that this clock may have shown, for the restore point file at `path`, in
+/// Unix milliseconds. A clock that agrees with it is never behind the result.
 #[must_use]
 pub fn load_last_seen(path: &Path) -> Option<i64> {
-    fs::read_to_string(path.with_extension(EXTENSION)).ok()?.parse().ok()
+    extrapolated(&fs::read_to_string(path.with_extension(EXTENSION)).ok()?, uptime_ms())
+}
+
+/// Adds its age to the time in `record`. The uptime measures that, because it does not step.
+fn extrapolated(record: &str, uptime: i64) -> Option<i64> {
+    let (time, stored) = record.split_once(' ')?;
+    let stored: i64 = stored.parse().ok()?;
+    let is_rebooted = uptime < stored;
+    let age = if is_rebooted { uptime } else { uptime.saturating_sub(stored) };
+    Some(time.parse::<i64>().ok()?.saturating_add(age.min(AGE_MS_MAX)))
+}
+
+fn uptime_ms() -> i64 {
+    let uptime = Uptime::current().map(|uptime| uptime.uptime_duration()).unwrap_or_default();
+    uptime.as_millis().try_into().unwrap_or_default()
 }
 
 /// Stores it in place, which needs no free space and no flush.
 pub fn store_last_seen(path: &Path, time: i64) -> io::Result<()> {
+    let record = format!("{time:020} {:020}", uptime_ms());
     let mut options = fs::OpenOptions::new();
     options.create(true).write(true).truncate(false);
-    options.open(path.with_extension(EXTENSION))?.write_all(format!("{time:020}").as_bytes())
+    options.open(path.with_extension(EXTENSION))?.write_all(record.as_bytes())
 }
 
 #[cfg(test)]
@@ -39,6 +51,12 @@ mod tests {
     use crate::restore_points::RestorePoints;
 
     #[test]
+    fn the_time_since_the_last_record_counts() {
+        let loaded = [9_000, 12_500, 900_000, 4_000].map(|now| extrapolated("100000 9000", now));
+        assert_eq!(loaded, [100_000, 103_500, 160_000, 104_000].map(Some));
+    }
+
+    #[test]
     fn the_idle_time_of_one_primary_is_ambiguous_if_the_next_repeats_it() -> io::Result<()> {
         let directory = std::env::temp_dir().join(format!("quorate-seen-{}", std::process::id()));
         fs::create_dir_all(&directory)?;
@@ -47,9 +65,8 @@ mod tests {
         let mut first = RestorePoints::open(&path)?;
         first.note_at(at(0), Lsn::new(1))?;
         first.note_at(at(60), Lsn::new(1))?;
-        assert_eq!([20, 61].map(|now| inherited(&path, at(now))), [at(62), at(60)]);
         RestorePoints::open(&path)?.note_at(at(20), Lsn::new(2))?;
-        let ambiguous = [10, 40, 70].map(|time| ambiguity(&path, at(time)).is_some());
+        let ambiguous = [10, 40, 130].map(|time| ambiguity(&path, at(time)).is_some());
         assert_eq!(ambiguous, [false, true, false]);
         fs::remove_dir_all(directory)
     }
