@@ -15,6 +15,7 @@ mod backup;
 mod bench;
 mod cat;
 mod certify;
+mod cleanup;
 mod compute;
 mod configure;
 mod copy;
@@ -58,7 +59,7 @@ const SECTIONS: [(&str, &[&str]); 7] = [
     ("Cluster", &["up", "down", "configure", "serve", "status", "top"]),
     ("PostgreSQL", &["pg", "backup", "region"]),
     ("Volume data", &["read", "write", "load", "cat", "mount", "umount", "backtrack"]),
-    ("Repair and administration", &["members", "repair", "scrub", "certify"]),
+    ("Repair and administration", &["members", "repair", "scrub", "cleanup", "certify"]),
     ("Server processes", &["node", "writer", "reader", "steward"]),
     ("Shell integration and version", &["completions", "manual", "version"]),
     (
@@ -109,6 +110,7 @@ pub(crate) enum Command {
     #[cfg(feature = "trials")]
     Replay(replay::Replay),
     Scrub(scrub::Scrub),
+    Cleanup(cleanup::Cleanup),
     Serve(serve::Serve),
     #[cfg(feature = "trials")]
     Simulate(simulate::SimulateArguments),
@@ -186,6 +188,7 @@ impl Command {
             #[cfg(feature = "trials")]
             Self::Replay(replay) => return replay.execute().map(exit_code),
             Self::Scrub(scrub) => scrub.execute(),
+            Self::Cleanup(cleanup) => cleanup.execute(),
             Self::Serve(serve) => serve.execute(),
             #[cfg(feature = "trials")]
             Self::Simulate(simulate) => return simulate.execute().map(exit_code),

@@ -29,6 +29,7 @@ mod failover;
 mod first_query;
 mod full;
 mod groups;
+mod growth;
 mod memory;
 mod output;
 mod pg;
@@ -38,6 +39,7 @@ mod repair;
 mod replicas;
 mod resize;
 mod resume;
+mod scale;
 mod scaling;
 mod slow;
 mod start;
@@ -111,6 +113,7 @@ enum Benchmark {
     Backup(backup::Backup),
     Resize(resize::Resize),
     Resume(resume::Resume),
+    Scale(scale::Scale),
     Scaling(scaling::Scaling),
     Blips(blips::Blips),
     Failover(failover::Failover),
@@ -128,6 +131,7 @@ enum Benchmark {
     Full(full::Full),
     Groups(groups::Groups),
     Memory(memory::Memory),
+    Growth(growth::Growth),
     Pg(pg::Pg),
     Reader(reader::Reader),
     Regions(regions::Regions),
@@ -150,6 +154,7 @@ impl Bench {
             Some(Benchmark::Backup(it)) => it.execute(),
             Some(Benchmark::Resize(it)) => it.execute(),
             Some(Benchmark::Resume(it)) => it.execute(),
+            Some(Benchmark::Scale(it)) => it.execute(),
             Some(Benchmark::Scaling(it)) => it.execute(),
             Some(Benchmark::Blips(it)) => it.execute(),
             Some(Benchmark::Failover(it)) => it.execute(),
@@ -160,6 +165,7 @@ impl Bench {
             Some(Benchmark::Full(it)) => it.execute(),
             Some(Benchmark::Groups(it)) => it.execute(),
             Some(Benchmark::Memory(it)) => it.execute(),
+            Some(Benchmark::Growth(it)) => it.execute(),
             Some(Benchmark::Pg(it)) => it.execute(),
             Some(Benchmark::Reader(it)) => it.execute(),
             Some(Benchmark::Regions(it)) => it.execute(),

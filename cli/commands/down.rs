@@ -32,7 +32,7 @@ pub(crate) struct Down {
 /// The options that `quorate down` shares with `quorate pg stop`.
 #[derive(Args, Debug)]
 pub(super) struct StopOptions {
-    /// Do not wait for a local cluster's backup, or for a clone to finish copying
+    /// Do not wait for a local cluster's backup and replication, or for a clone to finish copying
     #[arg(long)]
     now: bool,
     /// Print JSON

@@ -47,6 +47,8 @@ pub(super) type Resettable<T> = Option<T>;
 ///
 /// If the directory already holds a volume, that volume is opened. Four of its six nodes must
 /// start.
+///
+/// QUORATE_POSTGRES_LOCALE and QUORATE_POSTGRES_ENCODING choose those of a new database.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Example: quorate up
@@ -57,7 +59,7 @@ exit with it. The data stays in the cluster directory.")]
 pub(crate) struct Up {
     #[command(flatten)]
     pub(super) dir: DirArgs,
-    /// Pages per protection group of a new volume [default: 1048576]
+    /// Pages per protection group of a new volume [default: 8388608]
     ///
     /// The volume grows by a group when a page beyond its end is written. With 0, it never grows.
     #[arg(long, value_name = "PAGES")]

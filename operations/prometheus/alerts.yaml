@@ -218,6 +218,15 @@ groups:
         annotations:
           summary: Node {{ $labels.node }} refuses writes because its disk is full
 
+      - alert: QuorateDiskFillsUp
+        expr: >-
+          min without (instance, pod) (quorate_node_disk_free_bytes / quorate_node_disk_size_bytes)
+          < 0.15
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: The disk of node {{ $labels.node }} has less than 15% free
+
       - alert: QuorateMemoryFillsUp
         expr: >-
           min without (instance, pod) (min_over_time(quorate_node_memory_needed_bytes[10m]))

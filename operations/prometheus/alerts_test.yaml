@@ -236,6 +236,21 @@ tests:
               summary: Node a1 refuses writes because its disk is full
       - { eval_time: 7m, alertname: QuorateDiskFull, exp_alerts: [] }
 
+  - name: a disk fills up, and is enlarged
+    interval: 1m
+    input_series:
+      - { series: 'quorate_node_disk_free_bytes{node="a1"}', values: "20x10 10x10 110x10" }
+      - { series: 'quorate_node_disk_size_bytes{node="a1"}', values: "100x21 200x10" }
+    alert_rule_test:
+      - { eval_time: 10m, alertname: QuorateDiskFillsUp, exp_alerts: [] }
+      - eval_time: 20m
+        alertname: QuorateDiskFillsUp
+        exp_alerts:
+          - exp_labels: { severity: ticket, node: a1 }
+            exp_annotations:
+              summary: The disk of node a1 has less than 15% free
+      - { eval_time: 25m, alertname: QuorateDiskFillsUp, exp_alerts: [] }
+
   - name: a repair makes progress, then stalls
     interval: 1m
     input_series:

@@ -8,8 +8,8 @@ use super::{Common, Outcome, output};
 
 /// Check that storage nodes stay within their memory budget.
 ///
-/// Measures peak resident memory under sustained writes with one node down, and again when the
-/// nodes are full. Exits with 1 if a node exceeds its budget by more than 10 %.
+/// Measures peak resident memory under sustained writes with one node down, and again after a
+/// million new pages. Exits with 1 if a node exceeds its budget by more than 10 %.
 #[derive(clap::Args, Debug)]
 pub(super) struct Memory {
     /// Memory budget of each node
@@ -32,7 +32,7 @@ impl Memory {
         let text = format!(
             "Peak resident memory of a node with a budget of {memory_mib} MiB\n\
              {flood_peak_mib:>6} MiB after {writes} writes with one node down\n\
-             {full_peak_mib:>6} MiB when full, with {records} records"
+             {full_peak_mib:>6} MiB with {records} records"
         );
         output::print(self.common.json, &report, text)?;
         if full_peak_mib * 10 > u64::from(memory_mib) * 11 {

@@ -17,9 +17,9 @@ use crate::ui::print_json;
 
 /// Copy a running PostgreSQL server into this cluster, follow it, and cut over.
 ///
-/// The source keeps serving clients until you stop it for the cut-over. It must have the same major
-/// version as this cluster, whose database must be empty. Until the cut-over, this cluster refuses
-/// writes.
+/// The source keeps serving clients until the cut-over, and this cluster, whose database must be
+/// empty, is read-only. With a superuser the copy is physical. Without one, as on RDS and Aurora,
+/// it uses `pg_dump` and logical replication.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Example: quorate pg import start 'host=old.example.com user=postgres'
@@ -37,7 +37,7 @@ enum Command {
     /// is interrupted.
     #[command(after_help = "Example: quorate pg import start postgresql://admin@old.example.com")]
     Start {
-        /// A connection string or URI of the source, for a superuser that may replicate
+        /// A connection string or URI of the source, for a role that may replicate
         source: String,
         /// Import although the contents of unlogged tables are lost
         #[arg(long)]
@@ -49,6 +49,8 @@ enum Command {
     ///
     /// Run this first, and stop the source with a fast shutdown when it asks you to. The copy is
     /// promoted only after it has replayed the source's last WAL record.
+    ///
+    /// A logical import disconnects the source's clients itself, and leaves the source closed.
     #[command(after_help = "Example: quorate pg import finish")]
     Finish {
         /// How long to wait for the source to stop
@@ -63,7 +65,7 @@ enum Command {
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Discard the copy, restore the previous database, and drop the slot on the source.
+    /// Discard the copy, restore the previous database, and leave the source as it was.
     #[command(after_help = "Example: quorate pg import cancel")]
     Cancel(CommonArgs),
     /// Show the progress of the import.
@@ -109,7 +111,7 @@ impl PgImport {
         writeln!(out, "{status}")?;
         status.problem.iter().try_for_each(|problem| writeln!(out, "problem: {problem}"))?;
         status.notes.iter().try_for_each(|note| writeln!(out, "note: {note}"))?;
-        if status.phase == ImportPhase::Following {
+        if status.phase == ImportPhase::Following && status.problem.is_none() {
             writeln!(out, "cut over with `{}`", cluster.command("pg import finish"))?;
         }
         Ok(())

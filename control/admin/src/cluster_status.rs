@@ -448,7 +448,11 @@ fn query_writer(address: SocketAddr, access: &Access) -> Result<WriterReply, Ina
     })
 }
 
-fn query_node(address: SocketAddr, access: &Access, position: Position) -> Result<Status, String> {
+pub(crate) fn query_node(
+    address: SocketAddr,
+    access: &Access,
+    position: Position,
+) -> Result<Status, String> {
     status::ask(address, access, PgId::new(0), position, RESPONSE_TIMEOUT)
         .map_err(|error| error.to_string())
 }

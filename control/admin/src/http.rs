@@ -281,7 +281,9 @@ async fn console(sampler: State<SharedSampler>, uri: Uri) -> Response {
 }
 
 fn metrics(sampler: &mut Sampler) -> Result<Response> {
-    let text = metrics::text(sampler.status()?, sampler.certificates.clone())?;
+    let status = sampler.status()?;
+    let disks = sampler.disks.as_mut().map(|meter| meter.measure(&status.nodes));
+    let text = metrics::text(status, sampler.certificates.clone(), disks.unwrap_or_default())?;
     Ok(([(CONTENT_TYPE, metrics::CONTENT_TYPE)], text).into_response())
 }
 

@@ -4,8 +4,12 @@ use quorate_cluster::Result;
 use quorate_cluster::internal::assurance;
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::restore::WallTime;
+use quorate_core::lsn::Lsn;
+use quorate_volume::cluster_file::ClusterFile;
 use serde::{Deserialize, Serialize};
 
+use crate::cluster_status::{ClusterStatus, query_node};
+use crate::members::positions;
 use crate::postgres_status::PostgresStatus;
 
 /// The output of `quorate pg status`, with the fields that the released type cannot gain.
@@ -30,4 +34,13 @@ impl DatabaseStatus {
         let archive_verified = known.verified.map(WallTime);
         Ok(Self { base, archive_verified, archive_warnings: known.warnings })
     }
+}
+
+/// Returns the LSN below which the nodes that are up in `status` may discard page versions.
+#[must_use]
+pub fn garbage_floor(file: &ClusterFile, status: &ClusterStatus) -> Lsn {
+    let is_up = |name: &str| status.nodes.iter().any(|node| node.up && node.name == name);
+    let up = positions(file).filter(|(_, node)| is_up(&node.name));
+    let found = up.flat_map(|(position, node)| query_node(node.address, &file.access(), position));
+    found.map(|node| node.floor.lsn()).max().unwrap_or_default()
 }

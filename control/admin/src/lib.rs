@@ -4,13 +4,15 @@
 //!   [`health`], which [`http`] serves as a console, JSON and metrics.
 //! - Repair: [`repair`] plans and executes the replacement of a node, on request
 //!   ([`manual_repair`]) or unattended ([`repair_controller`]).
-//! - Maintenance: [`members`], [`scrub`] and [`certificates`].
+//! - Maintenance: [`members`], [`scrub`], [`cleanup`] and [`certificates`].
 #![forbid(unsafe_code)]
 
 pub mod archive_status;
 pub mod certificates;
+pub mod cleanup;
 pub mod cluster_status;
 pub mod direct_status;
+mod disk_use;
 mod events;
 pub mod health;
 mod history;

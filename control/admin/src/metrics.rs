@@ -18,6 +18,7 @@ use quorate_wire::identity::CertifiedRole;
 
 use crate::archive_status::ArchiveReport;
 use crate::cluster_status::{ActiveWriter, ClusterStatus, Epoch, NodeStatus};
+use crate::disk_use::DiskUse;
 use crate::health::{BacktrackWindow, DatabaseHealth, ReplicaHealth, ServerState};
 
 /// The media type of the text.
@@ -30,10 +31,12 @@ type Labels = Vec<(&'static str, String)>;
 pub(crate) fn text(
     status: Arc<ClusterStatus>,
     certificates: Option<PathBuf>,
+    disks: Vec<DiskUse>,
 ) -> io::Result<String> {
     let mut registry = Registry::with_prefix("quorate");
     registry.register_collector(Box::new(Scrape(status)));
     registry.register_collector(Box::new(Certificates(certificates)));
+    registry.register_collector(Box::new(Disks(disks)));
     let mut out = String::new();
     text::encode(&mut out, &registry).map_err(io::Error::other)?;
     Ok(out)
@@ -68,6 +71,19 @@ impl Collector for Certificates {
         });
         let help = "Unix time at which the first certificate in the file expires";
         gauges(&mut out, "certificate_expiry_time_seconds", help, expiries)
+    }
+}
+
+/// The disks of the nodes on this machine.
+#[derive(Debug)]
+struct Disks(Vec<DiskUse>);
+
+impl Collector for Disks {
+    fn encode(&self, mut out: DescriptorEncoder<'_>) -> fmt::Result {
+        DISK_GAUGES.iter().try_for_each(|(name, help, value)| {
+            let sample = |disk: &DiskUse| Some((vec![("node", disk.node.clone())], value(disk)?));
+            gauges(&mut out, name, help, self.0.iter().filter_map(sample))
+        })
     }
 }
 
@@ -116,6 +132,12 @@ const NODE_GAUGES: &[Metric<NodeStatus>] = &[
     ("node_history_ranges", "Ranges in the truncation history, one per recovery", |node| {
         node.history_ranges
     }),
+];
+
+const DISK_GAUGES: &[Metric<DiskUse>] = &[
+    ("node_disk_used_bytes", "Disk space of the node's directory", |disk| Some(disk.used)),
+    ("node_disk_free_bytes", "Free space of the node's file system", |disk| Some(disk.free)),
+    ("node_disk_size_bytes", "Usable size of the node's file system", |disk| Some(disk.size)),
 ];
 
 const NODE_COUNTERS: &[Metric<NodeStatus>] = &[

@@ -14,6 +14,7 @@ use quorate_cluster::restore::{RESTORE_POINTS_FILE, RestorePoint};
 use quorate_cluster::{Result, archive, clones, database};
 use quorate_core::lsn::Lsn;
 use quorate_postgres::instance::{self, InstanceStatus};
+use quorate_postgres::internal::server_notice::ServerNotice;
 use quorate_postgres::internal::text_order;
 use quorate_postgres::pause::PauseState;
 use quorate_postgres::replica::Lag;
@@ -126,6 +127,14 @@ impl Monitor {
         Self::with(Deployment::Local(directory.to_path_buf()))
     }
 
+    /// Returns the cluster's directory on this machine, if it has one.
+    pub(crate) fn directory(&self) -> Option<&Path> {
+        match &self.deployment {
+            Deployment::Local(directory) | Deployment::LocalByConfig(directory) => Some(directory),
+            Deployment::VolumeOnly | Deployment::Remote(_) => None,
+        }
+    }
+
     /// Returns the status of the volume and its database. The database adds at most
     /// [`crate::probe::REPLY_TIMEOUT`] to the time that [`examine`] takes.
     pub fn observe(&mut self, file: &ClusterFile) -> ClusterStatus {
@@ -145,7 +154,7 @@ impl Monitor {
         let base = status.nodes.iter().filter_map(|node| node.base).max();
         let mut oldest = None;
         let mut archive_warning = None;
-        let mut index_warning = None;
+        let mut server_warnings = Vec::new();
         if let Some((file, directory)) = local
             && let Some(address) = file.postgres
         {
@@ -156,7 +165,10 @@ impl Monitor {
             });
             status.archive = archive::status(&file).map(Into::into);
             archive_warning = assurance(&file).and_then(|mut known| known.warnings.pop());
-            index_warning = text_order::load_warning(&database::all_sockets(&file));
+            let writers = database::all_sockets(&file);
+            server_warnings.extend(text_order::load_warning(&writers));
+            let notice = State::last(&writers).and_then(|(_, sockets)| ServerNotice::load(sockets));
+            server_warnings.extend(notice.iter().map(ToString::to_string));
             status.region = RegionReport::load(&file).filter(|_| status.writer.up);
         }
         let archived = status.archive.as_ref().and_then(|archive| archive.oldest);
@@ -181,7 +193,7 @@ impl Monitor {
             status.verdict =
                 Verdict::new(Severity::Warn, format!("PostgreSQL is up, but {reason}"));
         }
-        for warnings in warnings::load(file.volume()).into_iter().chain(index_warning) {
+        for warnings in warnings::load(file.volume()).into_iter().chain(server_warnings) {
             let Verdict { severity, message } = status.verdict;
             let severity = if severity == Severity::Good { Severity::Warn } else { severity };
             status.verdict = Verdict::new(severity, format!("{message}; {warnings}"));
@@ -233,7 +245,9 @@ impl Monitor {
             server.instance = sockets.as_deref().and_then(InstanceStatus::load);
             // The report of an unresponsive replica is out of date.
             let report = sockets.as_ref().filter(|_| server.up).and_then(|it| Lag::load(it));
-            self.replica(name, server, report, primary.vitals)
+            let mut health = self.replica(name, server, report, primary.vitals);
+            health.healthy &= sockets.as_deref().and_then(ServerNotice::load).is_none();
+            health
         });
         let replicas = replicas.collect();
         let is_incomplete = current.is_some_and(|(_, it)| clones::progress(it).is_some());

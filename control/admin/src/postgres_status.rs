@@ -1,9 +1,7 @@
 //! The status of the database of a local cluster.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::net::SocketAddr;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use quorate_cluster::compute::ComputeSettings;
@@ -25,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use crate::archive_status::ArchiveReport;
 use crate::cluster_status::ClusterStatus;
 use crate::direct_status::DirectStatus;
+use crate::disk_use::disk_bytes;
 use crate::health::{DatabaseHealth, ReplicaHealth, ServerState};
 use crate::monitor::Monitor;
 
@@ -257,15 +256,4 @@ impl ReplicaList {
         draining.retain(|name| replicas::is_draining(directory, name));
         Some(Self { address, servers, draining })
     }
-}
-
-/// Returns the disk usage of `directory`.
-fn disk_bytes(directory: &Path) -> u64 {
-    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    let bytes = entries.filter_map(|entry| {
-        let found = entry.metadata().ok()?;
-        let below = if found.is_dir() { disk_bytes(&entry.path()) } else { 0 };
-        Some(below.saturating_add(found.blocks().saturating_mul(512)))
-    });
-    bytes.fold(0, u64::saturating_add)
 }

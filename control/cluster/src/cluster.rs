@@ -20,7 +20,7 @@ use quorate_volume::backoff;
 use quorate_volume::cluster_file::{self, CLUSTER_FILE, ClusterFile, Member, NAMES};
 use quorate_volume::status::{self, StatusError};
 use quorate_volume::volume::BACKTRACK_WINDOW_LSNS;
-use quorate_wire::config::{ConfigError, GROUP_PAGES, VolumeId};
+use quorate_wire::config::{ConfigError, DEFAULT_GROUP_PAGES, VolumeId};
 use quorate_wire::wire::Status;
 
 use crate::exit::ExitReason;
@@ -185,7 +185,7 @@ impl Cluster {
         };
         let held = VolumeLock::take(volume)?;
         let group_pages = match (&earlier, group_pages) {
-            (None, wanted) => wanted.unwrap_or(GROUP_PAGES),
+            (None, wanted) => wanted.unwrap_or(DEFAULT_GROUP_PAGES),
             (Some(earlier), Some(wanted)) if wanted != earlier.group_pages => {
                 return Err(ClusterError::GroupPages { found: earlier.group_pages });
             }

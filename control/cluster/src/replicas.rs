@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use quorate_postgres::internal::server_notice::ServerNotice;
 use quorate_postgres::replica::Waiting;
 use quorate_postgres::{SOCKETS, State, explanation};
 use quorate_volume::cluster_file::ClusterFile;
@@ -111,10 +112,13 @@ pub fn waiting(file: &ClusterFile, name: &str) -> Option<Waiting> {
     slots(&home(file), name).iter().find_map(|slot| Waiting::load(&slot.join(SOCKETS)))
 }
 
-/// Returns why a replica fails to start or cannot keep its snapshot, if so.
+/// Returns why a replica fails to start, gets no new clients or cannot keep its snapshot, if so.
 #[must_use]
 pub fn problem(file: &ClusterFile, name: &str) -> Option<String> {
-    slots(&home(file), name).iter().find_map(|slot| explanation(&slot.join(SOCKETS)))
+    let notice = open(file, name).and_then(|sockets| ServerNotice::load(&sockets));
+    let failure = slots(&home(file), name).iter().find_map(|slot| explanation(&slot.join(SOCKETS)));
+    let problems = Vec::from_iter(notice.iter().map(ToString::to_string).chain(failure));
+    (!problems.is_empty()).then(|| problems.join("; "))
 }
 
 #[cfg(test)]

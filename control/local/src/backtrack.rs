@@ -139,6 +139,8 @@ pub(crate) fn run_checked(
     let on_nodes = if let Found::OnNodes(lsn) = found { Some(lsn) } else { None };
     let superblock = superblock.wait(PAGE_TIMEOUT)?;
     check_region(&file, &superblock, on_nodes).map_err(unchanged)?;
+    // A clone may have started during the checks.
+    check_clones(dir, &file, found.lsn()).map_err(unchanged)?;
     let left = undo.save(&volume, access, listen, notify).map_err(unchanged)?;
     if is_cancelled() {
         return Err(unchanged("the backtrack was cancelled".into()));
@@ -239,19 +241,8 @@ fn prepare(
     let superblock = file.connect(QUORUM_TIMEOUT).and_then(read).ok();
     let is_usable = |lsn| superblock.iter().try_for_each(|it| check_region(file, it, Some(lsn)));
     let found = target::find(&request.target, file, &dir.directory, &is_usable)?;
-    let lsn = match &found {
-        Found::OnNodes(lsn) => *lsn,
-        Found::Archived(archived) => archived.point.point.lsn,
-    };
-    if let Some(clone) = clones::incomplete(file, &dir.directory).iter().find(|it| it.at > lsn) {
-        let clone = clone.directory.display();
-        return Err(format!(
-            "cannot backtrack: the clone in {clone} is still copying pages from a later LSN. \
-             Hint: wait until `quorate pg status --dir {clone}` shows no copy in progress, or \
-             stop the clone and remove its directory"
-        )
-        .into());
-    }
+    let lsn = found.lsn();
+    check_clones(dir, file, lsn)?;
     let clock = Clock::start();
     let mut status = examine(file);
     while !status.writer.takes_writes {
@@ -271,6 +262,20 @@ fn prepare(
         check_archived(archived, &|size| room::check(dir, file, size), is_cancelled, notify)?;
     }
     Ok((found, undo))
+}
+
+/// Fails if a clone reads a state after `lsn`.
+fn check_clones(dir: &ClusterDir, file: &ClusterFile, lsn: Lsn) -> Result<()> {
+    if let Some(clone) = clones::incomplete(file, &dir.directory).iter().find(|it| it.at > lsn) {
+        let clone = clone.directory.display();
+        return Err(format!(
+            "cannot backtrack: the clone in {clone} is still copying pages from a later LSN. \
+             Hint: wait until `quorate pg status --dir {clone}` shows no copy in progress, or \
+             stop the clone and remove its directory"
+        )
+        .into());
+    }
+    Ok(())
 }
 
 /// Fails unless the volume with this `superblock` is the primary region's, and a backtrack on the

@@ -39,6 +39,8 @@ const CLIENT_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) enum Request {
     StartImport(StartRequest),
     ImportStatus,
+    /// Repeats the checks. The answer says whether the user has to stop the source.
+    PrepareFinish,
     CheckpointSource,
     /// Allows the cut-over for a moment. The client repeats this for as long as it waits.
     FinishImport {

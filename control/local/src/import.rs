@@ -18,6 +18,7 @@ use quorate_postgres::{State, state};
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_volume::cluster_file::ClusterFile;
 use schemars::JsonSchema;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::control_socket::{self, Request};
@@ -45,7 +46,8 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "ImportStartRequest")]
 pub struct StartRequest {
-    /// The source, as a libpq connection string or URI. The role must be a superuser.
+    /// The source, as a libpq connection string or URI. Without a superuser, it is copied
+    /// through logical replication.
     pub source: String,
     /// The role's password, unless `source` has one.
     #[serde(default)]
@@ -183,7 +185,10 @@ impl fmt::Display for ImportStatus {
 
 impl ImportStatus {
     fn following(&self) -> String {
-        let Some(status) = self.source_status else { return "the copy is starting".into() };
+        let Some(status) = self.source_status else {
+            let state = if self.problem.is_some() { "is stalled" } else { "is starting" };
+            return format!("the copy {state}");
+        };
         match status {
             SourceStatus::Streaming => format!("{} bytes behind", self.lag_bytes.unwrap_or(0)),
             SourceStatus::NotStreaming => "it is running, but sends no WAL. Hint: if this lasts, \
@@ -229,6 +234,10 @@ impl<'a> Notices<'a> {
 }
 
 fn call(dir: &ClusterDir, request: &Request, notify: Notify<'_>) -> Result<ImportStatus> {
+    ask(dir, request, notify)
+}
+
+fn ask<T: DeserializeOwned>(dir: &ClusterDir, request: &Request, notify: Notify<'_>) -> Result<T> {
     for _ in 0..ATTEMPTS_MAX {
         if let Some(status) = control_socket::call(dir, request, notify)? {
             return Ok(status);
@@ -256,7 +265,8 @@ pub fn start(dir: &ClusterDir, request: &StartRequest, notify: Notify<'_>) -> Re
                 let notes: String = status.notes.iter().map(|note| format!("\n{note}")).collect();
                 return Err(format!("{problem}\nThe previous database is restored{notes}").into());
             }
-            ImportPhase::Following if status.source_status.is_none() => {
+            ImportPhase::Following if status.source_status.is_none() && polls_left > 0 => {
+                polls_left -= u32::from(status.problem.is_some());
                 if let Some(problem) = database::problems(&file).into_values().next() {
                     let hint = format!("`{}` gives up", dir.command("pg import cancel"));
                     return Err(format!("the copy does not start: {problem}\nHint: {hint}").into());
@@ -279,7 +289,7 @@ pub fn start(dir: &ClusterDir, request: &StartRequest, notify: Notify<'_>) -> Re
 }
 
 /// Waits until the user has stopped the source and its last WAL record is replayed. Then promotes
-/// the copy, and returns when it accepts writes.
+/// the copy, and returns when it accepts writes. A logical import closes the source itself.
 pub fn finish(
     dir: &ClusterDir,
     request: &FinishRequest,
@@ -293,6 +303,7 @@ pub fn finish(
     let (clock, mut notices) = (Clock::start(), Notices::new(notify));
     let deadline = Timestamp::new(Duration::from_secs(timeout_seconds.into()));
     let (mut has_checkpointed, mut has_prompted) = (false, false);
+    let needs_stop: bool = ask(dir, &Request::PrepareFinish, notify)?;
     let mut request = Request::FinishImport { last_checkpoint };
     loop {
         let is_late = clock.now() > deadline || is_cancelled();
@@ -301,7 +312,7 @@ pub fn finish(
             request = Request::HoldImport;
         }
         let status = call(dir, &request, notify)?;
-        let is_streaming = status.source_status == Some(SourceStatus::Streaming);
+        let is_streaming = needs_stop && status.source_status == Some(SourceStatus::Streaming);
         match status.phase {
             ImportPhase::Finished => return Ok(status),
             ImportPhase::Idle | ImportPhase::Cancelling => {
@@ -312,8 +323,12 @@ pub fn finish(
                 return Err(format!("the cut-over fails, and is being retried: {problem}").into());
             }
             ImportPhase::Copying | ImportPhase::Following if is_late => {
-                let cause =
-                    format!("the source is not known to have stopped after {timeout_seconds} s");
+                let cause = if needs_stop {
+                    "the source is not known to have stopped"
+                } else {
+                    "the copy has not caught up"
+                };
+                let cause = format!("{cause} after {timeout_seconds} s");
                 return Err(format!("{cause}. The import continues, {status}").into());
             }
             ImportPhase::Following if is_streaming && !has_checkpointed => {

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 use std::{fs, io, thread};
@@ -17,6 +18,7 @@ use quorate_cluster::{Result, cluster};
 use quorate_core::global::Role;
 use quorate_fs::files::{Reads, Syncs};
 use quorate_fs::fuse::{KernelCache, Users};
+use quorate_fs::internal::Reclaimer;
 use quorate_fs::layout::SUPERBLOCK;
 use quorate_fs::mounting::{self, MountOptions, Mounting};
 use quorate_fs::pages::Pages;
@@ -108,7 +110,7 @@ fn serve(
     let images_max = config_file::images_max(mount.cache_mib);
     let takes_over = mount.take_over || config.takes_over;
     let config = VolumeConfig { is_mounted: true, images_max, takes_over, ..config };
-    let volume = config.volume;
+    let (volume, window) = (config.volume, config.backtrack_window);
     mounting::check()?;
     mounting::check_directory(&mount.at, volume)?;
     let options = MountOptions {
@@ -127,6 +129,7 @@ fn serve(
         return Err(SECONDARY.into());
     }
     let mounting = priority::raised(|| Mounting::new(opened, None, &options))?;
+    Reclaimer { files: Arc::downgrade(mounting.files()), window, archived: |_| None }.start();
     on_mounted(volume, mounting.at())?;
     let mut failure = None;
     while !stop.is_over() && !mounting.is_unmounted()? {

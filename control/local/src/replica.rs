@@ -1,9 +1,9 @@
 //! Read replicas: adding and removing them, and the process that runs one.
 //!
 //! A replica has no copy of the database. It mounts a snapshot of the volume, keeps later changes
-//! in an overlay on its own disk, and replays the primary's WAL. When the snapshot is too old or
-//! the overlay too large, a new server on a fresh snapshot replaces the current one, which
-//! keeps running until its sessions have finished their transactions.
+//! in an overlay on its own disk, and replays the primary's WAL. When the overlay is too large, a
+//! new server on a fresh snapshot replaces the current one, which keeps running until
+//! its sessions have finished their transactions.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -28,6 +28,7 @@ use quorate_fs::mounting::{MountOptions, Mounting};
 use quorate_fs::overlay::{Overlay, Snapshot};
 use quorate_fs::pinned::Pinned;
 use quorate_fs::source::Source;
+use quorate_postgres::internal::wal_relay::RelayGroup;
 use quorate_postgres::internal::{activity, replica_refusal};
 use quorate_postgres::pause::{Hold, is_paused};
 use quorate_postgres::replica::{self, ReadReplica, ReplicaOptions, Upstream, Waiting};
@@ -38,7 +39,7 @@ use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::tls::FOLDER;
 use quorate_volume::cluster_file::ClusterFile;
 
-use self::server::{ReplicaServer, is_outdated};
+use self::server::{PrimaryLink, ReplicaServer, is_outdated};
 use self::slots::Slots;
 use self::working_set::Publisher;
 use crate::autoscaler::Fleet;
@@ -64,7 +65,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How long [`add`] waits before it reports what the replica is waiting for.
 const NOTICE_DELAY: Duration = Duration::from_secs(1);
 
-/// The age of a snapshot, in LSNs, at which it is replaced: half of what the writer retains.
+/// The age of a pin, in LSNs, at which its server is replaced: half of what the writer retains.
+/// Only a pin that cannot be moved gets so old.
 pub const SNAPSHOT_AGE_MAX: u64 = quorate_volume::volume::PINNED_LSNS_MAX / 2;
 
 /// Returns the cluster file and the configured replicas of a running cluster.
@@ -84,9 +86,13 @@ pub fn add(dir: &ClusterDir, notify: Notify<'_>) -> Result<(String, SocketAddr)>
     wait_until_open(dir, enlist(dir)?, notify)
 }
 
-/// Fails if the autoscaler would remove a further replica at once.
+/// Fails during an import, or if the autoscaler would remove a further replica at once.
 pub fn check_room(dir: &ClusterDir) -> Result<()> {
-    let (directory, (_, set)) = (&dir.directory, configured(dir)?);
+    let (directory, (file, set)) = (&dir.directory, configured(dir)?);
+    if State::last(&database::all_sockets(&file)).is_some_and(|(_, sockets)| is_importing(sockets))
+    {
+        return Err("cannot add a replica during an import. Hint: finish or cancel it".into());
+    }
     let count = set.names.iter().filter(|name| !replicas::is_draining(directory, name)).count();
     match ComputeWatch::new(directory).get().replica_count.0 {
         Some(range) if count >= range.max => Err(format!(
@@ -333,7 +339,8 @@ impl ReplicaProcess<'_> {
         publisher: &Publisher,
         slot: usize,
     ) -> Result<()> {
-        let (mut next, _hold) = self.start(programs, stop, publisher, slot)?;
+        let relays = lock(slots).relays.clone();
+        let (mut next, _hold) = self.start(programs, stop, publisher, &relays, slot)?;
         // Close the old server first, so that no client sees data that the new one lacks.
         lock(slots).close_current();
         if let Err(error) = next.open(stop) {
@@ -368,6 +375,7 @@ impl ReplicaProcess<'_> {
         programs: &Programs,
         stop: &StopSignal,
         publisher: &Publisher,
+        relays: &RelayGroup,
         index: usize,
     ) -> Result<(ReplicaServer, Option<Hold>)> {
         let (file, _) = database::running(self.dir)?;
@@ -443,8 +451,13 @@ impl ReplicaProcess<'_> {
         ownership::adopt(programs, files)?;
         publisher.watch(files, &memory);
         priority::raised(|| snapshot::keep_pinned(files, writers.clone()))?;
-        snapshot::copy_when_old(files, self.limits.snapshot_age, &home, &places.sockets)?;
-        let is_over = || stop.is_over() || is_outdated(files.pages().snapshot(), &leader);
+        snapshot::keep_sliding(files, &home, &places.sockets)?;
+        let relay = priority::raised(|| relays.listen(programs, &slot))?;
+        let is_over = || {
+            stop.is_over()
+                || is_outdated(files.pages().snapshot(), &leader)
+                || relay.refusal().is_some()
+        };
         let watchdog = mount::start_watchdog(&mounting, &places.sockets, &writers);
         let offset = replica_offsets(self.name).and_then(|offsets| offsets.get(index).copied());
         let direct = offset.and_then(|offset| {
@@ -461,16 +474,21 @@ impl ReplicaProcess<'_> {
         });
         let set = ReplicaSet::load(&directory).ok_or("the cluster has no read-only endpoint")?;
         let mut scaling = MountCaches::new(files, |_, _| ()).scaling(&directory, Some(self.name));
-        let replica = ReplicaOptions::new(self.name, set.address.port())
+        let is_remote = matches!(role, Some(Role::Secondary { .. }));
+        // It must not acknowledge commits for a replica of the primary's region.
+        let standby_name = format!("{}{}", self.name, if is_remote { ".remote" } else { "" });
+        let replica = ReplicaOptions::new(&standby_name, set.address.port())
             .in_cluster(&directory)
+            .with_relay(&slot)
             .with_direct(direct)
             .with_memory(memory)
             .with_size((scaling.size)());
         let mut follower =
-            ReadReplica::launch(programs, &places, files, leader.clone(), &replica, &is_over)?;
+            ReadReplica::launch(programs, &places, files, leader.clone(), &replica, &is_over)
+                .map_err(|error| relay.refusal().unwrap_or_else(|| error.to_string()))?;
         follower.scale(scaling);
-        let server =
-            ReplicaServer::new(follower, watchdog, mounting, index, writers, lineage, clock);
+        let link = PrimaryLink { relay, writers, lineage, is_remote };
+        let server = ReplicaServer::new(follower, watchdog, mounting, index, link, clock);
         Ok((server, hold))
     }
 }

@@ -56,9 +56,10 @@ pub fn stop(directory: &Path, now: bool, notify: Notify<'_>) -> Result<StoppedCl
         notify(&format!("unmounting {} first: programs that use it will get errors", at.display()));
     }
     let mut shutdown = file.as_ref().map(|it| ShutdownWatch::new(it, directory));
+    // A stop that is already waiting may end as soon as it is made brief.
+    let supervisor = cluster::running(directory).ok().flatten();
     shutdown.iter().for_each(|watch| watch.set_brief(now));
     let failed = |cause| format!("cannot stop the cluster in {}: {cause}", directory.display());
-    let supervisor = cluster::running(directory).ok().flatten();
     let mut requested = supervisor.filter(|_| request_stop(&ClusterDir::new(directory)));
     let mut timer = StallTimer::new(STOP_TIMEOUT);
     let pid = loop {
@@ -71,7 +72,7 @@ pub fn stop(directory: &Path, now: bool, notify: Notify<'_>) -> Result<StoppedCl
         }
         let cause = match stopped {
             Ok(Stopped::Ended(pid)) => break Some(pid),
-            Ok(Stopped::NotRunning) => break None,
+            Ok(Stopped::NotRunning) => break supervisor,
             Ok(Stopped::StillRunning(pid)) => {
                 requested = Some(pid);
                 let Err(stalled) = timer.check(file.as_ref().and_then(stop_progress)) else {

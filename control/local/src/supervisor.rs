@@ -215,6 +215,9 @@ pub fn run(directory: &Path, options: &SupervisorOptions, observe: Observer<'_>)
         let saved = DatabaseSettings::load(directory)?;
         let settings = options.apply_to(&saved)?;
         settings.idle_time()?;
+        if is_new {
+            quorate_postgres::internal::locale::check()?;
+        }
         if settings.secondary != saved.secondary && !is_new {
             let hint = "a secondary region needs a new one: choose another --dir";
             return Err(format!("{} holds a volume. Hint: {hint}", directory.display()).into());
@@ -284,13 +287,15 @@ pub fn run(directory: &Path, options: &SupervisorOptions, observe: Observer<'_>)
         signals.forever().all(|signal| sender.send(Message::Signal(signal)).is_ok())
     });
     let mut logged = None;
+    let mut next = None;
     loop {
         let progress = waiting::primary_progress(&file);
         if progress != logged {
             progress.as_deref().into_iter().for_each(waiting::log);
             logged = progress;
         }
-        let message = received.recv_timeout(restarts.next_wakeup().unwrap_or(PROGRESS_INTERVAL));
+        let timeout = restarts.next_wakeup().unwrap_or(PROGRESS_INTERVAL);
+        let message = next.map_or_else(|| received.recv_timeout(timeout), Ok);
         let outcome = match message {
             Ok(Message::Signal(SIGCHLD)) => {
                 handle_exits(&mut cluster, &mut restarts, options, observe)
@@ -315,7 +320,12 @@ pub fn run(directory: &Path, options: &SupervisorOptions, observe: Observer<'_>)
             Ok(Message::Signal(_) | Message::Stop) | Err(RecvTimeoutError::Disconnected) => break,
             Err(RecvTimeoutError::Timeout) => Ok(()),
         };
-        let restarted = restarts.run_due(&mut cluster, directory, options.json);
+        // Each failed restart adds a message, and a stop must not wait behind ever more of them.
+        next = received.try_recv().ok();
+        let restarted = match next {
+            Some(_) => Ok(Vec::new()),
+            None => restarts.run_due(&mut cluster, directory, options.json),
+        };
         let restarted = restarted.and_then(|events| {
             events.into_iter().map(SupervisorEvent::Restart).try_for_each(observe)
         });

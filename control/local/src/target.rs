@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_admin::cluster_status::examine;
+use quorate_admin::internal::garbage_floor;
 use quorate_backup::BackupError;
 use quorate_backup::catalog;
 use quorate_backup::internal::Outline;
@@ -32,6 +33,15 @@ pub(crate) enum Found {
     OnNodes(Lsn),
     /// The backup or the backtrack history has it.
     Archived(Box<ArchivedPoint>),
+}
+
+impl Found {
+    pub(crate) fn lsn(&self) -> Lsn {
+        match self {
+            Self::OnNodes(lsn) => *lsn,
+            Self::Archived(archived) => archived.point.point.lsn,
+        }
+    }
 }
 
 /// A restore point of an open repository.
@@ -189,6 +199,8 @@ struct Window<'a> {
     points: PathBuf,
     discarded: Vec<DiscardedRange>,
     horizon: Lsn,
+    /// Below this, the writer has let the nodes discard versions.
+    floor: Lsn,
     end: Option<Lsn>,
 }
 
@@ -197,12 +209,14 @@ impl<'a> Window<'a> {
         let (status, points) = (examine(file), directory.join(RESTORE_POINTS_FILE));
         let horizon = Lsn::new(status.nodes.iter().filter_map(|node| node.base).max().unwrap_or(0));
         let (discarded, end) = (RestorePoints::left(&points), status.writer.vdl.map(Lsn::new));
-        Self { file, points, discarded, horizon, end }
+        let floor = garbage_floor(file, &status);
+        Self { file, points, discarded, horizon, floor, end }
     }
 
-    /// Returns the start of the configured window.
+    /// Returns the start of the window, which is shorter than configured after a large `DROP`.
     fn start(&self) -> Lsn {
         Lsn::new(self.end.unwrap_or_default().get().saturating_sub(self.file.backtrack_window_lsns))
+            .max(self.floor)
     }
 
     fn check_unambiguous(&self, target: &RestoreTarget) -> Result<()> {

@@ -82,6 +82,14 @@ pub(crate) struct Context {
     supervisor: Thread,
 }
 
+/// Returns the directory of a machine's mounts, sockets and mirrors.
+pub(crate) fn runtime_directory(config: &ClusterConfig, own: &Machine) -> PathBuf {
+    let mut runtime = cluster_file::files(config.volume, &own.name);
+    runtime.pop();
+    runtime.pop();
+    runtime
+}
+
 impl Context {
     /// Opens the machine directory at the absolute path `directory`, on the supervisor's thread.
     pub(crate) fn open(config: ClusterConfig, own: Machine, directory: &Path) -> Result<Self> {
@@ -98,9 +106,7 @@ impl Context {
         disks.check()?;
         let clients = peers.iter().map(|peer| Arc::clone(&peer.client)).collect();
         let store = Store::open(directory, Arc::clone(&disks), clients)?;
-        let mut runtime = cluster_file::files(config.volume, &own.name);
-        runtime.pop();
-        runtime.pop();
+        let runtime = runtime_directory(&config, &own);
         Ok(Self {
             dir: ClusterDir::new(directory),
             runtime,

@@ -24,7 +24,6 @@ use quorate_volume::cluster_file::{
 };
 use quorate_volume::config_file::{MountFile, WriterFile};
 use quorate_volume::volume::BACKTRACK_WINDOW_LSNS;
-use quorate_wire::config::GROUP_PAGES;
 use serde::Serialize;
 
 use crate::config::{ClusterConfig, Machine};
@@ -104,7 +103,7 @@ impl Directory {
         let (peers, members) = addresses(metadata);
         let mut nodes = Ok(());
         for node in usable {
-            let file = self.node_file(node, &peers, &members);
+            let file = self.node_file(metadata, node, &peers, &members);
             // A node's full disk must not keep the other files from being written.
             nodes = nodes.and(self.write(&Path::new(&node.name).join("node.toml"), &file));
         }
@@ -222,7 +221,7 @@ impl Directory {
         };
         ClusterFile {
             volume: self.config.volume.to_string(),
-            group_pages: GROUP_PAGES,
+            group_pages: metadata.group_pages(),
             backtrack_window_lsns: self.backtrack_window(),
             revision: 0,
             disks: metadata.incarnations.to_vec(),
@@ -237,11 +236,17 @@ impl Directory {
         }
     }
 
-    fn node_file(&self, node: &Node, peers: &[SocketAddr], members: &[JoinedMember]) -> NodeFile {
+    fn node_file(
+        &self,
+        metadata: &Metadata,
+        node: &Node,
+        peers: &[SocketAddr],
+        members: &[JoinedMember],
+    ) -> NodeFile {
         NodeFile {
             volume: self.config.volume.to_string(),
             groups: 1,
-            group_pages: GROUP_PAGES,
+            group_pages: metadata.group_pages(),
             group: 0,
             position: node.position,
             incarnation: node.incarnation,

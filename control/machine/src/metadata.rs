@@ -11,6 +11,7 @@ use quorate_cluster::regions::RegionList;
 use quorate_core::id::SEGMENTS_MAX;
 use quorate_plane::internal::founding::Founding;
 use quorate_runtime::hosts::Host;
+use quorate_wire::config::{DEFAULT_GROUP_PAGES, GROUP_PAGES};
 use serde::{Deserialize, Serialize};
 
 use crate::config::{ClusterConfig, Machine};
@@ -24,6 +25,9 @@ pub(crate) struct Metadata {
     /// The random ID of this cluster's founding. Version 0.1.0 created none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) founding: Option<u64>,
+    /// The pages per protection group, unless they are those of version 0.1.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    group_pages: Option<u64>,
     pub(crate) nodes: Vec<Node>,
     /// The highest incarnation that each position has had.
     pub(crate) incarnations: [u32; SEGMENTS_MAX],
@@ -111,7 +115,7 @@ impl Metadata {
         config: &ClusterConfig,
         disk: impl Fn(&str) -> Option<Voter>,
     ) -> Option<Self> {
-        let mut metadata = Self::default();
+        let mut metadata = Self { group_pages: Some(DEFAULT_GROUP_PAGES), ..Self::default() };
         // The quorum rules expect the nodes of a zone at adjacent positions.
         let mut machines: Vec<&Machine> = config.machines.iter().collect();
         machines.sort_by_key(|machine| &machine.zone);
@@ -129,6 +133,10 @@ impl Metadata {
     /// outlasts.
     pub(crate) fn name_founding(&mut self) {
         self.founding = self.founding.or(self.nodes.first().map(|node| node.disk));
+    }
+
+    pub(crate) fn group_pages(&self) -> u64 {
+        self.group_pages.unwrap_or(GROUP_PAGES)
     }
 
     pub(crate) fn founding(&self) -> Founding {

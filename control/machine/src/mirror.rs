@@ -10,7 +10,9 @@ use std::{fs, io};
 use quorate_api::route::Call;
 use quorate_api::tunnel::Listener;
 use quorate_backup::status::STATUS_FILE;
-use quorate_postgres::internal::{activity, replica_refusal, sort_versions, text_order};
+use quorate_postgres::internal::{
+    activity, replica_refusal, server_notice, sort_versions, text_order,
+};
 use quorate_postgres::pause::{self, HOLD_SOCKET, PauseState};
 use quorate_postgres::{REGION_FILE, SOCKETS, State, instance, socket, state};
 use serde::{Deserialize, Serialize};
@@ -21,7 +23,7 @@ use crate::peers::Peer;
 pub(crate) const LAG: &str = "lag";
 
 /// The files that are mirrored. `state` is last, because its readers rely on the others.
-const FILES: [&str; 19] = [
+const FILES: [&str; 20] = [
     "kept",
     "version",
     state::LINEAGE,
@@ -33,6 +35,7 @@ const FILES: [&str; 19] = [
     STATUS_FILE,
     "waiting",
     activity::FILE,
+    server_notice::FILE,
     replica_refusal::FILE,
     sort_versions::FILE,
     text_order::WARNING_FILE,
@@ -101,7 +104,12 @@ struct Mirror {
 
 impl Drop for Mirror {
     fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.directory);
+        // Not recursive: a mount point in it would hold a database.
+        let _ = fs::remove_dir_all(self.directory.join(SOCKETS));
+        for entry in fs::read_dir(&self.directory).into_iter().flatten().flatten() {
+            let _ = fs::remove_file(entry.path()).or_else(|_| fs::remove_dir(entry.path()));
+        }
+        let _ = fs::remove_dir(&self.directory);
     }
 }
 

@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::compute::MachineFleet;
 use crate::config::{ClusterConfig, Machine};
-use crate::context::Context;
+use crate::context::{Context, runtime_directory};
 use crate::disk_watch::DiskWatch;
 use crate::health::HealthWatch;
 use crate::maintenance::Maintenance;
@@ -32,10 +32,12 @@ use crate::operations::Operator;
 use crate::{compatibility, endpoints, lock};
 
 mod directory_watch;
+mod runtime_lock;
 mod servers;
 mod supervisor;
 mod writer;
 
+use runtime_lock::RuntimeLock;
 use supervisor::Supervisor;
 
 /// The file that ties a directory to its machine.
@@ -76,6 +78,7 @@ pub fn run(options: &ServeOptions) -> Result<()> {
     let postgres_problem = check(&config, &own)?;
     let directory = std::path::absolute(&options.directory)?;
     let _lock = claim(&directory, &config, &own)?;
+    let _runtime_lock = RuntimeLock::take(&runtime_directory(&config, &own))?;
     let replaced = directory_watch::start(directory.join(OWNER_FILE))?;
     hosts::remember_in(&directory.join(HOSTS_FILE));
     let api = endpoints::bind(&own, "api", config.ports.api)?;

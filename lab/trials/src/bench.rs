@@ -14,6 +14,7 @@ mod copy;
 pub mod etcd;
 pub mod full;
 pub mod groups;
+pub mod growth;
 mod harness;
 pub mod memory;
 pub mod plain;

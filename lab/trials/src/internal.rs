@@ -2,3 +2,8 @@
 
 pub mod deployment;
 pub mod machines;
+
+/// `quorate bench scale`.
+pub mod scale {
+    pub use crate::pg::scale::{ScaleFigure, ScaleOptions, run};
+}

@@ -12,6 +12,7 @@ use serde::Serialize;
 
 use super::machine::{MachineSource, MachineView};
 use crate::cluster_status::ClusterStatus;
+use crate::disk_use::DiskMeter;
 use crate::events::{Event, EventLog, Snapshot};
 use crate::history::{LoadHistory, LoadPoint, Reading};
 use crate::monitor::Monitor;
@@ -40,6 +41,7 @@ pub(super) struct Sampler {
     last: Option<(Timestamp, Arc<ClusterStatus>)>,
     /// The certificate directory of the last poll, unless the cluster runs without TLS.
     pub(super) certificates: Option<PathBuf>,
+    pub(super) disks: Option<DiskMeter>,
     history: LoadHistory,
     events: EventLog,
 }
@@ -53,6 +55,7 @@ impl Sampler {
         Self {
             clock: Clock::start(),
             locate: Box::new(locate),
+            disks: monitor.directory().map(DiskMeter::new),
             monitor,
             machine,
             last: None,

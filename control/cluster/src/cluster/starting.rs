@@ -261,7 +261,10 @@ impl Cluster {
             else {
                 return Err(ClusterError::Ended { name, status, words });
             };
-            self.seat_mut(position)?.running = None;
+            let is_lost = self.exit_reason(&name) == Some(ExitReason::DiskLost);
+            let seat = self.seat_mut(position)?;
+            seat.running = None;
+            seat.is_lost |= is_lost;
             self.miss(
                 ProcessRole::Node(position),
                 format!(

@@ -7,6 +7,8 @@ use std::time::Duration;
 use quorate_fs::mounting::Mounting;
 use quorate_fs::overlay::Overlay;
 use quorate_fs::source::{Source, SourceError};
+use quorate_postgres::internal::server_notice::ServerNotice;
+use quorate_postgres::internal::wal_relay::WalRelay;
 use quorate_postgres::internal::{replica_refusal, sort_versions};
 use quorate_postgres::pause;
 use quorate_postgres::replica::{Lag, ReadReplica, Upstream};
@@ -20,8 +22,29 @@ use super::{ReplicaLimits, WRITER_TIMEOUT};
 use crate::priority;
 use crate::signals::StopSignal;
 
-/// A server that receives no WAL for this long is replaced: the WAL it needs may have been removed.
+/// A server that does not follow for this long is replaced: the WAL it needs may be gone.
 const WAL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// If its predecessor still has the other slot after this long, it is stopped. Its sessions, and
+/// new direct ones, would otherwise see ever older data.
+const STUCK_AFTER: Duration = Duration::from_secs(60);
+
+/// After this long, it gets no new clients. Connecting to a new primary takes less.
+const STALE_AFTER: Duration = Duration::from_secs(3);
+
+/// The same if it cannot check for a reload of the primary.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How a server finds its primary.
+pub(super) struct PrimaryLink {
+    pub(super) relay: WalRelay,
+    /// The socket directories of all writers.
+    pub(super) writers: Vec<PathBuf>,
+    /// The lineage of the primary that it started with.
+    pub(super) lineage: String,
+    /// Whether that is in another region.
+    pub(super) is_remote: bool,
+}
 
 /// A hot standby server and the snapshot that it started from.
 pub(super) struct ReplicaServer {
@@ -31,22 +54,22 @@ pub(super) struct ReplicaServer {
     mounting: Mounting<Overlay<Source>>,
     /// The index of its slot.
     pub(super) slot: usize,
-    /// The socket directories of all writers.
-    writers: Vec<PathBuf>,
-    /// The lineage of the primary that it started with.
-    lineage: String,
+    link: PrimaryLink,
     /// Measures the time since the server began to start.
     clock: Clock,
     /// When it last received WAL, or had a reason not to.
     streamed: Timestamp,
     /// The highest WAL position that it has replayed.
     replayed: u64,
-    /// When its settings were last compared with those of the primary.
-    compared: Timestamp,
     has_same_settings: bool,
+    /// Whether the primary has restarted since that was checked.
+    is_comparison_due: bool,
     /// The epoch of the primary that it was streaming from at the last poll.
     streaming: Option<u64>,
     is_draining: bool,
+    /// When it last had the primary's configuration, or had no primary.
+    configured: Timestamp,
+    notice: Option<ServerNotice>,
 }
 
 /// Returns whether the snapshot is unavailable, or the volume has a newer writer than `leader`.
@@ -60,8 +83,7 @@ impl ReplicaServer {
         watchdog: Option<Watchdog>,
         mounting: Mounting<Overlay<Source>>,
         slot: usize,
-        writers: Vec<PathBuf>,
-        lineage: String,
+        link: PrimaryLink,
         clock: Clock,
     ) -> Self {
         Self {
@@ -69,15 +91,16 @@ impl ReplicaServer {
             _watchdog: watchdog,
             mounting,
             slot,
-            writers,
-            lineage,
+            link,
             clock,
             streamed: clock.now(),
             replayed: 0,
-            compared: clock.now(),
             has_same_settings: true,
+            is_comparison_due: false,
             streaming: None,
             is_draining: false,
+            configured: clock.now(),
+            notice: None,
         }
     }
 
@@ -93,8 +116,10 @@ impl ReplicaServer {
     pub(super) fn open(&mut self, stop: &StopSignal) -> Result<(), PostgresError> {
         let (files, leader) = (self.mounting.files(), self.replica.leader().clone());
         let is_over = || stop.is_over() || is_outdated(files.pages().snapshot(), &leader);
+        self.link.relay.expect_clients();
         self.replica.open(files, &is_over)?;
         self.streamed = self.clock.now();
+        self.configured = self.streamed;
         let startup_ms = self.streamed.since(Timestamp::default()).as_millis();
         tracing::info!(%startup_ms, "the replica accepts connections");
         Ok(())
@@ -129,19 +154,19 @@ impl ReplicaServer {
         if let Some(error) = self.mounting.files().failed() {
             return Some(format!("its file system failed: {error}"));
         }
-        let refusal = replica_refusal::load(&self.writers);
+        let refusal = replica_refusal::load(&self.link.writers);
         if let Some(reason) = refusal.filter(|reason| reason != replica_refusal::UNCHECKED) {
             return Some(reason);
         }
-        if is_backtracked_since(&self.writers, self.source().epoch().counter()) {
+        if is_backtracked_since(&self.link.writers, self.source().epoch().counter()) {
             return Some(SourceError::Left.to_string());
         }
-        if State::last(&self.writers).is_some_and(|(_, it)| is_replaced(&self.sockets(), it)) {
+        if State::last(&self.link.writers).is_some_and(|(_, it)| is_replaced(&self.sockets(), it)) {
             return Some("an import or an upgrade has replaced the database".into());
         }
         let problem = self.source().problem().filter(|problem| problem.is_final())?;
         Some(if matches!(*problem, SourceError::Discarded(_)) {
-            "its snapshot expired before it was copied to the local disk".into()
+            "its snapshot has expired".into()
         } else {
             problem.to_string()
         })
@@ -156,7 +181,6 @@ impl ReplicaServer {
         let (now, epoch) = (self.clock.now(), self.source().epoch().counter());
         self.replica.join(epoch).map_err(|error| error.to_string())?;
         let Lag { is_following, applied, .. } = self.replica.lag();
-        let is_paused = self.replica.is_paused();
         // PostgreSQL reconnects only after it has replayed the WAL that it has.
         if applied > self.replayed {
             self.replayed = applied;
@@ -168,40 +192,81 @@ impl ReplicaServer {
             priority::raise_replay(programs, self.sockets());
         }
         let primary = self.primary();
-        if primary.as_ref().is_some_and(|it| lineage(&it.sockets) != self.lineage) {
+        if primary.as_ref().is_some_and(|it| lineage(&it.sockets) != self.link.lineage) {
             return Err("the primary region has changed, or was backtracked".into());
         }
         // A primary publishes its versions before it starts.
-        if let Some((_, sockets)) = State::last(&self.writers) {
+        if let Some((_, sockets)) = State::last(&self.link.writers) {
             sort_versions::check_replica(&self.sockets(), sockets, cluster)?;
         }
         // Without a primary there is no WAL to receive.
-        if is_paused || primary.as_ref().is_none_or(|it| streaming == Some(it.epoch)) {
+        if primary.as_ref().is_none_or(|it| streaming == Some(it.epoch)) {
             self.streamed = now;
         }
+        self.check_freshness(primary.is_some())?;
+        self.is_comparison_due |= primary.is_none() || followed != epoch;
         let Some(primary) = primary.filter(|primary| primary.epoch == epoch) else { return Ok(()) };
         if followed != epoch {
             tracing::info!(epoch, "following a new primary");
             self.replica.follow(primary).map_err(|error| error.to_string())?;
+        }
+        if std::mem::take(&mut self.is_comparison_due) {
             self.compare_settings();
-        } else if !is_paused {
-            self.compared = now;
-        } else if now.since(self.compared) > WAL_TIMEOUT {
-            // PostgreSQL pauses by itself when a restarted primary has higher limits.
-            self.compare_settings();
+        }
+        Ok(())
+    }
+
+    /// Publishes whether the server may get new clients. Fails if it must stop.
+    fn check_freshness(&mut self, has_primary: bool) -> Result<(), String> {
+        let now = self.clock.now();
+        let report = self.replica.primary_report();
+        if report.is_awaited && self.lacks_wal() {
+            return Err("it does not follow the primary, whose commits wait for it".into());
+        }
+        if report.failure.is_none() || !has_primary {
+            self.configured = now;
+        }
+        let mut warning = report.warning;
+        let was_stale = matches!(self.notice, Some(ServerNotice::Stale(_)));
+        let cause = if !has_primary && self.link.is_remote {
+            // A region that is cut off keeps serving reads.
+            None
+        } else if !has_primary || (was_stale && self.streaming.is_none()) {
+            return Ok(());
+        } else if now.since(self.streamed) > STALE_AFTER && self.replica.is_paused() {
+            Some("its replay is paused, by a client or by a higher limit on the primary".into())
+        } else if now.since(self.streamed) > STALE_AFTER {
+            Some(self.link.relay.refusal().unwrap_or_else(|| "it receives no WAL".into()))
+        } else if let Some(limit) = report.exceeded_lag {
+            Some(format!("its lag exceeds quorate.max_replica_lag ({limit:?})"))
+        } else {
+            let failure = report.failure.filter(|_| now.since(self.configured) > RELOAD_TIMEOUT);
+            let mut cause =
+                failure.map(|cause| format!("it cannot read the primary's configuration: {cause}"));
+            // Such a primary could not take the replica's clients.
+            warning = cause.take_if(|_| report.is_primary_full).or(warning);
+            cause
+        };
+        let notice = cause.map(ServerNotice::Stale).or(warning.map(ServerNotice::Warning));
+        if notice != self.notice {
+            notice.iter().for_each(|notice| tracing::warn!(%notice, "the replica has a problem"));
+            // Without its notice, a stale server would keep getting clients.
+            ServerNotice::publish(notice.as_ref(), &self.sockets())
+                .map_err(|error| format!("cannot publish its state: {error}"))?;
+            self.notice = notice;
         }
         Ok(())
     }
 
     /// Returns the primary, if it accepts connections.
     fn primary(&self) -> Option<Upstream> {
-        let (State { epoch, is_open }, sockets) = State::last(&self.writers)?;
+        let (State { epoch, is_open }, sockets) = State::last(&self.link.writers)?;
         (is_open && !pause::is_paused(sockets))
             .then(|| Upstream { sockets: sockets.clone(), epoch })
     }
 
     pub(super) fn is_primary_paused(&self) -> bool {
-        State::last(&self.writers).is_some_and(|(_, sockets)| pause::is_paused(sockets))
+        State::last(&self.link.writers).is_some_and(|(_, sockets)| pause::is_paused(sockets))
     }
 
     fn compare_settings(&mut self) {
@@ -209,19 +274,23 @@ impl ReplicaServer {
             let (clock, deadline) = (self.clock, self.clock.now().after(WRITER_TIMEOUT));
             self.has_same_settings = self.replica.is_configured_alike(&|| clock.now() > deadline);
         }
-        self.compared = self.clock.now();
     }
 
-    /// Returns whether it has stopped receiving WAL. A client's query may be blocking replay.
+    /// Returns whether it has stopped following. A client's query may be blocking replay.
     pub(super) fn lacks_wal(&self) -> bool {
         self.clock.now().since(self.streamed) > WAL_TIMEOUT
+    }
+
+    /// Returns whether it has not followed for so long that it must make way for its replacement.
+    pub(super) fn is_stuck(&self) -> bool {
+        self.clock.now().since(self.streamed) > STUCK_AFTER
     }
 
     /// Returns why the server should be replaced, if so. It can keep serving until then.
     pub(super) fn outdated(&self, limits: ReplicaLimits) -> Option<&'static str> {
         let overlay = self.mounting.files().pages();
         let reasons = [
-            (self.lacks_wal(), "it receives no WAL from the primary"),
+            (self.lacks_wal(), "it does not follow the primary"),
             (!self.has_same_settings, "the primary has different settings"),
             (self.replica.needs_restart(), "its size has changed"),
             (self.source().age() > limits.snapshot_age, "its snapshot is too old"),

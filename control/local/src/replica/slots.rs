@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quorate_postgres::internal::wal_relay::RelayGroup;
 use quorate_postgres::{PostgresError, Programs, explain};
 use quorate_runtime::clock::{Clock, Timestamp};
 
@@ -21,6 +22,7 @@ const IDLE_MAX: Duration = Duration::from_secs(1);
 pub(super) struct Slots {
     /// The cluster directory.
     cluster: PathBuf,
+    pub(super) relays: RelayGroup,
     clock: Clock,
     /// The server that receives new connections, and since when.
     current: Option<(ReplicaServer, Timestamp)>,
@@ -36,7 +38,8 @@ pub(super) struct Slots {
 impl Slots {
     pub(super) fn new(cluster: PathBuf) -> Self {
         let (clock, delay, due) = (Clock::start(), RestartDelay::default(), Timestamp::default());
-        Self { cluster, clock, current: None, draining: None, outdated: None, delay, due }
+        let relays = RelayGroup::default();
+        Self { cluster, relays, clock, current: None, draining: None, outdated: None, delay, due }
     }
 
     /// Keeps both servers following the primary, and stops those that are lost or drained. If
@@ -55,6 +58,12 @@ impl Slots {
                     (self.current, self.outdated, self.due) = (None, None, now.after(delay));
                 }
             }
+        }
+        if self.draining.is_some()
+            && self.current.take_if(|(server, _)| server.is_stuck()).is_some()
+        {
+            tracing::warn!("stopping a server that does not follow, to free its slot");
+            self.outdated = None;
         }
         if self.draining.is_none()
             && let Some((mut server, _)) =

@@ -162,7 +162,8 @@ impl FailedProcess {
 
     fn delay(&self) -> Duration {
         if self.is_disk_lost {
-            return Duration::ZERO;
+            // Without a quorum it is not replaced, but tried again.
+            return if self.restarts > 1 { DELAY_MAX_WITHOUT_QUORUM } else { Duration::ZERO };
         }
         DELAY_MIN.saturating_mul(1 << self.restarts.min(16)).min(DELAY_MAX)
     }

@@ -10,10 +10,11 @@ use quorate_backup::archiver::{Archiver, LiveVolume};
 use quorate_backup::internal::{Assurance, KnownRepository};
 use quorate_backup::settings::ArchivePolicy;
 use quorate_backup::status::ArchiveStatus;
+use quorate_cluster::restore::RESTORE_POINTS_FILE;
 use quorate_core::lsn::Lsn;
 use quorate_fs::mounting::Mounting;
 use quorate_postgres::ServerPaths;
-use quorate_postgres::internal::activity;
+use quorate_postgres::internal::{activity, load_last_seen};
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::tls::Access;
 use quorate_wire::config::VolumeId;
@@ -32,6 +33,8 @@ pub(super) struct Archiving<'a> {
     waiting: Option<(ArchivePolicy, Access, SocketAddr)>,
     /// The recovery point and its time, unless the change log is incomplete from there on.
     start: Option<(Lsn, i64)>,
+    /// The latest time that the previous writer's clock may have shown.
+    previous_clock: i64,
     archiver: Option<Archiver>,
     sockets: &'a Path,
     published: (Clock, Option<(ArchiveStatus, Assurance)>),
@@ -49,18 +52,19 @@ impl<'a> Archiving<'a> {
         start: Option<(Lsn, i64)>,
         volume: VolumeId,
         places: &'a ServerPaths,
-        rollback: Option<Rollback>,
+        cluster: &Path,
     ) -> Self {
         Self {
             waiting: setup,
             start,
+            previous_clock: load_last_seen(&cluster.join(RESTORE_POINTS_FILE)).unwrap_or_default(),
             archiver: None,
             sockets: &places.sockets,
             published: (Clock::start(), None),
             // A clone and another region have the files of this volume too.
             identity: places.files.join(format!("backup-{volume}")),
             known: None,
-            rollback,
+            rollback: Rollback::load(cluster),
         }
     }
 
@@ -91,7 +95,7 @@ impl<'a> Archiving<'a> {
                 access,
                 listen,
             };
-            let started = Archiver::resume(policy, live, known.clone());
+            let started = Archiver::resume(policy, live, known.clone(), self.previous_clock);
             self.archiver = started
                 .inspect_err(|error| tracing::error!(%error, "cannot start the archiver"))
                 .ok();

@@ -18,6 +18,7 @@ use quorate_cluster::{Result, archive, clones, database_settings};
 use quorate_fs::copying::{CloneError, Copying};
 use quorate_fs::files::{Files, FilesError, Reads, Syncs};
 use quorate_fs::fuse::{KernelCache, Users};
+use quorate_fs::internal::Reclaimer;
 use quorate_fs::layout::{Origin, SUPERBLOCK};
 use quorate_fs::mounting::{self, MountError, MountOptions, Mounting, WritableVolume};
 use quorate_fs::pages::MountedVolume;
@@ -44,7 +45,6 @@ use super::archiving::Archiving;
 use super::operations::Operations;
 use super::primary::Primary;
 use super::regions::{self, Change, RegionSetup, Regions};
-use super::rollback::Rollback;
 use super::{WriterOptions, log_opened, return_to_standby};
 use crate::caches::MountCaches;
 use crate::clone::CopyMonitor;
@@ -170,12 +170,12 @@ fn mount_volume(
     restore: Option<&Restore>,
     options: &MountOptions,
 ) -> std::result::Result<Mounting, MountError> {
-    let origin = restore.map(|restore| &restore.origin).or(origin);
-    let pages = Copying::open(volume, origin, |origin| match restore {
+    let first = restore.map(|restore| &restore.origin).or(origin);
+    let pages = Copying::open(volume, first, |origin| match restore {
         Some(Restore { snapshot, .. }) => {
             Ok((Source::archived(origin.clone(), Arc::clone(snapshot) as _), snapshot.end()))
         }
-        None => Source::connect(origin),
+        None => Source::resume(origin, first),
     })?;
     Mounting::copying(pages, options)
 }
@@ -263,6 +263,14 @@ fn serve_epoch(
     let reported = report.clone();
     let probe = regions.contest_probe();
     thread::spawn(move || supervise_shutdown(&files, &watched, reported.as_ref(), probe));
+    let published = sockets.clone();
+    let archived = move |since| {
+        let status = ArchiveStatus::load(&published).filter(|it| it.problem.is_none())?;
+        let has_gap = status.gap.is_some_and(|(_, end)| end >= since);
+        Some(if has_gap { status.newest } else { status.oldest }?.1..=status.newest?.1)
+    };
+    let (files, window) = (Arc::downgrade(mounting.files()), config.backtrack_window);
+    Reclaimer { files, window, archived }.start();
     let places = ServerPaths {
         files: mounting.at().to_path_buf(),
         sockets,
@@ -287,7 +295,7 @@ fn serve_epoch(
     let start = (start, reached.map_or(opened_at, |(time, _)| time));
     let setup = policy.clone().map(|policy| (policy, config.access(), listen));
     let start = (!is_copy && !is_rewound).then_some(start);
-    let mut archiving = Archiving::new(setup, start, id, &places, Rollback::load(&cluster));
+    let mut archiving = Archiving::new(setup, start, id, &places, &cluster);
     // The writers of a local cluster see each other's state files.
     let needs_lease = file.is_none() || ClusterDir::new(&cluster).is_machine();
     // Without an endpoint, the server is reached only through its socket.
@@ -343,7 +351,7 @@ fn serve_epoch(
             return Ok(regions::step_down(&regions, &offer, &files, policy.as_ref(), stop));
         }
         Some(Change::HandOver(to)) if mounting.failed().is_none() => {
-            if let Err(error) = primary.map_or(Ok(()), Primary::stop) {
+            if let Some(Err(error)) = primary.map(|primary| primary.stop(&|| false)) {
                 tracing::warn!(%error, "the next start of PostgreSQL is a crash recovery");
             }
             let ending = regions::hand_over(&regions, to, || mounting.end());
@@ -378,24 +386,27 @@ fn serve_epoch(
         let _ = mounting.end();
         return Ok(Ending::Stopped);
     }
-    let stopped = primary.map_or(Ok(()), Primary::stop);
+    let is_final = || report.as_ref().is_some_and(ShutdownReport::is_final);
+    let stopped = primary.map_or(Ok(None), |primary| primary.stop(&is_final));
     let synced = mounting.end();
     let waits = || report.as_ref().is_some_and(ShutdownReport::awaits_archive);
-    let mut unarchived = None;
+    let mut lacks = Vec::from_iter(stopped.iter().flatten().cloned());
     if synced.is_ok() && waits() {
-        unarchived = archiving.drain(&waits);
+        lacks.extend(archiving.drain(&waits).map(|lack| format!("its backup {lack}")));
     } else {
         archiving.finish();
     }
-    let outcome: Result<()> = stopped.map_err(Into::into).and_then(|()| {
+    let outcome: Result<()> = stopped.map_err(Into::into).and_then(|_| {
         synced.map_err(|error| files.failed().map_or_else(|| error.into(), Into::into))
     });
     let outcome = outcome.map_err(|error| match regions.awaited() {
         Some(name) => format!("region `{name}` has a bound on loss, and is not streaming").into(),
         None => error,
     });
-    match (report, &outcome, unarchived) {
-        (Some(report), Ok(()), Some(reason)) => report.finish_unarchived(&reason),
+    match (report, &outcome) {
+        (Some(report), Ok(())) if !lacks.is_empty() => {
+            report.finish_unarchived(&lacks.join(", and "))
+        }
         (Some(report), ..) => {
             report.finish(outcome.as_ref().err().map(ToString::to_string).as_deref())
         }

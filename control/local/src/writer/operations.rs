@@ -119,9 +119,9 @@ impl Context {
             },
             Request::ImportStatus => answer(Ok(())),
             Request::CheckpointSource => answer(importer::checkpoint_source(self)),
+            Request::PrepareFinish => self.reply(stream, importer.prepare_finish(self, &notify)),
             Request::FinishImport { last_checkpoint } => {
-                importer.allow_finish(last_checkpoint);
-                answer(Ok(()));
+                answer(importer.allow_finish(last_checkpoint))
             }
             Request::HoldImport => {
                 importer.forbid_finish();

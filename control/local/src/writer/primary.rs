@@ -11,7 +11,8 @@ use quorate_fs::files::Files;
 use quorate_fs::mounting::WritableVolume;
 use quorate_fs::pages::Pages;
 use quorate_postgres::instance::Caches;
-use quorate_postgres::internal::postmaster;
+use quorate_postgres::internal::delivery::{self, Delivery};
+use quorate_postgres::internal::{postmaster, recovery_budget};
 use quorate_postgres::pause::Pauser;
 use quorate_postgres::settings::{self, SettingReset};
 use quorate_postgres::state::is_importing;
@@ -157,11 +158,19 @@ impl<'a> Primary<'a> {
         is_over: &dyn Fn() -> bool,
     ) -> Result<(), PostgresError> {
         if self.operations.server().wants_stop() {
-            let stopped = self.server.take().map_or(Ok(()), |(server, _)| server.end());
+            let delivery = &|| self.operations.server().delivery();
+            let stopped =
+                match self.server.take().map(|(server, _)| server.end_delivering(delivery)) {
+                    None | Some(Ok(None)) => Ok(()),
+                    Some(Ok(Some(lack))) => {
+                        Err(format!("{lack}. Hint: let it catch up, or remove it"))
+                    }
+                    Some(Err(error)) => Err(error.to_string()),
+                };
             self.is_cleanly_paused = false;
             explain(&self.places.sockets, None);
             (self.due, self.delay) = (self.clock.now(), RestartDelay::default());
-            self.operations.server().report_stop(stopped.map_err(|error| error.to_string()));
+            self.operations.server().report_stop(stopped);
         }
         if let Some((server, _)) = &mut self.server
             && self.clock.now() >= self.access_due
@@ -185,7 +194,7 @@ impl<'a> Primary<'a> {
                 self.record_due = self.clock.now().after(RETRY_DELAY);
             }
         }
-        self.restart_if_locked_out();
+        self.check_server();
         self.pause_if_idle(files);
         if let Some((_, interval)) = self.trim.take_if(|(due, _)| self.clock.now() >= *due) {
             allocator::give_back_freed_memory();
@@ -250,11 +259,13 @@ impl<'a> Primary<'a> {
         Ok(())
     }
 
-    fn restart_if_locked_out(&mut self) {
+    /// Reports stuck consumers, and restarts a server that admits no session.
+    fn check_server(&mut self) {
         if self.clock.now() < self.lockout_due {
             return;
         }
         self.lockout_due = self.clock.now().after(LOCKOUT_INTERVAL);
+        self.server.iter().for_each(|(server, _)| delivery::check_consumers(server));
         if let Some(cause) =
             self.server.as_ref().and_then(|(server, _)| postmaster::lockout(server))
             && let Some((server, _)) = self.server.take()
@@ -271,10 +282,10 @@ impl<'a> Primary<'a> {
         if self.operations.is_busy() || is_importing(&self.places.sockets) {
             pauser.reset();
         } else if let Some((server, _)) = self.server.take_if(|_| pauser.try_pause()) {
-            let ended = server.end();
+            let ended = server.end_delivering(&|| Delivery::Complete);
             self.is_cleanly_paused = ended.is_ok();
             match ended {
-                Ok(()) => tracing::info!("PostgreSQL is paused"),
+                Ok(undelivered) => tracing::info!(undelivered, "PostgreSQL is paused"),
                 Err(error) => tracing::warn!(%error, "PostgreSQL is paused, and will recover"),
             }
             // It may never run for long enough to clear the backoff by its uptime.
@@ -306,6 +317,7 @@ impl<'a> Primary<'a> {
         let launch = launch.with_resume(self.is_cleanly_paused);
         let mut server = Server::launch(self.programs, self.places, files, &launch, is_over)?;
         server.scale(scaling);
+        recovery_budget::enforce(&mut server, self.programs);
         Ok(server)
     }
 
@@ -345,8 +357,10 @@ impl<'a> Primary<'a> {
     }
 
     /// Shuts the server down with a checkpoint. Fails if the shutdown had to be forced.
-    pub(super) fn stop(self) -> Result<(), PostgresError> {
+    /// While `is_final`, waits for the consumers of its WAL, and returns what they lack.
+    pub(super) fn stop(self, is_final: &dyn Fn() -> bool) -> Result<Option<String>, PostgresError> {
         drop(self.operations);
-        self.server.map_or(Ok(()), |(server, _)| server.end())
+        let delivery = &|| if is_final() { Delivery::Complete } else { Delivery::Brief };
+        self.server.map_or(Ok(None), |(server, _)| server.end_delivering(delivery))
     }
 }

@@ -5,6 +5,7 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 
+use quorate_postgres::internal::delivery::Delivery;
 use quorate_postgres::{PostgresError, SERVER_POLL};
 
 /// The state that the main thread shares with one operation at a time.
@@ -16,6 +17,7 @@ struct Shared {
     /// Whether no server may be started.
     is_held: bool,
     wants_stop: bool,
+    delivery: Delivery,
     is_running: bool,
     /// The result of the requested stop.
     stopped: Option<Result<(), String>>,
@@ -63,13 +65,15 @@ impl ServerControl {
         shared.is_running.then(|| Hold(self))
     }
 
-    /// Stops the server. Also returns why the shutdown was not clean, if so.
+    /// Stops the server. Also returns why the shutdown was not clean or complete, if so.
     pub(super) fn stop(
         &self,
+        delivery: Delivery,
         is_over: &dyn Fn() -> bool,
     ) -> Result<(Hold<'_>, Result<(), String>), PostgresError> {
         let mut shared = self.lock();
         (shared.is_held, shared.wants_stop, shared.stopped) = (true, true, None);
+        shared.delivery = delivery;
         drop(shared);
         let hold = Hold(self);
         Ok((hold, wait(is_over, || self.lock().stopped.take())?))
@@ -89,6 +93,10 @@ impl ServerControl {
     /// Returns whether the main thread is to stop the server, or to give up starting one.
     pub(super) fn wants_stop(&self) -> bool {
         self.lock().wants_stop
+    }
+
+    pub(super) fn delivery(&self) -> Delivery {
+        self.lock().delivery
     }
 
     pub(super) fn report_stop(&self, outcome: Result<(), String>) {

@@ -1,25 +1,22 @@
 //! Resident memory of storage nodes under sustained writes, compared with their budget.
 //!
 //! With one node down, the same pages are overwritten with large, tiny and medium writes. That node
-//! then catches up. Finally, new pages are written until the nodes apply backpressure.
+//! then catches up. Finally, a million new pages are written.
 
-use std::collections::VecDeque;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_cluster::cluster::{Cluster, ClusterError};
-use quorate_core::id::PageId;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::config_file;
 use quorate_server::config_file::NodeFile;
 use quorate_volume::cluster_file::ClusterFile;
-use quorate_volume::volume::{PageImage, Volume};
 use quorate_wire::payload::PAGE_BYTES_MAX;
 use serde::Serialize;
 
-use super::Load;
 use super::harness::{self, BenchError};
+use super::{Load, growth};
 use crate::process;
 
 /// Writes in flight.
@@ -31,8 +28,7 @@ const LENGTHS: [usize; 3] = [PAGE_BYTES_MAX, 16, 1024];
 /// The timeout for the restarted node to catch up.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// A write that takes this long is assumed to be blocked by the memory budget.
-const STALL: Duration = Duration::from_secs(5);
+const NEW_PAGES: u64 = 1 << 20;
 
 /// Options of the memory benchmark.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -56,9 +52,9 @@ pub struct Report {
     pub writes: u64,
     /// The peak at the end of the overwrite phase.
     pub flood_peak_mib: u64,
-    /// The highest record count of a node when writes blocked.
+    /// The highest record count of a node after the new pages.
     pub records: u64,
-    /// The peak when writes blocked.
+    /// The peak after the new pages.
     pub full_peak_mib: u64,
 }
 
@@ -86,37 +82,22 @@ pub fn run(options: &Options) -> Result<Report, BenchError> {
         writes += volume.drive(IN_FLIGHT, &vec![0; length], left)?.latencies.len() as u64;
     }
     cluster.check_alive()?;
-    let flood_peak_mib = peak_mib(options)?;
+    let flood_peak_mib = peak_mib(directory)?;
     for position in dead {
         cluster.restart(position)?;
     }
     cluster.wait_complete(volume.vdl(), CATCH_UP_TIMEOUT)?;
-    let records = fill(&cluster, &volume)?;
+    growth::fill(&volume, 0..NEW_PAGES)?;
+    let statuses = cluster.positions().flat_map(|position| cluster.status(position));
+    let records = statuses.map(|status| status.records).max().unwrap_or_default();
     cluster.check_alive()?;
-    let full_peak_mib = peak_mib(options)?;
+    let full_peak_mib = peak_mib(directory)?;
     Ok(Report { memory_mib: *memory_mib, writes, flood_peak_mib, records, full_peak_mib })
 }
 
-/// Writes new pages until writes block. Returns the highest record count of a full node.
-fn fill(cluster: &Cluster, volume: &Volume) -> Result<u64, BenchError> {
-    let (mut pending, mut page) = (VecDeque::new(), 0);
-    loop {
-        page += 1;
-        let image = PageImage { page: PageId::new(page), bytes: page.to_le_bytes().to_vec() };
-        pending.push_back(volume.write(vec![image])?);
-        if pending.len() >= IN_FLIGHT
-            && let Some(Err(error)) = pending.pop_front().map(|commit| commit.wait(STALL))
-        {
-            let statuses = cluster.positions().filter_map(|position| cluster.status(position).ok());
-            let full = statuses.filter(|status| status.memory.is_full());
-            return full.map(|status| status.records).max().ok_or(error.into());
-        }
-    }
-}
-
 /// Returns the highest peak resident set size of the running nodes.
-fn peak_mib(options: &Options) -> Result<u64, BenchError> {
-    let file = ClusterFile::load(&options.directory).map_err(ClusterError::from)?;
+pub(super) fn peak_mib(directory: &Path) -> Result<u64, BenchError> {
+    let file = ClusterFile::load(directory).map_err(ClusterError::from)?;
     let nodes = file.iter().flat_map(|file| &file.nodes);
     let peak = nodes.filter_map(|node| process::inspect(node.pid?)?.status().ok()?.vmhwm).max();
     let peak = peak.ok_or_else(|| io::Error::other("cannot read memory usage from /proc"))?;

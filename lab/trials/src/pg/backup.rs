@@ -5,7 +5,7 @@
 
 use std::path::Path;
 use std::time::Duration;
-use std::{fs, io, thread};
+use std::{fs, thread};
 
 use quorate_cluster::{archive, clones, database};
 use quorate_postgres::{Programs, chown};
@@ -14,6 +14,7 @@ use rustix::process::Signal;
 use serde::Serialize;
 
 use super::database::{CHECKSUMS, ClusterOptions, Database};
+use super::files::size;
 use super::sql::Host;
 use super::stock::Stock;
 use super::{Result, Site, stock_home};
@@ -211,13 +212,5 @@ fn wait_until_archived(cluster: &Database) -> Result {
 fn wait(what: &str, is_done: impl Fn() -> bool) -> Result {
     retry(TIMEOUT, || {
         is_done().then_some(()).ok_or_else(|| format!("{what} does not finish").into())
-    })
-}
-
-/// Returns the size of all files under `directory`.
-fn size(directory: &Path) -> io::Result<u64> {
-    fs::read_dir(directory)?.try_fold(0, |sum, entry| {
-        let (entry, own) = entry.and_then(|entry| Ok((entry.path(), entry.metadata()?)))?;
-        Ok(sum + if own.is_dir() { size(&entry)? } else { own.len() })
     })
 }

@@ -138,6 +138,11 @@ impl Database {
         Ok(())
     }
 
+    /// Shuts the cluster down, and keeps its files.
+    pub(super) fn stop(&mut self) {
+        self.supervisor.stop();
+    }
+
     /// Shuts the cluster down, and starts it again with `options`. Its endpoints change.
     pub(super) fn restart(&mut self, options: ClusterOptions) -> Result {
         self.restart_by(&mut options.command(&self.site))

@@ -6,17 +6,17 @@ use std::thread;
 use std::time::Duration;
 
 use quorate_cluster::Result;
-use quorate_cluster::poll::POLL_INTERVAL;
+use quorate_postgres::PostgresError;
 use quorate_postgres::import::{
-    ConnectionString, ImportDecision, ImportRecord, ReplayReport, SourceState, SourceWatch,
+    ConnectionString, ImportDecision, ImportRecord, ReplayReport, SourceState,
 };
-use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_postgres::internal::delivery::Delivery;
+use quorate_runtime::clock::Clock;
 
 use super::Context;
 use crate::import::{ImportPhase, ImportStatus, SourceStatus, StartRequest};
 
-/// How long one request allows the cut-over. No cut-over happens long after its client has gone.
-const FINISH_LEASE: Duration = Duration::from_secs(2);
+mod following;
 
 /// The time between two observations of the source while no client waits for the cut-over, and
 /// the pause after a failed step.
@@ -32,6 +32,8 @@ pub(super) struct Importer {
     is_cancelled: AtomicBool,
     /// It is locked until a decision to finish is durable.
     finish: Mutex<Option<Permission>>,
+    /// Held while the record is read, changed and written. It is locked before `finish`.
+    record: Mutex<()>,
     progress: Mutex<Progress>,
 }
 
@@ -45,6 +47,10 @@ struct Progress {
     replay: Option<ReplayReport>,
     /// Why the last step failed.
     problem: Option<String>,
+    /// Why the last comparison with the source failed.
+    unchecked: Option<String>,
+    /// Why the cut-over that a client waits for has failed.
+    refusal: Option<String>,
     /// Why the import was cancelled without a request.
     failure: Option<String>,
     /// What a cancelled import has left on the source.
@@ -53,6 +59,11 @@ struct Progress {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Returns the record of an import whose end is not decided.
+fn undecided(context: &Context) -> std::result::Result<Option<ImportRecord>, PostgresError> {
+    Ok(ImportRecord::load(&context.database)?.filter(|record| record.decision.is_none()))
 }
 
 /// Writes a checkpoint on the source. It only shortens the pause, and the source may be stopping.
@@ -79,26 +90,22 @@ impl Importer {
             .map_err(|cause| format!("the source's connection string is invalid: {cause}"))?;
         let is_same = |it: &ImportRecord| it.source.to_string() == source.to_string();
         if ImportRecord::load(database)?.is_some_and(|it| it.decision.is_none() && is_same(&it)) {
+            let _record = lock(&self.record);
+            if let Some(mut record) = undecided(context)? {
+                record.amend(database, source, request.skip_unlogged, is_over)?;
+            }
             return Ok(None);
         }
         let turn = context.take_turn()?;
         notify(&format!("checking {source}"));
         let record = ImportRecord::plan(database, *volume, source, request.skip_unlogged, is_over)?;
-        let (_hold, stopped) = server.stop(is_over)?;
+        let (_hold, stopped) = server.stop(Delivery::Brief, is_over)?;
         stopped?;
         self.is_cancelled.store(false, Ordering::SeqCst);
         (*lock(&self.progress), *lock(&self.finish)) = Default::default();
         record.begin(database)?;
         tracing::info!(source = %record.source, "import started");
         Ok(Some(turn))
-    }
-
-    pub(super) fn allow_finish(&self, last_checkpoint: Option<String>) {
-        *lock(&self.finish) = Some((Clock::start(), last_checkpoint));
-    }
-
-    pub(super) fn forbid_finish(&self) {
-        *lock(&self.finish) = None;
     }
 
     pub(super) fn cancel(&self, context: &Context) -> Result<()> {
@@ -110,7 +117,8 @@ impl Importer {
 
     pub(super) fn status(&self, Context { database, .. }: &Context) -> Result<ImportStatus> {
         let record = ImportRecord::load(database)?;
-        let Progress { copied, replay, problem, failure, leftover } = lock(&self.progress).clone();
+        let Progress { copied, replay, problem, unchecked, failure, leftover, .. } =
+            lock(&self.progress).clone();
         let describe = |phase, record: ImportRecord| ImportStatus {
             phase,
             source: Some(record.source.to_string()),
@@ -124,7 +132,9 @@ impl Importer {
                 return Ok(ImportStatus { problem: failure, notes, ..ImportStatus::default() });
             };
             let slot = &record.slot;
-            record.notes.push(format!("if you start the source again, drop its slot {slot}"));
+            if !record.is_logical() {
+                record.notes.push(format!("if you start the source again, drop its slot {slot}"));
+            }
             return Ok(describe(ImportPhase::Finished, record));
         };
         let phase = match record.decision {
@@ -137,6 +147,9 @@ impl Importer {
         let (copied_bytes, total_bytes) = copied.filter(|_| phase == ImportPhase::Copying).unzip();
         let replay = replay.filter(|_| phase == ImportPhase::Following);
         let replay = replay.as_ref();
+        let obstacles = record.obstacles().filter(|_| phase == ImportPhase::Following);
+        let paused = replay.filter(|report| report.is_paused).map(|_| PAUSED.into());
+        let is_running = self.is_source_running();
         Ok(ImportStatus {
             copied_bytes,
             total_bytes,
@@ -144,7 +157,7 @@ impl Importer {
             replayed_lsn: replay.map(|it| it.replayed.clone()),
             lag_bytes: replay.map(|it| it.lag_bytes),
             last_checkpoint: replay.and_then(|it| it.shutdown_checkpoint.clone()),
-            problem: problem.or_else(|| replay.filter(|it| it.is_paused).map(|_| PAUSED.into())),
+            problem: obstacles.or(problem).or(paused).or(unchecked.filter(|_| is_running)),
             ..describe(phase, record)
         })
     }
@@ -166,7 +179,7 @@ impl Importer {
 
     fn step(&self, context: &Context) -> Result<()> {
         let Context { database, server, .. } = context;
-        let Some(mut record) = ImportRecord::load(database)? else { return Ok(()) };
+        let Some(record) = ImportRecord::load(database)? else { return Ok(()) };
         let is_over = &|| context.is_over();
         let is_interrupted = &|| is_over() || self.is_cancelled.load(Ordering::SeqCst);
         match record.decision {
@@ -178,80 +191,53 @@ impl Importer {
                 return Ok(());
             }
             None if self.is_cancelled.load(Ordering::SeqCst) => {
-                return Ok(record.decide(database, ImportDecision::Cancel)?);
+                return self.decide_to_cancel(context);
+            }
+            None if record.may_have_closed_source() => {
+                return self.cut_over(context, is_interrupted);
             }
             None => {}
         }
         let started = server.started(is_interrupted)?;
         if record.is_copied(database)? {
             started?;
-            if let Some(_permission) = self.follow(context, &record, is_interrupted)? {
-                record.decide(database, ImportDecision::Finish)?;
-            }
-            return Ok(());
+            return self.follow(context, &record, is_interrupted);
         }
         let on_progress = |copied, total| lock(&self.progress).copied = Some((copied, total));
         let copy =
             || record.copy(database, is_interrupted, &on_progress).map_err(|it| it.to_string());
         match started.and_then(|()| copy()) {
             Ok(()) => {
-                let _hold = server.stop(is_over)?;
+                let _hold = server.stop(Delivery::Brief, is_over)?;
                 database.settle()?;
             }
             Err(_) if is_interrupted() => {}
             Err(failure) => {
                 tracing::warn!(%failure, "cancelling the import");
                 lock(&self.progress).failure = Some(failure);
-                record.decide(database, ImportDecision::Cancel)?;
+                self.decide_to_cancel(context)?;
             }
         }
         Ok(())
     }
 
-    /// Observes the source until the cut-over is both safe and allowed, or until `is_interrupted`.
-    /// In the first case it returns the locked permission.
-    fn follow(
-        &self,
-        context: &Context,
-        record: &ImportRecord,
-        is_interrupted: &dyn Fn() -> bool,
-    ) -> Result<Option<MutexGuard<'_, Option<Permission>>>> {
-        let mut watch = SourceWatch::new(&context.database, record)?;
-        while !is_interrupted() {
-            let polled = watch.poll(is_interrupted);
-            let mut progress = lock(&self.progress);
-            progress.problem = polled.as_ref().err().map(ToString::to_string);
-            progress.replay = polled.as_ref().ok().cloned();
-            drop(progress);
-            let finish = lock(&self.finish);
-            let allowed = finish.as_ref().filter(|(it, _)| it.now() < Timestamp::new(FINISH_LEASE));
-            let pause = if allowed.is_some() { POLL_INTERVAL } else { IDLE_POLL };
-            if let (Some((_, given)), Ok(report)) = (allowed, polled)
-                && report.is_complete(given.as_deref())
-            {
-                return Ok(Some(finish));
-            }
-            drop(finish);
-            thread::sleep(pause);
-        }
-        Ok(None)
+    fn decide_to_cancel(&self, context: &Context) -> Result<()> {
+        let _record = lock(&self.record);
+        let Some(mut record) = undecided(context)? else { return Ok(()) };
+        Ok(record.decide(&context.database, ImportDecision::Cancel)?)
     }
 
     fn roll_back(&self, context: &Context, record: &ImportRecord) -> Result<()> {
         let (Context { database, server, .. }, is_over) = (context, &|| context.is_over());
         // The standby is discarded or recovered, so its shutdown need not be clean.
-        let stopped = server.stop(is_over)?;
+        let stopped = server.stop(Delivery::Brief, is_over)?;
         database.settle()?;
         drop(stopped);
         if let Err(error) = record.drop_slot(database, is_over) {
             if is_over() {
                 return Ok(());
             }
-            lock(&self.progress).leftover = Some(format!(
-                "the source may still have a replication slot, which keeps its WAL from being \
-                 removed ({error}). Run `SELECT pg_drop_replication_slot('{}')` there",
-                record.slot
-            ));
+            lock(&self.progress).leftover = Some(record.leftovers(&error));
         }
         record.forget(database)?;
         tracing::info!("import cancelled");

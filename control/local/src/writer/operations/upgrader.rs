@@ -1,6 +1,7 @@
 //! The steps of an upgrade, and the stops and starts of the primary between them.
 
 use quorate_cluster::Result;
+use quorate_postgres::internal::delivery::Delivery;
 use quorate_postgres::upgrade::Upgrade;
 use quorate_runtime::clock::{Clock, Timestamp};
 
@@ -32,7 +33,7 @@ pub(super) fn run(
 
     notify(&format!("stopping PostgreSQL {from}"));
     let clock = Clock::start();
-    let (hold, stopped) = server.stop(is_over)?;
+    let (hold, stopped) = server.stop(upgrade.delivery(), is_over)?;
     let committed = stopped.and_then(|()| upgrade.run().map_err(|error| error.to_string()));
     drop(hold);
     let cause = match committed {
@@ -45,7 +46,7 @@ pub(super) fn run(
                 tracing::info!(from, to, "database upgraded");
                 return Ok(UpgradeOutcome { from, to, upgraded: true, downtime_ms, notes });
             };
-            let (_hold, _) = server.stop(is_over)?;
+            let (_hold, _) = server.stop(Delivery::Brief, is_over)?;
             if !upgrade.revert()? {
                 return Err(format!(
                     "the database was upgraded, but PostgreSQL {to} failed after it had written to \

@@ -7,13 +7,16 @@ use std::time::Duration;
 
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::regions::{PeerState, RegionMember};
-use quorate_core::id::RegionId;
+use quorate_core::id::{PageId, RegionId};
+use quorate_fs::internal::capacity_pages;
+use quorate_fs::layout::BLOCK_BYTES;
 use quorate_postgres::internal::replica_refusal;
 use quorate_postgres::internal::requirements::{Requirements, pause_after};
 use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_volume::client::Client;
 
-use super::Shared;
 use super::survey::{Question, Standing};
+use super::{RegionSetup, Shared};
 
 /// The replicas of the other regions restart this much later after a promotion.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -23,6 +26,8 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How much sooner a failed check is repeated. A region's replicas wait for it to start.
 const RETRY_FACTOR: u32 = 4;
+
+const WRITER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How a secondary region's active writer compares with what the database needs.
 #[derive(Debug, Default)]
@@ -111,10 +116,27 @@ impl Shared {
             let standing = self.ask(region, &question).ok().filter(Standing::is_answer);
             is_delivered &= standing.is_some();
             if let Some(standing) = standing {
-                self.with_link(region.id(), |link| link.incompatibility = standing.incompatibility);
+                let lack = standing.incompatibility.or_else(|| self.outgrows(standing.capacity?));
+                self.with_link(region.id(), |link| link.incompatibility = lack);
             }
         }
         is_delivered
+    }
+
+    /// Returns a warning if this volume has grown to near the smaller `capacity` of another region.
+    fn outgrows(&self, capacity: u64) -> Option<String> {
+        let RegionSetup { listen, opened, access, .. } = &self.setup;
+        if capacity >= capacity_pages(&opened.geometry) {
+            return None;
+        }
+        let writer = Client::connect_to_self(*listen, opened.epoch, access, WRITER_TIMEOUT).ok()?;
+        writer.welcome().geometry.has_page(PageId::new(capacity / 4 * 3)).then(|| {
+            format!(
+                "its volume holds at most {} MiB, and it stops following a larger database. Hint: \
+                 replace it with a new region of the default capacity",
+                (capacity * BLOCK_BYTES as u64) >> 20
+            )
+        })
     }
 
     /// Checks this secondary region against the needs that it has last known.

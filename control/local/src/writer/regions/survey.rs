@@ -11,6 +11,7 @@ use quorate_cluster::poll::retry;
 use quorate_cluster::regions::RegionMember;
 use quorate_core::global::{Point, Role};
 use quorate_core::id::RegionId;
+use quorate_fs::internal::capacity_pages;
 use quorate_postgres::internal::requirements::Requirements;
 use quorate_regions::RegionError;
 use quorate_regions::internal::ask;
@@ -49,6 +50,8 @@ pub(super) struct Standing {
     pub(super) is_bounded: bool,
     /// Why it does not meet the requirements.
     pub(super) incompatibility: Option<String>,
+    /// The number of pages to which its volume can grow.
+    pub(super) capacity: Option<u64>,
     pub(super) founding: Option<RegionFounding>,
     regions: Vec<RegionMember>,
 }
@@ -84,6 +87,7 @@ impl Shared {
             is_bounded: own
                 .is_some_and(|own| own.max_loss_seconds.is_some() && !own.is_catching_up),
             incompatibility: state.compatibility.lack.clone(),
+            capacity: Some(capacity_pages(&self.setup.opened.geometry)),
             founding,
             regions: state.list.regions.clone(),
         }

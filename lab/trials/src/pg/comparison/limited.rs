@@ -1,12 +1,7 @@
 //! The run in which the database is four times the memory of each side.
 
-use std::fs::{self, File};
-use std::io;
-use std::path::Path;
-
 use quorate_cluster::database;
 use quorate_postgres::memory::MemorySize;
-use rustix::fs::{Advice, fadvise};
 use rustix::process::{Signal, getpid, kill_process};
 
 use super::systems::{NO_STOCK, Systems};
@@ -16,6 +11,7 @@ use super::{Comparison, Run, Unit, Workload};
 use crate::pg::Result;
 use crate::pg::cgroup::{MemoryLimit, OwnCgroup};
 use crate::pg::database::{ClusterOptions, Database};
+use crate::pg::files::evict;
 use crate::pg::sql::Host;
 use crate::process;
 
@@ -121,23 +117,6 @@ fn restart_writer(cluster: &Database) -> Result {
     kill_process(old, Signal::TERM)?;
     let is_replaced = || cluster.primary_process().is_ok_and(|new| new != old);
     wait_for(is_replaced, "the writer did not restart within its memory limit")
-}
-
-/// Removes the files in `directory` from the page cache, where another cgroup is charged for them.
-fn evict(directory: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(directory)? {
-        let entry = entry?;
-        let kind = entry.file_type()?;
-        if kind.is_dir() {
-            evict(&entry.path())?;
-        } else if kind.is_file() {
-            let file = File::open(entry.path())?;
-            // Dirty pages would stay.
-            file.sync_data()?;
-            fadvise(&file, 0, None, Advice::DontNeed)?;
-        }
-    }
-    Ok(())
 }
 
 fn require_within(limit: &MemoryLimit<'_>, host: &Host) -> Result {

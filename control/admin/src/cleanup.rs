@@ -1,0 +1,169 @@
+//! Removes the data of replaced storage nodes.
+//!
+//! The protocol never reads a replaced node again. Its files matter only as a last resort, so they
+//! go once a scrub has found six intact copies of every group.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use quorate_cluster::Result;
+use quorate_cluster::locate::{ClusterDir, Target};
+use quorate_runtime::env::real::LOCK_NAME;
+use quorate_volume::cluster_file::ClusterFile;
+use quorate_volume::status;
+use quorate_wire::wire::members::VolumeMembers;
+use serde::{Deserialize, Serialize};
+
+use crate::disk_use::disk_bytes;
+use crate::scrub;
+
+const CONFIG_FILE: &str = "node.toml";
+
+/// The name of that file from the start of the removal: the node must never start without its data.
+const REMOVED_FILE: &str = "node.toml.removed";
+
+/// How the names of a node's data begin. Its directory stays, so that its name is not reused.
+const DATA_PREFIXES: [&str; 5] = ["segment.", "store.", "pages.redb", "damaged-", "group-"];
+
+const COPIES: usize = 6;
+
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A replaced node that has data on this machine.
+#[derive(Debug, Serialize)]
+#[non_exhaustive]
+pub struct ReplacedNode {
+    /// Its name.
+    pub node: String,
+    /// The disk space of its data.
+    pub bytes: u64,
+    #[serde(skip)]
+    identity: Identity,
+}
+
+/// The keys of a node's configuration that identify its disk.
+#[derive(Debug, Deserialize)]
+struct Identity {
+    volume: String,
+    position: usize,
+    #[serde(default)]
+    incarnation: u32,
+}
+
+/// Lists the replaced nodes that have data in `dir`, by name.
+///
+/// # Errors
+/// The cluster is not running, or its directory cannot be read.
+pub fn find(dir: &ClusterDir) -> Result<Vec<ReplacedNode>> {
+    let file = dir.running()?;
+    let replaced = |entry: fs::DirEntry| {
+        let (node, home) = (entry.file_name().into_string().ok()?, entry.path());
+        let read = |name| fs::read_to_string(home.join(name)).ok();
+        let identity: Identity =
+            toml::from_str(&read(CONFIG_FILE).or_else(|| read(REMOVED_FILE))?).ok()?;
+        let data = data(&home).ok().filter(|data| !data.is_empty())?;
+        let size = |it: &PathBuf| disk_bytes(it) + it.metadata().map_or(0, |found| found.len());
+        let found = ReplacedNode { node, bytes: data.iter().map(size).sum(), identity };
+        (found.identity.volume == file.volume && !found.is_listed(&file)).then_some(found)
+    };
+    let mut nodes: Vec<_> = fs::read_dir(&dir.directory)?.flatten().filter_map(replaced).collect();
+    nodes.sort_by(|one, other| one.node.cmp(&other.node));
+    Ok(nodes)
+}
+
+/// Scrubs the cluster, and then removes the data of the `nodes` that [`find`] has returned.
+///
+/// # Errors
+/// A group lacks an intact copy, a node is still in use, or a file cannot be removed.
+pub fn remove(dir: &ClusterDir, nodes: &[ReplacedNode]) -> Result<()> {
+    check_redundancy(dir, nodes).map_err(|cause| {
+        let status = dir.command("status");
+        format!("nothing was removed: {cause}. Hint: retry when `{status}` shows no problem")
+    })?;
+    for ReplacedNode { node, .. } in nodes {
+        erase(&dir.directory.join(node))
+            .map_err(|error| format!("cannot remove the data of {node}: {error}"))?;
+    }
+    Ok(())
+}
+
+impl ReplacedNode {
+    fn is_disk(&self, position: usize, incarnation: u32) -> bool {
+        (self.identity.position, self.identity.incarnation) == (position, incarnation)
+    }
+
+    /// A renamed directory, or a link to one, still has the disk of a listed node.
+    fn is_listed(&self, file: &ClusterFile) -> bool {
+        crate::members::positions(file).any(|(position, node)| {
+            node.name == self.node || self.is_disk(position.index(), node.incarnation)
+        })
+    }
+}
+
+fn check_redundancy(dir: &ClusterDir, nodes: &[ReplacedNode]) -> Result<()> {
+    let before = dir.connect()?.members()?;
+    check_members(&before, nodes)?;
+    for report in scrub::run(&Target::new(dir.clone(), None))? {
+        if let Some(problem) = report.problem {
+            return Err(format!("{} was not scrubbed: {problem}", report.node).into());
+        } else if report.damaged > 0 || report.is_unsound {
+            return Err(format!("{} has damaged data", report.node).into());
+        }
+    }
+    let file = dir.running()?;
+    for group in &before.groups {
+        for member in &group.members {
+            let (address, position) =
+                (member.address.ok_or("a member has moved")?, member.position);
+            let found =
+                status::ask(address, &file.access(), group.group, position, RESPONSE_TIMEOUT)?;
+            if found.impaired || found.scl.lsn() < group.pgcl {
+                return Err(format!("member {position} is still catching up").into());
+            }
+        }
+    }
+    if nodes.iter().any(|node| node.is_listed(&file)) {
+        return Err("a node has just been added".into());
+    }
+    check_members(&dir.connect()?.members()?, nodes)
+}
+
+fn check_members(volume: &VolumeMembers, nodes: &[ReplacedNode]) -> Result<()> {
+    for group in &volume.groups {
+        if !group.is_settled || group.members.len() != COPIES {
+            return Err("a replacement is in progress".into());
+        }
+        for member in &group.members {
+            let (position, incarnation) = (member.position, member.incarnation.get());
+            if let Some(used) = nodes.iter().find(|it| it.is_disk(position.index(), incarnation)) {
+                return Err(format!("{} is still a member", used.node).into());
+            } else if !member.is_up {
+                return Err(format!("member {position} is down").into());
+            }
+        }
+    }
+    Ok(())
+}
+
+fn data(home: &Path) -> io::Result<Vec<PathBuf>> {
+    let is_data = |name: &str| DATA_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+    let entries = fs::read_dir(home)?.flatten();
+    Ok(entries
+        .filter(|it| is_data(&it.file_name().to_string_lossy()))
+        .map(|it| it.path())
+        .collect())
+}
+
+fn erase(home: &Path) -> io::Result<()> {
+    let lock = File::options().append(true).create(true).open(home.join(LOCK_NAME))?;
+    lock.try_lock().map_err(|_| io::Error::other("a process is using its directory"))?;
+    if home.join(CONFIG_FILE).exists() {
+        fs::rename(home.join(CONFIG_FILE), home.join(REMOVED_FILE))?;
+        File::open(home)?.sync_all()?;
+    }
+    let remove =
+        |it: &PathBuf| if it.is_dir() { fs::remove_dir_all(it) } else { fs::remove_file(it) };
+    data(home)?.iter().try_for_each(remove)
+}

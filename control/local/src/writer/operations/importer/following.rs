@@ -1,0 +1,228 @@
+//! An import whose copy follows the source: it repeats the checks, and cuts over when asked to.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use std::{io, thread};
+
+use quorate_cluster::Result;
+use quorate_cluster::poll::{POLL_INTERVAL, poll_until};
+use quorate_postgres::import::{ImportDecision, ImportRecord, SourceState, SourceWatch};
+use quorate_postgres::internal::CutoverHost;
+use quorate_postgres::{PostgresError, doing};
+use quorate_runtime::clock::{Clock, Timestamp};
+
+use super::{Context, IDLE_POLL, Importer, Permission, lock, undecided};
+
+/// How long one request allows the cut-over. No cut-over happens long after its client has gone.
+const FINISH_LEASE: Duration = Duration::from_secs(2);
+
+/// While no client waits for the cut-over, comparisons take this fraction of the time.
+const IDLE_CHECK_DIVISOR: u32 = 20;
+
+/// The longest pause between two of them even so.
+const IDLE_CHECK_MAX: Duration = Duration::from_secs(300);
+
+/// How long a comparison may take. The source may have vanished in the middle of it.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(600);
+
+type Outcome = std::result::Result<(), PostgresError>;
+
+fn valid(permission: &Option<Permission>) -> Option<&Permission> {
+    permission.as_ref().filter(|(since, _)| since.now() < Timestamp::new(FINISH_LEASE))
+}
+
+fn refuse(obstacles: Option<String>) -> Outcome {
+    obstacles.map_or(Ok(()), |cause| Err(doing("cannot cut over")(io::Error::other(cause))))
+}
+
+/// An import whose record is locked.
+struct Locked<'a> {
+    importer: &'a Importer,
+    context: &'a Context,
+    is_over: &'a dyn Fn() -> bool,
+}
+
+impl Locked<'_> {
+    /// Compares the source with its copy, if there is one. Returns the obstacles.
+    fn compare(&self) -> std::result::Result<Option<String>, PostgresError> {
+        let database = &self.context.database;
+        let Some(mut record) = undecided(self.context)? else { return Ok(None) };
+        if record.is_copied(database)? && !record.may_have_closed_source() {
+            let clock = Clock::start();
+            let is_over = || (self.is_over)() || clock.now() > Timestamp::new(CHECK_TIMEOUT);
+            let compared = record.compare_again(database, &is_over);
+            let failure = compared.as_ref().err().filter(|_| !(self.is_over)());
+            lock(&self.importer.progress).unchecked = failure.map(ToString::to_string);
+            compared?;
+        }
+        Ok(record.obstacles())
+    }
+}
+
+impl CutoverHost for Locked<'_> {
+    fn check(&self) -> Outcome {
+        refuse(self.compare()?)
+    }
+
+    fn decide(&self) -> Outcome {
+        let permission = lock(&self.importer.finish);
+        let record = undecided(self.context)?.filter(|_| valid(&permission).is_some());
+        record.ok_or(PostgresError::Ended)?.decide(&self.context.database, ImportDecision::Finish)
+    }
+}
+
+impl Importer {
+    /// Fails if the source has changed in a way that prevents the cut-over. Returns whether the
+    /// user has to stop it.
+    pub(in crate::writer::operations) fn prepare_finish(
+        &self,
+        context: &Context,
+        notify: &dyn Fn(&str),
+    ) -> Result<bool> {
+        let Some(record) = undecided(context)? else { return Ok(true) };
+        notify("comparing the source with its copy");
+        let _record = lock(&self.record);
+        lock(&self.progress).refusal = None;
+        let is_over = &|| context.is_over() || self.is_cancelled.load(Ordering::SeqCst);
+        match (Locked { importer: self, context, is_over }).compare() {
+            Ok(obstacles) => refuse(obstacles)?,
+            Err(error) if self.is_source_running() => return Err(error.into()),
+            Err(error) => notify(&format!("the previous comparison stands: {error}")),
+        }
+        if record.is_logical() {
+            notify("the source's clients are disconnected as soon as the copy has caught up");
+        }
+        Ok(!record.is_logical())
+    }
+
+    /// Allows the cut-over for a moment, unless it has failed since [`Self::prepare_finish`].
+    pub(in crate::writer::operations) fn allow_finish(
+        &self,
+        last_checkpoint: Option<String>,
+    ) -> Result<()> {
+        let mut permission = lock(&self.finish);
+        if let Some(refusal) = &lock(&self.progress).refusal {
+            return Err(format!("{refusal}\nThe import continues").into());
+        }
+        *permission = Some((Clock::start(), last_checkpoint));
+        Ok(())
+    }
+
+    pub(in crate::writer::operations) fn forbid_finish(&self) {
+        *lock(&self.finish) = None;
+    }
+
+    pub(super) fn is_source_running(&self) -> bool {
+        let state = lock(&self.progress).replay.as_ref().map(|report| report.source);
+        matches!(state, Some(SourceState::Streaming | SourceState::Running))
+    }
+
+    fn is_allowed(&self) -> bool {
+        valid(&lock(&self.finish)).is_some()
+    }
+
+    /// Makes the waiting client fail.
+    fn report_refusal(&self, cause: String) {
+        let mut permission = lock(&self.finish);
+        if valid(&permission.take()).is_some() {
+            lock(&self.progress).refusal = Some(cause);
+        }
+    }
+
+    /// Observes the source until the cut-over is both safe and allowed, and then decides it.
+    pub(super) fn follow(
+        &self,
+        context: &Context,
+        record: &ImportRecord,
+        is_interrupted: &(dyn Fn() -> bool + Sync),
+    ) -> Result<()> {
+        if record.is_logical() {
+            // The start reports which passwords the copy lacks. The status shows a failure.
+            let _record = lock(&self.record);
+            let _ = Locked { importer: self, context, is_over: is_interrupted }.compare();
+        }
+        let mut watch = SourceWatch::new(&context.database, record)?;
+        while self.observe(context, record, &mut watch, is_interrupted) {
+            if record.is_logical() {
+                drop(watch);
+                let outcome = self.cut_over(context, &|| is_interrupted() || !self.is_allowed());
+                if let Err(error) = outcome
+                    && !is_interrupted()
+                    && self.is_allowed()
+                {
+                    tracing::warn!(%error, "the cut-over has failed");
+                    self.report_refusal(error.to_string());
+                }
+                return Ok(());
+            }
+            // A comparison that a client has begun may take so long that the source runs again.
+            let Ok(_record) = self.record.try_lock() else { continue };
+            let Some(current) = undecided(context)? else { break };
+            if let Err(error) = refuse(current.final_obstacles(&context.database)) {
+                self.report_refusal(format!("{error}\nStart the source again"));
+                continue;
+            }
+            match (Locked { importer: self, context, is_over: is_interrupted }).decide() {
+                Err(PostgresError::Ended) => {}
+                decided => return Ok(decided?),
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns true once the cut-over is allowed, and a physical copy is complete.
+    fn observe(
+        &self,
+        context: &Context,
+        record: &ImportRecord,
+        watch: &mut SourceWatch<'_>,
+        is_interrupted: &(dyn Fn() -> bool + Sync),
+    ) -> bool {
+        let is_due = AtomicBool::new(false);
+        let is_over = &|| is_interrupted() || is_due.load(Ordering::SeqCst);
+        thread::scope(|scope| {
+            scope.spawn(|| self.keep_comparing(context, is_over));
+            while !is_interrupted() {
+                let polled = watch.poll(is_interrupted);
+                let mut progress = lock(&self.progress);
+                progress.problem = polled.as_ref().err().map(ToString::to_string);
+                progress.replay = polled.as_ref().ok().cloned();
+                drop(progress);
+                let allowed = valid(&lock(&self.finish)).cloned();
+                if let Some((_, given)) = &allowed
+                    && (record.is_logical()
+                        || polled.is_ok_and(|report| report.is_complete(given.as_deref())))
+                {
+                    is_due.store(true, Ordering::SeqCst);
+                    return true;
+                }
+                thread::sleep(if allowed.is_some() { POLL_INTERVAL } else { IDLE_POLL });
+            }
+            false
+        })
+    }
+
+    fn keep_comparing(&self, context: &Context, is_over: &dyn Fn() -> bool) {
+        while !is_over() {
+            let record = lock(&self.record);
+            let clock = Clock::start();
+            // The status shows a failure.
+            let obstacles = Locked { importer: self, context, is_over }.compare().ok().flatten();
+            if let Err(error) = refuse(obstacles) {
+                self.report_refusal(error.to_string());
+            }
+            drop(record);
+            let pause = clock.now().since(Timestamp::default()) * IDLE_CHECK_DIVISOR;
+            poll_until(IDLE_POLL, is_over);
+            poll_until(pause.min(IDLE_CHECK_MAX), || is_over() || self.is_allowed());
+        }
+    }
+
+    /// Cuts a logical import over, or reopens its source after an attempt that has failed.
+    pub(super) fn cut_over(&self, context: &Context, is_over: &dyn Fn() -> bool) -> Result<()> {
+        let _record = lock(&self.record);
+        let Some(record) = undecided(context)? else { return Ok(()) };
+        let host = Locked { importer: self, context, is_over };
+        Ok(record.cut_over(&context.database, &host, is_over)?)
+    }
+}
