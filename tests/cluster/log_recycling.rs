@@ -56,12 +56,15 @@ fn files(directory: &Path) -> Vec<u32> {
 
 /// Changes a byte of the first copied page in a node's page store.
 fn damage_copy(directory: &Path) {
-    let path = directory.join("pages.redb");
-    let mut store = fs::read(&path).unwrap();
     let copy = bytes(0, PAGES);
-    let at = store.windows(64).position(|window| window == &copy[..64]).unwrap();
-    store[at + 4000] ^= 1;
-    fs::write(&path, store).unwrap();
+    let paths = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
+    for path in paths.filter(|path| path.extension().is_some_and(|it| it == "pages")) {
+        let mut store = fs::read(&path).unwrap();
+        if let Some(at) = store.windows(64).position(|window| window == &copy[..64]) {
+            store[at + 4000] ^= 1;
+            fs::write(&path, store).unwrap();
+        }
+    }
 }
 
 /// Checks that scrubbing durably repairs a corrupt page in the page store.

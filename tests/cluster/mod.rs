@@ -3,6 +3,7 @@
 mod backoff;
 mod backtrack;
 mod bad_input;
+mod cleanup;
 mod full_disk;
 mod growth;
 mod host_names;

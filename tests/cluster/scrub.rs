@@ -89,8 +89,8 @@ fn a_disk_that_cannot_restart_fails_the_scrub() {
     assert!(!scrub(dir).0);
     assert_eq!(up.status()["nodes"][0]["scrub"]["is_unsound"], true);
 
-    fs::remove_file(directory.join("a2/pages.redb")).unwrap();
-    fs::write(directory.join("a2/pages.redb"), [0x55; 8192]).unwrap();
+    fs::remove_file(directory.join("a2/store.checkpoint")).unwrap();
+    fs::write(directory.join("a2/store.checkpoint"), [0x55; 8192]).unwrap();
     scrub(dir);
     assert!(up.next_event().to_string().contains("This disk counts as lost"));
     let again = fail(&["node", "--config", text(&directory.join("a2/node.toml"))]);

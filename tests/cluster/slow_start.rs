@@ -116,7 +116,7 @@ fn a_node_that_restarts_slowly_does_not_block_the_supervisor() {
     fs::write(&disk.hung, "").unwrap();
     let killed = pid(0);
     signal("-KILL", killed);
-    wait_until("a1 is starting", || pid(0).is_some() && pid(0) != killed);
+    wait_until("a1 is starting", || ![None, killed].contains(&pid(0)));
     let starting = pid(0);
     signal("-KILL", pid(1));
     assert_eq!(next_restart(), "a2");

@@ -5,6 +5,7 @@ use std::fs;
 
 use quorate_core::id::PageId;
 use quorate_core::lsn::Lsn;
+use quorate_fs::layout::{self, Origin};
 use quorate_fs::overlay::Snapshot;
 use quorate_fs::pinned::Pinned;
 use quorate_fs::source::Source;
@@ -74,5 +75,30 @@ fn a_snapshot_is_read_from_the_nodes_despite_faults() {
     // Without a certificate for the nodes, the writer serves every page.
     fs::remove_file(up.directory.join("certificates/reader.pem")).unwrap();
     assert_eq!(check(&up, &pin(&up), "after the backtrack"), PAGES);
+    up.down();
+}
+
+#[test]
+fn a_clone_whose_pin_has_slid_survives_a_backtrack_down_to_its_start() {
+    let up = Up::start(&directory("snapshots-slid"));
+    let write = |page, bytes: &[u8]| up.client().write_now(&[image(page, bytes)]).unwrap().cpl;
+    let origin = |at| Origin { directory: up.directory.clone(), volume: up.file().volume(), at };
+    let read = |source: &Source| source.read(&[PageId::new(1)]).map(|pages| pages.concat());
+    let before = write(0, &layout::superblock());
+    let first = origin(write(1, b"cloned"));
+    let (running, _) = Source::connect(&first).unwrap();
+    let targets = [write(2, b"a"), write(2, b"b")];
+    let slid = origin(write(2, b"c"));
+    wait_until("the pin has slid", || running.slide(2).unwrap().map(|it| it.finish()).is_some());
+    for target in [targets[1], targets[0], first.at] {
+        up.client().backtrack_now(target).unwrap();
+        let restart = || Source::resume(&slid, Some(&first)).unwrap().0;
+        assert_eq!(read(&restart()).unwrap(), b"cloned");
+        write(1, b"later");
+        assert_eq!(read(&restart()).unwrap(), b"cloned");
+        assert_eq!(read(&running).unwrap(), b"cloned");
+    }
+    up.client().backtrack_now(before).unwrap();
+    assert!(Source::resume(&slid, Some(&first)).unwrap_err().is_final());
     up.down();
 }

@@ -409,6 +409,38 @@ fn one_returning_disk_of_three_restores_writes() {
 }
 
 #[test]
+fn a_stopped_cluster_with_three_damaged_page_stores_can_be_repaired() {
+    let home = directory("damaged-stores");
+    let up = Up::start_supervised(&home);
+    succeed(&["write", "1", "kept", "--dir", text(&home)]);
+    wait_until("all nodes have the write", || is_caught_up(&up));
+    up.down();
+    for node in ["a1", "b1", "c1"] {
+        fs::write(home.join(node).join("store.checkpoint"), "damaged").unwrap();
+    }
+    let start = |event: &str, count| {
+        let log = home.with_extension("events");
+        let mut up = Command::new(PROGRAM);
+        up.args(["up", "--json", "--dir", text(&home)]).stdout(fs::File::create(&log).unwrap());
+        let up = Process(up.spawn().unwrap());
+        wait_until(event, || fs::read_to_string(&log).unwrap().matches(event).count() >= count);
+        up
+    };
+    let repair = ["repair", "--lost", "a1", "b1", "c1", "--dir", text(&home)];
+    let _up = start(r#""ended""#, 9);
+    let refusal = fail(&repair);
+    assert!(refusal.contains("move that directory away"), "{refusal}");
+    succeed(&["down", "--dir", text(&home)]);
+
+    ["a1", "b1", "c1"].iter().for_each(|node| fs::remove_dir_all(home.join(node)).unwrap());
+    let _up = start(r#""beyond""#, 1);
+    succeed(&repair);
+    let read = succeed(&["read", "1", "--dir", text(&home)]);
+    assert!(String::from_utf8_lossy(&read.stdout).contains("kept"));
+    succeed(&["down", "--dir", text(&home)]);
+}
+
+#[test]
 fn concurrent_requests_are_all_answered() {
     let up = Up::start_supervised(&directory("concurrent-requests"));
     let home = text(&up.directory);

@@ -97,6 +97,7 @@ impl Tour {
     }
 
     fn replicas(&self) {
+        self.run("pg resize --replica-size 1cpu,1GB");
         let machine = &self.deployment.machines[(self.deployment.primary() + 1) % 3].name;
         self.run(&format!("pg reader add --machine {machine}"));
         let name = &self.deployment.replicas().unwrap()[0];

@@ -11,6 +11,12 @@ fn the_primary_avoids_a_missing_time_zone_and_leaves_an_emptied_directory() {
     let primary = deployment.primary();
     let other = &deployment.machines[(primary + 1) % 3];
     deployment.client().query("alter database postgres set timezone = 'Europe/Berlin'");
+    let third = &deployment.machines[(primary + 2) % 3].name;
+    let refusal = other.run(&format!(
+        "! quorate serve --config /etc/quorate/quorate.toml --machine {third} \
+         --dir /var/lib/second 2>&1"
+    ));
+    assert!(refusal.contains("its own QUORATE_RUNTIME_DIR"), "{refusal}");
     other.run("mount -t tmpfs tmpfs /usr/share/zoneinfo/Europe");
     let switch = format!("! quorate pg switch --to {} 2>&1", other.name);
     let refusal = output_of(&mut deployment.shell(&switch));
@@ -41,7 +47,8 @@ fn disks_that_are_mounted_under_running_services_keep_their_database() {
     }
     deployment.wait_until_healthy();
 
-    let sums = "cd /var/lib/real; md5sum metadata.json */vote.json */runs.json moments.txt";
+    // A machine may have lost power before it received its first restore point.
+    let sums = "cd /var/lib/real; md5sum metadata.json */vote.json */runs.json $(ls moments.txt)";
     let before = deployment.machines.each_ref().map(|machine| machine.run(sums));
     for machine in &deployment.machines {
         machine.run("mount --bind /var/lib/real /var/lib/quorate");

@@ -5,6 +5,7 @@
 mod backup;
 mod commands;
 mod deployment;
+mod differential;
 mod disasters;
 mod manual;
 mod mistakes;

@@ -184,9 +184,10 @@ fn a_stalled_or_frozen_replica_is_reported() {
     drop(stalled);
     wait_caught_up();
 
-    query_replica(&home, "select pg_wal_replay_pause()");
+    let mut session = crate::support::postgres::Psql::connect_as(&home, &["--read-only"]);
+    session.query("select pg_wal_replay_pause()");
     wait_until("the pause shows", || replica("streaming") == Some(0.0));
-    query_replica(&home, "select pg_wal_replay_resume()");
+    session.query("select pg_wal_replay_resume()");
     wait_caught_up();
 
     let pid = query_replica(&home, "select split_part(pg_read_file('postmaster.pid'), E'\\n', 1)");

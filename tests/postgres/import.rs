@@ -18,6 +18,8 @@ use crate::support::{
     wait_until,
 };
 
+mod logical;
+
 const PASSWORD: &str = r"s3:cr'et\ 7";
 
 /// A server whose superuser is `admin`, and whose configuration is outside its data directory.
@@ -296,6 +298,9 @@ fn an_import_cuts_over_only_after_a_clean_shutdown() {
     wait_for_source(&up, "down");
     refusal(import(&up, &["finish", "--timeout=1"]));
     source.start();
+    source.query("create unlogged table queue ()");
+    assert!(refusal(import(&up, &["finish"])).contains("public.queue"));
+    source.query("alter table queue set logged");
     let mut finish = start_finish(&up);
     source.query(insert);
     source.stop("fast");

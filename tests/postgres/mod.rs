@@ -15,5 +15,6 @@ mod regions;
 mod remote_clients;
 mod replicas;
 mod safety;
+mod scale;
 mod scaling;
 mod upgrade;

@@ -7,8 +7,12 @@ use quorate_fs::mounting::mounts;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::cluster::{Up, has_standby};
-use crate::support::postgres::{Psql, active_writer, client, kill_primary, query, status};
-use crate::support::{directory, fail, require, signal, text, wait_long_until, wait_until};
+use crate::support::postgres::{
+    Psql, active_writer, client, kill_primary, query, restore_point, status,
+};
+use crate::support::{
+    directory, fail, require, signal, succeed, text, wait_long_until, wait_until,
+};
 
 /// No transaction may fail, and a failover must work with the remaining nodes.
 #[test]
@@ -85,6 +89,28 @@ fn a_primary_fails_before_its_first_checkpoint() {
     assert_ne!(query(&home, "select min_recovery_end_lsn from pg_control_recovery()"), "0/0");
     kill_primary(&up);
     assert_eq!(query(&home, "select count(*), to_regclass('dropped') from kept"), "200001|");
+    up.down();
+}
+
+#[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
+fn a_database_whose_files_are_deleted_is_not_replaced_by_an_empty_one() {
+    require::postgres();
+    let up = Up::start_as(&directory("pg-deleted"), &["--postgres=0", "--readers-port=0"]);
+    let home = &up.directory;
+    query(home, "create table kept as select 7");
+    let point = restore_point(home, "checkpoint");
+    wait_long_until("there is a standby writer", || has_standby(&up));
+    let file = up.file();
+    let name = active_writer(home).unwrap();
+    let files = file.files_of(&name);
+    fs::rename(files.join("data"), files.join("elsewhere")).unwrap();
+    fs::File::open(&files).unwrap().sync_all().unwrap();
+    signal("-KILL", file.writers().find(|writer| writer.name == name).unwrap().pid);
+    wait_long_until("the status says why", || status(home).to_string().contains("were deleted"));
+    wait_long_until("there is a standby writer", || has_standby(&up));
+    succeed(&["pg", "backtrack", "--dir", text(home), "--to", &point]);
+    assert_eq!(query(home, "table kept"), "7");
     up.down();
 }
 

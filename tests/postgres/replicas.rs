@@ -61,7 +61,7 @@ fn crashes_are_not_delayed_and_a_waiting_replica_is_explained() {
 
 #[test]
 #[ignore = "long: needs PostgreSQL and FUSE"]
-fn a_transaction_outlives_the_replacement_and_the_snapshot_of_its_server() {
+fn a_transaction_outlives_the_replacement_of_its_server() {
     require::postgres();
     let up = Up::start_as(&directory("pg-draining"), &["--postgres"]);
     let home = up.directory.clone();
@@ -84,8 +84,9 @@ fn a_transaction_outlives_the_replacement_and_the_snapshot_of_its_server() {
     let [mut long, mut idle] = [(); 2].map(|()| Psql::connect_as(&home, &["--read-only"]));
     let idle_pid = idle.query("select pg_backend_pid()").unwrap();
     assert_eq!(long.query("begin; select pg_is_in_recovery()").unwrap(), "t");
-    // Both servers copy their snapshots: the second has no free slot for its replacement.
-    write_until("snapshot copied to the local disk", 2);
+    write_until("the replica accepts connections", 2);
+    // The second server is due too, but has no free slot for its replacement.
+    query(&home, "insert into filler select generate_series(1, 300000); checkpoint");
     assert_eq!(logged("the replica accepts connections"), 2);
     wait_until("the idle session is closed", || !Path::new("/proc").join(&idle_pid).exists());
     assert_eq!(long.query("select sum(id) from cold").unwrap(), "5000050000");

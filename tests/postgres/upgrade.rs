@@ -135,7 +135,9 @@ fn recorded_regions_resume_their_replication() {
 
         recording.target = "--dir west";
         recording.wait_for_replica(&events);
-        recording.observe_when("region status", |status| status["last_commit"].is_string());
+        recording.observe_when("region status", |status| {
+            status["last_commit"].is_string() && status["max_loss_seconds"].is_u64()
+        });
         recording.target = "--dir east";
         recording.observe("region switchover west");
         east.stop();

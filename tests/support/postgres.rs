@@ -79,7 +79,7 @@ pub(crate) fn status(home: &Path) -> Value {
 
 /// Repeats `change` until two more restore points exist, and returns the LSN of the last.
 pub(crate) fn restore_point(home: &Path, change: &str) -> String {
-    let noted = || fs::read_to_string(home.join("moments.txt")).unwrap();
+    let noted = || fs::read_to_string(home.join("moments.txt")).unwrap_or_default();
     let before = noted().lines().count();
     wait_until("restore points are recorded", || {
         query(home, change);

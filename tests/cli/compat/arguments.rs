@@ -8,6 +8,10 @@ use super::run_in;
 use crate::support::directory;
 use crate::support::released::golden;
 
+/// The capacities of new clusters that were raised on purpose: the flag, its released default, and
+/// its current one. The upgrade notes name each.
+const RAISED_DEFAULTS: [(&str, &str, &str); 1] = [("--group-pages", "1048576", "8388608")];
+
 /// Probes the argument parser of one command without running the command.
 ///
 /// The parser rejects an unknown flag or an invalid value before it reaches a final `--help`. The
@@ -81,6 +85,8 @@ impl<'a> Parser<'a> {
             ("multiple", _) => self.accepts(&[&self.positionals[..], &[sample, sample]].concat()),
             ("env", variable) => self.entry(name).contains(&format!("[env: {variable}=")),
             ("default", default) => {
+                let raised = RAISED_DEFAULTS.iter().find(|it| (it.0, it.1) == (name, default));
+                let default = raised.map_or(default, |it| it.2);
                 let entry = if is_flag { self.entry(name) } else { self.help.clone() };
                 let entry = entry.replace(' ', ",");
                 let shown = format!("[default:,{default}");

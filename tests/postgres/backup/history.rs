@@ -1,20 +1,22 @@
 //! Backtracks beyond what the storage nodes keep, without a bucket.
 
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::Arc;
+use std::{fs, io};
 
 use quorate_backup::layer::{Layer, Timing};
 use quorate_backup::repository::Repository;
 use quorate_backup::settings::{BackupSettings, Location};
 use quorate_backup::snapshot::Reader;
+use quorate_backup::status::Task;
 use quorate_backup::upload::Upload;
 use quorate_cluster::archive;
 use quorate_runtime::clock::Clock;
 
 use super::{CHECKSUM, Database};
 use crate::support::postgres::{query_replica, status};
-use crate::support::{Process, fail, require, signal, text, wait_long_until, wait_until};
+use crate::support::{Process, fail, require, text, wait_long_until, wait_until};
 
 fn history(home: &Path) -> BackupSettings {
     BackupSettings::new(Location::Directory(home.join("history")))
@@ -60,7 +62,9 @@ fn a_backtrack_by_72_hours_survives_a_kill_and_is_undone() {
     let recent = database.quiet_time();
     database.query("update rows set words = reverse(words); checkpoint");
     let after = database.query(CHECKSUM);
-    assert!(status(&home)["oldest"]["seconds_ago"].as_u64().unwrap() > 72 * 3600);
+    wait_until("the status shows the history", || {
+        status(&home)["oldest"]["seconds_ago"].as_u64() > Some(72 * 3600)
+    });
     let refused = fail(&["pg", "backtrack", "--ago", "80h", "--dir", text(&home)]);
     assert!(
         refused.contains("outside the retention") && refused.contains("unchanged"),
@@ -72,34 +76,47 @@ fn a_backtrack_by_72_hours_survives_a_kill_and_is_undone() {
     clone.up.down();
     damage_is_found_before_anything_changes(&database, [&old, &recent], &after);
 
-    database.prepare_takeover();
-    let (file, mut command) = (
-        database.up.file(),
-        Process::start(&["pg", "backtrack", "--to", &old, "--dir", text(&home)]),
-    );
-    let percent = || {
-        archive::status(&file)?
-            .progress
-            .filter(|it| it.task == quorate_backup::status::Task::Backtrack)
-            .map(|it| it.percent)
-    };
-    wait_until("pages are being rewritten", || percent().is_some_and(|it| it > 10));
-    file.writers().for_each(|writer| signal("-KILL", writer.pid));
-    assert!(percent().is_some(), "the backtrack finished too early");
-    assert!(command.0.wait().unwrap().success());
+    let undo = (0..5).find_map(|_| kill_during_backtrack(&database, &old)).unwrap();
     assert_eq!(database.query(CHECKSUM), before);
     wait_long_until("the replica has the old rows", || query_replica(&home, CHECKSUM) == before);
 
-    let mut printed = String::new();
-    std::io::Read::read_to_string(command.0.stderr.as_mut().unwrap(), &mut printed).unwrap();
     database.query("insert into rows values (0, 'after the backtrack')");
     let redone = database.query(CHECKSUM);
-    let redo = database.backtrack(&["--to", printed.trim().rsplit(' ').next().unwrap()]);
+    let redo = database.backtrack(&["--to", &undo]);
     assert_eq!(database.query(CHECKSUM), after);
     database.backtrack(&["--to", &redo]);
     assert_eq!(database.query(CHECKSUM), redone);
     assert!(database.succeed(&["backup", "verify", "--all"]).contains("pg_amcheck found nothing"));
     database.up.down();
+}
+
+/// Kills the writers while pages are rewritten, and returns the LSN that undoes the backtrack. If
+/// the kill comes too late, this undoes it.
+fn kill_during_backtrack(database: &Database, target: &str) -> Option<String> {
+    database.prepare_takeover();
+    let arguments = ["pg", "backtrack", "--to", target, "--dir", text(&database.home)];
+    let (file, mut command) = (database.up.file(), Process::start(&arguments));
+    let is_rewriting = || {
+        let progress = archive::status(&file).and_then(|status| status.progress);
+        progress.is_some_and(|it| it.task == Task::Backtrack && it.percent > 10)
+    };
+    wait_long_until("pages are being rewritten", || {
+        is_rewriting() || command.0.try_wait().unwrap().is_some()
+    });
+    let was_killed = is_rewriting() && {
+        // The fenced writer may have exited.
+        for pid in database.up.file().writers().filter_map(|writer| writer.pid) {
+            Command::new("kill").args(["-KILL", &pid.to_string()]).output().unwrap();
+        }
+        is_rewriting()
+    };
+    let printed = io::read_to_string(command.0.stderr.take().unwrap()).unwrap();
+    assert!(command.0.wait().unwrap().success(), "{printed}");
+    let undo = printed.trim().rsplit(' ').next().unwrap().to_string();
+    if !was_killed {
+        database.backtrack(&["--to", &undo]);
+    }
+    was_killed.then_some(undo)
 }
 
 fn damage_is_found_before_anything_changes(
@@ -121,7 +138,8 @@ fn damage_is_found_before_anything_changes(
     let commands = [
         &["pg", "backtrack", "--to", recent][..],
         &["pg", "backtrack", "--to", old],
-        &["backup", "verify"],
+        // A new full copy may already have made the newest state whole.
+        &["backup", "verify", "--all"],
     ];
     for command in commands {
         let printed = fail(&[command, &["--dir", text(&database.home)]].concat());

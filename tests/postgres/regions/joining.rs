@@ -167,3 +167,14 @@ fn the_replicas_of_a_region_learn_how_the_primary_sorts_text() {
     wait_long_until("west has the new versions", || versions(&west).contains("order of other"));
     assert!(published(&west).0 > epoch, "a replica could reconnect before it has compared them");
 }
+
+#[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
+fn a_smaller_region_is_reported_before_the_database_outgrows_it() {
+    require::postgres();
+    let east = Region::primary("capacity-east", &["--no-standby"]);
+    let west = Region::empty("capacity-west", &["--no-standby", "--group-pages=16384"]);
+    east.add("west", &west, &[]);
+    let is_reported = || east.up.status().to_string().contains("holds at most 8192 MiB");
+    wait_long_until("the status names the limit", is_reported);
+}

@@ -122,3 +122,26 @@ fn a_replica_starts_after_a_newer_postgres_is_installed() {
     assert_eq!(query_replica(&home, shown), format!("{version}|t"));
     db.up.down();
 }
+
+#[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
+fn a_new_database_has_the_chosen_locale_and_a_usable_home() {
+    require::postgres();
+    let home = directory("safety-locale");
+    let mut wrong = Command::new(PROGRAM);
+    wrong.env("QUORATE_POSTGRES_LOCALE", "xx_XX").args(["up", "--postgres=0", "--leashed"]);
+    let refused = wrong.args(["--dir", text(&home)]).output().unwrap();
+    assert!(stderr(&refused).contains("QUORATE_POSTGRES_LOCALE=xx_XX"), "{refused:?}");
+    let private = Shared::new();
+    fs::set_permissions(&private.0, fs::Permissions::from_mode(0o700)).unwrap();
+    let variables = [
+        ("QUORATE_POSTGRES_LOCALE", "C"),
+        ("QUORATE_POSTGRES_ENCODING", "LATIN1"),
+        ("QUORATE_POSTGRES_ICU_LOCALE", "de"),
+        ("HOME", text(&private.0)),
+    ];
+    let db = Database::start_in(&home, &variables);
+    assert_eq!(db.query("select getdatabaseencoding(), 'a' < 'B'"), "LATIN1|t");
+    db.query("copy (select) to program 'cat; cd'");
+    db.up.down();
+}

@@ -4,6 +4,7 @@
 mod backtrack;
 mod copies;
 mod environment;
+mod freshness;
 mod shutdown;
 mod storage;
 

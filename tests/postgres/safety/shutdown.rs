@@ -6,8 +6,9 @@ use std::{fs, thread};
 
 use quorate_runtime::clock::{Clock, Timestamp};
 
-use super::{Database, Frozen, stderr};
-use crate::support::postgres::{Psql, active_writer};
+use super::{Database, Frozen, Shared, stderr};
+use crate::support::cluster::Up;
+use crate::support::postgres::{Psql, active_writer, status};
 use crate::support::{Process, directory, require, text, wait_long_until, wait_until};
 
 const UNLOGGED: &str = "create unlogged table staging as select generate_series(1, 1000)";
@@ -20,6 +21,55 @@ fn block_shutdown(db: &Database) -> (Frozen, Psql) {
     (Frozen::new([session.query("select pg_backend_pid()").unwrap().parse().unwrap()]), session)
 }
 
+/// Returns a frozen consumer of the slot `cdc`, which lacks a commit.
+fn stall_consumer(db: &Database) -> (Frozen, Process) {
+    db.query("select from pg_create_logical_replication_slot('cdc', 'test_decoding')");
+    let mut consumer = Command::new(db.program("pg_recvlogical"));
+    consumer.args(["--slot=cdc", "--start", "--no-loop", "--file=-", "--dbname"]);
+    consumer.arg(format!("{} dbname=postgres", db.connection()));
+    let consumer = Process(consumer.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
+    wait_until("it streams", || db.query("select active from pg_replication_slots") == "t");
+    let frozen = Frozen::new([consumer.0.id()]);
+    db.query("create table events as select 1");
+    (frozen, consumer)
+}
+
+#[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
+fn a_final_stop_names_the_consumers_that_lack_commits() {
+    require::postgres();
+    let db = Database::start_in(&directory("safety-final"), &[("QUORATE_SHUTDOWN_TIMEOUT", "12")]);
+    db.configure(&["wal_level = logical", "archive_mode = on", "archive_command = 'false'"]);
+    let _consumer = stall_consumer(&db);
+    let stopped = db.run(&["down"]);
+    assert_eq!(stopped.status.code(), Some(1));
+    for part in ["cleanly", "`cdc`", "archive"] {
+        assert!(stderr(&stopped).contains(part), "{}", stderr(&stopped));
+    }
+}
+
+#[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
+fn a_pause_leaves_nothing_to_vacuum_or_to_archive() {
+    require::postgres();
+    let home = directory("safety-pause");
+    let up = Up::start_as(&home, &["--postgres=0", "--readers-port=0", "--pause-after=1s"]);
+    let db = Database { up, home };
+    let archive = Shared::new();
+    db.query("select 1");
+    let command = format!("archive_command = 'sleep 2; touch {}/%f'", text(&archive.0));
+    db.configure(&["archive_mode = on", &command]);
+    let segment = db.query(
+        "create table rows as select generate_series(1, 2000); \
+         select pg_walfile_name(pg_current_wal_insert_lsn())",
+    );
+    wait_until("it is paused", || status(&db.home)["pause"]["is_paused"] == true);
+    assert!(archive.names().contains(&segment));
+    let due = "select n_ins_since_vacuum, n_mod_since_analyze, n_live_tup from pg_stat_user_tables";
+    assert_eq!(db.query(due), "0|0|2000");
+    db.up.down();
+}
+
 #[test]
 #[ignore = "long: needs PostgreSQL and FUSE"]
 fn a_stalled_replication_consumer_does_not_make_a_switchover_a_crash() {
@@ -27,14 +77,7 @@ fn a_stalled_replication_consumer_does_not_make_a_switchover_a_crash() {
     let db = Database::start("consumer");
     db.configure(&["wal_level = logical", "wal_sender_timeout = 0"]);
     db.query(UNLOGGED);
-    db.query("select from pg_create_logical_replication_slot('cdc', 'test_decoding')");
-    let mut consumer = Command::new(db.program("pg_recvlogical"));
-    consumer.args(["--slot=cdc", "--start", "--no-loop", "--file=-", "--dbname"]);
-    consumer.arg(format!("{} dbname=postgres", db.connection()));
-    let consumer = Process(consumer.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
-    wait_until("it streams", || db.query("select active from pg_replication_slots") == "t");
-    let _frozen = Frozen::new([consumer.0.id()]);
-    db.query("create table events as select 1");
+    let _consumer = stall_consumer(&db);
     db.succeed(&["pg", "switch"]);
     assert_eq!(db.query(COUNT), "1000");
     assert_eq!(db.query("select slot_name from pg_replication_slots"), "cdc");

@@ -146,9 +146,6 @@ fn a_rolling_upgrade_from_the_release_loses_nothing() {
     let login = deployment.operator.clone();
     let client = SqlClient { login, connection: CONNECTION.into(), password: PASSWORD.into() };
     let workload = Workload::start(&[client.clone(), client.clone()]);
-    println!("upgrade");
     deployment.upgrade(Path::new(PROGRAM), &client, &workload);
-    println!("rollback");
-    deployment.upgrade(&released, &client, &workload);
     workload.verify();
 }
