@@ -52,6 +52,13 @@ pub(crate) struct Directory {
     discarded: Vec<String>,
 }
 
+/// Returns whether `quorate serve` has generated the cluster file in `directory`. That file may be
+/// all that is left of a directory that was emptied while the machine was running.
+pub(crate) fn is_generated(directory: &Path) -> bool {
+    let text = fs::read_to_string(ClusterFile::path(directory));
+    text.is_ok_and(|text| text.starts_with(&format!("# {COMMENT}")))
+}
+
 /// Points `directory` at the certificates and the password of `config`.
 pub(crate) fn link_secrets(directory: &Path, config: &ClusterConfig) -> io::Result<()> {
     for (name, target) in

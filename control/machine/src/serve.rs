@@ -25,6 +25,7 @@ use serde::{Deserialize, Serialize};
 use crate::compute::MachineFleet;
 use crate::config::{ClusterConfig, Machine};
 use crate::context::{Context, runtime_directory};
+use crate::directory::is_generated;
 use crate::disk_watch::DiskWatch;
 use crate::health::HealthWatch;
 use crate::maintenance::Maintenance;
@@ -185,7 +186,10 @@ fn claim(directory: &Path, config: &ClusterConfig, own: &Machine) -> Result<Clus
             )
             .into());
         }
-    } else if ClusterFile::path(directory).exists() && !ClusterDir::new(directory).is_machine() {
+    } else if ClusterFile::path(directory).exists()
+        && !ClusterDir::new(directory).is_machine()
+        && !is_generated(directory)
+    {
         return Err(format!("{shown} holds a local cluster. {hint}").into());
     } else {
         config_file::write(&path, "The machine that this directory belongs to.", &owner)?;
