@@ -10,6 +10,9 @@ use std::time::Duration;
 
 use quorate_cluster::Result;
 use quorate_cluster::locate::{ClusterDir, Target};
+use quorate_cluster::poll::poll_until;
+use quorate_plane::internal::SOUND;
+use quorate_plane::internal::cleanup::{CleanupCheck, checks};
 use quorate_runtime::env::real::LOCK_NAME;
 use quorate_volume::cluster_file::ClusterFile;
 use quorate_volume::status;
@@ -104,7 +107,14 @@ impl ReplacedNode {
 
 fn check_redundancy(dir: &ClusterDir, nodes: &[ReplacedNode]) -> Result<()> {
     let before = dir.connect()?.members()?;
-    check_members(&before, nodes)?;
+    checks(SOUND).into_iter().try_for_each(|check| match check {
+        CleanupCheck::Members => check_members(dir, nodes),
+        CleanupCheck::Completeness => check_completeness(dir, &before),
+        CleanupCheck::Scrub => check_scrub(dir),
+    })
+}
+
+fn check_scrub(dir: &ClusterDir) -> Result<()> {
     for report in scrub::run(&Target::new(dir.clone(), None))? {
         if let Some(problem) = report.problem {
             return Err(format!("{} was not scrubbed: {problem}", report.node).into());
@@ -112,26 +122,35 @@ fn check_redundancy(dir: &ClusterDir, nodes: &[ReplacedNode]) -> Result<()> {
             return Err(format!("{} has damaged data", report.node).into());
         }
     }
+    Ok(())
+}
+
+/// Checks that the members have the records that were durable `before`.
+fn check_completeness(dir: &ClusterDir, before: &VolumeMembers) -> Result<()> {
     let file = dir.running()?;
     for group in &before.groups {
         for member in &group.members {
             let (address, position) =
                 (member.address.ok_or("a member has moved")?, member.position);
-            let found =
-                status::ask(address, &file.access(), group.group, position, RESPONSE_TIMEOUT)?;
-            if found.impaired || found.scl.lsn() < group.pgcl {
-                return Err(format!("member {position} is still catching up").into());
+            let is_complete = || {
+                status::ask(address, &file.access(), group.group, position, RESPONSE_TIMEOUT)
+                    .is_ok_and(|found| !found.impaired && found.scl.lsn() >= group.pgcl)
+            };
+            // Under load, two of the six may always lag a little.
+            if !poll_until(RESPONSE_TIMEOUT, is_complete) {
+                return Err(format!("member {position} is down or still catching up").into());
             }
         }
     }
+    Ok(())
+}
+
+fn check_members(dir: &ClusterDir, nodes: &[ReplacedNode]) -> Result<()> {
+    let file = dir.running()?;
     if nodes.iter().any(|node| node.is_listed(&file)) {
         return Err("a node has just been added".into());
     }
-    check_members(&dir.connect()?.members()?, nodes)
-}
-
-fn check_members(volume: &VolumeMembers, nodes: &[ReplacedNode]) -> Result<()> {
-    for group in &volume.groups {
+    for group in &dir.connect()?.members()?.groups {
         if !group.is_settled || group.members.len() != COPIES {
             return Err("a replacement is in progress".into());
         }

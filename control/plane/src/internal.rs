@@ -1,10 +1,12 @@
 //! Items that only Quorate's own crates share. They may change in any release.
 
+pub mod cleanup;
 pub mod clock_steps;
 pub mod cutover;
 pub mod disk_history;
 pub mod founding;
 pub mod offers;
+pub mod reclaiming;
 pub mod sliding;
 pub mod succession;
 pub mod takeover;
@@ -64,6 +66,16 @@ pub enum PlaneBug {
     OnlyLastPointPinned,
     /// A clone reads at the target of any backtrack.
     PinsBeforeClone,
+    /// Once the state before a `DROP` has left the window, the later ones need no archive.
+    OnlyFirstStateKept,
+    /// States count as archived before they are uploaded.
+    ArchiveLagIgnored,
+    /// The window is shortened past the point of a clone.
+    WindowPassesPin,
+    /// A cleanup scrubs a member before that has all its records.
+    ScrubsIncompleteMember,
+    /// A cleanup leaves this check out.
+    CleanupSkips(cleanup::CleanupCheck),
     /// The cut-over of a logical import leaves this step out.
     CutoverSkips(cutover::CutoverStep),
 }

@@ -13,6 +13,8 @@ use std::time::Duration;
 use quorate_core::id::PageId;
 use quorate_core::lsn::Lsn;
 use quorate_core::page_set::PageSet;
+use quorate_plane::internal::SOUND;
+use quorate_plane::internal::reclaiming::{are_expendable, spares_pins};
 use quorate_runtime::clock::{Clock, Timestamp};
 
 use crate::files::{self, Files};
@@ -82,8 +84,7 @@ impl<A: Fn(i64) -> Option<RangeInclusive<Lsn>> + Send + 'static> Reclaimer<A> {
             if count >= SHORTENING_PAGES {
                 tracing::info!(pages = count, "freed pages returned to the storage nodes");
                 let end = self.wait_until_expendable(&due, Duration::ZERO, &mut freed)?;
-                // Only the window keeps the point of a clone while that fails over.
-                self.wait_for(&mut freed, |files| oldest_pin(files).is_none_or(|pin| pin >= end))?;
+                self.wait_for(&mut freed, |files| spares_pins(SOUND, oldest_pin(files), end))?;
                 self.with(|files| files.pages().own().volume().handle().start_window_at(end))?;
             }
         }
@@ -157,11 +158,9 @@ impl<A: Fn(i64) -> Option<RangeInclusive<Lsn>> + Send + 'static> Reclaimer<A> {
         let (clock, last, (first, time)) = (Clock::start(), self.pause(freed)?, due.since);
         loop {
             let (vdl, archived) = (self.pause(freed)?, (self.archived)(time));
-            let has_left = |lsn| vdl.since(lsn) >= self.window;
-            let is_archived = archived.is_some_and(|points| {
-                last <= *points.end() && (*points.start() <= first || has_left(first))
-            });
-            let needed = if has_left(last) || is_archived { least } else { EXPENDABLE_AFTER };
+            let window_start = Lsn::new(vdl.get().saturating_sub(self.window));
+            let is_expendable = are_expendable(SOUND, first..=last, window_start, archived);
+            let needed = if is_expendable { least } else { EXPENDABLE_AFTER };
             if clock.now() >= Timestamp::new(needed) {
                 return Some(last);
             }

@@ -1,5 +1,6 @@
 //! A writer that mounts its volume, and optionally runs the PostgreSQL primary on it.
 
+use std::cell::Cell;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
@@ -264,10 +265,15 @@ fn serve_epoch(
     let probe = regions.contest_probe();
     thread::spawn(move || supervise_shutdown(&files, &watched, reported.as_ref(), probe));
     let published = sockets.clone();
+    // The end of the last gap, and the first restore point that was seen after it.
+    let resumed = Cell::new(None);
     let archived = move |since| {
         let status = ArchiveStatus::load(&published).filter(|it| it.problem.is_none())?;
-        let has_gap = status.gap.is_some_and(|(_, end)| end >= since);
-        Some(if has_gap { status.newest } else { status.oldest }?.1..=status.newest?.1)
+        let (oldest, newest) = (status.oldest?.1, status.newest?.1);
+        let end = status.gap.map(|(_, end)| end).filter(|end| *end >= since);
+        let known = resumed.get().filter(|(known, _)| Some(*known) == end);
+        resumed.set(known.or(end.map(|end| (end, newest))));
+        Some(resumed.get().map_or(oldest, |(_, first)| oldest.max(first))..=newest)
     };
     let (files, window) = (Arc::downgrade(mounting.files()), config.backtrack_window);
     Reclaimer { files, window, archived }.start();

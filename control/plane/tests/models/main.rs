@@ -7,10 +7,12 @@ use std::hash::Hash;
 use stateright::{Checker, Model};
 
 mod census;
+mod cleanup;
 mod cutover;
 mod disk_history;
 mod founding;
 mod offers;
+mod reclaiming;
 mod sliding;
 mod takeover;
 mod tenure;
