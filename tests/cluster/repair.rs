@@ -6,14 +6,17 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use quorate_admin::repair::{LocalProvisioner, NodeProvisioner};
+use quorate_admin::repair::{
+    Goal, LocalProvisioner, NodeProvisioner, ReplacementError, Task, run_all,
+};
 use quorate_cluster::cluster::{Answered, Cluster, ClusterError};
 use quorate_core::formula::Half;
-use quorate_core::id::{Incarnation, PgId, SegmentId};
+use quorate_core::id::{Incarnation, PgId, Position, SegmentId};
 use quorate_core::membership::{Step, StepRefusal};
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_trials::bench::repair::{Fault, Foreground, Options, run};
-use quorate_volume::client::Client;
+use quorate_volume::client::{Client, ClientError};
+use quorate_wire::config::FIRST;
 use quorate_wire::placement::{Place, SegmentAddress};
 use quorate_wire::wire::members::{MemberRole, Stepped, role};
 
@@ -328,4 +331,37 @@ fn the_repair_command_replaces_the_dead_node() {
     assert!(run(&["members"]).contains("b3"));
     up.down();
     fs::remove_dir_all(&directory).unwrap();
+}
+
+/// A repair that stops before it has removed the old node from the cluster's list.
+struct Interrupted(LocalProvisioner);
+
+impl NodeProvisioner for Interrupted {
+    fn connect(&mut self) -> Result<Client, ClientError> {
+        self.0.connect()
+    }
+
+    fn provide(&mut self, old: Position, new: SegmentId) -> Result<Place, ReplacementError> {
+        self.0.provide(old, new)
+    }
+
+    fn retire(&mut self, _: &[SegmentId]) -> Result<(), ReplacementError> {
+        Ok(())
+    }
+}
+
+/// `quorate serve` repeats the repair of a lost node for as long as that is listed.
+#[test]
+fn a_repair_that_was_interrupted_before_its_last_step_resumes() {
+    let up = Up::start(&directory("repair-last-step"));
+    succeed(&["write", "1", "kept", "--dir", text(&up.directory)]);
+    let mut provisioner = Interrupted(LocalProvisioner::new(&up.directory, TIMEOUT).unwrap());
+    let task = Task { group: FIRST, goal: Goal::Replace(Position::new(0)), patience: TIMEOUT };
+    run_all(&mut provisioner, task, &mut |_, _| ()).unwrap();
+    drop(provisioner);
+    assert_eq!(up.file().nodes.len(), 7);
+    succeed(&["repair", "a1", "--dir", text(&up.directory)]);
+    let nodes = up.file().nodes;
+    assert!(nodes.len() == 6 && nodes.iter().all(|node| node.name != "a1"), "{nodes:?}");
+    up.down();
 }

@@ -19,7 +19,7 @@ use quorate_wire::wire::members::{GroupMembers, MemberView};
 use quorate_wire::wire::{HelloRefusal, Status};
 use serde::{Deserialize, Serialize};
 
-use crate::members::parse_position;
+use crate::members::{parse_position, positions};
 use crate::repair::{
     self, Goal, LocalProvisioner, NodeProvisioner, Outcome, Progress, RepairControl,
     ReplacementError, Task,
@@ -184,10 +184,12 @@ pub fn run(
             notify(RepairEvent::Progress(group, progress));
         }
     });
-    if matches!(outcomes, Err(ReplacementError::NoMember { .. })) {
+    if let Err(ReplacementError::NoMember { position }) = outcomes {
         let mut addresses = members(&mut *hands, group)?.into_iter().filter_map(|it| it.address);
-        if addresses.any(|address| request.replacements == [address]) {
-            let old = named.map(|position| position.to_string());
+        if addresses.any(|address| request.replacements == [address])
+            || (file.is_some() && group == FIRST && retire_listed(&mut *hands, target, position)?)
+        {
+            let old = Some(position.to_string());
             return Ok(vec![RepairReport { group: group.get(), old, ..RepairReport::default() }]);
         }
     }
@@ -204,6 +206,26 @@ pub fn run(
         report(&mut *hands, &access, group, outcome, reverted.contains(&group))
     });
     Ok(reports.collect())
+}
+
+/// Removes a node that no group has from the cluster's list, and returns whether it was there. An
+/// interrupted repair may have left only that step.
+fn retire_listed(
+    provisioner: &mut dyn NodeProvisioner,
+    target: &Target,
+    position: Position,
+) -> Result<bool> {
+    let is_listed = || target.dir.running().map(|it| positions(&it).any(|(at, _)| at == position));
+    let volume = provisioner.connect()?.members()?;
+    // A change that is not settled may still be lost, and the node with it be needed again.
+    let is_settled = volume.groups.iter().all(|group| group.is_settled);
+    match volume.groups.first() {
+        Some(first) if is_settled && is_listed()? => {
+            provisioner.retire(&repair::concerned(&first.membership))?;
+            Ok(!is_listed()?)
+        }
+        Some(_) | None => Ok(false),
+    }
 }
 
 /// Takes the repair lock of a local cluster.

@@ -606,7 +606,7 @@ impl RepairController<'_> {
 }
 
 /// Returns all segments that a membership includes.
-fn concerned(membership: &Membership) -> Vec<SegmentId> {
+pub(crate) fn concerned(membership: &Membership) -> Vec<SegmentId> {
     let id = |position| SegmentId { position, incarnation: membership.incarnation(position) };
     membership.everyone().iter().map(id).collect()
 }
