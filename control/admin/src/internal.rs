@@ -1,16 +1,25 @@
 //! Items that only Quorate's own crates share. They may change in any release.
 
+use std::thread;
+use std::time::Duration;
+
 use quorate_cluster::Result;
 use quorate_cluster::internal::assurance;
 use quorate_cluster::locate::ClusterDir;
+use quorate_cluster::poll::POLL_INTERVAL;
 use quorate_cluster::restore::WallTime;
 use quorate_core::lsn::Lsn;
+use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_volume::cluster_file::ClusterFile;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster_status::{ClusterStatus, query_node};
+use crate::cluster_status::{ClusterStatus, examine, query_node};
 use crate::members::positions;
 use crate::postgres_status::PostgresStatus;
+
+/// How long to wait for a busy writer to respond, and for one that does to have a quorum.
+const WRITER_TIMEOUT: Duration = Duration::from_secs(10);
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The output of `quorate pg status`, with the fields that the released type cannot gain.
 #[derive(Debug, Deserialize, Serialize)]
@@ -43,4 +52,22 @@ pub fn garbage_floor(file: &ClusterFile, status: &ClusterStatus) -> Lsn {
     let up = positions(file).filter(|(_, node)| is_up(&node.name));
     let found = up.flat_map(|(position, node)| query_node(node.address, &file.access(), position));
     found.map(|node| node.floor.lsn()).max().unwrap_or_default()
+}
+
+/// Waits until the volume accepts writes, or fails with the verdict of its status.
+pub fn await_writable(file: &ClusterFile) -> Result<(), String> {
+    let (clock, mut deadline) = (Clock::start(), Timestamp::new(WRITER_TIMEOUT));
+    loop {
+        let ClusterStatus { writer, verdict, .. } = examine(file);
+        if writer.takes_writes {
+            return Ok(());
+        }
+        if writer.up {
+            deadline = deadline.min(clock.now().after(QUORUM_TIMEOUT));
+        }
+        if clock.now() > deadline {
+            return Err(verdict.message);
+        }
+        thread::sleep(POLL_INTERVAL);
+    }
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
-use quorate_admin::cluster_status::{ClusterStatus, examine};
+use quorate_admin::internal::await_writable;
 use quorate_cluster::Result;
 use quorate_cluster::cluster::request::Supervisor;
 use quorate_cluster::database::{self, START_TIMEOUT};
@@ -114,10 +114,7 @@ fn check_standby(file: &ClusterFile, notify: Notify<'_>) -> Result<()> {
     if file.all_writers().len() < 2 {
         return Err("there is no standby writer: `quorate up` starts one".into());
     }
-    let ClusterStatus { verdict, writer, .. } = examine(file);
-    if !writer.takes_writes {
-        return Err(format!("{}. The primary is unchanged", verdict.message).into());
-    }
+    await_writable(file).map_err(|verdict| format!("{verdict}. The primary is unchanged"))?;
     let step = format!("waiting up to {START_TIMEOUT:?} for a standby writer to respond");
     notify_if_slow(notify, &step, || database::wait_standby(file))
 }

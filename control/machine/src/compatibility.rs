@@ -104,7 +104,11 @@ fn gather(context: &Context) -> Result<Requirements> {
             Requirements::received(&sockets).ok_or("the primary region has not sent that yet")?
         );
     }
-    Ok(Requirements::gather(&sockets)?)
+    match Requirements::gather(&sockets) {
+        Ok(found) if found.require_complete().is_ok() => Ok(found),
+        // A query may have timed out on cold catalogs, and an older record may lack a need.
+        first => Ok(Requirements::gather(&sockets).or(first)?),
+    }
 }
 
 /// Records the needs that were `found` in the metadata, and returns the record.

@@ -22,6 +22,9 @@ const POLL: Duration = Duration::from_secs(1);
 /// The pause after a failure, during which PostgreSQL's own limits still apply.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
+/// So many failures in a row are logged. Fewer are normal while the server shuts down.
+const WARNING_FAILURES: u32 = 6;
+
 /// The lowest budget, which spares a quiet server the query, and the highest, which bounds memory.
 const PAGES_MIN: usize = 2048;
 const PAGES_MAX: usize = 1 << 20;
@@ -35,10 +38,16 @@ pub fn enforce(server: &mut Server, programs: &Programs) {
     let mut changed = ChangedPages::new(programs.major());
     let _ = thread::Builder::new().name("recovery-budget".into()).spawn(move || {
         let is_over = || running.strong_count() == 0;
+        let mut failures = 0_u32;
         while !is_over() {
             if let Err(error) = changed.check(&storage, &sockets, &is_over) {
-                tracing::debug!(%error, "cannot enforce the recovery budget");
+                failures = failures.saturating_add(1);
+                if failures == WARNING_FAILURES {
+                    tracing::warn!(%error, "cannot request checkpoints; a failover may be slow");
+                }
                 thread::sleep(RETRY_DELAY);
+            } else {
+                failures = 0;
             }
             thread::sleep(POLL);
         }

@@ -193,9 +193,9 @@ impl Attempt<'_> {
                 return Err(failure("DDL has just run on the source. Hint: try again"));
             }
         }
-        let is_late = &after(COMPARISON_TIME);
+        let mut left = COMPARISON_TIME;
         for (link, (name, _)) in self.links.iter_mut().zip(self.record.subscriptions()) {
-            if let Some(table) = link.differing_table(is_late, is_over)? {
+            if let Some(table) = link.differing_table(&mut left, is_over)? {
                 return Err(failure(format!(
                     "the copy of {table} in database {name} has other rows than the source. Hint: \
                      cancel the import, give the table a primary key, and start again"

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use postgres_protocol::escape::escape_literal;
+use quorate_runtime::clock::{Clock, Timestamp};
 
 use super::schema::RELATIONS;
 use super::write_guard;
@@ -96,10 +97,10 @@ impl Link {
         Ok(self.source.ask(query, is_over)? != *first)
     }
 
-    /// Returns a table whose rows differ. Once it `is_late`, only the required ones are compared.
+    /// Returns a table whose rows differ. Once no time is `left`, it compares only required ones.
     pub(super) fn differing_table(
         &mut self,
-        is_late: &dyn Fn() -> bool,
+        left: &mut Duration,
         is_over: &dyn Fn() -> bool,
     ) -> Result<Option<String>, PostgresError> {
         let required = escape_literal(&self.copy.ask(write_guard::CHANGED, is_over)?);
@@ -107,11 +108,13 @@ impl Link {
             .source
             .json(&(RELATIONS.to_string() + &TABLES.replace("REQUIRED", &required)), is_over)?;
         for (name, checksum, is_required) in tables {
-            if (is_required || !is_late())
+            let clock = Clock::start();
+            if (is_required || !left.is_zero())
                 && self.source.ask(&checksum, is_over)? != self.copy.ask(&checksum, is_over)?
             {
                 return Ok(Some(name));
             }
+            *left = left.saturating_sub(clock.now().since(Timestamp::default()));
         }
         Ok(None)
     }
