@@ -1,8 +1,8 @@
 //! Changes that an operator makes to a running machine.
 
-use super::deployment::Deployment;
+use super::deployment::{BUNDLE, Deployment};
 use crate::support::machines::{Family, output_of};
-use crate::support::wait_long_until;
+use crate::support::{wait_long_until, wait_until};
 
 #[test]
 #[ignore = "system: needs PostgreSQL, FUSE, root and dnsmasq"]
@@ -23,12 +23,15 @@ fn the_primary_avoids_a_missing_time_zone_and_leaves_an_emptied_directory() {
     assert!(refusal.contains("Europe/Berlin"), "{refusal}");
     other.run("umount /usr/share/zoneinfo/Europe");
 
-    // The running processes may create files meanwhile.
-    deployment.machines[primary].run("rm -rf /var/lib/quorate/* || true");
+    // The running processes may create files meanwhile, such as `cluster.toml`.
+    deployment.machines[primary]
+        .run("cp /var/lib/quorate/cluster.toml /var/lib; rm -rf /var/lib/quorate/* || true");
     let mut service = deployment.services[primary].take().unwrap();
     wait_long_until("the service has exited", || service.exit_status().is_some());
     assert!(!service.exit_status().unwrap().success());
     assert_ne!(deployment.primary(), primary);
+    deployment.machines[primary]
+        .run("mv /var/lib/cluster.toml /var/lib/quorate; rm -f /var/lib/quorate/writers.toml");
     deployment.restart_service(primary);
     deployment.wait_until_healthy();
     assert_eq!(deployment.client().query("show timezone"), "Europe/Berlin");
@@ -60,4 +63,35 @@ fn disks_that_are_mounted_under_running_services_keep_their_database() {
     (0..3).for_each(|index| deployment.restart_service(index));
     deployment.wait_until_healthy();
     assert_eq!(deployment.client().query("table kept"), "7");
+}
+
+#[test]
+#[ignore = "system: needs PostgreSQL, FUSE, root and dnsmasq"]
+fn a_backtrack_is_refused_until_a_clone_on_another_machine_is_complete() {
+    let deployment = Deployment::start("machines-clone-lease", Family::V4);
+    let (client, operator) = (deployment.client(), &deployment.operator);
+    client.query("create table t(i int, filler char(500)) with (fillfactor = 10)");
+    let mut target = None;
+    wait_long_until("there is a restore point", || {
+        target = deployment.json("pg status")["oldest"]["lsn"].as_u64();
+        target.is_some()
+    });
+    let backtrack = format!("quorate pg backtrack --no-undo --to {}", target.unwrap());
+    client.query("insert into t select generate_series(1, 5000), ''");
+
+    let config = format!("--config={BUNDLE}/quorate.toml");
+    let clone = operator.start("clone", &["quorate", "pg", "clone", "copy", "--json", &config]);
+    wait_until("the clone is starting", || operator.path("copy/a1").exists());
+    // It cannot end its lease now.
+    clone.signal("STOP");
+    let refusal = output_of(&mut deployment.shell(&format!("! {backtrack} 2>&1")));
+    clone.signal("CONT");
+    assert!(refusal.contains("operator:/") && refusal.contains("still copying"), "{refusal}");
+
+    wait_long_until("the clone is fully copied", || clone.log().contains(r#""event":"whole""#));
+    wait_long_until("the backtrack succeeds", || {
+        deployment.shell(&backtrack).output().unwrap().status.success()
+    });
+    assert_eq!(operator.run("quorate pg psql --dir copy -qAtXc 'select count(*) from t'"), "5000");
+    clone.stop();
 }

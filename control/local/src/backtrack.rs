@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_admin::cluster_status::examine;
+use quorate_admin::internal::await_writable;
 use quorate_backup::BackupError;
 use quorate_backup::internal::{RewindSize, check_rewind};
 use quorate_backup::layer::Point;
@@ -31,7 +31,7 @@ use quorate_postgres::restore_points::RestorePoints;
 use quorate_postgres::state::kept_since;
 use quorate_postgres::{State, is_run_by_first_release};
 use quorate_regions::stored_role;
-use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_runtime::clock::since_boot;
 use quorate_volume::client::Client;
 use quorate_volume::cluster_file::ClusterFile;
 use quorate_volume::config_file::WriterFile;
@@ -40,6 +40,7 @@ use quorate_wire::consistency::Consistency;
 use serde::{Deserialize, Serialize};
 
 use self::undo::Undo;
+use crate::clone::lease::Leases;
 use crate::progress::Percentage;
 use crate::target::{self, ArchivedPoint, Found, describe};
 
@@ -52,8 +53,8 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The backtrack of the volume is a recovery, which the writer itself abandons if it stalls.
 const BACKTRACK_TIMEOUT: Duration = Duration::MAX;
 
-/// How long to wait for a write quorum before giving up without a change.
-const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the first check waits for the superblock. The last one does not depend on it.
+const SUPERBLOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The gap between the restore point and the requested time that is reported, in milliseconds.
 const IDLE_MS: i64 = 1000;
@@ -103,13 +104,14 @@ pub fn run(
     is_cancelled: &dyn Fn() -> bool,
     notify: Notify<'_>,
 ) -> Result<Backtracked> {
-    run_checked(dir, request, &|| Ok(()), is_cancelled, notify)
+    run_checked(dir, request, &Leases::default(), &|| Ok(()), is_cancelled, notify)
 }
 
 /// The same, where `check_writers` fails unless the other machines can read the archive too.
 pub(crate) fn run_checked(
     dir: &ClusterDir,
     request: &BacktrackRequest,
+    leases: &Leases,
     check_writers: &dyn Fn() -> Result<()>,
     is_cancelled: &dyn Fn() -> bool,
     notify: Notify<'_>,
@@ -117,8 +119,8 @@ pub(crate) fn run_checked(
     let (file, _) = database::running(dir)?;
     let points = dir.directory.join(RESTORE_POINTS_FILE);
     // Opening the volume disconnects all clients, so everything possible is checked first.
-    let (found, undo) =
-        prepare(dir, &file, request, check_writers, is_cancelled, notify).map_err(unchanged)?;
+    let (found, undo) = prepare(dir, &file, request, leases, check_writers, is_cancelled, notify)
+        .map_err(unchanged)?;
     let sockets = database::all_sockets(&file);
     let state = || State::last(&sockets).map(|(state, _)| state);
     let before = state().map_or(0, |state| state.epoch);
@@ -139,9 +141,9 @@ pub(crate) fn run_checked(
     let on_nodes = if let Found::OnNodes(lsn) = found { Some(lsn) } else { None };
     let superblock = superblock.wait(PAGE_TIMEOUT)?;
     check_region(&file, &superblock, on_nodes).map_err(unchanged)?;
-    // A clone may have started during the checks.
-    check_clones(dir, &file, found.lsn()).map_err(unchanged)?;
     let left = undo.save(&volume, access, listen, notify).map_err(unchanged)?;
+    // A clone may have started during the checks.
+    check_clones(dir, &file, leases, found.lsn()).map_err(unchanged)?;
     if is_cancelled() {
         return Err(unchanged("the backtrack was cancelled".into()));
     }
@@ -232,25 +234,19 @@ fn prepare(
     dir: &ClusterDir,
     file: &ClusterFile,
     request: &BacktrackRequest,
+    leases: &Leases,
     check_writers: &dyn Fn() -> Result<()>,
     is_cancelled: &dyn Fn() -> bool,
     notify: Notify<'_>,
 ) -> Result<(Found, Undo)> {
-    // Without an active writer this is not known, and the backtrack is refused below.
+    // Without an active writer this is not known.
     let read = |mut client: Client| client.read_now(SUPERBLOCK, Consistency::Snapshot);
-    let superblock = file.connect(QUORUM_TIMEOUT).and_then(read).ok();
+    let superblock = file.connect(SUPERBLOCK_TIMEOUT).and_then(read).ok();
     let is_usable = |lsn| superblock.iter().try_for_each(|it| check_region(file, it, Some(lsn)));
     let found = target::find(&request.target, file, &dir.directory, &is_usable)?;
     let lsn = found.lsn();
-    check_clones(dir, file, lsn)?;
-    let clock = Clock::start();
-    let mut status = examine(file);
-    while !status.writer.takes_writes {
-        if clock.now() > Timestamp::new(QUORUM_TIMEOUT) {
-            return Err(status.verdict.message.into());
-        }
-        status = examine(file);
-    }
+    check_clones(dir, file, leases, lsn)?;
+    await_writable(file)?;
     crate::import::check_backtrack(file, matches!(found, Found::OnNodes(_)).then_some(lsn))?;
     let undo = Undo::prepare(dir, file, request.no_undo, is_cancelled, notify)?;
     let undo = undo.check(lsn, is_cancelled, notify)?;
@@ -265,7 +261,15 @@ fn prepare(
 }
 
 /// Fails if a clone reads a state after `lsn`.
-fn check_clones(dir: &ClusterDir, file: &ClusterFile, lsn: Lsn) -> Result<()> {
+fn check_clones(dir: &ClusterDir, file: &ClusterFile, leases: &Leases, lsn: Lsn) -> Result<()> {
+    if let Some(clone) = leases.after(lsn, since_boot()) {
+        return Err(format!(
+            "cannot backtrack: the clone {clone:?} is still copying pages from a later LSN. \
+             Hint: wait until it is fully copied, or give it up with `quorate down --now --dir DIR` \
+             there. A clone that was killed is forgotten after a minute"
+        )
+        .into());
+    }
     if let Some(clone) = clones::incomplete(file, &dir.directory).iter().find(|it| it.at > lsn) {
         let clone = clone.directory.display();
         return Err(format!(

@@ -27,6 +27,8 @@ use crate::progress::Percentage;
 use crate::target::{self, ArchivedPoint, Found};
 use crate::writer::archive::Restore;
 
+pub(crate) mod lease;
+
 /// The timeout of requests to the source's writer.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(5);
 

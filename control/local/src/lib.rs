@@ -40,6 +40,12 @@ mod target;
 pub mod upgrade;
 pub mod writer;
 
+/// Items that only Quorate's own crates share. They may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::clone::lease::{API_PORT_FILE, LeaseRequest};
+}
+
 /// Logs a warning if a process runs without TLS.
 pub fn warn_if_plain(transport: &Transport) {
     if *transport == Transport::Plain {

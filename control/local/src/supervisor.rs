@@ -29,6 +29,7 @@ use signal_hook::iterator::Signals;
 
 use crate::api::LocalApi;
 use crate::autoscaler::Autoscaler;
+use crate::clone::lease::Renewal;
 use crate::replica::LocalFleet;
 use crate::shutdown::check_backup;
 use crate::{mount, warn_if_plain};
@@ -251,6 +252,9 @@ pub fn run(directory: &Path, options: &SupervisorOptions, observe: Observer<'_>)
     let terms = StartOptions { postgres, has_standby: !options.no_standby, ..terms };
     let page = options.page.unwrap_or((Ipv4Addr::LOCALHOST, 0).into());
     let page = quorate_admin::http::serve_local(page, directory)?;
+    let _lease = Renewal::start(directory).inspect_err(
+        |error| tracing::warn!(%error, "a backtrack of its origin may lose the clone"),
+    );
     // The repair controller may send a request as soon as the directory is locked.
     let mut signals = Signals::new([SIGCHLD, SIGUSR1])?;
     let mut cluster = Cluster::start_under(&executable, directory, terms)?;

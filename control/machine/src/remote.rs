@@ -12,6 +12,7 @@ use quorate_cluster::Result;
 use quorate_cluster::locate::ClusterDir;
 use quorate_local::api::Session;
 use quorate_local::clone::{self, CloneEvent, CloneSource};
+use quorate_local::internal::API_PORT_FILE;
 use quorate_postgres::{USER, psql};
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::config_file;
@@ -122,6 +123,7 @@ impl ClusterConfig {
         fs::create_dir_all(&directory)?;
         link_secrets(&directory, self)?;
         source.cluster.save(&directory)?;
+        fs::write(directory.join(API_PORT_FILE), self.ports.api.to_string())?;
         let writers = WritersFile { idle: Vec::new(), writers: source.writers };
         config_file::write(&directory.join(WRITERS_FILE), "The origin's writers.", &writers)?;
         clone::create(&directory, clone, source.lsn, observe)

@@ -72,6 +72,9 @@ impl Operator {
                 let records = context.records().into_iter();
                 to_json(Vec::from_iter(records.map(|record| self.operation_of(record))))
             }
+            Route::StartOperation if let Ok(request) = call.parse() => {
+                self.executor.record_lease(request)
+            }
             Route::StartOperation if identity::is_outnumbered(context) => {
                 Err(ErrorCode::Unavailable.error(identity::OUTNUMBERED).into())
             }

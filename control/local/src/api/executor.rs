@@ -19,11 +19,13 @@ use quorate_cluster::compute::ComputeSettings;
 use quorate_cluster::internal::waiting;
 use quorate_cluster::locate::{ClusterDir, Target};
 use quorate_cluster::{Result, database};
+use quorate_runtime::clock::since_boot;
 use quorate_wire::config::FIRST;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::request::{AddedReplica, BacktrackOptions, OperationRequest, RepairOptions};
+use crate::clone::lease::{LeaseRequest, Leases};
 use crate::regions::{self, RegionRequest};
 use crate::resize::{self, ResizeRequest};
 use crate::{backtrack, backup, clone, import, replica, settings, switchover, upgrade};
@@ -35,6 +37,7 @@ pub struct Executor {
     supervisor: Arc<dyn Supervisor>,
     /// Held by an operation that restarts the primary.
     primary: Mutex<()>,
+    leases: Leases,
 }
 
 /// Converts a result for a response.
@@ -61,7 +64,7 @@ impl Executor {
     /// Returns the executor for the cluster that `supervisor` runs in `dir`.
     #[must_use]
     pub fn new(dir: ClusterDir, supervisor: Arc<dyn Supervisor>) -> Self {
-        Self { dir, supervisor, primary: Mutex::new(()) }
+        Self { dir, supervisor, primary: Mutex::new(()), leases: Leases::default() }
     }
 
     /// Answers a route that only reads the cluster's state.
@@ -103,8 +106,14 @@ impl Executor {
         let _turn = self.turn()?;
         let is_cancelled = &|| task.cancellation().load(Ordering::Relaxed);
         let notify = &|message: &str| task.notify(message);
-        let request = &options.request()?;
-        to_json(backtrack::run_checked(&self.dir, request, check_writers, is_cancelled, notify)?)
+        let (Self { dir, leases, .. }, request) = (self, &options.request()?);
+        to_json(backtrack::run_checked(dir, request, leases, check_writers, is_cancelled, notify)?)
+    }
+
+    /// Renews or ends the lease of a clone on another machine.
+    #[doc(hidden)]
+    pub fn record_lease(&self, request: LeaseRequest) -> Result<Value> {
+        to_json(self.leases.record(request, since_boot())?)
     }
 
     /// Runs an operation to its end.
