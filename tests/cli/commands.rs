@@ -154,7 +154,7 @@ fn load_replaces_the_file_atomically() {
     succeed(&["load", text(&file), "--dir", dir]);
     let pipe = directory.join("pipe");
     assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
-    let vdl = || up.status()["writer"]["vdl"].as_u64();
+    let vdl = || up.writer()["vdl"].as_u64();
     let begin = || {
         let loading = Process::start(&["load", text(&pipe), "--dir", dir]);
         let mut end = fs::File::options().write(true).open(&pipe).unwrap();

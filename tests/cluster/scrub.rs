@@ -59,7 +59,7 @@ fn corruption_is_repaired_or_reported() {
         succeed(&["write", page, &filling, "--dir", dir]);
     }
     wait_until("all nodes have caught up", || {
-        up.status()["writer"]["groups"].as_array().unwrap().iter().all(|it| it["level"] == 6)
+        up.writer()["groups"].as_array().unwrap().iter().all(|it| it["level"] == 6)
     });
     assert_eq!(scrub(dir), (true, 0, 0));
     assert!(NODES[1..].iter().all(|node| damage(&directory.join(node), pages[0].1)));
@@ -87,7 +87,7 @@ fn a_disk_that_cannot_restart_fails_the_scrub() {
     assert_eq!(scrub(dir), (true, 0, 0));
     fs::remove_file(directory.join("a1/segment.000000.log")).unwrap();
     assert!(!scrub(dir).0);
-    assert_eq!(up.status()["nodes"][0]["scrub"]["is_unsound"], true);
+    wait_until("the status reports it", || up.status()["nodes"][0]["scrub"]["is_unsound"] == true);
 
     fs::remove_file(directory.join("a2/store.checkpoint")).unwrap();
     fs::write(directory.join("a2/store.checkpoint"), [0x55; 8192]).unwrap();

@@ -18,7 +18,7 @@ fn read(directory: &Path) -> String {
 
 /// Returns the counter of the epoch in which the volume is open.
 fn epoch(up: &Up) -> u64 {
-    up.status()["writer"]["epoch"]["counter"].as_u64().unwrap()
+    up.writer()["epoch"]["counter"].as_u64().unwrap()
 }
 
 /// Waits for a standby, and returns its name. On a host that stalls, it may be either writer.
@@ -109,7 +109,7 @@ fn a_load_continues_after_a_failover() {
         (0..64_000_001_u32).map(|at| (at.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
     std::fs::write(&file, &bytes).unwrap();
     let mut loading = Process::start(&["load", text(&file), "--dir", text(&home)]);
-    wait_until("it is on its way", || up.status()["writer"]["vdl"].as_u64() > Some(500));
+    wait_until("it is on its way", || up.writer()["vdl"].as_u64() > Some(500));
     signal("-KILL", up.file().writer.pid);
     assert!(loading.0.try_wait().unwrap().is_none(), "it was over before the kill");
     assert!(loading.0.wait().unwrap().success());

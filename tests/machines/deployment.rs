@@ -171,6 +171,10 @@ impl Drop for Deployment {
             && let Ok(status) = self.shell("timeout 20 quorate status 2>&1").output()
         {
             println!("{}", String::from_utf8_lossy(&status.stdout));
+            for log in self.services.iter().flatten().map(Service::log) {
+                let skipped = log.lines().count().saturating_sub(5);
+                log.lines().skip(skipped).for_each(|line| println!("{line}"));
+            }
         }
     }
 }

@@ -90,10 +90,8 @@ fn a_machine_with_an_empty_disk_votes_only_after_a_repair() {
         assert!(erased.iter().all(|it| members.contains(it)), "{members:?}");
     }
 
-    for _ in &erased {
-        let status = deployment.json("status");
-        let down = status["nodes"].as_array().unwrap().iter().find(|node| node["up"] == false);
-        deployment.quorate(&format!("repair {}", down.unwrap()["name"].as_str().unwrap()));
+    for number in [1, 2] {
+        deployment.quorate(&format!("repair {}.{number}", deployment.machines[lost].name));
     }
     deployment.wait_until_healthy();
     let repaired = members(&deployment);
@@ -191,7 +189,7 @@ fn the_primary_avoids_and_leaves_a_machine_that_lacks_a_library() {
     deployment.client().query("alter system set shared_preload_libraries = '/srv/auto_explain'");
     is_refused_for("lacks the library");
     let warning = format!("`{name}` cannot run the primary");
-    wait_long_until("the status warns", || deployment.quorate("status").contains(&warning));
+    wait_long_until("the status warns", || deployment.quorate("status || true").contains(&warning));
 
     deployment.machines[primary].run("rm auto_explain.so; pkill -KILL -o -x postgres");
     assert_eq!(deployment.primary(), able);
@@ -282,13 +280,13 @@ fn a_machine_whose_runtime_directory_is_full_is_passed_over() {
          mount -o remount,size=8m /run; cat /dev/zero >/run/filler || true",
     );
     wait_long_until("the status warns", || {
-        deployment.quorate("status").contains("`db2` cannot start a server")
+        deployment.quorate("status || true").contains("`db2` cannot start a server")
     });
     deployment.services[0].take().unwrap().stop();
     deployment.restart_service(0);
     wait_long_until("a client commits", || {
         deployment
-            .shell("quorate pg psql -c 'create table t ()'")
+            .shell("quorate pg psql -c 'drop table if exists t; create table t ()'")
             .output()
             .unwrap()
             .status

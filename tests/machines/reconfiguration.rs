@@ -53,7 +53,9 @@ fn a_replacement_at_another_host_is_refused_while_the_old_machine_runs() {
     wait_long_until("the replacement has exited", || service.exit_status().is_some());
     assert!(service.log().contains("stop the old one first"), "{}", service.log());
     let client = deployment.client_of(&[1], 5432);
-    wait_long_until("a client commits", || client.try_query("create table t ()").is_some());
+    wait_long_until("a client commits", || {
+        client.try_query("drop table if exists t; create table t ()").is_some()
+    });
 }
 
 #[test]

@@ -212,7 +212,7 @@ fn temporary_tables_stay_off_the_volume() {
     require::postgres();
     let up = Up::start_as(&directory("pg-temporary"), &["--postgres"]);
     let home = up.directory.clone();
-    let vdl = || up.status()["writer"]["vdl"].as_u64().unwrap();
+    let vdl = || up.writer()["vdl"].as_u64().unwrap();
     let mut psql = Psql::connect(&home);
     psql.query("create temp table rows(id int primary key, words text); select 1").unwrap();
     let before = vdl();

@@ -189,7 +189,7 @@ fn cluster(name: &str) -> Up {
 /// Kills the active writer. An import restarts its server, so that may not be a primary.
 fn fail_over(up: &Up) {
     wait_until("there is a standby", || has_standby(up));
-    signal("-KILL", up.status()["writer"]["pid"].as_u64().map(|pid| pid.try_into().unwrap()));
+    signal("-KILL", up.writer()["pid"].as_u64().map(|pid| pid.try_into().unwrap()));
 }
 
 /// Checks that the password is in no log of the cluster in `home`, and in no command line.

@@ -425,7 +425,7 @@ fn a_setting_that_prevents_startup_can_be_reset() {
     let printed = fail(&["pg", "switch", "--dir", text(&home)]);
     let advice = format!("pg reset --dir {} shared_preload_libraries", text(&home));
     assert!(printed.contains(&advice), "{printed}");
-    let epoch = || up.status()["writer"]["epoch"]["counter"].as_u64();
+    let epoch = || up.writer()["epoch"]["counter"].as_u64();
     let before = epoch();
     let problems = || status(&home)["problems"].clone();
     let first = problems();
@@ -502,7 +502,7 @@ fn replicas_follow_failovers_and_backtracks() {
     assert!(String::from_utf8_lossy(&refused.stderr).contains("read-only transaction"));
 
     // The replica's sessions survive a killed or frozen primary.
-    let mut client = Psql::connect_as(&home, &["--read-only"]);
+    let mut client = Psql::connect_to_replica(&home);
     let process = client.query("select pg_backend_pid()").unwrap();
     let file = up.file();
     for (row, how) in [(2, "-KILL"), (3, "-STOP")] {

@@ -10,7 +10,7 @@ use quorate_volume::client::Client;
 use quorate_volume::cluster_file::ClusterFile;
 use serde_json::Value;
 
-use super::{PROGRAM, Process, TIMEOUT, succeed, text};
+use super::{PROGRAM, Process, TIMEOUT, succeed, text, wait_until};
 
 /// A running `quorate up --json`, and the events that it prints.
 pub(crate) struct Up {
@@ -91,6 +91,16 @@ impl Up {
     pub(crate) fn status(&self) -> Value {
         let printed = succeed(&["status", "--json", "--dir", text(&self.directory)]);
         serde_json::from_slice(&printed.stdout).unwrap()
+    }
+
+    /// Returns the status of the active writer. A single status lacks one that responds late.
+    pub(crate) fn writer(&self) -> Value {
+        let mut writer = Value::Null;
+        wait_until("the active writer responds", || {
+            writer = self.status()["writer"].take();
+            writer["up"] == true && writer["vdl"].is_u64()
+        });
+        writer
     }
 
     pub(crate) fn down(mut self) {

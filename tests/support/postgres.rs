@@ -35,6 +35,16 @@ impl Psql {
         Self::spawn(command)
     }
 
+    /// Connects to a replica. While that lags, the read-only endpoint leads to the primary.
+    pub(crate) fn connect_to_replica(home: &Path) -> Self {
+        let mut session = None;
+        wait_until("a replica gets clients", || {
+            let session = session.insert(Self::connect_as(home, &["--read-only"]));
+            session.query("select pg_is_in_recovery()").as_deref() == Some("t")
+        });
+        session.unwrap()
+    }
+
     /// Starts `command`, which runs `psql` and passes further arguments to it.
     pub(crate) fn spawn(mut command: Command) -> Self {
         // Exit on an error: otherwise psql prints no row, and the caller would wait forever.

@@ -135,7 +135,7 @@ impl Database {
     }
 
     fn wait_until_archived(&self) {
-        let vdl = self.up.status()["writer"]["vdl"].as_u64().unwrap();
+        let vdl = self.up.writer()["vdl"].as_u64().unwrap();
         wait_long_until("the archive has caught up", || {
             self.archive()["newest"]["lsn"].as_u64() >= Some(vdl)
         });

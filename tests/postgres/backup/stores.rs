@@ -95,7 +95,7 @@ fn a_bucket_that_hangs_holds_up_neither_a_takeover_nor_an_immediate_stop() {
         outcomes.iter().flat_map(fs::read_to_string).any(|text| text.contains("unarchived"))
     };
     database.query("create table first ()");
-    let active = database.up.status()["writer"]["name"].clone();
+    let active = database.up.writer()["name"].clone();
     let pid = database.up.file().writers().find(|writer| active == writer.name).unwrap().pid;
     let pid = Pid::from_raw(pid.unwrap().cast_signed()).unwrap();
     kill_process(pid, Signal::TERM).unwrap();

@@ -92,7 +92,7 @@ fn join_and_survive(name: &str, scale: u32, group_pages: &str) {
     assert!(load.unwrap().status.success());
     east.query("checkpoint");
     let number = |region: &Region, pointer| region.up.status().pointer(pointer).unwrap().as_u64();
-    let groups = |region: &Region| region.up.status()["writer"]["groups"].as_array().unwrap().len();
+    let groups = |region: &Region| region.up.writer()["groups"].as_array().unwrap().len();
     let collect_beyond = |lsn| {
         wait_long_until("the nodes have collected garbage", || {
             east.query("insert into t select generate_series(1, 20000)");

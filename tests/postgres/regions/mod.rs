@@ -122,7 +122,7 @@ impl Region {
 
     /// Sends a signal to the active writer, and returns its process ID.
     fn signal_writer(&self, name: &str) -> Option<u32> {
-        let (active, file) = (self.up.status()["writer"]["name"].clone(), self.up.file());
+        let (active, file) = (self.up.writer()["name"].clone(), self.up.file());
         let pid = file.writers().find(|writer| active == writer.name).unwrap().pid;
         signal(name, pid);
         pid

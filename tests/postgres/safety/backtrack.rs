@@ -107,7 +107,7 @@ fn a_backtrack_to_the_last_write_also_drops_the_slots() {
         db.query("select pid from pg_stat_activity where wait_event ~ 'Main$|Hibernate'");
     let _frozen = Frozen::new(background.lines().map(|pid| pid.parse().unwrap()));
     db.query("select from pg_create_physical_replication_slot('standby')");
-    let end = db.up.status()["writer"]["vdl"].to_string();
+    let end = db.up.writer()["vdl"].to_string();
     db.succeed(&["pg", "backtrack", "--to", &end]);
     assert_eq!(db.query("select count(*) from pg_replication_slots"), "0");
     db.up.down();

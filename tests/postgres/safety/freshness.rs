@@ -27,21 +27,26 @@ fn a_replica_follows_reloads_and_gets_no_clients_while_it_lags() {
     require::postgres();
     let db = Database::start("freshness");
     db.succeed(&["pg", "reader", "add"]);
-    let read = |sql: &str| query_replica(&db.home, sql);
-    assert_eq!(read("select pg_create_physical_replication_slot('lost')"), "");
-    assert_eq!(read("alter system set work_mem = '1MB'; select 1"), "");
-    let receiver = read("select pid from pg_stat_wal_receiver").parse().unwrap();
+    let read = |sql: &str| Psql::connect_to_replica(&db.home).query(sql);
+    assert_eq!(read("select pg_create_physical_replication_slot('lost')"), None);
+    assert_eq!(read("alter system set work_mem = '1MB'; select 1"), None);
+    let receiver = read("select pid from pg_stat_wal_receiver").unwrap().parse().unwrap();
     // These rules also lock Quorate's own role out.
     db.query("copy (select 'local all postgres scram-sha-256') to program 'cat >pg_hba.conf'");
     db.reload("quorate.max_replica_lag = '1s'");
     db.wait_for_replica("quorate.max_replica_lag", "1s");
-    assert_eq!(read("select count(*) from pg_hba_file_rules where user_name = '{all}'"), "0");
+    assert_eq!(
+        read("select count(*) from pg_hba_file_rules where user_name = '{all}'").unwrap(),
+        "0"
+    );
 
     let receiver = Frozen::new([receiver]);
     db.query("create table unseen ()");
-    wait_until("the primary serves reads", || read("select pg_is_in_recovery()") == "f");
-    assert!(status(&db.home)["readers"]["servers"][0]["problem"].is_string());
-    assert_eq!(db.up.status()["verdict"]["mood"], "warn");
+    wait_until("the primary serves reads, and the lag is reported", || {
+        query_replica(&db.home, "select pg_is_in_recovery()") == "f"
+            && status(&db.home)["readers"]["servers"][0]["problem"].is_string()
+            && db.up.status()["verdict"]["mood"] == "warn"
+    });
     drop(receiver);
     db.wait_for_replica("quorate.max_replica_lag", "1s");
     db.reload("synchronous_standby_names = 'ANY 2 (reader1, absent)'");

@@ -28,7 +28,7 @@ fn stall_consumer(db: &Database) -> (Frozen, Process) {
     consumer.args(["--slot=cdc", "--start", "--no-loop", "--file=-", "--dbname"]);
     consumer.arg(format!("{} dbname=postgres", db.connection()));
     let consumer = Process(consumer.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
-    wait_until("it streams", || db.query("select active from pg_replication_slots") == "t");
+    wait_until("it streams", || db.query("select state from pg_stat_replication") == "streaming");
     let frozen = Frozen::new([consumer.0.id()]);
     db.query("create table events as select 1");
     (frozen, consumer)
@@ -38,7 +38,7 @@ fn stall_consumer(db: &Database) -> (Frozen, Process) {
 #[ignore = "system: needs PostgreSQL and FUSE"]
 fn a_final_stop_names_the_consumers_that_lack_commits() {
     require::postgres();
-    let db = Database::start_in(&directory("safety-final"), &[("QUORATE_SHUTDOWN_TIMEOUT", "12")]);
+    let db = Database::start_in(&directory("safety-final"), &[("QUORATE_SHUTDOWN_TIMEOUT", "30")]);
     db.configure(&["wal_level = logical", "archive_mode = on", "archive_command = 'false'"]);
     let _consumer = stall_consumer(&db);
     let stopped = db.run(&["down"]);
