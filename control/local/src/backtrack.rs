@@ -265,8 +265,8 @@ fn check_clones(dir: &ClusterDir, file: &ClusterFile, leases: &Leases, lsn: Lsn)
     if let Some(clone) = leases.after(lsn, since_boot()) {
         return Err(format!(
             "cannot backtrack: the clone {clone:?} is still copying pages from a later LSN. \
-             Hint: wait until it is fully copied, or give it up with `quorate down --now --dir DIR` \
-             there. A clone that was killed is forgotten after a minute"
+             Hint: wait until it is fully copied, or give it up with `quorate down --now --dir \
+             DIR` there. A clone that was killed is forgotten after a minute"
         )
         .into());
     }
