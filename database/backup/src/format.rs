@@ -18,6 +18,7 @@
 //! the layer's own object is the last. A large layer has version 2, and stores its full sections
 //! between its blocks.
 
+use std::cell::RefCell;
 use std::ops::RangeInclusive;
 
 use quorate_core::id::PageId;
@@ -57,11 +58,23 @@ pub(crate) const TRUNCATED: &str = "is truncated";
 const CORRUPT: &str = "is corrupt: its checksum does not match";
 const MALFORMED: &str = "is corrupt: it cannot be decoded";
 
+thread_local! {
+    /// A new context asks for the processor's features, which is slow in a virtual machine.
+    static DECOMPRESSOR: RefCell<zstd::bulk::Decompressor<'static>> = RefCell::default();
+}
+
 /// What is wrong with an object.
 pub(crate) type Decoded<T> = std::result::Result<T, &'static str>;
 
+/// Decodes the stored bytes of a frame, given the key of its layer and its number.
+pub(crate) type Decoder<T> = fn((Frame, Vec<u8>), Option<&LayerKey>, u64) -> Decoded<T>;
+
 /// Pages with their contents.
 pub(crate) type Images = Vec<(PageId, Vec<u8>)>;
+
+/// A block that is verified and decrypted, and still compressed.
+#[derive(Debug)]
+pub(crate) struct Compressed(Vec<u8>);
 
 /// Where a block or an index is stored.
 #[derive(Clone, Copy, Debug)]
@@ -137,13 +150,7 @@ impl Encoder {
         })
     }
 
-    /// Appends a block to `bytes`, the contents of the object `number`.
-    pub(crate) fn block(
-        &mut self,
-        pages: &[(PageId, Vec<u8>)],
-        number: u32,
-        bytes: &mut Vec<u8>,
-    ) -> Result<()> {
+    pub(crate) fn compress_block(&mut self, pages: &[(PageId, Vec<u8>)]) -> Result<Compressed> {
         let mut plain = Vec::with_capacity(pages.len() * (BLOCK_BYTES + 12));
         for (page, image) in pages {
             if image.len() > BLOCK_BYTES {
@@ -153,11 +160,22 @@ impl Encoder {
             plain.extend_from_slice(&length(image.len())?.to_le_bytes());
             plain.extend_from_slice(image);
         }
-        let frame = self.append(self.blocks, &plain, number, bytes)?;
+        self.compress(&plain)
+    }
+
+    /// Appends the `block` with these `pages` to `bytes`, the contents of the object `number`.
+    pub(crate) fn block(
+        &mut self,
+        pages: &[PageId],
+        block: Compressed,
+        number: u32,
+        bytes: &mut Vec<u8>,
+    ) -> Result<()> {
+        let frame = self.append(self.blocks, block, number, bytes)?;
         let open = &mut self.open;
         open.bytes.extend_from_slice(&frame);
         open.bytes.extend_from_slice(&length(pages.len())?.to_le_bytes());
-        for (page, _) in pages {
+        for page in pages {
             let step = page.get().wrapping_sub(open.pages.last().copied().unwrap_or_default());
             open.bytes.extend_from_slice(&step.to_le_bytes());
             open.pages.push(page.get());
@@ -167,7 +185,8 @@ impl Encoder {
         if self.stores_sections && open.pages.len() >= SECTION_PAGES {
             let OpenSection { bytes: plain, blocks, pages } = std::mem::take(open);
             let nonce = INDEX - 1 - self.stored.len() as u64;
-            let mut record = self.append(nonce, &plain, number, bytes)?;
+            let section = self.compress(&plain)?;
+            let mut record = self.append(nonce, section, number, bytes)?;
             record.extend_from_slice(&blocks.to_le_bytes());
             let ends = pages.iter().min().into_iter().chain(pages.iter().max());
             record.extend(ends.flat_map(|page| page.to_le_bytes()));
@@ -196,7 +215,8 @@ impl Encoder {
         if plain.len() as u64 > INDEX_BYTES_MAX {
             return Err(failed(format!("its index exceeds {INDEX_BYTES_MAX} bytes")));
         }
-        let stored = self.seal(INDEX, &plain)?;
+        let index = self.compress(&plain)?;
+        let stored = self.seal(INDEX, index)?;
         bytes.extend_from_slice(&stored);
         for field in [length(stored.len())?, crc32c::crc32c(&stored), version] {
             bytes.extend_from_slice(&field.to_le_bytes());
@@ -205,22 +225,25 @@ impl Encoder {
         Ok(())
     }
 
-    /// Appends `plain` to the `bytes` of `object`, and returns the encoded [`Frame`].
+    /// Appends `contents` to the `bytes` of `object`, and returns the encoded [`Frame`].
     fn append(
-        &mut self,
+        &self,
         number: u64,
-        plain: &[u8],
+        contents: Compressed,
         object: u32,
         bytes: &mut Vec<u8>,
     ) -> Result<Vec<u8>> {
-        let stored = self.seal(number, plain)?;
+        let stored = self.seal(number, contents)?;
         let frame = [object, length(bytes.len())?, length(stored.len())?, crc32c::crc32c(&stored)];
         bytes.extend_from_slice(&stored);
         Ok(frame.map(u32::to_le_bytes).concat())
     }
 
-    fn seal(&mut self, number: u64, plain: &[u8]) -> Result<Vec<u8>> {
-        let mut stored = self.compressor.compress(plain).map_err(failed)?;
+    fn compress(&mut self, plain: &[u8]) -> Result<Compressed> {
+        self.compressor.compress(plain).map(Compressed).map_err(failed)
+    }
+
+    fn seal(&self, number: u64, Compressed(mut stored): Compressed) -> Result<Vec<u8>> {
         self.key.iter().try_for_each(|key| key.seal(number, &mut stored))?;
         Ok(stored)
     }
@@ -321,25 +344,39 @@ pub(crate) fn block(
     Ok(pages)
 }
 
-fn open(
+/// Verifies and decrypts the frame `number`.
+pub(crate) fn compressed(
     (frame, mut stored): (Frame, Vec<u8>),
     key: Option<&LayerKey>,
     number: u64,
-    bytes_max: u64,
-) -> Decoded<Vec<u8>> {
+) -> Decoded<Compressed> {
     if stored.len() != frame.length as usize {
         return Err(TRUNCATED);
     }
     if crc32c::crc32c(&stored) != frame.checksum {
         return Err(CORRUPT);
     }
-    let compressed = match key {
-        Some(key) => key.open(number, &mut stored).ok_or("is corrupt: it fails authentication")?,
-        None => &stored,
-    };
+    if let Some(key) = key {
+        let plain = key.open(number, &mut stored).ok_or("is corrupt: it fails authentication")?;
+        let length = plain.len();
+        stored.truncate(length);
+    }
+    Ok(Compressed(stored))
+}
+
+fn open(
+    stored: (Frame, Vec<u8>),
+    key: Option<&LayerKey>,
+    number: u64,
+    bytes_max: u64,
+) -> Decoded<Vec<u8>> {
+    let Compressed(compressed) = &compressed(stored, key, number)?;
     let size = zstd::zstd_safe::get_frame_content_size(compressed).ok().flatten();
     let size = size.filter(|size| *size <= bytes_max).and_then(|size| size.try_into().ok());
-    zstd::bulk::decompress(compressed, size.ok_or(MALFORMED)?).map_err(|_| MALFORMED)
+    let size = size.ok_or(MALFORMED)?;
+    DECOMPRESSOR
+        .with_borrow_mut(|context| context.decompress(compressed, size))
+        .map_err(|_| MALFORMED)
 }
 
 fn header(volume: VolumeId, name: &str) -> Vec<u8> {

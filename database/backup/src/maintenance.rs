@@ -207,8 +207,7 @@ impl Maintenance<'_> {
         let pages =
             pages.iter().filter(|page| used.as_ref().is_none_or(|used| used.contains(*page)));
         let mut upload = Upload::new(repository, layer, &|_| false)?;
-        let read = |pages: &[_]| (self.proceed)().and_then(|()| snapshot.images(pages));
-        if let Err(error) = upload.copy(pages, read) {
+        if let Err(error) = snapshot.copy_to(&mut upload, pages, self.proceed) {
             // An audit removes what remains, but much later.
             let _ = upload.abandon();
             return Err(error);

@@ -13,12 +13,13 @@ use quorate_volume::volume::VolumeError;
 
 use self::cache::Cache;
 pub use self::reader::Reader;
-use self::reader::{Access, CHUNK_BYTES, OpenLayer};
+use self::reader::{Access, OpenLayer};
 use crate::bucket::concurrently;
-use crate::format::{self, Contents, Frame, Images, SECTION_PAGES, Section};
+use crate::format::{self, Contents, Decoder, Frame, Images, SECTION_PAGES, Section};
 use crate::{BackupError, Result, lock};
 
 mod cache;
+mod merging;
 mod reader;
 
 /// The memory for decoded blocks.
@@ -39,6 +40,8 @@ struct Block {
     layer: usize,
     number: u64,
     frame: Frame,
+    /// How many pages it has.
+    pages: usize,
 }
 
 /// One group of the index.
@@ -147,7 +150,12 @@ impl BackupSnapshot {
                 let own = pages.iter().filter(|page| group_of(page) == number);
                 group.pages.extend(own.map(|page| (*page, group.blocks.len())));
                 if group.pages.len() > known {
-                    group.blocks.push(Block { layer, number: block, frame: *frame });
+                    group.blocks.push(Block {
+                        layer,
+                        number: block,
+                        frame: *frame,
+                        pages: pages.len(),
+                    });
                 }
             }
         }
@@ -170,8 +178,11 @@ impl BackupSnapshot {
         let mut by_chunk: HashMap<_, Vec<(usize, PageId, Block)>> = HashMap::new();
         for (position, (page, place)) in pages.iter().zip(places).enumerate() {
             let Some((block, _)) = place else { continue };
-            let chunk =
-                (block.layer, block.frame.object, u64::from(block.frame.offset) / CHUNK_BYTES);
+            let chunk = (
+                block.layer,
+                block.frame.object,
+                u64::from(block.frame.offset) / self.reader.chunk_bytes,
+            );
             by_chunk.entry(chunk).or_default().push((position, *page, block));
         }
         let read = |wanted: &Vec<(usize, PageId, Block)>| -> Result<Vec<_>> {
@@ -186,7 +197,9 @@ impl BackupSnapshot {
         }
         let mut images = vec![Vec::new(); pages.len()];
         for (position, image) in found.into_iter().flatten() {
-            images.get_mut(position).into_iter().for_each(|place| place.clone_from(&image));
+            if let Some(place) = images.get_mut(position) {
+                *place = image;
+            }
         }
         Ok(images)
     }
@@ -197,12 +210,17 @@ impl BackupSnapshot {
 
     fn image(&self, page: PageId, block: Block, access: Access) -> Result<Vec<u8>> {
         let missing = || BackupError::Missing(page.to_string());
-        let layer = self.layers.get(block.layer).ok_or_else(missing)?;
-        let decode = || self.reader.block(layer, block.frame, block.number, access);
+        let decode = || self.decode(block, access, format::block);
         let key = (block.layer, block.number);
         let images = self.decoded.get(key, format::BLOCK_PAGES << 13, decode)?;
         let image = images.iter().find(|(other, _)| *other == page);
         image.map(|(_, image)| image.clone()).ok_or_else(missing)
+    }
+
+    fn decode<T>(&self, block: Block, access: Access, decoder: Decoder<T>) -> Result<T> {
+        let missing = || BackupError::Missing(format!("layer {}", block.layer));
+        let layer = self.layers.get(block.layer).ok_or_else(missing)?;
+        self.reader.frame(layer, (block.frame, block.number), access, decoder)
     }
 
     /// Returns the pages that its file system uses, or `None` if it holds no valid one.

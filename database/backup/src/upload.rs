@@ -8,7 +8,7 @@ use quorate_core::id::PageId;
 use quorate_runtime::env::real::random;
 
 use crate::bucket::PendingPut;
-use crate::format::{BLOCK_PAGES, Encoder};
+use crate::format::{BLOCK_PAGES, Compressed, Encoder};
 use crate::layer::{Kind, Layer};
 use crate::repository::Repository;
 use crate::{BackupError, Result, lock};
@@ -69,17 +69,26 @@ impl<'a> Upload<'a> {
                 return Ok(());
             }
             let images = read(&batch)?;
-            let images: Vec<_> = batch.into_iter().zip(images).collect();
-            for block in images.chunks(BLOCK_PAGES) {
-                if self.object.len() >= PART_BYTES {
-                    self.layer.bytes += self.object.len() as u64;
-                    self.object.shrink_to_fit();
-                    self.parts.start(self.layer.parts, std::mem::take(&mut self.object).into())?;
-                    self.layer.parts += 1;
-                }
-                self.encoder.block(block, self.layer.parts, &mut self.object)?;
-            }
+            self.add_images(&Vec::from_iter(batch.into_iter().zip(images)))?;
         }
+    }
+
+    pub(crate) fn add_images(&mut self, images: &[(PageId, Vec<u8>)]) -> Result<()> {
+        images.chunks(BLOCK_PAGES).try_for_each(|images| {
+            let block = self.encoder.compress_block(images)?;
+            self.add_block(&Vec::from_iter(images.iter().map(|(page, _)| *page)), block)
+        })
+    }
+
+    /// Adds a `block` that has exactly these `pages`.
+    pub(crate) fn add_block(&mut self, pages: &[PageId], block: Compressed) -> Result<()> {
+        if self.object.len() >= PART_BYTES {
+            self.layer.bytes += self.object.len() as u64;
+            self.object.shrink_to_fit();
+            self.parts.start(self.layer.parts, std::mem::take(&mut self.object).into())?;
+            self.layer.parts += 1;
+        }
+        self.encoder.block(pages, block, self.layer.parts, &mut self.object)
     }
 
     /// Returns the bytes that it has produced so far.

@@ -10,17 +10,20 @@ use crate::bucket::concurrently;
 use crate::catalog::Catalog;
 use crate::cipher::LayerKey;
 use crate::format::{
-    self, Contents, Decoded, Entries, Frame, Images, Index, Section, TRAILER_BYTES, TRUNCATED,
+    self, Contents, Decoder, Entries, Frame, Index, Section, TRAILER_BYTES, TRUNCATED,
 };
 use crate::layer::{Layer, Point};
 use crate::repository::Repository;
 use crate::{BackupError, Result};
 
 /// A scan downloads objects in aligned chunks of this size.
-pub(super) const CHUNK_BYTES: u64 = 1 << 20;
+const CHUNK_BYTES: u64 = 1 << 20;
 
-/// The memory for downloaded chunks. They are compressed, so this holds far more than it says.
-const CHUNK_CACHE_BYTES: usize = 192 << 20;
+/// The same in a directory, where a request is cheap and the kernel has a cache too.
+const DIRECTORY_CHUNK_BYTES: u64 = 256 << 10;
+
+/// The number of full chunks in the cache.
+const CACHED_CHUNKS: usize = 192;
 
 /// How a reader moves through the pages.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -35,6 +38,7 @@ pub(super) enum Access {
 #[derive(Debug)]
 pub struct Reader {
     repository: Arc<Repository>,
+    pub(super) chunk_bytes: u64,
     /// By layer ID, object and chunk.
     chunks: Cache<(u64, u32, u64), Vec<u8>>,
 }
@@ -53,7 +57,14 @@ impl Reader {
     /// Returns a reader with an empty cache.
     #[must_use]
     pub fn new(repository: Arc<Repository>) -> Arc<Self> {
-        Arc::new(Self { repository, chunks: Cache::new(CHUNK_CACHE_BYTES) })
+        Arc::new(Self::with_cache(repository, CACHED_CHUNKS))
+    }
+
+    fn with_cache(repository: Arc<Repository>, chunks: usize) -> Self {
+        let is_directory = repository.bucket().is_directory();
+        let chunk_bytes = if is_directory { DIRECTORY_CHUNK_BYTES } else { CHUNK_BYTES };
+        let chunks = Cache::new(chunks * usize::try_from(chunk_bytes).unwrap_or_default());
+        Self { repository, chunk_bytes, chunks }
     }
 
     /// Opens `point`. Fails if an object of its chain is missing or truncated.
@@ -117,33 +128,29 @@ impl Reader {
         }
     }
 
-    pub(super) fn block(
-        &self,
-        layer: &OpenLayer,
-        frame: Frame,
-        number: u64,
-        access: Access,
-    ) -> Result<Images> {
-        self.frame(layer, (frame, number), access, format::block)
-    }
-
     pub(super) fn is_cached(&self, open: &OpenLayer, object: u32, chunk: u64) -> bool {
         self.chunks.contains((open.layer.id, object, chunk))
     }
 
-    fn frame<T>(
+    /// Returns the chunks that hold `range`.
+    const fn chunks_of(&self, range: &Range<u64>) -> Range<u64> {
+        range.start / self.chunk_bytes..range.end.div_ceil(self.chunk_bytes)
+    }
+
+    pub(super) fn frame<T>(
         &self,
         OpenLayer { layer, key, sizes, .. }: &OpenLayer,
         (frame, number): (Frame, u64),
         access: Access,
-        decode: impl Fn((Frame, Vec<u8>), Option<&LayerKey>, u64) -> Decoded<T>,
+        decode: Decoder<T>,
     ) -> Result<T> {
         let size = sizes.get(frame.object as usize).copied().unwrap_or_default();
         let range = frame.offset.into()..frame.end();
         let stored = self.bytes(layer, (frame.object, size), range.clone(), access)?;
         decode((frame, stored), key.as_ref(), number).map_err(|problem| {
             // The object may be repaired before the next attempt.
-            chunks(&range).for_each(|chunk| self.chunks.forget((layer.id, frame.object, chunk)));
+            self.chunks_of(&range)
+                .for_each(|chunk| self.chunks.forget((layer.id, frame.object, chunk)));
             damaged(layer, frame.object, problem)
         })
     }
@@ -157,12 +164,13 @@ impl Reader {
         access: Access,
     ) -> Result<Vec<u8>> {
         let is_cached = |index| self.chunks.contains((layer.id, number, index));
-        if access == Access::Random && !chunks(&range).all(is_cached) {
+        if access == Access::Random && !self.chunks_of(&range).all(is_cached) {
             return self.repository.bucket().get_range(&object(layer, number), range);
         }
         let mut bytes = Vec::new();
-        for index in chunks(&range) {
-            let (start, end) = (index * CHUNK_BYTES, size.min((index + 1) * CHUNK_BYTES));
+        for index in self.chunks_of(&range) {
+            let start = index * self.chunk_bytes;
+            let end = size.min(start + self.chunk_bytes);
             let offset = |at: u64| usize::try_from(at.saturating_sub(start)).unwrap_or(usize::MAX);
             let load = || self.repository.bucket().get_range(&object(layer, number), start..end);
             let chunk = self.chunks.get((layer.id, number, index), offset(end) + 256, load)?;
@@ -183,23 +191,18 @@ impl Repository {
         advance: &mut dyn FnMut(u64) -> Result<()>,
     ) -> Result<()> {
         // Each layer is read in order. Its last chunk, which has the index, comes first.
-        let cache_bytes = CHUNK_CACHE_BYTES.min((layers.len() + 3) << 20);
-        let reader = Reader { repository: Arc::clone(self), chunks: Cache::new(cache_bytes) };
+        let reader = Reader::with_cache(Arc::clone(self), CACHED_CHUNKS.min(layers.len() + 3));
         for layer in concurrently(layers, |layer| reader.read_index(catalog, layer))? {
             for section in &layer.sections {
                 let entries = reader.section(&layer, section)?;
                 for (number, (frame, _)) in (section.first_block..).zip(entries.iter()) {
-                    reader.block(&layer, *frame, number, Access::Scan)?;
+                    reader.frame(&layer, (*frame, number), Access::Scan, format::block)?;
                     advance(frame.length.into())?;
                 }
             }
         }
         Ok(())
     }
-}
-
-fn chunks(range: &Range<u64>) -> Range<u64> {
-    range.start / CHUNK_BYTES..range.end.div_ceil(CHUNK_BYTES)
 }
 
 fn object(layer: &Layer, number: u32) -> String {

@@ -4,6 +4,7 @@ use std::fs;
 
 use super::*;
 use crate::cipher::MasterKey;
+use crate::retention::FAN_IN;
 
 /// Restores the newest point of the repository.
 fn restore_latest(settings: &BackupSettings) -> Result<State> {
@@ -205,5 +206,34 @@ fn damage_in_an_older_point_is_reported_if_the_newest_shares_it() {
         world.repository.bucket().put(&layer.name(), "truncated").unwrap();
         world.outline().report_shared_damage(&world.outline().open(layer.to).unwrap_err());
         assert_eq!(world.repository.damage().unwrap().is_some(), is_reported);
+    }
+}
+
+/// Full blocks are copied as they are stored, under the key and the checksum of the new layer.
+#[test]
+fn a_merge_copies_intact_blocks_and_refuses_a_corrupt_one() {
+    for key in [None, Some("k")] {
+        let scratch = Scratch::new("merge");
+        let settings = scratch.settings(key);
+        let mut world = World::over(Repository::create(&settings, VOLUME).unwrap());
+        world.write([1], 100);
+        let loaded = world.write((10..600).step_by(2), 1000);
+        // These replace pages of its blocks, or fall between them.
+        for page in (100..).step_by(45).take(FAN_IN) {
+            world.write([page], 100);
+        }
+        let path = scratch.0.join("repository").join(loaded.part_name(0));
+        let mut bytes = fs::read(&path).unwrap();
+        let mut flip = || {
+            bytes[100] ^= 1;
+            fs::write(&path, &bytes).unwrap();
+        };
+        flip();
+        let error = world.maintenance().merge().unwrap_err();
+        assert!(matches!(error, BackupError::Damaged { .. }), "{error}");
+        flip();
+        world.maintenance().merge().unwrap();
+        flip();
+        assert!(restore_latest(&settings).unwrap() == world.state);
     }
 }
