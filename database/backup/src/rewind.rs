@@ -4,7 +4,7 @@
 //! meanwhile therefore finishes the rewind before it mounts the file system. The storage nodes keep
 //! the earlier state until then, so a rewind that loses its repository is rolled back.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use lz4_flex::block as lz4;
@@ -24,18 +24,21 @@ use crate::layer::{Kind, Layer, Point, Timing};
 use crate::repository::Repository;
 use crate::snapshot::{BackupSnapshot, Reader};
 use crate::upload::Upload;
-use crate::{BackupError, Result};
+use crate::{BackupError, Result, lock};
 
 const MAGIC: [u8; 8] = *b"rewind1\n";
 
 /// The number of pages in one mini-transaction.
 const BATCH_PAGES: usize = 64;
 
-/// The most mini-transactions in flight.
-const WRITES_MAX: usize = 32;
+/// The threads among which the pages of a step are divided.
+const THREADS: usize = 4;
 
-/// The batches of this many pages are read concurrently.
-const STEP_PAGES: usize = 4 * BATCH_PAGES;
+/// The most pages of a step, and so in flight.
+const STEP_PAGES_MAX: usize = 4096;
+
+/// A small rewind has about this many steps, each of which reports its progress.
+const STEPS: usize = 32;
 
 /// One in this many pages is compressed to estimate the size of all.
 const SAMPLE_PAGES: usize = 7;
@@ -145,16 +148,19 @@ pub struct Rewriter {
 impl Rewriter {
     /// Reads the pages once, so that a damaged backup is found before anything changes.
     pub fn check(&self, advance: Advance<'_>) -> Result<()> {
-        self.measure(advance).map(drop)
+        self.steps().try_for_each(|(done, pages)| {
+            advance(done, self.pages.len())?;
+            in_batches(pages, |batch| self.snapshot.images(batch).map(drop)).map(drop)
+        })
     }
 
     /// Does the same, and returns what a storage node needs for them.
     pub(crate) fn measure(&self, advance: Advance<'_>) -> Result<RewindSize> {
         let mut bytes = 0;
-        for (index, pages) in self.pages.chunks(STEP_PAGES).enumerate() {
-            advance(index * STEP_PAGES, self.pages.len())?;
-            let size = |batch: &&[PageId]| Ok(compressed_size(&self.snapshot.images(batch)?));
-            let sizes = concurrently(&Vec::from_iter(pages.chunks(BATCH_PAGES)), size)?;
+        for (done, pages) in self.steps() {
+            advance(done, self.pages.len())?;
+            let sizes =
+                in_batches(pages, |batch| Ok(compressed_size(&self.snapshot.images(batch)?)))?;
             bytes += sizes.into_iter().sum::<usize>() as u64;
         }
         Ok(RewindSize { records: self.pages.len() as u64, bytes: bytes * STORED_COPIES })
@@ -169,20 +175,22 @@ impl Rewriter {
         advance: Advance<'_>,
     ) -> Result<()> {
         let journal = Journal::new();
-        let changes = |batch: &&[PageId]| {
-            differing(volume, batch.iter().copied().zip(self.snapshot.images(batch)?).collect())
+        // The journal must have the writes in the order of the volume.
+        let submitting = Mutex::new(());
+        let rewrite = |batch: &[PageId]| {
+            let images = batch.iter().copied().zip(self.snapshot.images(batch)?).collect();
+            let images = differing(volume, images)?;
+            if !images.is_empty() {
+                let _submitting = lock(&submitting);
+                journal.add(volume.write(images)?);
+            }
+            Ok(())
         };
-        for (index, pages) in self.pages.chunks(STEP_PAGES).enumerate() {
-            advance(index * STEP_PAGES, self.pages.len())?;
-            let batches = concurrently(&Vec::from_iter(pages.chunks(BATCH_PAGES)), changes)?;
-            if (index * STEP_PAGES).is_multiple_of(WRITES_MAX * BATCH_PAGES) {
-                journal.sync()?;
-            }
-            for batch in batches.into_iter().filter(|batch| !batch.is_empty()) {
-                journal.add(volume.write(batch)?);
-            }
+        for (done, pages) in self.steps() {
+            advance(done, self.pages.len())?;
+            in_batches(pages, rewrite)?;
+            journal.sync()?;
         }
-        journal.sync()?;
         // With a link, the backup continues from the target instead of copying these pages again.
         let (end, now) = (Point { lsn: vdl(), writer }, crate::now());
         let link =
@@ -195,6 +203,25 @@ impl Rewriter {
         journal.add(volume.write(vec![(SUPERBLOCK, superblock)])?);
         Ok(journal.sync()?)
     }
+
+    /// Returns the pages of each step, after the number of those before it.
+    fn steps(&self) -> impl Iterator<Item = (usize, &[PageId])> {
+        let size = (self.pages.len() / STEPS).clamp(1, STEP_PAGES_MAX);
+        let size = size.next_multiple_of(THREADS * BATCH_PAGES);
+        (0..).step_by(size).zip(self.pages.chunks(size))
+    }
+}
+
+/// Runs `work` on each batch of `pages`. Each thread takes consecutive ones, which share downloads.
+fn in_batches<T: Send>(
+    pages: &[PageId],
+    work: impl Fn(&[PageId]) -> Result<T> + Sync,
+) -> Result<Vec<T>> {
+    let share = pages.len().div_ceil(THREADS).next_multiple_of(BATCH_PAGES);
+    let results: Vec<Vec<T>> = concurrently(&Vec::from_iter(pages.chunks(share)), |share| {
+        share.chunks(BATCH_PAGES).map(&work).collect()
+    })?;
+    Ok(results.into_iter().flatten().collect())
 }
 
 /// Estimates the size of `pages` on a node. The longest of each few stands for them.

@@ -156,18 +156,23 @@ impl Unmounted<'_> {
         let volume = self.volume.volume();
         let writer = volume.opened().epoch.instance().get();
         let mut published = None;
-        rewriter.run(self.volume, (writer, &|| volume.vdl()), &mut |done, total| {
-            if done > stall.1 {
-                *stall = (None, done);
-            }
-            let percent = (done * 100 / total) as u64;
-            if published.replace(percent) != Some(percent) {
-                lease.renew();
-                explain(self.sockets, None);
-                self.publish(percent, None);
-            }
-            if (self.is_over)() { Err(BackupError::Interrupted) } else { Ok(()) }
-        })?;
+        // Each page is written once, so no image would be a delta base.
+        volume.limit_images(0);
+        let rewritten =
+            rewriter.run(self.volume, (writer, &|| volume.vdl()), &mut |done, total| {
+                if done > stall.1 {
+                    *stall = (None, done);
+                }
+                let percent = (done * 100 / total) as u64;
+                if published.replace(percent) != Some(percent) {
+                    lease.renew();
+                    explain(self.sockets, None);
+                    self.publish(percent, None);
+                }
+                if (self.is_over)() { Err(BackupError::Interrupted) } else { Ok(()) }
+            });
+        volume.limit_images(usize::MAX);
+        rewritten?;
         // The repository may be slow to respond.
         thread::spawn(|| lease.release());
         ArchiveStatus::withdraw(self.sockets);
