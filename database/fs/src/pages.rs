@@ -10,7 +10,7 @@ use std::time::Duration;
 use quorate_core::geometry::VolumeGeometry;
 use quorate_core::id::{PageId, PgId};
 use quorate_core::lsn::Lsn;
-use quorate_volume::volume::{Commit, PageImage, PageRead, Volume, VolumeError};
+use quorate_volume::volume::{Commit, PageImage, Volume, VolumeError};
 use quorate_wire::config::may_have;
 use quorate_wire::consistency::Consistency;
 
@@ -241,8 +241,7 @@ impl MountedVolume {
     ) -> Result<Vec<Option<Vec<u8>>>, VolumeError> {
         let mut read = Vec::with_capacity(pages.len());
         for pages in pages.chunks(READS_MAX) {
-            let asked = pages.iter().map(|page| self.volume.read(*page, consistency));
-            let asked: Vec<PageRead> = asked.collect::<Result<_, _>>()?;
+            let asked = self.volume.handle().read_all(pages, consistency)?;
             // The last answer tends to arrive last, so waiting for it first saves wake-ups.
             let versions = asked.into_iter().rev().map(|page| page.wait(timeouts::read(READ_MAX)));
             let versions: Vec<_> = versions.collect::<Result<_, _>>()?;

@@ -142,6 +142,34 @@ mod mailboxes {
         holds(|| deliver(1, &[&[1, 2]], true));
     }
 
+    #[test]
+    fn a_batch_that_exceeds_the_room_arrives_whole_and_in_order() {
+        holds(|| {
+            let mailbox = Arc::new(mailbox::Mailbox::new(2));
+            let bell = Arc::new(Bell::default());
+            let poster = {
+                let (mailbox, bell) = (Arc::clone(&mailbox), Arc::clone(&bell));
+                thread::spawn(move || {
+                    let mut batch = 0..3_u8;
+                    while !batch.is_empty() {
+                        if mailbox.post_some(&mut batch).unwrap() {
+                            bell.ring();
+                        }
+                    }
+                })
+            };
+            let mut taken = VecDeque::new();
+            while mailbox.take(usize::MAX, &mut taken) && taken.len() < 3 {
+                assert!(mailbox.count() <= 2);
+                if mailbox.doze() {
+                    bell.wait();
+                }
+            }
+            poster.join().unwrap();
+            assert_eq!(taken, [0, 1, 2]);
+        });
+    }
+
     /// The first test has to be able to fail.
     #[test]
     fn a_loop_that_ignores_doze_loses_messages() {

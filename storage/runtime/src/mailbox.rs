@@ -43,18 +43,36 @@ impl<T> Mailbox<T> {
     /// # Errors
     /// Returns the message if the mailbox is closed.
     pub fn post(&self, letter: T) -> Result<bool, T> {
+        let Some(mut state) = self.wait_for_room() else { return Err(letter) };
+        state.letters.push_back(letter);
+        Ok(self.announce(&mut state))
+    }
+
+    /// Like [`Self::post`], for as many of `messages` as fit, and at least one. The loop receives
+    /// them together. Returns `None` if the mailbox is closed.
+    #[doc(hidden)]
+    pub fn post_some(&self, messages: &mut impl Iterator<Item = T>) -> Option<bool> {
+        let mut state = self.wait_for_room()?;
+        let room = self.letters_max.saturating_sub(state.letters.len());
+        state.letters.extend(messages.take(room));
+        Some(self.announce(&mut state))
+    }
+
+    /// Returns `None` if the mailbox is closed.
+    fn wait_for_room(&self) -> Option<MutexGuard<'_, State<T>>> {
         let mut state = self.lock();
         while state.letters.len() >= self.letters_max && !state.is_closed {
             state.waiting = state.waiting.saturating_add(1);
             state = self.room.wait(state).unwrap_or_else(PoisonError::into_inner);
             state.waiting = state.waiting.saturating_sub(1);
         }
-        if state.is_closed {
-            return Err(letter);
-        }
-        state.letters.push_back(letter);
+        (!state.is_closed).then_some(state)
+    }
+
+    /// Publishes the number of messages, and returns whether the loop must be woken.
+    fn announce(&self, state: &mut State<T>) -> bool {
         self.count.store(state.letters.len() as u64, Ordering::Relaxed);
-        Ok(std::mem::take(&mut state.is_asleep))
+        std::mem::take(&mut state.is_asleep)
     }
 
     /// Moves up to `most` messages to the end of `into`. Returns whether more may follow.

@@ -329,7 +329,8 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
     /// by one, and writes that are sent together share one sync.
     fn gather_commands(&mut self) {
         let expected = std::mem::take(&mut self.answered);
-        if expected < 2 || !self.has_room() {
+        // A file system batches its own writes, and its reads must not wait.
+        if expected < 2 || self.config.is_mounted || !self.has_room() {
             return;
         }
         let until = self.env.now().after(self.pulse.moment());
@@ -347,7 +348,14 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
             Command::Backtrack { target, reply } => {
                 self.take_backtrack(target, Reply::Waiter(reply));
             }
-            Command::Write { pages, reply } => self.take_write(pages, Reply::Waiter(reply)),
+            Command::Write { mut pages, reply } => {
+                // The cache would otherwise spread over the allocator's arenas of all FUSE
+                // threads, each of which keeps its peak size.
+                for image in pages.iter_mut().filter(|_| self.config.is_mounted) {
+                    image.bytes = self.images.copy(&image.bytes);
+                }
+                self.take_write(pages, Reply::Waiter(reply));
+            }
         }
     }
 

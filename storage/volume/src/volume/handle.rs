@@ -49,6 +49,27 @@ impl VolumeHandle {
         Ok(PageRead { answer })
     }
 
+    /// Reads several pages. Their requests to a segment share one write to its socket.
+    #[doc(hidden)]
+    pub fn read_all(
+        &self,
+        pages: &[PageId],
+        consistency: Consistency,
+    ) -> Result<Vec<PageRead>, VolumeError> {
+        let request = |&page: &PageId| {
+            let (reply, answer) = answer();
+            (Command::Read { page, consistency, reply }, PageRead { answer })
+        };
+        let (commands, reads): (Vec<_>, _) = pages.iter().map(request).unzip();
+        let mut commands = commands.into_iter();
+        while !commands.as_slice().is_empty() {
+            if self.commands.post_some(&mut commands).ok_or(VolumeError::Closed)? {
+                self.waker.wake();
+            }
+        }
+        Ok(reads)
+    }
+
     /// As [`super::Volume::vdl`].
     #[must_use]
     pub fn vdl(&self) -> Lsn {

@@ -204,7 +204,8 @@ impl Images {
             // sixteen such pages is sent as a full image next time.
             let is_last = record.payload.checksum.is_multiple_of(RENEWED_IN);
             let deltas = if is_last { CHAIN_MAX } else { CHAIN_MAX / 2 };
-            let image = Arc::new(bytes.to_vec());
+            let image = self.copy(bytes);
+            let image = self.spare.share(image);
             self.keep(record.page, Newest { lsn: record.lsn, image, deltas, bytes: 0 });
         }
     }
