@@ -7,7 +7,7 @@ use quorate_runtime::clock::{Clock, Timestamp};
 
 use crate::support::cluster::{Up, has_standby};
 use crate::support::postgres::{Psql, kill_primary, query, query_replica, restore_point};
-use crate::support::{directory, require, succeed, text, wait_for_copy, wait_long_until};
+use crate::support::{TIMEOUT, directory, require, succeed, text, wait_for_copy, wait_long_until};
 
 const CHECKSUM: &str = "select count(*), sum(hashtext(t::text)::bigint) from t";
 
@@ -98,5 +98,42 @@ fn a_replica_session_survives_ten_million_lsns_and_three_failovers() {
     }
     let expected = query(home, CHECKSUM);
     wait_long_until("it has caught up", || session.query(CHECKSUM).unwrap() == expected);
+    up.down();
+}
+
+#[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
+fn a_new_primary_loads_what_the_previous_one_used_but_no_bulk_load() {
+    let up = start("pg-warm", &["--backtrack-window=0s"]);
+    let home = &up.directory;
+    query(home, "alter system set autovacuum = off");
+    query(home, "select pg_reload_conf()");
+    create(&up, 6000);
+    query(home, "create table bulk with (fillfactor = 10) as table t; checkpoint");
+    query(
+        home,
+        "update t set i = 0 where ctid = any(array(select format('(%s,1)', page)::tid \
+        from generate_series(0, 5999, 4) page)); checkpoint",
+    );
+    let stored = "select line ~ ' 749$' from \
+        regexp_split_to_table(pg_read_file(current_setting('data_directory') || \
+        '/../working-set.txt', 0, 99999, true), e'\\n') line \
+        where starts_with(line, pg_relation_filepath('t') || ' ')";
+    wait_long_until("the set is stored", || query(home, stored) == "t");
+    query(home, "checkpoint");
+    wait_long_until("there is a standby", || has_standby(&up));
+    kill_primary(&up);
+    wait_long_until("the set is loaded", || {
+        let log = |writer| fs::read_to_string(home.join(writer).join("messages.txt"));
+        let mut logs = ["writer", "standby"].into_iter().flat_map(log);
+        logs.any(|log| log.contains("working set of the previous primary loaded"))
+    });
+    let mut writer = up.file().connect(TIMEOUT).unwrap();
+    let [used, bulk] = ["t", "bulk"].map(|table| {
+        let before = writer.status().unwrap().totals.reads;
+        assert_eq!(query(home, &format!("select count(*) from {table}")), "6000");
+        writer.status().unwrap().totals.reads - before
+    });
+    assert!(used < 1500 && bulk > 2500, "used: {used}, bulk: {bulk}");
     up.down();
 }

@@ -1,4 +1,4 @@
-//! The parts of the database that a read replica has read, and loading them into a new primary.
+//! The parts of the database that a server has used, and loading them into a new primary.
 //!
 //! The set is a hint. It names files and offsets and holds no data, so an outdated one costs only
 //! some reads.
@@ -16,11 +16,13 @@ use quorate_fs::files::{Files, Gate};
 use quorate_fs::layout::BLOCK_BYTES;
 use quorate_fs::pages::Pages;
 
-use crate::sql::Session;
 use crate::{DATA, PostgresError};
 
-/// The file in a replica's directory. Each line is the path of a relation file in the data
-/// directory, followed by the numbers of its extents.
+mod loading;
+pub(crate) mod primary;
+
+/// The file in a replica's directory, and in the root of the volume. Each line is the path of a
+/// relation file in the data directory, followed by the numbers of its extents.
 const FILE: &str = "working-set.txt";
 
 /// The unit in which reads are recorded: about what the kernel reads ahead.
@@ -30,15 +32,18 @@ const EXTENT_BYTES: u64 = EXTENT_BLOCKS * BLOCK_BYTES as u64;
 /// The size of the largest set: 8 GiB of the database.
 const EXTENTS_MAX: usize = 1 << 17;
 
-/// How many extents are loaded at once: half of the smallest block cache, which they pass through.
-const EXTENTS_AT_ONCE: usize = 64;
-
 /// Records the reads of a server from the files in which it is [installed](Files::install).
 #[derive(Debug, Default)]
 pub struct ReadRecorder(Mutex<BTreeSet<(PageId, u64)>>);
 
 impl<P: Pages> Gate<P> for ReadRecorder {
     fn after_read(&self, file: PageId, offset: u64, length: usize) {
+        self.record(file, offset, length);
+    }
+}
+
+impl ReadRecorder {
+    fn record(&self, file: PageId, offset: u64, length: usize) {
         let behind = offset.saturating_add(length as u64).div_ceil(EXTENT_BYTES);
         let mut read = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if read.len() < EXTENTS_MAX {
@@ -47,11 +52,12 @@ impl<P: Pages> Gate<P> for ReadRecorder {
     }
 }
 
-/// The extents of relation files that the servers of a replica have read most recently.
+/// The extents of relation files that a server has used most recently.
 #[derive(Debug)]
 pub struct WorkingSet {
     extents: LruCache<(Arc<str>, u64), ()>,
-    is_saved: bool,
+    /// How many have been added since it was saved.
+    unsaved: usize,
 }
 
 impl WorkingSet {
@@ -60,7 +66,7 @@ impl WorkingSet {
     pub fn new(bytes: u64) -> Self {
         let count = usize::try_from(bytes / EXTENT_BYTES).unwrap_or(usize::MAX).min(EXTENTS_MAX);
         let capacity = NonZeroUsize::new(count).unwrap_or(NonZeroUsize::MIN);
-        Self { extents: LruCache::new(capacity), is_saved: true }
+        Self { extents: LruCache::new(capacity), unsaved: 0 }
     }
 
     /// Moves the reads that `recorder` has seen in `files` into the set.
@@ -74,7 +80,8 @@ impl WorkingSet {
                 is_relation(path).then(|| Arc::<str>::from(path))
             });
             if let Some(path) = path {
-                self.is_saved &= self.extents.put((Arc::clone(path), extent), ()).is_some();
+                let is_new = self.extents.put((Arc::clone(path), extent), ()).is_none();
+                self.unsaved += usize::from(is_new);
             }
         }
     }
@@ -84,9 +91,18 @@ impl WorkingSet {
     /// # Errors
     /// If the file cannot be written.
     pub fn save(&mut self, home: &Path) -> io::Result<()> {
-        if self.is_saved {
+        if self.unsaved == 0 {
             return Ok(());
         }
+        let new = home.join(FILE).with_extension("new");
+        fs::write(&new, self.text().trim_start())?;
+        fs::rename(new, home.join(FILE))?;
+        self.unsaved = 0;
+        Ok(())
+    }
+
+    /// Returns the lines of the file, each after a line break.
+    fn text(&self) -> String {
         let sorted: BTreeSet<_> = self.extents.iter().map(|(extent, ())| extent).collect();
         let (mut text, mut current) = (String::new(), None);
         for (path, extent) in sorted {
@@ -95,11 +111,7 @@ impl WorkingSet {
             }
             let _ = write!(text, " {extent}");
         }
-        let new = home.join(FILE).with_extension("new");
-        fs::write(&new, text.trim_start())?;
-        fs::rename(new, home.join(FILE))?;
-        self.is_saved = true;
-        Ok(())
+        text
     }
 
     /// Removes the set that was published in `home`.
@@ -132,9 +144,6 @@ fn parse(text: &str) -> impl Iterator<Item = (&str, u64)> {
 /// Loads the sets of the replicas that have their directories in `cluster` into the cache of the
 /// primary, which runs on `files` and has its sockets in `sockets`. Returns the number of bytes.
 ///
-/// The server reads the extents itself, which puts them into the kernel's cache. A thread of this
-/// process that waited for its own mount could not be killed.
-///
 /// # Errors
 /// If the server cannot be queried, or its files are closed.
 pub fn load<P: Pages>(
@@ -144,33 +153,7 @@ pub fn load<P: Pages>(
 ) -> Result<u64, PostgresError> {
     let homes = fs::read_dir(cluster).into_iter().flatten().flatten();
     let sets: Vec<String> = homes.flat_map(|it| fs::read_to_string(it.path().join(FILE))).collect();
-    let extents: BTreeSet<(&str, u64)> = sets.iter().flat_map(|set| parse(set)).collect();
-    let extents: Vec<(&str, u64)> = extents.into_iter().take(EXTENTS_MAX).collect();
-    if extents.is_empty() {
-        return Ok(0);
-    }
-    let is_over = || files.strong_count() == 0;
-    let (session, mut loaded) = (Session::connect(sockets, &is_over)?, 0_u64);
-    for batch in extents.chunks(EXTENTS_AT_ONCE) {
-        let blocks = batch.iter().flat_map(|(path, extent)| {
-            let blocks = extent * EXTENT_BLOCKS..(extent + 1) * EXTENT_BLOCKS;
-            blocks.map(move |block| (format!("{DATA}/{path}"), block))
-        });
-        // The server would wait for one extent at a time. It would also be stopped if a page were
-        // damaged, although no client may ever need that page.
-        if !files.upgrade().ok_or(PostgresError::Ended)?.try_prefetch(&blocks.collect::<Vec<_>>()) {
-            continue;
-        }
-        let row = |(path, extent): &(&str, u64)| format!("('{path}', {})", extent * EXTENT_BYTES);
-        let query = format!(
-            "select sum(length(pg_read_binary_file(path, start, {EXTENT_BYTES}, true))) \
-             from (values {}) extents(path, start)",
-            batch.iter().map(row).collect::<Vec<_>>().join(", ")
-        );
-        // The sum is null if all files have been removed.
-        loaded = loaded.saturating_add(session.ask(&query, &is_over)?.parse().unwrap_or(0));
-    }
-    Ok(loaded)
+    loading::load(sets.iter().flat_map(|set| parse(set)), sockets, files)
 }
 
 #[cfg(test)]

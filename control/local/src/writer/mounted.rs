@@ -321,7 +321,7 @@ fn serve_epoch(
         let caches = MountCaches::new(mounting.files(), |pages, mib| {
             pages.own().volume().limit_images(images_max(mib));
         });
-        Primary::new(programs, &places, [&cluster, &settings], launch, caches, operations)
+        Primary::new(programs, &places, [&cluster, &settings], id, launch, caches, operations)
             .with_pauser(start_pauser(&settings, &places.sockets))
     });
     copy.poll(&mounting, &places.sockets)?;

@@ -12,16 +12,15 @@ use quorate_fs::mounting::WritableVolume;
 use quorate_fs::pages::Pages;
 use quorate_postgres::instance::Caches;
 use quorate_postgres::internal::delivery::{self, Delivery};
-use quorate_postgres::internal::{postmaster, recovery_budget};
+use quorate_postgres::internal::{PrimaryWorkingSet, postmaster, recovery_budget};
 use quorate_postgres::pause::Pauser;
 use quorate_postgres::settings::{self, SettingReset};
 use quorate_postgres::state::is_importing;
 use quorate_postgres::wal_senders::WalSenders;
-use quorate_postgres::{
-    Launch, PostgresError, Programs, Server, ServerPaths, explain, working_set,
-};
+use quorate_postgres::{Launch, PostgresError, Programs, Server, ServerPaths, explain};
 use quorate_runtime::allocator;
 use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_wire::config::VolumeId;
 
 use super::operations::Operations;
 use crate::caches::MountCaches;
@@ -77,8 +76,9 @@ pub(super) struct Primary<'a> {
     senders: WalSenders,
     /// When the server is checked for new WAL senders next.
     senders_due: Timestamp,
-    /// Whether the working sets of this machine's replicas have been loaded, or are being loaded.
-    is_warm: bool,
+    volume: VolumeId,
+    /// `None` until the first server has started.
+    working_set: Option<PrimaryWorkingSet>,
     /// The cluster directory, which holds the pending setting resets.
     cluster: &'a Path,
     clock: Clock,
@@ -104,6 +104,7 @@ impl<'a> Primary<'a> {
         programs: &'a Programs,
         places: &'a ServerPaths,
         [cluster, settings]: [&'a Path; 2],
+        volume: VolumeId,
         launch: Launch,
         caches: MountCaches<WritableVolume>,
         operations: Operations,
@@ -119,7 +120,8 @@ impl<'a> Primary<'a> {
             lockout_due: due,
             senders: WalSenders::default(),
             senders_due: due,
-            is_warm: false,
+            volume,
+            working_set: None,
             cluster,
             clock,
             server: None,
@@ -194,6 +196,9 @@ impl<'a> Primary<'a> {
                 self.record_due = self.clock.now().after(RETRY_DELAY);
             }
         }
+        if let (Some(_), Some(working_set)) = (&self.server, &mut self.working_set) {
+            working_set.poll(files);
+        }
         self.check_server();
         self.pause_if_idle(files);
         if let Some((_, interval)) = self.trim.take_if(|(due, _)| self.clock.now() >= *due) {
@@ -241,11 +246,17 @@ impl<'a> Primary<'a> {
                 tracing::info!("PostgreSQL accepts connections");
                 explain(&self.places.sockets, None);
                 self.due = self.clock.now();
-                self.server = Some((server, self.due));
                 // Only once: should the reads stop a server, they must not stop the next one.
-                if !std::mem::replace(&mut self.is_warm, true) {
-                    self.warm(files);
-                }
+                self.working_set.get_or_insert_with(|| {
+                    PrimaryWorkingSet::start(
+                        self.programs,
+                        &server,
+                        files,
+                        self.volume,
+                        self.cluster,
+                    )
+                });
+                self.server = Some((server, self.due));
             }
             Err(_) if control.wants_stop() => {}
             Err(PostgresError::Ended) => return Err(PostgresError::Ended),
@@ -319,18 +330,6 @@ impl<'a> Primary<'a> {
         server.scale(scaling);
         recovery_budget::enforce(&mut server, self.programs);
         Ok(server)
-    }
-
-    /// Loads, in the background, what the replicas on this machine have been reading.
-    fn warm<P: Pages>(&self, files: &Arc<Files<P>>) {
-        let (cluster, sockets) = (self.cluster.to_path_buf(), self.places.sockets.clone());
-        let files = Arc::downgrade(files);
-        let load = move || match working_set::load(&cluster, &sockets, &files) {
-            Ok(0) | Err(PostgresError::Ended) => {}
-            Ok(bytes) => tracing::info!(bytes, "working set of the replicas loaded"),
-            Err(error) => tracing::warn!(%error, "cannot load the working set of the replicas"),
-        };
-        let _ = thread::Builder::new().name("prefetch".into()).spawn(load);
     }
 
     /// Publishes why the server is down, and delays the next start.

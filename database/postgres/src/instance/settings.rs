@@ -14,7 +14,7 @@ const BUFFERS_MAX: u64 = 32 << 10;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MemorySettings {
     /// `shared_buffers`, which is fixed when the server starts.
-    pub(super) buffers_mib: u64,
+    pub(crate) buffers_mib: u64,
     /// What it would be without a size.
     pub(super) share_mib: u64,
     pub(super) size: Option<SizeRange>,

@@ -36,6 +36,9 @@ const RANDOM_FILLER: &str = "create function fill() returns trigger language plp
     return new; end $$; \
     create trigger fill before insert on pgbench_accounts for each row execute function fill()";
 
+/// Keeps the next primary from warming its cache, so that its first scan is cold.
+const FORGET_WORKING_SET: &str = "copy (select where false) to program 'rm -f ../working-set.txt'";
+
 /// How long after a failover its effect on the transaction rate is measured.
 const AFTER_FAILOVER: Duration = Duration::from_secs(10);
 
@@ -136,6 +139,7 @@ impl ScaleOptions {
         }
         peaks.observe(site)?;
 
+        cluster.host.query(FORGET_WORKING_SET)?;
         cluster.stop();
         record("start", "s", seconds(|| cluster.restart(ClusterOptions::default()))?)?;
         files::evict(&site.directory)?;
