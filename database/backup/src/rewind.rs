@@ -13,6 +13,7 @@ use quorate_core::lsn::Lsn;
 use quorate_fs::journal::Journal;
 use quorate_fs::layout::{self, SUPERBLOCK};
 use quorate_fs::pages::Pages;
+use quorate_runtime::clock::Clock;
 use serde::{Deserialize, Serialize};
 
 use crate::bucket::concurrently;
@@ -24,7 +25,7 @@ use crate::layer::{Kind, Layer, Point, Timing};
 use crate::repository::Repository;
 use crate::snapshot::{BackupSnapshot, Reader};
 use crate::upload::Upload;
-use crate::{BackupError, Result, lock};
+use crate::{BackupError, Result, elapsed, lock};
 
 const MAGIC: [u8; 8] = *b"rewind1\n";
 
@@ -34,11 +35,12 @@ const BATCH_PAGES: usize = 64;
 /// The threads among which the pages of a step are divided.
 const THREADS: usize = 4;
 
-/// The most pages of a step, and so in flight.
+/// The fewest and the most pages of a step, and so in flight.
+const STEP_PAGES_MIN: usize = THREADS * BATCH_PAGES;
 const STEP_PAGES_MAX: usize = 4096;
 
-/// A small rewind has about this many steps, each of which reports its progress.
-const STEPS: usize = 32;
+/// Steps grow while they take less than this. Only between them can the work be interrupted.
+const STEP_DURATION: Duration = Duration::from_millis(500);
 
 /// One in this many pages is compressed to estimate the size of all.
 const SAMPLE_PAGES: usize = 7;
@@ -206,9 +208,17 @@ impl Rewriter {
 
     /// Returns the pages of each step, after the number of those before it.
     fn steps(&self) -> impl Iterator<Item = (usize, &[PageId])> {
-        let size = (self.pages.len() / STEPS).clamp(1, STEP_PAGES_MAX);
-        let size = size.next_multiple_of(THREADS * BATCH_PAGES);
-        (0..).step_by(size).zip(self.pages.chunks(size))
+        let mut rest = self.pages.as_slice();
+        let mut size = 0;
+        let mut started = Clock::start();
+        std::iter::from_fn(move || {
+            let took = elapsed(std::mem::replace(&mut started, Clock::start()));
+            size = if took < STEP_DURATION { size + STEP_PAGES_MIN } else { size / 2 };
+            size = size.clamp(STEP_PAGES_MIN, STEP_PAGES_MAX);
+            let done = self.pages.len() - rest.len();
+            let pages = rest.split_off(..size.min(rest.len()))?;
+            (!pages.is_empty()).then_some((done, pages))
+        })
     }
 }
 
