@@ -83,11 +83,11 @@ pub struct MountFile {
 pub const CACHE_MIB: usize = 256;
 
 /// Returns the number of page images that a writer keeps as delta bases for a file cache of this
-/// size. That is twice the cache, because PostgreSQL holds a page in its own buffers long before it
-/// writes it.
+/// size. That is 1.5 times the cache, because PostgreSQL holds a page in its own buffers long
+/// before it writes it.
 #[must_use]
 pub const fn images_max(cache_mib: usize) -> usize {
-    cache_mib.saturating_mul(1 << 21) / PAGE_BYTES_MAX
+    cache_mib.saturating_mul(3 << 19) / PAGE_BYTES_MAX
 }
 
 const fn default_cache() -> usize {
