@@ -140,10 +140,11 @@ fn a_new_primary_loads_the_working_set_of_a_replica() {
         of_table.is_some_and(|line| line.split(' ').count() == extents)
     });
 
+    query(&home, "copy (select where false) to program 'rm -f ../working-set.txt'");
     succeed(&["pg", "switch", "--dir", text(&home)]);
     let log = home.join(active_writer(&home).unwrap()).join("messages.txt");
     wait_until("the working set is loaded", || {
-        fs::read_to_string(&log).unwrap().contains("working set of the replicas loaded")
+        fs::read_to_string(&log).unwrap().contains("working set loaded")
     });
     let (mut writer, mut psql) = (up.file().connect(TIMEOUT).unwrap(), Psql::connect(&home));
     let mut volume_reads = |table: &str| {

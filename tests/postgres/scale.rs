@@ -126,7 +126,7 @@ fn a_new_primary_loads_what_the_previous_one_used_but_no_bulk_load() {
     wait_long_until("the set is loaded", || {
         let log = |writer| fs::read_to_string(home.join(writer).join("messages.txt"));
         let mut logs = ["writer", "standby"].into_iter().flat_map(log);
-        logs.any(|log| log.contains("working set of the previous primary loaded"))
+        logs.any(|log| log.contains("working set loaded"))
     });
     let mut writer = up.file().connect(TIMEOUT).unwrap();
     let [used, bulk] = ["t", "bulk"].map(|table| {

@@ -1,7 +1,7 @@
 //! Prefetches, in batches, the pages that recovery is about to read. PostgreSQL requests them one
 //! at a time.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::ffi::OsString;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -29,16 +29,34 @@ const FETCHERS: usize = 4;
 #[derive(Debug, Default)]
 pub(super) struct ReplayPosition {
     wal: AtomicU64,
-    /// The blocks of each file that the kernel has read, possibly ahead, and will not ask for
-    /// again.
-    read: Mutex<HashSet<(PageId, u64)>>,
+    read: ReadBlocks,
 }
 
-impl ReplayPosition {
-    fn has_read<P: Pages>(&self, files: &Files<P>, (path, block): &(String, u64)) -> bool {
+/// The blocks that the kernel has read, possibly ahead, and will not ask for again. Each file has
+/// a mask for every 64 of them.
+#[derive(Debug, Default)]
+pub(super) struct ReadBlocks(Mutex<HashMap<(PageId, u64), u64>>);
+
+impl ReadBlocks {
+    pub(super) fn contains<P: Pages>(
+        &self,
+        files: &Files<P>,
+        (path, block): &(String, u64),
+    ) -> bool {
         files.look(|tree| tree.resolve(path)).is_ok_and(|file| {
-            self.read.lock().unwrap_or_else(PoisonError::into_inner).contains(&(file, *block))
+            let masks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            masks.get(&(file, block / 64)).is_some_and(|mask| mask & (1 << (block % 64)) != 0)
         })
+    }
+}
+
+impl<P: Pages> Gate<P> for ReadBlocks {
+    fn after_read(&self, file: PageId, offset: u64, length: usize) {
+        let behind = offset.saturating_add(length as u64) / BLOCK_BYTES as u64;
+        let mut masks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        for block in offset / BLOCK_BYTES as u64..behind {
+            *masks.entry((file, block / 64)).or_default() |= 1 << (block % 64);
+        }
     }
 }
 
@@ -52,9 +70,7 @@ impl<P: Pages> Gate<P> for ReplayPosition {
     }
 
     fn after_read(&self, file: PageId, offset: u64, length: usize) {
-        let behind = offset.saturating_add(length as u64) / BLOCK_BYTES as u64;
-        let mut read = self.read.lock().unwrap_or_else(PoisonError::into_inner);
-        read.extend((offset / BLOCK_BYTES as u64..behind).map(|block| (file, block)));
+        Gate::<P>::after_read(&self.read, file, offset, length);
     }
 }
 
@@ -124,7 +140,9 @@ fn fetch<P: Pages>(major: u32, files: &Files<P>, replay: &Weak<ReplayPosition>) 
         for _ in 0..FETCHERS {
             scope.spawn(move || {
                 while let Some(mut batch) = next_batch() {
-                    batch.retain(|it| replay.upgrade().is_some_and(|own| !own.has_read(files, it)));
+                    batch.retain(|it| {
+                        replay.upgrade().is_some_and(|own| !own.read.contains(files, it))
+                    });
                     files.prefetch(&batch);
                 }
             });

@@ -72,14 +72,14 @@ impl WorkingSet {
     /// Moves the reads that `recorder` has seen in `files` into the set.
     pub fn absorb<P: Pages>(&mut self, recorder: &ReadRecorder, files: &Files<P>) {
         let read = std::mem::take(&mut *recorder.0.lock().unwrap_or_else(PoisonError::into_inner));
-        let mut paths = BTreeMap::new();
+        let used = read.iter().map(|(file, _)| *file).collect();
+        let paths = files.look(|tree| Ok(tree.paths(&used))).unwrap_or_default();
+        let paths = BTreeMap::from_iter(paths.into_iter().filter_map(|(file, path)| {
+            let path = path.strip_prefix(DATA)?.strip_prefix('/')?;
+            is_relation(path).then(|| (file, Arc::<str>::from(path)))
+        }));
         for (file, extent) in read {
-            let path = paths.entry(file).or_insert_with(|| {
-                let path = files.path(file);
-                let path = path.strip_prefix(DATA)?.strip_prefix('/')?;
-                is_relation(path).then(|| Arc::<str>::from(path))
-            });
-            if let Some(path) = path {
+            if let Some(path) = paths.get(&file) {
                 let is_new = self.extents.put((Arc::clone(path), extent), ()).is_none();
                 self.unsaved += usize::from(is_new);
             }
@@ -151,9 +151,13 @@ pub fn load<P: Pages>(
     sockets: &Path,
     files: &Weak<Files<P>>,
 ) -> Result<u64, PostgresError> {
+    loading::load(parse(&of_replicas(cluster)), sockets, files)
+}
+
+/// Returns the lines of the sets that are published in `cluster`.
+fn of_replicas(cluster: &Path) -> String {
     let homes = fs::read_dir(cluster).into_iter().flatten().flatten();
-    let sets: Vec<String> = homes.flat_map(|it| fs::read_to_string(it.path().join(FILE))).collect();
-    loading::load(sets.iter().flat_map(|set| parse(set)), sockets, files)
+    Vec::from_iter(homes.flat_map(|home| fs::read_to_string(home.path().join(FILE)))).join("\n")
 }
 
 #[cfg(test)]

@@ -360,6 +360,8 @@ impl<'a> Primary<'a> {
     pub(super) fn stop(self, is_final: &dyn Fn() -> bool) -> Result<Option<String>, PostgresError> {
         drop(self.operations);
         let delivery = &|| if is_final() { Delivery::Complete } else { Delivery::Brief };
-        self.server.map_or(Ok(None), |(server, _)| server.end_delivering(delivery))
+        let ended = self.server.map_or(Ok(None), |(server, _)| server.end_delivering(delivery));
+        self.working_set.into_iter().for_each(PrimaryWorkingSet::finish);
+        ended
     }
 }

@@ -1,5 +1,7 @@
 //! Directory operations: looking up, creating, linking, removing and renaming.
 
+use std::collections::BTreeSet;
+
 use quorate_core::id::PageId;
 use rustix::io::Errno;
 
@@ -83,6 +85,25 @@ impl Tree {
         }
         names.reverse();
         Some(names.join("/"))
+    }
+
+    /// Returns the paths of those `files` that have one, with one scan of each directory.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn paths(&self, files: &BTreeSet<PageId>) -> Vec<(PageId, String)> {
+        let homes = files.iter().flat_map(|file| self.get(*file)).map(|inode| inode.home);
+        let mut paths = Vec::new();
+        for home in BTreeSet::from_iter(homes) {
+            let (Some(directory), Ok(entries)) = (self.path(home), self.list(home, 0)) else {
+                continue;
+            };
+            let separator = if home == ROOT { "" } else { "/" };
+            for (_, name, file) in entries.filter(|(.., file)| files.contains(file)) {
+                let name = String::from_utf8_lossy(name);
+                paths.push((file, format!("{directory}{separator}{name}")));
+            }
+        }
+        paths
     }
 
     /// Returns whether a directory has this name.

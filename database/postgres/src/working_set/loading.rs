@@ -15,6 +15,7 @@ use quorate_fs::pages::Pages;
 use quorate_runtime::clock::{Clock, Timestamp};
 
 use super::{EXTENT_BLOCKS, EXTENT_BYTES, EXTENTS_MAX};
+use crate::prefetch::ReadBlocks;
 use crate::sql::Session;
 use crate::{DATA, PostgresError};
 
@@ -44,6 +45,8 @@ pub(super) fn load<'a, P: Pages>(
     }
     let is_over = || files.strong_count() == 0;
     let session = Session::connect(sockets, &is_over)?;
+    let open = || files.upgrade().ok_or(PostgresError::Ended);
+    let read = open()?.install(ReadBlocks::default());
     let clock = Clock::start();
     let mut loaded = 0_u64;
     for batch in extents.chunks(EXTENTS_AT_ONCE) {
@@ -52,11 +55,14 @@ pub(super) fn load<'a, P: Pages>(
             let blocks = extent * EXTENT_BLOCKS..(extent + 1) * EXTENT_BLOCKS;
             blocks.map(move |block| (format!("{DATA}/{path}"), block))
         });
+        let files = open()?;
+        let blocks = Vec::from_iter(blocks.filter(|block| !read.contains(&files, block)));
         // The server would wait for one extent at a time. It would also be stopped if a page were
         // damaged, although no client may ever need that page.
-        if !files.upgrade().ok_or(PostgresError::Ended)?.try_prefetch(&Vec::from_iter(blocks)) {
+        if !files.try_prefetch(&blocks) {
             continue;
         }
+        drop(files);
         let row = |(path, extent): &Extent<'_>| format!("('{path}', {})", extent * EXTENT_BYTES);
         let query = format!(
             "select sum(length(pg_read_binary_file(path, start, {EXTENT_BYTES}, true))) \

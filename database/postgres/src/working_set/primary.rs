@@ -2,9 +2,10 @@
 //! machine.
 
 use std::num::NonZeroUsize;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::thread;
+use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use lru::LruCache;
@@ -17,7 +18,7 @@ use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_wire::config::VolumeId;
 use rustix::io::Errno;
 
-use super::{FILE, ReadRecorder, WorkingSet, loading, parse};
+use super::{FILE, ReadRecorder, WorkingSet, loading, of_replicas, parse};
 use crate::storage::Storage;
 use crate::{PostgresError, Programs, Server};
 
@@ -28,17 +29,15 @@ const ABSORB_INTERVAL: Duration = Duration::from_secs(2);
 const SAVE_INTERVAL_MIN: Duration = Duration::from_secs(10);
 const SAVE_INTERVAL_MAX: Duration = Duration::from_secs(1800);
 
-/// Fewer new extents than these 32 MiB are not worth a write.
-const UNSAVED_MIN: usize = 512;
+/// A set of fewer extents than these 32 MiB is not worth storing.
+const EXTENTS_MIN: usize = 512;
 
-/// Longer sequential access is a scan or a bulk load, which would displace the set.
-const SEQUENTIAL_BYTES_MAX: u64 = 8 << 20;
+/// A longer read belongs to a scan, and a longer run of writes to a bulk load. Either would
+/// displace the set.
+const READ_BYTES_MAX: usize = 128 << 10;
+const RUN_BYTES_MAX: u64 = 8 << 20;
 
-/// Access that is this close to the previous one is sequential. Concurrent read-ahead requests
-/// arrive out of order.
-const SEQUENTIAL_GAP_MAX: u64 = 1 << 20;
-
-/// The number of files in which sequential access is detected at a time.
+/// The number of files in which runs are detected at a time.
 const RUNS_MAX: NonZeroUsize = NonZeroUsize::MIN.saturating_add(255);
 
 /// The largest stored set. It must fit the smallest block cache.
@@ -48,29 +47,15 @@ const FILE_BYTES_MAX: usize = 4 << 20;
 #[derive(Debug)]
 struct AccessRecorder {
     extents: ReadRecorder,
-    /// The end and the bytes of the latest run, by file and by whether it is a write.
-    runs: Mutex<LruCache<(PageId, bool), (u64, u64)>>,
-}
-
-impl AccessRecorder {
-    fn record(&self, file: PageId, is_write: bool, offset: u64, length: usize) {
-        let mut runs = lock(&self.runs);
-        let (end, bytes) = runs.get_or_insert_mut((file, is_write), || (0, 0));
-        // A checkpoint writes in ascending order too, but with gaps.
-        if end.abs_diff(offset) > if is_write { 0 } else { SEQUENTIAL_GAP_MAX } {
-            *bytes = 0;
-        }
-        *end = offset.saturating_add(length as u64);
-        *bytes = bytes.saturating_add(length as u64);
-        if *bytes <= SEQUENTIAL_BYTES_MAX {
-            self.extents.record(file, offset, length);
-        }
-    }
+    /// The latest run of adjacent writes in each file.
+    runs: Mutex<LruCache<PageId, Range<u64>>>,
 }
 
 impl<P: Pages> Gate<P> for AccessRecorder {
     fn after_read(&self, file: PageId, offset: u64, length: usize) {
-        self.record(file, false, offset, length);
+        if length <= READ_BYTES_MAX {
+            self.extents.record(file, offset, length);
+        }
     }
 
     fn before_write(
@@ -81,8 +66,14 @@ impl<P: Pages> Gate<P> for AccessRecorder {
         bytes: &[u8],
     ) -> Result<(), Errno> {
         // A relation is extended with pages of zeros.
-        if bytes.iter().take(32).any(|byte| *byte != 0) {
-            self.record(file, true, offset, bytes.len());
+        if bytes.iter().take(32).all(|byte| *byte == 0) {
+            return Ok(());
+        }
+        let mut runs = lock(&self.runs);
+        let start = runs.get(&file).filter(|run| run.end == offset).map_or(offset, |run| run.start);
+        runs.put(file, start..offset.saturating_add(bytes.len() as u64));
+        if offset - start < RUN_BYTES_MAX {
+            self.extents.record(file, offset, bytes.len());
         }
         Ok(())
     }
@@ -99,6 +90,8 @@ pub struct PrimaryWorkingSet {
     absorb_due: Timestamp,
     save_due: Timestamp,
     save_interval: Duration,
+    /// The last write, which waits while the volume has no write quorum.
+    saving: Option<JoinHandle<()>>,
 }
 
 impl PrimaryWorkingSet {
@@ -122,21 +115,24 @@ impl PrimaryWorkingSet {
             absorb_due: Timestamp::default(),
             save_due: Timestamp::new(SAVE_INTERVAL_MIN),
             save_interval: SAVE_INTERVAL_MIN,
+            saving: None,
         };
         let set = Arc::clone(&started.set);
         let sockets = server.places.sockets.clone();
         let cluster = cluster.to_path_buf();
         let files = Arc::downgrade(files);
         let _ = thread::Builder::new().name("prefetch".into()).spawn(move || {
-            log("the previous primary", inherit(&set, volume, &sockets, &files));
-            log("the replicas", super::load(&cluster, &sockets, &files));
+            match inherit(&set, volume, &of_replicas(&cluster), &sockets, &files) {
+                Ok(0) | Err(PostgresError::Ended) => {}
+                Ok(bytes) => tracing::info!(bytes, "working set loaded"),
+                Err(error) => tracing::warn!(%error, "cannot load the working set"),
+            }
         });
         started
     }
 
-    /// Stores the set if that is due. A server must be running, because nothing may be written
-    /// after its shutdown.
-    pub fn poll<P: Pages>(&mut self, files: &Files<P>) {
+    /// Starts to store the set if that is due.
+    pub fn poll<P: Pages>(&mut self, files: &Arc<Files<P>>) {
         let now = self.clock.now();
         if now < self.absorb_due {
             return;
@@ -144,20 +140,36 @@ impl PrimaryWorkingSet {
         self.absorb_due = now.after(ABSORB_INTERVAL);
         let mut set = lock(&self.set);
         set.absorb(&self.recorder.extents, files);
-        if now < self.save_due || set.unsaved < UNSAVED_MIN {
+        let is_saving = self.saving.as_ref().is_some_and(|thread| !thread.is_finished());
+        if is_saving || now < self.save_due || set.unsaved == 0 || set.extents.len() < EXTENTS_MIN {
             return;
         }
         self.save_due = now.after(self.save_interval);
         self.save_interval = (self.save_interval * 2).min(SAVE_INTERVAL_MAX);
-        match store(files, self.owner, format!("{}{}", self.volume, set.text()).as_bytes()) {
-            Ok(()) => set.unsaved = 0,
-            Err(error) => tracing::warn!(%error, "cannot store the working set"),
-        }
+        set.unsaved = 0;
+        let text = format!("{}{}", self.volume, set.text());
+        let files = Arc::clone(files);
+        let owner = self.owner;
+        let save = move || {
+            if let Err(error) = store(&files, owner, text.as_bytes()) {
+                tracing::warn!(%error, "cannot store the working set");
+            }
+        };
+        self.saving = thread::Builder::new().name("working-set".into()).spawn(save).ok();
+    }
+
+    /// Waits for the last write, which must precede the final sync of the files.
+    pub fn finish(self) {
+        let _ = self.saving.map(JoinHandle::join);
     }
 }
 
 /// Replaces the stored set. It reads no page, and does not wait until the write is durable.
 fn store<P: Pages>(files: &Files<P>, owner: Ownership, text: &[u8]) -> Result<(), Errno> {
+    // A hint must neither grow the volume nor take its last pages.
+    if files.look(|tree| Ok(tree.free()))? < (2 * FILE_BYTES_MAX / BLOCK_BYTES) as u64 {
+        return Ok(());
+    }
     let file = files.look(|tree| tree.resolve(FILE)).or_else(|_| {
         let new = New { kind: Kind::File, mode: 0o600, owner, target: &[] };
         let created = files.create(ROOT, FILE.as_bytes(), new).map(|created| created.inode);
@@ -168,10 +180,11 @@ fn store<P: Pages>(files: &Files<P>, owner: Ownership, text: &[u8]) -> Result<()
     parts.try_for_each(|(offset, part)| files.write(file, offset as u64, part).map(drop))
 }
 
-/// Adds the stored set to `set`, and loads as much of it as that holds.
+/// Adds the stored set to `set`, and loads as much of it as that holds, with those of `replicas`.
 fn inherit<P: Pages>(
     set: &Mutex<WorkingSet>,
     volume: VolumeId,
+    replicas: &str,
     sockets: &Path,
     files: &Weak<Files<P>>,
 ) -> Result<u64, PostgresError> {
@@ -184,7 +197,7 @@ fn inherit<P: Pages>(
         set.extents.put((Arc::from(*path), *extent), ());
     }
     drop(set);
-    loading::load(extents.into_iter(), sockets, files)
+    loading::load(extents.into_iter().chain(parse(replicas)), sockets, files)
 }
 
 fn read<P: Pages>(files: &Files<P>) -> Option<String> {
@@ -192,14 +205,6 @@ fn read<P: Pages>(files: &Files<P>) -> Option<String> {
     // Unlike a read, a prefetch does not report a damaged page as a fault of the server.
     let is_readable = files.try_prefetch(&Vec::from_iter(blocks));
     String::from_utf8(is_readable.then(|| files.read_at(FILE, 0, FILE_BYTES_MAX))?.ok()?).ok()
-}
-
-fn log(source: &str, loaded: Result<u64, PostgresError>) {
-    match loaded {
-        Ok(0) | Err(PostgresError::Ended) => {}
-        Ok(bytes) => tracing::info!(bytes, "working set of {source} loaded"),
-        Err(error) => tracing::warn!(%error, "cannot load the working set of {source}"),
-    }
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
