@@ -24,6 +24,7 @@ use crate::{priority, signals, warn_if_plain};
 
 pub(crate) mod archive;
 mod archiving;
+mod heap;
 mod mounted;
 mod operations;
 mod primary;

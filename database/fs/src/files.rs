@@ -408,9 +408,10 @@ impl<P: Pages> Files<P> {
         if state.batch.is_empty() {
             return Ok(());
         }
+        let count = state.batch.len();
         match self.pages.write(std::mem::take(&mut state.batch).into_iter().collect()) {
             Ok(commit) => {
-                self.journal.add(commit);
+                self.journal.add_pages(commit, count);
                 Ok(())
             }
             Err(error) => {

@@ -11,6 +11,9 @@ use quorate_volume::volume::VolumeError;
 /// The maximum number of writes in flight. Further writers block.
 const WRITES_MAX: usize = 512;
 
+/// The same for their pages: 64 MiB, which are in memory twice, and ahead of the next commit.
+const PAGES_MAX: usize = 8192;
+
 /// The sequence number of a write.
 pub type Sequence = u64;
 
@@ -34,7 +37,10 @@ pub struct Journal<C> {
 
 #[derive(Debug)]
 struct State<C> {
-    in_flight: VecDeque<C>,
+    /// Each with the number of its pages.
+    in_flight: VecDeque<(C, usize)>,
+    /// The sum of those numbers.
+    pages: usize,
     /// Every write with a number up to this one is durable.
     durable: Sequence,
     /// Callbacks, each with the last write it waits for, in ascending order.
@@ -54,6 +60,7 @@ where
     pub fn new() -> Arc<Self> {
         let state = State {
             in_flight: VecDeque::new(),
+            pages: 0,
             durable: 0,
             waiting: VecDeque::new(),
             failed: None,
@@ -65,8 +72,14 @@ where
 
     /// Adds a write, and returns its number.
     pub fn add(self: &Arc<Self>, commit: C) -> Sequence {
+        self.add_pages(commit, 1)
+    }
+
+    /// The same for a write of so many `pages`.
+    pub(crate) fn add_pages(self: &Arc<Self>, commit: C, pages: usize) -> Sequence {
         let mut state = self.lock();
-        state.in_flight.push_back(commit);
+        state.pages += pages;
+        state.in_flight.push_back((commit, pages));
         let number = state.last();
         // Only the first write is polled: no other can become durable before it.
         if state.in_flight.len() == 1 {
@@ -120,7 +133,7 @@ where
     /// Returns the error that has stopped writes.
     pub fn wait_for_room(&self) -> Result<(), VolumeError> {
         let mut state = self.lock();
-        while state.in_flight.len() >= WRITES_MAX && state.failed.is_none() {
+        while state.is_full() && state.failed.is_none() {
             state = self.moved.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
         state.failed.map_or(Ok(()), Err)
@@ -185,16 +198,16 @@ where
     fn advance(self: &Arc<Self>, state: &mut State<C>) {
         let waker = Waker::from(Arc::clone(self));
         let mut context = Context::from_waker(&waker);
-        while let Some(first) = state.in_flight.front_mut() {
+        while let Some((first, _)) = state.in_flight.front_mut() {
             match Pin::new(first).poll(&mut context) {
                 Poll::Pending => break,
                 // After a failed write, no later write counts as durable.
                 Poll::Ready(Err(error)) => {
                     state.failed.get_or_insert(error);
-                    state.in_flight.pop_front();
+                    state.pop();
                 }
                 Poll::Ready(Ok(())) => {
-                    state.in_flight.pop_front();
+                    state.pop();
                     if state.failed.is_none() {
                         state.durable = state.durable.saturating_add(1);
                     }
@@ -213,6 +226,14 @@ where
 }
 
 impl<C> State<C> {
+    fn is_full(&self) -> bool {
+        self.in_flight.len() >= WRITES_MAX || self.pages >= PAGES_MAX
+    }
+
+    fn pop(&mut self) {
+        self.pages -= self.in_flight.pop_front().map_or(0, |(_, pages)| pages);
+    }
+
     fn is_due(&self) -> bool {
         self.is_put_off && self.in_flight.is_empty()
     }
@@ -316,5 +337,21 @@ mod tests {
         assert_eq!(journal.sync(), Ok(()));
         journal.add(ready(Err(VolumeError::Closed)));
         assert_eq!(journal.sync(), Err(VolumeError::Closed));
+    }
+
+    /// A bulk load that outruns the nodes would otherwise queue a gigabyte.
+    #[test]
+    fn few_large_writes_fill_the_journal_until_they_are_durable() {
+        let journal = Journal::new();
+        let mut ends = VecDeque::new();
+        while !journal.lock().is_full() {
+            let (end, write) = mpsc::channel();
+            journal.add_pages(Write(write), 128);
+            ends.push_back(end);
+        }
+        assert_eq!(ends.len(), 64);
+        assert!(ends.front().is_some_and(|end| end.send(Ok(())).is_ok()));
+        Arc::clone(&journal).wake();
+        assert!(!journal.lock().is_full());
     }
 }

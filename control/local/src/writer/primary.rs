@@ -22,6 +22,7 @@ use quorate_runtime::allocator;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_wire::config::VolumeId;
 
+use super::heap::HeapTrimmer;
 use super::operations::Operations;
 use crate::caches::MountCaches;
 use crate::priority;
@@ -92,6 +93,7 @@ pub(super) struct Primary<'a> {
     is_cleanly_paused: bool,
     /// During a pause, when freed memory is returned next, and the interval before that.
     trim: Option<(Timestamp, Duration)>,
+    heap: HeapTrimmer,
     /// The directory of the database's settings.
     settings: &'a Path,
     caches: MountCaches<WritableVolume>,
@@ -130,6 +132,7 @@ impl<'a> Primary<'a> {
             pauser: None,
             is_cleanly_paused: false,
             trim: None,
+            heap: HeapTrimmer::default(),
             settings,
             caches,
             operations,
@@ -139,6 +142,8 @@ impl<'a> Primary<'a> {
     pub(super) fn with_pauser(self, pauser: Option<Pauser>) -> Self {
         if pauser.is_some() {
             allocator::shrink_eagerly();
+        } else {
+            allocator::keep_freed_memory();
         }
         Self { pauser, ..self }
     }
@@ -198,6 +203,7 @@ impl<'a> Primary<'a> {
         }
         if let (Some(_), Some(working_set)) = (&self.server, &mut self.working_set) {
             working_set.poll(files);
+            self.heap.poll(self.clock.now());
         }
         self.check_server();
         self.pause_if_idle(files);
