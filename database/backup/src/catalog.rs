@@ -191,6 +191,22 @@ impl Catalog {
         }
     }
 
+    /// Returns layers that lead from `start` to `end`, if it finds any. Unlike the chain of `end`,
+    /// they include no merged layer that begins before `start`.
+    pub(crate) fn path(&self, start: Point, mut end: Point) -> Option<Vec<Layer>> {
+        let mut path = Vec::new();
+        while end != start {
+            let rest = self.layers.get(self.layers.partition_point(|layer| layer.to < end)..)?;
+            let usable = rest.iter().take_while(|layer| layer.to == end).filter(|layer| {
+                (start..end).contains(&layer.from) && !layer.is_span() && !layer.is_slice()
+            });
+            let longest = usable.min_by_key(|layer| layer.from)?;
+            path.push(*longest);
+            end = longest.from;
+        }
+        Some(path)
+    }
+
     /// Returns the layers, ordered by their ends.
     #[must_use]
     pub fn layers(&self) -> &[Layer] {

@@ -122,7 +122,12 @@ impl Rewind {
             let other = catalog.chain(from).ok()?;
             let common = chain.iter().zip(&other).take_while(|(one, other)| one == other).count();
             let layers = [chain.get(common..)?, other.get(common..)?].concat();
-            reader.overlay_lazily(catalog, &layers).ok()?.page_set().ok()
+            let pages =
+                |layers: Vec<Layer>| reader.overlay_lazily(catalog, &layers).ok()?.page_set().ok();
+            // A merged layer among those may cover hours before the earlier state. With different
+            // bases, the volume may also differ in the free pages that one of them has dropped.
+            let path = catalog.path(from.min(self.target), from.max(self.target));
+            path.filter(|_| common > 0).and_then(pages).or_else(|| pages(layers))
         });
         // Free pages are written too, so that the volume has every page as the backup does.
         let mut pages = Vec::new();

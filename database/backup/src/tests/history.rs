@@ -146,6 +146,23 @@ fn a_rewind_by_72_hours_is_undone_and_writes_only_what_differs() {
     world.rewind(left, &after);
 }
 
+#[test]
+fn a_rewind_into_a_merged_layer_reads_only_what_has_changed_since() {
+    let mut world = World::in_memory();
+    world.write(1..=10, 20);
+    let target = world.write(1..=1000, 20).to;
+    let before = world.state.clone();
+    for page in 1..=FAN_IN as u64 {
+        world.write([page], 20);
+    }
+    world.maintenance().merge().unwrap();
+    for (target, from) in [(target, world.head), (world.head, target)] {
+        let rewriter = world.outline().prepare(Rewind { target, from: Some(from) }).unwrap();
+        assert_eq!(rewriter.measure(&mut |_, _| Ok(())).unwrap().records, FAN_IN as u64);
+    }
+    world.rewind(target, &before);
+}
+
 /// A restore reads one index for each layer of its chain.
 #[test]
 fn merging_keeps_chains_short() {
