@@ -321,6 +321,11 @@ impl<P: Pages> Files<P> {
         Ok(created)
     }
 
+    /// Returns whether a write would wait for earlier ones.
+    pub(crate) fn is_congested(&self) -> bool {
+        self.journal.is_full()
+    }
+
     /// Runs `act` once the journal has room for another write, and retries it after growing the
     /// volume if it runs out of space.
     fn with_room<T>(&self, mut act: impl FnMut() -> Result<T, Errno>) -> Result<T, Errno> {
@@ -435,6 +440,7 @@ impl<P: Pages> Files<P> {
         if let Some(path) = self.local(id) {
             return self.change_local(id, &path, |file| file.write_at(bytes, offset));
         }
+        self.journal.wait_until_not_full().map_err(|_| Errno::IO)?;
         let length = bytes.len() as u64;
         let first = offset / BLOCK_BYTES as u64;
         let last = offset.saturating_add(length).saturating_sub(1) / BLOCK_BYTES as u64;

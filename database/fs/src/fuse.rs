@@ -18,10 +18,10 @@ use fuser::{
     Request, TimeOrNow, WriteFlags,
 };
 use quorate_core::id::PageId;
-use quorate_volume::volume::VolumeError;
 use rustix::fs::{FallocateFlags, OFlags, XattrFlags};
 
 use self::attributes::{attributes, file_type, stored_time};
+use self::writing::WriteRequest;
 use crate::clients;
 use crate::directory::NAME_BYTES_MAX;
 use crate::files::{Files, WRITE_BYTES_MAX};
@@ -30,6 +30,7 @@ use crate::pages::Pages;
 use crate::tree::{InodeStat, New, Ownership, Setting, Xattrs};
 
 mod attributes;
+mod writing;
 
 /// How long the kernel may cache entries and attributes. No other process changes the files.
 const VALID: Duration = Duration::from_secs(24 * 60 * 60);
@@ -118,11 +119,11 @@ impl<P: Pages> Mounted<P> {
     /// Returns the outcome of a request. If it is an I/O error, stops a server first.
     fn told<T>(
         &self,
-        request: &Request,
+        process: u32,
         outcome: Result<T, rustix::io::Errno>,
     ) -> Result<T, rustix::io::Errno> {
         if self.users == Users::Server && matches!(outcome, Err(rustix::io::Errno::IO)) {
-            clients::end(request.pid(), self.files.failed().is_some());
+            clients::end(process, self.files.failed().is_some());
         }
         outcome
     }
@@ -130,13 +131,12 @@ impl<P: Pages> Mounted<P> {
     /// Syncs a file, and then calls `reply`.
     fn sync(
         &self,
-        request: &Request,
+        process: u32,
         file: PageId,
         is_data_only: bool,
         reply: impl FnOnce(Result<(), rustix::io::Errno>) + Send + 'static,
     ) {
-        let then =
-            self.files.pending_syncs().add(request.pid(), Box::new(self.synced(request, reply)));
+        let then = self.files.pending_syncs().add(process, Box::new(self.synced(process, reply)));
         match self.files.admit(|gate| gate.before_sync(&self.files, file)) {
             Ok(()) => self.files.sync(file, is_data_only, then),
             Err(error) => then(Err(error)),
@@ -147,10 +147,10 @@ impl<P: Pages> Mounted<P> {
     /// `EIO` means that the volume is lost.
     fn synced(
         &self,
-        request: &Request,
+        process: u32,
         reply: impl FnOnce(Result<(), rustix::io::Errno>) + Send + 'static,
     ) -> impl FnOnce(Result<(), rustix::io::Errno>) + Send + 'static {
-        let (users, process) = (self.users, request.pid());
+        let users = self.users;
         move |outcome| {
             if users == Users::Server && outcome == Err(rustix::io::Errno::IO) {
                 clients::end(process, true);
@@ -269,7 +269,7 @@ impl<P: Pages> Filesystem for Mounted<P> {
         let set = resized.and_then(|()| {
             if setting == Setting::default() { Ok(()) } else { self.files.set(inode, setting) }
         });
-        match self.told(request, set.and_then(|()| self.files.show(inode))) {
+        match self.told(request.pid(), set.and_then(|()| self.files.show(inode))) {
             Ok(shown) => reply.attr(&VALID, &attributes(&shown)),
             Err(error) => reply.error(errno(error)),
         }
@@ -307,7 +307,7 @@ impl<P: Pages> Filesystem for Mounted<P> {
         let (mode, owner) = (permissions(mode, umask), ownership(owner));
         let new = New { kind, mode, owner, target: &[] };
         let created = self.files.create(page(parent), name.as_bytes(), new);
-        entry(reply, self.told(request, created));
+        entry(reply, self.told(request.pid(), created));
     }
 
     fn mkdir(
@@ -324,14 +324,14 @@ impl<P: Pages> Filesystem for Mounted<P> {
         let new = New { kind: Kind::Directory, mode, owner, target: &[] };
         let admitted = self.files.admit_name(page(parent), name.as_bytes(), None);
         let created = admitted.and_then(|()| self.files.create(page(parent), name.as_bytes(), new));
-        entry(reply, self.told(request, created));
+        entry(reply, self.told(request.pid(), created));
     }
 
     fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let (parent, name) = (page(parent), name.as_bytes());
         let removed =
             self.files.change(|tree, now, changes| tree.unlink(parent, name, now, changes));
-        empty(reply, self.told(request, removed));
+        empty(reply, self.told(request.pid(), removed));
     }
 
     fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
@@ -339,7 +339,7 @@ impl<P: Pages> Filesystem for Mounted<P> {
         let removed = self
             .files
             .change(|tree, now, changes| tree.remove_directory(parent, name, now, changes));
-        empty(reply, self.told(request, removed));
+        empty(reply, self.told(request.pid(), removed));
     }
 
     fn symlink(
@@ -355,7 +355,7 @@ impl<P: Pages> Filesystem for Mounted<P> {
         let new = New { kind: Kind::Symlink, mode: 0o777, owner, target };
         let admitted = self.files.admit_name(page(parent), name.as_bytes(), None);
         let created = admitted.and_then(|()| self.files.create(page(parent), name.as_bytes(), new));
-        entry(reply, self.told(request, created));
+        entry(reply, self.told(request.pid(), created));
     }
 
     fn rename(
@@ -379,7 +379,7 @@ impl<P: Pages> Filesystem for Mounted<P> {
             self.files.admit_name(to.0, to.1, Some(file))?;
             self.files.change(|tree, now, changes| tree.rename(from, to, is_new, now, changes))
         });
-        empty(reply, self.told(request, renamed));
+        empty(reply, self.told(request.pid(), renamed));
     }
 
     fn link(
@@ -397,7 +397,7 @@ impl<P: Pages> Filesystem for Mounted<P> {
                 tree.remember(inode)
             })
         });
-        entry(reply, self.told(request, linked));
+        entry(reply, self.told(request.pid(), linked));
     }
 
     fn open(&self, _: &Request, inode: INodeNo, _: OpenFlags, _: bool, reply: ReplyOpen) {
@@ -438,7 +438,7 @@ impl<P: Pages> Filesystem for Mounted<P> {
             // It must not be given as the reason of the server's next exit.
             self.files.take_fault();
         }
-        match if is_unseen { read } else { self.told(request, read) } {
+        match if is_unseen { read } else { self.told(request.pid(), read) } {
             Ok(bytes) => reply.data(&bytes),
             Err(error) => reply.error(errno(error)),
         }
@@ -456,49 +456,16 @@ impl<P: Pages> Filesystem for Mounted<P> {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let inode = page(inode);
-        let admitted =
-            self.files.admit(|gate| gate.before_write(&self.files, inode, offset, bytes));
-        let written = admitted.and_then(|()| {
-            let written = if handle == WRITE_THROUGH && !how.contains(WriteFlags::FUSE_WRITE_CACHE)
-            {
-                self.files.write_through(inode, offset, bytes, request.pid())?
-            } else {
-                self.files.write(inode, offset, bytes)?
-            };
-            if how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID) {
-                let mode = self.files.show(inode)?.attributes.mode;
-                // Without group execute permission, the set-group-ID bit means something else.
-                let kept = if mode & 0o010 == 0 { 0o3777 } else { 0o1777 };
-                if mode & kept != mode {
-                    let setting = Setting { mode: Some(mode & kept), ..Setting::default() };
-                    self.files.set(inode, setting)?;
-                }
-            }
-            Ok(written)
-        });
-        if self.users == Users::Server
-            && how.contains(WriteFlags::FUSE_WRITE_CACHE)
-            && let Err(error) = written
-        {
-            // The kernel reports a failed writeback to no process, and a later read would return
-            // the old contents.
-            self.files.fail(VolumeError::System(error.kind()));
-        }
-        let written = match self.told(request, written) {
-            Ok(written) => u32::try_from(written).unwrap_or(u32::MAX),
-            Err(error) => return reply.error(errno(error)),
+        let write = WriteRequest {
+            process: request.pid(),
+            inode: page(inode),
+            handle,
+            offset,
+            how,
+            flags,
+            reply,
         };
-        // With direct I/O, the kernel leaves `O_SYNC` and `O_DSYNC` to the file system.
-        let flags = open_flags(flags);
-        if !flags.intersects(OFlags::DSYNC | OFlags::SYNC) {
-            return reply.written(written);
-        }
-        let is_data_only = !flags.contains(OFlags::SYNC);
-        self.sync(request, inode, is_data_only, move |synced| match synced {
-            Ok(()) => reply.written(written),
-            Err(error) => reply.error(errno(error)),
-        });
+        self.start_write(write, bytes);
     }
 
     fn fsync(
@@ -509,7 +476,7 @@ impl<P: Pages> Filesystem for Mounted<P> {
         is_data_only: bool,
         reply: ReplyEmpty,
     ) {
-        self.sync(request, page(inode), is_data_only, |synced| empty(reply, synced));
+        self.sync(request.pid(), page(inode), is_data_only, |synced| empty(reply, synced));
     }
 
     fn fsyncdir(
@@ -520,7 +487,7 @@ impl<P: Pages> Filesystem for Mounted<P> {
         _: bool,
         reply: ReplyEmpty,
     ) {
-        self.sync(request, page(inode), true, |synced| empty(reply, synced));
+        self.sync(request.pid(), page(inode), true, |synced| empty(reply, synced));
     }
 
     fn readdir(
@@ -589,7 +556,8 @@ impl<P: Pages> Filesystem for Mounted<P> {
         let new = New { kind: Kind::File, mode, owner, target: &[] };
         let (parent, name) = (page(parent), name.as_bytes());
         let admitted = self.files.admit_name(parent, name, None);
-        match self.told(request, admitted.and_then(|()| self.files.create(parent, name, new))) {
+        match self.told(request.pid(), admitted.and_then(|()| self.files.create(parent, name, new)))
+        {
             Ok(shown) => {
                 let (handle, flags) = self.handle(shown.inode);
                 reply.created(&VALID, &attributes(&shown), Generation(0), handle, flags);
@@ -611,7 +579,7 @@ impl<P: Pages> Filesystem for Mounted<P> {
         let mode = FallocateFlags::from_bits_retain(mode.cast_unsigned());
         let is_killed = || clients::is_killed(request.pid());
         let allocated = self.files.fallocate(page(inode), (offset, length), mode, is_killed);
-        empty(reply, self.told(request, allocated));
+        empty(reply, self.told(request.pid(), allocated));
     }
 
     fn getxattr(&self, _: &Request, inode: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
@@ -644,7 +612,7 @@ impl<P: Pages> Filesystem for Mounted<P> {
     }
 
     fn syncfs(&self, request: &Request, _: INodeNo, reply: ReplyEmpty) {
-        empty(reply, self.told(request, self.files.sync_all()));
+        empty(reply, self.told(request.pid(), self.files.sync_all()));
     }
 
     fn destroy(&mut self) {

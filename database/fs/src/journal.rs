@@ -132,8 +132,21 @@ where
     /// # Errors
     /// Returns the error that has stopped writes.
     pub fn wait_for_room(&self) -> Result<(), VolumeError> {
+        self.wait_while(|state| state.in_flight.len() >= WRITES_MAX)
+    }
+
+    /// The same for a write of file contents, which is also limited by the pages in flight.
+    pub(crate) fn wait_until_not_full(&self) -> Result<(), VolumeError> {
+        self.wait_while(State::is_full)
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.lock().is_full()
+    }
+
+    fn wait_while(&self, is_blocked: fn(&State<C>) -> bool) -> Result<(), VolumeError> {
         let mut state = self.lock();
-        while state.is_full() && state.failed.is_none() {
+        while is_blocked(&state) && state.failed.is_none() {
             state = self.moved.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
         state.failed.map_or(Ok(()), Err)
@@ -344,7 +357,7 @@ mod tests {
     fn few_large_writes_fill_the_journal_until_they_are_durable() {
         let journal = Journal::new();
         let mut ends = VecDeque::new();
-        while !journal.lock().is_full() {
+        while !journal.is_full() {
             let (end, write) = mpsc::channel();
             journal.add_pages(Write(write), 128);
             ends.push_back(end);
@@ -352,6 +365,6 @@ mod tests {
         assert_eq!(ends.len(), 64);
         assert!(ends.front().is_some_and(|end| end.send(Ok(())).is_ok()));
         Arc::clone(&journal).wake();
-        assert!(!journal.lock().is_full());
+        assert!(!journal.is_full());
     }
 }

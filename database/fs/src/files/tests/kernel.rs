@@ -218,3 +218,47 @@ fn extended_attributes_are_stored() {
     let bytes = [&number(1)[..], &number(6), b"user.a", &number(3), b"red"].concat();
     assert_eq!(crate::layout::encode(&stored), Some(bytes));
 }
+
+#[test]
+#[ignore = "system: needs FUSE"]
+fn reads_continue_while_more_writes_wait_than_there_are_threads() {
+    struct Arrivals(std::sync::mpsc::Sender<()>);
+
+    impl Gate<Memory> for Arrivals {
+        fn before_write(
+            &self,
+            _: &Files<Memory>,
+            _: PageId,
+            _: u64,
+            _: &[u8],
+        ) -> Result<(), Errno> {
+            self.0.send(()).map_err(|_| Errno::IO)
+        }
+    }
+
+    let mount = Mount::new("congested", Users::Programs);
+    let paths =
+        (0..2 * crate::fuse::THREADS).map(|number| mount.home.join(format!("files/{number}")));
+    let paths = Vec::from_iter(paths);
+    let files = Vec::from_iter(paths.iter().map(|path| File::create(path).unwrap()));
+    let batch = vec![1; BATCH_PAGES * BLOCK_BYTES];
+    fs::write(&mount.file, &batch).unwrap();
+    mount.memory.set_lag(usize::MAX);
+    while !mount.files().is_congested() {
+        assert_eq!(mount.files().write(mount.id(), 0, &batch), Ok(batch.len()));
+    }
+    let (sender, arrivals) = std::sync::mpsc::channel();
+    let _gate = mount.files().install(Arrivals(sender));
+    let read = thread::scope(|scope| {
+        for mut file in &files {
+            scope.spawn(move || file.write_all(b"waited").unwrap());
+        }
+        let are_waiting =
+            files.iter().all(|_| arrivals.recv_timeout(Duration::from_secs(20)).is_ok());
+        let read = are_waiting.then(|| mount.first_page());
+        mount.memory.set_lag(0);
+        read
+    });
+    assert_eq!(read.as_deref(), Some("8192 x 1, "));
+    assert!(paths.iter().all(|path| fs::read(path).unwrap() == b"waited"));
+}
