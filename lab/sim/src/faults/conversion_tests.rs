@@ -118,3 +118,16 @@ fn a_damaged_old_store_is_refused_or_converted_without_a_wrong_page() {
         assert!(refused > 5 && repairable > 5, "{refused} refused, {repairable} repairable");
     });
 }
+
+/// An operator has copied only a part of the old directory back.
+#[test]
+fn an_unusable_old_store_leaves_the_new_one_in_place() {
+    let disk = Disk::new(recorded(), Options::default());
+    open(&disk).unwrap();
+    let disk = Disk::new(disk.model().durable(), Options::default());
+    disk.open(LOG_NAME).unwrap().unwrap().write_at(0, &preludes()[0]).unwrap();
+    disk.create(OLD_STORE).unwrap().write_at(0, &[7; 4096]).unwrap();
+    let names = disk.model().names;
+    assert!(open(&disk).is_err());
+    assert_eq!(disk.model().names, names);
+}

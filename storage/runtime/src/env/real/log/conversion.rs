@@ -36,7 +36,13 @@ pub(super) fn prepare<D: SegmentDirectory>(
     let is_old = header.starts_with(&old);
     let _alone = is_old.then(|| CONVERTING.lock().unwrap_or_else(PoisonError::into_inner));
     if is_old {
-        convert(directory, log, &files).inspect_err(|_| drop(files.sweep(&BTreeSet::new())))?;
+        let old = OldStore::open(directory)?;
+        let stored = old.as_ref().map(|old| old.load(log.salt())).transpose()?.flatten();
+        if !stored.as_ref().map_or(!log.is_trimmed(), |it| log.holds(it.kept, it.at)) {
+            return Err(StoreError::Gone);
+        }
+        convert(old.zip(stored), log, &files)
+            .inspect_err(|_| drop(files.sweep(&BTreeSet::new())))?;
         allocator::give_back_freed_memory();
     } else if !has(&StoreFile::Checkpoint.to_string()) {
         // A base transfer bypasses the log, so even a complete log cannot replace a store.
@@ -58,18 +64,14 @@ pub(super) fn prepare<D: SegmentDirectory>(
 }
 
 fn convert<D: SegmentDirectory>(
-    directory: &D,
+    old: Option<(OldStore, Stored)>,
     log: &mut Reader<D>,
     files: &StoreFiles<D>,
 ) -> Result<(), StoreError> {
-    let (salt, old) = (log.salt(), OldStore::open(directory)?);
-    let stored = old.as_ref().map(|old| old.load(salt)).transpose()?.flatten();
-    if !stored.as_ref().map_or(!log.is_trimmed(), |it| log.holds(it.kept, it.at)) {
-        return Err(StoreError::Gone);
-    }
+    let salt = log.salt();
     files.sweep(&BTreeSet::new())?;
     files.commit(&internal::blank(salt)?)?;
-    let (Some(old), Some(stored)) = (old, stored) else { return Ok(()) };
+    let Some((old, stored)) = old else { return Ok(()) };
     tracing::info!(records = stored.image.records().len(), "converting the page store");
     let (blank, snapshot) = (Arc::new(internal::load(files, salt)?.0), snapshot(stored));
     let log = &|at, into: &mut [u8]| log.read_at(at, into);
