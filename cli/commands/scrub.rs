@@ -43,6 +43,12 @@ impl Scrub {
             match problem {
                 _ if self.json => print_json(report)?,
                 Some(problem) => writeln!(io::stdout(), "{node}: scrub incomplete: {problem}")?,
+                // A node tracks a limited number of them.
+                None if *damaged > 0 => writeln!(
+                    io::stdout(),
+                    "{node}: {checked} records read, {mended} repaired, at least {damaged} still \
+                     damaged"
+                )?,
                 None => writeln!(
                     io::stdout(),
                     "{node}: {checked} records verified, {mended} repaired, {damaged} still damaged"
