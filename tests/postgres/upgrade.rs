@@ -89,6 +89,27 @@ fn recorded_machines_open_and_switch_over() {
     }
 }
 
+/// The other recordings are so small that all their pages are still in the nodes' logs.
+#[test]
+#[ignore = "long: needs root and FUSE"]
+fn recorded_page_stores_are_converted() {
+    for recording in Recording::all("store", "quorate-data") {
+        let machine = &recording.machine;
+        let up = recording.start("up", "quorate up");
+        wait_long_until("it runs", || recording.try_run("status").status.success());
+        recording.run("scrub");
+        let converted = "grep -l 'converting the page store' quorate-data/*/messages.txt";
+        assert_eq!(machine.run(converted).lines().count(), 6);
+        let mount = recording.start("mount", "quorate mount files");
+        let is_mounted = || machine.shell("mountpoint -q files").status().unwrap().success();
+        wait_long_until("it is mounted", is_mounted);
+        let checksum = machine.run("sha256sum files/large");
+        assert_eq!(Some(checksum), recording.file("store-checksums.txt"));
+        mount.stop();
+        up.stop();
+    }
+}
+
 /// The recording has no private keys. This gives each region a new certificate authority, and
 /// changes nothing else in what the regions know of each other.
 fn replace_authorities(recording: &Recording, regions: [&str; 2]) {
