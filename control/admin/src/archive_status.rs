@@ -66,10 +66,10 @@ impl ArchiveReport {
     /// Returns why a backup needs attention, if it does.
     #[must_use]
     pub fn degradation(&self) -> Option<&'static str> {
-        let is_behind = self.lag_seconds > LAG_SECONDS_MAX && self.newest.is_some();
         let reasons = [
             (self.problem.is_some(), "the backup is failing"),
-            (is_behind, "the backup is behind"),
+            (self.newest.is_none(), "the backup has no known restore point yet"),
+            (self.lag_seconds > LAG_SECONDS_MAX, "the backup is behind"),
         ];
         reasons
             .into_iter()
@@ -115,5 +115,23 @@ impl fmt::Display for ArchiveReport {
             write!(out, ", covers {} of {period}, {size}", rounded_age(oldest.seconds_ago))?;
         }
         self.budget_bytes.map_or(Ok(()), |budget| write!(out, " (budget {})", units::size(budget)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_core::lsn::Lsn;
+
+    use super::*;
+
+    #[test]
+    fn a_backup_is_degraded_until_it_can_be_restored() {
+        let is_degraded = |is_backup, newest| {
+            let status = ArchiveStatus { is_backup, newest, ..ArchiveStatus::default() };
+            ArchiveReport::from(status).degradation().is_some()
+        };
+        assert!(is_degraded(true, None));
+        assert!(!is_degraded(true, Some((1, Lsn::new(1)))));
+        assert!(!is_degraded(false, None));
     }
 }
