@@ -27,6 +27,7 @@ mod faults;
 #[cfg(feature = "trials")]
 mod lab;
 mod load;
+mod logs;
 mod members;
 mod mount;
 mod mutant;
@@ -56,7 +57,7 @@ mod writer;
 
 /// The headings of `quorate --help` and their commands, with everyday commands first.
 const SECTIONS: [(&str, &[&str]); 7] = [
-    ("Cluster", &["up", "down", "configure", "serve", "status", "top"]),
+    ("Cluster", &["up", "down", "configure", "serve", "status", "top", "logs"]),
     ("PostgreSQL", &["pg", "backup", "region"]),
     ("Volume data", &["read", "write", "load", "cat", "mount", "umount", "backtrack"]),
     ("Repair and administration", &["members", "repair", "scrub", "cleanup", "certify"]),
@@ -98,6 +99,7 @@ pub(crate) enum Command {
     #[cfg(feature = "trials")]
     Faults(faults::FaultsArguments),
     Load(load::Load),
+    Logs(logs::Logs),
     Manual(shell::Manual),
     Members(members::MembersArguments),
     Mount(mount::Mount),
@@ -109,6 +111,8 @@ pub(crate) enum Command {
     Repair(repair::Repair),
     #[cfg(feature = "trials")]
     Replay(replay::Replay),
+    #[command(hide = true)]
+    Restore(Box<backup::restore::Restore>),
     Scrub(scrub::Scrub),
     Cleanup(cleanup::Cleanup),
     Serve(serve::Serve),
@@ -176,6 +180,7 @@ impl Command {
             #[cfg(feature = "trials")]
             Self::Faults(faults) => faults.execute(),
             Self::Load(load) => load.execute(),
+            Self::Logs(logs) => logs.execute(),
             Self::Manual(manual) => manual.execute(Quorate::command()),
             Self::Members(members) => members.execute(),
             Self::Mount(mount) => mount.execute(),
@@ -187,6 +192,7 @@ impl Command {
             Self::Repair(repair) => repair.execute(),
             #[cfg(feature = "trials")]
             Self::Replay(replay) => return replay.execute().map(exit_code),
+            Self::Restore(restore) => restore.execute(),
             Self::Scrub(scrub) => scrub.execute(),
             Self::Cleanup(cleanup) => cleanup.execute(),
             Self::Serve(serve) => serve.execute(),

@@ -9,8 +9,9 @@ use clap::ArgMatches;
 use quorate_admin::repair::ReplacementError;
 use quorate_cluster::cluster::ClusterError;
 use quorate_fs::layout::LayoutError;
+use quorate_local::internal::fault_of;
 use quorate_runtime::recording::RecordingError;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 /// An error with additional fields for its JSON object.
 #[derive(Debug)]
@@ -77,10 +78,13 @@ pub(crate) fn message(error: &(dyn Error + 'static)) -> String {
     format!("{error} (see {flag})")
 }
 
-/// Returns the JSON object of an error: the field `error` and any additional fields.
+/// Returns the JSON object of an error: `error`, `code`, any `hint` and any additional fields.
 fn object(error: &(dyn Error + 'static)) -> Value {
-    let about = error.downcast_ref::<Failure>().map(|failure| failure.about.clone());
-    let mut object = about.unwrap_or_default();
+    let failure = error.downcast_ref::<Failure>();
+    let mut object = failure.map(|failure| failure.about.clone()).unwrap_or_default();
+    let fault = fault_of(failure.map_or(error, |failure| &*failure.error));
+    object.insert("code".into(), json!(fault.code));
+    object.extend(fault.hint.map(|hint| ("hint".into(), hint.into())));
     object.insert("error".to_owned(), message(error).into());
     Value::Object(object)
 }
@@ -102,9 +106,11 @@ mod tests {
 
     #[test]
     fn the_json_object_has_the_message_and_additional_fields() {
-        let plain: Box<dyn Error> = "no cluster".into();
-        assert_eq!(object(&*plain), serde_json::json!({ "error": "no cluster" }));
-        let more = Failure::about("lost", serde_json::json!({ "seed": 7 }));
-        assert_eq!(object(&more), serde_json::json!({ "error": "lost", "seed": 7 }));
+        let fault = quorate_cluster::fault!(Stopped, "down"; "start it");
+        let fields =
+            json!({"error": "down. Hint: start it", "code": "stopped", "hint": "start it"});
+        assert_eq!(object(&fault), fields);
+        let more = Failure::about("lost", json!({ "seed": 7 }));
+        assert_eq!(object(&more), json!({ "error": "lost", "code": "failed", "seed": 7 }));
     }
 }

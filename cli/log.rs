@@ -3,6 +3,7 @@
 use std::io::{self, IsTerminal};
 
 use clap::{Args, ValueEnum};
+use quorate_cluster::internal::logs::Tee;
 use tracing::Level;
 use tracing::subscriber::set_global_default;
 use tracing_subscriber::fmt;
@@ -63,7 +64,7 @@ impl LogLevel {
 pub(crate) fn init(log: Option<Log>, interactive: Level) {
     let is_colored = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
     let lines = fmt()
-        .with_writer(io::stderr)
+        .with_writer(Tee::default)
         .with_ansi(is_colored)
         .with_target(false)
         // Reporting a failed write to stderr on stderr would panic.

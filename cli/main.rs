@@ -21,7 +21,7 @@ fn main() -> ExitCode {
     let Quorate { command } = Quorate::from_arg_matches(&matches).unwrap_or_else(|it| it.exit());
     let log = command.log();
     log::init(log, command.interactive_level());
-    command.execute().unwrap_or_else(|error| {
+    let code = command.execute().unwrap_or_else(|error| {
         match log {
             // A server's stderr may be parsed, so its last message is a log line too.
             Some(_) => tracing::error!("{}", error::message(&*error)),
@@ -29,5 +29,7 @@ fn main() -> ExitCode {
         }
         quorate_local::exit::report(&*error);
         ExitCode::FAILURE
-    })
+    });
+    quorate_cluster::internal::logs::flush();
+    code
 }

@@ -39,3 +39,8 @@ pub(crate) fn on_interrupt(message: String) -> io::Result<()> {
     });
     Ok(())
 }
+
+/// Prints the result of an operation, as JSON or as the line `text`.
+pub(crate) fn print_result(is_json: bool, result: &impl Serialize, text: &str) -> Outcome {
+    if is_json { print_json(result) } else { Ok(writeln!(io::stdout(), "{text}")?) }
+}

@@ -24,7 +24,7 @@ use crate::subject::Subject;
 use crate::suggest::{parse_bug, parse_jobs, parse_specification, parse_subject};
 use crate::trace::{Trace, Under, replay};
 use crate::workers::{self, WorkerEvent};
-use crate::{evidence, expected, explore, kill, live, pitfalls, tla, unshipped};
+use crate::{evidence, expected, explore, kill, live, pitfalls, plane, tla, unshipped};
 
 mod bounds;
 mod counterexample;
@@ -64,6 +64,10 @@ enum Command {
     Live(live::command::Live),
     /// List the model configurations and the seeded bugs.
     List(List),
+    /// Check the models of the control plane, with their witnesses and seeded bugs.
+    ///
+    /// Exits with 0 if all checks pass and 1 otherwise.
+    Plane(plane::Plane),
     /// Replay and print a saved counterexample.
     ///
     /// Exits with 0 if the outcome matches the file. With --sound or --mutant, exits with 1 if a
@@ -241,7 +245,12 @@ impl Check {
     /// # Errors
     /// Fails if the command cannot run, for example because a file cannot be read.
     pub fn execute(self) -> Result<bool, Failure> {
-        match self.command.unwrap_or(Command::Run(Run::default())) {
+        let Some(command) = self.command else {
+            let is_core_good = run_sound(&Run::default())?;
+            writeln!(io::stdout())?;
+            return Ok(plane::Plane::default().run()? && is_core_good);
+        };
+        match command {
             Command::Edges(arguments) => pitfalls::print(arguments.json),
             Command::Evidence => run_evidence(),
             Command::Explore(arguments) => run_explore(&arguments),
@@ -251,6 +260,7 @@ impl Check {
             },
             Command::Live(arguments) => live::command::run(&arguments),
             Command::List(list) => run_list(&list),
+            Command::Plane(arguments) => arguments.run(),
             Command::Replay(replay) => run_replay(&replay),
             Command::Run(run) if !run.bounds.is_empty() => bounds::run(&run),
             Command::Run(run) => match run.mutant {

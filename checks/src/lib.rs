@@ -15,6 +15,7 @@ mod memory;
 pub mod narration;
 pub mod page;
 pub mod pitfalls;
+mod plane;
 mod progress;
 pub mod provenance;
 mod resumed;

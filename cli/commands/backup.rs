@@ -6,7 +6,7 @@ use crate::Outcome;
 
 mod list;
 pub(super) mod repository;
-mod restore;
+pub(super) mod restore;
 mod snapshot;
 mod verify;
 

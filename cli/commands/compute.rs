@@ -15,9 +15,11 @@ pub(super) struct ReplicaSizeArgs {
     /// others. The flag can be repeated.
     #[arg(long, value_name = "[NAME=]SIZE[..SIZE]|auto", value_parser = parse)]
     #[arg(allow_hyphen_values = true)]
+    #[arg(help_heading = "Capacity")]
     replica_size: Vec<(Option<String>, Size)>,
     /// Add and remove read replicas with their load, such as 1..4 [default: unchanged; off if new]
     #[arg(long, value_name = "MIN..MAX|off", allow_hyphen_values = true)]
+    #[arg(help_heading = "Capacity")]
     replica_count: Option<Optional<CountRange>>,
 }
 

@@ -3,10 +3,11 @@
 use std::io::{self, Write};
 
 use clap::Args;
+use quorate_cluster::bail;
 use quorate_cluster::locate::ClusterDir;
 use quorate_local::shutdown;
 
-use super::args::DirArgs;
+use super::args::{Cluster, DirArgs};
 use crate::Outcome;
 use crate::ui::{notice, print_json};
 
@@ -42,6 +43,13 @@ pub(super) struct StopOptions {
 
 impl Down {
     pub(crate) fn execute(self) -> Outcome {
+        if !self.dir.directory.exists()
+            && matches!(Cluster::select(&self.dir, None), Ok(Cluster::Machines(_)))
+        {
+            bail!(Invalid,
+                "QUORATE_CONFIG names a cluster on several machines, and nothing was stopped";
+                "run `quorate pg stop`, or stop the service on each machine");
+        }
         self.options.stop(&self.dir)
     }
 }

@@ -48,11 +48,11 @@ enum Command {
     Start(Box<start::PgStart>),
     Status(status::PgStatus),
     Stop(stop::PgStop),
-    #[command(visible_alias = "switchover")]
+    #[command(visible_aliases = ["switchover", "restart"])]
     Switch(switch::Switch),
+    Upgrade(upgrade::PgUpgrade),
     #[cfg(feature = "trials")]
     Torture(torture::PgTorture),
-    Upgrade(upgrade::PgUpgrade),
     /// Stop a server when its lease or stdin ends. Writers and read replicas start this process.
     #[command(hide = true)]
     Watchdog {

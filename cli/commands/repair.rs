@@ -13,6 +13,7 @@ use quorate_api::operation::Step;
 use quorate_cluster::locate::Target;
 use quorate_core::id::PgId;
 use quorate_local::api::{OperationRequest, RepairOptions, repair_step};
+use quorate_local::internal::RepairProgress;
 use quorate_runtime::hosts;
 
 use super::args::{Cluster, DirArgs};
@@ -143,6 +144,24 @@ impl Repair {
             _ => drop(line.suspend(|| writeln!(io::stdout(), "{message}"))),
         }
     }
+}
+
+/// Prints the progress of a repair that `quorate up` has started.
+pub(super) fn print_automatic(progress: RepairProgress, is_json: bool) -> Outcome {
+    match progress {
+        RepairProgress::Step(step) if is_json => step.data.iter().try_for_each(print_json)?,
+        RepairProgress::Step(step) if step.is_transient => {}
+        RepairProgress::Step(step) => writeln!(io::stdout(), "{}", step.message)?,
+        RepairProgress::Finished(report) if is_json => print_json(&report)?,
+        RepairProgress::Finished(report) => print_report(&report)?,
+        RepairProgress::Failed(error) => {
+            if is_json {
+                print_json(&serde_json::json!({ "error": error }))?;
+            }
+            tracing::warn!(error, "automatic repair failed");
+        }
+    }
+    Ok(())
 }
 
 fn print_report(report: &RepairReport) -> io::Result<()> {

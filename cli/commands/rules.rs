@@ -14,11 +14,13 @@ pub(super) struct RuleArgs {
     /// `quorate pg psql` or to direct connections.
     #[arg(long, value_name = "CIDR,...|all", value_delimiter = ',')]
     #[arg(value_parser = |text: &str| parse(text, "all"))]
+    #[arg(help_heading = "Connections")]
     allow: Vec<Resettable<AddressRange>>,
     /// Refuse PostgreSQL clients from these addresses, even if allowed [default: unchanged; none if
     /// new]
     #[arg(long, value_name = "CIDR,...|none", value_delimiter = ',')]
     #[arg(value_parser = |text: &str| parse(text, "none"))]
+    #[arg(help_heading = "Connections")]
     deny: Vec<Resettable<AddressRange>>,
 }
 

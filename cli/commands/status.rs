@@ -9,11 +9,12 @@ use clap::Args;
 use quorate_admin::cluster_status::{
     ClusterStatus, Epoch, GroupSummary, NodeStatus, OtherWriter, RepairStatus,
 };
-use quorate_admin::health::Severity;
 use quorate_admin::http::{self, MachineSummary};
+use quorate_admin::internal::{Overview, WithOverview};
 use quorate_admin::monitor::Monitor;
 use quorate_api::route::Route;
 use quorate_cluster::Result;
+use quorate_local::api::Session;
 use quorate_machine::remote::WithMachines;
 use quorate_runtime::hosts;
 use quorate_wire::memory::Memory;
@@ -38,27 +39,47 @@ pub(super) struct MonitorArgs {
     pub(super) postgres: Vec<SocketAddr>,
 }
 
+pub(super) type FullStatus = WithMachines<WithOverview<ClusterStatus>>;
+
+/// Adds the recent operations to `overview`, and what only the operator's own files say.
+pub(super) fn complete(overview: &mut Overview, cluster: &Cluster, session: &Session) {
+    overview.set_operations(session.query(Route::Operations).unwrap_or_default());
+    if let Cluster::Machines(config) = cluster {
+        overview.connection = Some(config.connection_string());
+    }
+}
+
 /// Polls a cluster's status.
-pub(super) type Poll = Box<dyn FnMut() -> Result<WithMachines<ClusterStatus>> + Send>;
+pub(super) type Poll = Box<dyn FnMut() -> Result<FullStatus> + Send>;
 
 impl MonitorArgs {
     /// Returns the source of the status. A local cluster that is `watched` is polled directly,
     /// because a monitor that persists sees a replica's lag grow, and outlasts a restart.
     pub(super) fn poll(&self, is_watched: bool) -> Result<Poll> {
         let target = self.target.target();
-        let cluster = Cluster::of_target(&target)?;
-        if let Some(cluster) =
-            cluster.filter(|it| !is_watched || matches!(it, Cluster::Machines(_)))
-        {
+        let mut cluster = Cluster::of_target(&target)?;
+        if let Some(cluster) = cluster.take_if(|cluster| !is_watched || !cluster.is_local()) {
             let session = cluster.session()?;
-            return Ok(Box::new(move || session.query(Route::Status)));
+            return Ok(Box::new(move || {
+                let mut whole: FullStatus = session.query(Route::Status)?;
+                let WithOverview { base, overview } = &mut whole.status;
+                let overview = overview.get_or_insert_with(|| Overview::of(base, None));
+                complete(overview, &cluster, &session);
+                Ok(whole)
+            }));
         }
         let mut monitor = Monitor::new(&target, &self.postgres)?;
         Ok(Box::new(move || {
             let file = target.cluster()?;
             // Without a certificate every process would appear to be down.
             file.transport.check()?;
-            Ok(WithMachines { status: monitor.observe(&file), machines: Vec::new() })
+            let base = monitor.observe(&file);
+            let mut overview = Overview::of(&base, monitor.directory());
+            if let Some(cluster) = &cluster {
+                complete(&mut overview, cluster, &cluster.session()?);
+            }
+            let status = WithOverview { base, overview: Some(overview) };
+            Ok(WithMachines { status, machines: Vec::new() })
         }))
     }
 }
@@ -139,8 +160,10 @@ impl StatusArguments {
 }
 
 /// Returns the status as text. Epochs are shown by their counters only.
-fn render(WithMachines { status, machines }: &WithMachines<ClusterStatus>) -> String {
-    let mut lines = vec![format!("volume {}\n", status.volume)];
+fn render(WithMachines { status, machines }: &FullStatus) -> String {
+    let WithOverview { base: status, overview } = status;
+    let mut lines = Vec::from_iter(overview.iter().map(ToString::to_string));
+    lines.push(format!("volume {}\n", status.volume));
     if !machines.is_empty() {
         lines.push(machine_table(machines) + "\n");
     }
@@ -203,11 +226,6 @@ fn render(WithMachines { status, machines }: &WithMachines<ClusterStatus>) -> St
         lines.push(format!(
             "\n  replacing {old} with {new} in group {group}: LSN {scl} of {target}"
         ));
-    }
-    // Only the verdict has the warnings about machines and indexes.
-    let has_warnings = !machines.is_empty() || status.postgres.is_some();
-    if has_warnings && status.verdict.severity != Severity::Good {
-        lines.push(format!("\n  warning: {}", status.verdict.message));
     }
     lines.join("\n")
 }

@@ -19,7 +19,7 @@ use quorate_cluster::locate::{ClusterDir, program};
 use quorate_cluster::replicas::ReplicaSet;
 use quorate_core::quorum::QuorumSet;
 use quorate_local::supervisor::{
-    self, ProcessExit, RestartEvent, Startup, SupervisorEvent, SupervisorOptions,
+    ProcessExit, RestartEvent, Startup, SupervisorEvent, SupervisorOptions,
 };
 use quorate_postgres::instance::SizeRange;
 use quorate_postgres::memory::MemorySize;
@@ -63,6 +63,7 @@ pub(crate) struct Up {
     ///
     /// The volume grows by a group when a page beyond its end is written. With 0, it never grows.
     #[arg(long, value_name = "PAGES")]
+    #[arg(help_heading = "Storage")]
     group_pages: Option<u64>,
     /// How far back a backtrack can go: a duration, or LSNs [default: unchanged; 24h and 262144 if
     /// new]
@@ -71,11 +72,13 @@ pub(crate) struct Up {
     /// its retention applies instead. A plain number sets how many LSNs the storage nodes keep:
     /// each page write uses one, and up to 8 KiB on each node's disk. Repeat the flag to set both.
     #[arg(long, value_name = "DURATION|LSNS", value_parser = Window::parse)]
+    #[arg(help_heading = "Storage")]
     backtrack_window: Vec<Window>,
     /// The disk space for the backtrack history, such as 20GB [default: unchanged; auto if new]
     ///
     /// With `auto`, it is a fifth of the file system. A history that needs more is shortened.
     #[arg(long, value_name = "SIZE|auto")]
+    #[arg(help_heading = "Storage")]
     backtrack_budget: Option<Budget>,
     /// Run no standby writer, which disables failover
     #[arg(long)]
@@ -88,20 +91,24 @@ pub(crate) struct Up {
     postgres: Option<Option<u16>>,
     /// The same as `--postgres=PORT`; takes precedence if both are given
     #[arg(long, value_name = "PORT")]
+    #[arg(help_heading = "Connections")]
     port: Option<u16>,
     /// Create no database, and wait for `quorate region add`; implies `--postgres`
     #[arg(long, conflicts_with = "plain")]
     secondary: bool,
     /// The number of read replicas, which share the primary's storage [default: unchanged]
     #[arg(long, value_name = "COUNT")]
+    #[arg(help_heading = "Capacity")]
     readers: Option<usize>,
     /// The port of the read-only endpoint [default: unchanged; if new, 5433 or a free port]
     #[arg(long, value_name = "PORT")]
+    #[arg(help_heading = "Connections")]
     readers_port: Option<u16>,
     /// Also accept remote PostgreSQL clients at this IP address, with TLS, on the same ports
     ///
     /// This setting is not saved for later starts.
     #[arg(long, value_name = "ADDRESS")]
+    #[arg(help_heading = "Connections")]
     listen: Option<IpAddr>,
     #[command(flatten)]
     rules: RuleArgs,
@@ -111,18 +118,21 @@ pub(crate) struct Up {
     /// replica uses the next two ports.
     #[arg(long, value_name = "[ADDRESS:]PORT|off", value_parser = parse_direct)]
     #[arg(allow_negative_numbers = true)]
+    #[arg(help_heading = "Connections")]
     direct: Option<Resettable<SocketAddr>>,
     /// The memory from which PostgreSQL's buffers and the caches are sized, such as 4GB [default:
     /// unchanged; auto if new]
     ///
     /// With `auto`, it is the memory of the machine or its cgroup. `--size` takes precedence.
     #[arg(long, value_name = "SIZE|auto", value_parser = parse_memory, allow_hyphen_values = true)]
+    #[arg(help_heading = "Capacity")]
     memory: Option<Resettable<MemorySize>>,
     /// The CPUs and the memory of the primary, such as 2cpu,4GB [default: unchanged; auto if new]
     ///
     /// With a range such as 0.5cpu,1GB..4cpu,16GB, its capacity follows its load. With `auto`, it
     /// has no limits.
     #[arg(long, value_name = "SIZE[..SIZE]|auto", allow_hyphen_values = true)]
+    #[arg(help_heading = "Capacity")]
     size: Option<Optional<SizeRange>>,
     #[command(flatten)]
     replicas: ReplicaSizeArgs,
@@ -132,6 +142,7 @@ pub(crate) struct Up {
     /// The next connection to an endpoint starts it again, and waits for that.
     #[arg(long, value_name = "DURATION|off", value_parser = parse_pause_after)]
     #[arg(allow_hyphen_values = true)]
+    #[arg(help_heading = "Capacity")]
     pause_after: Option<Resettable<Period>>,
     /// Disable TLS: any client that reaches a port can read, write and take over the volume
     #[arg(long)]
@@ -144,7 +155,7 @@ pub(crate) struct Up {
     leashed: bool,
     /// Print one line of JSON when the cluster is ready, and one for each later event
     #[arg(long)]
-    json: bool,
+    pub(super) json: bool,
     #[command(flatten)]
     backup: BackupArgs,
 }
@@ -209,7 +220,7 @@ pub(crate) fn supervise(
     options: &SupervisorOptions,
     after_startup: &dyn Fn(),
 ) -> Outcome {
-    supervisor::run(&dir.directory, options, &|event| {
+    let observer = |event: SupervisorEvent<'_>| {
         let is_startup = matches!(event, SupervisorEvent::Started(_));
         if options.json {
             print_event_as_json(event)?;
@@ -220,7 +231,9 @@ pub(crate) fn supervise(
             after_startup();
         }
         Ok(())
-    })?;
+    };
+    let repair_observer = |progress| super::repair::print_automatic(progress, options.json);
+    quorate_local::internal::supervise(&dir.directory, options, &observer, &repair_observer)?;
     if options.json {
         return Ok(());
     }

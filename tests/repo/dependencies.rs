@@ -11,14 +11,14 @@ const PRODUCT: &[&str] = &["core", "plane", "storage", "database", "control"];
 /// For each top-level directory, the directories whose crates its crates may depend on.
 const LAYERS: &[(&str, &[&str])] = &[
     ("core", &[]),
-    ("models", &["core"]),
+    ("models", &["core", "plane"]),
     ("tla", &[]),
     ("checks", &["core", "models", "tla"]),
     ("plane", &["core"]),
     ("storage", &["core", "plane", "storage"]),
     ("database", &["core", "plane", "storage", "database"]),
     ("control", PRODUCT),
-    ("lab", &["core", "storage", "database", "control", "checks", "lab"]),
+    ("lab", &["core", "plane", "storage", "database", "control", "checks", "lab"]),
     ("compat", &["core", "storage", "database", "control", "lab"]),
 ];
 

@@ -29,7 +29,7 @@ use crate::ui::{explained, notice};
 Example: quorate backup restore ./restored --from s3://backups/shop --key-file backup.key
 An earlier state: quorate backup restore ./restored --to '2026-12-18 12:08:36 UTC'
 Then, in another terminal: quorate pg psql --dir ./restored")]
-pub(super) struct Restore {
+pub(crate) struct Restore {
     /// The directory of the new cluster
     #[arg(value_name = "NEW")]
     into: PathBuf,
@@ -42,7 +42,7 @@ pub(super) struct Restore {
 }
 
 impl Restore {
-    pub(super) fn execute(self) -> Outcome {
+    pub(crate) fn execute(self) -> Outcome {
         let (clock, into) = (Clock::start(), ClusterDir::new(self.into));
         clone::check_empty(&into)?;
         let (settings, target) = (self.repository.settings()?, self.when.target());

@@ -1,7 +1,5 @@
 //! `quorate pg backtrack`.
 
-use std::io::{self, Write};
-
 use clap::{ArgGroup, Args};
 use quorate_backup::markers::SnapshotName;
 use quorate_cluster::restore::RestoreTarget;
@@ -11,7 +9,7 @@ use quorate_local::backtrack::Backtracked;
 use crate::Outcome;
 use crate::commands::args::ClusterArgs;
 use crate::commands::operation;
-use crate::ui::notice;
+use crate::ui::{notice, print_result};
 
 /// Rewind the whole database in place to an earlier time.
 ///
@@ -39,6 +37,9 @@ pub(super) struct PgBacktrack {
     /// Do not save the current state first, for example because the backup is unavailable
     #[arg(long)]
     no_undo: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
 }
 
 /// Selects a restore point.
@@ -69,8 +70,8 @@ impl PgBacktrack {
     pub(super) fn execute(self) -> Outcome {
         let (cluster, options) =
             (self.cluster.select()?, BacktrackOptions::new(self.when.target(), self.no_undo));
-        let Backtracked { point, was_idle, undo_lsn } =
-            operation::run(&cluster, &OperationRequest::Backtrack(options))?;
+        let result = operation::run(&cluster, &OperationRequest::Backtrack(options))?;
+        let Backtracked { ref point, was_idle, undo_lsn } = result;
         if let Some(lsn) = undo_lsn {
             notice(&format!(
                 "To undo this: {}",
@@ -78,6 +79,6 @@ impl PgBacktrack {
             ));
         }
         let idle = if was_idle { ". This is the state at the requested time" } else { "" };
-        Ok(writeln!(io::stdout(), "backtracked to {point}{idle}")?)
+        print_result(self.json, &result, &format!("backtracked to {point}{idle}"))
     }
 }

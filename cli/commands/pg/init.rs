@@ -30,7 +30,7 @@ impl PgInit {
             Cluster::Local(dir) => dir,
             Cluster::Machines(config) => {
                 config.wait_until_started()?;
-                return super::start::start(&Cluster::Machines(config));
+                return super::start::start(&Cluster::Machines(config), false);
             }
         };
         quorate_local::init::create(&dir, self.port, self.readers_port)?;

@@ -1,6 +1,5 @@
 //! `quorate pg psql` and `quorate pg password`.
 
-use std::io::{self, Write};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
@@ -12,11 +11,13 @@ use quorate_cluster::replicas::ReplicaSet;
 use quorate_local::api::OperationRequest;
 use quorate_postgres::{USER, psql};
 use quorate_proxy::owner;
+use serde_json::json;
 
 use crate::Outcome;
 use crate::commands::args::{Cluster, ClusterArgs};
 use crate::commands::operation;
 use crate::ui::notice;
+use crate::ui::print_result;
 
 /// Connect to the database with psql, as the superuser.
 #[derive(Args, Debug)]
@@ -73,6 +74,9 @@ impl Psql {
 pub(super) struct Password {
     #[command(flatten)]
     cluster: ClusterArgs,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
 }
 
 impl Password {
@@ -83,6 +87,7 @@ impl Password {
             Cluster::Local(dir) => dir.directory.join(PASSWORD_FILE).display().to_string(),
             Cluster::Machines(_) => format!("{PASSWORD_FILE} on the primary's machine"),
         };
-        Ok(writeln!(io::stdout(), "`{USER}` now has the password in {file}")?)
+        let text = format!("`{USER}` now has the password in {file}");
+        print_result(self.json, &json!({ "user": USER }), &text)
     }
 }

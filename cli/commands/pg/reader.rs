@@ -1,6 +1,6 @@
 //! `quorate pg reader`.
 
-use std::io::{self, Write};
+use std::io;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -8,13 +8,14 @@ use quorate_admin::postgres_status::ReplicaList;
 use quorate_api::route::Route;
 use quorate_local::api::{AddedReplica, OperationRequest};
 use quorate_local::replica::{self, ReplicaLimits, ReplicaProcess};
+use serde_json::json;
 
 use super::status::print_replicas;
 use crate::Outcome;
 use crate::commands::args::{ClusterArgs, DirArgs};
 use crate::commands::operation;
 use crate::log::Log;
-use crate::ui::print_json;
+use crate::ui::{print_json, print_result};
 
 /// Add, remove and list read replicas.
 ///
@@ -36,6 +37,9 @@ enum Command {
         /// The machine that is to run it [default: one with few replicas, and not the primary's]
         #[arg(long, value_name = "NAME")]
         machine: Option<String>,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
     },
     /// List the read replicas and their replication lag.
     #[command(after_help = "Example: quorate pg reader list")]
@@ -55,6 +59,9 @@ enum Command {
         name: String,
         #[command(flatten)]
         cluster: ClusterArgs,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
     },
     /// Run a read replica. `quorate up` starts this process.
     #[command(hide = true)]
@@ -84,10 +91,11 @@ enum Command {
 impl PgReader {
     pub(super) fn execute(self) -> Outcome {
         match &self.command {
-            Command::Add { cluster, machine } => {
+            Command::Add { cluster, machine, json } => {
                 let request = OperationRequest::AddReplica { machine: machine.clone() };
                 let AddedReplica { name, address } = operation::run(&cluster.select()?, &request)?;
-                Ok(writeln!(io::stdout(), "{name} accepts connections at {address}")?)
+                let text = format!("{name} accepts connections at {address}");
+                print_result(*json, &AddedReplica { name, address }, &text)
             }
             Command::List { cluster, json } => {
                 let cluster = cluster.select()?;
@@ -98,10 +106,14 @@ impl PgReader {
                     Ok(print_replicas(&cluster, &list, &mut io::stdout().lock())?)
                 }
             }
-            Command::Remove { name, cluster } => {
+            Command::Remove { name, cluster, json } => {
                 let request = OperationRequest::RemoveReplica { name: name.clone() };
                 operation::run::<()>(&cluster.select()?, &request)?;
-                Ok(writeln!(io::stdout(), "{name} was stopped and removed")?)
+                print_result(
+                    *json,
+                    &json!({ "name": name }),
+                    &format!("{name} was stopped and removed"),
+                )
             }
             Command::Run { name, dir, leashed, overlay, snapshot_age, drain_grace, .. } => {
                 let limits = ReplicaLimits {

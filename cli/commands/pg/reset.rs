@@ -1,14 +1,14 @@
 //! `quorate pg reset`.
 
-use std::io::{self, Write};
-
 use clap::Args;
 use quorate_local::api::OperationRequest;
 use quorate_local::settings::{self, ResetOutcome};
+use serde_json::json;
 
 use crate::Outcome;
 use crate::commands::args::ClusterArgs;
 use crate::commands::operation;
+use crate::ui::print_result;
 
 /// Reset a PostgreSQL setting, even one that prevents the server from starting.
 ///
@@ -28,11 +28,14 @@ pub(super) struct PgReset {
     to: Option<String>,
     #[command(flatten)]
     cluster: ClusterArgs,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
 }
 
 impl PgReset {
     pub(super) fn execute(self) -> Outcome {
-        let (cluster, Self { setting, to, .. }) = (self.cluster.select()?, self);
+        let (cluster, Self { setting, to, json, .. }) = (self.cluster.select()?, self);
         let request = OperationRequest::ResetSetting { name: setting.clone(), value: to.clone() };
         let outcome = operation::run(&cluster, &request)?;
         let change = to.map_or_else(|| "reset".into(), |value| format!("set to '{value}'"));
@@ -43,6 +46,6 @@ impl PgReset {
             }
             ResetOutcome::Started => format!("PostgreSQL has started with `{setting}` {change}"),
         };
-        Ok(writeln!(io::stdout(), "{text}")?)
+        print_result(json, &json!({"name": setting, "outcome": outcome}), &text)
     }
 }

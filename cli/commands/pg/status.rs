@@ -15,7 +15,7 @@ use super::capacity;
 use crate::Outcome;
 use crate::commands::args::{Cluster, ClusterArgs};
 use crate::commands::region::status::warnings as region_warnings;
-use crate::commands::status::{endpoint, machine_table};
+use crate::commands::status::{complete, endpoint, machine_table};
 use crate::error::Failure;
 use crate::ui::print_json;
 
@@ -36,7 +36,13 @@ pub(crate) struct PgStatus {
 impl PgStatus {
     pub(crate) fn execute(self) -> Outcome {
         let cluster = self.cluster.select()?;
-        let status: WithMachines<DatabaseStatus> = cluster.session()?.query(Route::Postgres)?;
+        let session = cluster.session()?;
+        let mut status: WithMachines<DatabaseStatus> = session.query(Route::Postgres)?;
+        status
+            .status
+            .overview
+            .iter_mut()
+            .for_each(|overview| complete(overview, &cluster, &session));
         if !self.json {
             Self::print(&cluster, &status)?;
         }
@@ -53,6 +59,7 @@ impl PgStatus {
     ) -> io::Result<()> {
         let status = &whole.base;
         let mut out = io::stdout().lock();
+        whole.overview.iter().try_for_each(|overview| writeln!(out, "{overview}"))?;
         let is_secondary = status.region.as_ref().is_some_and(|it| it.role != RegionRole::Primary);
         let state = match &status.server {
             None if status.is_stopped => "stopped".into(),

@@ -1,15 +1,14 @@
 //! `quorate pg switch`.
 
-use std::io::{self, Write};
-
 use clap::Args;
+use quorate_cluster::bail;
 use quorate_local::api::OperationRequest;
 use quorate_local::switchover::Switchover;
 
 use crate::Outcome;
 use crate::commands::args::ClusterArgs;
 use crate::commands::operation;
-use crate::ui::notice;
+use crate::ui::{notice, print_result};
 
 /// Switch the primary over to the standby writer.
 ///
@@ -28,24 +27,27 @@ pub(super) struct Switch {
     /// The machine that is to run the primary [default: that of the standby writer]
     #[arg(long, value_name = "MACHINE")]
     to: Option<String>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
 }
 
 impl Switch {
     pub(super) fn execute(self) -> Outcome {
         let request =
             OperationRequest::Switchover { to: self.to.clone(), drain_seconds: self.drain };
-        let Switchover { from, to, downtime_seconds: seconds } =
-            operation::run(&self.cluster.select()?, &request)?;
-        if self.to.as_ref() == Some(&from) {
-            return Ok(writeln!(io::stdout(), "`{to}` already runs the primary")?);
+        let result = operation::run(&self.cluster.select()?, &request)?;
+        let Switchover { from, to, downtime_seconds: seconds } = &result;
+        if self.to.as_ref() == Some(from) {
+            return print_result(self.json, &result, &format!("`{to}` already runs the primary"));
         }
         if to == from {
             notice(&format!("the standby writer was too slow, so `{from}` restarted"));
         }
-        writeln!(io::stdout(), "`{to}` runs the primary now, after {seconds:.2} s of downtime")?;
-        match self.to.filter(|wanted| *wanted != to) {
-            Some(wanted) => Err(format!("`{wanted}` did not take over. Hint: see its log").into()),
-            None => Ok(()),
+        let text = format!("`{to}` runs the primary now, after {seconds:.2} s of downtime");
+        if let Some(wanted) = self.to.filter(|wanted| wanted != to) {
+            bail!(Failed, "`{wanted}` did not take over: {text}"; "see its log");
         }
+        print_result(self.json, &result, &text)
     }
 }

@@ -1,6 +1,5 @@
 //! `quorate region add`.
 
-use std::io::{self, Write};
 use std::path::PathBuf;
 
 use clap::{Args, value_parser};
@@ -10,10 +9,11 @@ use quorate_cluster::regions::parse_name;
 use quorate_local::regions::{self, AddOptions, MaxLoss};
 use quorate_machine::config::ClusterConfig;
 use quorate_volume::cluster_file::ClusterFile;
+use serde_json::json;
 
 use crate::Outcome;
 use crate::commands::args::{Cluster, ClusterArgs};
-use crate::ui::{notice, on_interrupt};
+use crate::ui::{notice, on_interrupt, print_result};
 
 /// Add a secondary region, and wait until it has a copy of the database.
 ///
@@ -52,6 +52,9 @@ pub(super) struct Add {
     /// Do not wait for the copy
     #[arg(long)]
     no_wait: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
 }
 
 impl Add {
@@ -81,10 +84,12 @@ impl Add {
         }
         let status = primary.command("region status");
         if self.no_wait {
-            return Ok(writeln!(io::stdout(), "added `{name}`; `{status}` shows its progress")?);
+            let text = format!("added `{name}`; `{status}` shows its progress");
+            return print_result(self.json, &json!({"name": name, "is_caught_up": false}), &text);
         }
         on_interrupt(format!("The copy continues; `{status}` shows its progress"))?;
         regions::wait_until_seeded(&session, name, &notice)?;
-        Ok(writeln!(io::stdout(), "`{name}` is a secondary region, and has caught up")?)
+        let text = format!("`{name}` is a secondary region, and has caught up");
+        print_result(self.json, &json!({"name": name, "is_caught_up": true}), &text)
     }
 }

@@ -1,15 +1,15 @@
 //! `quorate region set` and `quorate region remove`.
 
-use std::io::{self, Write};
-
 use clap::{ArgGroup, Args};
 use quorate_cluster::regions::parse_name;
 use quorate_local::api::OperationRequest;
 use quorate_local::regions::{MaxLoss, SetRegion};
+use serde_json::json;
 
 use crate::Outcome;
 use crate::commands::args::ClusterArgs;
 use crate::commands::operation;
+use crate::ui::print_result;
 
 /// Change a region's bound on loss, or its addresses.
 ///
@@ -30,16 +30,20 @@ pub(super) struct Set {
     /// Where the other regions reach its writers, after a change of its machines or behind a NAT
     #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', group = "change")]
     addresses: Vec<String>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
 }
 
 impl Set {
     pub(super) fn execute(self) -> Outcome {
-        let Self { name, cluster, max_loss, addresses } = self;
+        let Self { name, cluster, max_loss, addresses, json } = self;
         let request = SetRegion { name: name.clone(), max_loss, addresses };
         let cluster = cluster.select()?;
         operation::run::<()>(&cluster, &OperationRequest::SetRegion(request))?;
         let status = cluster.command("region status");
-        Ok(writeln!(io::stdout(), "changed `{name}`; `{status}` shows what is in effect")?)
+        let text = format!("changed `{name}`; `{status}` shows what is in effect");
+        print_result(json, &json!({ "name": name }), &text)
     }
 }
 
@@ -56,17 +60,20 @@ pub(super) struct Remove {
     name: String,
     #[command(flatten)]
     cluster: ClusterArgs,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
 }
 
 impl Remove {
     pub(super) fn execute(self) -> Outcome {
-        let Self { name, cluster } = self;
+        let Self { name, cluster, json } = self;
         let request = OperationRequest::RemoveRegion { name: name.clone() };
         operation::run::<()>(&cluster.select()?, &request)?;
-        Ok(writeln!(
-            io::stdout(),
+        let text = format!(
             "removed `{name}` from this cluster's regions. No data was deleted.\nThe removal is \
              complete once this command has run both in the primary region and in `{name}`."
-        )?)
+        );
+        print_result(json, &json!({ "name": name }), &text)
     }
 }

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use quorate_admin::cluster_status::{ActiveWriter, ClusterStatus, Epoch, NodeStatus, RepairStatus};
 use quorate_admin::health::{DatabaseHealth, Severity};
+use quorate_admin::internal::{Overview, WithOverview};
 use quorate_machine::remote::WithMachines;
 use quorate_runtime::clock::Timestamp;
 use quorate_runtime::hosts;
@@ -14,7 +15,7 @@ use ratatui::style::{Color, Style, Stylize};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{Block, Borders, Paragraph, Row, Sparkline, Table, Wrap};
 
-use crate::commands::status::endpoint;
+use crate::commands::status::{FullStatus, endpoint};
 
 /// How many rates are kept: as many as the widest terminal shows.
 const RATES_MAX: usize = 512;
@@ -25,8 +26,8 @@ const WINDOW_MIN: u64 = 1000;
 /// A terminal with this many rows gets a taller graph.
 const TALL: u16 = 32;
 
-/// The rows of the title, the writer, the selected node and the key help.
-const FIXED_ROWS: u16 = 8;
+/// The rows of the writer, the selected node and the key help.
+const FIXED_ROWS: u16 = 7;
 
 /// The width of the node table without its names, zones and bar.
 const COLUMNS: u16 = 48;
@@ -34,13 +35,16 @@ const COLUMNS: u16 = 48;
 /// The result of one poll.
 pub(super) struct Sample {
     pub(super) at: Timestamp,
-    pub(super) status: Result<WithMachines<ClusterStatus>, String>,
+    pub(super) status: Result<FullStatus, String>,
 }
 
 /// The state of the screen.
 #[derive(Default)]
 pub(super) struct View {
     status: Option<ClusterStatus>,
+    overview: Overview,
+    /// SQL transactions per second.
+    transactions: Option<u64>,
     has_machines: bool,
     /// Why the last poll failed.
     problem: Option<String>,
@@ -58,7 +62,7 @@ impl View {
     /// Records a new sample.
     pub(super) fn update(&mut self, sample: Sample) {
         let Sample { at, status } = sample;
-        let status = match status {
+        let WithOverview { base: status, overview } = match status {
             Ok(WithMachines { status, machines }) => {
                 self.has_machines = !machines.is_empty();
                 status
@@ -85,6 +89,10 @@ impl View {
         self.rates.push_front(per_second(recent.commits));
         self.rates.truncate(RATES_MAX);
         self.bytes_per_second = per_second(recent.bytes);
+        let overview = overview.unwrap_or_default();
+        let counts = overview.transactions.zip(self.overview.transactions);
+        self.transactions = counts.map(|(now, before)| per_second(now.saturating_sub(before)));
+        self.overview = overview;
         self.recent = recent;
         self.before = now.map(|(epoch, totals)| (at, epoch, totals));
         self.status = Some(status);
@@ -105,23 +113,39 @@ impl View {
         };
         let nodes = u16::try_from(status.nodes.len()).unwrap_or(u16::MAX).saturating_add(2);
         let rate = if frame.area().height < TALL { 3 } else { 7 };
-        let lines = status.postgres.as_ref().map(|database| database_lines(database, status));
+        let lines = status
+            .postgres
+            .as_ref()
+            .map(|database| database_lines(database, status, self.transactions));
         let height = lines.as_ref().map_or(0, |lines| lines.len() + 1);
-        // Healthy replicas come last, and are cut off where the terminal is too small.
-        let room = frame.area().height.saturating_sub(nodes.saturating_add(rate + FIXED_ROWS));
-        let height = u16::try_from(height).unwrap_or(u16::MAX).min(room.max(2));
-        let [title, postgres, rate, writer, table, node, rest, keys] = Layout::vertical([
-            Constraint::Length(1),
-            Constraint::Length(height),
-            Constraint::Length(rate),
-            Constraint::Length(2),
-            Constraint::Length(nodes),
-            Constraint::Length(4),
-            Constraint::Fill(1),
-            Constraint::Length(1),
-        ])
-        .areas(frame.area());
-        self.draw_title(status, frame, title);
+        let heading = self.heading(status, frame.area().width);
+        let remarks = remarks(status);
+        let facts = self.overview.facts();
+        // Where the terminal is too small, the facts are cut off first, and then healthy replicas.
+        let mut room = frame.area().height.saturating_sub(nodes.saturating_add(rate + FIXED_ROWS));
+        let [title, height, _, shown] =
+            [heading.len(), height, remarks.len(), facts.len()].map(|wanted| {
+                let rows = u16::try_from(wanted).unwrap_or(u16::MAX).min(room);
+                room -= rows;
+                rows
+            });
+        let [title, overview, postgres, rate, writer, table, node, rest, keys] =
+            Layout::vertical([
+                Constraint::Length(title.max(1)),
+                Constraint::Length(shown),
+                Constraint::Length(height),
+                Constraint::Length(rate),
+                Constraint::Length(2),
+                Constraint::Length(nodes),
+                Constraint::Length(4),
+                Constraint::Fill(1),
+                Constraint::Length(1),
+            ])
+            .areas(frame.area());
+        frame.render_widget(Paragraph::new(heading), title);
+        let fact =
+            |(label, text)| Line::from(vec![format!(" {label:<11}").dim(), Span::from(text)]);
+        frame.render_widget(Paragraph::new(Vec::from_iter(facts.into_iter().map(fact))), overview);
         if let Some((database, lines)) = status.postgres.as_ref().zip(lines) {
             let name = format!(" PostgreSQL at {} ", endpoint(database.address, self.has_machines));
             frame.render_widget(Paragraph::new(lines).block(headed(name)), postgres);
@@ -134,23 +158,30 @@ impl View {
             let text = Paragraph::new(node_lines(selected)).wrap(Wrap { trim: false });
             frame.render_widget(text.block(headed(name)), node);
         }
-        frame.render_widget(Paragraph::new(remarks(status)), rest);
-        let text = " q: quit   up, down: select a node".dim();
+        frame.render_widget(Paragraph::new(remarks), rest);
+        let text = format!(" q: quit   up, down: select a node   volume {}", status.volume).dim();
         frame.render_widget(Line::from(text), keys);
     }
 
-    fn draw_title(&self, status: &ClusterStatus, frame: &mut Frame<'_>, area: Rect) {
-        let (color, text) = match &self.problem {
-            Some(problem) => (Color::Red, problem),
-            None => (color(status.verdict.severity), &status.verdict.message),
+    /// Returns the verdict and the advice, in lines of at most `width` columns.
+    fn heading(&self, status: &ClusterStatus, width: u16) -> Vec<Line<'static>> {
+        let (color, verdict, advice) = match &self.problem {
+            Some(problem) => (Color::Red, problem.clone(), None),
+            None => (
+                color(status.verdict.severity),
+                self.overview.headline(),
+                self.overview.advice.as_ref(),
+            ),
         };
-        let verdict = Line::from(text.as_str()).style(Style::new().fg(color).bold());
-        let width = u16::try_from(verdict.width()).unwrap_or(u16::MAX);
-        let columns = [Constraint::Fill(1), Constraint::Length(width.saturating_add(1))];
-        let [left, right] = Layout::horizontal(columns).areas(area);
-        let volume = vec![" Quorate ".bold(), Span::from(&status.volume).dim()];
-        frame.render_widget(Line::from(volume), left);
-        frame.render_widget(verdict, right);
+        let mut lines: Vec<String> = Vec::new();
+        for word in verdict.split_whitespace() {
+            match lines.last_mut().filter(|line| line.len() + word.len() < width.into()) {
+                Some(line) => line.extend([" ", word]),
+                None => lines.push(format!(" {word}")),
+            }
+        }
+        let verdict = lines.into_iter().take(2).map(|line| Line::from(line).fg(color).bold());
+        verdict.chain(advice.map(|advice| Line::from(format!(" {advice}")))).collect()
     }
 
     fn draw_rate(&self, writer: &ActiveWriter, frame: &mut Frame<'_>, area: Rect) {
@@ -178,7 +209,7 @@ impl View {
         // An idle interval has no latency samples.
         let of = if self.recent.commits > 0 { self.recent } else { totals };
         let within = |of_thousand| match of.wait(of_thousand).map(|wait| wait.as_micros()) {
-            Some(wait) if wait < 10_000 => format!("{wait} µs"),
+            Some(wait) if wait < 10_000 => format!("{:.1} ms", wait as f64 / 1000.0),
             Some(wait) => format!("{} ms", wait / 1000),
             None => "-".into(),
         };
@@ -273,9 +304,19 @@ fn difference(now: &Totals, before: &Totals) -> Totals {
     }
 }
 
-fn database_lines(database: &DatabaseHealth, status: &ClusterStatus) -> Vec<Line<'static>> {
+fn database_lines(
+    database: &DatabaseHealth,
+    status: &ClusterStatus,
+    transactions: Option<u64>,
+) -> Vec<Line<'static>> {
+    let load = database
+        .primary
+        .connections
+        .map(|count| format!(", {} transactions/s, {count} connections", number(transactions)));
     let color = if database.outage().is_some() { Color::Red } else { Color::Green };
-    let mut lines = vec![Line::from(format!(" primary {}", database.primary)).fg(color)];
+    let mut lines = vec![
+        Line::from(format!(" primary {}{}", database.primary, load.unwrap_or_default())).fg(color),
+    ];
     lines.extend(status.backtrack.iter().map(|window| Line::from(format!(" {window}"))));
     for (healthy, color) in [(false, Color::Yellow), (true, Color::Green)] {
         let replicas = database.replicas.iter().filter(|replica| replica.healthy == healthy);

@@ -76,6 +76,21 @@ impl ArchiveReport {
             .find_map(|(applies, reason)| (applies && self.is_backup).then_some(reason))
     }
 
+    pub(crate) fn state(&self) -> String {
+        match (self.progress, self.newest) {
+            (Some(Progress { task: Task::Backtrack, percent }), _) => {
+                format!("a backtrack is rewriting pages, {percent} % done")
+            }
+            (Some(Progress { task: Task::FullCopy, percent }), _) => {
+                format!("full copy {percent} % done")
+            }
+            (_, None) if self.problem.is_some() => "not running".into(),
+            (_, None) => "no restore point".into(),
+            (_, Some(_)) if self.lag_seconds <= 2 => "up to date".into(),
+            (_, Some(_)) => format!("{} behind", rounded_age(self.lag_seconds)),
+        }
+    }
+
     /// Returns a line for each problem.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
@@ -93,25 +108,14 @@ impl ArchiveReport {
 
 impl fmt::Display for ArchiveReport {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (period, size) = (Period(self.retention_seconds), units::size(self.bytes));
         if self.is_backup {
-            write!(out, "backup to {}: ", self.location)?;
+            write!(out, "backup to {}: {}", self.location, self.state())?;
         } else {
-            out.write_str("backtrack history: ")?;
-        }
-        match (self.progress, self.newest) {
-            (Some(Progress { task: Task::Backtrack, percent }), _) => {
-                return write!(out, "a backtrack is rewriting pages, {percent} % done");
-            }
-            (Some(Progress { task: Task::FullCopy, percent }), _) => {
-                write!(out, "full copy {percent} % done")?
-            }
-            (_, None) if self.problem.is_some() => out.write_str("not running")?,
-            (_, None) => out.write_str("no restore point")?,
-            (_, Some(_)) if self.lag_seconds <= 2 => out.write_str("up to date")?,
-            (_, Some(_)) => write!(out, "{} behind", rounded_age(self.lag_seconds))?,
+            write!(out, "backtrack history: {}", self.state())?;
         }
         if let Some(oldest) = self.oldest {
+            let period = Period(self.retention_seconds);
+            let size = units::size(self.bytes);
             write!(out, ", covers {} of {period}, {size}", rounded_age(oldest.seconds_ago))?;
         }
         self.budget_bytes.map_or(Ok(()), |budget| write!(out, " (budget {})", units::size(budget)))

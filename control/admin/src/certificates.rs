@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_cluster::Result;
+use quorate_cluster::{Result, bail};
 use quorate_runtime::tls::{self, Credentials, CredentialsError, Transport};
 use quorate_wire::config::VolumeId;
 use quorate_wire::identity::CertifiedRole;
@@ -28,13 +28,13 @@ pub fn issue(
         if let Err(CredentialsError::Identity { path, found, .. }) = checked
             && found.volume != volume
         {
-            return Err(format!(
+            bail!(
+                Invalid,
                 "{} is a certificate of volume {}, not of {volume}. Nothing was changed. Correct \
                  the volume ID, choose another directory, or remove that file",
                 path.display(),
                 found.volume
-            )
-            .into());
+            );
         }
     }
     let roles = if roles.is_empty() && postgres_names.is_empty() { &all[..] } else { roles };

@@ -8,9 +8,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_cluster::Result;
+use quorate_cluster::internal::fault::Fault;
 use quorate_cluster::locate::{ClusterDir, Target};
 use quorate_cluster::poll::poll_until;
+use quorate_cluster::{Result, bail, fault};
 use quorate_plane::internal::SOUND;
 use quorate_plane::internal::cleanup::{CleanupCheck, checks};
 use quorate_runtime::env::real::LOCK_NAME;
@@ -83,11 +84,12 @@ pub fn find(dir: &ClusterDir) -> Result<Vec<ReplacedNode>> {
 pub fn remove(dir: &ClusterDir, nodes: &[ReplacedNode]) -> Result<()> {
     check_redundancy(dir, nodes).map_err(|cause| {
         let status = dir.command("status");
-        format!("nothing was removed: {cause}. Hint: retry when `{status}` shows no problem")
+        fault!(Refused, "nothing was removed: {cause}"; "retry when `{status}` shows no problem")
     })?;
     for ReplacedNode { node, .. } in nodes {
-        erase(&dir.directory.join(node))
-            .map_err(|error| format!("cannot remove the data of {node}: {error}"))?;
+        erase(&dir.directory.join(node)).map_err(|error| {
+            Fault::of(&error).context(format!("cannot remove the data of {node}"))
+        })?;
     }
     Ok(())
 }
@@ -117,9 +119,9 @@ fn check_redundancy(dir: &ClusterDir, nodes: &[ReplacedNode]) -> Result<()> {
 fn check_scrub(dir: &ClusterDir) -> Result<()> {
     for report in scrub::run(&Target::new(dir.clone(), None))? {
         if let Some(problem) = report.problem {
-            return Err(format!("{} was not scrubbed: {problem}", report.node).into());
+            bail!(Unavailable, "{} was not scrubbed: {problem}", report.node);
         } else if report.damaged > 0 || report.is_unsound {
-            return Err(format!("{} has damaged data", report.node).into());
+            bail!(Damaged, "{} has damaged data", report.node);
         }
     }
     Ok(())
@@ -130,15 +132,17 @@ fn check_completeness(dir: &ClusterDir, before: &VolumeMembers) -> Result<()> {
     let file = dir.running()?;
     for group in &before.groups {
         for member in &group.members {
-            let (address, position) =
-                (member.address.ok_or("a member has moved")?, member.position);
+            let (address, position) = (
+                member.address.ok_or_else(|| fault!(Conflict, "a member has moved"))?,
+                member.position,
+            );
             let is_complete = || {
                 status::ask(address, &file.access(), group.group, position, RESPONSE_TIMEOUT)
                     .is_ok_and(|found| !found.impaired && found.scl.lsn() >= group.pgcl)
             };
             // Under load, two of the six may always lag a little.
             if !poll_until(RESPONSE_TIMEOUT, is_complete) {
-                return Err(format!("member {position} is down or still catching up").into());
+                bail!(Unavailable, "member {position} is down or still catching up");
             }
         }
     }
@@ -148,18 +152,18 @@ fn check_completeness(dir: &ClusterDir, before: &VolumeMembers) -> Result<()> {
 fn check_members(dir: &ClusterDir, nodes: &[ReplacedNode]) -> Result<()> {
     let file = dir.running()?;
     if nodes.iter().any(|node| node.is_listed(&file)) {
-        return Err("a node has just been added".into());
+        bail!(Conflict, "a node has just been added");
     }
     for group in &dir.connect()?.members()?.groups {
         if !group.is_settled || group.members.len() != COPIES {
-            return Err("a replacement is in progress".into());
+            bail!(Conflict, "a replacement is in progress");
         }
         for member in &group.members {
             let (position, incarnation) = (member.position, member.incarnation.get());
             if let Some(used) = nodes.iter().find(|it| it.is_disk(position.index(), incarnation)) {
-                return Err(format!("{} is still a member", used.node).into());
+                bail!(Refused, "{} is still a member", used.node);
             } else if !member.is_up {
-                return Err(format!("member {position} is down").into());
+                bail!(Unavailable, "member {position} is down");
             }
         }
     }

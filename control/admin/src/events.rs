@@ -136,7 +136,7 @@ impl EventLog {
     fn writer(&mut self, before: &Snapshot, now: &Snapshot) {
         let Some(writer) = &now.writer else {
             if let Some(WriterSnapshot { name, .. }) = &before.writer {
-                let message = format!("No active writer: {name} is down or fenced");
+                let message = format!("No active writer: `{name}` is down or fenced");
                 self.push(("writer", Some(name), "down"), Severity::Bad, message);
             }
             return;
@@ -149,13 +149,13 @@ impl EventLog {
         }
         let change = match last.as_ref().filter(|last| last.epoch != *epoch) {
             Some(last) if last.name != *name => {
-                Some(("failover", Severity::Warn, format!("took over from {}", last.name)))
+                Some(("failover", Severity::Warn, format!("took over from `{}`", last.name)))
             }
             Some(_) => Some(("restarted", Severity::Warn, "reopened the volume".into())),
             None => before.writer.is_none().then(|| ("up", Severity::Good, "is active".into())),
         };
         if let Some((change, severity, predicate)) = change {
-            let message = format!("Writer {name} {predicate} in epoch {epoch}");
+            let message = format!("Writer `{name}` {predicate} in epoch {epoch}");
             self.push(("writer", Some(name), change), severity, message);
         }
         let (change, severity, message) =

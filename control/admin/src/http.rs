@@ -22,7 +22,7 @@ use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use quorate_cluster::Result;
+use quorate_cluster::{Result, fault};
 use quorate_volume::cluster_file::ClusterFile;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Mutex;
@@ -40,7 +40,7 @@ mod sampler;
 
 use machine::MachineSource;
 pub use machine::{MachineSummary, MachineView};
-use sampler::{IDLE_INTERVAL, Sampler};
+use sampler::{START_INTERVAL, Sampler};
 
 const PAGE: &str = include_str!("http/page.html");
 const SCRIPT: &str = include_str!("http/console.js");
@@ -99,12 +99,12 @@ pub fn serve_machine(
     directory: &Path,
     machine: impl Fn() -> MachineView + Send + Sync + 'static,
 ) -> Result<SocketAddr> {
-    internal::serve_machine(address, directory, machine, || None)
+    internal::serve_supervised(address, directory, Some(Arc::new(machine)), Vec::new, || None)
 }
 
 fn locate_in(directory: &Path) -> impl Fn() -> Result<ClusterFile> + Send + 'static {
     let directory = directory.to_path_buf();
-    move || ClusterFile::load(&directory)?.ok_or("no cluster yet".into())
+    move || ClusterFile::load(&directory)?.ok_or_else(|| fault!(Stopped, "no cluster yet").into())
 }
 
 /// Serves the status of the cluster that `locate` returns, on a background thread that runs until
@@ -117,22 +117,21 @@ pub fn serve(
     monitor: Monitor,
     locate: impl Fn() -> Result<ClusterFile> + Send + 'static,
 ) -> Result<SocketAddr> {
-    listen(address, monitor, locate, None, || None)
+    listen(address, Sampler::new(monitor, locate, None), || None)
 }
 
 fn listen(
     address: SocketAddr,
-    monitor: Monitor,
-    locate: impl Fn() -> Result<ClusterFile> + Send + 'static,
-    machine: Option<MachineSource>,
+    sampler: Sampler,
     refusal: impl Fn() -> Option<String> + Clone + Send + Sync + 'static,
 ) -> Result<SocketAddr> {
     let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
     let listener = runtime.block_on(TcpListener::bind(address)).map_err(|error| {
-        format!("cannot serve the status page at {address}: {error}. Try another port")
+        fault!(Conflict, "cannot serve the status page at {address}: {error}. Try another port")
     })?;
     let address = listener.local_addr()?;
-    let sampler = Arc::new(Mutex::new(Sampler::new(monitor, locate, machine.clone())));
+    let machine = sampler.machine.clone();
+    let sampler = Arc::new(Mutex::new(sampler));
     runtime.spawn(sample(Arc::clone(&sampler)));
     let mut router = Router::new();
     let mut paths = String::from("/, /console.json, /health, /metrics");
@@ -166,11 +165,12 @@ fn listen(
 
 /// Keeps the history and the events complete while no client asks.
 async fn sample(sampler: SharedSampler) {
+    let mut interval = START_INTERVAL;
     loop {
-        time::sleep(IDLE_INTERVAL).await;
+        time::sleep(interval).await;
         let mut sampler = Arc::clone(&sampler).lock_owned().await;
         // The panic hook has reported a poll that failed to finish.
-        let _ = task::spawn_blocking(move || sampler.sample()).await;
+        interval = task::spawn_blocking(move || sampler.sample()).await.unwrap_or(interval);
     }
 }
 
@@ -399,7 +399,8 @@ mod tests {
             machines: Vec::new(),
         };
         let (address, monitor) = (([127, 0, 0, 1], 0).into(), Monitor::local(Path::new("")));
-        let address = listen(address, monitor, locate, Some(Arc::new(machine)), || None).unwrap();
+        let sampler = Sampler::new(monitor, locate, Some(Arc::new(machine)));
+        let address = listen(address, sampler, || None).unwrap();
         let get = |path| send(address, &format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n"));
         let _health = get("/health");
         polling.recv().unwrap();

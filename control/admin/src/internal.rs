@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster_status::{ClusterStatus, examine, query_node};
 use crate::members::positions;
+pub use crate::overview::{OperationSummary, Overview, WithOverview};
 use crate::postgres_status::PostgresStatus;
 
 /// How long to wait for a busy writer to respond, and for one that does to have a quorum.
@@ -27,6 +28,8 @@ pub struct DatabaseStatus {
     /// The released fields.
     #[serde(flatten)]
     pub base: PostgresStatus,
+    /// The summary, which version 0.1.0 does not send.
+    pub overview: Option<Overview>,
     /// When the cluster last read its archive back, and found it intact.
     #[serde(default)]
     pub archive_verified: Option<WallTime>,
@@ -38,10 +41,15 @@ pub struct DatabaseStatus {
 impl DatabaseStatus {
     /// Probes the database of the cluster in `dir`.
     pub fn collect(dir: &ClusterDir) -> Result<Self> {
-        let base = PostgresStatus::collect(dir)?;
+        let (base, overview) = PostgresStatus::with_overview(dir)?;
         let known = assurance(&dir.running()?).unwrap_or_default();
         let archive_verified = known.verified.map(WallTime);
-        Ok(Self { base, archive_verified, archive_warnings: known.warnings })
+        Ok(Self {
+            base,
+            overview: Some(overview),
+            archive_verified,
+            archive_warnings: known.warnings,
+        })
     }
 }
 

@@ -4,8 +4,9 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate_cluster::Result;
+use quorate_cluster::internal::fault::{Fault, FaultCode};
 use quorate_cluster::locate::{REQUEST_TIMEOUT, Target, missing_members};
+use quorate_cluster::{Result, bail, fault};
 use quorate_core::id::{Incarnation, Position, SegmentId, SegmentSet};
 use quorate_core::membership::Membership;
 use quorate_core::rules::Sound;
@@ -58,11 +59,13 @@ pub(crate) fn open_without(
         }
         let answers = |text: &String| find(&file, text).is_ok_and(|it| query(&file, it).is_some());
         if named.iter().all(answers) {
-            return Err("all named nodes are members and respond, so none has to be discarded. \
-                        If they replaced lost nodes, that repair is complete"
-                .into());
+            bail!(
+                Refused,
+                "all named nodes are members and respond, so none has to be discarded. If they \
+                 replaced lost nodes, that repair is complete"
+            );
         }
-        return Err(unneeded_message(target, named).into());
+        return Err(Fault::parse(FaultCode::Refused, &unneeded_message(target, named)).into());
     }
     let mut lost: Vec<&Member> = Vec::new();
     for text in named {
@@ -77,23 +80,23 @@ pub(crate) fn open_without(
         query(&file, node).is_some_and(|(id, _)| id.incarnation.get() == node.incarnation)
     };
     if let Some(node) = lost.iter().find(is_there) {
-        return Err(format!(
+        bail!(
+            Refused,
             "{} responds, so its disk is not lost. To discard it anyway, stop the node first. Its \
              data is never used again",
             node.name
-        )
-        .into());
+        );
     }
     let home = target.own_cluster()?.is_some().then_some(&target.dir.directory);
     let kept = |home: &PathBuf| lost.iter().find(|node| node.has_log(home));
     if let Some((home, node)) = home.and_then(|home| Some((home, kept(home)?))) {
-        return Err(format!(
+        bail!(
+            Refused,
             "{} is stopped, not lost: its log is in {}. To discard it anyway, move that directory \
              away first",
             node.name,
             home.join(&node.name).display()
-        )
-        .into());
+        );
     }
     let others = file.nodes.iter().filter(|node| !is_lost(node));
     let answers: Vec<(SegmentId, Membership)> =
@@ -101,7 +104,7 @@ pub(crate) fn open_without(
     let reported = answers.iter().map(|(_, membership)| *membership);
     let newest = reported
         .max_by_key(Membership::epoch)
-        .ok_or("none of the remaining nodes responds: start them")?;
+        .ok_or_else(|| fault!(Unavailable, "none of the remaining nodes responds: start them"))?;
     let id = |node: &&Member| {
         let position = Position::new(node.position?)?;
         Some(SegmentId { position, incarnation: Incarnation::new(node.incarnation) })
@@ -109,13 +112,19 @@ pub(crate) fn open_without(
     let gone: Vec<SegmentId> = lost.iter().filter_map(id).collect();
     let there: Vec<SegmentId> = answers.iter().map(|(id, _)| *id).collect();
     check(&newest, &gone, &there).map_err(|problem| match problem {
-        Refusal::TooFew { left } => format!(
-            "cannot open the volume: {left} of six nodes are left, and three are needed to recover \
-             every acknowledged write. Restore the directory of another node exactly as it last \
-             was on its disk, and leave that node out of the lost nodes"
-        ),
-        Refusal::Unreachable(unreachable) => missing_members(&file, &newest, unreachable)
-            .unwrap_or_else(|| unreachable_message(target, &file, named, unreachable)),
+        Refusal::TooFew { left } => {
+            fault!(
+                Refused,
+                "cannot open the volume: {left} of six nodes are left, and three are needed to \
+                 recover every acknowledged write. Restore the directory of another node exactly \
+                 as it last was on its disk, and leave that node out of the lost nodes"
+            )
+        }
+        Refusal::Unreachable(unreachable) => {
+            let message = missing_members(&file, &newest, unreachable)
+                .unwrap_or_else(|| unreachable_message(target, &file, named, unreachable));
+            fault!(Unavailable, "{message}")
+        }
     })?;
     let (config, _) = WriterFile::load(&target.writer_file())?;
     let mut survivors = there;
@@ -141,7 +150,7 @@ pub(crate) fn open_without(
         && !is_short(&newest)
         && gone.iter().any(|id| newest.knows(id.position, id.incarnation))
     {
-        return Err(unneeded_message(target, named).into());
+        return Err(Fault::parse(FaultCode::Refused, &unneeded_message(target, named)).into());
     }
     Ok(true)
 }
@@ -163,12 +172,13 @@ fn require_no_member(file: &ClusterFile, membership: &Membership, lost: &[&Membe
             && !status.impaired
             && membership.knows(status.position, status.incarnation)
         {
-            return Err(format!(
+            bail!(
+                Refused,
                 "member {} responds at the address of {}, and would be discarded too. To accept \
                  that, stop it first",
-                status.position, node.name
-            )
-            .into());
+                status.position,
+                node.name
+            );
         }
     }
     Ok(())
@@ -267,7 +277,7 @@ fn check(
 }
 
 /// Returns the node with this name, position or address.
-fn find<'a>(file: &'a ClusterFile, text: &str) -> Result<&'a Member, String> {
+fn find<'a>(file: &'a ClusterFile, text: &str) -> Result<&'a Member, Fault> {
     if let Some(node) =
         file.nodes.iter().find(|node| hosts::display(node.address).eq_ignore_ascii_case(text))
     {
@@ -275,7 +285,8 @@ fn find<'a>(file: &'a ClusterFile, text: &str) -> Result<&'a Member, String> {
     }
     let position = parse_position(text, Some(file))?;
     at(file, position).ok_or_else(|| {
-        format!(
+        fault!(
+            NotFound,
             "no node is known at position {position}. A node that joined later must be listed \
              under `members` in the writer's configuration"
         )

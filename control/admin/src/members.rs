@@ -2,8 +2,9 @@
 
 use std::net::SocketAddr;
 
-use quorate_cluster::Result;
+use quorate_cluster::internal::fault::Fault;
 use quorate_cluster::locate::Target;
+use quorate_cluster::{Result, fault};
 use quorate_core::formula::Term;
 use quorate_core::id::{Position, SEGMENTS_MAX};
 use quorate_runtime::hosts;
@@ -120,13 +121,16 @@ pub(crate) fn positions(file: &ClusterFile) -> impl Iterator<Item = (Position, &
 }
 
 /// Parses a node name, a position such as `F`, or a current member such as `F#0`.
-pub(crate) fn parse_position(text: &str, file: Option<&ClusterFile>) -> Result<Position, String> {
+pub(crate) fn parse_position(text: &str, file: Option<&ClusterFile>) -> Result<Position, Fault> {
     let is_named = |(position, node): &(Position, &Member)| {
         node.name == text || format!("{position}#{}", node.incarnation).eq_ignore_ascii_case(text)
     };
     let named = file.into_iter().flat_map(positions).find(is_named).map(|(position, _)| position);
     let letter = Position::first(SEGMENTS_MAX).find(|it| it.to_string().eq_ignore_ascii_case(text));
     named.or(letter).ok_or_else(|| {
-        format!("unknown member \"{text}\": use a letter, A to H, or a name from `quorate members`")
+        fault!(
+            NotFound,
+            "unknown member \"{text}\": use a letter, A to H, or a name from `quorate members`"
+        )
     })
 }

@@ -128,7 +128,9 @@ impl Monitor {
     }
 
     /// Returns the cluster's directory on this machine, if it has one.
-    pub(crate) fn directory(&self) -> Option<&Path> {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn directory(&self) -> Option<&Path> {
         match &self.deployment {
             Deployment::Local(directory) | Deployment::LocalByConfig(directory) => Some(directory),
             Deployment::VolumeOnly | Deployment::Remote(_) => None,
@@ -155,6 +157,11 @@ impl Monitor {
         let mut oldest = None;
         let mut archive_warning = None;
         let mut server_warnings = Vec::new();
+        let expects_standby = file.all_writers().len() > 1 + usize::from(file.mount.is_some());
+        if expects_standby && status.writer.up && !status.others.iter().any(|other| other.stands_by)
+        {
+            server_warnings.push("no standby writer is ready".into());
+        }
         if let Some((file, directory)) = local
             && let Some(address) = file.postgres
         {
@@ -167,6 +174,8 @@ impl Monitor {
             archive_warning = assurance(&file).and_then(|mut known| known.warnings.pop());
             let writers = database::all_sockets(&file);
             server_warnings.extend(text_order::load_warning(&writers));
+            server_warnings
+                .extend(ReplicaSet::read(&directory).err().map(|error| error.to_string()));
             let notice = State::last(&writers).and_then(|(_, sockets)| ServerNotice::load(sockets));
             server_warnings.extend(notice.iter().map(ToString::to_string));
             status.region = RegionReport::load(&file).filter(|_| status.writer.up);

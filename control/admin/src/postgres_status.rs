@@ -12,7 +12,7 @@ use quorate_cluster::regions::RegionReport;
 use quorate_cluster::replicas::{self, ReplicaSet};
 use quorate_cluster::restore::RestorePoint;
 use quorate_cluster::usage::{UsageLog, UsageReport};
-use quorate_cluster::{Result, clones};
+use quorate_cluster::{Result, clones, fault};
 use quorate_postgres::instance::InstanceStatus;
 use quorate_postgres::pause::PauseState;
 use quorate_postgres::state::is_importing;
@@ -26,6 +26,7 @@ use crate::direct_status::DirectStatus;
 use crate::disk_use::disk_bytes;
 use crate::health::{DatabaseHealth, ReplicaHealth, ServerState};
 use crate::monitor::Monitor;
+use crate::overview::Overview;
 
 /// The output of `quorate pg status`.
 #[derive(Debug, Deserialize, Serialize)]
@@ -173,10 +174,18 @@ impl PostgresStatus {
     /// # Errors
     /// The cluster is not running, or has no database.
     pub fn collect(dir: &ClusterDir) -> Result<Self> {
+        Self::with_overview(dir).map(|(status, _)| status)
+    }
+
+    pub(crate) fn with_overview(dir: &ClusterDir) -> Result<(Self, Overview)> {
         let (file, address) = database::running(dir)?;
         let directory = &dir.directory;
         let status = Monitor::local(directory).observe(&file);
-        let health = status.postgres.as_ref().ok_or("this volume does not run PostgreSQL")?;
+        let health = status
+            .postgres
+            .as_ref()
+            .ok_or_else(|| fault!(Refused, "this volume does not run PostgreSQL"))?;
+        let overview = Overview::of(&status, Some(directory));
         let (server, storage) = (database::primary(&file), StorageReport::of(&status));
         let outage = match &server {
             Some(_) if !status.writer.takes_writes => Some(status.verdict.message),
@@ -197,7 +206,7 @@ impl PostgresStatus {
             }
         };
         let sockets = server.as_ref().map(|server| database::sockets(&file, server));
-        Ok(Self {
+        let status = Self {
             address,
             password: directory.join(PASSWORD_FILE),
             copied: sockets.as_deref().and_then(clones::progress),
@@ -220,7 +229,8 @@ impl PostgresStatus {
             storage,
             outage: status.region.as_ref().and_then(RegionReport::outage).or(outage),
             region: status.region,
-        })
+        };
+        Ok((status, overview))
     }
 }
 

@@ -342,17 +342,17 @@ mod tests {
 
     use super::*;
 
-    fn mock(name: &str) -> (UnixListener, PathBuf, [Target; 1]) {
-        let sockets = std::env::temp_dir().join(format!("quorate-{name}-{}", std::process::id()));
-        std::fs::create_dir_all(&sockets).unwrap();
+    fn mock() -> (UnixListener, tempfile::TempDir, [Target; 1]) {
+        let temporary = tempfile::tempdir().unwrap();
+        let sockets = temporary.path().to_path_buf();
         let listener = UnixListener::bind(quorate_postgres::socket(&sockets)).unwrap();
-        (listener, sockets.clone(), [Target::Local { sockets, proxy: None }])
+        (listener, temporary, [Target::Local { sockets, proxy: None }])
     }
 
     /// A connection per scrape would use up the slots of a stalled server.
     #[test]
     fn a_silent_server_gets_one_connection_and_delays_one_caller() {
-        let (listener, sockets, targets) = mock("silent");
+        let (listener, _sockets, targets) = mock();
         // Prometheus's default scrape timeout is 10 s.
         const { assert!(REPLY_TIMEOUT.as_secs() < 10) };
         let mut prober = Prober::new();
@@ -362,7 +362,6 @@ mod tests {
         }
         listener.set_nonblocking(true).unwrap();
         assert_eq!(listener.incoming().map_while(Result::ok).count(), 1);
-        std::fs::remove_dir_all(sockets).unwrap();
     }
 
     #[test]
@@ -381,7 +380,7 @@ mod tests {
     /// The server logs every error that it sends.
     #[test]
     fn an_error_is_reused_until_the_epoch_changes() {
-        let (listener, sockets, targets) = mock("refusing");
+        let (listener, _sockets, targets) = mock();
         let responses = [rejection(("57P03", "shutting down")), b"R\0\0\0\0".to_vec()];
         let server = thread::spawn(move || {
             for response in responses {
@@ -397,6 +396,5 @@ mod tests {
         let malformed = prober.probe(&targets, 2);
         assert!(matches!(malformed[&targets[0]], Reply::Unreachable(_)), "{malformed:?}");
         server.join().unwrap();
-        std::fs::remove_dir_all(sockets).unwrap();
     }
 }

@@ -11,9 +11,11 @@ use std::time::Duration;
 
 use quorate_cluster::cluster::ClusterError;
 use quorate_core::formula::Half;
-use quorate_core::id::{Incarnation, PgId, Position, SEGMENTS_MAX, SegmentId};
+use quorate_core::id::{PgId, Position, SegmentId};
 use quorate_core::lsn::Lsn;
 use quorate_core::membership::{Membership, Step, StepRefusal};
+use quorate_plane::internal::SOUND;
+use quorate_plane::internal::replacement::{Plan, Replacement, Swap};
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::hosts;
 use quorate_runtime::internal::stall::StallTimer;
@@ -186,6 +188,15 @@ pub enum Goal {
     Revert,
 }
 
+impl Goal {
+    const fn named(self) -> Option<Position> {
+        match self {
+            Self::Replace(named) => named,
+            Self::Revert => None,
+        }
+    }
+}
+
 /// A progress event of a repair.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case", tag = "event")]
@@ -256,9 +267,8 @@ pub fn run(
         task,
         tell,
         client: None,
-        joining: None,
-        is_named: false,
-        lost: Incarnation::new(0),
+        replacement: Replacement::new(task.goal.named()),
+        reported: None,
         has_rebuilt: false,
         provided: None,
         dead: Vec::new(),
@@ -330,16 +340,13 @@ struct RepairController<'a> {
     task: Task,
     tell: &'a mut dyn FnMut(Progress),
     client: Option<Client>,
-    /// The change that is in progress or about to be proposed.
-    joining: Option<Change>,
-    /// Whether that change has been reported.
-    is_named: bool,
-    /// Incarnations below this one are lost.
-    lost: Incarnation,
+    replacement: Replacement,
+    /// The last change that was reported.
+    reported: Option<Change>,
     /// Whether a group that had lost too many disks is being rebuilt, or has been.
     has_rebuilt: bool,
     /// When the replacement node was last checked, and its address.
-    provided: Option<(Timestamp, Place)>,
+    provided: Option<(Timestamp, SegmentId, Place)>,
     /// The unreachable members, and since when.
     dead: Vec<(Position, Timestamp)>,
     proposed: Option<Timestamp>,
@@ -359,20 +366,35 @@ impl RepairController<'_> {
 
     /// Takes the next step in `group`. Returns the outcome once the task is complete.
     fn go_on(&mut self, group: GroupMembers) -> Result<Option<Outcome>, ReplacementError> {
-        if !group.is_settled {
-            let now = self.clock.now();
-            if now.since(*self.unsettled.get_or_insert(now)) > REPORT_AFTER {
-                (self.tell)(Progress::Unsettled);
+        let GroupMembers { membership, is_settled, .. } = &group;
+        let now = self.clock.now();
+        self.unsettled.take_if(|_| *is_settled);
+        let reverts = self.task.goal == Goal::Revert;
+        match self.replacement.plan(SOUND, membership, *is_settled, reverts) {
+            Plan::Wait => {
+                if now.since(*self.unsettled.get_or_insert(now)) > REPORT_AFTER {
+                    (self.tell)(Progress::Unsettled);
+                }
+                Ok(None)
             }
-            return Ok(None);
+            Plan::Finish(half, (old, new)) => self.finish(&group, half, Change { old, new }),
+            Plan::Revert(half, (old, new)) => {
+                self.report(Progress::Found, Change { old, new });
+                self.take_back(half)
+            }
+            Plan::Reshape => self.reshape(&group),
+            _ if self.is_to_rebuild(membership) => self.rebuild(&group),
+            Plan::Begin => self.begin(&group),
+            Plan::Replaced(swap) => self.conclude(membership, Some(swap), false),
+            Plan::Reverted(swap) => self.conclude(membership, swap, true),
         }
-        self.unsettled = None;
-        match in_flight(&group.membership) {
-            Some((half, change)) => self.carry_on(&group, half, change),
-            // The quorum set is changing shape, for example to the survivors of a disaster.
-            None if group.membership.quorums().as_single().is_none() => self.reshape(&group),
-            None if self.is_to_rebuild(&group.membership) => self.rebuild(&group),
-            None => self.rest(&group),
+    }
+
+    /// Reports each change once, as the `event`.
+    fn report(&mut self, event: fn(Change) -> Progress, change: Change) {
+        if self.reported.replace(change) != Some(change) {
+            self.proposed = Some(self.clock.now());
+            (self.tell)(event(change));
         }
     }
 
@@ -411,32 +433,15 @@ impl RepairController<'_> {
     }
 
     /// Continues a change that is in progress.
-    fn carry_on(
+    fn finish(
         &mut self,
         group: &GroupMembers,
         half: Half,
         change: Change,
     ) -> Result<Option<Outcome>, ReplacementError> {
-        if self.joining != Some(change) {
-            self.joining = Some(change);
-            self.provided = None;
-        }
-        if !self.is_named {
-            self.is_named = true;
-            (self.tell)(Progress::Found(change));
-        }
-        let now = self.clock.now();
-        self.proposed.get_or_insert(now);
-        if self.task.goal == Goal::Revert {
-            return self.take_back(half);
-        }
-        match self.provide(change) {
-            Err(ReplacementError::Cluster(ClusterError::DiskLost { .. })) => {
-                // The replacement disk is lost, so the next attempt needs a new incarnation.
-                self.lost = Incarnation::new(change.new.incarnation.get().saturating_add(1));
-                return self.take_back(half);
-            }
-            provided => drop(provided?),
+        self.report(Progress::Found, change);
+        if self.provide(change)?.is_none() {
+            return Ok(None);
         }
         let joined = group.members.iter().find(|member| member.position == change.new.position);
         let scl = joined.map_or(Lsn::ZERO, |member| member.scl);
@@ -465,51 +470,19 @@ impl RepairController<'_> {
         }
     }
 
-    /// Handles a group with no change in progress: the task is complete or has not begun.
-    fn rest(&mut self, group: &GroupMembers) -> Result<Option<Outcome>, ReplacementError> {
-        let membership = &group.membership;
-        let is_member = |id: SegmentId| {
-            membership.quorums().members().contains(id.position)
-                && membership.knows(id.position, id.incarnation)
-        };
-        if let Some(change) = self.joining.filter(|change| is_member(change.new)) {
-            if let Goal::Replace(Some(position)) = self.task.goal
-                && position != change.old.position
-            {
-                // An earlier change has just completed. The requested one comes next.
-                self.joining = None;
-                self.provided = None;
-                self.is_named = false;
-                self.proposed = None;
-                return Ok(None);
-            }
-            self.hands.retire(&concerned(membership))?;
-            return Ok(Some(self.outcome(Some(change), false)));
-        }
-        if self.task.goal == Goal::Revert {
-            self.hands.retire(&concerned(membership))?;
-            return Ok(Some(self.outcome(self.joining, true)));
-        }
+    /// Starts the replacement node, and proposes it.
+    fn begin(&mut self, group: &GroupMembers) -> Result<Option<Outcome>, ReplacementError> {
         let Some(change) = self.choose(group)? else { return Ok(None) };
-        self.joining = Some(change);
-        let mut keep = concerned(membership);
+        self.replacement.begin((change.old, change.new));
+        let mut keep = concerned(&group.membership);
         keep.push(change.new);
         self.hands.retire(&keep)?;
-        let place = match self.provide(change) {
-            Err(ReplacementError::Cluster(ClusterError::DiskLost { .. })) => {
-                self.lost = Incarnation::new(change.new.incarnation.get().saturating_add(1));
-                self.provided = None;
-                return Ok(None);
-            }
-            provided => provided?,
-        };
+        let Some(place) = self.provide(change)? else { return Ok(None) };
         let Change { old, new } = change;
         let replace = Step::Replace { old: old.position, new };
         match self.step(replace, vec![SegmentAddress { position: new.position, place }])? {
             Stepped::Taken => {
-                self.is_named = true;
-                self.proposed = Some(self.clock.now());
-                (self.tell)(Progress::Begun(change));
+                self.report(Progress::Begun, change);
                 Ok(None)
             }
             refused @ (Stepped::NoGroup | Stepped::Refused(_) | Stepped::Unreachable) => {
@@ -522,11 +495,7 @@ impl RepairController<'_> {
     fn choose(&mut self, group: &GroupMembers) -> Result<Option<Change>, ReplacementError> {
         let membership = &group.membership;
         let members = membership.quorums().members();
-        let named = match self.task.goal {
-            Goal::Replace(named) => named,
-            Goal::Revert => None,
-        };
-        let old = match named {
+        let old = match self.task.goal.named() {
             Some(position) if members.contains(position) => position,
             Some(position) => return Err(ReplacementError::NoMember { position }),
             None => match self.find_dead(group)? {
@@ -541,12 +510,8 @@ impl RepairController<'_> {
             }
             return Ok(Some(Change { old, new }));
         }
-        let free = Position::first(SEGMENTS_MAX).find(|position| !members.contains(*position));
-        let position = free.ok_or(ReplacementError::Refused(StepRefusal::Unsettled))?;
-        // Use a new incarnation: a lost disk must never return under its old identity.
-        let above = membership.incarnation(position).get().saturating_add(1);
-        let incarnation = Incarnation::new(above).max(self.lost);
-        Ok(Some(Change { old, new: SegmentId { position, incarnation } }))
+        let new = self.replacement.successor(membership);
+        Ok(Some(Change { old, new: new.ok_or(ReplacementError::Refused(StepRefusal::Unsettled))? }))
     }
 
     /// Returns the member that has been unreachable for long enough, or `None` if it is too early.
@@ -572,17 +537,19 @@ impl RepairController<'_> {
         }
     }
 
-    /// Periodically ensures that the replacement node is running.
-    fn provide(&mut self, change: Change) -> Result<Place, ReplacementError> {
+    /// Periodically ensures that the replacement node is running. Returns `None` if it is lost.
+    fn provide(&mut self, change: Change) -> Result<Option<Place>, ReplacementError> {
         let now = self.clock.now();
-        if let Some((at, place)) = self.provided
-            && now.since(at) < PROVIDE_AFTER
-        {
-            return Ok(place);
+        self.provided.take_if(|(at, new, _)| *new != change.new || now.since(*at) >= PROVIDE_AFTER);
+        if self.provided.is_none() {
+            match self.hands.provide(change.old.position, change.new) {
+                Err(ReplacementError::Cluster(ClusterError::DiskLost { .. })) => {
+                    self.replacement.lose(change.new);
+                }
+                place => self.provided = Some((now, change.new, place?)),
+            }
         }
-        let place = self.hands.provide(change.old.position, change.new)?;
-        self.provided = Some((now, place));
-        Ok(place)
+        Ok(self.provided.map(|(.., place)| place))
     }
 
     /// Keeps waiting if a refused step may be accepted later, and fails otherwise.
@@ -600,8 +567,16 @@ impl RepairController<'_> {
         }
     }
 
-    fn outcome(&self, change: Option<Change>, is_reverted: bool) -> Outcome {
-        Outcome { change, is_reverted, took: self.waited(), hydrated: self.hydrated }
+    /// Retires the nodes outside `membership`, which ends the task.
+    fn conclude(
+        &mut self,
+        membership: &Membership,
+        swap: Option<Swap>,
+        is_reverted: bool,
+    ) -> Result<Option<Outcome>, ReplacementError> {
+        self.hands.retire(&concerned(membership))?;
+        let change = swap.map(|(old, new)| Change { old, new });
+        Ok(Some(Outcome { change, is_reverted, took: self.waited(), hydrated: self.hydrated }))
     }
 }
 

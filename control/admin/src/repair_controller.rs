@@ -3,7 +3,6 @@
 //! Only the operator knows where a new node can run, so a provisioning program starts it. The rest
 //! is the same as a manual repair. The only state is how long each node has been unreachable.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File, TryLockError};
 use std::io::{BufRead, BufReader, Write};
 use std::net::SocketAddr;
@@ -14,10 +13,12 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use quorate_cluster::Result;
 use quorate_cluster::poll::poll_until;
+use quorate_cluster::{Result, bail};
 use quorate_core::geometry::Added;
 use quorate_core::id::{Position, SegmentId};
+use quorate_plane::internal::SOUND;
+use quorate_plane::internal::healing::{Grace, Healer, NodeView, Remedy, StorageView, VolumeView};
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::hosts;
 use quorate_runtime::tls::{Access, Transport};
@@ -54,11 +55,11 @@ pub fn run(config: &Path, program: &Path, after: Duration) -> Result<()> {
     let is_program = |it: fs::Metadata| it.is_file() && it.permissions().mode() & 0o111 != 0;
     if !fs::metadata(program).is_ok_and(is_program) {
         let program = program.display();
-        return Err(format!("the provisioning program {program} is not an executable file").into());
+        bail!(Invalid, "the provisioning program {program} is not an executable file");
     }
     let lock = File::open(config)?;
     if let Err(TryLockError::WouldBlock) = lock.try_lock() {
-        return Err(format!("another steward is already running with {}", config.display()).into());
+        bail!(Conflict, "another steward is already running with {}", config.display());
     }
     let mut controller = Controller {
         writers: [writer].into_iter().chain(WriterFile::others(config)?).collect(),
@@ -66,7 +67,9 @@ pub fn run(config: &Path, program: &Path, after: Duration) -> Result<()> {
         program: std::path::absolute(program)?,
         after,
         clock: Clock::start(),
-        down_since: BTreeMap::new(),
+        healer: Healer::new(Grace { lost: after, unreachable: after }),
+        remedy: Remedy::Wait,
+        polled: Timestamp::default(),
         started: None,
         has_begun: false,
     };
@@ -88,8 +91,10 @@ struct Controller {
     program: PathBuf,
     after: Duration,
     clock: Clock,
-    /// The members of the first group that the writer cannot reach, and since when.
-    down_since: BTreeMap<Position, Timestamp>,
+    healer: Healer<Position>,
+    /// The healer's decision at the last poll.
+    remedy: Remedy<Position>,
+    polled: Timestamp,
     /// The node that the program has started, until it joins.
     started: Option<Started>,
     /// Whether a replacement that this process started is unfinished.
@@ -110,10 +115,10 @@ impl Controller {
     fn reconcile(&mut self) -> Result<()> {
         let (first, further) = self.poll()?;
         if !first.can_write() && in_flight(&first.membership).is_none() {
-            return Err(
-                "no node can be replaced without a write quorum: start the stopped nodes, \
-                        or see `quorate repair --lost`"
-                    .into(),
+            bail!(
+                Unavailable,
+                "no node can be replaced without a write quorum: start the stopped nodes, or see \
+                 `quorate repair --lost`"
             );
         }
         let Some(goal) = self.goal(&first, &further) else {
@@ -139,43 +144,52 @@ impl Controller {
         Ok(())
     }
 
-    /// Returns the first group and the groups added by growth, and updates `down_since`.
+    /// Returns the first group and the groups added by growth, and consults the healer.
     fn poll(&mut self) -> Result<(GroupMembers, Vec<GroupMembers>), ReplacementError> {
-        // If no writer responds, the timers restart: a node may have been up meanwhile.
-        let before = std::mem::take(&mut self.down_since);
-        let mut client = self.connect()?;
-        let created = client.welcome().geometry.grown(Added::NONE);
-        let mut groups = client.members()?.groups.into_iter();
+        let response = self.connect().and_then(|mut client| {
+            Ok((client.welcome().geometry.grown(Added::NONE), client.members()?.groups))
+        });
+        let first = response.as_ref().ok().and_then(|(_, groups)| groups.first());
+        let members = first.into_iter().flat_map(|first| &first.members);
+        let node = |member: &MemberView| NodeView {
+            name: member.position,
+            trouble: None,
+            has_room: first.is_some_and(|first| {
+                first.membership.quorums().members().contains(member.position)
+            }),
+        };
+        let volume = first.map(|first| VolumeView {
+            members: members.clone().map(|member| (member.position, member.is_up)).collect(),
+            is_blocked: !first.can_write(),
+            is_short: false,
+        });
+        let nodes = members.map(node).collect();
+        let storage = StorageView { nodes, volume, is_paused: false, is_busy: false };
+        let now = self.clock.now();
+        self.remedy = self.healer.step(SOUND, now.since(self.polled), &storage);
+        self.polled = now;
+        let (created, groups) = response?;
+        let mut groups = groups.into_iter();
         let first = groups.next().ok_or(ReplacementError::NoGroup)?;
-        for member in first.members.iter().filter(|member| !member.is_up) {
-            let since = before.get(&member.position).copied().unwrap_or_else(|| self.clock.now());
-            self.down_since.insert(member.position, since);
-        }
         self.started.take_if(|it| first.membership.knows(it.new.position, it.new.incarnation));
         Ok((first, groups.filter(|it| !created.has(it.group)).collect()))
-    }
-
-    fn is_overdue(&self, position: Position) -> bool {
-        self.down_since
-            .get(&position)
-            .is_some_and(|since| self.clock.now().since(*since) >= self.after)
     }
 
     /// Returns whether a repair is needed, and of which node. [`repair::run_all`] orders the work.
     fn goal(&self, first: &GroupMembers, further: &[GroupMembers]) -> Option<Goal> {
         if let Some((_, change)) = in_flight(&first.membership) {
-            if self.is_overdue(change.new.position) {
+            if self.healer.is_overdue(&change.new.position) {
                 return Some(Goal::Revert);
             }
             // An operator may have paused the replacement of a healthy node.
-            let is_ours = self.has_begun || self.down_since.contains_key(&change.old.position);
+            let is_ours = self.has_begun || self.healer.is_down(&change.old.position);
             return is_ours.then_some(Goal::Replace(Some(change.old.position)));
         }
         let node = |it: &MemberView| first.members.iter().find(|node| node.address == it.address);
         let has_lost_replacement = |group: &GroupMembers| {
             let new = in_flight(&group.membership).map(|(_, change)| change.new.position);
             let joins = group.members.iter().find(|it| Some(it.position) == new);
-            joins.and_then(node).is_some_and(|node| self.is_overdue(node.position))
+            joins.and_then(node).is_some_and(|node| self.healer.is_overdue(&node.position))
         };
         if further.iter().any(has_lost_replacement) {
             return Some(Goal::Revert);
@@ -183,13 +197,14 @@ impl Controller {
         let members = first.membership.quorums().members();
         // A node that was started joins even if the old one is back: its name is the next one.
         let owed = self.started.map(|it| it.old).filter(|old| members.contains(*old));
-        let gone = members.iter().filter(|it| self.is_overdue(*it));
-        if let Some(gone) = owed.or_else(|| gone.min_by_key(|it| self.down_since.get(it))) {
+        let due = if let Remedy::Replace(due) = self.remedy { Some(due) } else { None };
+        if let Some(gone) = owed.or(due) {
             return Some(Goal::Replace(Some(gone)));
         }
         let is_half_done =
             repair::left_behind(first, further).any(|it| self.has_begun || !it.is_up);
-        (is_half_done && self.down_since.is_empty()).then_some(Goal::Replace(None))
+        (is_half_done && first.members.iter().all(|member| member.is_up))
+            .then_some(Goal::Replace(None))
     }
 
     /// Returns the `node.toml` of a node that joins `group`.
@@ -228,7 +243,7 @@ impl Controller {
         let problem = match self.started.filter(|it| (it.old, it.new) == (old, new)) {
             Some(it) if self.clock.now().since(it.at) < self.after => return Ok(it.address),
             Some(it) => format!("the writer cannot reach {new} at {}", it.address),
-            None if !self.is_overdue(old) => {
+            None if !self.healer.is_overdue(&old) => {
                 return Err(ReplacementError::Unprovided(format!("{old} may be reachable again")));
             }
             None => {
@@ -246,7 +261,7 @@ impl Controller {
             }
         };
         self.started = None;
-        self.down_since.remove(&old);
+        self.healer.postpone(&old);
         Err(ReplacementError::Unprovided(problem))
     }
 }
@@ -264,7 +279,7 @@ impl NodeProvisioner for Controller {
         let (first, _) = self.poll()?;
         let address = |position| first.members.iter().find(|it| it.position == position)?.address;
         let address = match (address(new.position), address(old)) {
-            (Some(_), _) if self.is_overdue(new.position) => {
+            (Some(_), _) if self.healer.is_overdue(&new.position) => {
                 return Err(ReplacementError::Unprovided(format!("{new} is unreachable too")));
             }
             (Some(joined), _) => joined,

@@ -10,7 +10,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use quorate_cluster::Result;
+use quorate_cluster::internal::fault::Fault;
+use quorate_cluster::{Result, fault};
 use quorate_core::id::{PgId, Position, SegmentId};
 use quorate_core::membership::Membership;
 use quorate_core::membership::internal::has_retired;
@@ -67,11 +68,10 @@ impl Sources {
         let compare = |source: String, known: Option<Status>, has_taken_effect: bool| {
             let Some(Status { membership: known, .. }) = known else { return Ok(()) };
             if has_taken_effect && conflict(&known, membership) {
-                return Err(format!(
-                    "cannot rebuild {group}: {source} and the remaining nodes come from two \
-                     rebuilds that have retired each other's disks. Hint: find out which has the \
-                     commits. Stop the other's nodes and spares, and move its `members-` files away"
-                ));
+                return Err(fault!(Refused, "cannot rebuild {group}: {source} and the remaining \
+                    nodes come from two rebuilds that have retired each other's disks";
+                    "find out which has the commits. Stop the other's nodes and spares, and move \
+                    its `members-` files away"));
             }
             refuse(source, &|&SegmentId { position, incarnation }| {
                 // An earlier rebuild from the retired disks may have given them a higher epoch.
@@ -133,7 +133,7 @@ struct Checks {
     sources: Sources,
     approved: Vec<GroupRebuild>,
     /// Why the last attempt did not start.
-    problem: Option<String>,
+    problem: Option<Fault>,
 }
 
 impl RebuildGuard for Guard {
@@ -151,7 +151,7 @@ impl Checks {
         &mut self,
         first: &Membership,
         rebuild: &GroupRebuild,
-    ) -> Result<(), (RebuildVerdict, String)> {
+    ) -> Result<(), (RebuildVerdict, Fault)> {
         if self.approved.contains(rebuild) {
             return Ok(());
         }
@@ -160,11 +160,11 @@ impl Checks {
         let mut replaced = 0;
         for (disk, address) in survivors {
             let node = status_at(*address, &access, FIRST).map_err(|error| {
-                let problem = format!(
-                    "cannot rebuild {group}: {disk} at {} does not respond ({error}). Hint: start \
-                     it, unless it was retired. Then the group needs the nodes named as lost",
-                    hosts::display(*address)
-                );
+                let problem = fault!(Unavailable,
+                    "cannot rebuild {group}: {disk} at {} does not respond ({error})",
+                    hosts::display(*address);
+                    "start it, unless it was retired. Then the group needs the nodes named as \
+                    lost");
                 (RebuildVerdict::Wait, problem)
             })?;
             let Some(Status { position, incarnation, .. }) = node else { continue };
@@ -175,29 +175,27 @@ impl Checks {
             }
             // A replaced node may still be a member here, but only a current node can confirm that.
             if replaced == survivors.len() {
-                let problem = format!(
-                    "cannot rebuild from {disk} of {group}: according to the first group, the \
-                     nodes of all survivors were replaced, so they may lack commits. Hint: start \
-                     another member of {group}. If none is left, keep the writer running while \
-                     you copy the data, or restore a backup"
-                );
+                let problem = fault!(Refused, "cannot rebuild from {disk} of {group}: according to \
+                    the first group, the nodes of all survivors were replaced, so they may lack \
+                    commits";
+                    "start another member of {group}. If none is left, keep the writer running \
+                    while you copy the data, or restore a backup");
                 return Err((RebuildVerdict::Refuse, problem));
             }
         }
         let disks = Vec::from_iter(survivors.iter().map(|(disk, _)| *disk));
         let checked = self.sources.check(*group, membership, &disks);
-        checked.map_err(|error| (RebuildVerdict::Refuse, error.to_string()))?;
+        checked.map_err(|error| (RebuildVerdict::Refuse, Fault::of(&*error)))?;
         self.approved.push(rebuild.clone());
         Ok(())
     }
 }
 
-fn refusal(disk: SegmentId, group: PgId, source: &str) -> String {
-    format!(
-        "cannot rebuild from {disk} of {group}: according to {source} it was retired, so it may \
-         lack commits. Hint: start the current nodes in its place. With separate processes, list \
-         them under `members` in the configuration"
-    )
+fn refusal(disk: SegmentId, group: PgId, source: &str) -> Fault {
+    fault!(Refused, "cannot rebuild from {disk} of {group}: according to {source} it was retired, \
+        so it may lack commits";
+        "start the current nodes in its place. With separate processes, list them under `members` \
+        in the configuration")
 }
 
 /// Returns whether each membership has retired a member of the other.

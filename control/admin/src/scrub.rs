@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use std::{panic, thread};
 
-use quorate_cluster::Result;
 use quorate_cluster::locate::Target;
+use quorate_cluster::{Result, fault};
 use quorate_core::id::{PgId, Position};
 use quorate_runtime::hosts;
 use quorate_runtime::tls::Access;
@@ -44,7 +44,8 @@ pub fn run(target: &Target) -> Result<Vec<ScrubReport>> {
     let mut nodes: BTreeMap<SocketAddr, Vec<(PgId, Position)>> = BTreeMap::new();
     for group in target.connect()?.members()?.groups {
         for member in group.members {
-            let unknown = || format!("the writer has no address for member {}", member.position);
+            let unknown =
+                || fault!(Unavailable, "the writer has no address for member {}", member.position);
             let address = member.address.ok_or_else(unknown)?;
             nodes.entry(address).or_default().push((group.group, member.position));
         }

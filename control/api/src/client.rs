@@ -11,7 +11,7 @@ use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper::header::{CONNECTION, CONTENT_TYPE, HOST, UPGRADE};
 use hyper::upgrade::Upgraded;
-use hyper::{Request, Response};
+use hyper::{Method, Request, Response};
 use hyper_util::rt::TokioIo;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::hosts;
@@ -23,6 +23,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
+use crate::internal::{LOGS_PATH, LogQuery, LogTail};
 use crate::route::{Call, Route};
 use crate::{ApiError, ErrorCode, transport, tunnel};
 
@@ -84,13 +85,29 @@ impl Client {
         call: &Call,
         limit: Duration,
     ) -> Result<(T, Path), ApiError> {
+        self.exchange(&route.method(), route.path(), call, limit)
+    }
+
+    /// Reads the ends of the server's logs.
+    #[doc(hidden)]
+    pub fn logs(&self, query: &LogQuery, limit: Duration) -> Result<Vec<LogTail>, ApiError> {
+        self.exchange(&Method::POST, LOGS_PATH, &Call::with(query), limit).map(|(logs, _)| logs)
+    }
+
+    fn exchange<T: DeserializeOwned>(
+        &self,
+        method: &Method,
+        route: &str,
+        call: &Call,
+        limit: Duration,
+    ) -> Result<(T, Path), ApiError> {
         let exchange = || -> Result<_, Failure> {
             loop {
                 let is_recent = |it: &Connection| self.clock.now().since(it.used) < IDLE_TIMEOUT;
                 let kept = self.idle().pop().filter(is_recent);
                 let is_new = kept.is_none();
                 let mut connection = kept.map_or_else(|| self.connect(limit), Ok)?;
-                let receive = async { read(connection.send(route, call).await?).await };
+                let receive = async { read(connection.send(method, route, call).await?).await };
                 match within(limit, receive)? {
                     Ok(response) => return Ok((response, connection)),
                     Err(error) if is_new => return Err(error),
@@ -118,7 +135,7 @@ impl Client {
     pub(crate) fn tunnel(&self, call: &Call) -> Result<(Upgraded, Path), Failure> {
         let mut connection = self.connect(CONNECT_TIMEOUT)?;
         let upgrade = async {
-            let response = connection.send(Route::PeerTunnel, call).await?;
+            let response = connection.send(&Method::POST, Route::PeerTunnel.path(), call).await?;
             Ok::<_, Failure>(hyper::upgrade::on(response).await?)
         };
         Ok((within(CONNECT_TIMEOUT, upgrade)??, connection.path))
@@ -168,17 +185,22 @@ impl Client {
 }
 
 impl Connection {
-    async fn send(&mut self, route: Route, call: &Call) -> Result<Response<Incoming>, Failure> {
+    async fn send(
+        &mut self,
+        method: &Method,
+        route: &str,
+        call: &Call,
+    ) -> Result<Response<Incoming>, Failure> {
         let query = call.after.map(|step| format!("?after={step}")).unwrap_or_default();
         let mut request = Request::builder()
-            .method(route.method())
-            .uri(route.path().replace("{id}", &call.id) + &query)
+            .method(method)
+            .uri(route.replace("{id}", &call.id) + &query)
             .header(HOST, "quorate")
             .header(CONTENT_TYPE, "application/json");
         if call.is_forwarded {
             request = request.header(transport::FORWARDED, "1");
         }
-        if route == Route::PeerTunnel {
+        if route == Route::PeerTunnel.path() {
             request = request.header(CONNECTION, "upgrade").header(UPGRADE, tunnel::PROTOCOL);
         }
         self.sender.ready().await?;

@@ -8,6 +8,8 @@
 
 pub mod client;
 mod error;
+#[doc(hidden)]
+pub mod internal;
 pub mod openapi;
 pub mod operation;
 pub mod peering;

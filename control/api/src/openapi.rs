@@ -6,7 +6,7 @@ use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
 
 use crate::ApiError;
-use crate::operation::Operation;
+use crate::internal::{LOGS_PATH, LogQuery, LogTail, OperationReport};
 use crate::route::Route;
 
 /// Returns the description of the operator's routes. `Request` is the body that starts an
@@ -22,9 +22,9 @@ pub fn document<Request: JsonSchema>() -> Value {
     for &route in Route::ALL.iter().filter(|route| route.role() == CertifiedRole::Operator) {
         let has_id = route.path().contains("{id}");
         let response = if has_id {
-            schemas.subschema_for::<Operation>().into()
+            schemas.subschema_for::<OperationReport>().into()
         } else if route == Route::Operations {
-            schemas.subschema_for::<Vec<Operation>>().into()
+            schemas.subschema_for::<Vec<OperationReport>>().into()
         } else {
             json!({"type": if route == Route::Members { "array" } else { "object" }})
         };
@@ -48,6 +48,19 @@ pub fn document<Request: JsonSchema>() -> Value {
             methods.insert(route.method().as_str().to_lowercase(), entry);
         }
     }
+    let query = content(schemas.subschema_for::<LogQuery>().into());
+    let logs = content(schemas.subschema_for::<Vec<LogTail>>().into());
+    let error = content(schemas.subschema_for::<ApiError>().into());
+    let entry = json!({
+        "operationId": "Logs",
+        "summary": "The last lines of the logs on the responding machine.",
+        "requestBody": {"required": true, "content": query},
+        "responses": {
+            "200": {"description": "Success", "content": logs},
+            "default": {"description": "An error", "content": error},
+        },
+    });
+    paths.insert(LOGS_PATH.into(), json!({ "post": entry }));
     json!({
         "openapi": "3.1.0",
         "info": {"title": "Quorate admin API", "version": "1"},

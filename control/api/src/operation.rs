@@ -8,13 +8,14 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
+use crate::internal::{Details, OperationReport};
 use crate::{ApiError, ErrorCode};
 
 /// How many finished operations are remembered.
@@ -85,6 +86,8 @@ pub struct Record {
     digest: String,
     /// The random number of the process that runs it.
     pub process: u64,
+    #[serde(flatten)]
+    details: Details,
 }
 
 /// Where operations are recorded.
@@ -130,6 +133,14 @@ impl Task {
     /// Returns the flag that is set when a client cancels the operation.
     pub fn cancellation(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.is_cancelled)
+    }
+
+    /// Records the code and the hint of the error with which the operation is about to end.
+    #[doc(hidden)]
+    pub fn explain(&self, code: Option<String>, hint: Option<String>) {
+        let details = &mut lock(&self.record).details;
+        details.code = code;
+        details.hint = hint;
     }
 
     /// Reports progress with a message alone.
@@ -211,7 +222,9 @@ impl Operations {
             state: State::Running,
             steps: Vec::new(),
         };
-        let new = Record { operation, digest: digest.clone(), process: self.process };
+        let started_ms = UNIX_EPOCH.elapsed().ok().and_then(|now| now.as_millis().try_into().ok());
+        let details = Details { started_ms, ..Details::default() };
+        let new = Record { operation, digest: digest.clone(), process: self.process, details };
         let records = journal.update(&|records| enter(records, &new))?;
         let record = records.into_iter().find(|it| it.operation.id == id).unwrap_or(new);
         check(&record)?;
@@ -268,6 +281,21 @@ impl Operations {
         }
     }
 
+    /// Adds the details of `operation`, from this process or else from the `records`.
+    #[doc(hidden)]
+    pub fn report(&self, operation: Operation, records: &[Record]) -> OperationReport {
+        let own = self.task(&operation.id).map(|task| lock(&task.record).clone());
+        let record = own.iter().chain(records).find(|record| record.operation.id == operation.id);
+        let mut details = record.map(|record| record.details.clone()).unwrap_or_default();
+        if matches!(operation.state, State::Failed { .. }) {
+            let was_running = record.is_some_and(|record| record.operation.state == State::Running);
+            details
+                .code
+                .get_or_insert_with(|| if was_running { "interrupted" } else { "failed" }.into());
+        }
+        OperationReport { operation, details }
+    }
+
     fn task(&self, id: &str) -> Option<Arc<Task>> {
         lock(&self.tasks).iter().find(|task| task.id() == id).cloned()
     }
@@ -308,9 +336,11 @@ fn run(task: &Task, journal: &dyn Journal, work: impl FnOnce(&Task) -> Result<Va
         Ok(Err(error)) => State::Failed { error: error.error },
         Err(_) => State::Failed { error: "the operation panicked: see the server's log".into() },
     };
+    let details = lock(&task.record).details.clone();
     let recorded = journal.update(&|records| {
         for record in records.iter_mut().filter(|record| record.operation.id == id) {
             record.operation.state = state.clone();
+            record.details.clone_from(&details);
         }
     });
     if let Err(error) = recorded {

@@ -11,7 +11,7 @@ use axum::extract::{FromRequestParts, RawPathParams, Request};
 use axum::http::header::{CONNECTION, CONTENT_TYPE, UPGRADE};
 use axum::http::{StatusCode, request};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{MethodFilter, on};
+use axum::routing::{MethodFilter, on, post};
 use axum::{Extension, Router};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::{Body as _, Incoming};
@@ -29,6 +29,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
 use crate::client::Path;
+use crate::internal::{LOGS_PATH, LogQuery, LogTail};
 use crate::route::{Call, Route};
 use crate::tunnel::Destination;
 use crate::{ApiError, ErrorCode, transport, tunnel};
@@ -50,6 +51,12 @@ pub trait Service: Send + Sync {
     /// Handles an authorized request. It may block. The server implements
     /// [`Route::AttachOperation`] and [`Route::PeerTunnel`].
     fn call(&self, route: Route, call: &Call) -> Result<Value, ApiError>;
+
+    /// Returns the ends of this machine's logs. It may block.
+    #[doc(hidden)]
+    fn logs(&self, _query: &LogQuery) -> Result<Vec<LogTail>, ApiError> {
+        Ok(Vec::new())
+    }
 
     /// Returns where the tunnel that `call` requests ends. It must not block.
     fn tunnel(&self, _call: &Call) -> Result<Destination, ApiError> {
@@ -86,6 +93,17 @@ fn router(volume: VolumeId, service: &Arc<dyn Service>) -> io::Result<Router> {
         let method = MethodFilter::try_from(route.method()).map_err(io::Error::other)?;
         router = router.route(route.path(), on(method, handler));
     }
+    let service = Arc::clone(service);
+    let logs = move |Extension((peer, _)): Extension<(_, Path)>, body: Body| async move {
+        // It has the role and the limit of an operator's other queries.
+        authorize(Route::Status, volume, peer)?;
+        let body = read(body, Route::Status.body_bytes_max()).await?;
+        let query = Call { body, ..Call::default() }.parse()?;
+        let logs = task::spawn_blocking(move || service.logs(&query)).await;
+        let logs = logs.map_err(|error| ErrorCode::Failed.error(error))?;
+        logs.map(|logs| json(StatusCode::OK, &serde_json::json!(logs)))
+    };
+    router = router.route(LOGS_PATH, post(logs));
     let hint = "Hint: /v1/openapi.json lists the routes";
     let no_route = ErrorCode::NotFound.error(format!("there is no such route. {hint}"));
     let no_method = ErrorCode::MethodNotAllowed.error(format!("unsupported method. {hint}"));

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::database_settings::DatabaseSettings;
 use crate::locate::ClusterDir;
 use crate::restore::RestoreTarget;
-use crate::{Result, database};
+use crate::{Result, database, fault};
 
 /// The default backtrack window of a local cluster.
 pub const BACKTRACK_WINDOW: Period = Period::days(1);
@@ -52,7 +52,9 @@ pub fn policy(directory: &Path) -> Result<Option<ArchivePolicy>> {
 pub fn require_policy(dir: &ClusterDir) -> Result<ArchivePolicy> {
     policy(&dir.directory)?.ok_or_else(|| {
         let shown = dir.directory.display();
-        format!("there is no cluster with a backup or a backtrack history in {shown}").into()
+        fault!(Refused, "there is no cluster with a backup or a backtrack history in {shown}";
+            "start it with `--backup`, or add `[backup]` to its quorate.toml")
+        .into()
     })
 }
 

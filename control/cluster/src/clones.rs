@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_core::lsn::Lsn;
 use quorate_fs::layout::Origin;
+use quorate_runtime::internal::state_file;
 use quorate_volume::cluster_file::ClusterFile;
 use serde::Serialize;
 
@@ -81,8 +82,7 @@ pub fn progress(sockets: &Path) -> Option<u64> {
 /// Atomically publishes the percentage that [`copied`] returns.
 pub fn publish_progress(sockets: &Path, percent: u64) -> io::Result<()> {
     let path = sockets.with_file_name(PROGRESS_FILE);
-    let new = path.with_extension("new");
-    fs::write(&new, percent.to_string()).and_then(|()| fs::rename(new, path))
+    state_file::publish(&path, percent.to_string())
 }
 
 /// Returns why the writer with the socket directory `sockets` cannot read the backup it restores.

@@ -24,17 +24,18 @@ use quorate_wire::config::{ConfigError, DEFAULT_GROUP_PAGES, VolumeId};
 use quorate_wire::wire::Status;
 
 use crate::exit::ExitReason;
-use crate::internal::{process_work, waiting};
+use crate::internal::{logs, process_work, waiting};
 
 mod address;
 mod configuring;
 mod error;
 pub mod lock;
 mod member;
-pub(crate) mod node_start;
+mod node_start;
 pub mod process;
 mod repair;
 pub mod request;
+pub(crate) mod roster;
 mod starting;
 pub mod writer_process;
 
@@ -147,6 +148,8 @@ pub struct Cluster {
     standby: Option<Running>,
     /// The report of each process at its most recently observed exit, by name.
     exit_reasons: BTreeMap<String, Option<ExitReason>>,
+    /// The pids by name, once a supervisor has taken over the processes.
+    supervised: Option<BTreeMap<String, u32>>,
     _locks: (ClusterLock, VolumeLock),
 }
 
@@ -225,6 +228,7 @@ impl Cluster {
             writer: None,
             standby: None,
             exit_reasons: BTreeMap::new(),
+            supervised: None,
             _locks: (lock, held),
         };
         let started = cluster.start_on(earlier.as_ref(), has_writer);
@@ -270,7 +274,7 @@ impl Cluster {
         let writer = |name, address, running: &Option<Running>| {
             Member::writer(name, address, running.as_ref().map(Running::id))
         };
-        let file = ClusterFile {
+        let mut file = ClusterFile {
             volume: self.access.volume.to_string(),
             group_pages: self.group_pages,
             backtrack_window_lsns: self.backtrack_window,
@@ -285,6 +289,10 @@ impl Cluster {
             mount: None,
             nodes: self.nodes.iter().map(LocalNode::recorded).collect(),
         };
+        if let Some(pids) = &self.supervised {
+            let members = file.nodes.iter_mut().chain([&mut file.writer]).chain(&mut file.standby);
+            members.for_each(|member| member.pid = pids.get(&member.name).copied());
+        }
         file.save(&self.directory)?;
         Ok(())
     }
@@ -294,21 +302,26 @@ impl Cluster {
     /// # Errors
     /// Returns [`ClusterError`] if its log is missing or it does not become ready.
     pub fn restart(&mut self, position: Position) -> Result<Status, ClusterError> {
-        self.respawn(position)?;
+        self.kill(position)?;
+        self.prepare_restart(ProcessRole::Node(position))?;
+        self.spawn(ProcessRole::Node(position))?;
         let status = self.wait_ready(position)?;
         self.record_processes();
         Ok(status)
     }
 
-    fn respawn(&mut self, position: Position) -> Result<(), ClusterError> {
-        self.kill(position)?;
+    /// Fails for a node without its log. A writer's directory can be recreated.
+    fn prepare_restart(&mut self, role: ProcessRole) -> Result<(), ClusterError> {
+        let ProcessRole::Node(position) = role else {
+            return if self.config(role).exists() { Ok(()) } else { self.configure(role) };
+        };
         let directory = self.directory.clone();
         let seat = self.seat_mut(position)?;
         seat.look(&directory);
         if seat.is_lost {
             return Err(ClusterError::DiskLost { name: seat.name.clone() });
         }
-        self.spawn(ProcessRole::Node(position))
+        Ok(())
     }
 
     /// Kills the node at `position` with SIGKILL, so that it cannot write anything more.
@@ -537,11 +550,14 @@ impl Cluster {
                 *slot = None;
             }
             self.exit_reasons.insert(self.name(who), reason);
-            let words = last_words(&self.words(who));
-            let again = format!("{} --config {}", who.kind(), self.config(who).display());
-            all.push(Ended { name: self.name(who), status, words, again });
+            all.push(self.describe_exit(who, status));
         }
         Ok(all)
+    }
+
+    fn describe_exit(&self, role: ProcessRole, status: ExitStatus) -> Ended {
+        let again = format!("{} --config {}", role.kind(), self.config(role).display());
+        Ended { name: self.name(role), status, words: last_words(&self.words(role)), again }
     }
 
     fn everybody(&self) -> impl Iterator<Item = ProcessRole> + use<> {
@@ -610,7 +626,7 @@ impl Cluster {
     }
 
     fn words(&self, who: ProcessRole) -> PathBuf {
-        self.directory.join(self.name(who)).join("messages.txt")
+        self.directory.join(self.name(who)).join(logs::FILE)
     }
 }
 

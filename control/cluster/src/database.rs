@@ -18,10 +18,10 @@ use quorate_volume::client::{Client, ClientError};
 use quorate_volume::cluster_file::{ClusterFile, Member};
 use quorate_wire::wire::HelloRefusal;
 
-use crate::Result;
 use crate::internal::waiting;
 use crate::locate::ClusterDir;
 use crate::poll::poll_until;
+use crate::{Result, bail, fault};
 
 /// The file in a cluster directory that holds the password of the PostgreSQL superuser.
 pub const PASSWORD_FILE: &str = "postgres.password";
@@ -36,17 +36,17 @@ const STANDBY_TIMEOUT: Duration = Duration::from_millis(200);
 /// PostgreSQL.
 pub fn running(dir: &ClusterDir) -> Result<(ClusterFile, SocketAddr)> {
     let file = dir.running_or_hint("up --postgres")?;
-    let address = file.postgres.ok_or(
-        "this cluster does not run PostgreSQL. Hint: create one that does with `quorate up \
-         --postgres --dir ANOTHER`",
-    )?;
+    let address = file.postgres.ok_or_else(|| {
+        fault!(Refused, "this cluster does not run PostgreSQL";
+            "create one that does with `quorate up --postgres --dir ANOTHER`")
+    })?;
     // Another user cannot read the state files either, and would see the database as down.
     let secret = dir.directory.join(PASSWORD_FILE);
     if let Err(error) = fs::File::open(&secret)
         && error.kind() == io::ErrorKind::PermissionDenied
     {
-        let hint = "run this command as the user that runs the cluster";
-        return Err(format!("cannot read {}: {error}. Hint: {hint}", secret.display()).into());
+        bail!(Denied, "cannot read {}: {error}", secret.display();
+            "run this command as the user that runs the cluster");
     }
     Ok((file, address))
 }
@@ -55,8 +55,8 @@ pub fn running(dir: &ClusterDir) -> Result<(ClusterFile, SocketAddr)> {
 pub fn password(directory: &Path) -> Result<String> {
     let path = directory.join(PASSWORD_FILE);
     let text = fs::read_to_string(&path).map_err(|error| {
-        let hint = "`quorate pg password` generates a new one";
-        format!("cannot read the password from {}: {error}. Hint: {hint}", path.display())
+        fault!(Denied, "cannot read the password from {}: {error}", path.display();
+            "`quorate pg password` generates a new one")
     })?;
     Ok(text.trim().to_string())
 }
@@ -75,12 +75,13 @@ pub fn create_password(directory: &Path) -> io::Result<()> {
 /// Gives the password file `to` the contents of `from`, if it `may_replace` it. Otherwise fails if
 /// the two differ.
 pub fn share_password(from: &Path, to: &Path, may_replace: bool) -> Result<()> {
-    let password = fs::read_to_string(from).map_err(|it| format!("cannot read them: {it}"))?;
+    let password =
+        fs::read_to_string(from).map_err(|it| fault!(Denied, "cannot read them: {it}"))?;
     match fs::read_to_string(to) {
         Ok(other) if other.trim() == password.trim() => Ok(()),
         // This keeps the file's permissions.
         Ok(_) if may_replace => Ok(fs::write(to, password)?),
-        Ok(_) | Err(_) => Err("the secondary cluster's password file differs".into()),
+        Ok(_) | Err(_) => bail!(Refused, "the secondary cluster's password file differs"),
     }
 }
 
@@ -130,7 +131,7 @@ pub fn primary(file: &ClusterFile) -> Option<String> {
 
 /// [`primary`], or an error if there is none.
 pub fn require_primary(file: &ClusterFile) -> Result<String> {
-    primary(file).ok_or_else(|| NO_PRIMARY.into())
+    primary(file).ok_or_else(|| fault!(Unavailable, "{NO_PRIMARY}").into())
 }
 
 /// Resumes the primary in `sockets` if it is paused, and keeps it running until the result is
@@ -139,10 +140,12 @@ pub fn hold(sockets: &Path) -> Result<Option<Hold>> {
     let timer = RefCell::new(StallTimer::new(START_TIMEOUT));
     let check = || timer.borrow_mut().check(activity::load(sockets));
     let hold = Hold::acquire(sockets, &|| check().is_err()).map_err(|error| match check() {
-        Ok(()) => error.to_string(),
-        Err(stalled) => format!("cannot resume the primary: {stalled}"),
+        Ok(()) => fault!(Unavailable, "{error}"; "see `quorate pg status`"),
+        Err(stalled) => {
+            fault!(Timeout, "cannot resume the primary: {stalled}"; "see `quorate pg status`")
+        }
     });
-    Ok(hold.map_err(|error| format!("{error}. Hint: see `quorate pg status`"))?)
+    Ok(hold?)
 }
 
 /// Makes sure that the primary in `sockets` has a recent checkpoint, which keeps the recovery of a
@@ -169,7 +172,7 @@ pub fn primary_with_epoch(file: &ClusterFile) -> Option<(u64, String)> {
 
 /// Waits for `condition`, and fails with the message `otherwise` after [`START_TIMEOUT`].
 pub fn wait(condition: impl FnMut() -> bool, otherwise: &str) -> Result<()> {
-    if poll_until(START_TIMEOUT, condition) { Ok(()) } else { Err(otherwise.into()) }
+    if poll_until(START_TIMEOUT, condition) { Ok(()) } else { bail!(Timeout, "{otherwise}") }
 }
 
 /// Waits until PostgreSQL accepts connections.

@@ -348,8 +348,8 @@ mod tests {
 
     #[test]
     fn an_invalid_file_is_refused_with_the_key_the_value_and_the_range() {
-        let home = std::env::temp_dir().join(format!("quorate-settings-{}", std::process::id()));
-        std::fs::create_dir_all(&home).unwrap();
+        let temporary = tempfile::tempdir().unwrap();
+        let home = temporary.path();
         for (line, range) in [
             ("memory = \"1MB\"", "from 256MB to"),
             ("memory = 4096", "from 256MB to"),
@@ -364,19 +364,18 @@ mod tests {
             ("direct = \"127.0.0.1:65536\"", "1 to 65534"),
         ] {
             std::fs::write(home.join(FILE), line).unwrap();
-            let error = DatabaseSettings::load(&home).unwrap_err().to_string();
+            let error = DatabaseSettings::load(home).unwrap_err().to_string();
             assert!(error.contains(line) && error.contains(range), "{error}");
         }
         std::fs::write(home.join(FILE), "memory = \"256MB\"\ndirect = 6432\ndeny = [\"::1\"]")
             .unwrap();
-        let settings = DatabaseSettings::load(&home).unwrap();
+        let settings = DatabaseSettings::load(home).unwrap();
         assert_eq!(settings.direct, parse_direct("6432").unwrap());
-        settings.save(&home).unwrap();
-        assert_eq!(DatabaseSettings::load(&home).unwrap(), settings);
+        settings.save(home).unwrap();
+        assert_eq!(DatabaseSettings::load(home).unwrap(), settings);
         // A mistake that is made while the cluster runs does not reach its servers.
-        settings.activate(&home).unwrap();
+        settings.activate(home).unwrap();
         std::fs::write(home.join(FILE), "direct = off").unwrap();
-        assert_eq!(DatabaseSettings::active(&home).unwrap(), settings);
-        std::fs::remove_dir_all(home).unwrap();
+        assert_eq!(DatabaseSettings::active(home).unwrap(), settings);
     }
 }

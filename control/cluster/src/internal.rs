@@ -4,7 +4,9 @@ use quorate_backup::internal::Assurance;
 use quorate_postgres::State;
 use quorate_volume::cluster_file::ClusterFile;
 
+pub mod fault;
 pub mod free_space;
+pub mod logs;
 pub mod process_work;
 pub mod region_founding;
 pub mod superseding;
@@ -17,4 +19,5 @@ pub fn assurance(file: &ClusterFile) -> Option<Assurance> {
     Assurance::load(State::last(&crate::database::all_sockets(file))?.1)
 }
 
-pub use crate::cluster::node_start::NodeStart;
+pub use crate::cluster::request::answer_request_file;
+pub use crate::cluster::roster::Roster;

@@ -20,8 +20,8 @@ use quorate_wire::placement::{Place, SegmentAddress};
 use quorate_wire::wire::HelloRefusal;
 use quorate_wire::wire::members::MemberView;
 
-use crate::Result;
 use crate::cluster::{self, STANDBY, WRITER};
+use crate::{Result, bail, fault};
 
 /// The default cluster directory.
 pub const DEFAULT_DIRECTORY: &str = "./quorate-data";
@@ -69,9 +69,9 @@ fn with_option(words: &str, option: &str, path: &Path) -> String {
 /// Explains a failed connection to the writer. `hint` says how to start the one at an address.
 fn connect_error(error: ClientError, hint: impl FnOnce(SocketAddr) -> String) -> Box<dyn Error> {
     if let ClientError::Connect { address, .. } = error {
-        format!("{error}. Hint: {}", hint(address)).into()
+        fault!(Unavailable, "{error}"; "{}", hint(address)).into()
     } else if matches!(error, ClientError::Hello(HelloRefusal::Standby)) {
-        NO_ACTIVE_WRITER.into()
+        fault!(Unavailable, "{NO_ACTIVE_WRITER}").into()
     } else {
         error.into()
     }
@@ -124,16 +124,14 @@ impl ClusterDir {
     pub(crate) fn running_or_hint(&self, create: &str) -> Result<ClusterFile> {
         let directory = self.directory.display();
         let file = ClusterFile::load(&self.directory)?.ok_or_else(|| {
-            format!(
-                "there is no cluster in {directory}. Hint: start one with `{}`, or select another \
-                 directory with `--dir`",
-                self.command(create)
-            )
+            fault!(NotFound, "there is no cluster in {directory}";
+                "start one with `{}`, or select another directory with `--dir`",
+                self.command(create))
         })?;
         if cluster::running(&self.directory)?.is_none() {
             let start = if self.is_machine() { "serve" } else { "up" };
-            let hint = format!("start it with `{}`", self.command(start));
-            return Err(format!("the cluster in {directory} is not running. Hint: {hint}").into());
+            bail!(Stopped, "the cluster in {directory} is not running";
+                "start it with `{}`", self.command(start));
         }
         Ok(file)
     }
@@ -266,7 +264,7 @@ impl Target {
             }
         }
         let cause = format!("{READ_ATTEMPTS} writers in a row lost the volume");
-        Err(format!("cannot read {page}: {cause}. Hint: see `quorate status`").into())
+        bail!(Unavailable, "cannot read {page}: {cause}"; "see `quorate status`")
     }
 
     /// Connects to a page reader of the same volume.
@@ -277,10 +275,9 @@ impl Target {
         };
         Client::connect(reader, &access, REQUEST_TIMEOUT).map_err(|error| {
             let ClientError::Connect { error, .. } = &error else { return error.into() };
-            format!(
-                "cannot connect to a reader at {reader}: {error}. Hint: start one with `quorate \
-                 reader --config FILE`, and use the `listen` address of that file"
-            )
+            fault!(Unavailable, "cannot connect to a reader at {reader}: {error}";
+                "start one with `quorate reader --config FILE`, and use the `listen` address of \
+                that file")
             .into()
         })
     }
@@ -289,7 +286,7 @@ impl Target {
     pub fn refuse_database(&self, instead: &str) -> Result<()> {
         if self.own_cluster()?.is_some_and(|file| file.postgres.is_some()) {
             let instead = self.command(instead);
-            return Err(format!("the volume holds a database. Hint: use `{instead}`").into());
+            bail!(Refused, "the volume holds a database"; "use `{instead}`");
         }
         Ok(())
     }
@@ -302,12 +299,9 @@ impl Target {
         if matches!(layout::is_formatted(&first.bytes), Ok(false) | Err(LayoutError::Foreign)) {
             return Ok(client);
         }
-        Err(format!(
-            "the volume holds files, which writing raw pages would corrupt. Hint: mount it with \
-             `{}`, or create another volume with `quorate up --dir ANOTHER`",
-            self.command("mount DIRECTORY")
-        )
-        .into())
+        bail!(Refused, "the volume holds files, which writing raw pages would corrupt";
+            "mount it with `{}`, or create another volume with `quorate up --dir ANOTHER`",
+            self.command("mount DIRECTORY"))
     }
 
     /// Connects to the active writer.

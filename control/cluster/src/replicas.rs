@@ -1,5 +1,6 @@
 //! The configured read replicas of a local cluster, and where they keep their runtime files.
 
+use std::fmt::Display;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -7,7 +8,10 @@ use std::{fs, io};
 use quorate_postgres::internal::server_notice::ServerNotice;
 use quorate_postgres::replica::Waiting;
 use quorate_postgres::{SOCKETS, State, explanation};
+use quorate_runtime::internal::state_file;
 use quorate_volume::cluster_file::ClusterFile;
+
+use crate::fault;
 
 /// The file in a cluster directory with the read-only endpoint and then one replica name per line.
 const REPLICAS_FILE: &str = "readers.txt";
@@ -31,18 +35,30 @@ impl ReplicaSet {
     /// Reads the list of the cluster in `directory`, if it has one.
     #[must_use]
     pub fn load(directory: &Path) -> Option<Self> {
-        let text = fs::read_to_string(directory.join(REPLICAS_FILE)).ok()?;
+        Self::read(directory).ok()?
+    }
+
+    /// The same, but fails if the list is damaged.
+    #[doc(hidden)]
+    pub fn read(directory: &Path) -> crate::Result<Option<Self>> {
+        let path = directory.join(REPLICAS_FILE);
+        let damaged = |cause: &dyn Display| {
+            fault!(Damaged, "cannot read {}: {cause}", path.display();
+                "remove it, and start the cluster with `--readers` and `--readers-port`")
+        };
+        let text = match fs::read_to_string(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            text => text.map_err(|error| damaged(&error))?,
+        };
         let mut lines = text.lines();
-        let address = lines.next()?.parse().ok()?;
-        Some(Self { address, names: lines.map(str::to_string).collect() })
+        let address = lines.next().unwrap_or_default().parse().map_err(|error| damaged(&error))?;
+        Ok(Some(Self { address, names: lines.map(str::to_string).collect() }))
     }
 
     /// Atomically replaces the list of the cluster in `directory`.
     pub fn save(&self, directory: &Path) -> io::Result<()> {
-        let new = directory.join(REPLICAS_FILE).with_extension("new");
         let names: String = self.names.iter().map(|name| format!("{name}\n")).collect();
-        fs::write(&new, format!("{}\n{names}", self.address))?;
-        fs::rename(new, directory.join(REPLICAS_FILE))
+        state_file::store(&directory.join(REPLICAS_FILE), format!("{}\n{names}", self.address))
     }
 
     /// Adds a replica with the first unused name that `is_free`, and returns that name.
@@ -139,10 +155,9 @@ mod tests {
         assert_eq!(replicas.add(|_| true), "reader2");
         assert_eq!(replicas.names, ["reader1", "reader3", "reader4", "reader2"]);
         replicas.resize(1);
-        let directory = std::env::temp_dir().join(format!("quorate-list-{}", std::process::id()));
-        fs::create_dir_all(&directory).unwrap();
-        replicas.save(&directory).unwrap();
-        assert_eq!(ReplicaSet::load(&directory), Some(replicas));
-        fs::remove_dir_all(directory).unwrap();
+        let temporary = tempfile::tempdir().unwrap();
+        let directory = temporary.path();
+        replicas.save(directory).unwrap();
+        assert_eq!(ReplicaSet::load(directory), Some(replicas));
     }
 }

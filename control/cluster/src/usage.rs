@@ -7,6 +7,7 @@ use std::{fs, io};
 
 use quorate_postgres::State;
 use quorate_postgres::instance::InstanceStatus;
+use quorate_runtime::internal::state_file;
 use quorate_volume::cluster_file::ClusterFile;
 use serde::{Deserialize, Serialize};
 
@@ -97,10 +98,7 @@ impl UsageLog {
 
     /// Replaces the file.
     pub fn save(&self) -> io::Result<()> {
-        let draft = self.path.with_extension("new");
-        fs::write(&draft, serde_json::to_vec(&self.hours)?)?;
-        fs::File::open(&draft)?.sync_data()?;
-        fs::rename(draft, &self.path)
+        state_file::store(&self.path, serde_json::to_vec(&self.hours)?)
     }
 
     /// Returns the totals at `time_ms`, unless the log is empty.
@@ -122,8 +120,8 @@ mod tests {
 
     #[test]
     fn usage_is_summed_by_period_and_survives_a_restart() {
-        let home = std::env::temp_dir().join(format!("quorate-usage-{}", std::process::id()));
-        fs::create_dir_all(&home).unwrap();
+        let temporary = tempfile::tempdir().unwrap();
+        let home = temporary.path();
         let server = InstanceStatus {
             size: None,
             cpus: 2.0,
@@ -134,11 +132,11 @@ mod tests {
             needs_restart: false,
             problem: None,
         };
-        let mut log = UsageLog::load(&home);
+        let mut log = UsageLog::load(home);
         assert!(log.report(0).is_none());
         (0..1000).for_each(|hour| log.add(&server, Duration::from_secs(1), hour * 3_600_000));
         log.save().unwrap();
-        let log = UsageLog::load(&home);
+        let log = UsageLog::load(home);
         let UsageReport { hour, day, month } = log.report(999 * 3_600_000).unwrap();
         assert_eq!(
             hour,
@@ -146,6 +144,5 @@ mod tests {
         );
         assert_eq!((day.cpu_seconds, month.cpu_seconds, log.hours.len()), (48.0, 1440.0, 720));
         assert_eq!(log.report(1001 * 3_600_000).unwrap().day.cpu_seconds, 44.0);
-        fs::remove_dir_all(home).unwrap();
     }
 }

@@ -2,8 +2,10 @@
 //! the session through which commands use it.
 
 mod executor;
+pub(crate) mod failure;
+pub(crate) mod logs;
 mod request;
-mod service;
+pub(crate) mod service;
 mod session;
 
 pub use executor::{Executor, repair_step, to_json};
@@ -11,6 +13,6 @@ pub(crate) use request::default_drain;
 pub use request::{
     AddedReplica, BacktrackOptions, OperationRequest, RepairOptions, RestoreOptions,
 };
-pub(crate) use service::LocalApi;
 pub use service::{ADDRESS_FILE, unknown_operation};
+pub(crate) use service::{LocalApi, LocalService};
 pub use session::Session;

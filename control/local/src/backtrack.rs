@@ -17,12 +17,13 @@ use quorate_backup::layer::Point;
 use quorate_backup::rewind::Rewind;
 use quorate_backup::status::Task;
 use quorate_cluster::database::{self, START_TIMEOUT};
+use quorate_cluster::internal::fault::{Fault, FaultCode};
 use quorate_cluster::internal::waiting;
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::{Notify, notify_if_slow};
 use quorate_cluster::regions::region_of;
 use quorate_cluster::restore::{RESTORE_POINTS_FILE, RestoreTarget, WallTime};
-use quorate_cluster::{Result, archive, clones};
+use quorate_cluster::{Result, archive, bail, clones, fault};
 use quorate_core::global::Role;
 use quorate_core::lsn::Lsn;
 use quorate_fs::layout::SUPERBLOCK;
@@ -40,6 +41,7 @@ use quorate_wire::consistency::Consistency;
 use serde::{Deserialize, Serialize};
 
 use self::undo::Undo;
+use crate::api::failure::fault_of;
 use crate::clone::lease::Leases;
 use crate::progress::Percentage;
 use crate::target::{self, ArchivedPoint, Found, describe};
@@ -145,7 +147,7 @@ pub(crate) fn run_checked(
     // A clone may have started during the checks.
     check_clones(dir, &file, leases, found.lsn()).map_err(unchanged)?;
     if is_cancelled() {
-        return Err(unchanged("the backtrack was cancelled".into()));
+        return Err(unchanged(fault!(Cancelled, "the backtrack was cancelled").into()));
     }
     // This process may be lost before it reports the outcome.
     left.inspect(|point| notify(&format!("the current state is saved as LSN {}", point.lsn)));
@@ -169,18 +171,17 @@ pub(crate) fn run_checked(
     drop(volume);
     notify(if is_old { UNPROTECTED } else { CONSEQUENCES });
     let undo_lsn = left.map(|point| point.lsn.get());
-    let failed = |failure: String| {
+    let failed = |failure: Fault| {
         let undo = undo_lsn.map(|lsn| format!("\nThe state before the backtrack is LSN {lsn}."));
         let undo = undo.unwrap_or_default();
         let caveat = if rewound_in.is_some() { UNFINISHED } else { "" };
-        Err(format!("backtracked to {point}, but {failure}{undo}{caveat}").into())
+        let message = format!("backtracked to {point}, but {failure}{undo}{caveat}");
+        Err(Fault::parse(failure.code, &message).into())
     };
     let (down, up) = (dir.command("down"), dir.command("up"));
     if !has_standby {
-        return failed(format!(
-            "that fenced the writer, and the cluster has no standby. Hint: start PostgreSQL again \
-             with `{down}` and `{up}`"
-        ));
+        return failed(fault!(Stopped, "that fenced the writer, and the cluster has no standby";
+            "start PostgreSQL again with `{down}` and `{up}`"));
     }
     let is_open = || state().is_some_and(|state| state.epoch > before && state.is_open);
     let problem = || database::new_problem(&file, &earlier);
@@ -203,29 +204,27 @@ pub(crate) fn run_checked(
         parts.reduce(|percentage, detail| format!("{percentage} ({detail})"))
     };
     if let Err(stalled) = waiting::while_progressing(START_TIMEOUT, notify, progress, is_over) {
-        failed(format!("PostgreSQL has not started: {stalled}. Hint: see `quorate pg status`"))
+        failed(fault!(Timeout, "PostgreSQL has not started: {stalled}"; "see `quorate pg status`"))
     } else if dir.is_stopped() {
-        failed(format!("the cluster was stopped. Hint: start it with `{up}`"))
+        failed(fault!(Stopped, "the cluster was stopped"; "start it with `{up}`"))
     } else if is_open() && rewound_in.is_some_and(|epoch| kept_since() > epoch) {
         let cause = obstacle.take().unwrap_or_else(|| "the writer's log has the cause".into());
-        let cause = cause.split(". Hint: ").next().unwrap_or_default();
+        let cause = Fault::parse(FaultCode::Failed, &cause).cause;
         let outcome = match Rewind::pending(&superblock.bytes) {
             Some(_) => "an earlier backtrack was unfinished too: see `quorate pg status`",
             None => "the database runs with all its earlier commits",
         };
-        Err(format!(
-            "the backtrack to {point} could not finish: {cause}. It was rolled back, and \
-             {outcome}. Hint: repair the archive, and retry"
-        )
-        .into())
+        bail!(Failed,
+            "the backtrack to {point} could not finish: {cause}. It was rolled back, and {outcome}";
+            "repair the archive, and retry")
     } else if is_open() {
         let was_idle = matches!((&request.target, time),
             (RestoreTarget::Time(WallTime(wanted)), Some(at)) if wanted - at > IDLE_MS);
         Ok(Backtracked { point, was_idle, undo_lsn })
     } else if let Some((_, why)) = problem() {
-        failed(format!("PostgreSQL does not start: {why}"))
+        failed(fault!(Failed, "PostgreSQL does not start: {why}"))
     } else {
-        failed("PostgreSQL has not started yet. Hint: see `quorate pg status`".into())
+        failed(fault!(Timeout, "PostgreSQL has not started yet"; "see `quorate pg status`"))
     }
 }
 
@@ -246,13 +245,13 @@ fn prepare(
     let found = target::find(&request.target, file, &dir.directory, &is_usable)?;
     let lsn = found.lsn();
     check_clones(dir, file, leases, lsn)?;
-    await_writable(file)?;
+    await_writable(file).map_err(|text| fault!(Unavailable, "{text}"))?;
     crate::import::check_backtrack(file, matches!(found, Found::OnNodes(_)).then_some(lsn))?;
     let undo = Undo::prepare(dir, file, request.no_undo, is_cancelled, notify)?;
     let undo = undo.check(lsn, is_cancelled, notify)?;
     if let Found::Archived(archived) = &found {
         if database::all_sockets(file).iter().any(|it| is_run_by_first_release(it)) {
-            return Err("a writer of release a005357 runs, which cannot use the archive".into());
+            bail!(Refused, "a writer of release a005357 runs, which cannot use the archive");
         }
         check_writers()?;
         check_archived(archived, &|size| room::check(dir, file, size), is_cancelled, notify)?;
@@ -263,21 +262,17 @@ fn prepare(
 /// Fails if a clone reads a state after `lsn`.
 fn check_clones(dir: &ClusterDir, file: &ClusterFile, leases: &Leases, lsn: Lsn) -> Result<()> {
     if let Some(clone) = leases.after(lsn, since_boot()) {
-        return Err(format!(
-            "cannot backtrack: the clone {clone:?} is still copying pages from a later LSN. \
-             Hint: wait until it is fully copied, or give it up with `quorate down --now --dir \
-             DIR` there. A clone that was killed is forgotten after a minute"
-        )
-        .into());
+        bail!(Conflict,
+            "cannot backtrack: the clone {clone:?} is still copying pages from a later LSN";
+            "wait until it is fully copied, or give it up with `quorate down --now --dir DIR` \
+            there. A clone that was killed is forgotten after a minute");
     }
     if let Some(clone) = clones::incomplete(file, &dir.directory).iter().find(|it| it.at > lsn) {
         let clone = clone.directory.display();
-        return Err(format!(
-            "cannot backtrack: the clone in {clone} is still copying pages from a later LSN. \
-             Hint: wait until `quorate pg status --dir {clone}` shows no copy in progress, or \
-             stop the clone and remove its directory"
-        )
-        .into());
+        bail!(Conflict,
+            "cannot backtrack: the clone in {clone} is still copying pages from a later LSN";
+            "wait until `quorate pg status --dir {clone}` shows no copy in progress, or stop the \
+            clone and remove its directory");
     }
     Ok(())
 }
@@ -289,9 +284,12 @@ fn check_region(file: &ClusterFile, superblock: &PageVersion, target: Option<Lsn
         None => Ok(()),
         Some(Role::Primary { .. }) if target.is_none() || superblock.lsn <= target => Ok(()),
         Some(Role::Primary { .. }) => {
-            Err("the storage nodes cannot return to before this region's last promotion".into())
+            bail!(
+                OutOfRange,
+                "the storage nodes cannot return to before this region's last promotion"
+            )
         }
-        Some(_) => Err("this is not the primary region".into()),
+        Some(_) => bail!(Refused, "this is not the primary region"),
     }
 }
 
@@ -327,10 +325,11 @@ fn truncate(volume: &Volume, lsn: Lsn, points: &Path) -> Result<Lsn> {
             check_not_abandoned(points, lsn, nearest)?;
             Ok(volume.backtrack(nearest, BACKTRACK_TIMEOUT).map(|_| nearest)?)
         }
-        Err(VolumeError::Overtaken { .. }) => Err("the backtrack was fenced by another writer, \
-            possibly a concurrent backtrack. Hint: check the state of the database, and retry if \
-            necessary"
-            .into()),
+        Err(VolumeError::Overtaken { .. }) => {
+            bail!(Conflict,
+                "the backtrack was fenced by another writer, possibly a concurrent backtrack";
+                "check the state of the database, and retry if necessary")
+        }
         outcome => Ok(outcome.map(|_| lsn)?),
     }
 }
@@ -366,12 +365,12 @@ fn write_superblock(volume: &MountedVolume, bytes: Vec<u8>) -> Result<()> {
 
 /// Checks that `nearest` has the contents of `target`. Every restore point is a consistency point,
 /// so one between the two was abandoned by a backtrack that was killed before it recorded that.
-fn check_not_abandoned(points: &Path, target: Lsn, nearest: Lsn) -> Result<(), String> {
+fn check_not_abandoned(points: &Path, target: Lsn, nearest: Lsn) -> Result<()> {
     if RestorePoints::of(points, target).is_none_or(|(_, recorded)| recorded <= nearest) {
         return Ok(());
     }
     let point = describe(points, target);
-    Err(format!("{point} was discarded by an earlier backtrack to LSN {nearest}. {UNCHANGED}"))
+    bail!(OutOfRange, "{point} was discarded by an earlier backtrack to LSN {nearest}. {UNCHANGED}")
 }
 
 fn free_address() -> Result<SocketAddr> {
@@ -381,9 +380,6 @@ fn free_address() -> Result<SocketAddr> {
 /// Adds to an error that nothing has changed, before its hint.
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
 fn unchanged(error: Box<dyn std::error::Error>) -> Box<dyn std::error::Error> {
-    let text = error.to_string();
-    match text.split_once(". Hint: ") {
-        Some((cause, hint)) => format!("{cause}. {UNCHANGED}. Hint: {hint}").into(),
-        None => format!("{text}. {UNCHANGED}").into(),
-    }
+    let fault = fault_of(&*error);
+    Fault { cause: format!("{}. {UNCHANGED}", fault.cause), ..fault }.into()
 }

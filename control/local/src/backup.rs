@@ -11,7 +11,7 @@ use quorate_cluster::archive::{self, RestoreSource};
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::{Notify, POLL_INTERVAL, notify_if_slow};
 use quorate_cluster::restore::{RestorePoint, WallTime};
-use quorate_cluster::{Result, database};
+use quorate_cluster::{Result, bail, database, fault};
 use quorate_core::lsn::Lsn;
 use quorate_volume::cluster_file::ClusterFile;
 use serde::{Deserialize, Serialize};
@@ -127,11 +127,14 @@ pub(crate) fn catch_up(
     let mut shown = Percentage::new("archiving", notify);
     notify_if_slow(notify, "waiting for the archive to catch up", || {
         loop {
-            let status = archive::status(file).ok_or("the archiver is not running yet")?;
+            let status = archive::status(file)
+                .ok_or_else(|| fault!(Unavailable, "the archiver is not running yet"))?;
             match (status.newest, status.problem) {
                 (Some((_, lsn)), _) if lsn >= wanted => return Ok(lsn),
-                (_, Some(problem)) => return Err(problem.into()),
-                _ if is_cancelled() => return Err("the operation was cancelled".into()),
+                (_, Some(problem)) => {
+                    bail!(Unavailable, "{problem}");
+                }
+                _ if is_cancelled() => bail!(Cancelled, "the operation was cancelled"),
                 _ => status.progress.into_iter().for_each(|it| shown.show(it.percent)),
             }
             thread::sleep(POLL_INTERVAL);

@@ -6,13 +6,13 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use quorate_backup::settings::BackupSettings;
-use quorate_cluster::Result;
 use quorate_cluster::archive::RESTORE_FILE;
 use quorate_cluster::clones::{self, COMPLETE, ORIGIN_FILE};
 use quorate_cluster::database::{self, PASSWORD_FILE};
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::{Notify, POLL_INTERVAL};
 use quorate_cluster::restore::{RESTORE_POINTS_FILE, RestoreTarget};
+use quorate_cluster::{Result, bail, fault};
 use quorate_core::lsn::Lsn;
 use quorate_fs::layout::Origin;
 use quorate_fs::mounting::Mounting;
@@ -90,11 +90,9 @@ pub(crate) fn prepare(
     } else {
         let sockets = database::sockets(&file, &database::require_primary(&file)?);
         if let Some(copied) = clones::progress(&sockets) {
-            return Err(format!(
-                "the source is itself a clone, and has copied only {copied} % of its pages. Hint: \
-                 wait until it has finished"
-            )
-            .into());
+            bail!(Conflict,
+                "the source is itself a clone, and has copied only {copied} % of its pages";
+                "wait until it has finished");
         }
         database::prepare_copy(&sockets, &|| false)?;
     }
@@ -111,7 +109,7 @@ pub fn check_empty(into: &ClusterDir) -> Result<()> {
     if ClusterFile::load(directory).is_ok_and(|found| found.is_some()) {
         hint += &format!(", or start the cluster there with `{}`", into.command("up"));
     }
-    Err(format!("{} is not empty. Hint: {hint}", directory.display()).into())
+    bail!(Invalid, "{} is not empty", directory.display(); "{hint}")
 }
 
 /// Removes the files of a new clone whose cluster has not been created, so that its directory can
@@ -137,7 +135,8 @@ pub fn create(
     lsn: Option<u64>,
     observe: impl Fn(CloneEvent<'_>, &ClusterFile) + Send + Sync + 'static,
 ) -> Result<u64> {
-    let file = ClusterFile::load(source)?.ok_or("the source has no cluster.toml")?;
+    let file = ClusterFile::load(source)?
+        .ok_or_else(|| fault!(NotFound, "the source has no cluster.toml"))?;
     let (directory, client) = (into.directory.clone(), file.connect(SOURCE_TIMEOUT)?);
     let pinned = match lsn {
         Some(lsn) => Pinned::near(client, Lsn::new(lsn), &file.access(), SOURCE_TIMEOUT)?,

@@ -8,9 +8,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 use std::{fs, thread};
 
+use quorate_cluster::internal::fault::Fault;
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::{Notify, POLL_INTERVAL, retry};
-use quorate_cluster::{Result, database};
+use quorate_cluster::{Result, database, fault};
 use quorate_postgres::pause::Hold;
 use quorate_postgres::{CONTROL_SOCKET, State};
 use quorate_volume::cluster_file::ClusterFile;
@@ -62,6 +63,13 @@ pub(crate) enum Reply<T> {
 
 pub(crate) fn send(mut stream: &UnixStream, message: &impl Serialize) -> io::Result<()> {
     stream.write_all((serde_json::to_string(message)? + "\n").as_bytes())
+}
+
+/// Sends the last reply. The code of an error follows on a line that version 0.1.0 does not read.
+pub(crate) fn conclude(stream: &UnixStream, outcome: Result<impl Serialize>) -> io::Result<()> {
+    let code = outcome.as_ref().err().map(|error| Fault::of(&**error).code);
+    send(stream, &outcome.map_or_else(|error| Reply::Failed(error.to_string()), Reply::Done))?;
+    code.map_or(Ok(()), |code| send(stream, &code))
 }
 
 /// Reads the request of a client, which must be this process's user or root.
@@ -149,11 +157,8 @@ pub(crate) fn call_at<T: DeserializeOwned>(
     let (file, _) = database::running(dir)?;
     let connected = retry(WRITER_TIMEOUT, |_| !dir.is_stopped(), || connect(&file, socket));
     let (epoch, stream) = connected.map_err(|error| {
-        format!(
-            "cannot reach an active writer on this machine: {error}. Hint: see `{}`, and run this \
-             command again",
-            dir.command("pg status")
-        )
+        fault!(Unavailable, "cannot reach an active writer on this machine: {error}";
+            "see `{}`, and run this command again", dir.command("pg status"))
     })?;
     let _hold = hold(&file)?;
     stream.set_read_timeout(Some(CHECK_INTERVAL))?;
@@ -172,7 +177,11 @@ pub(crate) fn call_at<T: DeserializeOwned>(
         match serde_json::from_slice(&std::mem::take(&mut line))? {
             Reply::Progress(message) => notify(&message),
             Reply::Done(outcome) => return Ok(Some(outcome)),
-            Reply::Failed(message) => return Err(message.into()),
+            Reply::Failed(message) => {
+                let _ = replies.read_until(b'\n', &mut line);
+                let code = serde_json::from_slice(&line).unwrap_or_default();
+                return Err(Fault::parse(code, &message).into());
+            }
         }
     }
 }

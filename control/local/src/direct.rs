@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::Path;
 
-use quorate_cluster::Result;
 use quorate_cluster::database_settings::DatabaseSettings;
+use quorate_cluster::{Result, fault};
 use quorate_postgres::direct::{self, DirectListener};
 use quorate_postgres::watchdog::Watchdog;
 use quorate_proxy::certificate::{self, CERTIFICATE_FILE, ServerCertificate};
@@ -62,11 +62,9 @@ impl DirectServer<'_> {
             return Ok(fs::read_to_string(folder.join(CERTIFICATE_FILE))?);
         }
         self.issue(address).map_err(|error| {
-            format!(
-                "cannot issue a server certificate: {error}. Hint: create {} with `quorate \
-                 certify --postgres NAME`",
-                folder.join(CERTIFICATE_FILE).display()
-            )
+            fault!(Denied, "cannot issue a server certificate: {error}";
+                "create {} with `quorate certify --postgres NAME`",
+                folder.join(CERTIFICATE_FILE).display())
             .into()
         })
     }

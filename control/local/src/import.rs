@@ -6,10 +6,11 @@
 use std::time::Duration;
 use std::{fmt, thread};
 
+use quorate_cluster::internal::fault::Fault;
 use quorate_cluster::internal::waiting;
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::{Notify, POLL_INTERVAL};
-use quorate_cluster::{Result, database};
+use quorate_cluster::{Result, bail, database, fault};
 use quorate_core::lsn::Lsn;
 use quorate_fs::overlay::Snapshot;
 use quorate_fs::pinned::Pinned;
@@ -244,7 +245,7 @@ fn ask<T: DeserializeOwned>(dir: &ClusterDir, request: &Request, notify: Notify<
         }
         thread::sleep(COPY_POLL);
     }
-    Err(format!("the active writer does not answer. Hint: see `{}`", dir.command("status")).into())
+    bail!(Unavailable, "the active writer does not answer"; "see `{}`", dir.command("status"))
 }
 
 /// Returns the state of the import.
@@ -263,13 +264,13 @@ pub fn start(dir: &ClusterDir, request: &StartRequest, notify: Notify<'_>) -> Re
             ImportPhase::Idle => {
                 let problem = status.problem.unwrap_or_else(|| "the import was cancelled".into());
                 let notes: String = status.notes.iter().map(|note| format!("\n{note}")).collect();
-                return Err(format!("{problem}\nThe previous database is restored{notes}").into());
+                bail!(Failed, "{problem}\nThe previous database is restored{notes}");
             }
             ImportPhase::Following if status.source_status.is_none() && polls_left > 0 => {
                 polls_left -= u32::from(status.problem.is_some());
                 if let Some(problem) = database::problems(&file).into_values().next() {
                     let hint = format!("`{}` gives up", dir.command("pg import cancel"));
-                    return Err(format!("the copy does not start: {problem}\nHint: {hint}").into());
+                    bail!(Failed, "the copy does not start: {problem}\nHint: {hint}");
                 }
             }
             ImportPhase::Following
@@ -298,7 +299,7 @@ pub fn finish(
 ) -> Result<ImportStatus> {
     let FinishRequest { timeout_seconds, last_checkpoint } = request.clone();
     if let Some(given) = last_checkpoint.as_ref().filter(|it| !ReplayReport::is_position(it)) {
-        return Err(format!("`{given}` is not a WAL position, such as 0/3000028").into());
+        bail!(Invalid, "`{given}` is not a WAL position, such as 0/3000028");
     }
     let (clock, mut notices) = (Clock::start(), Notices::new(notify));
     let deadline = Timestamp::new(Duration::from_secs(timeout_seconds.into()));
@@ -316,11 +317,11 @@ pub fn finish(
         match status.phase {
             ImportPhase::Finished => return Ok(status),
             ImportPhase::Idle | ImportPhase::Cancelling => {
-                return Err(format!("cannot finish the import: {status}").into());
+                bail!(Refused, "cannot finish the import: {status}");
             }
             ImportPhase::Finishing if is_late && status.problem.is_some() => {
                 let problem = status.problem.unwrap_or_default();
-                return Err(format!("the cut-over fails, and is being retried: {problem}").into());
+                bail!(Failed, "the cut-over fails, and is being retried: {problem}");
             }
             ImportPhase::Copying | ImportPhase::Following if is_late => {
                 let cause = if needs_stop {
@@ -329,7 +330,7 @@ pub fn finish(
                     "the copy has not caught up"
                 };
                 let cause = format!("{cause} after {timeout_seconds} s");
-                return Err(format!("{cause}. The import continues, {status}").into());
+                bail!(Timeout, "{cause}. The import continues, {status}");
             }
             ImportPhase::Following if is_streaming && !has_checkpointed => {
                 has_checkpointed = true;
@@ -363,7 +364,7 @@ pub fn cancel(dir: &ClusterDir, _: &CancelRequest, notify: Notify<'_>) -> Result
                 return Ok(status);
             }
             ImportPhase::Finishing | ImportPhase::Finished => {
-                return Err(format!("it is too late to cancel: {status}").into());
+                bail!(Refused, "it is too late to cancel: {status}");
             }
             ImportPhase::Copying | ImportPhase::Following | ImportPhase::Cancelling => {
                 was_in_progress = true;
@@ -377,7 +378,7 @@ pub fn cancel(dir: &ClusterDir, _: &CancelRequest, notify: Notify<'_>) -> Result
 /// Fails if an import is in progress, or was at `target`. A backtrack does not rewind the source.
 pub fn check_backtrack(file: &ClusterFile, target: Option<Lsn>) -> Result<()> {
     if State::last(&database::all_sockets(file)).is_some_and(|(_, it)| state::is_importing(it)) {
-        return Err("cannot backtrack during an import. Hint: finish or cancel it".into());
+        bail!(Conflict, "cannot backtrack during an import"; "finish or cancel it");
     }
     let Some(target) = target else { return Ok(()) };
     // A point that cannot be pinned or read is for the backtrack to report.
@@ -399,9 +400,7 @@ pub(crate) fn check_archived(snapshot: &impl Snapshot, point: Lsn) -> Result<()>
     if is_in_progress_at(snapshot)? { Err(inside_import(point).into()) } else { Ok(()) }
 }
 
-fn inside_import(point: Lsn) -> String {
-    format!(
-        "cannot use LSN {point}: an import was in progress at that point. Hint: choose a point \
-         before its start or after its end"
-    )
+fn inside_import(point: Lsn) -> Fault {
+    fault!(OutOfRange, "cannot use LSN {point}: an import was in progress at that point";
+        "choose a point before its start or after its end")
 }

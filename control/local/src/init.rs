@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 
 use quorate_cluster::locate::ClusterDir;
-use quorate_cluster::{Result, database};
+use quorate_cluster::{Result, bail, database};
 use quorate_volume::cluster_file::ClusterFile;
 
 /// Starts a new cluster in a child process, waits until PostgreSQL accepts connections, and stops
@@ -12,8 +12,8 @@ use quorate_volume::cluster_file::ClusterFile;
 pub fn create(dir: &ClusterDir, port: Option<u16>, read_only_port: Option<u16>) -> Result<()> {
     let (directory, start) = (&dir.directory, dir.command("pg start"));
     if ClusterFile::load(directory)?.is_some() {
-        let hint = format!("start it with `{start}`, or choose another --dir");
-        return Err(format!("{} already holds a volume. Hint: {hint}", directory.display()).into());
+        bail!(Refused, "{} already holds a volume", directory.display();
+            "start it with `{start}`, or choose another --dir");
     }
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["pg", "start", "--json", "--leashed", "--dir"]).arg(directory);
@@ -26,14 +26,13 @@ pub fn create(dir: &ClusterDir, port: Option<u16>, read_only_port: Option<u16>) 
     let first: serde_json::Value = serde_json::from_str(&first).unwrap_or_default();
     let opened = match ClusterFile::load(directory)? {
         Some(file) if first.get("event").is_some() => database::wait_open(&file),
-        _ => Err("cannot create the database: the cluster did not start".into()),
+        _ => bail!(Failed, "cannot create the database: the cluster did not start"),
     };
     // Waiting closes the child's standard input, which shuts it down.
     let status = cluster.wait()?;
     opened?;
     if !status.success() {
-        let hint = format!("`{start}` recovers it");
-        return Err(format!("the new cluster did not shut down cleanly. Hint: {hint}").into());
+        bail!(Failed, "the new cluster did not shut down cleanly"; "`{start}` recovers it");
     }
     Ok(())
 }

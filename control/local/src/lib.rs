@@ -19,6 +19,7 @@ mod caches;
 pub mod clone;
 mod control_socket;
 mod direct;
+mod driver;
 pub mod exit;
 pub mod import;
 pub mod init;
@@ -43,7 +44,17 @@ pub mod writer;
 /// Items that only Quorate's own crates share. They may change in any release.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::api::failure::{fail, fault_of};
+    pub use crate::api::logs::read_logs;
+    pub use crate::api::service::recent_operations;
     pub use crate::clone::lease::{API_PORT_FILE, LeaseRequest};
+    pub use crate::driver::child::Launch;
+    pub use crate::driver::repairs::{
+        AUTOMATIC, AutomaticRepair, HealingEvent, RepairProgress, StorageHost,
+    };
+    pub use crate::driver::replicas::ReplicaSite;
+    pub use crate::driver::{Directions, Host, ProcessEvent, drive};
+    pub use crate::supervisor::startup::supervise;
 }
 
 /// Logs a warning if a process runs without TLS.

@@ -14,7 +14,7 @@ use quorate_cluster::internal::waiting;
 use quorate_cluster::locate::{self, Target};
 use quorate_cluster::poll::{IDLE_INTERVAL, POLL_INTERVAL};
 use quorate_cluster::regions::region_of;
-use quorate_cluster::{Result, cluster};
+use quorate_cluster::{Result, bail, cluster, fault};
 use quorate_core::global::Role;
 use quorate_fs::files::{Reads, Syncs};
 use quorate_fs::fuse::{KernelCache, Users};
@@ -79,14 +79,12 @@ pub fn run(
     let is_open =
         |it: &Member| Client::connect(it.address, &cluster.access(), QUERY_TIMEOUT).is_ok();
     if cluster.mount.as_ref().is_some_and(is_open) && !mount.take_over {
-        return Err("the volume is already mounted. Hint: unmount it with `quorate umount`, or \
-            take it over with `--take-over`"
-            .into());
+        bail!(Conflict, "the volume is already mounted";
+            "unmount it with `quorate umount`, or take it over with `--take-over`");
     }
     if cluster.postgres.is_some() {
-        return Err("cannot mount the volume: PostgreSQL runs on it. Hint: create another volume \
-            with `quorate up --dir ANOTHER`"
-            .into());
+        bail!(Refused, "cannot mount the volume: PostgreSQL runs on it";
+            "create another volume with `quorate up --dir ANOTHER`");
     }
     // Check the contents first if possible, because opening the volume fences the active writer.
     if let Ok(found) = cluster.connect(QUERY_TIMEOUT).and_then(|mut it| locate::has_files(&mut it))
@@ -126,7 +124,7 @@ fn serve(
     let Some(opened) = open_volume(config, listen, &stop)? else { return Ok(false) };
     let superblock = opened.read(SUPERBLOCK, Consistency::Snapshot)?.wait(READ_TIMEOUT)?.bytes;
     if !matches!(stored_role(region_of(volume), &superblock)?, None | Some(Role::Primary { .. })) {
-        return Err(SECONDARY.into());
+        bail!(Refused, "{SECONDARY}");
     }
     let mounting = priority::raised(|| Mounting::new(opened, None, &options))?;
     Reclaimer { files: Arc::downgrade(mounting.files()), window, archived: |_| None }.start();
@@ -206,7 +204,7 @@ pub fn unmount(at: &Path, force: bool) -> Result<()> {
     let at = at.canonicalize().unwrap_or_else(|_| at.to_path_buf());
     let source = mounting::source(&at)?.unwrap_or_default();
     let Some(pid) = source.strip_prefix("quorate:").and_then(|rest| rest.split(':').next()) else {
-        return Err(format!("no volume is mounted at {}", at.display()).into());
+        bail!(NotFound, "no volume is mounted at {}", at.display());
     };
     unmount_process(&at, pid.parse()?, EXIT_TIMEOUT, force, &|| None)
 }
@@ -227,28 +225,23 @@ pub(crate) fn unmount_process(
     let at = at.display();
     unmounted.map_err(|error| {
         if error.kind() != io::ErrorKind::ResourceBusy {
-            return format!("cannot unmount {at}: {error}");
+            return fault!(Failed, "cannot unmount {at}: {error}");
         }
-        format!(
-            "cannot unmount {at}: it is in use. Hint: stop the programs that `fuser -vm {at}` \
-             lists, or add `--force`"
-        )
+        fault!(Conflict, "cannot unmount {at}: it is in use";
+            "stop the programs that `fuser -vm {at}` lists, or add `--force`")
     })?;
     let stat = || Process::new(pid.cast_signed())?.stat();
     let has_exited = || !stat().is_ok_and(|stat| stat.state != 'Z');
     if waiting::while_progressing(timeout, &waiting::log, progress, has_exited).is_err() {
-        return Err(format!(
+        bail!(
+            Timeout,
             "unmounted, but process {pid} has not exited within {timeout:?}: its writes are \
              waiting for four of six nodes, or programs still have files open"
-        )
-        .into());
+        );
     }
     if is_fenced {
-        return Err(
-            "unmounted, but the mount had been fenced by another writer: writes that were \
-            not synced before that are lost. Hint: `quorate mount` shows the current contents"
-                .into(),
-        );
+        bail!(Conflict, "unmounted, but the mount had been fenced by another writer: writes that \
+            were not synced before that are lost"; "`quorate mount` shows the current contents");
     }
     Ok(())
 }

@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use quorate_backup::units::Period;
 use quorate_cluster::cluster::{STANDBY, WRITER};
+use quorate_cluster::internal::fault::Fault;
 use quorate_cluster::internal::region_founding::RegionFounding;
 use quorate_cluster::internal::waiting;
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::{Notify, notify_if_slow, poll_until};
 use quorate_cluster::regions::{PeerState, RegionList, RegionMember, RegionReport, RegionRole};
 use quorate_cluster::restore::WallTime;
-use quorate_cluster::{Result, database, direct};
+use quorate_cluster::{Result, bail, database, direct, fault};
 use quorate_postgres::REGION_SOCKET;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::env::real::random;
@@ -196,20 +197,15 @@ pub fn status(dir: &ClusterDir) -> Result<Option<RegionReport>> {
     if is_known && file.connect(STATUS_TIMEOUT).is_ok() {
         return Ok(report);
     }
-    Err(format!(
-        "the cluster has no active writer, or it is starting. Hint: see `{}`",
-        dir.command("status")
-    )
-    .into())
+    bail!(Unavailable, "the cluster has no active writer, or it is starting";
+        "see `{}`", dir.command("status"))
 }
 
 /// Fails if the cluster is a region that accepts no writes.
 pub(crate) fn require_primary(dir: &ClusterDir) -> Result<()> {
     let report = dir.running().ok().and_then(|file| RegionReport::load(&file));
     match report.filter(|report| report.role != RegionRole::Primary) {
-        Some(report) => {
-            Err(format!("{report}. Hint: run this command in the primary region").into())
-        }
+        Some(report) => bail!(Refused, "{report}"; "run this command in the primary region"),
         None => Ok(()),
     }
 }
@@ -218,7 +214,9 @@ pub(crate) fn require_primary(dir: &ClusterDir) -> Result<()> {
 pub(crate) fn describe(dir: &ClusterDir, name: String, port: Option<u16>) -> Result<FoundedRegion> {
     let ((file, _), report) = (database::running(dir)?, status(dir)?);
     let folder = file.transport.folder();
-    let folder = folder.ok_or("regions need TLS. Hint: restart the cluster without `--plain`")?;
+    let folder = folder.ok_or_else(
+        || fault!(Refused, "regions need TLS"; "restart the cluster without `--plain`"),
+    )?;
     let list = RegionList::load(&dir.directory)?;
     let earlier = list.regions.iter().find(|region| region.volume == file.volume);
     let port = match port.or(earlier.map(|_| list.port)) {
@@ -265,7 +263,9 @@ fn free_ports() -> Result<u16> {
     let is_free = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
     let first = LOCAL_PORTS.start + random()? % (LOCAL_PORTS.end - LOCAL_PORTS.start);
     let mut ports = (first..=LOCAL_PORTS.end).chain(LOCAL_PORTS).flat_map(u16::try_from);
-    Ok(ports.find(|port| is_free(*port) && is_free(port + 1)).ok_or("no port is free")?)
+    Ok(ports
+        .find(|port| is_free(*port) && is_free(port + 1))
+        .ok_or_else(|| fault!(Conflict, "no port is free"))?)
 }
 
 /// Has the active writer carry out `request`.
@@ -281,7 +281,7 @@ pub(crate) fn request(dir: &ClusterDir, request: &RegionRequest) -> Result<Regio
         None => "the active writer was lost, and the change may have taken effect",
     };
     let status = dir.command("region status");
-    Err(format!("{cause}. Hint: see `{status}`, and repeat the command if necessary").into())
+    bail!(Unavailable, "{cause}"; "see `{status}`, and repeat the command if necessary")
 }
 
 /// Makes the region `to` the primary, after waiting up to `drain` for open transactions. Continues
@@ -294,8 +294,9 @@ pub(crate) fn switch_over(
     notify: Notify<'_>,
 ) -> Result<Promotion> {
     let (file, _) = database::running(dir)?;
-    RegionList::load(&dir.directory)?.named(to)?;
-    let before = status(dir)?.ok_or("this cluster has no other regions")?;
+    RegionList::load(&dir.directory)?.named(to).map_err(|text| fault!(NotFound, "{text}"))?;
+    let before =
+        status(dir)?.ok_or_else(|| fault!(Refused, "this cluster has no other regions"))?;
     let is_started = before.primary.as_deref() == Some(to);
     if !is_started {
         require_primary(dir)?;
@@ -312,18 +313,13 @@ pub(crate) fn switch_over(
     let report = notify_if_slow(notify, &step, || wait_until_open(dir, &file, notify, has_ended));
     let primary = report.and_then(|report| report.primary).ok_or_else(|| {
         let (status, failover) = (dir.command("region status"), dir.command("region failover"));
-        format!(
-            "`{to}` does not accept connections yet. No commit is lost. Hint: see `{status}`, and \
-             repeat this command. If `{to}` is lost, `{failover}` makes this region the primary \
-             again"
-        )
+        fault!(Timeout, "`{to}` does not accept connections yet. No commit is lost";
+            "see `{status}`, and repeat this command. If `{to}` is lost, `{failover}` makes this \
+            region the primary again")
     })?;
     if primary != to {
-        let hint = "see the writer's log for the cause, and repeat the command";
-        return Err(format!(
-            "the switchover was abandoned, and `{primary}` is the primary region. Hint: {hint}"
-        )
-        .into());
+        bail!(Failed, "the switchover was abandoned, and `{primary}` is the primary region";
+            "see the writer's log for the cause, and repeat the command");
     }
     let was_primary = is_started && before.role != RegionRole::HandingOver;
     Ok(Promotion {
@@ -361,18 +357,21 @@ fn wait_for_catch_up(
         })
     });
     let cause = match (waited, peer().and_then(|peer| peer.problem)) {
-        _ if is_cancelled() => "the switchover was cancelled".into(),
+        _ if is_cancelled() => fault!(Cancelled, "the switchover was cancelled"),
         (Ok(()), _) => return Ok(()),
-        (Err(_), Some(problem)) => format!("region `{name}` is disconnected: {problem}"),
-        (Err(stalled), None) => format!("region `{name}` has not caught up: {stalled}"),
+        (Err(_), Some(problem)) => {
+            fault!(Unavailable, "region `{name}` is disconnected: {problem}")
+        }
+        (Err(stalled), None) => fault!(Timeout, "region `{name}` has not caught up: {stalled}"),
     };
-    Err(format!("{cause}. The primary is unchanged").into())
+    Err(Fault::parse(cause.code, &format!("{cause}. The primary is unchanged")).into())
 }
 
 /// Promotes the cluster's region, and waits until its PostgreSQL accepts connections.
 pub(crate) fn fail_over(dir: &ClusterDir, notify: Notify<'_>) -> Result<Promotion> {
     let (clock, (file, _)) = (Clock::start(), database::running(dir)?);
-    let before = status(dir)?.ok_or("this cluster is not a secondary region")?;
+    let before =
+        status(dir)?.ok_or_else(|| fault!(Refused, "this cluster is not a secondary region"))?;
     let promote = || request(dir, &RegionRequest::Promote);
     let last_commit = notify_if_slow(notify, "promoting this region", promote)?.last_commit;
     let is_open = || {
@@ -406,7 +405,7 @@ pub(crate) fn fail_over(dir: &ClusterDir, notify: Notify<'_>) -> Result<Promotio
     let cause = problem()
         .or(waited.err().map(|stalled| stalled.to_string()))
         .map_or_else(|| "has not started yet".into(), |it| format!("does not start: {it}"));
-    Err(format!("this is the primary region now{kept}, but PostgreSQL {cause}").into())
+    bail!(Failed, "this is the primary region now{kept}, but PostgreSQL {cause}")
 }
 
 /// Waits until PostgreSQL is open through this region with a status that `is_final`.

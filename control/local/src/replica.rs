@@ -11,15 +11,16 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{fs, thread};
 
-use quorate_cluster::Result;
 use quorate_cluster::database::{self, PASSWORD_FILE};
 use quorate_cluster::database_settings::{ComputeWatch, memory_share};
 use quorate_cluster::direct::replica_offsets;
+use quorate_cluster::internal::fault::{Fault, FaultCode};
 use quorate_cluster::internal::waiting;
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::{Notify, POLL_INTERVAL};
 use quorate_cluster::regions::region_of;
 use quorate_cluster::replicas::{self, MOUNT_POINT, ReplicaSet};
+use quorate_cluster::{Result, bail, fault};
 use quorate_core::global::{Progress, Role};
 use quorate_fs::files::{Reads, Syncs};
 use quorate_fs::fuse::{KernelCache, Users};
@@ -74,7 +75,7 @@ pub fn configured(dir: &ClusterDir) -> Result<(ClusterFile, ReplicaSet)> {
     let (file, _) = database::running(dir)?;
     let replicas = ReplicaSet::load(&dir.directory).ok_or_else(|| {
         let up = dir.command("up");
-        format!("this cluster has no read-only endpoint. Hint: restart it with `{up}`")
+        fault!(Refused, "this cluster has no read-only endpoint"; "restart it with `{up}`")
     })?;
     Ok((file, replicas))
 }
@@ -91,16 +92,15 @@ pub fn check_room(dir: &ClusterDir) -> Result<()> {
     let (directory, (file, set)) = (&dir.directory, configured(dir)?);
     if State::last(&database::all_sockets(&file)).is_some_and(|(_, sockets)| is_importing(sockets))
     {
-        return Err("cannot add a replica during an import. Hint: finish or cancel it".into());
+        bail!(Conflict, "cannot add a replica during an import"; "finish or cancel it");
     }
     let count = set.names.iter().filter(|name| !replicas::is_draining(directory, name)).count();
     match ComputeWatch::new(directory).get().replica_count.0 {
-        Some(range) if count >= range.max => Err(format!(
-            "cannot add a replica: the cluster has {count}, and its replica count is set to \
-             {range}. Hint: raise the maximum with `{}`",
-            dir.command("pg resize --replica-count MIN..MAX")
-        )
-        .into()),
+        Some(range) if count >= range.max => {
+            bail!(Refused, "cannot add a replica: the cluster has {count}, and its replica count \
+                is set to {range}";
+                "raise the maximum with `{}`", dir.command("pg resize --replica-count MIN..MAX"))
+        }
         Some(_) | None => Ok(()),
     }
 }
@@ -182,7 +182,7 @@ pub fn wait_until_open(
     });
     if dir.is_stopped() {
         let up = dir.command("up");
-        return Err(format!("the cluster was stopped. Hint: `{up}` starts it with {name}").into());
+        bail!(Stopped, "the cluster was stopped"; "`{up}` starts it with {name}");
     }
     if is_open() {
         return Ok((name, set.address));
@@ -194,7 +194,7 @@ pub fn wait_until_open(
         (None, Some(waiting)) => waiting.to_string(),
         (None, None) => format!("starting. {hint}"),
     };
-    Err(format!("{name} was added, but does not accept connections yet. It keeps {state}").into())
+    bail!(Timeout, "{name} was added, but does not accept connections yet. It keeps {state}")
 }
 
 /// Returns the progress of the work that the starting replica `name` waits for.
@@ -214,7 +214,7 @@ fn start_progress(file: &ClusterFile, name: &str) -> Option<String> {
 pub fn remove(dir: &ClusterDir, name: &str) -> Result<()> {
     change(dir, |_, set| {
         let removed = set.names.extract_if(.., |other| other == name).next();
-        removed.ok_or_else(|| unknown(dir, name).into())
+        removed.ok_or_else(|| Fault::parse(FaultCode::NotFound, &unknown(dir, name)).into())
     })?;
     wait_until_stopped(dir, name)
 }
@@ -417,11 +417,11 @@ impl ReplicaProcess<'_> {
         let pinned = priority::raised(pin)?;
         let (epoch, home) = (pinned.epoch(), directory.join(self.name));
         if epoch.counter() != leader.epoch {
-            return Err("a failover is in progress".into());
+            bail!(Conflict, "a failover is in progress");
         }
         let role = stored_role(region_of(file.volume()), &pinned.read(&[SUPERBLOCK])?.concat())?;
         if matches!(role, Some(Role::Secondary { progress: Progress::Copying { .. }, .. })) {
-            return Err("this region is catching up with the primary region".into());
+            bail!(Unavailable, "this region is catching up with the primary region");
         }
         fs::create_dir_all(&home)?;
         let memory = memory_share(&directory, file.volume());
@@ -472,7 +472,8 @@ impl ReplicaProcess<'_> {
             // A replica serves without a writer. Its lease shows that this process is running.
             server.set_up(|| true)
         });
-        let set = ReplicaSet::load(&directory).ok_or("the cluster has no read-only endpoint")?;
+        let set = ReplicaSet::load(&directory)
+            .ok_or_else(|| fault!(Refused, "the cluster has no read-only endpoint"))?;
         let mut scaling = MountCaches::new(files, |_, _| ()).scaling(&directory, Some(self.name));
         let is_remote = matches!(role, Some(Role::Secondary { .. }));
         // It must not acknowledge commits for a replica of the primary's region.

@@ -5,15 +5,17 @@ use std::time::Duration;
 
 use quorate_cluster::compute::{ComputeChanges, ComputeSettings, CountRange, Optional};
 use quorate_cluster::database_settings::DatabaseSettings;
+use quorate_cluster::internal::fault::{Fault, FaultCode};
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::poll_until;
 use quorate_cluster::replicas::ReplicaSet;
-use quorate_cluster::{Result, database};
+use quorate_cluster::{Result, bail, database, fault};
 use quorate_postgres::instance::{InstanceStatus, SizeRange};
 use quorate_postgres::pause::is_paused;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::api::failure::fault_of;
 use crate::replica;
 use crate::switchover::Switchover;
 
@@ -46,11 +48,11 @@ pub struct ResizeRequest {
 }
 
 impl ResizeRequest {
-    pub(crate) fn changes(&self) -> Result<ComputeChanges, String> {
+    pub(crate) fn changes(&self) -> Result<ComputeChanges, Fault> {
         let Self { size, replica_size, replica_sizes, replica_count, .. } = self.clone();
         let changes = ComputeChanges { size, replica_size, replica_count, replica_sizes };
         let is_empty = changes == ComputeChanges::default();
-        if is_empty { Err("a size or a replica count is required".into()) } else { Ok(changes) }
+        if is_empty { bail!(Invalid, "a size or a replica count is required") } else { Ok(changes) }
     }
 }
 
@@ -68,7 +70,7 @@ pub struct Resized {
 /// Validates and stores the settings of a local cluster. The edits of its file that wait for a
 /// restart are kept, unless `request` replaces them.
 pub fn store(dir: &ClusterDir, request: &ResizeRequest, compute: &ComputeSettings) -> Result<()> {
-    compute.check_locally()?;
+    compute.check_locally().map_err(|text| fault!(Invalid, "{text}"))?;
     let directory = &dir.directory;
     let (saved, active) =
         (DatabaseSettings::load(directory)?, DatabaseSettings::active(directory)?);
@@ -89,10 +91,10 @@ pub fn run(
     let names = ReplicaSet::load(&dir.directory).map_or_else(Vec::new, |it| it.names);
     let mut sized = request.replica_sizes.iter().filter(|(_, size)| size.0.is_some());
     if let Some((name, _)) = sized.find(|(name, _)| !names.contains(name)) {
-        return Err(replica::unknown(dir, name).into());
+        return Err(Fault::parse(FaultCode::NotFound, &replica::unknown(dir, name)).into());
     }
     let compute = request.changes()?.apply_to(&DatabaseSettings::active(&dir.directory)?.compute);
-    store(&compute).map_err(|error| format!("cannot resize: {error}"))?;
+    store(&compute).map_err(|error| fault_of(&*error).context("cannot resize"))?;
     // A primary that is down or paused gets the size when it starts.
     let applied = || {
         let mut status = None;
@@ -109,7 +111,8 @@ pub fn run(
     let may_restart = request.size.is_some() && !request.no_restart && file.all_writers().len() > 1;
     if may_restart && primary.as_ref().is_some_and(|it| it.needs_restart) {
         switchover = Some(switch().map_err(|error| {
-            format!("the size is saved, but the switchover for its shared_buffers failed: {error}")
+            let step = "the size is saved, but the switchover for its shared_buffers failed";
+            fault_of(&*error).context(step)
         })?);
         primary = applied()?;
     }

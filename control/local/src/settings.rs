@@ -9,10 +9,10 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::process::Stdio;
 
-use quorate_cluster::Result;
 use quorate_cluster::database;
 use quorate_cluster::internal::waiting;
 use quorate_cluster::locate::ClusterDir;
+use quorate_cluster::{Result, bail, fault};
 use quorate_postgres::settings::SettingReset;
 use quorate_postgres::{Programs, State, internal_role};
 use serde::{Deserialize, Serialize};
@@ -77,7 +77,7 @@ fn check(programs: &Programs, setting: &str, value: Option<&str>) -> Result<()> 
         return Ok(());
     }
     let message = String::from_utf8_lossy(&output.stderr);
-    Err(format!("PostgreSQL rejects the setting: {}", message.trim()).into())
+    bail!(Invalid, "PostgreSQL rejects the setting: {}", message.trim())
 }
 
 /// Appends `lines` to the pending resets of the cluster in `directory`.
@@ -121,7 +121,7 @@ pub fn reset(
         && !pending(&dir.directory).iter().any(|other| other.name == setting)
         && internal_role::query(&database::sockets(&file, primary), &is_set)? != "t"
     {
-        return Err(format!("`{setting}` is not set, so there is nothing to reset").into());
+        bail!(Invalid, "`{setting}` is not set, so there is nothing to reset");
     }
     let value = value.map(|value| format!(" {value}")).unwrap_or_default();
     submit(&format!("{setting}{value}\n"))?;
@@ -132,12 +132,12 @@ pub fn reset(
     waiting::for_primary(&file, &waiting::log, || {
         pending(&dir.directory).is_empty() && (is_open() || !database::problems(&file).is_empty())
     })
-    .map_err(|stalled| {
-        format!("PostgreSQL has not started: {stalled}. Hint: see `quorate status`")
-    })?;
+    .map_err(
+        |stalled| fault!(Timeout, "PostgreSQL has not started: {stalled}"; "see `quorate status`"),
+    )?;
     if !is_open() {
         let problems = database::problems(&file).into_values().collect::<Vec<_>>().join("; ");
-        return Err(format!("PostgreSQL still does not start after the reset: {problems}").into());
+        bail!(Failed, "PostgreSQL still does not start after the reset: {problems}");
     }
     Ok(ResetOutcome::Started)
 }
@@ -152,13 +152,13 @@ mod tests {
 
     #[test]
     fn the_previous_problem_is_cleared_before_a_request_is_removed() {
-        let directory = std::env::temp_dir().join(format!("quorate-reset-{}", std::process::id()));
-        fs::create_dir_all(&directory).unwrap();
+        let temporary = tempfile::tempdir().unwrap();
+        let directory = temporary.path();
         let (has_problem, is_over) = (AtomicBool::new(false), AtomicBool::new(false));
         std::thread::scope(|scope| {
             scope.spawn(|| {
                 while !is_over.load(Ordering::SeqCst) {
-                    take_pending(&directory, || has_problem.store(false, Ordering::SeqCst));
+                    take_pending(directory, || has_problem.store(false, Ordering::SeqCst));
                 }
             });
             let mut stale = 0;
@@ -171,6 +171,5 @@ mod tests {
             is_over.store(true, Ordering::SeqCst);
             assert_eq!(stale, 0);
         });
-        fs::remove_dir_all(&directory).unwrap();
     }
 }

@@ -9,10 +9,11 @@ use quorate_cluster::archive::RESTORE_FILE;
 use quorate_cluster::clones::{self, IncompleteClone};
 use quorate_cluster::cluster::{self, Stopped};
 use quorate_cluster::database_settings::DatabaseSettings;
+use quorate_cluster::internal::fault::Fault;
 use quorate_cluster::internal::{process_work, waiting};
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::{IDLE_INTERVAL, Notify, poll_until};
-use quorate_cluster::{Result, database};
+use quorate_cluster::{Result, bail, database, fault};
 use quorate_postgres::internal::activity;
 use quorate_postgres::shutdown::ShutdownWatch;
 use quorate_runtime::internal::stall::StallTimer;
@@ -59,7 +60,7 @@ pub fn stop(directory: &Path, now: bool, notify: Notify<'_>) -> Result<StoppedCl
     // A stop that is already waiting may end as soon as it is made brief.
     let supervisor = cluster::running(directory).ok().flatten();
     shutdown.iter().for_each(|watch| watch.set_brief(now));
-    let failed = |cause| format!("cannot stop the cluster in {}: {cause}", directory.display());
+    let step = format!("cannot stop the cluster in {}", directory.display());
     let mut requested = supervisor.filter(|_| request_stop(&ClusterDir::new(directory)));
     let mut timer = StallTimer::new(STOP_TIMEOUT);
     let pid = loop {
@@ -79,15 +80,15 @@ pub fn stop(directory: &Path, now: bool, notify: Notify<'_>) -> Result<StoppedCl
                     timer.take_report().into_iter().for_each(notify);
                     continue;
                 };
-                let hint = format!("check with `ps {pid}` whether it is suspended");
-                format!("process {pid} has not exited: {stalled}. Hint: {hint}")
+                fault!(Timeout, "process {pid} has not exited: {stalled}";
+                    "check with `ps {pid}` whether it is suspended")
             }
             Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-                "it belongs to another user. Hint: run this command as that user".into()
+                fault!(Denied, "it belongs to another user"; "run this command as that user")
             }
-            Err(error) => error.to_string(),
+            Err(error) => Fault::of(&error),
         };
-        return Err(failed(cause).into());
+        return Err(cause.context(step).into());
     };
     let mut clones = Vec::new();
     if let Some(file) = file.filter(|file| pid.is_some() && file.postgres.is_some()) {
@@ -105,12 +106,8 @@ pub(crate) fn check_backup(watch: &ShutdownWatch, directory: &Path, is_brief: bo
     let dir = ClusterDir::new(directory);
     let has_backup = !dir.is_machine() && DatabaseSettings::active_backup(directory).is_some();
     if has_backup && !is_brief && !watch.was_final() {
-        return Err(format!(
-            "the database has stopped and its data is kept, but no primary has confirmed that the \
-             backup has every commit. Hint: run `{}`, and stop it again",
-            dir.command("up")
-        )
-        .into());
+        bail!(Failed, "the database has stopped and its data is kept, but no primary has confirmed \
+            that the backup has every commit"; "run `{}`, and stop it again", dir.command("up"));
     }
     Ok(watch.check_archived()?)
 }
@@ -149,11 +146,7 @@ fn wait_until_copied(file: &ClusterFile, directory: &Path, notify: Notify<'_>) -
     };
     let waited = waiting::while_progressing(COPY_TIMEOUT, notify, progress, || copied().is_none());
     let Err(stalled) = waited else { return Ok(()) };
-    Err(format!(
-        "the clone in {} was not stopped: {stalled}. A stopped clone is lost once its source \
-         discards the missing pages. Hint: start the source cluster, or stop the clone anyway \
-         with `--now`",
-        directory.display()
-    )
-    .into())
+    bail!(Timeout, "the clone in {} was not stopped: {stalled}. A stopped clone is lost once its \
+        source discards the missing pages", directory.display();
+        "start the source cluster, or stop the clone anyway with `--now`")
 }

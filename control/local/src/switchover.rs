@@ -6,12 +6,13 @@ use std::thread;
 use std::time::Duration;
 
 use quorate_admin::internal::await_writable;
-use quorate_cluster::Result;
 use quorate_cluster::cluster::request::Supervisor;
 use quorate_cluster::database::{self, START_TIMEOUT};
+use quorate_cluster::internal::fault::Fault;
 use quorate_cluster::internal::{process_work, waiting};
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::{IDLE_INTERVAL, Notify, notify_if_slow, poll_until};
+use quorate_cluster::{Result, bail, fault};
 use quorate_fs::timeouts;
 use quorate_postgres::shutdown::ShutdownWatch;
 use quorate_postgres::{PostgresError, internal_role};
@@ -21,6 +22,8 @@ use quorate_volume::cluster_file::ClusterFile;
 use quorate_volume::switchover_notice::SwitchoverNotice;
 use rustix::process::{Pid, test_kill_process};
 use serde::{Deserialize, Serialize};
+
+use crate::api::failure::fault_of;
 
 /// How often open transactions are counted.
 const DRAIN_POLL: Duration = Duration::from_millis(100);
@@ -69,9 +72,9 @@ pub fn run(
     check_standby(&file, notify)?;
     prepare_shutdown(&file, &from, drain, notify)?;
     let current = database::primary_with_epoch(&file).filter(|(_, writer)| *writer == from);
-    let (epoch, _) = current.ok_or(FAILED_OVER)?;
+    let (epoch, _) = current.ok_or_else(|| fault!(Conflict, "{FAILED_OVER}"))?;
     if is_cancelled() {
-        return Err("the switchover was cancelled, and the primary is unchanged".into());
+        bail!(Cancelled, "the switchover was cancelled, and the primary is unchanged");
     }
     let earlier = database::problems(&file);
     // This fails if the standby is on another machine. It then detects the exit as a failure.
@@ -79,7 +82,9 @@ pub fn run(
     let _notice = standby.map(|it| SwitchoverNotice::post(&dir.directory.join(&it.name), epoch));
     let clock = Clock::start();
     let mut shutdown = ShutdownWatch::new(&file, &dir.directory);
-    supervisor.stop_writer(&from).map_err(|error| format!("cannot stop {from}: {error}"))?;
+    supervisor
+        .stop_writer(&from)
+        .map_err(|error| fault_of(&*error).context(format!("cannot stop {from}")))?;
     notify_if_slow(notify, "waiting for PostgreSQL to shut down", || {
         while !shutdown.is_finished()
             && test_kill_process(pid).is_ok()
@@ -91,13 +96,15 @@ pub fn run(
     let next = || database::primary_with_epoch(&file).filter(|(next, _)| *next > epoch);
     let problem = || database::new_problem(&file, &earlier);
     let is_over = || next().is_some() || problem().is_some() || dir.is_stopped();
-    waiting::for_primary(&file, notify, is_over).map_err(|stalled| {
-        format!("no new primary has started: {stalled}. Hint: see `quorate status`")
-    })?;
+    waiting::for_primary(&file, notify, is_over).map_err(
+        |stalled| fault!(Timeout, "no new primary has started: {stalled}"; "see `quorate status`"),
+    )?;
     let (_, to) = next().ok_or_else(|| match problem() {
-        Some((writer, why)) => format!("PostgreSQL does not start on `{writer}`: {why}"),
-        None if dir.is_stopped() => "the cluster was stopped: `quorate up` starts it".into(),
-        None => "no new primary has started yet: see `quorate status`".into(),
+        Some((writer, why)) => fault!(Failed, "PostgreSQL does not start on `{writer}`: {why}"),
+        None if dir.is_stopped() => {
+            fault!(Stopped, "the cluster was stopped: `quorate up` starts it")
+        }
+        None => fault!(Timeout, "no new primary has started yet: see `quorate status`"),
     })?;
     let downtime_seconds = clock.now().since(Timestamp::default()).as_secs_f64();
     Ok(Switchover { from, to, downtime_seconds })
@@ -106,15 +113,16 @@ pub fn run(
 fn writer_pid(file: &ClusterFile, name: &str) -> Result<Pid> {
     let pid = file.writers().find(|writer| writer.name == name).and_then(|writer| writer.pid);
     let pid = pid.and_then(|pid| Pid::from_raw(pid.cast_signed()));
-    Ok(pid.ok_or("the pid of the active writer is unknown")?)
+    Ok(pid.ok_or_else(|| fault!(Unavailable, "the pid of the active writer is unknown"))?)
 }
 
 /// Fails unless a standby writer can take over.
 fn check_standby(file: &ClusterFile, notify: Notify<'_>) -> Result<()> {
     if file.all_writers().len() < 2 {
-        return Err("there is no standby writer: `quorate up` starts one".into());
+        bail!(Refused, "there is no standby writer: `quorate up` starts one");
     }
-    await_writable(file).map_err(|verdict| format!("{verdict}. The primary is unchanged"))?;
+    await_writable(file)
+        .map_err(|verdict| fault!(Unavailable, "{verdict}. The primary is unchanged"))?;
     let step = format!("waiting up to {START_TIMEOUT:?} for a standby writer to respond");
     notify_if_slow(notify, &step, || database::wait_standby(file))
 }
@@ -132,12 +140,11 @@ pub(crate) fn prepare_shutdown(
     let step = "writing a checkpoint while clients continue";
     notify_if_slow(notify, step, || checkpoint(file, &sockets, notify)).map_err(|error| {
         if test_kill_process(pid).is_err() {
-            return FAILED_OVER.to_string();
+            return fault!(Conflict, "{FAILED_OVER}");
         }
-        format!(
-            "the checkpoint failed, and the primary is unchanged: {error}. Hint: if it hangs, \
-             `kill -KILL {pid}` forces a failover"
-        )
+        let cause = format!("the checkpoint failed, and the primary is unchanged: {error}");
+        let hint = Some(format!("if it hangs, `kill -KILL {pid}` forces a failover"));
+        Fault { code: Fault::of(&*error).code, cause, hint }
     })?;
     let step = format!("waiting up to {drain:?} for open transactions");
     if !notify_if_slow(notify, &step, || drain_transactions(&sockets, drain))? {

@@ -14,8 +14,9 @@ use quorate_backup::markers::Lease;
 use quorate_backup::repository::Repository;
 use quorate_backup::settings::BackupSettings;
 use quorate_backup::snapshot::BackupSnapshot;
+use quorate_cluster::internal::fault::Fault;
 use quorate_cluster::restore::{RESTORE_POINTS_FILE, RestorePoint, RestoreTarget, WallTime};
-use quorate_cluster::{Result, archive};
+use quorate_cluster::{Result, archive, bail, fault};
 use quorate_core::lsn::Lsn;
 use quorate_fs::pinned::Pinned;
 use quorate_postgres::internal::{Ambiguity, ambiguity};
@@ -156,7 +157,7 @@ pub(crate) fn find(
     }
     if *target == RestoreTarget::Ago(0) {
         // This would disconnect all clients for nothing.
-        return Err("the target is the current time: choose an earlier one".into());
+        bail!(Invalid, "the target is the current time: choose an earlier one");
     }
     let window = Window::of(file, directory);
     // The archive has the times of the same clocks.
@@ -165,7 +166,7 @@ pub(crate) fn find(
         && *lsn > end
         && !window.discarded.iter().any(|range| range.has_lsn(*lsn))
     {
-        return Err(format!("LSN {lsn} is beyond the end of the volume, LSN {end}").into());
+        bail!(OutOfRange, "LSN {lsn} is beyond the end of the volume, LSN {end}");
     }
     let on_nodes = window.find(target).and_then(|lsn| is_usable(lsn).map(|()| lsn));
     // The nodes may discard an older point at any moment.
@@ -182,7 +183,8 @@ pub(crate) fn find(
         _ if matches!(target, RestoreTarget::Snapshot(_) | RestoreTarget::Wal(_)) => error,
         _ => {
             let archive = if policy.budget.is_some() { "backtrack history" } else { "backup" };
-            format!("{on_nodes}.\nThe {archive} cannot provide it either: {error}").into()
+            let message = format!("{on_nodes}.\nThe {archive} cannot provide it either: {error}");
+            Fault::parse(Fault::of(&*error).code, &message).into()
         }
     })
 }
@@ -230,12 +232,9 @@ impl<'a> Window<'a> {
         let Some(Ambiguity { first, last }) = ambiguity(&self.points, time) else { return Ok(()) };
         let first =
             first.map_or("before the first restore point".into(), |lsn| format!("at LSN {lsn}"));
-        Err(format!(
-            "{} is ambiguous, because a clock was set back or the machines' clocks differ. It \
-             occurred {first}, and again at LSN {last}. Hint: give an LSN as the target",
-            WallTime(time)
-        )
-        .into())
+        bail!(Invalid, "{} is ambiguous, because a clock was set back or the machines' clocks \
+            differ. It occurred {first}, and again at LSN {last}", WallTime(time);
+            "give an LSN as the target")
     }
 
     fn find(&self, target: &RestoreTarget) -> Result<Lsn> {
@@ -247,13 +246,13 @@ impl<'a> Window<'a> {
                     return Err(abandoned(target, range).into());
                 }
                 if RestorePoints::first(&self.points).is_none_or(|first| *lsn < first) {
-                    return Err(format!("there is no restore point at or before {target}").into());
+                    bail!(OutOfRange, "there is no restore point at or before {target}");
                 }
                 *lsn
             }
             RestoreTarget::Wal(position) => self.at_wal(target, *position)?,
             RestoreTarget::Snapshot(_) => {
-                return Err("this cluster has no backup, and so no named snapshots".into());
+                bail!(NotFound, "this cluster has no backup, and so no named snapshots");
             }
         };
         if lsn >= self.horizon {
@@ -262,10 +261,10 @@ impl<'a> Window<'a> {
         let oldest = RestorePoints::since(&self.points, self.horizon).map(RestorePoint::from);
         let oldest = oldest.map_or_else(|| "unknown".into(), |oldest| oldest.to_string());
         let point = describe(&self.points, lsn);
-        Err(format!(
+        bail!(
+            OutOfRange,
             "{point} is outside the backtrack window of the storage nodes, which starts at {oldest}"
         )
-        .into())
     }
 
     /// Returns the LSN of the last restore point before `time`.
@@ -278,7 +277,7 @@ impl<'a> Window<'a> {
         RestorePoints::at(&self.points, time).map(|(_, lsn)| lsn).ok_or_else(|| {
             let first = RestorePoints::since(&self.points, Lsn::ZERO).map(RestorePoint::from);
             let first = first.map(|it| format!(". The first one is {it}")).unwrap_or_default();
-            format!("there is no restore point at or before {shown}{first}").into()
+            fault!(OutOfRange, "there is no restore point at or before {shown}{first}").into()
         })
     }
 
@@ -295,7 +294,7 @@ impl<'a> Window<'a> {
         {
             _ if is_exact => Ok(*lsn),
             Some(range) => Err(abandoned(target, range).into()),
-            None if next.is_none() => Err(format!("the database has not reached {target}").into()),
+            None if next.is_none() => bail!(OutOfRange, "the database has not reached {target}"),
             None => Ok(*lsn),
         }
     }
@@ -327,8 +326,8 @@ fn before_wal<'a, T>(
     found.ok_or_else(|| too_old(target).into())
 }
 
-fn too_old(target: &RestoreTarget) -> String {
-    format!("{target} is before the oldest restore point")
+fn too_old(target: &RestoreTarget) -> Fault {
+    fault!(OutOfRange, "{target} is before the oldest restore point")
 }
 
 fn ago(seconds: u32) -> i64 {
@@ -340,14 +339,14 @@ fn past(time: i64) -> Result<i64> {
     if time <= now {
         return Ok(time);
     }
-    Err(format!("{} is in the future: the current time is {}", WallTime(time), WallTime(now))
-        .into())
+    bail!(OutOfRange, "{} is in the future: the current time is {}", WallTime(time), WallTime(now))
 }
 
 /// Returns the error for a `target` in a range that a backtrack has abandoned.
-fn abandoned(target: &dyn std::fmt::Display, range: &DiscardedRange) -> String {
+fn abandoned(target: &dyn std::fmt::Display, range: &DiscardedRange) -> Fault {
     let (from, until) = (WallTime(range.from), WallTime(range.until));
-    format!(
+    fault!(
+        OutOfRange,
         "{target} was discarded by an earlier backtrack to LSN {}, with everything from {from} to \
          {until}",
         range.above

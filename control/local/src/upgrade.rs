@@ -4,11 +4,11 @@
 
 use std::path::PathBuf;
 
-use quorate_cluster::Result;
 use quorate_cluster::database;
 use quorate_cluster::internal::waiting;
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::Notify;
+use quorate_cluster::{Result, bail};
 use quorate_postgres::state::major_version;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -72,15 +72,14 @@ pub fn run(
         Some(to) if to != from => {
             Ok(UpgradeOutcome { from, to, upgraded: true, downtime_ms: None, notes: Vec::new() })
         }
-        Some(_) => Err(format!(
-            "the upgrade was interrupted, and PostgreSQL {from} runs again. Hint: repeat it"
-        )
-        .into()),
-        None => Err(format!(
-            "the upgrade was interrupted. The next start completes it or rolls it back. Hint: see \
-             `{}`",
-            dir.command("pg status")
-        )
-        .into()),
+        Some(_) => {
+            bail!(Interrupted, "the upgrade was interrupted, and PostgreSQL {from} runs again";
+                "repeat it")
+        }
+        None => {
+            bail!(Interrupted,
+                "the upgrade was interrupted. The next start completes it or rolls it back";
+                "see `{}`", dir.command("pg status"))
+        }
     }
 }

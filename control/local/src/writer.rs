@@ -6,8 +6,8 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use quorate_cluster::Result;
 use quorate_cluster::database_settings::RuleChanges;
+use quorate_cluster::{Result, bail};
 use quorate_core::rules::{Bug, Rules};
 use quorate_postgres::SOCKETS;
 use quorate_proxy::remote;
@@ -24,13 +24,16 @@ use crate::{priority, signals, warn_if_plain};
 
 pub(crate) mod archive;
 mod archiving;
+mod closing;
 mod heap;
 mod mounted;
+mod opening;
 mod operations;
 mod primary;
 mod regions;
 mod rollback;
 mod server_control;
+mod serving;
 
 /// How to run a writer.
 #[derive(Clone, Debug)]
@@ -72,12 +75,8 @@ impl WriterOptions {
 pub fn run(options: &WriterOptions) -> Result<()> {
     let mount = WriterFile::mount(&options.config)?;
     if options.postgres.is_some() && !mount.as_ref().is_some_and(|it| it.postgres) {
-        return Err(format!(
-            "cannot accept PostgreSQL clients: {} does not enable PostgreSQL. Hint: set `postgres \
-             = true` in its `mount` table",
-            options.config.display()
-        )
-        .into());
+        bail!(Invalid, "cannot accept PostgreSQL clients: {} does not enable PostgreSQL",
+            options.config.display(); "set `postgres = true` in its `mount` table");
     }
     let (config, listen) = WriterFile::load(&options.config)?;
     warn_if_plain(&config.transport);

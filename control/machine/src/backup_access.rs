@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use quorate_api::route::{Call, Route};
 use quorate_backup::repository::Repository;
-use quorate_cluster::Result;
+use quorate_cluster::internal::fault::Fault;
+use quorate_cluster::{Result, bail, fault};
 use quorate_wire::config::VolumeId;
 use serde::{Deserialize, Serialize};
 
@@ -24,7 +25,7 @@ impl BackupAccessRequest {
     pub(crate) fn answer(&self, context: &Context) -> Result<()> {
         let found = Repository::open(&context.config.backup()?)?.volume();
         if found != self.backup_of {
-            return Err(format!("it finds the backup of volume {found}").into());
+            bail!(Refused, "it finds the backup of volume {found}");
         }
         Ok(())
     }
@@ -35,13 +36,11 @@ pub(crate) fn check(context: &Context) -> Result<()> {
     let call = Call::with(&BackupAccessRequest { backup_of: context.config.volume });
     writers(context).try_for_each(|peer| {
         peer.client.call(Route::PeerPrograms, &call, RESPONSE_TIMEOUT).map_err(|error| {
-            let cause = error.to_string();
-            let cause = cause.split(". Hint: ").next().unwrap_or_default();
-            format!(
-                "`{}` may have to finish the backtrack, and cannot open the backup: {cause}. Hint: \
-                 give it this machine's version, mounts and key files, or stop its service",
-                peer.name
-            )
+            let cause = Fault::of(&error).cause;
+            fault!(Refused,
+                "`{}` may have to finish the backtrack, and cannot open the backup: {cause}",
+                peer.name;
+                "give it this machine's version, mounts and key files, or stop its service")
             .into()
         })
     })

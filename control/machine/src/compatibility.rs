@@ -8,9 +8,9 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use quorate_api::route::{Call, Route};
-use quorate_cluster::Result;
 use quorate_cluster::poll::poll_until;
 use quorate_cluster::regions::{RegionReport, RegionRole};
+use quorate_cluster::{Result, fault};
 use quorate_postgres::SOCKETS;
 use quorate_postgres::internal::requirements::{CHECK_INTERVAL, Requirements, pause_after};
 use quorate_postgres::pause::{PauseState, is_paused};
@@ -100,9 +100,8 @@ fn gather(context: &Context) -> Result<Requirements> {
     let sockets = own_sockets(context);
     let report = RegionReport::load(&context.dir.running()?);
     if report.is_some_and(|report| report.role != RegionRole::Primary) {
-        return Ok(
-            Requirements::received(&sockets).ok_or("the primary region has not sent that yet")?
-        );
+        return Ok(Requirements::received(&sockets)
+            .ok_or_else(|| fault!(Unavailable, "the primary region has not sent that yet"))?);
     }
     match Requirements::gather(&sockets) {
         Ok(found) if found.require_complete().is_ok() => Ok(found),

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use quorate_cluster::Result;
 use quorate_cluster::compute::ComputeSettings;
+use quorate_cluster::{Result, fault};
 use quorate_local::autoscaler::Fleet;
 use quorate_postgres::instance::Capacity;
 
@@ -25,7 +25,9 @@ pub(crate) fn store(context: &Context, compute: &ComputeSettings) -> Result<()> 
             && (machine.runs_postgres() || replicas.iter().any(|it| it.machine == machine.name))
         {
             let name = format!("machine `{}`", machine.name);
-            compute.check_machine(Capacity { millicpus, mib }, &name, machine.is_writer)?;
+            compute
+                .check_machine(Capacity { millicpus, mib }, &name, machine.is_writer)
+                .map_err(|text| fault!(Invalid, "{text}"))?;
         }
     }
     let resize = Resize { from: context.config.database.compute.clone(), to: compute.clone() };

@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 
 use quorate_plane::internal::disk_history::{DiskHistory, Mark};
+use quorate_plane::internal::register::Voter;
 use quorate_plane::internal::tenure::Fitness;
 use serde::{Deserialize, Serialize};
-
-use crate::register::Voter;
 
 /// The default is that of a healthy machine, because one of version 0.1.0 publishes none.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]

@@ -8,6 +8,7 @@ use quorate_backup::settings::BackupSettings;
 use quorate_cluster::archive::RestoreSource;
 use quorate_cluster::database::PASSWORD_FILE;
 use quorate_cluster::database_settings::DatabaseSettings;
+use quorate_plane::internal::healing::Grace;
 use quorate_runtime::hosts::{self, Host};
 use quorate_runtime::tls::Credentials;
 use quorate_wire::config::VolumeId;
@@ -90,7 +91,7 @@ pub struct Machine {
     pub host: Host,
     /// Its zone.
     pub zone: String,
-    /// The number of storage nodes that it has in a new cluster. With none, it never gets any.
+    /// The number of storage nodes that it has in a new cluster. With none, only a spare gets any.
     pub nodes: usize,
     /// Whether it may run the primary.
     pub is_writer: bool,
@@ -102,19 +103,31 @@ pub struct Machine {
     pub listen: Option<IpAddr>,
 }
 
+/// When and where failed storage nodes are replaced.
+#[derive(Clone, Debug)]
+pub(crate) struct RepairSettings {
+    pub(crate) grace: Grace,
+    /// The machines that have no nodes until others of their zone fail.
+    pub(crate) spares: Vec<String>,
+}
+
 impl ClusterConfig {
     /// Reads and validates the file at `path`.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
+        Self::load_whole(path).map(|(config, _)| config)
+    }
+
+    pub(crate) fn load_whole(path: &Path) -> Result<(Self, RepairSettings), ConfigError> {
         let text = fs::read_to_string(path).map_err(|error| {
             let hint = "`quorate configure` creates this file";
             ConfigError(format!("cannot read {}: {error}. Hint: {hint}", path.display()))
         })?;
-        Self::parse(path, &text)
+        parse::config(path, &text)
     }
 
     /// Validates `text` as the contents of the file at `path`.
     pub fn parse(path: &Path, text: &str) -> Result<Self, ConfigError> {
-        parse::config(path, text.trim_start_matches('\u{feff}'))
+        parse::config(path, text).map(|(config, _)| config)
     }
 
     /// Returns whether the file at `path` is meant to be of this kind, and not a writer's.

@@ -6,17 +6,18 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use quorate_admin::certificates;
-use quorate_cluster::Result;
 use quorate_cluster::database::{self, PASSWORD_FILE};
+use quorate_cluster::internal::fault::Fault;
+use quorate_cluster::{Result, bail, fault};
 use quorate_proxy::certificate::CERTIFICATE_FILE;
 use quorate_runtime::env::real::random;
 use quorate_runtime::hosts::{self, Host};
+use quorate_runtime::internal::state_file;
 use quorate_runtime::tls::{AUTHORITY_FILE, FOLDER, VALID_FOR};
 use quorate_wire::config::VolumeId;
 use quorate_wire::identity::CertifiedRole;
 
 use crate::config::{ClusterConfig, FILE, parse};
-use crate::stored;
 
 /// The certificates of the machines. A supervisor uses the operator's for status and repair.
 const SERVER_FILES: &[&str] =
@@ -61,29 +62,28 @@ pub fn run(
     client_names: &[String],
 ) -> Result<Configured> {
     let path = directory.join(FILE);
-    let failed = |error| format!("cannot write to {}: {error}", directory.display());
+    let step = format!("cannot write to {}", directory.display());
+    let failed = |error| Fault::of(&error).context(&step);
     if machines.is_empty() && !path.exists() {
-        let hint = "list the hosts of at least three machines";
-        return Err(format!("{} does not exist. Hint: {hint}", path.display()).into());
+        bail!(Invalid, "{} does not exist", path.display();
+            "list the hosts of at least three machines");
     }
     if !machines.is_empty() {
         if path.exists() {
-            return Err(format!(
-                "{} exists, and was not changed. Hint: edit it and repeat this command without \
-                 hosts, or choose another directory for a new cluster",
-                path.display()
-            )
-            .into());
+            bail!(Refused, "{} exists, and was not changed", path.display();
+                "edit it and repeat this command without hosts, or choose another directory for a \
+                new cluster");
         }
         let text = generate(VolumeId::new(random()?), machines, client_names)?;
-        ClusterConfig::parse(&path, &text).map_err(|it| format!("nothing was written: {it}"))?;
+        ClusterConfig::parse(&path, &text)
+            .map_err(|it| fault!(Invalid, "nothing was written: {it}"))?;
         DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(failed)?;
-        stored::replace(&path, text.as_bytes()).map_err(failed)?;
+        state_file::store_private(&path, text.as_bytes()).map_err(failed)?;
     }
     let config = ClusterConfig::load(&path)?;
     if let Some(name) = client_names.iter().find(|it| !config.client_names.contains(it)) {
-        let hint = "add it to `client_names` there, so that renewed certificates have it too";
-        return Err(format!("{} does not list {name}. Hint: {hint}", path.display()).into());
+        bail!(Invalid, "{} does not list {name}", path.display();
+            "add it to `client_names` there, so that renewed certificates have it too");
     }
     let hosts = config.machines.iter().map(|machine| machine.host.to_string());
     let further = config.client_names.iter().cloned();
@@ -99,11 +99,11 @@ pub fn run(
 
 fn generate(volume: VolumeId, machines: &[NewMachine], client_names: &[String]) -> Result<String> {
     if machines.len() < 3 {
-        let hint = "list at least three hosts. For one machine, use `quorate up --postgres`";
-        return Err(format!("a cluster needs machines in three zones. Hint: {hint}").into());
+        bail!(Invalid, "a cluster needs machines in three zones";
+            "list at least three hosts. For one machine, use `quorate up --postgres`");
     }
     if machines.iter().any(|it| it.zone.is_some()) && machines.iter().any(|it| it.zone.is_none()) {
-        return Err("only some hosts have a zone. Hint: write each as HOST=ZONE".into());
+        bail!(Invalid, "only some hosts have a zone"; "write each as HOST=ZONE");
     }
     let label = |machine: &NewMachine| {
         let host = machine.host.to_string();
@@ -135,7 +135,7 @@ fn bundle(directory: &Path, name: &str, certificates: &[&str]) -> std::io::Resul
     DirBuilder::new().recursive(true).mode(0o700).create(bundle.join(FOLDER))?;
     let certificates = certificates.iter().map(|name| Path::new(FOLDER).join(name));
     for file in certificates.chain([FILE.into(), PASSWORD_FILE.into()]) {
-        stored::replace(&bundle.join(&file), &fs::read(directory.join(&file))?)?;
+        state_file::store_private(&bundle.join(&file), &fs::read(directory.join(&file))?)?;
     }
     Ok(bundle)
 }

@@ -12,6 +12,7 @@ use quorate_api::operation::{Journal, Operations, Record};
 use quorate_api::{ApiError, ErrorCode};
 use quorate_cluster::Result;
 use quorate_cluster::locate::ClusterDir;
+use quorate_plane::internal::register::{Entry, Voters};
 use quorate_postgres::{SOCKETS, State};
 use quorate_runtime::clock::{Timestamp, since_boot};
 use quorate_runtime::env::real::random;
@@ -19,13 +20,12 @@ use quorate_volume::cluster_file;
 use quorate_wire::identity::CertifiedRole;
 
 use crate::condition::Condition;
-use crate::config::{ClusterConfig, Machine};
+use crate::config::{ClusterConfig, Machine, RepairSettings};
 use crate::directory::Directory;
 use crate::disks::Disks;
 use crate::lock;
 use crate::metadata::{Metadata, Node};
 use crate::peers::{MachineState, Peer, Published};
-use crate::register::{Entry, Voters};
 use crate::store::{Store, Update};
 
 /// What other threads ask of the supervisor's loop.
@@ -53,6 +53,7 @@ impl Orders {
 #[derive(Debug)]
 pub(crate) struct Context {
     pub(crate) config: ClusterConfig,
+    pub(crate) repair: RepairSettings,
     pub(crate) own: Machine,
     pub(crate) dir: ClusterDir,
     /// The directory of all mounts and sockets.
@@ -92,7 +93,12 @@ pub(crate) fn runtime_directory(config: &ClusterConfig, own: &Machine) -> PathBu
 
 impl Context {
     /// Opens the machine directory at the absolute path `directory`, on the supervisor's thread.
-    pub(crate) fn open(config: ClusterConfig, own: Machine, directory: &Path) -> Result<Self> {
+    pub(crate) fn open(
+        config: ClusterConfig,
+        repair: RepairSettings,
+        own: Machine,
+        directory: &Path,
+    ) -> Result<Self> {
         let writer = config.credentials(CertifiedRole::Writer)?;
         let operator = config.credentials(CertifiedRole::Operator)?;
         let peer = |machine: &Machine| {
@@ -126,6 +132,7 @@ impl Context {
             is_stale: AtomicBool::new(false),
             supervisor: thread::current(),
             config,
+            repair,
             own,
         })
     }

@@ -11,14 +11,15 @@ use std::{fs, io, thread};
 use quorate_cluster::internal::free_space;
 use quorate_plane::internal::SOUND;
 use quorate_plane::internal::disk_history::{DiskHistory, Mark};
+use quorate_plane::internal::register::Voter;
 use quorate_runtime::clock::{Timestamp, since_boot};
+use quorate_runtime::internal::state_file;
 use rustix::io::Errno;
 use serde::de::DeserializeOwned;
 
 use crate::context::Context;
 use crate::disks::REVERTED_FILE;
 use crate::peers::{MachineState, UNREACHABLE_AFTER};
-use crate::register::Voter;
 use crate::{identity, lock, stored};
 
 /// The file in a node's directory.
@@ -156,7 +157,7 @@ impl DiskWatch {
             self.context.disks.forget(&name);
             has_found = true;
             // If this fails, the next start finds the same evidence.
-            let _ = stored::replace(&home.join(REVERTED_FILE), &[]).and_then(|()| {
+            let _ = state_file::store_private(&home.join(REVERTED_FILE), []).and_then(|()| {
                 stored::write(&home.join(HISTORY_FILE), &DiskHistory::after_revert(*missed))
             });
         }

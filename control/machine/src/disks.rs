@@ -7,14 +7,16 @@ use std::sync::{Arc, Mutex};
 use std::{fs, io};
 
 use quorate_cluster::cluster::has_no_log;
+use quorate_plane::internal::SOUND;
 use quorate_plane::internal::founding::Founding;
+use quorate_plane::internal::register::{Acceptor, Request, Version, Voter};
 use quorate_runtime::env::real::random;
 use quorate_runtime::internal::pinned_directory::PinnedDirectory;
+use quorate_runtime::internal::state_file;
 use serde::{Deserialize, Serialize};
 
 use crate::identity::is_foreign;
 use crate::metadata::Metadata;
-use crate::register::{Acceptor, Request, Version, Voter};
 use crate::{lock, stored};
 
 /// The file in a node's directory.
@@ -108,10 +110,10 @@ impl Disks {
         if let Some(disk) = disks.get(name) {
             return Ok(disk.id);
         }
-        let disk = Disk { id: random()?, has_started: false, acceptor: Acceptor::new() };
+        let disk = Disk { id: random()?, has_started: false, acceptor: Acceptor::default() };
         lock(&self.homes).remove(name);
         fs::create_dir_all(&home)?;
-        stored::sync_parent(&home)?;
+        state_file::sync_parent(&home)?;
         self.save(&mut disks, name, disk.clone()).map(|()| disk.id)
     }
 
@@ -124,7 +126,7 @@ impl Disks {
             {
                 continue;
             }
-            if let Some(acceptor) = disk.acceptor.after(request) {
+            if let Some(acceptor) = disk.acceptor.after(SOUND, request) {
                 disk.acceptor = acceptor;
                 if let Err(error) = self.save(&mut disks, &name, disk.clone()) {
                     tracing::warn!(node = name, %error, "cannot store the cluster metadata");

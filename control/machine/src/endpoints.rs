@@ -3,10 +3,10 @@
 use std::net::{SocketAddr, TcpListener};
 use std::time::Duration;
 
-use quorate_cluster::Result;
 use quorate_cluster::database::PASSWORD_FILE;
 use quorate_cluster::database_settings::RuleChanges;
 use quorate_cluster::poll::retry;
+use quorate_cluster::{Result, fault};
 use quorate_postgres::SOCKETS;
 use quorate_proxy::certificate::ServerCertificate;
 use quorate_proxy::endpoint::Endpoint;
@@ -29,10 +29,9 @@ pub(crate) fn bind(own: &Machine, key: &str, port: u16) -> Result<TcpListener> {
     let address = address(own, port);
     retry(RELEASE_TIMEOUT, |_| true, || TcpListener::bind(address)).map_err(|error| {
         let usual = if key == "postgres" { ", such as the system's own PostgreSQL" } else { "" };
-        format!(
-            "cannot listen at {address}: {error}. Hint: stop the program that uses the \
-             port{usual}, or change `{key}` under [ports] on all machines"
-        )
+        fault!(Conflict, "cannot listen at {address}: {error}";
+            "stop the program that uses the port{usual}, or change `{key}` under [ports] on all \
+            machines")
         .into()
     })
 }

@@ -7,6 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use quorate_plane::internal::SOUND;
+use quorate_plane::internal::standby::WriterState;
 use quorate_plane::internal::tenure::{Observation, Symptom, Tenure};
 use quorate_postgres::internal::postmaster::{self, PostmasterWatch};
 use quorate_postgres::state::is_importing;
@@ -19,7 +20,6 @@ use rustix::process::{Signal, pidfd_send_signal};
 use crate::context::Context;
 use crate::metadata::Node;
 use crate::peers::MachineState;
-use crate::standby::WriterState;
 use crate::{compatibility, identity, lock};
 
 const INTERVAL: Duration = Duration::from_millis(100);

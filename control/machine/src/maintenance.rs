@@ -10,22 +10,18 @@ use quorate_cluster::internal::region_founding::RegionFounding;
 use quorate_cluster::internal::superseding::SupersedingRegions;
 use quorate_cluster::poll::POLL_INTERVAL;
 use quorate_cluster::regions::RegionList;
-use quorate_local::api::{OperationRequest, RepairOptions};
 use quorate_plane::internal::SOUND;
+use quorate_plane::internal::register::Voters;
 use quorate_plane::internal::unattended::{PeerView, UnattendedWatch};
 use quorate_postgres::WalHistory;
 use quorate_postgres::restore_points::RestorePoints;
 use quorate_runtime::clock::{Clock, Timestamp};
-use quorate_runtime::env::real::random;
 
 use crate::context::Context;
 use crate::identity::is_foreign;
 use crate::metadata::{Metadata, node_name, node_port};
-use crate::operations::Operator;
 use crate::peers::MachineState;
 use crate::peers::UNREACHABLE_AFTER;
-use crate::register::Voters;
-use crate::repairs::{self, AUTOMATIC};
 use crate::restore_points::{self, Cursor};
 use crate::store::Update;
 use crate::{lock, replicas};
@@ -35,9 +31,6 @@ const INTERVAL: Duration = Duration::from_millis(500);
 /// How long an update may be accepted but not known to be chosen, before this machine finishes it.
 const UNFINISHED_MAX: Duration = Duration::from_secs(5);
 
-/// How long a disk must be lost before its node is replaced, and the time between attempts.
-const REPAIR_AFTER: Duration = Duration::from_secs(10);
-
 /// How long the active writer's supervisor may be unreachable before another writer takes over.
 const TAKE_OVER_AFTER: Duration = Duration::from_secs(10);
 
@@ -45,7 +38,6 @@ const TAKE_OVER_AFTER: Duration = Duration::from_secs(10);
 const DISCARDED_MAX: usize = 32;
 
 pub(crate) struct Maintenance {
-    operator: Operator,
     clock: Clock,
     /// Since when each condition has held, by name.
     conditions: BTreeMap<&'static str, Timestamp>,
@@ -100,10 +92,9 @@ fn update_if_changed(context: &Context, change: &dyn Fn(&mut Metadata)) -> Resul
 }
 
 impl Maintenance {
-    pub(crate) fn new(operator: Operator) -> Self {
+    pub(crate) fn new() -> Self {
         let (conditions, followed) = (BTreeMap::new(), Default::default());
         Self {
-            operator,
             clock: Clock::start(),
             conditions,
             followed,
@@ -112,8 +103,7 @@ impl Maintenance {
         }
     }
 
-    pub(crate) fn run(mut self) {
-        let context = &*self.operator.context.clone();
+    pub(crate) fn run(mut self, context: &Context) {
         let mut logged = Vec::new();
         while !context.is_admitted() {
             thread::sleep(POLL_INTERVAL);
@@ -130,7 +120,6 @@ impl Maintenance {
                 results.push(self.take_over(context));
                 results.push(share_local_state(context));
                 results.push(self.share_restore_points(context));
-                results.push(self.replace_lost_node(context));
             }
             let problems: Vec<_> =
                 results.iter().flat_map(|it| it.as_ref().err()).map(ToString::to_string).collect();
@@ -191,23 +180,6 @@ impl Maintenance {
             self.followed = (primary.name.clone(), Cursor::default());
         }
         self.followed.1 = restore_points::pull(context, primary, &self.followed.1)?;
-        Ok(())
-    }
-
-    /// Replaces a node whose machine is running without the node's data.
-    fn replace_lost_node(&mut self, context: &Context) -> Result<()> {
-        let metadata = context.metadata()?;
-        let lost = metadata.nodes.iter().find(|node| context.is_lost(node));
-        let has_primary = context.last_writer().is_some_and(|(_, it)| it == context.own.name);
-        let may_repair =
-            has_primary && !metadata.repairs_paused && repairs::running(context).is_empty();
-        if self.has_held("lost", lost.is_some() && may_repair, REPAIR_AFTER) {
-            let member = lost.map(|node| node.name.clone());
-            tracing::warn!(node = member, "replacing a node whose disk is lost");
-            let request =
-                OperationRequest::Repair(RepairOptions { member, ..RepairOptions::default() });
-            self.operator.start(&format!("{AUTOMATIC}{:016x}", random()?), request)?;
-        }
         Ok(())
     }
 

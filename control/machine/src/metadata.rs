@@ -10,12 +10,12 @@ use quorate_cluster::internal::superseding::SupersedingRegions;
 use quorate_cluster::regions::RegionList;
 use quorate_core::id::SEGMENTS_MAX;
 use quorate_plane::internal::founding::Founding;
+use quorate_plane::internal::register::{self, Voter, Voters};
 use quorate_runtime::hosts::Host;
 use quorate_wire::config::{DEFAULT_GROUP_PAGES, GROUP_PAGES};
 use serde::{Deserialize, Serialize};
 
 use crate::config::{ClusterConfig, Machine};
-use crate::register::{self, Voter, Voters};
 
 /// The number of storage nodes outside a replacement.
 pub(crate) const NODES: usize = 6;

@@ -15,6 +15,7 @@ use quorate_postgres::internal::{
 };
 use quorate_postgres::pause::{self, HOLD_SOCKET, PauseState};
 use quorate_postgres::{REGION_FILE, SOCKETS, State, instance, socket, state};
+use quorate_runtime::internal::state_file;
 use serde::{Deserialize, Serialize};
 
 use crate::peers::Peer;
@@ -195,9 +196,9 @@ impl Mirror {
 
     fn copy(&mut self, files: &StateFiles) -> io::Result<()> {
         for name in FILES.into_iter().filter(|name| self.files.get(*name) != files.get(*name)) {
-            let (path, draft) = (self.directory.join(name), self.directory.join("mirror.new"));
+            let path = self.directory.join(name);
             match files.get(name) {
-                Some(text) => fs::write(&draft, text).and_then(|()| fs::rename(draft, path))?,
+                Some(text) => state_file::publish(&path, text)?,
                 None => drop(fs::remove_file(path)),
             }
         }

@@ -1,17 +1,18 @@
 //! Provisions and retires storage nodes for a repair, through the cluster metadata.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use quorate_api::route::{Call, Route};
-use quorate_cluster::Result;
 use quorate_cluster::cluster::ClusterError;
 use quorate_cluster::cluster::request::{Answer, Disk, Request, Supervisor};
+use quorate_cluster::{Result, bail, fault};
+use quorate_plane::internal::register::Voter;
 
 use crate::config::Machine;
 use crate::context::Context;
 use crate::lock;
 use crate::metadata::{Metadata, NODES, Node};
-use crate::register::Voter;
 use crate::store::Update;
 
 /// How long a machine may take to create a node's directory.
@@ -27,7 +28,7 @@ impl Supervisor for Context {
 
     fn stop_writer(&self, name: &str) -> Result<()> {
         if name != self.own.name {
-            return Err("it runs on another machine".into());
+            bail!(Refused, "it runs on another machine");
         }
         self.order(|orders| orders.hand_over = true);
         Ok(())
@@ -78,7 +79,9 @@ fn provide(context: &Context, old: usize, new: Disk) -> Result<Node> {
     let metadata = context.metadata()?;
     if let Some(node) = find(&metadata) {
         let lost = ClusterError::DiskLost { name: node.name.clone() };
-        return if context.is_lost(&node) { Err(lost.into()) } else { Ok(node) };
+        let silence = context.peer(&node.machine).map(|peer| *lock(&peer.silence));
+        let is_abandoned = silence > Some(context.repair.grace.unreachable);
+        return if context.is_lost(&node) || is_abandoned { Err(lost.into()) } else { Ok(node) };
     }
     let (machine, used) = (choose(context, &metadata, old)?, || {
         let name = new.id().map(|id| id.to_string()).unwrap_or_default();
@@ -104,24 +107,41 @@ fn provide(context: &Context, old: usize, new: Disk) -> Result<Node> {
 }
 
 /// Chooses the machine for the successor of the node at position `old`.
-fn choose<'a>(context: &'a Context, metadata: &Metadata, old: usize) -> Result<&'a Machine> {
+pub(crate) fn choose<'a>(
+    context: &'a Context,
+    metadata: &Metadata,
+    old: usize,
+) -> Result<&'a Machine> {
     let others = || metadata.nodes.iter().filter(|it| it.position != old && !context.is_lost(it));
-    let storage = || context.config.machines.iter().filter(|machine| machine.nodes > 0);
+    let storage =
+        || {
+            context.config.machines.iter().filter(|machine| {
+                machine.nodes > 0 || context.repair.spares.contains(&machine.name)
+            })
+        };
     let emptiest = || {
         let count = |zone: &&String| others().filter(|node| node.zone == **zone).count();
         storage().map(|machine| &machine.zone).min_by_key(count)
     };
     let zone = metadata.nodes.iter().find(|node| node.position == old).map(|node| &node.zone);
-    let zone = zone.or_else(emptiest).ok_or("no machine has storage nodes")?;
+    let zone =
+        zone.or_else(emptiest).ok_or_else(|| fault!(Refused, "no machine has storage nodes"))?;
     let is_up = |it: &Machine| context.state_of(&it.name).is_some_and(|state| !state.is_leaving);
-    let room = |it: &&Machine| {
-        it.nodes.saturating_sub(others().filter(|node| node.machine == it.name).count())
+    let room = |machine: &Machine| {
+        let hosted = others().filter(|node| node.machine == machine.name).count();
+        (machine.nodes.saturating_sub(hosted), Reverse(hosted))
     };
-    storage().filter(|it| it.zone == *zone && is_up(it)).max_by_key(room).ok_or_else(|| {
-        format!(
-            "no storage machine of zone `{zone}` is reachable, so the replacement node has nowhere \
-             to run. Hint: start `quorate serve` there. Its data directory may be empty"
-        )
+    // Whatever makes a node crash may be its machine's fault.
+    let is_failing = |machine: &Machine| {
+        let node = metadata.nodes.iter().find(|node| node.position == old);
+        let state = context.state_of(&machine.name);
+        node.zip(state).is_some_and(|(node, state)| state.troubles.contains_key(&node.name))
+    };
+    let rank = |machine: &&Machine| (!is_failing(machine), room(machine));
+    storage().filter(|it| it.zone == *zone && is_up(it)).max_by_key(rank).ok_or_else(|| {
+        fault!(Unavailable, "no storage machine of zone `{zone}` is reachable, so the replacement \
+            node has nowhere to run";
+            "start `quorate serve` there. Its data directory may be empty")
         .into()
     })
 }

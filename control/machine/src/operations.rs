@@ -7,12 +7,14 @@ use std::time::Duration;
 use quorate_api::ApiError;
 use quorate_api::operation::{Journal, Operation, Task};
 use quorate_api::route::{Call, Route};
-use quorate_cluster::Result;
+use quorate_cluster::internal::fault::Fault;
 use quorate_cluster::internal::waiting;
 use quorate_cluster::poll::{notify_if_slow, poll_until};
 use quorate_cluster::regions::{RegionReport, RegionRole};
+use quorate_cluster::{Result, fault};
 use quorate_fs::timeouts;
 use quorate_local::api::{Executor, OperationRequest, to_json};
+use quorate_local::internal::fail;
 use quorate_local::settings;
 use quorate_local::upgrade::UpgradeRequest;
 use quorate_postgres::Programs;
@@ -67,7 +69,7 @@ impl Operator {
         let kind = body.get("kind").and_then(Value::as_str).unwrap_or_default().to_string();
         self.context.operations.start(journal, id, &body, move |task| {
             tracing::info!(id = task.id(), kind, "operation started");
-            let result = own.execute(request, task).map_err(ApiError::from);
+            let result = own.execute(request, task).map_err(|error| fail(task, &*error));
             let error = result.as_ref().err().map(|error| &error.error);
             tracing::info!(id = task.id(), kind, error, "operation finished");
             result
@@ -170,10 +172,13 @@ impl Operator {
             }
             let cause = match peer.client.call(Route::PeerPrograms, &call, PROGRAMS_TIMEOUT) {
                 Ok::<Option<u32>, _>(Some(_)) => continue,
-                Ok(None) => format!("does not have PostgreSQL {version}. Hint: install it there"),
-                Err(error) => format!("does not respond: {error}. Hint: start it"),
+                Ok(None) => {
+                    fault!(Refused, "does not have PostgreSQL {version}"; "install it there")
+                }
+                Err(error) => fault!(Unavailable, "does not respond: {error}"; "start it"),
             };
-            return Err(format!("cannot upgrade: machine `{}` {cause}", peer.name).into());
+            let message = format!("cannot upgrade: machine `{}` {cause}", peer.name);
+            return Err(Fault::parse(cause.code, &message).into());
         }
         Ok(())
     }
@@ -210,7 +215,7 @@ impl Operator {
             )
         });
         shutdown.verdict()?;
-        waited.map_err(|stalled| format!("a server has not stopped yet: {stalled}"))?;
+        waited.map_err(|stalled| fault!(Timeout, "a server has not stopped yet: {stalled}"))?;
         let unarchived = if shutdown.was_final() {
             shutdown.check_archived().err()
         } else {

@@ -9,6 +9,9 @@ use quorate_api::client::Client;
 use quorate_api::route::{Call, Route};
 use quorate_api::tunnel::Tunnels;
 use quorate_plane::internal::founding::Founding;
+use quorate_plane::internal::healing::Trouble;
+use quorate_plane::internal::register::{Entry, Version};
+use quorate_plane::internal::standby::WriterState;
 use quorate_postgres::restore_points::now as wall_time;
 use quorate_runtime::clock::{Clock, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -19,8 +22,6 @@ use crate::identity::{FOREIGN, is_foreign};
 use crate::lock;
 use crate::metadata::Metadata;
 use crate::mirror::Servers;
-use crate::register::{Entry, Version};
-use crate::standby::WriterState;
 use crate::store::Store;
 
 /// How long a request for a machine's state waits for a change.
@@ -52,6 +53,8 @@ pub(crate) struct MachineState {
     pub(crate) version: String,
     /// Its usable node directories, by name.
     pub(crate) disks: BTreeMap<String, DiskState>,
+    /// What is wrong with their nodes.
+    pub(crate) troubles: BTreeMap<String, Trouble>,
     /// The newest metadata that it knows to be chosen.
     pub(crate) metadata: Option<Version>,
     pub(crate) writer: WriterState,
@@ -141,6 +144,8 @@ pub(crate) struct Peer {
     pub(crate) operator: Client,
     pub(crate) tunnels: Tunnels,
     state: Mutex<Option<Arc<MachineState>>>,
+    /// For how long it has not responded.
+    pub(crate) silence: Mutex<Duration>,
     warning: Mutex<Option<String>>,
     /// When it last showed another founding, unless it has shown the same one since.
     foreign: Mutex<Option<Clock>>,
@@ -156,6 +161,7 @@ impl Peer {
             operator,
             tunnels,
             state: Mutex::default(),
+            silence: Mutex::default(),
             warning: Mutex::default(),
             foreign: Mutex::default(),
         }
@@ -182,6 +188,7 @@ impl Peer {
         let (clock, machine) = (Clock::start(), &self.name);
         let (mut after, mut heard, mut is_reported) = ((0, 0), clock.now(), false);
         loop {
+            *lock(&self.silence) = clock.now().since(heard);
             let known = store.chosen().map(|entry| entry.version);
             let call = Call::with(&StateRequest { after, known });
             let sent = wall_time();

@@ -6,10 +6,11 @@ use std::{fs, thread};
 
 use quorate_admin::http::MachineSummary;
 use quorate_api::client::Client;
+use quorate_api::internal::{LogQuery, LogTail};
 use quorate_api::route::Route;
 use quorate_api::{ApiError, ErrorCode};
-use quorate_cluster::Result;
 use quorate_cluster::locate::ClusterDir;
+use quorate_cluster::{Result, bail, fault};
 use quorate_local::api::Session;
 use quorate_local::clone::{self, CloneEvent, CloneSource};
 use quorate_local::internal::API_PORT_FILE;
@@ -37,6 +38,12 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause between attempts to reach them.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
+/// How long a machine may take to send its logs.
+const LOGS_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The name of a machine, and its logs.
+type MachineLogs<'a> = (&'a str, Result<Vec<LogTail>, ApiError>);
+
 /// A status, with the machines of the cluster. A local cluster has none.
 #[derive(Debug, Deserialize, Serialize)]
 pub struct WithMachines<T> {
@@ -50,16 +57,35 @@ pub struct WithMachines<T> {
 
 fn check_not_stopped(session: &Session) -> Result<()> {
     let version: Value = session.query(Route::Version)?;
-    if version.get(IS_STOPPED) == Some(&Value::Bool(true)) { Err(STOPPED.into()) } else { Ok(()) }
+    if version.get(IS_STOPPED) == Some(&Value::Bool(true)) {
+        bail!(Stopped, "{STOPPED}")
+    } else {
+        Ok(())
+    }
 }
 
 impl ClusterConfig {
     /// Connects to a machine's API, with the operator's certificate.
     pub fn session(&self) -> Result<Session> {
-        let credentials = self.credentials(CertifiedRole::Operator)?;
+        let credentials =
+            self.credentials(CertifiedRole::Operator).map_err(|text| fault!(Denied, "{text}"))?;
         let client =
             |it: &Machine| Client::new(it.host.address(self.ports.api), credentials.clone());
         Session::machines(self.machines.iter().map(client).collect())
+    }
+
+    /// Reads the logs of `machine`, or of all.
+    #[doc(hidden)]
+    pub fn logs(&self, machine: Option<&str>, query: &LogQuery) -> Result<Vec<MachineLogs<'_>>> {
+        let named = machine.map(|name| self.machine(name)).transpose();
+        let named = named.map_err(|text| fault!(NotFound, "{text}"))?;
+        let credentials =
+            self.credentials(CertifiedRole::Operator).map_err(|text| fault!(Denied, "{text}"))?;
+        let logs = named.map_or(&*self.machines, std::slice::from_ref).iter().map(|machine| {
+            let client = Client::new(machine.host.address(self.ports.api), credentials.clone());
+            (&*machine.name, client.logs(query, LOGS_TIMEOUT))
+        });
+        Ok(logs.collect())
     }
 
     /// Waits until a machine responds. Fails if PostgreSQL has been stopped.
@@ -100,7 +126,7 @@ impl ClusterConfig {
         check_not_stopped(&session)?;
         let path = self.password_file();
         let password = fs::read_to_string(&path).map_err(|error| {
-            format!("cannot read the password from {}: {error}", path.display())
+            fault!(Denied, "cannot read the password from {}: {error}", path.display())
         })?;
         let host = self.machines.get(session.machine()).ok_or("no machine")?.host.to_string();
         let port = if is_read_only { self.ports.read_only } else { self.ports.postgres };

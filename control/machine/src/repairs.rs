@@ -5,20 +5,20 @@ use std::time::Duration;
 
 use quorate_api::operation::Operation;
 use quorate_api::route::{Call, Route};
-use quorate_cluster::Result;
 use quorate_cluster::poll::poll_until;
+use quorate_cluster::{Result, bail};
 use quorate_local::api::RepairOptions;
+use quorate_local::internal::{AUTOMATIC, HealingEvent, StorageHost};
+use quorate_plane::internal::healing::{NodeView, Trouble};
+use quorate_plane::internal::register::Voters;
 use quorate_runtime::clock::{Clock, Timestamp};
 
 use crate::context::Context;
 use crate::metadata::Node;
-use crate::register::Voters;
+use crate::nodes;
 
 /// The `kind` of a repair.
 pub(crate) const REPAIR: &str = "repair";
-
-/// The start of the ID of a repair that no operator has asked for.
-pub(crate) const AUTOMATIC: &str = "automatic-";
 
 /// How long a cancelled repair may take to stop. It may be waiting for a vote on the metadata.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(45);
@@ -31,6 +31,42 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The pause before the other machines' states are read again.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+impl StorageHost for Context {
+    fn nodes(&self) -> Vec<NodeView<String>> {
+        let Some(entry) = self.store.chosen() else { return Vec::new() };
+        let view = |node: &Node| {
+            let found = self.state_of(&node.machine);
+            let found = found.and_then(|state| state.troubles.get(&node.name).copied());
+            NodeView {
+                name: node.name.clone(),
+                trouble: self.is_lost(node).then_some(Trouble::DiskLost).or(found),
+                has_room: nodes::choose(self, &entry.value, node.position).is_ok(),
+            }
+        };
+        entry.value.nodes.iter().map(view).collect()
+    }
+
+    fn is_paused(&self) -> bool {
+        self.store.chosen().is_none_or(|entry| entry.value.repairs_paused)
+    }
+
+    fn is_busy(&self) -> bool {
+        let has_primary = self.last_writer().is_some_and(|(_, machine)| machine == self.own.name);
+        !has_primary || !running(self).is_empty()
+    }
+
+    fn report(&self, event: HealingEvent) {
+        match event {
+            HealingEvent::Started(node) => tracing::warn!(node, "replacing a failed node"),
+            HealingEvent::Blocked(lost) => {
+                tracing::error!(?lost, "too many disks are lost for an automatic repair");
+            }
+            // The operation logs its own outcome.
+            HealingEvent::Progress(_) => {}
+        }
+    }
+}
 
 /// Returns the machine and the ID of each repair that a reachable machine runs.
 pub(crate) fn running(context: &Context) -> Vec<(&str, String)> {
@@ -49,8 +85,8 @@ pub(crate) fn take_turn(context: &Context, own: &str, options: &RepairOptions) -
     while let Some((machine, id)) = running(context).into_iter().find(|(_, id)| id != own) {
         let must_yield = has_priority && id.starts_with(AUTOMATIC);
         if clock.now() > Timestamp::new(if must_yield { CANCEL_TIMEOUT } else { FINISH_TIMEOUT }) {
-            let hint = "wait for it to finish, or interrupt its command";
-            return Err(format!("another repair is running on `{machine}`. Hint: {hint}").into());
+            bail!(Conflict, "another repair is running on `{machine}`";
+                "wait for it to finish, or interrupt its command");
         }
         if must_yield {
             cancel(context, machine, id);
@@ -70,12 +106,9 @@ pub(crate) fn check_survivors(nodes: &[Node], lost: &Voters) -> Result<()> {
         return Ok(());
     }
     let names: Vec<&str> = voters.map(|node| &*node.name).collect();
-    Err(format!(
-        "cannot open the volume: at least half of {} are needed to recover every acknowledged \
-         write. Hint: restore the directory of another one exactly as it last was, or the backup",
-        names.join(", ")
-    )
-    .into())
+    bail!(Refused, "cannot open the volume: at least half of {} are needed to recover every \
+        acknowledged write", names.join(", ");
+        "restore the directory of another one exactly as it last was, or the backup")
 }
 
 /// Fails if the machine of a `node` that is declared lost does not respond. It may be running a
@@ -87,12 +120,10 @@ pub(crate) fn check_reachable(context: &Context, node: &Node) -> Result<()> {
     if poll_until(RESPONSE_TIMEOUT, || peer.state().is_some()) {
         return Ok(());
     }
-    Err(format!(
-        "cannot declare {name} lost: its machine `{machine}` is unreachable, and may have newer \
-         commits than the remaining nodes. Hint: start `quorate serve` there. If the machine is \
-         gone, start a new one with its name and an empty data directory"
-    )
-    .into())
+    bail!(Unavailable, "cannot declare {name} lost: its machine `{machine}` is unreachable, and \
+        may have newer commits than the remaining nodes";
+        "start `quorate serve` there. If the machine is gone, start a new one with its name and an \
+        empty data directory")
 }
 
 /// Asks a repair to stop. The machine's state shows whether it has.

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use quorate_api::operation::Task;
-use quorate_cluster::Result;
+use quorate_cluster::internal::fault::{Fault, FaultCode};
 use quorate_cluster::poll::poll_until;
+use quorate_cluster::{Result, bail, fault};
 use quorate_local::api::AddedReplica;
 use quorate_local::replica;
 use quorate_runtime::hosts;
@@ -38,7 +39,7 @@ pub(crate) fn add(
         }
     })?;
     let Replica { name, .. } = find(&metadata).ok_or_else(|| {
-        format!("the cluster has {REPLICAS_MAX} replicas, which is the limit. Hint: remove one")
+        fault!(Refused, "the cluster has {REPLICAS_MAX} replicas, which is the limit"; "remove one")
     })?;
     task.notify(&format!("starting {name} on `{}`", machine.name));
     let (name, _) = replica::wait_until_open(&context.dir, name, &|it| task.notify(it))?;
@@ -48,10 +49,11 @@ pub(crate) fn add(
 
 pub(crate) fn remove(context: &Context, name: &str) -> Result<()> {
     let found = context.metadata()?.replicas.into_iter().find(|replica| replica.name == name);
-    let found = found.ok_or_else(|| replica::unknown(&context.dir, name))?;
+    let found = found
+        .ok_or_else(|| Fault::parse(FaultCode::NotFound, &replica::unknown(&context.dir, name)))?;
     if found.operation.is_none() && context.config.machine(&found.machine).is_ok() {
-        let hint = format!("lower `replicas` of machine `{}` there, and restart it", found.machine);
-        return Err(format!("{name} is required by the configuration. Hint: {hint}").into());
+        bail!(Refused, "{name} is required by the configuration";
+            "lower `replicas` of machine `{}` there, and restart it", found.machine);
     }
     context.update(&|metadata| metadata.replicas.retain(|replica| *replica != found))?;
     replica::wait_until_stopped(&context.dir, name)
@@ -99,8 +101,15 @@ pub(crate) fn choose<'a>(context: &'a Context, named: Option<&str>) -> Result<&'
         Some(_) | None => Some("it is unreachable".into()),
     };
     if let Some(name) = named {
-        let machine = context.config.machine(name)?;
-        let failed = |problem| Err(format!("cannot add a replica on `{name}`: {problem}").into());
+        let machine = context.config.machine(name).map_err(|text| fault!(NotFound, "{text}"))?;
+        let code = if context.state_of(name).is_some() {
+            FaultCode::Refused
+        } else {
+            FaultCode::Unavailable
+        };
+        let failed = |problem| {
+            Err(Fault::parse(code, &format!("cannot add a replica on `{name}`: {problem}")).into())
+        };
         return problem(machine).map_or(Ok(machine), failed);
     }
     let load = |machine: &&Machine| {
@@ -109,5 +118,7 @@ pub(crate) fn choose<'a>(context: &'a Context, named: Option<&str>) -> Result<&'
     };
     let usable =
         context.config.machines.iter().filter(|it| it.runs_postgres() && problem(it).is_none());
-    Ok(usable.min_by_key(load).ok_or("no reachable machine can run a replica")?)
+    Ok(usable
+        .min_by_key(load)
+        .ok_or_else(|| fault!(Unavailable, "no reachable machine can run a replica"))?)
 }

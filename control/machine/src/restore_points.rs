@@ -101,8 +101,8 @@ mod tests {
 
     #[test]
     fn a_copy_follows_appends_and_rewrites() {
-        let directory = std::env::temp_dir().join(format!("quorate-points-{}", std::process::id()));
-        fs::create_dir_all(&directory).unwrap();
+        let temporary = tempfile::tempdir().unwrap();
+        let directory = temporary.path();
         let (source, copy) = (directory.join("source"), directory.join("copy"));
         let line = |lsn: u64| format!("{} {lsn}\n", 1_700_000_000_000 + lsn);
         let mut cursor = read(&source, &Cursor::default()).unwrap().cursor;
@@ -122,6 +122,5 @@ mod tests {
         RestorePoints::merge(&copy, &rewritten).unwrap();
         let expected = rewritten.replace(&line(1), &(line(1) + &line(2)));
         assert_eq!(fs::read_to_string(&copy).unwrap(), expected);
-        fs::remove_dir_all(directory).unwrap();
     }
 }

@@ -7,12 +7,14 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 
 use quorate_admin::http::{self, MachineView};
-use quorate_cluster::Result;
 use quorate_cluster::cluster::lock::ClusterLock;
 use quorate_cluster::database_settings::parse_memory;
+use quorate_cluster::internal::logs;
 use quorate_cluster::locate::{ClusterDir, HOSTS_FILE};
+use quorate_cluster::{Result, bail, fault};
 use quorate_local::api::ADDRESS_FILE;
 use quorate_local::autoscaler::Autoscaler;
+use quorate_local::internal::{AutomaticRepair, recent_operations};
 use quorate_local::priority;
 use quorate_local::signals::{self, Polled};
 use quorate_postgres::Programs;
@@ -33,13 +35,13 @@ use crate::operations::Operator;
 use crate::{compatibility, endpoints, lock};
 
 mod directory_watch;
+mod host;
 mod runtime_lock;
 mod servers;
-mod supervisor;
 mod writer;
 
+use host::MachineHost;
 use runtime_lock::RuntimeLock;
-use supervisor::Supervisor;
 
 /// The file that ties a directory to its machine.
 const OWNER_FILE: &str = "machine.toml";
@@ -70,21 +72,23 @@ struct Owner {
 /// Runs the machine until SIGINT, SIGTERM or SIGHUP. Fails if it cannot start, or if its primary
 /// does not shut down cleanly.
 pub fn run(options: &ServeOptions) -> Result<()> {
-    let config = ClusterConfig::load(&options.config)?;
+    let (config, repair) = ClusterConfig::load_whole(&options.config)?;
     let own = options
         .machine
         .as_ref()
-        .map_or_else(|| config.this_machine(), |it| config.machine(it))?
+        .map_or_else(|| config.this_machine(), |it| config.machine(it))
+        .map_err(|text| fault!(NotFound, "{text}"))?
         .clone();
     let postgres_problem = check(&config, &own)?;
     let directory = std::path::absolute(&options.directory)?;
     let _lock = claim(&directory, &config, &own)?;
     let _runtime_lock = RuntimeLock::take(&runtime_directory(&config, &own))?;
     let replaced = directory_watch::start(directory.join(OWNER_FILE))?;
+    logs::keep_in(&directory)?;
     hosts::remember_in(&directory.join(HOSTS_FILE));
     let api = endpoints::bind(&own, "api", config.ports.api)?;
     let credentials = config.credentials(CertifiedRole::Writer)?;
-    let context = Arc::new(Context::open(config, own, &directory)?);
+    let context = Arc::new(Context::open(config, repair, own, &directory)?);
     let Context { config, own, .. } = &*context;
     let stop = signals::watch(options.exit_with_parent, Polled)?;
     if options.exit_with_parent {
@@ -95,13 +99,18 @@ pub fn run(options: &ServeOptions) -> Result<()> {
     let problem = Arc::new(Mutex::new(Some("starting".to_string())));
     let disk_watch = DiskWatch::open(&context)?;
     compatibility::check_own(&context);
-    let mut supervisor =
-        Supervisor::new(&context, options, postgres_problem, Arc::clone(&problem))?;
+    let host = MachineHost::new(
+        &context,
+        options,
+        postgres_problem,
+        Arc::clone(&problem),
+        stop,
+        replaced,
+    )?;
 
-    let operator = Operator::new(&context);
-    let service = Arc::new(operator.clone());
+    let service = Arc::new(Operator::new(&context));
     // This starts the API's threads, which also carry the WAL of replicas.
-    priority::raised(|| quorate_api::server::serve(api, credentials, service))?;
+    priority::raised(|| quorate_api::server::serve(api, credentials, service.clone()))?;
     fs::write(directory.join(ADDRESS_FILE), own.local(config.ports.api).to_string())?;
     let health = HealthWatch::new(&context, endpoints::serve_clients(&context)?);
     let shown = Arc::clone(&context);
@@ -113,7 +122,15 @@ pub fn run(options: &ServeOptions) -> Result<()> {
     let shown = Arc::clone(&context);
     let refusal = move || lock(&shown.condition).cut_off.clone();
     let address = endpoints::address(own, config.ports.status);
-    http::internal::serve_machine(address, &directory, view, refusal)?;
+    let listed = Arc::clone(&service);
+    let operations = move || recent_operations(&*listed);
+    http::internal::serve_supervised(
+        address,
+        &directory,
+        Some(Arc::new(view)),
+        operations,
+        refusal,
+    )?;
     for index in 0..context.peers.len() {
         let context = Arc::clone(&context);
         thread::Builder::new().name("peer".into()).spawn(move || watch(&context, index))?;
@@ -124,10 +141,15 @@ pub fn run(options: &ServeOptions) -> Result<()> {
     thread::Builder::new()
         .name("compatibility".into())
         .spawn(move || compatibility::watch(&checked))?;
-    thread::Builder::new().name("maintenance".into()).spawn(|| Maintenance::new(operator).run())?;
+    let maintained = Arc::clone(&context);
+    thread::Builder::new()
+        .name("maintenance".into())
+        .spawn(move || Maintenance::new().run(&maintained))?;
+    let _repair =
+        AutomaticRepair::start(directory, context.repair.grace, context.clone(), service)?;
     let _autoscaler = Autoscaler::start(context.dir.clone(), MachineFleet(Arc::clone(&context)))?;
     tracing::info!(machine = own.name, volume = %config.volume, "machine started");
-    let outcome = supervisor.run(&|| stop.is_over(), &|| replaced.is_finished());
+    let outcome = host.run();
     tracing::info!(machine = own.name, "machine stopped");
     outcome
 }
@@ -143,20 +165,20 @@ fn watch(context: &Context, index: usize) {
 /// if it is not meant to.
 fn check(config: &ClusterConfig, own: &Machine) -> Result<Option<String>> {
     for role in [CertifiedRole::Node, CertifiedRole::Writer, CertifiedRole::Operator] {
-        config.credentials(role)?;
+        config.credentials(role).map_err(|text| fault!(Denied, "{text}"))?;
     }
     let check_postgres = || -> Result<()> {
         let memory = config.database.memory.map(|size| parse_memory(&size.to_string()));
-        memory.transpose().map_err(|error| format!("invalid `memory`: {error}"))?;
+        memory.transpose().map_err(|error| fault!(Invalid, "invalid `memory`: {error}"))?;
         let sizes = config.database.compute.check_machine(
             Capacity::of_machine(),
             "this machine",
             own.is_writer,
         );
-        sizes.map_err(|error| format!("invalid `compute`: {error}"))?;
+        sizes.map_err(|error| fault!(Invalid, "invalid `compute`: {error}"))?;
         fs::File::open(config.password_file()).map_err(|error| {
-            let hint = "copy the whole `server` directory that `quorate configure` created";
-            format!("cannot read {}: {error}. Hint: {hint}", config.password_file().display())
+            fault!(Denied, "cannot read {}: {error}", config.password_file().display();
+                "copy the whole `server` directory that `quorate configure` created")
         })?;
         Programs::find()?;
         quorate_fs::timeouts::check()?;
@@ -170,27 +192,24 @@ fn check(config: &ClusterConfig, own: &Machine) -> Result<Option<String>> {
 
 /// Locks `directory`, and checks that it is new or belongs to this machine of this cluster.
 fn claim(directory: &Path, config: &ClusterConfig, own: &Machine) -> Result<ClusterLock> {
-    let (shown, hint) = (directory.display(), "Hint: choose another data directory");
+    let (shown, hint) = (directory.display(), "choose another data directory");
     let created = DirBuilder::new().recursive(true).mode(0o700).create(directory);
-    created.map_err(|error| format!("cannot create {shown}: {error}. {hint}"))?;
+    created.map_err(|error| fault!(Invalid, "cannot create {shown}: {error}"; "{hint}"))?;
     let lock = ClusterLock::take(directory)?;
     let path = directory.join(OWNER_FILE);
     let owner = Owner { volume: config.volume.to_string(), machine: own.name.clone() };
     if path.exists() {
         let found: Owner = config_file::read(&path)?;
         if found != owner {
-            return Err(format!(
-                "{shown} belongs to machine `{}` of volume {}, not to `{}` of volume {}. {hint}, \
-                 or correct the configuration",
-                found.machine, found.volume, owner.machine, owner.volume
-            )
-            .into());
+            bail!(Invalid, "{shown} belongs to machine `{}` of volume {}, not to `{}` of volume {}",
+                found.machine, found.volume, owner.machine, owner.volume;
+                "{hint}, or correct the configuration");
         }
     } else if ClusterFile::path(directory).exists()
         && !ClusterDir::new(directory).is_machine()
         && !is_generated(directory)
     {
-        return Err(format!("{shown} holds a local cluster. {hint}").into());
+        bail!(Invalid, "{shown} holds a local cluster"; "{hint}");
     } else {
         config_file::write(&path, "The machine that this directory belongs to.", &owner)?;
     }

@@ -5,8 +5,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use quorate_admin::cluster_status::ClusterStatus;
-use quorate_admin::internal::DatabaseStatus;
+use quorate_admin::internal::{DatabaseStatus, Overview, WithOverview};
 use quorate_admin::postgres_status::{ReplicaList, WaitReport};
+use quorate_api::internal::{LogQuery, LogTail, OperationReport};
 use quorate_api::operation::{Journal, Operation, Record, State};
 use quorate_api::route::{Call, Route};
 use quorate_api::server::Service;
@@ -15,6 +16,7 @@ use quorate_api::{ApiError, ErrorCode};
 use quorate_cluster::Result;
 use quorate_cluster::direct::{address, replica_offsets};
 use quorate_local::api::{OperationRequest, to_json, unknown_operation};
+use quorate_local::internal::read_logs;
 use quorate_postgres::USER;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -40,6 +42,10 @@ impl Service for Operator {
             return Err(ErrorCode::Unavailable.error(HUNG_DISK));
         }
         Ok(self.respond(route, call)?)
+    }
+
+    fn logs(&self, query: &LogQuery) -> Result<Vec<LogTail>, ApiError> {
+        read_logs(&self.context.dir.directory, query)
     }
 
     fn tunnel(&self, call: &Call) -> Result<Destination, ApiError> {
@@ -84,7 +90,11 @@ impl Operator {
                 context.metadata()?;
                 match context.peer(context.coordinator()).filter(|_| !is_here) {
                     Some(peer) => Ok(forward(peer, route, call)?),
-                    None => to_json(self.start(&call.id, request)?),
+                    None => to_json(
+                        context
+                            .operations
+                            .report(self.start(&call.id, request)?, &context.records()),
+                    ),
                 }
             }
             Route::Operation | Route::CancelOperation | Route::AttachOperation => {
@@ -124,14 +134,14 @@ impl Operator {
     }
 
     /// Reads or cancels an operation on whichever machine runs it.
-    fn follow(&self, route: Route, call: &Call) -> Result<Operation, ApiError> {
+    fn follow(&self, route: Route, call: &Call) -> Result<OperationReport, ApiError> {
         let (context, id) = (&*self.context, &call.id);
         let own = match route == Route::CancelOperation {
             true => context.operations.cancel(id),
             false => context.operations.watch(id, call.after),
         };
         if let Some(operation) = own {
-            return Ok(operation);
+            return Ok(context.operations.report(operation, &[]));
         }
         let find = |records: Vec<Record>| records.into_iter().find(|it| it.operation.id == *id);
         let record = match find(context.records()) {
@@ -157,12 +167,15 @@ impl Operator {
         }
     }
 
-    fn operation_of(&self, record: Record) -> Operation {
+    fn operation_of(&self, record: Record) -> OperationReport {
+        let operations = &self.context.operations;
         let machine = self.context.state_of(&record.operation.machine);
-        if machine.is_some_and(|state| state.process != record.process) {
-            return record.operation.interrupted("its supervisor was restarted");
-        }
-        self.context.operations.of_record(record)
+        let operation = if machine.is_some_and(|state| state.process != record.process) {
+            record.operation.clone().interrupted("its supervisor was restarted")
+        } else {
+            operations.of_record(record.clone())
+        };
+        operations.report(operation, &[record])
     }
 
     /// Answers a query, with what a local cluster does not have.
@@ -177,10 +190,11 @@ impl Operator {
         let machines = context.summaries();
         match route {
             Route::Status => {
-                let mut status: ClusterStatus = serde_json::from_value(response)?;
-                status.postgres.iter_mut().for_each(|it| publish(context, &mut it.address));
-                if metadata.is_stopped {
-                    explain_stop(&mut status);
+                let mut status: WithOverview<ClusterStatus> = serde_json::from_value(response)?;
+                status.base.postgres.iter_mut().for_each(|it| publish(context, &mut it.address));
+                if metadata.is_stopped && !status.base.writer.up {
+                    explain_stop(&mut status.base);
+                    status.overview.iter_mut().for_each(Overview::set_stopped);
                 }
                 to_json(WithMachines { status, machines })
             }
@@ -204,6 +218,7 @@ impl Operator {
                 if metadata.is_stopped {
                     (status.is_stopped, status.outage) = (true, Some(STOPPED.into()));
                     status.readers = None;
+                    whole.overview.iter_mut().for_each(Overview::set_stopped);
                 }
                 to_json(WithMachines { status: whole, machines })
             }
@@ -218,9 +233,6 @@ fn forward<T: DeserializeOwned>(peer: &Peer, route: Route, call: &Call) -> Resul
 
 /// Replaces the errors with which stopped servers refuse connections.
 fn explain_stop(status: &mut ClusterStatus) {
-    if status.writer.up {
-        return;
-    }
     status.verdict.message = STOPPED.into();
     status.writer.problem = Some(STOPPED.into());
     status.others.clear();

@@ -9,14 +9,17 @@ use std::time::Duration;
 use quorate_api::client::Client;
 use quorate_api::route::{Call, Route};
 use quorate_api::{ApiError, ErrorCode};
+use quorate_plane::internal::SOUND;
 use quorate_plane::internal::founding::Founding;
+use quorate_plane::internal::register::{
+    Acceptor, Ballot, Entry, Next, Proposer, Request, Voter, Voters,
+};
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::env::real::random;
 
 use crate::disks::Disks;
 use crate::identity::is_foreign;
 use crate::metadata::Metadata;
-use crate::register::{Acceptor, Ballot, Entry, Next, Proposer, Request, Voter, Voters};
 use crate::{lock, stored};
 
 /// The file with the newest metadata that this machine knows to be chosen. It lets a machine start
@@ -141,14 +144,14 @@ impl Store {
 
     /// Returns the chosen entry, or else the highest ballot that was seen.
     fn attempt(&self, ballot: Ballot, update: &Update<'_>) -> Result<Entry<Metadata>, Ballot> {
-        let mut proposer = Proposer::new(ballot, update.change);
+        let mut proposer = Proposer::new(SOUND, ballot);
         (proposer.initial, proposer.lost) = (update.initial.clone(), update.lost.clone());
         let mut replies = self.broadcast(Request::Prepare(ballot));
         while let Ok((voter, reply)) = replies.recv_timeout(VOTE_TIMEOUT) {
             if reply.accepted.as_ref().is_some_and(|entry| self.is_foreign(entry)) {
                 continue;
             }
-            match proposer.receive(voter, reply) {
+            match proposer.receive(voter, reply, update.change) {
                 Next::Wait => {}
                 Next::Send(request) => replies = self.broadcast(request),
                 Next::Chosen(entry) => return Ok(entry),

@@ -1,10 +1,9 @@
-//! Durable files: atomic replacement, and JSON with a format version.
+//! Durable JSON files with a format version.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
+use std::{fs, io};
 
+use quorate_runtime::internal::state_file;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -17,24 +16,8 @@ struct Versioned<T> {
     contents: T,
 }
 
-/// Atomically and durably replaces a file. Only its owner can read it.
-pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let draft = path.with_added_extension("new");
-    let _ = fs::remove_file(&draft);
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&draft)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(draft, path)?;
-    sync_parent(path)
-}
-
-/// Makes the name of `path` durable.
-pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
-    File::open(std::path::absolute(path)?.with_file_name("."))?.sync_all()
-}
-
 pub(crate) fn write(path: &Path, contents: &impl Serialize) -> io::Result<()> {
-    replace(path, &serde_json::to_vec(&Versioned { format: FORMAT, contents })?)
+    state_file::store_private(path, serde_json::to_vec(&Versioned { format: FORMAT, contents })?)
 }
 
 /// Reads a file. Returns `None` if it does not exist. An error of the kind `Unsupported` means that
@@ -63,19 +46,19 @@ mod tests {
     use std::collections::BTreeMap;
 
     use quorate_plane::internal::disk_history::{DiskHistory, Mark};
+    use quorate_plane::internal::register::{Entry, Value};
 
     use super::*;
     use crate::disks::Disk;
     use crate::metadata::Metadata;
-    use crate::register::{Entry, Value};
 
     /// Reads `text` as a file, checks that it is written back the same, and returns its contents.
     fn round_trip<T: DeserializeOwned + Serialize>(name: &str, text: &str) -> io::Result<T> {
-        let path = std::env::temp_dir().join(format!("quorate-{name}-{}", std::process::id()));
+        let temporary = tempfile::tempdir()?;
+        let path = temporary.path().join(name);
         fs::write(&path, text)?;
         let contents = read::<T>(&path).and_then(|it| write(&path, &it).map(|()| it.unwrap()));
         let written = fs::read_to_string(&path)?;
-        fs::remove_file(path)?;
         let json = |text: &str| text.parse::<serde_json::Value>().ok();
         assert_eq!(json(&written), json(text));
         contents

@@ -3,17 +3,18 @@
 use std::time::Duration;
 
 use quorate_api::operation::Task;
+use quorate_cluster::internal::fault::Fault;
 use quorate_cluster::internal::waiting;
 use quorate_cluster::poll::{notify_if_slow, poll_until};
-use quorate_cluster::{Result, database};
+use quorate_cluster::{Result, bail, database, fault};
 use quorate_local::api::{OperationRequest, to_json};
 use quorate_local::switchover::Switchover;
+use quorate_plane::internal::standby::WriterState;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_volume::cluster_file::ClusterFile;
 use serde_json::Value;
 
 use crate::operations::Operator;
-use crate::standby::WriterState;
 use crate::{compatibility, lock};
 
 /// How long another machine may take to become the only standby.
@@ -37,7 +38,7 @@ impl Operator {
         let is_open = self.context.last_writer().is_some_and(|(state, _)| state.is_open);
         match lacks.get(to) {
             Some(Some(lack)) if is_open => {
-                Err(format!("cannot switch to `{to}`: {lack}. The primary is unchanged").into())
+                bail!(Refused, "cannot switch to `{to}`: {lack}. The primary is unchanged")
             }
             _ => self.switch_to(to, request, task),
         }
@@ -46,9 +47,10 @@ impl Operator {
     /// Makes the machine `to` the only standby, and then switches over.
     fn switch_to(&self, to: &str, request: OperationRequest, task: &Task) -> Result<Value> {
         let context = &*self.context;
-        let refuse = |cause: &str| Err(format!("cannot switch to `{to}`: {cause}").into());
-        if !context.config.machine(to)?.is_writer {
-            return refuse("it has `writer = false`");
+        let refuse = |fault: Fault| Err(fault.context(format!("cannot switch to `{to}`")).into());
+        let machine = context.config.machine(to);
+        if !machine.map_err(|text| fault!(NotFound, "{text}"))?.is_writer {
+            return refuse(fault!(Refused, "it has `writer = false`"));
         }
         let (file, _) = database::running(&context.dir)?;
         let fails_here = database::problems(&file).contains_key(&context.own.name)
@@ -57,12 +59,15 @@ impl Operator {
         if !fails_here && database::require_primary(&file)? == to {
             return to_json(Switchover { from: to.into(), to: to.into(), downtime_seconds: 0.0 });
         }
-        match context.state_of(to) {
-            None => return refuse("it is unreachable. The primary is unchanged"),
-            Some(state) => state.postgres_problem.as_deref().map_or(Ok(Value::Null), refuse)?,
+        let Some(state) = context.state_of(to) else {
+            return refuse(fault!(Unavailable, "it is unreachable. The primary is unchanged"));
         };
+        if let Some(problem) = &state.postgres_problem {
+            return refuse(fault!(Refused, "{problem}"));
+        }
         if let Some(other) = lock(&context.orders).choose_successor(to) {
-            return refuse(&format!("a switchover to `{other}` is in progress. Hint: wait for it"));
+            let busy = fault!(Conflict, "a switchover to `{other}` is in progress"; "wait for it");
+            return refuse(busy);
         }
         context.wake();
         let is_alone = || {
@@ -74,7 +79,7 @@ impl Operator {
         let step = format!("waiting for `{to}` to become the standby");
         let wait = || poll_until(STANDBY_TIMEOUT, is_alone);
         let result = match notify_if_slow(&|message| task.notify(message), &step, wait) {
-            false => refuse("it has not become the only standby. Hint: see its log"),
+            false => refuse(fault!(Timeout, "it has not become the only standby"; "see its log")),
             true if fails_here => self.move_failed_primary(&file, to, task),
             true => self.executor.execute(request, task),
         };
@@ -90,7 +95,7 @@ impl Operator {
         let is_over = || database::primary(file).is_some() || problem().is_some();
         waiting::for_primary(file, &|message| task.notify(message), is_over)?;
         if let Some(problem) = problem() {
-            return Err(format!("PostgreSQL does not start on `{to}` either: {problem}").into());
+            bail!(Failed, "PostgreSQL does not start on `{to}` either: {problem}");
         }
         to_json(Switchover {
             from: self.context.own.name.clone(),

@@ -1,13 +1,19 @@
 //! Items that only Quorate's own crates share. They may change in any release.
 
+pub mod agent;
 pub mod cleanup;
 pub mod clock_steps;
 pub mod cutover;
 pub mod disk_history;
+pub mod duty;
 pub mod founding;
+pub mod healing;
 pub mod offers;
 pub mod reclaiming;
+pub mod register;
+pub mod replacement;
 pub mod sliding;
+pub mod standby;
 pub mod succession;
 pub mod takeover;
 pub mod tenure;
@@ -74,6 +80,52 @@ pub enum PlaneBug {
     WindowPassesPin,
     /// A cleanup scrubs a member before that has all its records.
     ScrubsIncompleteMember,
+    /// A voter accepts an entry below its promise.
+    PromiseIgnored,
+    /// A proposer builds on the first entry that it hears of, not on the newest.
+    FirstEntryKept,
+    /// Any empty voter lets a proposer found the register.
+    FoundedByAny,
+    /// An unfinished change of voters is not chosen again.
+    JointEntryDropped,
+    /// Voters change without a joint entry.
+    VotersChangeAtOnce,
+    /// Half of the voters are always a quorum.
+    HalfIsQuorum,
+    /// A fenced writer without a standby role is restarted.
+    FencedRestarted,
+    /// A node without a log is killed while others are down.
+    KillsBelowQuorum,
+    /// A slot gets a new process before the old one has exited.
+    SlotReusedEarly,
+    /// A shutdown stops all processes at once.
+    ShutdownUnordered,
+    /// A restored disk is not noticed.
+    LostDiskNeverRetried,
+    /// A standby stops before the better one is ready.
+    StandbyStopsEarly,
+    /// Only the best machines ever run a writer.
+    NeverOverdue,
+    /// Automatic repair continues while it is paused.
+    PauseIgnored,
+    /// A repair starts without a write quorum.
+    RepairsWithoutQuorum,
+    /// A repair starts beside another.
+    RepairsOverlap,
+    /// Nodes that crash together are replaced.
+    CommonCrashReplaced,
+    /// A repair starts although its zone has no machine.
+    ReplacesWithoutRoom,
+    /// An unreachable node is never replaced.
+    UnreachableKept,
+    /// Short outages of a node add up.
+    OutagesAccumulate,
+    /// A node is retired after a step that may still be lost.
+    RetiresBeforeSettled,
+    /// A replacement waits for a disk that is lost.
+    LostSuccessorKept,
+    /// Another member's replacement is taken for the requested one.
+    AnyChangeCompletes,
     /// A cleanup leaves this check out.
     CleanupSkips(cleanup::CleanupCheck),
     /// The cut-over of a logical import leaves this step out.

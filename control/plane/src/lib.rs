@@ -1,6 +1,6 @@
 //! Decisions that move the primary or could discard data, without I/O, a clock or threads.
 //!
-//! Each has a model in `tests/models`, which runs this code. The crate has no supported API.
+//! Each has a model in `models/plane`, which runs this code. The crate has no supported API.
 #![no_std]
 #![forbid(unsafe_code)]
 

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
+use quorate_runtime::internal::state_file;
 use serde::{Deserialize, Serialize};
 
 use crate::BackupError;
@@ -40,9 +41,7 @@ impl Assurance {
             assurance: &'a Assurance,
         }
         let path = sockets.with_file_name(STATUS_FILE);
-        let new = path.with_extension("new");
-        fs::write(&new, serde_json::to_vec(&Both { status, assurance: self })?)?;
-        fs::rename(new, path)
+        state_file::publish(&path, serde_json::to_vec(&Both { status, assurance: self })?)
     }
 }
 

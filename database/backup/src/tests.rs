@@ -207,32 +207,23 @@ fn restore(repository: &Arc<Repository>, catalog: &Catalog, point: Point) -> Res
 }
 
 /// A directory that is removed on drop.
-struct Scratch(PathBuf);
+struct Scratch(tempfile::TempDir);
 
 impl Scratch {
-    fn new(name: &str) -> Self {
-        let path = std::env::temp_dir().join(format!("quorate-{name}-{}", std::process::id()));
-        let _ = std::fs::remove_dir_all(&path);
-        std::fs::create_dir(&path).unwrap();
-        Self(path)
+    fn new() -> Self {
+        Self(tempfile::tempdir().unwrap())
     }
 
     /// Returns the settings of a repository in it, which is encrypted with `key` if there is one.
     fn settings(&self, key: Option<&str>) -> BackupSettings {
         let key_file = key.map(|key| {
-            let path = self.0.join(format!("{key}.key"));
+            let path = self.0.path().join(format!("{key}.key"));
             std::fs::write(&path, key.repeat(32)).unwrap();
             path
         });
         BackupSettings {
             key_file,
-            ..BackupSettings::new(Location::Directory(self.0.join("repository")))
+            ..BackupSettings::new(Location::Directory(self.0.path().join("repository")))
         }
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
     }
 }

@@ -100,9 +100,8 @@ mod tests {
 
     /// Starts a process with the given process name, and waits until the kernel shows that name.
     fn start(name: &str) -> Child {
-        let path = std::env::temp_dir().join(format!("quorate-lost-{}", std::process::id()));
-        fs::create_dir_all(&path).unwrap();
-        let path = path.join(name);
+        let temporary = tempfile::tempdir().unwrap();
+        let path = temporary.path().join(name);
         let _ = std::os::unix::fs::symlink("/bin/sleep", &path);
         // A shell without job control makes its background jobs ignore this signal.
         let mut command = Command::new("env");

@@ -11,14 +11,15 @@
 //! therefore knows that pages are missing, even after a backtrack.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
 
 use quorate_core::id::PageId;
 use quorate_plane::internal::SOUND;
 use quorate_plane::internal::sliding::{self, SlideStep};
 use quorate_volume::volume::VolumeError;
 
+use super::sync::{AtomicU64, Mutex, MutexGuard, RwLock, keep_locked};
 use crate::journal::Journal;
 use crate::layout::{self, LayoutError, Origin, SUPERBLOCK};
 use crate::overlay::Snapshot;
@@ -171,7 +172,7 @@ impl<P: Sparse, S: Snapshot> Copying<P, S> {
     }
 
     fn over(own: P, source: Option<Arc<S>>, here: PresentPages) -> Self {
-        let [copied, to_copy, missed, slides] = [const { AtomicU64::new(0) }; 4];
+        let [copied, to_copy, missed, slides] = [0; 4].map(AtomicU64::new);
         Self {
             own,
             source: RwLock::new(source),
@@ -281,6 +282,7 @@ impl<P: Sparse, S: Snapshot> Copying<P, S> {
         // The lock prevents writes between the presence check and the copy.
         let mut here = self.here();
         copies.retain(|(page, bytes)| !here.has(*page) && is_needed(bytes));
+        here = keep_locked(&self.here, here);
         if !copies.is_empty() {
             copies.iter().for_each(|(page, _)| here.insert(*page));
             filling.journal.add(self.own.write(copies)?);
@@ -294,7 +296,11 @@ impl<P: Sparse, S: Snapshot> Copying<P, S> {
     }
 
     /// Reads pages from the clone, falling back to the snapshot in `source`.
-    fn read_over(&self, source: &S, pages: &[PageId]) -> Result<Vec<Vec<u8>>, VolumeError> {
+    pub(crate) fn read_over(
+        &self,
+        source: &S,
+        pages: &[PageId],
+    ) -> Result<Vec<Vec<u8>>, VolumeError> {
         let slides = self.slides.load(Ordering::SeqCst);
         let (known, are_others): (Vec<bool>, bool) = {
             let here = self.here();
@@ -406,6 +412,3 @@ impl<P: Sparse, S: Snapshot> Pages for Copying<P, S> {
         self.read_over(&source, pages)
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -13,12 +13,18 @@ pub mod cache;
 pub mod change_log;
 pub mod clients;
 pub mod copying;
+#[cfg(test)]
+mod copying_tests;
 pub mod directory;
 pub mod files;
 pub mod fuse;
+#[cfg(test)]
+mod interleavings;
 #[doc(hidden)]
 pub mod internal;
 pub mod journal;
+#[cfg(test)]
+mod journal_tests;
 pub mod layout;
 pub mod mounting;
 pub mod overlay;
@@ -29,5 +35,6 @@ mod reclaiming;
 pub mod source;
 pub mod space;
 pub mod stuck;
+mod sync;
 pub mod timeouts;
 pub mod tree;

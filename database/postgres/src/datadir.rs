@@ -249,17 +249,17 @@ mod tests {
 
     #[test]
     fn a_server_does_not_inherit_the_status_of_one_with_the_same_pid() -> io::Result<()> {
-        let data = std::env::temp_dir().join(format!("quorate-stale-lock-{}", std::process::id()));
-        fs::create_dir_all(&data)?;
+        let temporary = tempfile::tempdir()?;
+        let data = temporary.path();
         // Above the kernel's limit, so no process has it.
         let pid = 1 << 23;
         let lock = format!("{pid}\n/data\n1700000000\n5432\n/sockets\n\n  1234 5\n");
         fs::write(data.join(PROCESS), format!("{lock}ready   \n"))?;
-        assert_eq!(crate::progress(&data, pid), crate::READY);
-        remove_stale_lock(&data);
-        assert_eq!(crate::progress(&data, pid), "");
+        assert_eq!(crate::progress(data, pid), crate::READY);
+        remove_stale_lock(data);
+        assert_eq!(crate::progress(data, pid), "");
         assert_eq!(fs::read_to_string(data.join(PROCESS))?, lock);
-        fs::remove_dir_all(data)
+        Ok(())
     }
 
     #[test]

@@ -100,7 +100,9 @@ impl ServerLog {
 
     /// Returns the last lines of this run. They may be in any language, and are only displayed.
     pub(super) fn tail(&self) -> String {
-        let mut text = read_tail(&self.stderr, self.start).unwrap_or_default();
+        let is_rotated = self.stderr.metadata().is_ok_and(|file| file.len() < self.start);
+        let start = if is_rotated { 0 } else { self.start };
+        let mut text = read_tail(&self.stderr, start).unwrap_or_default();
         text.extend(self.collector.as_ref().and_then(Collector::tail));
         last_lines(&text)
     }

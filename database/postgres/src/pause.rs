@@ -12,6 +12,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use nix::poll::{PollFd, PollFlags, PollTimeout};
+use quorate_runtime::internal::state_file;
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, RecvFlags, SocketAddrUnix, SocketFlags, SocketType};
 use serde::{Deserialize, Serialize};
@@ -48,8 +49,7 @@ impl PauseState {
 
     fn publish(self, sockets: &Path) -> io::Result<()> {
         let path = sockets.with_file_name(STATE_FILE);
-        let new = path.with_extension("new");
-        fs::write(&new, serde_json::to_vec(&self)?).and_then(|()| fs::rename(new, path))
+        state_file::publish(&path, serde_json::to_vec(&self)?)
     }
 
     /// Removes the state, so that the server counts as stopped and not as paused.

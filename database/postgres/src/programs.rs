@@ -380,7 +380,8 @@ mod tests {
     /// Installing a newer PostgreSQL next to a database's version must not break that database.
     #[test]
     fn a_database_gets_programs_of_its_version() {
-        let home = env::temp_dir().join(format!("quorate-programs-{}", std::process::id()));
+        let temporary = tempfile::tempdir().unwrap();
+        let home = temporary.path();
         let directories = ["17", "15", "14"].map(|version| {
             let directory = home.join(version);
             fs::create_dir_all(&directory).unwrap();
@@ -397,6 +398,5 @@ mod tests {
         assert_eq!(find(None).unwrap(), "17");
         assert_eq!(find(Some("15")).unwrap(), "15");
         assert_eq!(find(Some("16")), None);
-        fs::remove_dir_all(home).unwrap();
     }
 }

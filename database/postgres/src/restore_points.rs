@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use quorate_core::lsn::Lsn;
 use quorate_fs::files;
 use quorate_runtime::internal::pinned_directory::PinnedDirectory;
+use quorate_runtime::internal::state_file;
 
 pub(crate) mod ambiguity;
 pub(crate) mod last_seen;
@@ -133,9 +134,7 @@ fn write(
 ) -> io::Result<()> {
     let left = left.iter().map(DiscardedRange::line);
     let lines: String = left.chain(moments.map(|(time, lsn)| format!("{time} {lsn}\n"))).collect();
-    let new = path.with_extension("new");
-    fs::write(&new, lines)?;
-    fs::rename(&new, path)
+    state_file::store(path, lines)
 }
 
 impl RestorePoints {
@@ -297,7 +296,8 @@ mod tests {
     /// A backtrack to the wrong restore point discards too much or too little.
     #[test]
     fn a_restore_point_is_found_by_its_age() {
-        let path = std::env::temp_dir().join(format!("quorate-moments-{}", std::process::id()));
+        let temporary = tempfile::tempdir().unwrap();
+        let path = temporary.path().join("points.txt");
         let time = now();
         let ago = |seconds: i64| time - seconds * 1000;
         let lines = format!("{} 5\n{} 7\n{} 9\n{time}", ago(100), ago(50), ago(10));
@@ -320,14 +320,13 @@ mod tests {
         assert_eq!([has_time(11), has_time(10), has_time(5)], [false, true, true]);
         let has_lsn = |lsn| left.iter().any(|left| left.has_lsn(Lsn::new(lsn)));
         assert_eq!([has_lsn(8), has_lsn(9), has_lsn(10)], [false, true, false]);
-        fs::remove_file(&path).unwrap();
     }
 
     /// The changes that the user wants to undo may be in the same second.
     #[test]
     fn a_restore_point_excludes_later_writes() {
-        let path = std::env::temp_dir().join(format!("quorate-moment-{}", std::process::id()));
-        let _ = fs::remove_file(&path);
+        let temporary = tempfile::tempdir().unwrap();
+        let path = temporary.path().join("points.txt");
         let mut moments = RestorePoints::open(&path).unwrap();
         moments.note(Lsn::new(5)).unwrap();
         let pause = || std::thread::sleep(std::time::Duration::from_millis(110));
@@ -342,13 +341,12 @@ mod tests {
         assert!(RestorePoints::left(&path).iter().any(|left| left.has_time(1_765_000_002_500)));
         assert_eq!(RestorePoints::at(&path, 1_766_000_000_998), None, "it may have been later");
         assert_eq!(RestorePoints::at(&path, 1_766_000_000_999).map(|(_, lsn)| lsn.get()), Some(7));
-        fs::remove_file(&path).unwrap();
     }
 
     #[test]
     fn a_step_of_the_clock_while_nothing_is_written_makes_times_ambiguous() {
-        let path = std::env::temp_dir().join(format!("quorate-step-{}", std::process::id()));
-        let _ = fs::remove_file(&path);
+        let temporary = tempfile::tempdir().unwrap();
+        let path = temporary.path().join("points.txt");
         let mut points = RestorePoints::open(&path).unwrap();
         let start = now();
         for (seconds, lsn) in [(0, 1), (300, 1), (-3600, 1), (-3000, 2), (400, 3)] {
@@ -356,7 +354,6 @@ mod tests {
         }
         let found = [100, 350].map(|seconds| ambiguity::ambiguity(&path, start + seconds * 1000));
         assert_eq!(found.map(|found| found.is_some()), [true, false]);
-        fs::remove_file(&path).unwrap();
     }
 
     /// Ten lines a second are appended for as long as a database runs.

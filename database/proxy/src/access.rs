@@ -111,7 +111,8 @@ mod tests {
 
     #[test]
     fn a_file_that_is_being_rewritten_keeps_the_rules() {
-        let path = std::env::temp_dir().join(format!("quorate-rules-{}", std::process::id()));
+        let temporary = tempfile::tempdir().unwrap();
+        let path = temporary.path().join("rules");
         std::fs::write(&path, "10.0.0.1").unwrap();
         let file = path.clone();
         let access = AccessControl::watch(path.clone(), AddressRules::default(), move || {
@@ -127,7 +128,6 @@ mod tests {
         assert!(!is_admitted());
         std::fs::write(&path, "10.0.0.2").unwrap();
         assert!(is_admitted());
-        std::fs::remove_file(&path).unwrap();
     }
 
     #[test]

@@ -262,7 +262,8 @@ mod tests {
     /// writer could see data that was never committed.
     #[test]
     fn read_only_clients_are_routed_to_replicas() {
-        let home = std::env::temp_dir().join(format!("quorate-readers-{}", std::process::id()));
+        let temporary = tempfile::tempdir().unwrap();
+        let home = temporary.path();
         let directory = |name: &str| home.join(name).join(SOCKETS);
         let publish = |name: &str, epoch, is_open| {
             fs::create_dir_all(directory(name)).unwrap();
@@ -318,6 +319,5 @@ mod tests {
         notify(None).unwrap();
         reading.set_cut_off(Some(""));
         assert_eq!(order(&reading, 0), [""; 0], "it does not follow");
-        fs::remove_dir_all(home).unwrap();
     }
 }

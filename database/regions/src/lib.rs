@@ -10,7 +10,11 @@ mod channels;
 mod error;
 mod gate;
 #[cfg(test)]
+mod gate_tests;
+#[cfg(test)]
 mod golden;
+#[cfg(test)]
+mod interleavings;
 #[doc(hidden)]
 pub mod internal;
 mod link;
@@ -20,6 +24,7 @@ mod region;
 mod sending;
 mod state_page;
 mod storage;
+mod sync;
 
 pub use channels::Channels;
 pub use error::RegionError;

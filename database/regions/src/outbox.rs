@@ -1,6 +1,6 @@
 //! The queue between the volume's event loop and the thread that sends to one region.
 
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use quorate_core::global::{Batch, Sender};
@@ -12,8 +12,9 @@ use quorate_fs::files;
 use quorate_fs::layout::SUPERBLOCK;
 use quorate_volume::volume::{PageVersion, Subscriber};
 
+use super::lock;
+use super::sync::{Condvar, Mutex, keep_locked};
 use crate::link::Image;
-use crate::lock;
 use crate::storage::READ_PAGES_MAX;
 
 /// The most pages and writes that wait to be sent: 64 MiB. Beyond it, only page numbers are kept.
@@ -78,7 +79,7 @@ impl Outbox {
             return Work::Copy(queue.sender.missing().iter().take(READ_PAGES_MAX).collect());
         }
         let Some(Batch { pages, progress }) = queue.sender.pop(BATCH_PAGES_MAX) else {
-            return Work::Idle(queue.sender.lsn());
+            return Work::Idle(keep_locked(&self.queue, queue).sender.lsn());
         };
         let time = pages.values().map(|(_, time)| *time).max().unwrap_or(queue.time);
         let pages = pages.into_iter().map(|(page, (image, _))| (page, image)).collect();

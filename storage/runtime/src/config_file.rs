@@ -13,6 +13,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::hosts;
+use crate::internal::state_file;
 use crate::tls::{Credentials, FOLDER, Transport};
 
 /// Why a configuration file is unusable. The message names the file, the key and the remedy.
@@ -79,15 +80,7 @@ pub fn write<T: Serialize>(
 ) -> Result<(), ConfigFileError> {
     let at = |error| ConfigFileError::Write { path: path.to_path_buf(), error };
     let text = toml::to_string(contents).map_err(|error| at(io::Error::other(error)))?;
-    let draft = path.with_extension("toml.new");
-    let write = || {
-        std::fs::write(&draft, format!("# {comment}\n\n{text}"))?;
-        std::fs::File::open(&draft)?.sync_all()?;
-        std::fs::rename(&draft, path)?;
-        let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-        std::fs::File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
-    };
-    write().map_err(at)
+    state_file::store(path, format!("# {comment}\n\n{text}")).map_err(at)
 }
 
 /// A segment that has joined its group after the first six, or has moved.

@@ -5,3 +5,4 @@ pub mod pinned_directory;
 pub mod prefetch;
 pub mod split_log;
 pub mod stall;
+pub mod state_file;

@@ -3,6 +3,7 @@
 use quorate_core::formula::Half;
 use quorate_core::id::{SegmentId, SegmentSet};
 use quorate_core::membership::Membership;
+use quorate_plane::internal::replacement;
 
 /// The replacement of one member by another.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -23,13 +24,5 @@ pub fn has_quorum(membership: &Membership, available: SegmentSet) -> bool {
 /// Returns the replacement in progress. If there are two, returns the newer one.
 #[must_use]
 pub fn in_flight(membership: &Membership) -> Option<(Half, Change)> {
-    let id = |position| SegmentId { position, incarnation: membership.incarnation(position) };
-    let (half, before, after) = match membership.quorums().terms() {
-        [before, after] => (Half::Older, before, after),
-        [before, _, after, _] => (Half::Newer, before, after),
-        _ => return None,
-    };
-    let old = before.members().without(after.members()).iter().next()?;
-    let new = after.members().without(before.members()).iter().next()?;
-    Some((half, Change { old: id(old), new: id(new) }))
+    replacement::in_flight(membership).map(|(half, (old, new))| (half, Change { old, new }))
 }

@@ -69,6 +69,16 @@ function duration(seconds) {
 
 const hasPrimary = ({ postgres, region }) => postgres && (!region || region.role === "primary");
 
+/** The directories of a local cluster's writers are named after roles that they swap. */
+const WRITER_LABELS = new Map([["writer", "Writer 1"], ["standby", "Writer 2"]]);
+const writerLabel = name => WRITER_LABELS.get(name) ?? name;
+
+function drawOverview({ overview: { advice }, facts }) {
+  const rows = advice ? [["What to do", strong(advice.replaceAll("`", ""))], ...facts] : facts;
+  $("overview").hidden = rows.length === 0;
+  fill("overview", rows.flatMap(([label, text]) => [element("dt", "soft", label), element("dd", "", text)]));
+}
+
 function primaryState({ writer, postgres, region }) {
   if (!writer.up) return state("bad", "no active writer");
   if (!writer.takes_writes) return state("bad", "writes blocked");
@@ -84,7 +94,7 @@ function drawSummary({ status, machine, time_ms }) {
   const tile = (title, value, detail) =>
     element("div", "card", element("h3", "", title), element("p", "value", value), soft(detail));
   const count = (items, isGood) => `${items.filter(isGood).length} of ${items.length}`;
-  const tiles = [tile(hasPrimary(status) ? "Primary" : "Active writer", writer.up ? writer.name : "None", primaryState(status))];
+  const tiles = [tile(hasPrimary(status) ? "Primary" : "Active writer", writer.up ? writerLabel(writer.name) : "None", primaryState(status))];
   const standbys = others.filter(it => it.stands_by).length;
   tiles.push(tile("Standby writers", String(standbys),
     standbys ? state("good", "ready to take over") : state("warn", "no failover")));
@@ -103,7 +113,7 @@ function drawSummary({ status, machine, time_ms }) {
   if (archive?.is_backup) {
     const { lag_seconds: lag, newest, problem, progress } = archive;
     const value = !newest ? (progress ? progress.percent + " % copied" : "None yet") : lag <= 2 ? "Up to date" : duration(lag) + " behind";
-    tiles.push(tile("Backup", value, problem ? state("bad", "failing") : state(lag > 60 ? "warn" : "good", bytes(archive.bytes))));
+    tiles.push(tile("Backup", value, problem ? state("bad", "failing") : state(lag > 60 || !newest ? "warn" : "good", bytes(archive.bytes))));
   }
   fill("summary", tiles);
   const sizeProblem = postgres?.primary.instance?.problem;
@@ -163,7 +173,7 @@ function chart([title, format, labels], { history, events, time_ms }, windowMs) 
 
 function drawServers({ status, machine }) {
   const { writer, others, postgres } = status;
-  const named = (name, role) => [strong(name), " ", name === role ? null : element("span", "soft", role)];
+  const named = (name, role) => [strong(writerLabel(name)), " ", element("span", "soft", role)];
   const connections = server => server?.connections == null ? null : number(server.connections);
   const load = ({ instance: it } = {}) => it?.size &&
     `${number(it.used_cpus)} of ${number(it.cpus)} CPUs, ${bytes(it.used_memory_bytes)} of ${bytes(it.memory_bytes)}`;
@@ -241,7 +251,7 @@ function drawStorage({ status: { writer, nodes, repairs, repairs_paused } }) {
 
 function drawEvents({ events }) {
   fill("events", events.map(it => element("div", "item", element("time", "soft", date(it.time_ms)),
-    element("span", "", state(it.severity, ""), it.message))));
+    element("span", "", state(it.severity, ""), it.message.replace(/(?:Writer )?`(writer|standby)`/g, (_, name) => writerLabel(name)).replaceAll("`", "")))));
 }
 
 // Polling
@@ -261,11 +271,11 @@ function setVerdict(severity, text) {
 function draw(data) {
   const { status, machine } = data;
   $("source").textContent = `volume ${status.volume}` + (machine ? `, as seen from ${machine.name}` : "");
-  setVerdict(status.verdict.mood, status.verdict.words);
+  setVerdict(status.verdict.mood, `${data.overview.health.toUpperCase()}: ${data.overview.reason}`);
   const hasSizes = data.history.some(it => it.capacity_cpus > 0);
   const charts = [...status.postgres ? DATABASE_CHARTS : [], ...VOLUME_CHARTS, ...hasSizes ? CAPACITY_CHARTS : []];
   fill("charts", charts.map(it => chart(it, data, windowSeconds * 1000)));
-  for (const part of [drawSummary, drawServers, drawRegions, drawMachines, drawStorage, drawEvents]) part(data);
+  for (const part of [drawOverview, drawSummary, drawServers, drawRegions, drawMachines, drawStorage, drawEvents]) part(data);
   updated = Date.now();
 }
 

@@ -2,21 +2,23 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::Arc;
 
 use quorate_cluster::Result;
 
-use super::{MachineView, listen, locate_in};
+use super::{MachineSource, Sampler, listen, locate_in};
 use crate::monitor::Monitor;
+use crate::overview::OperationSummary;
 
 /// Like [`super::serve_machine`]. `/health` also fails while `refusal`, which must not block,
 /// returns why the machine's endpoints refuse clients.
-pub fn serve_machine(
+pub fn serve_supervised(
     address: SocketAddr,
     directory: &Path,
-    machine: impl Fn() -> MachineView + Send + Sync + 'static,
+    machine: Option<MachineSource>,
+    operations: impl Fn() -> Vec<OperationSummary> + Send + 'static,
     refusal: impl Fn() -> Option<String> + Clone + Send + Sync + 'static,
 ) -> Result<SocketAddr> {
-    let monitor = Monitor::local(directory);
-    listen(address, monitor, locate_in(directory), Some(Arc::new(machine)), refusal)
+    let mut sampler = Sampler::new(Monitor::local(directory), locate_in(directory), machine);
+    sampler.operations = Box::new(operations);
+    listen(address, sampler, refusal)
 }

@@ -16,18 +16,24 @@ use crate::disk_use::DiskMeter;
 use crate::events::{Event, EventLog, Snapshot};
 use crate::history::{LoadHistory, LoadPoint, Reading};
 use crate::monitor::Monitor;
+use crate::overview::{OperationSummary, Overview};
 
 /// How long a status is reused. This limits the load on the cluster, however many clients poll.
 const CACHE_TIME: Duration = Duration::from_millis(400);
 
 /// The interval between polls while no client asks for the status.
-pub(super) const IDLE_INTERVAL: Duration = Duration::from_secs(10);
+const IDLE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The same while the cluster starts.
+pub(super) const START_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The response of `/console.json`.
 #[derive(Serialize)]
 struct Console<'a> {
     time_ms: i64,
     status: &'a ClusterStatus,
+    overview: Overview,
+    facts: Vec<(&'static str, String)>,
     machine: Option<MachineView>,
     history: Vec<LoadPoint>,
     events: Vec<&'a Event>,
@@ -37,7 +43,8 @@ pub(super) struct Sampler {
     clock: Clock,
     locate: Box<dyn Fn() -> Result<ClusterFile> + Send>,
     monitor: Monitor,
-    machine: Option<MachineSource>,
+    pub(super) machine: Option<MachineSource>,
+    pub(super) operations: Box<dyn Fn() -> Vec<OperationSummary> + Send>,
     last: Option<(Timestamp, Arc<ClusterStatus>)>,
     /// The certificate directory of the last poll, unless the cluster runs without TLS.
     pub(super) certificates: Option<PathBuf>,
@@ -58,6 +65,7 @@ impl Sampler {
             disks: monitor.directory().map(DiskMeter::new),
             monitor,
             machine,
+            operations: Box::new(Vec::new),
             last: None,
             certificates: None,
             history: LoadHistory::default(),
@@ -70,17 +78,26 @@ impl Sampler {
         self.status_within(CACHE_TIME)
     }
 
-    /// Polls the cluster, unless a request has done so recently.
-    pub(super) fn sample(&mut self) {
+    /// Polls the cluster, unless a request has done so recently. Returns the time until the next
+    /// poll. Events are changes between polls, so the first active writer must be seen early.
+    pub(super) fn sample(&mut self) -> Duration {
+        let is_starting = self.clock.now() < Timestamp::new(IDLE_INTERVAL)
+            && self.last.iter().all(|(_, status)| !status.writer.up);
+        let interval = if is_starting { START_INTERVAL } else { IDLE_INTERVAL };
         // A cluster that cannot be located leaves a gap in the history. Requests get the error.
-        let _ = self.status_within(IDLE_INTERVAL / 2);
+        let _ = self.status_within(interval / 2);
+        interval
     }
 
     /// Returns the JSON of the console, with the history of the last `window`.
     pub(super) fn console(&mut self, window: Duration) -> Result<String> {
         let status = self.status()?;
         let time_ms = restore_points::now();
+        let mut overview = Overview::of(&status, self.monitor.directory());
+        overview.set_operations((self.operations)());
         Ok(serde_json::to_string(&Console {
+            facts: overview.facts(),
+            overview,
             time_ms,
             status: &status,
             machine: self.machine.as_ref().map(|view| view()),

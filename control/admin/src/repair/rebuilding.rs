@@ -22,7 +22,7 @@ use quorate_wire::wire::members::{GroupMembers, Stepped};
 
 use super::{
     Backlog, Goal, NodeProvisioner, Outcome, POLL, Progress, REPORT_AFTER, RepairController,
-    ReplacementError, check_progress, concerned, in_flight, is_passing,
+    ReplacementError, check_progress, in_flight, is_passing,
 };
 
 impl RepairController<'_> {
@@ -70,8 +70,7 @@ impl RepairController<'_> {
     ) -> Result<Option<Outcome>, ReplacementError> {
         let membership = &group.membership;
         if is_whole(membership) {
-            self.hands.retire(&concerned(membership))?;
-            return Ok(Some(self.outcome(None, false)));
+            return self.conclude(membership, None, false);
         }
         let mut missing = None;
         let provided = whole(membership).into_iter().find_map(|(shape, joining)| {

@@ -1,5 +1,6 @@
 #![allow(clippy::unwrap_used)]
 
+use quorate_core::id::Incarnation;
 use quorate_core::quorum::QuorumSet;
 use quorate_wire::config::FIRST;
 use quorate_wire::wire::members::MemberView;

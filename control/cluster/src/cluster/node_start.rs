@@ -1,7 +1,7 @@
 //! Follows the start of a storage node, which takes longer the more data the node has.
 
+use std::io;
 use std::time::Duration;
-use std::{io, thread};
 
 use quorate_core::id::Position;
 use quorate_runtime::clock::{Clock, Timestamp};
@@ -9,15 +9,12 @@ use quorate_runtime::internal::stall::StallTimer;
 use quorate_volume::status::StatusError;
 use quorate_wire::wire::Status;
 
-use super::{Cluster, ClusterError, POLL, ProcessRole, START_STALL_TIMEOUT};
+use super::{Cluster, ClusterError, ProcessRole, START_STALL_TIMEOUT};
 use crate::internal::process_work;
-
-/// How long [`NodeStart::revive`] blocks its caller.
-const QUICK_START: Duration = Duration::from_secs(2);
 
 /// A node that has been spawned, and has not responded yet.
 #[derive(Debug)]
-pub struct NodeStart {
+pub(super) struct NodeStart {
     position: Position,
     clock: Clock,
     timer: StallTimer,
@@ -28,36 +25,13 @@ impl NodeStart {
         Self { position, clock: Clock::start(), timer: StallTimer::new(START_STALL_TIMEOUT) }
     }
 
-    /// Restarts the node `name`. Returns the start if it is slow, so that a supervisor can
-    /// [poll](Self::poll) it and meanwhile handle other failures.
-    pub fn revive(cluster: &mut Cluster, name: &str) -> Result<Option<Self>, ClusterError> {
-        let Some(node) = cluster.nodes.iter().find(|node| node.name == name) else {
-            return Ok(None);
-        };
-        let mut start = Self::new(node.position);
-        cluster.respawn(start.position)?;
-        cluster.record_processes();
-        while start.poll(cluster)?.is_none() {
-            if start.elapsed() > QUICK_START {
-                return Ok(Some(start));
-            }
-            thread::sleep(POLL);
-        }
-        Ok(None)
-    }
-
     /// Returns the node's status once it responds. Fails if it has exited or stalled.
-    pub fn poll(&mut self, cluster: &mut Cluster) -> Result<Option<Status>, ClusterError> {
+    pub(super) fn poll(&mut self, cluster: &mut Cluster) -> Result<Option<Status>, ClusterError> {
         cluster.check_node(self.position)?;
         match cluster.status(self.position) {
             Ok(status) => cluster.record_start(self.position).map(|()| Some(status)),
             Err(error) => self.check_progress(cluster, &error).map(|()| None),
         }
-    }
-
-    /// Kills the node. It has acknowledged nothing since it was spawned.
-    pub fn abort(self, cluster: &mut Cluster) -> Result<(), ClusterError> {
-        cluster.kill(self.position)
     }
 
     pub(super) fn elapsed(&self) -> Duration {

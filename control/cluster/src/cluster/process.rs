@@ -10,6 +10,7 @@ use quorate_core::rules::Bug;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::exit::{self, ExitReason};
+use crate::internal::logs;
 
 /// The maximum number of bytes of a process's output that an error quotes.
 const OUTPUT_BYTES_MAX: u64 = 2_048;
@@ -35,17 +36,14 @@ impl Running {
         mutant: Option<Bug>,
         takes_over: bool,
     ) -> io::Result<Self> {
-        // Unlink instead of truncating: a predecessor that is still running keeps its own file.
-        let _ = std::fs::remove_file(words);
-        let mut command = Command::new(executable);
-        command.args([kind, "--config"]).arg(config).arg("--leashed");
+        let mut command = command(executable, kind, config);
         if let Some(bug) = mutant {
             command.args(["--mutant", bug.name()]);
         }
         if takes_over {
             command.arg("--take-over");
         }
-        Self::spawn(command.stderr(File::create(words)?))
+        Self::spawn(command.stderr(logs::reopen(words)?))
     }
 
     /// Starts `command`, which must have the flag `--leashed`.
@@ -108,6 +106,12 @@ impl Running {
         self.child.kill()?;
         self.child.wait().map(|_| ())
     }
+}
+
+pub(super) fn command(executable: &Path, kind: &str, config: &Path) -> Command {
+    let mut command = Command::new(executable);
+    command.args([kind, "--config"]).arg(config).arg("--leashed");
+    command
 }
 
 impl Drop for Running {

@@ -32,7 +32,13 @@ impl Cluster {
                     name: self.name(ProcessRole::Node(position)),
                 });
             }
-            if has_ended {
+            if self.supervised.is_some() {
+                // An earlier attempt may have failed to write the files.
+                if !has_started {
+                    self.record()?;
+                    self.configure_all()?;
+                }
+            } else if has_ended {
                 self.restart(position)?;
             } else if !has_started {
                 // The node must not be proposed before its log is recorded. Otherwise a later start
@@ -70,9 +76,9 @@ impl Cluster {
         self.addresses = self.nodes.iter().map(|node| node.place.address).collect();
         self.record()?;
         self.configure_all()?;
-        self.spawn(ProcessRole::Node(position))?;
-        self.wait_ready(position)?;
-        self.record()?;
+        if self.supervised.is_none() {
+            self.restart(position)?;
+        }
         Ok(place)
     }
 
@@ -131,10 +137,7 @@ impl Cluster {
         match who {
             ProcessRole::Node(position) => drop(self.restart(position)?),
             ProcessRole::Standby | ProcessRole::Writer => {
-                // A writer's directory may have been deleted, and can be recreated.
-                if !self.config(who).exists() {
-                    self.configure(who)?;
-                }
+                self.prepare_restart(who)?;
                 self.spawn_as(who, false)?;
                 self.record_processes();
             }
@@ -194,18 +197,18 @@ impl Cluster {
     /// Returns [`ClusterError`] if the node cannot be killed.
     pub fn end_forgetful(&mut self) -> Result<Option<String>, ClusterError> {
         let is_missing = |node: &LocalNode| node.running.is_none() && !node.is_elsewhere;
-        if self.nodes.iter().any(is_missing) || !ClusterFile::path(&self.directory).exists() {
-            return Ok(None);
-        }
-        let directory = &self.directory;
-        let is_lost = |node: &&mut LocalNode| {
-            !node.is_elsewhere && node.has_started && has_no_log(&directory.join(&node.name))
-        };
-        let Some(node) = self.nodes.iter_mut().find(is_lost) else { return Ok(None) };
-        node.is_lost = true;
-        let (name, position) = (node.name.clone(), node.position);
+        let found = self.find_missing_log().filter(|_| !self.nodes.iter().any(is_missing));
+        let Some(position) = found.map(|node| node.position) else { return Ok(None) };
+        self.seat_mut(position)?.is_lost = true;
         self.kill(position)?;
-        Ok(Some(name))
+        Ok(Some(self.name(ProcessRole::Node(position))))
+    }
+
+    pub(super) fn find_missing_log(&self) -> Option<&LocalNode> {
+        let is_lost = |node: &&LocalNode| {
+            !node.is_elsewhere && node.has_started && has_no_log(&self.directory.join(&node.name))
+        };
+        self.nodes.iter().find(is_lost).filter(|_| ClusterFile::path(&self.directory).exists())
     }
 
     /// Returns where the node called `name` listens, if the cluster has one.

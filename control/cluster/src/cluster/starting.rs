@@ -13,12 +13,13 @@ use quorate_volume::client::{Client, ClientError};
 use quorate_wire::wire::Status;
 use quorate_wire::wire::client::GroupStatus;
 
+use super::node_start::NodeStart;
 use super::{
     ANSWER_MAX, Absent, Cluster, ClusterError, ClusterFile, Ended, Need, POLL, ProcessRole,
     START_STALL_TIMEOUT, STARTS_MAX, cluster_file,
 };
 use crate::exit::ExitReason;
-use crate::internal::{NodeStart, process_work, waiting};
+use crate::internal::{process_work, waiting};
 
 /// The size of a write quorum.
 const NODES_MIN: usize = 4;

@@ -10,6 +10,7 @@ use quorate_runtime::internal::stall::{StallTimer, Stalled};
 use quorate_volume::cluster_file::ClusterFile;
 
 use crate::database::{self, NO_PRIMARY, START_TIMEOUT};
+use crate::fault;
 use crate::poll::{IDLE_INTERVAL, Notify, POLL_INTERVAL};
 
 #[cfg(test)]
@@ -63,7 +64,8 @@ pub fn until_open(file: &ClusterFile, notify: Notify<'_>) -> crate::Result<()> {
     let writers = database::all_sockets(file);
     let is_open =
         || writers.iter().filter_map(|sockets| State::load(sockets)).any(|state| state.is_open);
-    Ok(for_primary(file, notify, is_open).map_err(|stalled| format!("{stalled}: {NO_PRIMARY}"))?)
+    Ok(for_primary(file, notify, is_open)
+        .map_err(|stalled| fault!(Timeout, "{stalled}: {NO_PRIMARY}"))?)
 }
 
 /// Logs the `progress` of a wait that has no user to notify.

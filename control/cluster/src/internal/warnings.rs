@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use quorate_runtime::internal::state_file;
 use quorate_volume::cluster_file;
 use quorate_wire::config::VolumeId;
 
@@ -24,8 +25,7 @@ pub(super) fn replace(path: &Path, text: &str) -> io::Result<()> {
         return fs::remove_file(path);
     }
     path.parent().map(fs::create_dir_all).transpose()?;
-    let draft = path.with_added_extension("new");
-    fs::write(&draft, text).and_then(|()| fs::rename(draft, path))
+    state_file::publish(path, text)
 }
 
 /// Returns the warnings of the supervisor on this machine, as one sentence.

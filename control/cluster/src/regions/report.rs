@@ -5,6 +5,7 @@ use std::{fmt, fs, io};
 
 use quorate_backup::units::Period;
 use quorate_postgres::{REGION_FILE, State};
+use quorate_runtime::internal::state_file;
 use quorate_volume::cluster_file::ClusterFile;
 use serde::{Deserialize, Serialize};
 
@@ -118,8 +119,7 @@ impl RegionReport {
     pub fn publish(report: Option<&Self>, sockets: &Path) -> io::Result<()> {
         let path = sockets.with_file_name(REGION_FILE);
         let Some(report) = report else { return fs::remove_file(path) };
-        let new = path.with_extension("new");
-        fs::write(&new, serde_json::to_vec(report)?).and_then(|()| fs::rename(new, path))
+        state_file::publish(&path, serde_json::to_vec(report)?)
     }
 
     /// Returns the other region called `name`.

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
 use std::time::Duration;
 
 use quorate_admin::health::DatabaseHealth;
-use quorate_admin::internal::DatabaseStatus;
+use quorate_admin::internal::{DatabaseStatus, Overview, WithOverview};
 use quorate_admin::manual_repair::{self, RepairEvent, RepairRequest};
 use quorate_admin::monitor::Monitor;
 use quorate_admin::postgres_status::ReplicaList;
@@ -18,7 +18,7 @@ use quorate_cluster::cluster::request::Supervisor;
 use quorate_cluster::compute::ComputeSettings;
 use quorate_cluster::internal::waiting;
 use quorate_cluster::locate::{ClusterDir, Target};
-use quorate_cluster::{Result, database};
+use quorate_cluster::{Result, bail, database, fault};
 use quorate_runtime::clock::since_boot;
 use quorate_wire::config::FIRST;
 use serde::Serialize;
@@ -33,7 +33,7 @@ use crate::{backtrack, backup, clone, import, replica, settings, switchover, upg
 /// Runs queries and operations on the cluster in one directory.
 #[derive(Debug)]
 pub struct Executor {
-    dir: ClusterDir,
+    pub(super) dir: ClusterDir,
     supervisor: Arc<dyn Supervisor>,
     /// Held by an operation that restarts the primary.
     primary: Mutex<()>,
@@ -78,7 +78,10 @@ impl Executor {
                 let target = self.target();
                 let mut status = Monitor::new(&target, &[])?.observe(&target.cluster()?);
                 status.postgres.iter_mut().for_each(DatabaseHealth::reveal_start_errors);
-                to_json(status)
+                to_json(WithOverview {
+                    overview: Some(Overview::of(&status, Some(directory))),
+                    base: status,
+                })
             }
             Route::Members => to_json(members::list(&self.target())?),
             Route::Postgres => to_json(DatabaseStatus::collect(&self.dir)?),
@@ -88,7 +91,7 @@ impl Executor {
             Route::Regions => to_json(regions::status(&self.dir)?),
             Route::Replicas => {
                 let list = ReplicaList::collect(&replica::configured(&self.dir)?.0, directory);
-                to_json(list.ok_or("cannot read the list of replicas")?)
+                to_json(list.ok_or_else(|| fault!(Damaged, "cannot read the list of replicas"))?)
             }
             _ => Err(ErrorCode::NotFound.error("a local cluster has no other machines").into()),
         }
@@ -186,7 +189,7 @@ impl Executor {
             }
             OperationRequest::Switchover { to: Some(name), .. }
             | OperationRequest::AddReplica { machine: Some(name) } => {
-                Err(format!("there is no machine `{name}`: a local cluster has none").into())
+                bail!(NotFound, "there is no machine `{name}`: a local cluster has none")
             }
         }
     }
@@ -215,7 +218,7 @@ impl Executor {
             Ok(turn) => Ok(turn),
             Err(TryLockError::Poisoned(turn)) => Ok(turn.into_inner()),
             Err(TryLockError::WouldBlock) => {
-                Err("another operation is restarting the primary. Hint: wait for it".into())
+                bail!(Conflict, "another operation is restarting the primary"; "wait for it")
             }
         }
     }

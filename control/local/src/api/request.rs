@@ -249,7 +249,7 @@ impl OperationRequest {
         match self {
             Self::Backtrack(options) => options.request().map(drop),
             Self::PrepareClone(options) => options.target().map(drop),
-            Self::Resize(request) => request.changes().map(drop),
+            Self::Resize(request) => request.changes().map(drop).map_err(Into::into),
             Self::DescribeRegion { port: Some(0), .. } => Err("`port` must not be 0".into()),
             Self::DescribeRegion { name, .. }
             | Self::SetRegion(SetRegion { name, .. })

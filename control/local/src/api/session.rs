@@ -7,12 +7,14 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use quorate_api::client::Client;
+use quorate_api::internal::OperationReport;
 use quorate_api::operation::{Operation, State, Step};
 use quorate_api::route::{Call, Route};
 use quorate_api::server::Service;
 use quorate_api::{ApiError, ErrorCode};
 use quorate_cluster::Result;
 use quorate_cluster::cluster::request::Signalled;
+use quorate_cluster::internal::fault::Fault;
 use quorate_cluster::locate::ClusterDir;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::env::real::random;
@@ -22,6 +24,7 @@ use quorate_volume::cluster_file::ClusterFile;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
+use super::failure::code_named;
 use super::request::OperationRequest;
 use super::service::{ADDRESS_FILE, LocalService};
 
@@ -91,6 +94,12 @@ impl Session {
 
     /// Reads the cluster's state.
     pub fn query<T: DeserializeOwned>(&self, route: Route) -> Result<T> {
+        // In this process, an error keeps its own code.
+        if let Servers::InProcess(service) = &self.0
+            && route != Route::Operations
+        {
+            return Ok(serde_json::from_value(service.executor.query(route)?)?);
+        }
         let send = || self.send(route, &Call::default(), QUERY_TIMEOUT);
         // After a failure, the next request goes to a machine that responds.
         let response = send().or_else(|it| if may_retry(&it) { send() } else { Err(it) });
@@ -125,13 +134,16 @@ impl Session {
     pub fn follow<T: DeserializeOwned>(&self, id: &str, observe: &dyn Fn(&Step)) -> Result<T> {
         let mut call = Call { id: id.into(), after: Some(0), ..Call::default() };
         loop {
-            let Operation { state, steps, .. } = self.persist(Route::Operation, &call)?;
+            let OperationReport { operation: Operation { state, steps, .. }, details } =
+                self.persist(Route::Operation, &call)?;
             steps.iter().for_each(observe);
             call.after = steps.last().map(|step| step.number).or(call.after);
             match state {
                 State::Running => {}
                 State::Succeeded { result } => return Ok(serde_json::from_value(result)?),
-                State::Failed { error } => return Err(error.into()),
+                State::Failed { error } => {
+                    return Err(Fault::parse(code_named(details.code.into()), &error).into());
+                }
             }
         }
     }
@@ -147,7 +159,7 @@ impl Session {
     }
 
     /// Repeats a request while the cluster is unavailable.
-    fn persist(&self, route: Route, call: &Call) -> Result<Operation> {
+    fn persist(&self, route: Route, call: &Call) -> Result<OperationReport> {
         let clock = Clock::start();
         loop {
             match self.send(route, call, OPERATION_TIMEOUT) {

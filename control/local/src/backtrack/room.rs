@@ -3,9 +3,9 @@
 
 use quorate_admin::cluster_status::examine;
 use quorate_backup::internal::RewindSize;
-use quorate_cluster::Result;
 use quorate_cluster::internal::free_space;
 use quorate_cluster::locate::ClusterDir;
+use quorate_cluster::{Result, bail};
 use quorate_volume::cluster_file::ClusterFile;
 use quorate_wire::memory::Memory;
 
@@ -18,21 +18,15 @@ pub(super) fn check(dir: &ClusterDir, file: &ClusterFile, size: RewindSize) -> R
 /// Compares `size` with the free `bytes` and `records` of a write quorum, as far as they are known.
 fn compare(size: RewindSize, bytes: Option<u64>, records: Option<u64>) -> Result<()> {
     if let Some(free) = bytes.filter(|free| *free < size.bytes) {
-        return Err(format!(
-            "the backtrack needs about {} MiB on each storage node, and the nodes have {} MiB \
-             free. Hint: free disk space, or restore the backup elsewhere",
-            size.bytes.div_ceil(1 << 20),
-            free >> 20
-        )
-        .into());
+        bail!(DiskFull,
+            "the backtrack needs about {} MiB on each storage node, and the nodes have {} MiB free",
+            size.bytes.div_ceil(1 << 20), free >> 20;
+            "free disk space, or restore the backup elsewhere");
     }
     if let Some(free) = records.filter(|free| *free < size.records) {
-        return Err(format!(
-            "the backtrack rewrites up to {} pages, and the memory limit of the storage nodes \
-             leaves room for {free}. Hint: raise `memory_mib`, or restore the backup elsewhere",
-            size.records
-        )
-        .into());
+        bail!(Refused, "the backtrack rewrites up to {} pages, and the memory limit of the storage \
+            nodes leaves room for {free}", size.records;
+            "raise `memory_mib`, or restore the backup elsewhere");
     }
     Ok(())
 }

@@ -11,9 +11,10 @@ use quorate_backup::repository::Repository;
 use quorate_backup::rewind::Rewind;
 use quorate_backup::settings::ArchivePolicy;
 use quorate_backup::status::Task;
+use quorate_cluster::internal::fault::Fault;
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::{Notify, notify_if_slow};
-use quorate_cluster::{Result, archive};
+use quorate_cluster::{Result, archive, bail};
 use quorate_core::lsn::Lsn;
 use quorate_fs::layout::{self, SUPERBLOCK};
 use quorate_fs::pages::{MountedVolume, Pages};
@@ -81,11 +82,11 @@ impl Undo {
         match checked {
             // `save` makes the first restore point.
             Ok(()) | Err(BackupError::NoPoint(_)) => Ok(self),
-            Err(error) if error.is_loss() => Err(format!(
-                "the backtrack could not be undone: {error}. Hint: a new full copy starts within \
-                 ten seconds, or with the next write. Retry after it, or add `--no-undo`"
-            )
-            .into()),
+            Err(error) if error.is_loss() => {
+                bail!(Damaged, "the backtrack could not be undone: {error}";
+                    "a new full copy starts within ten seconds, or with the next write. Retry \
+                    after it, or add `--no-undo`")
+            }
             Err(error @ BackupError::Interrupted) => Err(error.into()),
             Err(error) => give_up(policy, &error, notify).map(|()| Self(None)),
         }
@@ -134,18 +135,14 @@ fn warn(cause: &dyn std::fmt::Display, notify: Notify<'_>) {
 /// is on by default, and its failure must not take away the backtrack, as on a full disk.
 fn give_up(
     policy: &ArchivePolicy,
-    error: &dyn std::error::Error,
+    error: &(dyn std::error::Error + 'static),
     notify: Notify<'_>,
 ) -> Result<()> {
     if policy.budget.is_some() {
         warn(error, notify);
         return Ok(());
     }
-    let cause = error.to_string();
-    let cause = cause.split(". Hint: ").next().unwrap_or_default();
-    Err(format!(
-        "cannot back up the current state, so the backtrack could not be undone: {cause}. Hint: \
-         repair the backup, or add `--no-undo`"
-    )
-    .into())
+    let step = "cannot back up the current state, so the backtrack could not be undone";
+    let hint = Some("repair the backup, or add `--no-undo`".into());
+    Err(Fault { hint, ..Fault::of(error).context(step) }.into())
 }

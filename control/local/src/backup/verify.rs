@@ -14,9 +14,9 @@ use quorate_backup::checklist::Checklist;
 use quorate_backup::layer::Kind;
 use quorate_backup::snapshot::BackupSnapshot;
 use quorate_backup::{BackupError, units};
-use quorate_cluster::Result;
 use quorate_cluster::poll::Notify;
 use quorate_cluster::restore::RestorePoint;
+use quorate_cluster::{Result, bail};
 use quorate_core::epoch::VolumeEpoch;
 use quorate_fs::files::{Reads, Syncs};
 use quorate_fs::fuse::{KernelCache, Users};
@@ -190,7 +190,7 @@ impl Sandbox<'_> {
         let run = || -> Result<()> {
             ownership::adopt(programs, &files)?;
             if !places.files.join(quorate_postgres::DATA).join("PG_VERSION").exists() {
-                return Err("the restore point holds no database".into());
+                bail!(OutOfRange, "the restore point holds no database");
             }
             replication_settings::cut(programs, &places.files, id)?;
             notify("recovering the database");

@@ -13,7 +13,7 @@ use std::{fs, io};
 
 use quorate_api::client::Client;
 use quorate_api::route::{Call, Route};
-use quorate_cluster::{Result, clones};
+use quorate_cluster::{Result, bail, clones, fault};
 use quorate_core::lsn::Lsn;
 use quorate_runtime::clock::Timestamp;
 use quorate_runtime::tls::Transport;
@@ -61,7 +61,7 @@ impl Leases {
         leases.retain(|name, (_, renewed)| *name != clone && now.since(*renewed) < LEASE);
         if leases.len() >= LEASES_MAX || clone.len() > NAME_BYTES_MAX {
             let limits = format!("{LEASES_MAX} clones, with names of {NAME_BYTES_MAX} bytes");
-            return Err(format!("a machine holds the leases of at most {limits}").into());
+            bail!(Refused, "a machine holds the leases of at most {limits}");
         }
         leases.extend(lsn.map(|lsn| (clone, (lsn, now))));
         Ok(())
@@ -92,7 +92,8 @@ impl Renewal {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(renewal),
             port => port?.trim().parse()?,
         };
-        let file = ClusterFile::load(&origin.directory)?.ok_or("the origin has no cluster.toml")?;
+        let file = ClusterFile::load(&origin.directory)?
+            .ok_or_else(|| fault!(NotFound, "the origin has no cluster.toml"))?;
         let Transport::Tls(credentials) = &file.transport else { return Ok(renewal) };
         let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
         let path = directory.canonicalize()?;

@@ -4,15 +4,16 @@ use std::thread;
 use std::time::Duration;
 
 use quorate_api::route::Route;
-use quorate_cluster::Result;
 use quorate_cluster::poll::Notify;
 use quorate_cluster::regions::{PeerState, RegionList, RegionReport};
+use quorate_cluster::{Result, bail, fault};
 use quorate_plane::internal::SOUND;
 use quorate_plane::internal::offers::are_foreign;
 use quorate_runtime::clock::{Clock, Timestamp};
 use serde::de::DeserializeOwned;
 
 use super::{AddRegion, FoundedRegion, MaxLoss};
+use crate::api::failure::fault_of;
 use crate::api::{OperationRequest, Session};
 
 /// How often the progress of the first copy is polled.
@@ -56,23 +57,20 @@ pub fn add(primary: &Session, secondary: &Session, options: &AddOptions) -> Resu
         describe(primary, name.unwrap_or("main"), options.primary_port)?;
     let FoundedRegion { description: mut new, founding: other } =
         describe(secondary, &options.name, options.port)
-            .map_err(|error| format!("cannot use the secondary cluster: {error}"))?;
+            .map_err(|error| fault_of(&*error).context("cannot use the secondary cluster"))?;
     if old.region.volume == new.region.volume {
-        return Err("the primary and the secondary are the same cluster".into());
+        bail!(Invalid, "the primary and the secondary are the same cluster");
     }
     if !old.is_primary {
-        return Err("this is not the primary region. Hint: run the command there".into());
+        bail!(Refused, "this is not the primary region"; "run the command there");
     }
     if old.database == new.database && are_foreign(SOUND, founding, other) {
-        return Err(
-            "the secondary cluster holds another database that has the same volume ID. Hint: \
-                    if this region was rebuilt without its data, fail over to one that has the \
-                    data, and add the rebuilt one as a new secondary region"
-                .into(),
-        );
+        bail!(Refused, "the secondary cluster holds another database that has the same volume ID";
+            "if this region was rebuilt without its data, fail over to one that has the data, and \
+            add the rebuilt one as a new secondary region");
     }
     if name.is_some_and(|name| name != old.region.name) {
-        return Err(format!("the primary region is already called `{}`", old.region.name).into());
+        bail!(Invalid, "the primary region is already called `{}`", old.region.name);
     }
     // A primary forgets its name with its last secondary region, which may be the one that returns.
     let remembered = new.regions.iter().find(|region| region.id() == old.region.id());
@@ -80,7 +78,7 @@ pub fn add(primary: &Session, secondary: &Session, options: &AddOptions) -> Resu
         old.region.name.clone_from(&remembered.name);
     }
     if old.region.name == options.name {
-        return Err(format!("the primary region is called `{}` too", options.name).into());
+        bail!(Invalid, "the primary region is called `{}` too", options.name);
     }
     let mut list = RegionList { regions: old.regions, ..RegionList::default() };
     let earlier = list.get(new.region.id()).cloned();
@@ -94,7 +92,9 @@ pub fn add(primary: &Session, secondary: &Session, options: &AddOptions) -> Resu
             old.region.max_loss_seconds = new.region.max_loss_seconds;
         }
     }
-    list.insert(old.region.clone()).and_then(|()| list.insert(new.region.clone()))?;
+    list.insert(old.region.clone())
+        .and_then(|()| list.insert(new.region.clone()))
+        .map_err(|text| fault!(Refused, "{text}"))?;
     let request = AddRegion {
         database: old.database,
         generation: old.generation,
@@ -121,12 +121,10 @@ pub fn wait_until_seeded(primary: &Session, name: &str, notify: Notify<'_>) -> R
             PeerState::Streaming | PeerState::Copying => connected = Clock::start(),
             PeerState::Disconnected if connected.now() > Timestamp::new(CONNECT_TIMEOUT) => {
                 let cause = peer.problem.unwrap_or_else(|| "it does not respond".into());
-                return Err(format!(
-                    "region `{name}` was added, but does not follow: {cause}. The primary keeps \
-                     trying. Hint: if it cannot be reached, check the firewall and its addresses \
-                     in `quorate region status`"
-                )
-                .into());
+                bail!(Unavailable, "region `{name}` was added, but does not follow: {cause}. The \
+                    primary keeps trying";
+                    "if it cannot be reached, check the firewall and its addresses in `quorate \
+                    region status`");
             }
             PeerState::Disconnected => {}
         }

@@ -13,7 +13,7 @@ use quorate_cluster::cluster::{self, ClusterError};
 use quorate_cluster::database_settings::{DatabaseSettings, RuleChanges, direct_ports};
 use quorate_cluster::poll::retry;
 use quorate_cluster::replicas::{self, ReplicaSet};
-use quorate_cluster::{Result, database};
+use quorate_cluster::{Result, bail, database, fault};
 use quorate_postgres::{PORT, Programs};
 use quorate_proxy::certificate::{self, ServerCertificate};
 use quorate_proxy::endpoint::Endpoint;
@@ -23,7 +23,6 @@ use quorate_volume::cluster_file::ClusterFile;
 use quorate_wire::config::VolumeId;
 
 use super::SupervisorOptions;
-use super::replicas::ReplicaSupervisor;
 use crate::mount;
 
 /// How many ports a new database tries.
@@ -72,22 +71,16 @@ fn listen(
         return Ok(free.map_or_else(|| TcpListener::bind(loopback(0)), Ok)?);
     };
     if let Some(ports) = overlap(address.port()) {
-        return Err(format!(
-            "invalid `direct`: the servers' ports {} to {} include the endpoint's port {}. Hint: \
-             choose a range without it for `--direct`, or move the endpoint with `{option}=PORT`",
-            ports.start(),
-            ports.end(),
-            address.port()
-        )
-        .into());
+        bail!(Invalid,
+            "invalid `direct`: the servers' ports {} to {} include the endpoint's port {}",
+            ports.start(), ports.end(), address.port();
+            "choose a range without it for `--direct`, or move the endpoint with `{option}=PORT`");
     }
     let bound = retry(RELEASE_TIMEOUT, |_| true, || TcpListener::bind(address));
     bound.map_err(|error| {
         let owner = port_owner(address.port()).unwrap_or_default();
-        format!(
-            "cannot listen at {address} for PostgreSQL clients: {error}{owner}. Hint: free the \
-             port, or choose another with `{option}=PORT` and reconfigure the clients"
-        )
+        fault!(Conflict, "cannot listen at {address} for PostgreSQL clients: {error}{owner}";
+            "free the port, or choose another with `{option}=PORT` and reconfigure the clients")
         .into()
     })
 }
@@ -96,10 +89,8 @@ fn listen(
 fn listen_for_owner(local: &TcpListener) -> Result<UnixListener> {
     let port = local.local_addr()?.port();
     retry(RELEASE_TIMEOUT, |_| true, || owner::listen(port)).map_err(|error| {
-        format!(
-            "cannot create the Unix socket for port {port}: {error}. Hint: `ss -xlp` shows the \
-             process that holds it"
-        )
+        fault!(Conflict, "cannot create the Unix socket for port {port}: {error}";
+            "`ss -xlp` shows the process that holds it")
         .into()
     })
 }
@@ -130,11 +121,9 @@ fn check_direct(first: SocketAddr) -> Result<()> {
         let address = SocketAddr::new(first.ip(), port);
         retry(RELEASE_TIMEOUT, |_| true, || TcpListener::bind(address)).map_err(|error| {
             let owner = port_owner(port).unwrap_or_default();
-            format!(
-                "invalid `direct` {first}: cannot listen at {address}: {error}{owner}. Hint: set \
-                 `--direct` to an address of this machine with two free ports from 1 to 65535, or \
-                 to `off`"
-            )
+            fault!(Invalid, "invalid `direct` {first}: cannot listen at {address}: {error}{owner}";
+                "set `--direct` to an address of this machine with two free ports from 1 to 65535, \
+                or to `off`")
         })?;
     }
     Ok(())
@@ -178,28 +167,23 @@ impl Endpoints {
         }
         let is_shared = |port: &u16| *port != 0 && options.read_only_port == Some(*port);
         if let Some(port) = options.port.filter(is_shared) {
-            return Err(format!(
-                "the read-write and read-only endpoints have the same port, {port}. Hint: choose \
-                 another `--readers-port`"
-            )
-            .into());
+            bail!(Invalid, "the read-write and read-only endpoints have the same port, {port}";
+                "choose another `--readers-port`");
         }
         Programs::find()?;
         quorate_fs::timeouts::check()?;
         quorate_fs::mounting::check()?;
-        let (reader, names) = ReplicaSet::load(directory).map(|it| (it.address, it.names)).unzip();
+        let (reader, names) = ReplicaSet::read(directory)?.map(|it| (it.address, it.names)).unzip();
         let names = names.unwrap_or_default();
         let count = options.replicas.unwrap_or(names.len());
         let direct = settings.direct.map(|first| direct_ports(first, count)).transpose();
-        let direct = direct.map_err(|error| format!("invalid `direct`: {error}"))?;
+        let direct = direct.map_err(|error| fault!(Invalid, "invalid `direct`: {error}"))?;
         let direct = direct.as_ref();
         let page = options.page.map(|page| page.port());
         if let Some(port) = page.filter(|port| direct.is_some_and(|ports| ports.contains(port))) {
-            return Err(format!(
-                "invalid `direct`: the servers' ports include the status page's port {port}. \
-                 Hint: choose another port for `--page` or `--direct`"
-            )
-            .into());
+            bail!(Invalid,
+                "invalid `direct`: the servers' ports include the status page's port {port}";
+                "choose another port for `--page` or `--direct`");
         }
         let read_write = listen(options.port, earlier, PORT, "--postgres", direct)?;
         let read_only = listen(options.read_only_port, reader, PORT + 1, "--readers-port", direct)?;
@@ -210,11 +194,9 @@ impl Endpoints {
         let mut remote = None;
         if let Some(ip) = options.remote {
             if ip.is_unspecified() || ip.is_multicast() || ip == Ipv4Addr::LOCALHOST {
-                return Err(format!(
-                    "cannot accept remote clients at {ip}. Hint: set `--listen` to one address at \
-                     which other machines reach this one (see `hostname -I`)"
-                )
-                .into());
+                bail!(Invalid, "cannot accept remote clients at {ip}";
+                    "set `--listen` to one address at which other machines reach this one (see \
+                    `hostname -I`)");
             }
             let listen = |local: SocketAddr| remote::listen((ip, local.port()).into(), "--listen");
             remote = Some([listen(read_write.local_addr()?)?, listen(replicas.address)?]);
@@ -238,15 +220,15 @@ impl Endpoints {
         self.read_write.local_addr()
     }
 
-    /// Starts to route connections to the primary and the read replicas, and starts the replicas.
-    pub(super) fn serve(self, file: &ClusterFile, directory: &Path) -> Result<ReplicaSupervisor> {
+    /// Starts to route connections to the primary and the read replicas.
+    pub(super) fn serve(self, file: &ClusterFile, directory: &Path) -> Result<()> {
         let (sockets, home) = (database::all_sockets(file), replicas::home(file));
         let volume = file.volume();
         let ip = self.remote.as_ref().map(|[it, _]| it.local_addr()).transpose()?.map(|it| it.ip());
         let certificate = certificate(directory, volume, ip)?;
         let access = RuleChanges::default().watch(directory)?;
         let mut remote = self.remote.into_iter().flatten();
-        let local = [(self.read_write, None), (self.read_only, Some(home.clone()))];
+        let local = [(self.read_write, None), (self.read_only, Some(home))];
         for ((local, readers), owner) in local.into_iter().zip(self.owner) {
             let certificate = Some(certificate.clone());
             let endpoint = Endpoint::new(sockets.clone(), readers, certificate, access.clone())?;
@@ -254,10 +236,7 @@ impl Endpoints {
             endpoint.serve_owner(owner, &directory.join(database::PASSWORD_FILE))?;
             remote.next().map(|listener| endpoint.serve_remote(listener)).transpose()?;
         }
-        watch_stuck_mounts(volume)?;
-        let own = directory.to_path_buf();
-        let wanted = move || ReplicaSet::load(&own).map_or_else(Vec::new, |it| it.names);
-        Ok(ReplicaSupervisor::start(directory, home, wanted)?)
+        Ok(watch_stuck_mounts(volume)?)
     }
 }
 

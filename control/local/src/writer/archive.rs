@@ -14,11 +14,12 @@ use quorate_backup::rewind::Rewind;
 use quorate_backup::settings::ArchivePolicy;
 use quorate_backup::snapshot::BackupSnapshot;
 use quorate_backup::status::{ArchiveStatus, Progress, Task};
-use quorate_cluster::Result;
 use quorate_cluster::archive::RestoreSource;
+use quorate_cluster::internal::fault::Fault;
 use quorate_cluster::internal::process_work;
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::poll_until;
+use quorate_cluster::{Result, bail};
 use quorate_core::lsn::Lsn;
 use quorate_fs::layout::{self, LayoutError, Origin, SUPERBLOCK};
 use quorate_fs::pages::{MountedVolume, Pages};
@@ -135,7 +136,7 @@ impl Unmounted<'_> {
             Ok(_) | Err(_) => return Ok(None),
         };
         let restore = self.open_restore(origin);
-        restore.map_err(|error| format!("cannot restore from the backup: {error}").into())
+        restore.map_err(|error| Fault::of(&*error).context("cannot restore from the backup").into())
     }
 
     /// Rewrites the pages. Resets the `stall` whenever it gets further than before.
@@ -222,7 +223,7 @@ impl Unmounted<'_> {
         let mut point = match (&origin, source.target()?) {
             (Some(origin), _) if origin.volume != volume => {
                 let url = &source.from.url;
-                return Err(format!("{url} is not the backup of volume {}", origin.volume).into());
+                bail!(Invalid, "{url} is not the backup of volume {}", origin.volume);
             }
             (Some(origin), _) => ArchivedPoint::resume(&source.from, repository, origin.at)?,
             (None, target) => ArchivedPoint::select(&source.from, repository, target.as_ref())?,

@@ -16,6 +16,7 @@ use quorate_fs::mounting::Mounting;
 use quorate_postgres::ServerPaths;
 use quorate_postgres::internal::{activity, load_last_seen};
 use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_runtime::internal::state_file;
 use quorate_runtime::tls::Access;
 use quorate_wire::config::VolumeId;
 
@@ -139,7 +140,5 @@ impl<'a> Archiving<'a> {
 }
 
 fn store(path: &Path, known: Option<&KnownRepository>) -> io::Result<()> {
-    let new = path.with_extension("new");
-    fs::write(&new, serde_json::to_vec(&known)?)?;
-    fs::rename(new, path)
+    state_file::publish(path, serde_json::to_vec(&known)?)
 }

@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use quorate_cluster::Result;
 use quorate_cluster::poll::poll_until;
+use quorate_cluster::{Result, bail, fault};
 use quorate_postgres::import::ImportRecord;
 use quorate_postgres::{CONTROL_SOCKET, MountedDatabase, ServerPaths};
 use quorate_wire::config::VolumeId;
@@ -16,7 +16,7 @@ use serde::Serialize;
 
 use self::importer::Importer;
 use super::server_control::ServerControl;
-use crate::control_socket::{ControlListener, Reply, Request, receive, send};
+use crate::control_socket::{ControlListener, Reply, Request, conclude, receive, send};
 
 mod importer;
 mod upgrader;
@@ -142,8 +142,7 @@ impl Context {
     fn reply<T: Serialize>(&self, stream: &UnixStream, outcome: Result<T>) {
         // A client that gets no answer turns to the next writer.
         if outcome.is_ok() || !self.is_over() {
-            let _ =
-                send(stream, &outcome.map_or_else(|it| Reply::Failed(it.to_string()), Reply::Done));
+            let _ = conclude(stream, outcome);
         }
     }
 
@@ -159,11 +158,13 @@ impl Context {
             turn.is_some() || self.is_over() || ImportRecord::exists(&self.database)
         });
         if ImportRecord::exists(&self.database) {
-            return Err("an import is in progress. Hint: finish or cancel it first".into());
+            bail!(Conflict, "an import is in progress"; "finish or cancel it first");
         }
-        let turn = turn.ok_or("another upgrade or import is in progress. Hint: wait for it")?;
+        let turn = turn.ok_or_else(
+            || fault!(Conflict, "another upgrade or import is in progress"; "wait for it"),
+        )?;
         if !self.server.is_running() {
-            return Err("no primary accepts connections. Hint: see `quorate pg status`".into());
+            bail!(Unavailable, "no primary accepts connections"; "see `quorate pg status`");
         }
         self.database.sweep()?;
         Ok(turn)

@@ -14,11 +14,11 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use quorate_backup::settings::ArchivePolicy;
-use quorate_cluster::Result;
 use quorate_cluster::database_settings::DatabaseSettings;
 use quorate_cluster::internal::region_founding::RegionFounding;
 use quorate_cluster::internal::superseding::SupersedingRegions;
 use quorate_cluster::regions::{PeerState, RegionList, RegionMember, region_of};
+use quorate_cluster::{Result, bail};
 use quorate_core::global::{Offer, Role};
 use quorate_core::id::RegionId;
 use quorate_fs::layout::SUPERBLOCK;
@@ -306,7 +306,7 @@ impl Shared {
         let RegionSetup { volume, opened, access, listen, .. } = &self.setup;
         let region = LocalRegion::open(volume, opened.epoch, access.clone(), *listen)?;
         if self.is_primary && region.status().role == Role::Empty {
-            return Err("the database has not been created yet".into());
+            bail!(Refused, "the database has not been created yet");
         }
         Ok(self.region.get_or_init(|| region))
     }
@@ -342,7 +342,7 @@ impl Shared {
         change: impl FnOnce(&mut RegionList) -> Result<T>,
     ) -> Result<T> {
         if self.is_closed() {
-            return Err("this writer is stopping".into());
+            bail!(Stopped, "this writer is stopping");
         }
         let before = self.state().list.clone();
         let mut list = before.clone();

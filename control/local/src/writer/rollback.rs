@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 
+use quorate_cluster::internal::fault::{Fault, FaultCode};
 use quorate_cluster::restore::WallTime;
 use quorate_core::lsn::Lsn;
 use serde::{Deserialize, Serialize};
@@ -24,7 +25,7 @@ pub(super) struct Rollback {
 impl Rollback {
     /// Records that the backtrack to `target` has been rolled back now.
     pub(super) fn record(cluster: &Path, target: Lsn, cause: &str) {
-        let cause = cause.split(". Hint: ").next().unwrap_or_default().into();
+        let cause = Fault::parse(FaultCode::Failed, cause).cause;
         let record = Self { target, time: quorate_backup::now(), cause };
         let json = serde_json::to_vec(&record).unwrap_or_default();
         if let Err(error) = fs::write(cluster.join(FILE), json) {

@@ -4,14 +4,17 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::ops::{Range, RangeInclusive};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use quorate_backup::settings::BackupSettings;
+use quorate_backup::units::Period;
 use quorate_cluster::archive::RestoreSource;
 use quorate_cluster::compute::ComputeSettings;
 use quorate_cluster::database_settings::{
     DatabaseSettings, direct_ports, parse_direct, parse_pause_after,
 };
 use quorate_core::id::SEGMENTS_MAX;
+use quorate_plane::internal::healing::{Grace, REPLACE_AFTER};
 use quorate_proxy::certificate::parse_name;
 use quorate_runtime::config_file::beside;
 use quorate_runtime::hosts::Host;
@@ -20,13 +23,16 @@ use quorate_wire::memory::LIMIT_MIB_MIN;
 use serde::Deserialize;
 use toml::Spanned;
 
-use super::{ClusterConfig, ConfigError, Machine, Ports, REPLICAS_MAX, Storage};
+use super::{ClusterConfig, ConfigError, Machine, Ports, REPLICAS_MAX, RepairSettings, Storage};
 
 const ZONES: usize = 3;
 const NODES_PER_ZONE: usize = 2;
 
 /// Every machine watches every other one, so the number is limited.
 const MACHINES_MAX: usize = 32;
+
+/// How long a disk must be lost before its node is replaced. No other fault takes less.
+const LOST_DISK_GRACE: Duration = Duration::from_secs(10);
 
 /// The longest name. It is part of the path of a Unix socket, which is limited.
 const NAME_BYTES_MAX: usize = 40;
@@ -45,12 +51,20 @@ struct FileText {
     ports: PortsText,
     storage: Option<Spanned<Storage>>,
     #[serde(default)]
+    repair: RepairText,
+    #[serde(default)]
     database: DatabaseText,
     compute: Option<Spanned<ComputeSettings>>,
     backup: Option<BackupSettings>,
     restore: Option<Spanned<RestoreSource>>,
     #[serde(default)]
     machine: Vec<Spanned<MachineText>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RepairText {
+    replace_after: Option<Spanned<String>>,
 }
 
 type Number = Option<Spanned<i64>>;
@@ -84,6 +98,8 @@ struct MachineText {
     host: Spanned<String>,
     zone: Spanned<String>,
     nodes: Number,
+    #[serde(default)]
+    spare: bool,
     writer: Option<bool>,
     priority: Number,
     replicas: Number,
@@ -98,7 +114,8 @@ struct Source<'a> {
 
 type Result<T> = std::result::Result<T, ConfigError>;
 
-pub(super) fn config(path: &Path, text: &str) -> Result<ClusterConfig> {
+pub(super) fn config(path: &Path, text: &str) -> Result<(ClusterConfig, RepairSettings)> {
+    let text = text.trim_start_matches('\u{feff}');
     let source = Source { path, text };
     let file: FileText = toml::from_str(text).map_err(|error| {
         let hint = "correct this line; docs/reference/configuration.md lists the keys";
@@ -137,7 +154,7 @@ pub(super) fn config(path: &Path, text: &str) -> Result<ClusterConfig> {
         let hint = format!("set at least {LIMIT_MIB_MIN}");
         return Err(source.error(table.span(), &format!("`memory_mib` is {limit}"), &hint));
     }
-    Ok(ClusterConfig {
+    let config = ClusterConfig {
         path: path.into(),
         volume,
         certificates: beside(path, file.certificates.as_deref().unwrap_or(Path::new(FOLDER))),
@@ -147,7 +164,9 @@ pub(super) fn config(path: &Path, text: &str) -> Result<ClusterConfig> {
         database,
         restore,
         machines: source.machines(&file.machine)?,
-    })
+    };
+    let repair = source.repair(&file.repair, &file.machine, &config.machines)?;
+    Ok((config, repair))
 }
 
 /// Checks the name of a machine or a zone.
@@ -354,11 +373,48 @@ impl Source<'_> {
         Ok(machines)
     }
 
+    fn repair(
+        &self,
+        table: &RepairText,
+        texts: &[Spanned<MachineText>],
+        machines: &[Machine],
+    ) -> Result<RepairSettings> {
+        let mut spares = Vec::new();
+        for (text, spare) in texts.iter().map(Spanned::get_ref).zip(machines) {
+            if !text.spare {
+                continue;
+            }
+            if let Some(nodes) = text.nodes.as_ref().filter(|_| spare.nodes > 0) {
+                let cause = "a `spare` starts without storage nodes";
+                return Err(self.error(nodes.span(), cause, "remove `nodes` or `spare`"));
+            }
+            if !machines.iter().any(|other| other.zone == spare.zone && other.nodes > 0) {
+                let cause = "a `spare` takes the nodes of its own zone, and this one has none";
+                return Err(self.error(
+                    text.zone.span(),
+                    cause,
+                    "choose a zone with storage nodes",
+                ));
+            }
+            spares.push(spare.name.clone());
+        }
+        let parse = |text: &str| {
+            let time = Duration::from_secs(text.parse::<Period>()?.0.into());
+            let too_short = || format!("it is shorter than {LOST_DISK_GRACE:?}");
+            (time >= LOST_DISK_GRACE).then_some(time).ok_or_else(too_short)
+        };
+        let hint = "write a duration such as \"10m\"";
+        let after = table.replace_after.as_ref();
+        let after = after.map(|text| self.value(text, "replace_after", parse, hint)).transpose()?;
+        let grace = Grace { lost: LOST_DISK_GRACE, unreachable: after.unwrap_or(REPLACE_AFTER) };
+        Ok(RepairSettings { grace, spares })
+    }
+
     /// Spreads each zone's nodes over those of its machines that do not set `nodes`.
     fn place_nodes(&self, texts: &[Spanned<MachineText>], machines: &mut [Machine]) -> Result<()> {
         let mut zones: BTreeMap<String, Vec<_>> = BTreeMap::new();
         for (text, machine) in texts.iter().map(Spanned::get_ref).zip(machines) {
-            if text.nodes.is_none() || machine.nodes > 0 {
+            if (text.nodes.is_none() && !text.spare) || machine.nodes > 0 {
                 zones.entry(machine.zone.clone()).or_default().push((text, machine));
             }
         }

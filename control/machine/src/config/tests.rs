@@ -34,6 +34,7 @@ fn nodes_are_spread_over_the_first_machines_of_each_zone() {
     let more = [THREE, &machine("x", "a"), &machine("y", "a"), &machine("z", "d"), "nodes = 0"];
     assert_eq!(nodes(&more.concat()), [1, 2, 2, 1, 0, 0]);
     assert_eq!(nodes(&[THREE, &machine("x", "a"), "nodes = 2"].concat()), [0, 2, 2, 2]);
+    assert_eq!(nodes(&[THREE, &machine("x", "a"), "spare = true"].concat()), [2, 2, 2, 0]);
 }
 
 #[test]
@@ -43,6 +44,9 @@ fn mistakes_are_refused_with_line_cause_and_remedy() {
         (add("prority = 1"), 14, "unknown field `prority`"),
         (add("priority = 16"), 14, "from 0 to 15"),
         (add("writer = false\npriority = 2"), 15, "never promoted"),
+        (add("nodes = 2\nspare = true"), 14, "starts without storage nodes"),
+        (add(&(machine("x", "d") + "spare = true")), 17, "this one has none"),
+        (add("[repair]\nreplace_after = \"5s\""), 15, "shorter than 10s"),
         (add("nodes = 1"), 14, "zone `c` is 1"),
         (add("nodes = -1"), 14, "from 0 to 2"),
         (add(&format!("replicas = 9\n{}replicas = 9", machine("x", "a"))), 19, "18 replicas"),

@@ -6,7 +6,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use quorate_cluster::Result;
+use quorate_cluster::{Result, bail};
 
 /// A locked file beside the directory, which itself is removed whenever it is empty.
 pub(super) struct RuntimeLock {
@@ -21,12 +21,11 @@ impl RuntimeLock {
         let _ = path.parent().map(fs::create_dir_all);
         match lock(&path) {
             Ok(file) => Ok(Some(Self { path, _file: file })),
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(format!(
-                "another `quorate serve` of this cluster uses {}. Hint: to run several machines \
-                 on one host, give each its own QUORATE_RUNTIME_DIR",
-                runtime.display()
-            )
-            .into()),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                bail!(Conflict, "another `quorate serve` of this cluster uses {}",
+                    runtime.display();
+                    "to run several machines on one host, give each its own QUORATE_RUNTIME_DIR")
+            }
             Err(error) => {
                 tracing::warn!(%error, path = %path.display(), "cannot lock the runtime directory");
                 Ok(None)

@@ -1,17 +1,16 @@
 //! The PostgreSQL servers in a machine's runtime directory: its own, and the mirrors of others.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::fs;
 use std::time::Duration;
-use std::{fs, io};
 
 use quorate_cluster::replicas::{MOUNT_POINT, slots};
-use quorate_local::supervisor::ReplicaSupervisor;
+use quorate_local::internal::ReplicaSite;
+use quorate_plane::internal::agent::{Agent, Role, Slot, Want};
 use quorate_postgres::Programs;
 use quorate_runtime::clock::Timestamp;
 
 use crate::context::Context;
-use crate::lock;
 use crate::metadata::Replica;
 use crate::mirror::{self, LAG, Mirrors, Servers};
 use crate::replicas::HOME;
@@ -22,50 +21,46 @@ const LAG_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub(super) struct LocalServers {
     mirrors: Mirrors,
-    supervisor: Option<ReplicaSupervisor>,
-    /// The replicas that the supervisor must run.
-    wanted: Arc<Mutex<Vec<String>>>,
-    /// Those, and the ones that are still stopping.
+    pub(super) site: ReplicaSite,
+    /// This machine's replicas, including those that are still stopping.
     own: BTreeSet<String>,
     published: (Servers, Timestamp),
+    /// Whether the last update of the mirrors has failed.
+    has_failed: bool,
 }
 
 impl LocalServers {
-    pub(super) fn new(context: &Context) -> io::Result<Self> {
+    pub(super) fn new(context: &Context) -> Self {
         let (runtime, home) = (&context.runtime, context.runtime.join(HOME));
         // A supervisor that was killed leaves its mirrors and its servers' state files.
         for entry in [&home, runtime].into_iter().flat_map(fs::read_dir).flatten().flatten() {
             quorate_postgres::tidy(&entry.path().join(MOUNT_POINT));
         }
         let user = Programs::find().map_or(0, |programs| programs.owner().user);
-        let wanted: Arc<Mutex<Vec<String>>> = Arc::default();
-        let names = Arc::clone(&wanted);
-        let supervisor =
-            ReplicaSupervisor::start(&context.dir.directory, home, move || lock(&names).clone())?;
-        let (mirrors, supervisor) =
-            (Mirrors::new(&context.own.name, runtime, user), Some(supervisor));
-        Ok(Self {
-            mirrors,
-            supervisor,
-            wanted,
+        Self {
+            mirrors: Mirrors::new(&context.own.name, runtime, user),
+            site: ReplicaSite { directory: context.dir.directory.clone(), home },
             own: BTreeSet::new(),
             published: Default::default(),
-        })
+            has_failed: false,
+        }
     }
 
-    /// Updates the mirrors, and then runs this machine's `replicas` if it `may_run` any.
+    /// Updates the mirrors, and returns the slots of this machine's `replicas` if it `may_run` any.
     pub(super) fn update(
         &mut self,
         context: &Context,
         replicas: &[Replica],
+        agent: &Agent,
         may_run: bool,
-    ) -> io::Result<()> {
+    ) -> Vec<Slot> {
         let assigned =
             replicas.iter().filter(|replica| may_run && replica.machine == context.own.name);
         let assigned: Vec<String> = assigned.map(|replica| replica.name.clone()).collect();
         let home = context.runtime.join(HOME);
-        let was_wanted = |name: &String| lock(&self.wanted).contains(name);
-        self.own.retain(|name| was_wanted(name) || slots(&home, name).iter().any(|it| it.exists()));
+        self.own.retain(|name| {
+            agent.phase(name).is_alive() || slots(&home, name).iter().any(|it| it.exists())
+        });
         self.own.extend(assigned.clone());
         let states: Vec<_> =
             context.peers.iter().filter_map(|it| Some((it, it.state()?))).collect();
@@ -85,8 +80,12 @@ impl LocalServers {
         }
         let updated =
             self.mirrors.update(&mirrored, |name| states.iter().all(|(it, _)| it.name != name));
-        *lock(&self.wanted) = assigned;
-        updated
+        if let (false, Err(error)) =
+            (std::mem::replace(&mut self.has_failed, updated.is_err()), updated)
+        {
+            tracing::warn!(%error, "cannot mirror the servers of other machines");
+        }
+        assigned.iter().map(|name| Slot::new(name, Role::Replica, Want::Run)).collect()
     }
 
     /// Reads the state files of this machine's servers.
@@ -108,12 +107,8 @@ impl LocalServers {
         self.published.0.clone()
     }
 
-    pub(super) fn has_replicas(&self) -> bool {
-        !self.own.is_empty()
-    }
-
     pub(super) fn stop(&mut self) {
-        self.supervisor.take().into_iter().for_each(ReplicaSupervisor::stop);
+        self.site.clear();
         self.mirrors.clear();
     }
 }

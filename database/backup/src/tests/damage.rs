@@ -16,14 +16,14 @@ fn restore_latest(settings: &BackupSettings) -> Result<State> {
 #[test]
 fn every_missing_truncated_or_corrupt_object_is_named() {
     for key in [None, Some("k")] {
-        let scratch = Scratch::new("damage");
+        let scratch = Scratch::new();
         let settings = scratch.settings(key);
         let mut world = World::over(Repository::create(&settings, VOLUME).unwrap());
         let layers = [world.write(1..=40, 4000), world.write([50], 100), world.write([51], 100)];
         world.beat();
         assert!(layers[0].parts > 0);
         let parts = (0..layers[0].parts).map(|number| layers[0].part_name(number));
-        let root = scratch.0.join("repository");
+        let root = scratch.0.path().join("repository");
         for name in layers.iter().map(Layer::name).chain(parts) {
             let path = root.join(&name);
             let intact = fs::read(&path).unwrap();
@@ -83,12 +83,12 @@ fn a_new_base_replaces_a_broken_chain_at_the_same_lsn() {
 
 #[test]
 fn a_wrong_key_and_another_volume_are_refused() {
-    let scratch = Scratch::new("keys");
+    let scratch = Scratch::new();
     let settings = scratch.settings(Some("a"));
     assert!(matches!(Repository::open(&settings), Err(BackupError::NoRepository(_))));
     let mut world = World::over(Repository::create(&settings, VOLUME).unwrap());
     let layer = world.write([7], 64);
-    let stored = fs::read(scratch.0.join("repository").join(layer.name())).unwrap();
+    let stored = fs::read(scratch.0.path().join("repository").join(layer.name())).unwrap();
     assert!(!stored.windows(64).any(|bytes| bytes == world.state[&PageId::new(7)]));
     for (key, cause) in [(Some("b"), "another key"), (None, "no key file"), (Some(""), "shorter")] {
         let error = Repository::open(&scratch.settings(key)).unwrap_err().to_string();
@@ -101,7 +101,7 @@ fn a_wrong_key_and_another_volume_are_refused() {
     assert_eq!(Repository::check(&settings, Some(VOLUME)), Ok(()));
 
     // Without its manifest, a repository is not taken for an unused location.
-    let manifest = scratch.0.join("repository/repository.json");
+    let manifest = scratch.0.path().join("repository/repository.json");
     fs::write(&manifest, r#"{"format": 3}"#).unwrap();
     assert_eq!(Repository::open(&settings).unwrap_err(), BackupError::Version(3));
     fs::remove_file(&manifest).unwrap();
@@ -111,7 +111,7 @@ fn a_wrong_key_and_another_volume_are_refused() {
 
 #[test]
 fn a_key_is_accepted_as_editors_save_it() {
-    let scratch = Scratch::new("editors");
+    let scratch = Scratch::new();
     let settings = scratch.settings(Some("a"));
     let key = "0123456789abcdef".repeat(4);
     let utf16 = |unit: fn(u16) -> [u8; 2]| {
@@ -127,7 +127,7 @@ fn a_key_is_accepted_as_editors_save_it() {
     forms.extend([utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)]);
     let path = settings.key_file.as_ref().unwrap();
     for created in &forms {
-        let _ = fs::remove_dir_all(scratch.0.join("repository"));
+        let _ = fs::remove_dir_all(scratch.0.path().join("repository"));
         fs::write(path, created).unwrap();
         Repository::create(&settings, VOLUME).unwrap();
         for form in &forms {
@@ -147,10 +147,10 @@ fn a_key_is_accepted_as_editors_save_it() {
 
 #[test]
 fn an_empty_or_other_mount_gets_no_object() {
-    let scratch = Scratch::new("mounts");
+    let scratch = Scratch::new();
     let settings = scratch.settings(None);
-    let root = scratch.0.join("repository");
-    let share = scratch.0.join("share");
+    let root = scratch.0.path().join("repository");
+    let share = scratch.0.path().join("share");
     let mut world = World::over(Repository::create(&settings, VOLUME).unwrap());
     let layer = world.write([1], 10);
     let known = world.repository.identity();
@@ -176,7 +176,7 @@ fn an_empty_or_other_mount_gets_no_object() {
 #[test]
 fn an_index_that_could_not_be_read_is_not_written() {
     let pages = || (1..=120_000).map(PageId::new);
-    let scratch = Scratch::new("large-index");
+    let scratch = Scratch::new();
     let settings = scratch.settings(None);
     let to = Point { lsn: Lsn::new(1), writer: 1 };
     let write = |repository: &Repository| {
@@ -188,7 +188,7 @@ fn an_index_that_could_not_be_read_is_not_written() {
     write(&Repository::create(&settings, VOLUME).unwrap()).unwrap();
     let outline = Outline::load(Repository::open(&settings).unwrap()).unwrap();
     assert_eq!(outline.open(to).unwrap().end(), 120_001);
-    let manifest = scratch.0.join("repository/repository.json");
+    let manifest = scratch.0.path().join("repository/repository.json");
     let text = fs::read_to_string(&manifest).unwrap();
     fs::write(&manifest, text.replace(r#""format":2"#, r#""format":1"#)).unwrap();
     let error = write(&Repository::open(&settings).unwrap()).unwrap_err().to_string();
@@ -213,7 +213,7 @@ fn damage_in_an_older_point_is_reported_if_the_newest_shares_it() {
 #[test]
 fn a_merge_copies_intact_blocks_and_refuses_a_corrupt_one() {
     for key in [None, Some("k")] {
-        let scratch = Scratch::new("merge");
+        let scratch = Scratch::new();
         let settings = scratch.settings(key);
         let mut world = World::over(Repository::create(&settings, VOLUME).unwrap());
         world.write([1], 100);
@@ -222,7 +222,7 @@ fn a_merge_copies_intact_blocks_and_refuses_a_corrupt_one() {
         for page in (100..).step_by(45).take(FAN_IN) {
             world.write([page], 100);
         }
-        let path = scratch.0.join("repository").join(loaded.part_name(0));
+        let path = scratch.0.path().join("repository").join(loaded.part_name(0));
         let mut bytes = fs::read(&path).unwrap();
         let mut flip = || {
             bytes[100] ^= 1;

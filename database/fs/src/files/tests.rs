@@ -675,9 +675,9 @@ fn timestamps_are_written_with_directory_changes() {
 fn only_temporary_tables_stay_off_the_volume() {
     let open = |memory| Files::open(memory, 0, Syncs::All, Ownership::default()).unwrap();
     let files = open(Memory::default());
-    let here = std::env::temp_dir().join(format!("quorate-local-{}", std::process::id()));
-    std::fs::create_dir(&here).unwrap();
-    files.keep_temporary_in(&here);
+    let temporary = tempfile::tempdir().unwrap();
+    let here = temporary.path();
+    files.keep_temporary_in(here);
     let create = |parent, name: &str, kind| {
         let new = New { kind, mode: 0, owner: Ownership::default(), target: &[] };
         files.create(parent, name.as_bytes(), new).unwrap().inode

@@ -220,9 +220,9 @@ mod tests {
     /// A machine has one version, so this checks the other one's files in a plain directory.
     #[test]
     fn version_2_kills_only_at_the_maximum() {
-        let path = std::env::temp_dir().join(format!("quorate-v2-{}", std::process::id()));
-        fs::create_dir_all(&path).unwrap();
-        let [cpu, accounting, memory] = [(); 3].map(|()| path.clone());
+        let temporary = tempfile::tempdir().unwrap();
+        let path = temporary.path();
+        let [cpu, accounting, memory] = [(); 3].map(|()| path.to_path_buf());
         let cgroup = Cgroup(Directories { cpu, accounting, memory, is_v2: true });
         let written = |limits| {
             cgroup.limit(limits).unwrap();
@@ -239,6 +239,5 @@ mod tests {
         fs::write(path.join("cpu.stat"), "usage_usec 7000\nuser_usec 5\n").unwrap();
         assert_eq!(cgroup.memory(), Some([900, 120, 680]));
         assert_eq!(cgroup.cpu_time(), Some(Duration::from_millis(7)));
-        fs::remove_dir_all(&path).unwrap();
     }
 }

@@ -4,6 +4,8 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use quorate_runtime::internal::state_file;
+
 use crate::State;
 
 /// The file next to a writer's sockets.
@@ -19,8 +21,7 @@ pub fn publish(sockets: &Path, reason: Option<&str>) -> io::Result<()> {
         return Ok(());
     }
     let Some(reason) = reason else { return fs::remove_file(path) };
-    let new = path.with_extension("new");
-    fs::write(&new, reason).and_then(|()| fs::rename(new, path))
+    state_file::publish(&path, reason)
 }
 
 /// Returns the reason of the latest writer among those whose sockets are in `writers`.

@@ -11,6 +11,7 @@ use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::time::Duration;
 use std::{fs, io, iter, thread};
 
+use quorate_runtime::internal::state_file;
 use serde::{Deserialize, Serialize};
 
 use super::requirements::{databases, output, query};
@@ -457,8 +458,7 @@ fn publish(sockets: &Path, warning: Option<&str>) {
         || fs::remove_file(&path),
         |warning| {
             tracing::warn!(warning, "the indexes need attention");
-            let new = path.with_extension("new");
-            fs::write(&new, warning).and_then(|()| fs::rename(new, &path))
+            state_file::publish(&path, warning)
         },
     );
     if let Err(error) = published {

@@ -57,14 +57,14 @@ mod tests {
     /// A service is often limited by its slice, and not by its own cgroup.
     #[test]
     fn the_lowest_limit_of_all_ancestors_applies() {
-        let root = std::env::temp_dir().join(format!("quorate-cgroup-{}", std::process::id()));
+        let temporary = tempfile::tempdir().unwrap();
+        let root = temporary.path();
         let own = Path::new("slice/service");
         fs::create_dir_all(root.join(own)).unwrap();
         fs::write(root.join(own).join("memory.max"), "max\n").unwrap();
-        assert_eq!(lowest_above(&root, own), None);
+        assert_eq!(lowest_above(root, own), None);
         fs::write(root.join(own).join("memory.high"), "9000\n").unwrap();
         fs::write(root.join("slice/memory.max"), "4000\n").unwrap();
-        assert_eq!(lowest_above(&root, own), Some((4000, root.join("slice"))));
-        fs::remove_dir_all(root).unwrap();
+        assert_eq!(lowest_above(root, own), Some((4000, root.join("slice"))));
     }
 }

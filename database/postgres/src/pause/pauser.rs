@@ -158,7 +158,8 @@ mod tests {
 
     #[test]
     fn a_hold_is_never_granted_during_a_pause() {
-        let home = std::env::temp_dir().join(format!("quorate-pause-{}", std::process::id()));
+        let temporary = tempfile::tempdir().unwrap();
+        let home = temporary.path();
         let (sockets, now) = (home.join(SOCKETS), Duration::ZERO);
         crate::expect(&sockets, 1, 0);
         assert!(Hold::request(&sockets).unwrap().is_none());
@@ -184,6 +185,5 @@ mod tests {
         drop(pauser);
         while late.wait(now) != HoldStatus::Lost {}
         assert_eq!(PauseState::load(&sockets), None);
-        fs::remove_dir_all(home).unwrap();
     }
 }

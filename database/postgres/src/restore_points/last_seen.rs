@@ -58,8 +58,8 @@ mod tests {
 
     #[test]
     fn the_idle_time_of_one_primary_is_ambiguous_if_the_next_repeats_it() -> io::Result<()> {
-        let directory = std::env::temp_dir().join(format!("quorate-seen-{}", std::process::id()));
-        fs::create_dir_all(&directory)?;
+        let temporary = tempfile::tempdir()?;
+        let directory = temporary.path();
         let path = directory.join("points.txt");
         let at = |seconds: i64| 1_700_000_000_000 + seconds * 1000;
         let mut first = RestorePoints::open(&path)?;
@@ -68,6 +68,6 @@ mod tests {
         RestorePoints::open(&path)?.note_at(at(20), Lsn::new(2))?;
         let ambiguous = [10, 40, 130].map(|time| ambiguity(&path, at(time)).is_some());
         assert_eq!(ambiguous, [false, true, false]);
-        fs::remove_dir_all(directory)
+        Ok(())
     }
 }

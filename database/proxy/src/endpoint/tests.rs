@@ -25,7 +25,8 @@ fn send(mut client: &TcpStream, packet: &[u8]) {
 /// A repeated cancel request would cancel the client's next query.
 #[test]
 fn a_cancel_request_is_forwarded_once() {
-    let home = std::env::temp_dir().join(format!("quorate-endpoint-{}", std::process::id()));
+    let temporary = tempfile::tempdir().unwrap();
+    let home = temporary.path();
     let directory = home.join("sockets");
     fs::create_dir_all(&directory).unwrap();
     State { epoch: 1, is_open: true }.save(&directory).unwrap();
@@ -42,7 +43,6 @@ fn a_cancel_request_is_forwarded_once() {
     assert_eq!(client.read(&mut words).unwrap(), 0);
     server.set_nonblocking(true).unwrap();
     assert!(server.accept().is_err());
-    fs::remove_dir_all(home).unwrap();
 }
 
 /// A server's request for a password.
@@ -50,15 +50,15 @@ const WELCOME: &[u8] = b"R\0\0\0\x08\0\0\0\x03";
 
 /// A read-only endpoint in front of mock servers.
 struct Stage {
-    home: PathBuf,
+    home: tempfile::TempDir,
     address: SocketAddr,
     capacity: Capacity,
 }
 
 impl Stage {
-    fn new(name: &str) -> Self {
-        let home = std::env::temp_dir().join(format!("quorate-{name}-{}", std::process::id()));
-        fs::create_dir_all(&home).unwrap();
+    fn new() -> Self {
+        let temporary = tempfile::tempdir().unwrap();
+        let home = temporary.path();
         let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
         let address = listener.local_addr().unwrap();
         let router =
@@ -71,12 +71,12 @@ impl Stage {
         let capacity = Capacity::new(256);
         let endpoint = Endpoint::with_capacity(router, None, access, capacity.clone()).unwrap();
         endpoint.serve_local(listener).unwrap();
-        Self { home, address, capacity }
+        Self { home: temporary, address, capacity }
     }
 
     /// Returns a server that never responds, as if frozen.
     fn server(&self, name: &str, is_open: bool) -> UnixListener {
-        let directory = self.home.join(name).join(SOCKETS);
+        let directory = self.home.path().join(name).join(SOCKETS);
         fs::create_dir_all(&directory).unwrap();
         State { epoch: 1, is_open }.save(&directory).unwrap();
         UnixListener::bind(socket(&directory)).unwrap()
@@ -124,12 +124,6 @@ impl Stage {
     }
 }
 
-impl Drop for Stage {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.home);
-    }
-}
-
 /// Returns the number of connections to `server` since the last call.
 fn callers(server: &UnixListener) -> usize {
     server.set_nonblocking(true).unwrap();
@@ -143,7 +137,7 @@ fn errors_of_an_exiting_server_are_hidden_from_new_clients() {
     let unread = rejection(("XX000", "could not open file: Transport endpoint is not connected"));
     let ending = rejection(("57P01", "terminating connection due to administrator command"));
     let unknown = rejection(("28000", "no pg_hba.conf entry"));
-    let stage = Stage::new("last-words");
+    let stage = Stage::new();
     let first = [unread.clone(), ending, WELCOME.to_vec(), unknown.clone()];
     stage.answer(first.into_iter().chain(std::iter::repeat(unread.clone())));
     assert_eq!(stage.connect(), WELCOME);
@@ -154,7 +148,7 @@ fn errors_of_an_exiting_server_are_hidden_from_new_clients() {
 /// Otherwise every client would wait for every frozen replica, although the database is healthy.
 #[test]
 fn an_unresponsive_replica_is_skipped() {
-    let stage = Stage::new("frozen");
+    let stage = Stage::new();
     let frozen = stage.server("readers/a", true);
     stage.answer(std::iter::repeat(WELCOME.to_vec()));
     assert_eq!(stage.connect(), WELCOME);
@@ -167,7 +161,7 @@ fn an_unresponsive_replica_is_skipped() {
 /// client while some replica is frozen.
 #[test]
 fn a_cancel_request_reaches_every_server_that_may_have_clients() {
-    let stage = Stage::new("cancel");
+    let stage = Stage::new();
     let servers = [("readers/a", true), ("readers/b", false), ("writer", true)];
     let servers = servers.map(|(name, is_open)| stage.server(name, is_open));
     assert_eq!(stage.exchange(&[&CANCEL[..], &[7; 8]].concat()), b"");
@@ -180,7 +174,7 @@ fn unauthenticated_clients_are_rejected_whatever_the_server_sends_first() {
     let negotiation = [&b"v"[..], &12_004_u32.to_be_bytes(), &[b'x'; 12_000]].concat();
     let asked = [&negotiation, WELCOME].concat();
     let unasked = [&negotiation[..], b"R\0\0\0\x08\0\0\0\0"].concat();
-    let stage = Stage::new("unasked");
+    let stage = Stage::new();
     stage.answer([unasked, asked.clone()].into_iter());
     assert!(String::from_utf8_lossy(&stage.connect()).contains("without a password"));
     assert!(stage.connect() == asked);
@@ -189,7 +183,7 @@ fn unauthenticated_clients_are_rejected_whatever_the_server_sends_first() {
 /// No server runs here, so the proxy also answers the requests for encryption by itself.
 #[test]
 fn a_waiting_client_holds_its_descriptors_until_it_disconnects() {
-    let stage = Stage::new("capacity");
+    let stage = Stage::new();
     let mut others: Vec<_> = std::iter::from_fn(|| stage.capacity.clients.acquire()).collect();
     others.pop();
     let waiting = stage.negotiate();
@@ -204,10 +198,10 @@ fn a_waiting_client_holds_its_descriptors_until_it_disconnects() {
 
 #[test]
 fn address_rules_follow_their_file_while_it_is_valid() {
-    let stage = Stage::new("rules");
+    let stage = Stage::new();
     stage.answer(std::iter::repeat(WELCOME.to_vec()));
     assert_eq!(stage.connect(), WELCOME);
-    let file = stage.home.join("deny");
+    let file = stage.home.path().join("deny");
     for contents in ["127.0.0.0/8", "invalid"] {
         fs::write(&file, contents).unwrap();
         assert_eq!(stage.sqlstate(), b"28000");

@@ -5,7 +5,8 @@ use quorate_core::formula::Half;
 use quorate_core::id::{Incarnation, PgId, Position, SEGMENTS_MAX, SegmentId};
 use quorate_core::membership::Step;
 use quorate_core::rules::Rules;
-use quorate_volume::membership;
+use quorate_plane::internal::SOUND;
+use quorate_plane::internal::replacement::{Plan, Replacement};
 use quorate_wire::placement::{Place, SegmentAddress};
 use quorate_wire::wire::members::Stepped;
 
@@ -22,6 +23,7 @@ pub(super) struct Rebuilding {
     pub(super) node: usize,
     old: SegmentId,
     new: SegmentId,
+    replacement: Replacement,
 }
 
 impl<R: Rules> Cluster<R> {
@@ -47,7 +49,8 @@ impl<R: Rules> Cluster<R> {
         if let Some(slot) = self.nodes.get_mut(node) {
             slot.id = new;
         }
-        self.rebuilding = Some(Rebuilding { node, old, new });
+        let replacement = Replacement::new(Some(old.position));
+        self.rebuilding = Some(Rebuilding { node, old, new, replacement });
     }
 
     /// Kills the replacement node. It is in no quorum yet, so this does not count as another
@@ -62,7 +65,7 @@ impl<R: Rules> Cluster<R> {
 
     /// Takes the next step of the change, through the newest writer.
     pub(super) fn tend(&mut self) {
-        let Some(rebuilding) = self.rebuilding else { return };
+        let Some(rebuilding) = &mut self.rebuilding else { return };
         let open = self.clients.iter_mut().filter(|client| !client.is_frozen);
         let Some(client) = open.max_by_key(|client| client.epoch) else { return };
         let (group, process) = (PgId::new(0), client.process);
@@ -70,22 +73,19 @@ impl<R: Rules> Cluster<R> {
         let Some(standing) = members.and_then(|members| members.groups.into_iter().next()) else {
             return;
         };
-        let Rebuilding { node, old, new } = rebuilding;
-        let membership = standing.membership;
-        if !standing.is_settled {
-            return;
-        }
-        let may_revert = self.phase.is_faulty() && self.random.below(1000) < REVERTS;
+        let Rebuilding { node, old, new, ref mut replacement } = *rebuilding;
+        let is_settled = standing.is_settled;
+        let reverts = is_settled && self.phase.is_faulty() && self.random.below(1000) < REVERTS;
         let place = Place { incarnation: new.incarnation, revision: 0, address: address(node) };
-        let step = match membership::in_flight(&membership) {
-            Some((half, _)) if may_revert => Step::Revert(half),
-            Some((half, _)) => Step::Finish(half),
-            None if membership.quorums().members().contains(new.position)
-                && membership.knows(new.position, new.incarnation) =>
-            {
-                return self.rebuilt(node, new, place);
+        let step = match replacement.plan(SOUND, &standing.membership, is_settled, reverts) {
+            Plan::Wait | Plan::Reshape => return,
+            Plan::Revert(half, _) => Step::Revert(half),
+            Plan::Finish(half, _) => Step::Finish(half),
+            Plan::Replaced(_) => return self.rebuilt(node, new, place),
+            Plan::Begin | Plan::Reverted(_) => {
+                replacement.begin((old, new));
+                Step::Replace { old: old.position, new }
             }
-            None => Step::Replace { old: old.position, new },
         };
         let stepped =
             client.take_step(group, step, &[SegmentAddress { position: new.position, place }]);

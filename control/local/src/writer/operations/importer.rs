@@ -5,7 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use quorate_cluster::Result;
+use quorate_cluster::{Result, fault};
 use quorate_postgres::PostgresError;
 use quorate_postgres::import::{
     ConnectionString, ImportDecision, ImportRecord, ReplayReport, SourceState,
@@ -87,7 +87,9 @@ impl Importer {
     ) -> Result<Option<MutexGuard<'a, ()>>> {
         let (Context { database, server, volume, .. }, is_over) = (context, &|| context.is_over());
         let source = ConnectionString::parse(&request.source, request.password.as_deref())
-            .map_err(|cause| format!("the source's connection string is invalid: {cause}"))?;
+            .map_err(|cause| {
+                fault!(Invalid, "the source's connection string is invalid: {cause}")
+            })?;
         let is_same = |it: &ImportRecord| it.source.to_string() == source.to_string();
         if ImportRecord::load(database)?.is_some_and(|it| it.decision.is_none() && is_same(&it)) {
             let _record = lock(&self.record);

@@ -1,6 +1,6 @@
 //! The steps of an upgrade, and the stops and starts of the primary between them.
 
-use quorate_cluster::Result;
+use quorate_cluster::{Result, bail, fault};
 use quorate_postgres::internal::delivery::Delivery;
 use quorate_postgres::upgrade::Upgrade;
 use quorate_runtime::clock::{Clock, Timestamp};
@@ -23,7 +23,9 @@ pub(super) fn run(
     let refused = |error| format!("{error}\nThe database is unchanged");
     upgrade.prepare().map_err(refused)?;
     // pg_upgrade would start a server of its own on the data directory if the primary exited.
-    let hold = server.hold().ok_or("the primary exited during the check. Hint: try again")?;
+    let hold = server
+        .hold()
+        .ok_or_else(|| fault!(Unavailable, "the primary exited during the check"; "try again"))?;
     upgrade.check(&|| is_over() || !server.is_running()).map_err(refused)?;
     drop(hold);
     if request.check {
@@ -48,11 +50,11 @@ pub(super) fn run(
             };
             let (_hold, _) = server.stop(Delivery::Brief, is_over)?;
             if !upgrade.revert()? {
-                return Err(format!(
+                bail!(
+                    Failed,
                     "the database was upgraded, but PostgreSQL {to} failed after it had written to \
                      it: {cause}\nHint: remove the cause, or backtrack to before the upgrade"
-                )
-                .into());
+                );
             }
             cause
         }
@@ -62,5 +64,5 @@ pub(super) fn run(
         Ok(()) => "runs again".into(),
         Err(problem) => format!("does not start: {problem}"),
     };
-    Err(format!("{cause}\nThe upgrade was rolled back, and PostgreSQL {from} {state}").into())
+    bail!(Failed, "{cause}\nThe upgrade was rolled back, and PostgreSQL {from} {state}")
 }

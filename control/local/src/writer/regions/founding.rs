@@ -1,8 +1,8 @@
 //! Keeps two foundings of a database apart.
 
-use quorate_cluster::Result;
 use quorate_cluster::internal::region_founding::RegionFounding;
 use quorate_cluster::regions::RegionMember;
+use quorate_cluster::{Result, bail};
 use quorate_plane::internal::SOUND;
 use quorate_plane::internal::offers::are_foreign;
 use quorate_regions::internal::founder;
@@ -55,9 +55,8 @@ impl Shared {
         if !is_foreign {
             return Ok(());
         }
-        Err("it holds another database that has the same volume ID. Hint: if a region was rebuilt \
-             without its data, fail over to one that has the data, and add the rebuilt one as a \
-             new secondary region"
-            .into())
+        bail!(Refused, "it holds another database that has the same volume ID";
+            "if a region was rebuilt without its data, fail over to one that has the data, and add \
+            the rebuilt one as a new secondary region")
     }
 }

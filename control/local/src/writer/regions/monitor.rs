@@ -10,7 +10,7 @@ use quorate_cluster::regions::{
     PeerReport, PeerState, RegionList, RegionMember, RegionReport, RegionRole,
 };
 use quorate_cluster::restore::WallTime;
-use quorate_cluster::{Result, direct};
+use quorate_cluster::{Result, direct, fault};
 use quorate_core::global::Role;
 use quorate_postgres::forwarded::RemotePrimary;
 use quorate_runtime::clock::{Clock, Timestamp};
@@ -149,7 +149,11 @@ impl Shared {
         let RegionSetup { listen, offset, .. } = self.setup;
         let address = direct::address(SocketAddr::new(listen.ip(), port), offset)?;
         let bound = peering::listen(address, Arc::clone(self) as _).map_err(|error| {
-            format!("cannot listen for other regions at {}: {error}", hosts::display(address))
+            fault!(
+                Conflict,
+                "cannot listen for other regions at {}: {error}",
+                hosts::display(address)
+            )
         })?;
         *listener = Some((port, bound));
         Ok(())

@@ -7,8 +7,8 @@ use std::thread;
 use std::time::Duration;
 
 use quorate_api::peering;
-use quorate_cluster::Result;
 use quorate_cluster::regions::{PeerState, RegionMember};
+use quorate_cluster::{Result, bail};
 use quorate_core::global::RegionRefusal;
 use quorate_core::id::RegionId;
 use quorate_postgres::forwarded::RemotePrimary;
@@ -132,7 +132,7 @@ impl Shared {
         }
         // Whatever has changed while it connected has not ended this stream.
         if self.is_closed() || self.state().list.get(id) != Some(region) {
-            return Err("its settings have changed".into());
+            bail!(Conflict, "its settings have changed");
         }
         let outcome =
             internal::send(self.open_region()?, stream, &Session(self, region), &|kept| {

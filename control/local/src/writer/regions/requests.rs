@@ -3,9 +3,9 @@
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, MutexGuard};
 
-use quorate_cluster::Result;
 use quorate_cluster::regions::{PeerState, RegionList, RegionMember};
 use quorate_cluster::restore::WallTime;
+use quorate_cluster::{Result, bail, fault};
 use quorate_core::global::{Point, Role};
 use quorate_postgres::internal::requirements::Requirements;
 use quorate_regions::RegionStatus;
@@ -13,14 +13,14 @@ use quorate_wire::config::VolumeId;
 
 use super::survey::{Question, Standing};
 use super::{Change, Shared, lock};
-use crate::control_socket::{Reply, receive, send};
+use crate::control_socket::{conclude, receive};
 use crate::regions::{AddRegion, RegionFacts, RegionReply, RegionRequest, SetRegion};
 
 pub(super) fn serve(shared: &Arc<Shared>, stream: &UnixStream) {
     let outcome = receive(stream).map_err(Into::into).and_then(|it| shared.handle(it));
     // A client that gets no answer turns to the next writer.
     if outcome.is_ok() || !shared.is_closed() {
-        let _ = send(stream, &outcome.map_or_else(|it| Reply::Failed(it.to_string()), Reply::Done));
+        let _ = conclude(stream, outcome);
     }
 }
 
@@ -63,7 +63,7 @@ impl Handler<'_> {
         if matches!(self.status.role, Role::Primary { .. }) {
             return Ok(());
         }
-        Err("this is not the primary region. Hint: run the command there".into())
+        bail!(Refused, "this is not the primary region"; "run the command there")
     }
 
     /// Makes this cluster trust the primary region of `request`.
@@ -84,13 +84,10 @@ impl Handler<'_> {
             }
             // A region that was made independent still has the IDs of this database.
             Role::Secondary { .. } if is_own && !is_listed && !self.shared.others().is_empty() => {
-                return Err(format!(
-                    "the secondary cluster follows a primary region that has not told it of this \
-                     one. Hint: to make it follow this one, first run `quorate region remove {}` \
-                     in it",
-                    request.secondary.name
-                )
-                .into());
+                bail!(Refused, "the secondary cluster follows a primary region that has not told \
+                    it of this one";
+                    "to make it follow this one, first run `quorate region remove {}` in it",
+                    request.secondary.name);
             }
             Role::Secondary { .. } if is_own => None,
             Role::Secondary { .. } => Some("is a region of another database"),
@@ -98,9 +95,9 @@ impl Handler<'_> {
             Role::Primary { .. } | Role::HandingOver { .. } => Some("holds a database"),
         };
         if let Some(cause) = cause {
-            let hint = "start a new one with `quorate up --secondary`, or with `secondary = true` \
-                        under `[database]` in its quorate.toml";
-            return Err(format!("the secondary cluster {cause}. Hint: {hint}").into());
+            bail!(Refused, "the secondary cluster {cause}";
+                "start a new one with `quorate up --secondary`, or with `secondary = true` under \
+                `[database]` in its quorate.toml");
         }
         self.insert(
             request.secondary_port,
@@ -116,13 +113,16 @@ impl Handler<'_> {
 
     fn insert(&self, port: u16, [own, other]: [RegionMember; 2], is_new: bool) -> Result<()> {
         if own.id() != self.shared.id {
-            return Err(format!("the region `{}` is not this cluster", own.name).into());
+            bail!(Invalid, "the region `{}` is not this cluster", own.name);
         }
         self.shared.trusting(std::slice::from_ref(&other))?;
         self.update(|list| {
             list.port = port;
             list.regions.retain(|_| !is_new);
-            Ok(list.insert(own).and_then(|()| list.insert(other))?)
+            Ok(list
+                .insert(own)
+                .and_then(|()| list.insert(other))
+                .map_err(|text| fault!(Refused, "{text}"))?)
         })
     }
 
@@ -132,7 +132,7 @@ impl Handler<'_> {
             self.require_primary()?;
         }
         self.update(|list| {
-            let region = list.named(&name)?;
+            let region = list.named(&name).map_err(|text| fault!(NotFound, "{text}"))?;
             if let Some(bound) = max_loss {
                 // A new bound must not stop all commits for as long as a region is down.
                 let is_new = region.max_loss_seconds.is_none() && region.id() != self.shared.id;
@@ -148,13 +148,13 @@ impl Handler<'_> {
 
     fn remove(&self, name: &str) -> Result<()> {
         self.update(|list| {
-            let id = list.named(name)?.id();
+            let id = list.named(name).map_err(|text| fault!(NotFound, "{text}"))?.id();
             if id != self.shared.id {
                 self.require_primary()?;
                 list.regions.retain(|region| region.id() != id);
             } else if self.shared.has_term() {
-                let hint = "remove the other regions, or switch over to one of them first";
-                return Err(format!("cannot remove the primary region. Hint: {hint}").into());
+                bail!(Refused, "cannot remove the primary region";
+                    "remove the other regions, or switch over to one of them first");
             }
             if id == self.shared.id || list.regions.len() == 1 {
                 list.regions.clear();
@@ -165,20 +165,24 @@ impl Handler<'_> {
 
     fn hand_over(&self, name: &str) -> Result<()> {
         self.require_primary()?;
-        let region = self.shared.state().list.named(name)?.clone();
+        let region = self
+            .shared
+            .state()
+            .list
+            .named(name)
+            .map_err(|text| fault!(NotFound, "{text}"))?
+            .clone();
         let found = Requirements::gather(&self.shared.setup.sockets)?;
         found.require_complete()?;
         let requirements = Some(found.check().0);
         let standing = self.shared.ask(&region, &Question { requirements, primary: None })?;
         if let Some(lack) = standing.incompatibility {
-            return Err(
-                format!("cannot switch over to `{name}`: {lack}. Nothing has changed").into()
-            );
+            bail!(Refused, "cannot switch over to `{name}`: {lack}. Nothing has changed");
         }
         let mut state = self.shared.state();
         let to = region.id();
         if state.links.get(&to).is_none_or(|link| link.state() != PeerState::Streaming) {
-            return Err(format!("region `{name}` is not streaming. Nothing has changed").into());
+            bail!(Unavailable, "region `{name}` is not streaming. Nothing has changed");
         }
         state.change.get_or_insert(Change::HandOver(to));
         Ok(())
@@ -195,13 +199,15 @@ impl Handler<'_> {
         });
         match role {
             Role::Primary { .. } if !is_contested && !is_cut_off => {
-                let hint = "run this command in the region that is to take over";
-                return Err(format!("this is already the primary region. Hint: {hint}").into());
+                bail!(Refused, "this is already the primary region";
+                    "run this command in the region that is to take over");
             }
             Role::Empty | Role::Secondary { .. } if position.is_none() => {
-                return Err("this region has no complete copy of the database yet, so it cannot \
-                            be promoted. Nothing has changed"
-                    .into());
+                bail!(
+                    Refused,
+                    "this region has no complete copy of the database yet, so it cannot be \
+                     promoted. Nothing has changed"
+                );
             }
             Role::Empty
             | Role::Primary { .. }
@@ -264,12 +270,10 @@ impl Handler<'_> {
             .filter(|(_, other)| other.is_bounded && other.position.is_some_and(is_missing));
         if let Some((region, _)) = ahead.max_by_key(|(_, other)| other.position) {
             let name = &region.name;
-            return Err(format!(
-                "region `{name}` has a bound on loss, and commits that this one lacks. Nothing has \
-                 changed. Hint: fail over there, and then switch over to this region. To give up \
-                 those commits instead, stop `{name}` first"
-            )
-            .into());
+            bail!(Refused, "region `{name}` has a bound on loss, and commits that this one lacks. \
+                Nothing has changed";
+                "fail over there, and then switch over to this region. To give up those commits \
+                instead, stop `{name}` first");
         }
         Ok(others.into_iter().map(|(_, standing)| standing).collect())
     }

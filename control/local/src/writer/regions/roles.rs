@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use quorate_backup::archiver::VolumeReader;
 use quorate_backup::settings::ArchivePolicy;
-use quorate_cluster::Result;
 use quorate_cluster::poll::{POLL_INTERVAL, poll_until};
 use quorate_cluster::regions::PeerState;
+use quorate_cluster::{Result, bail};
 use quorate_core::global::{Offer, Role};
 use quorate_core::id::RegionId;
 use quorate_fs::files::Files;
@@ -91,7 +91,7 @@ pub(in crate::writer) fn hand_over(
     let attempt = || -> Result<()> {
         unmount()?;
         if !link_has(|link| link.state() != PeerState::Disconnected) {
-            return Err("the other region was disconnected".into());
+            bail!(Unavailable, "the other region was disconnected");
         }
         shared.open_region()?.hand_over(to)?;
         let region = shared.state().list.name_of(to);

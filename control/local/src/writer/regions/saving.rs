@@ -9,7 +9,7 @@ use quorate_backup::internal::Outline;
 use quorate_backup::repository::Repository;
 use quorate_backup::settings::{ArchivePolicy, BackupSettings, Location, RETENTION};
 use quorate_cluster::regions::LostCommits;
-use quorate_cluster::{Result, archive};
+use quorate_cluster::{Result, archive, bail};
 use quorate_core::lsn::Lsn;
 
 use super::{RegionSetup, Shared, lock};
@@ -26,7 +26,7 @@ impl Shared {
         let unmounted = lock(&self.unmounted);
         let (volume, policy) = &*unmounted;
         if volume.strong_count() == 0 {
-            return Err("this region is changing its role".into());
+            bail!(Conflict, "this region is changing its role");
         }
         let reader = || -> VolumeReader {
             let volume = Weak::clone(volume);

@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{io, thread};
 
-use quorate_cluster::Result;
 use quorate_cluster::poll::{POLL_INTERVAL, poll_until};
+use quorate_cluster::{Result, bail};
 use quorate_postgres::import::{ImportDecision, ImportRecord, SourceState, SourceWatch};
 use quorate_postgres::internal::CutoverHost;
 use quorate_postgres::{PostgresError, doing};
@@ -102,7 +102,7 @@ impl Importer {
     ) -> Result<()> {
         let mut permission = lock(&self.finish);
         if let Some(refusal) = &lock(&self.progress).refusal {
-            return Err(format!("{refusal}\nThe import continues").into());
+            bail!(Refused, "{refusal}\nThe import continues");
         }
         *permission = Some((Clock::start(), last_checkpoint));
         Ok(())

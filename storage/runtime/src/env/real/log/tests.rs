@@ -8,16 +8,18 @@ use quorate_store::format;
 use quorate_store::testing::identity;
 use quorate_wire::payload::{PAGE_BYTES_MAX, images};
 use quorate_wire::testing::{append, payload_of, record};
+use tempfile::TempDir;
 
 use super::*;
 use crate::disk::SegmentLog;
 use crate::env::Environment;
 use crate::env::real::RealEnvironment;
 
-fn directory(name: &str) -> PathBuf {
-    let directory = std::env::temp_dir().join(format!("quorate-{}-{name}", std::process::id()));
-    let _ = std::fs::remove_dir_all(&directory);
-    directory
+/// Returns a path that does not exist yet, and the guard that removes it.
+fn directory() -> (TempDir, PathBuf) {
+    let temporary = tempfile::tempdir().unwrap();
+    let directory = temporary.path().join("segment");
+    (temporary, directory)
 }
 
 /// A segment's log on real files, and what its threads have reported.
@@ -90,7 +92,7 @@ impl Real {
 /// What is written over many files, in small groups and large ones, must come back from them.
 #[test]
 fn a_log_of_many_files_round_trips() {
-    let directory = directory("files");
+    let (_temporary, directory) = directory();
     let mut real = Real::open(&directory);
     for count in (1..40).chain([1500, 1501]) {
         real.submit(count);
@@ -104,7 +106,6 @@ fn a_log_of_many_files_round_trips() {
     // 12 MB need the files of 1, 2, 4 and 8 MiB.
     assert!(directory.join("segment.000003.log").exists());
     drop(real);
-    std::fs::remove_dir_all(directory).unwrap();
 }
 
 /// An idle segment's mark must cover everything acknowledged, however soon it follows a slot write:
@@ -112,7 +113,7 @@ fn a_log_of_many_files_round_trips() {
 #[test]
 fn an_idle_mark_writes_its_marker_far_from_the_frames() {
     for round in 0..5 {
-        let directory = directory("marked");
+        let (_temporary, directory) = directory();
         let mut real = Real::open(&directory);
         real.submit(3);
         real.settle();
@@ -127,7 +128,6 @@ fn an_idle_mark_writes_its_marker_far_from_the_frames() {
         let noted = file.notes().iter().map(|note| note.durable).max();
         assert_eq!(noted, Some(acknowledged), "round {round}");
         drop(file);
-        std::fs::remove_dir_all(directory).unwrap();
     }
 }
 
@@ -161,7 +161,9 @@ fn mount(path: &Path, options: &str) -> bool {
 #[ignore = "system: needs root"]
 fn a_really_full_disk_loses_nothing() {
     // The first file and a half of the second one.
-    let disk = Mounted::new(directory("full"), "size=2m");
+    let path = std::env::temp_dir().join(format!("quorate-{}-full", std::process::id()));
+    let _ = std::fs::remove_dir_all(&path);
+    let disk = Mounted::new(path, "size=2m");
     let disk = disk.unwrap_or_else(|| panic!("this test needs root, to mount a tmpfs"));
     let directory = disk.0.join("segment");
     let mut real = Real::open(&directory);
@@ -207,20 +209,19 @@ fn a_really_full_disk_loses_nothing() {
 /// A log must not be opened twice: two threads would write over each other.
 #[test]
 fn a_directory_is_locked() {
-    let directory = directory("locked");
+    let (_temporary, directory) = directory();
     let real = Real::open(&directory);
     let mut env = RealEnvironment::new().unwrap();
     assert!(matches!(env.open_log(&directory, &[]), Err(LogFileError::Locked)));
     drop(real);
     assert!(env.open_log(&directory, &[]).is_ok());
-    std::fs::remove_dir_all(directory).unwrap();
 }
 
 /// A segment whose log was deleted has lost its acknowledgements and promises. Restarting as a new
 /// segment could lose commits.
 #[test]
 fn a_deleted_log_is_not_recreated() {
-    let directory = directory("gone");
+    let (_temporary, directory) = directory();
     drop(Real::open(&directory));
     for entry in std::fs::read_dir(&directory).unwrap() {
         let path = entry.unwrap().path();
@@ -230,13 +231,12 @@ fn a_deleted_log_is_not_recreated() {
     }
     let mut env = RealEnvironment::new().unwrap();
     assert!(matches!(env.open_log(&directory, &[]), Err(LogFileError::Gone)));
-    std::fs::remove_dir_all(directory).unwrap();
 }
 
 /// A missing first file must be reported as missing, not as damaged.
 #[test]
 fn a_missing_first_file_is_named() {
-    let directory = directory("headless");
+    let (_temporary, directory) = directory();
     let mut real = Real::open(&directory);
     real.submit(150);
     real.settle();
@@ -245,13 +245,12 @@ fn a_missing_first_file_is_named() {
     let mut env = RealEnvironment::new().unwrap();
     assert!(matches!(env.open_log(&directory, &[]), Err(LogFileError::FirstFileGone)));
     assert!(!directory.join("segment.000000.log").exists());
-    std::fs::remove_dir_all(directory).unwrap();
 }
 
 /// Returns a directory with a log of whole pages and a checkpoint of all of them, most of which are
 /// in the store, and what the segment is then.
-fn with_checkpoint(name: &str, count: u64) -> (PathBuf, SegmentImage) {
-    let directory = directory(name);
+fn with_checkpoint(count: u64) -> (TempDir, PathBuf, SegmentImage) {
+    let (temporary, directory) = directory();
     let mut real = Real::open(&directory);
     real.submit(count);
     let write = quorate_wire::testing::collect(1, count - 2);
@@ -276,7 +275,7 @@ fn with_checkpoint(name: &str, count: u64) -> (PathBuf, SegmentImage) {
         }
     }
     real.assert_pages();
-    (directory, real.image.clone())
+    (temporary, directory, real.image.clone())
 }
 
 impl Real {
@@ -291,7 +290,7 @@ impl Real {
 /// Startup must find in the store what has been trimmed from the log.
 #[test]
 fn a_log_with_a_checkpoint_round_trips() {
-    let (directory, image) = with_checkpoint("checkpoint", 60);
+    let (_temporary, directory, image) = with_checkpoint(60);
     let mut real = Real::open(&directory);
     assert_eq!(real.image, image);
     assert_eq!(real.durable, 0, "no frame was left to replay");
@@ -309,23 +308,21 @@ fn a_log_with_a_checkpoint_round_trips() {
     assert_eq!((real.image.clone(), real.durable), (image, 1));
     real.assert_pages();
     drop(real);
-    std::fs::remove_dir_all(directory).unwrap();
 }
 
 /// A base transfer is not in the log, so replaying all of that could silently lack pages.
 #[test]
 fn a_deleted_store_is_not_recreated() {
-    let (directory, _) = with_checkpoint("storeless", 8);
+    let (_temporary, directory, _) = with_checkpoint(8);
     std::fs::remove_file(directory.join("store.checkpoint")).unwrap();
     let mut log = RealEnvironment::new().unwrap().open_log(&directory, &[]).unwrap();
     assert_eq!(log.open_store(identity().salt), Err(StoreError::Gone));
-    std::fs::remove_dir_all(directory).unwrap();
 }
 
 /// A scrub pass evicts each file, so its first read of one always misses.
 #[test]
 fn a_read_that_would_wait_succeeds_after_its_prefetches() {
-    let (directory, image) = with_checkpoint("prefetch", 8);
+    let (_temporary, directory, image) = with_checkpoint(8);
     let mut real = Real::open(&directory);
     real.log.reopen().unwrap();
     let (log, record) = (real.log.as_split().unwrap(), image.records().iter().next().unwrap());
@@ -342,5 +339,4 @@ fn a_read_that_would_wait_succeeds_after_its_prefetches() {
     };
     assert_eq!(read.unwrap(), payload_of(record.lsn.get(), PAGE_BYTES_MAX));
     assert!(prefetches >= 2, "the index and the page file");
-    std::fs::remove_dir_all(directory).unwrap();
 }

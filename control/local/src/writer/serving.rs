@@ -1,0 +1,202 @@
+//! Runs the primary, the archiver and the copy of a clone on a mounted volume.
+
+use std::cell::Cell;
+use std::path::Path;
+use std::sync::Arc;
+use std::thread;
+
+use quorate_backup::status::ArchiveStatus;
+use quorate_cluster::database::{self, PASSWORD_FILE};
+use quorate_cluster::database_settings::DatabaseSettings;
+use quorate_cluster::internal::logs;
+use quorate_cluster::locate::ClusterDir;
+use quorate_cluster::poll::POLL_INTERVAL;
+use quorate_cluster::restore::RESTORE_POINTS_FILE;
+use quorate_cluster::{Result, database_settings};
+use quorate_fs::internal::Reclaimer;
+use quorate_fs::layout::SUPERBLOCK;
+use quorate_fs::mounting::Mounting;
+use quorate_postgres::direct::DirectListener;
+use quorate_postgres::pause::{Hold, Pauser};
+use quorate_postgres::restore_points::RestorePoints;
+use quorate_postgres::watchdog::{LEASE, Watchdog};
+use quorate_postgres::{
+    Launch, MountedDatabase, PORT, ServerPaths, WalHistory, ownership, replication_settings,
+};
+use quorate_volume::cluster_file::ClusterFile;
+use quorate_volume::config_file::images_max;
+use quorate_wire::consistency::Consistency;
+
+use super::archive::Restore;
+use super::archiving::Archiving;
+use super::mounted::Ending;
+use super::opening::Epoch;
+use super::operations::Operations;
+use super::primary::Primary;
+use super::regions::Regions;
+use crate::caches::MountCaches;
+use crate::clone::CopyMonitor;
+use crate::direct::DirectServer;
+use crate::{mount, priority};
+
+impl Epoch<'_> {
+    /// Serves the mounted volume until the epoch ends.
+    pub(super) fn serve_mounted(
+        &self,
+        mounting: Mounting,
+        regions: &Regions,
+        restore: Option<Restore>,
+        is_rewound: bool,
+    ) -> Result<Ending> {
+        let Self { config, listen, programs, stop, opened, opened_at, .. } = *self;
+        let Self { cluster, sockets, origin, policy, .. } = self;
+        let id = config.volume;
+        let file = ClusterFile::load(cluster)?.filter(|it| it.volume() == id);
+        let writers = file.as_ref().map(database::all_sockets).unwrap_or_default();
+        let watchdog = programs.and_then(|_| mount::start_watchdog(&mounting, sockets, &writers));
+        self.watch_shutdown(&mounting, regions);
+        self.start_reclaimer(&mounting);
+        let places = ServerPaths {
+            files: mounting.at().to_path_buf(),
+            sockets: sockets.clone(),
+            log: self.writer.home().join(logs::POSTGRES_FILE),
+            password: cluster.join(PASSWORD_FILE),
+        };
+        let is_over =
+            || stop.is_over() || mounting.failed().is_some() || regions.change().is_some();
+        let is_copy = origin.is_some() || restore.is_some();
+        let mut copy = CopyMonitor::new(cluster, &places.sockets, is_copy, restore);
+        let isolate =
+            if is_copy { replication_settings::cut } else { replication_settings::upgrade };
+        if let Some(programs) = programs
+            && let Err(error) = ownership::adopt(programs, mounting.files())
+                .and_then(|()| isolate(programs, &places.files, id))
+            && mounting.failed().is_none()
+        {
+            return Err(error.into());
+        }
+        let points = cluster.join(RESTORE_POINTS_FILE);
+        let mut restore_points = RestorePoints::open(&points)?;
+        let start = opened.recovery_point.lsn();
+        let reached = restore_points.last().filter(|(_, lsn)| *lsn == start);
+        let start = (start, reached.map_or(opened_at, |(time, _)| time));
+        let setup = policy.clone().map(|policy| (policy, config.access(), listen));
+        let start = (!is_copy && !is_rewound).then_some(start);
+        let mut archiving = Archiving::new(setup, start, id, &places, cluster);
+        let mut primary = self.primary(&mounting, &places, file, watchdog.as_ref())?;
+        copy.poll(&mounting, &places.sockets)?;
+        let mut awake = None;
+        while !is_over() {
+            // The replicas of other regions cannot resume a paused primary.
+            awake = regions.has_others().then(|| awake.or_else(|| hold(&places.sockets))).flatten();
+            if let Some(primary) = &mut primary
+                && let Err(error) = primary.poll(mounting.files(), &is_over)
+            {
+                // A lost volume or a stop request is not a failure of PostgreSQL.
+                if is_over() {
+                    break;
+                }
+                return Err(error.into());
+            }
+            // A clone has restore points only once it is fully copied. A failure to record one,
+            // such as a full disk, must not stop the database.
+            if copy.poll(&mounting, &places.sockets)? {
+                let _ = restore_points.note(mounting.files().pages().own().volume().vdl());
+                archiving.poll(&mounting);
+            }
+            primary.as_mut().map_or_else(|| thread::sleep(POLL_INTERVAL), Primary::wait);
+        }
+        self.close(mounting, regions, archiving, primary)
+    }
+
+    /// Empties freed pages once the archive has the states that need them.
+    fn start_reclaimer(&self, mounting: &Mounting) {
+        let published = self.sockets.clone();
+        // The end of the last gap, and the first restore point that was seen after it.
+        let resumed = Cell::new(None);
+        let archived = move |since| {
+            let status = ArchiveStatus::load(&published).filter(|it| it.problem.is_none())?;
+            let (oldest, newest) = (status.oldest?.1, status.newest?.1);
+            let end = status.gap.map(|(_, end)| end).filter(|end| *end >= since);
+            let known = resumed.get().filter(|(known, _)| Some(*known) == end);
+            resumed.set(known.or(end.map(|end| (end, newest))));
+            Some(resumed.get().map_or(oldest, |(_, first)| oldest.max(first))..=newest)
+        };
+        let files = Arc::downgrade(mounting.files());
+        Reclaimer { files, window: self.config.backtrack_window, archived }.start();
+    }
+
+    /// Prepares the primary, if the volume has a database.
+    fn primary<'a>(
+        &'a self,
+        mounting: &Mounting,
+        places: &'a ServerPaths,
+        file: Option<ClusterFile>,
+        watchdog: Option<&Watchdog>,
+    ) -> Result<Option<Primary<'a>>> {
+        let Self { writer, cluster, settings, opened, .. } = self;
+        let Some(programs) = self.programs else { return Ok(None) };
+        let id = self.config.volume;
+        // The writers of a local cluster see each other's state files.
+        let needs_lease = file.is_none() || ClusterDir::new(cluster).is_machine();
+        // Without an endpoint, the server is reached only through its socket.
+        let port = writer.postgres.or(file.and_then(|it| it.postgres)).map_or(PORT, |it| it.port());
+        let direct = self.set_up_direct(mounting, watchdog, needs_lease)?;
+        let history = WalHistory::new(writer.home(), id, opened.kept_since.counter());
+        let launch = Launch::new(opened.epoch.counter())
+            .with_port(port)
+            .with_history(history)
+            .with_direct(direct);
+        let launch = launch.with_memory(database_settings::memory_share(settings, id));
+        let database = MountedDatabase::new(programs, places, mounting.files());
+        let operations = Operations::start(database, id, places);
+        let caches = MountCaches::new(mounting.files(), |pages, mib| {
+            pages.own().volume().limit_images(images_max(mib));
+        });
+        let primary =
+            Primary::new(programs, places, [cluster, settings], id, launch, caches, operations);
+        Ok(Some(primary.with_pauser(start_pauser(settings, &places.sockets))))
+    }
+
+    /// Returns the primary's listener if the direct path is on. Starts its lease then, or if it
+    /// `needs_lease` anyway.
+    fn set_up_direct(
+        &self,
+        mounting: &Mounting,
+        watchdog: Option<&Watchdog>,
+        needs_lease: bool,
+    ) -> Result<Option<DirectListener>> {
+        let Self { writer, ref settings, ref sockets, offset, .. } = *self;
+        let volume = self.config.volume;
+        let certificates = &writer.certificates()?;
+        let files = Arc::downgrade(mounting.files());
+        // A strict read succeeds only if a read quorum knows of no newer writer. Waiting for it
+        // does not keep the volume open.
+        let confirm = move || {
+            let read = files.upgrade().and_then(|files| {
+                files.pages().own().volume().read(SUPERBLOCK, Consistency::Strict).ok()
+            });
+            read.is_some_and(|read| read.wait(LEASE).is_ok())
+        };
+        let server = DirectServer { settings, certificates, volume, offset, sockets, watchdog };
+        let listener = server.set_up(confirm.clone());
+        if needs_lease && listener.is_none() {
+            let watchdog = watchdog.ok_or("the primary has no watchdog to enforce its lease")?;
+            priority::raised(|| watchdog.require_lease(confirm))?;
+        }
+        Ok(listener)
+    }
+}
+
+fn hold(sockets: &Path) -> Option<Hold> {
+    Hold::request(sockets).ok().flatten()
+}
+
+/// Returns the pauser of a primary that is to pause. A failure only keeps the primary running.
+fn start_pauser(settings: &Path, sockets: &Path) -> Option<Pauser> {
+    let start = || -> Result<Option<Pauser>> {
+        let idle = DatabaseSettings::active(settings)?.idle_time()?;
+        Ok(idle.map(|idle| Pauser::start(sockets, idle)).transpose()?)
+    };
+    start().inspect_err(|error| tracing::warn!(%error, "the primary will not pause")).ok()?
+}

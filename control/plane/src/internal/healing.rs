@@ -1,0 +1,217 @@
+//! Decides when a storage node is replaced without an operator.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use quorate_core::quorum::QuorumSet;
+use serde::{Deserialize, Serialize};
+
+use super::{PlaneBug, Seeded};
+
+/// The default of [`Grace::unreachable`]. It outlasts a reboot.
+pub const REPLACE_AFTER: Duration = Duration::from_secs(600);
+
+/// The pause after a repair that has failed.
+const RETRY_DELAY: Duration = Duration::from_secs(10);
+
+/// Writes that are blocked for this long do not merely wait for a restart.
+const STUCK_AFTER: Duration = Duration::from_secs(5);
+
+/// What a node's own supervisor has found.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Trouble {
+    /// Its data is missing or unusable.
+    DiskLost,
+    /// It is down, and has crashed many times in a row.
+    CrashLoop,
+    /// It is starting, or has crashed recently.
+    #[serde(other)]
+    Unsteady,
+}
+
+/// A storage node, which is named by a `K`.
+#[derive(Clone, Debug, Eq, Hash, PartialEq)]
+pub struct NodeView<K> {
+    /// Its name.
+    pub name: K,
+    /// What its supervisor has found, if that is reachable.
+    pub trouble: Option<Trouble>,
+    /// Whether a successor would have a machine to run on.
+    pub has_room: bool,
+}
+
+/// What the active writer reports.
+#[derive(Clone, Debug)]
+pub struct VolumeView<K> {
+    /// The nodes that hold a segment, and whether the writer reaches each.
+    pub members: BTreeMap<K, bool>,
+    /// Whether some group has no write quorum.
+    pub is_blocked: bool,
+    /// Whether a forced recovery has left some group with too few members.
+    pub is_short: bool,
+}
+
+/// The storage of a cluster.
+#[derive(Clone, Debug)]
+pub struct StorageView<K> {
+    /// Its nodes.
+    pub nodes: Vec<NodeView<K>>,
+    /// `None` if no writer responds.
+    pub volume: Option<VolumeView<K>>,
+    /// Whether an operator has paused automatic repair.
+    pub is_paused: bool,
+    /// Whether any repair is running.
+    pub is_busy: bool,
+}
+
+/// How long a fault must last before its node is replaced.
+#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+pub struct Grace {
+    /// For a lost disk.
+    pub lost: Duration,
+    /// For a node that the writer does not reach.
+    pub unreachable: Duration,
+}
+
+/// What to do about the storage.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Remedy<K> {
+    /// Nothing.
+    Wait,
+    /// Start a repair of this node.
+    Replace(K),
+    /// Start a repair that adds the missing members.
+    Refill,
+    /// Cancel the automatic repair, if one is running.
+    Cancel,
+    /// The same, because there is no write quorum without these lost disks. Only an operator can
+    /// decide whether they will come back.
+    Escalate(Vec<K>),
+}
+
+/// The timers of automatic repair. Each counts up to its limit.
+#[derive(Clone, Debug, Eq, Hash, PartialEq)]
+pub struct Healer<K> {
+    grace: Grace,
+    lost: BTreeMap<K, Duration>,
+    unreachable: BTreeMap<K, Duration>,
+    blocked: Option<Duration>,
+    /// The time until the next repair may start.
+    pause: Duration,
+    /// The node whose repair has failed last. The others come first.
+    failed: Option<K>,
+}
+
+impl<K: Clone + Ord> Healer<K> {
+    /// Returns a healer that has seen no fault.
+    #[must_use]
+    pub const fn new(grace: Grace) -> Self {
+        Self {
+            grace,
+            lost: BTreeMap::new(),
+            unreachable: BTreeMap::new(),
+            blocked: None,
+            pause: Duration::ZERO,
+            failed: None,
+        }
+    }
+
+    /// Handles the `storage` as it is `elapsed` after the last step.
+    pub fn step(&mut self, bug: Seeded, elapsed: Duration, storage: &StorageView<K>) -> Remedy<K> {
+        self.advance(bug, elapsed, storage);
+        if storage.is_paused && bug != Some(PlaneBug::PauseIgnored) {
+            return Remedy::Cancel;
+        }
+        let blocking = self.blocking(storage.volume.as_ref());
+        if !blocking.is_empty() {
+            return Remedy::Escalate(blocking);
+        }
+        let Some(volume) = &storage.volume else { return Remedy::Wait };
+        if (volume.is_blocked && bug != Some(PlaneBug::RepairsWithoutQuorum))
+            || (storage.is_busy && bug != Some(PlaneBug::RepairsOverlap))
+            || !self.pause.is_zero()
+        {
+            return Remedy::Wait;
+        }
+        if volume.is_short {
+            return Remedy::Refill;
+        }
+        // Nodes that crash together have a common cause, which a new node would share.
+        let is_steady = |node: &&NodeView<K>| node.trouble.is_none() && !self.is_down(&node.name);
+        let is_isolated = storage.nodes.iter().filter(is_steady).count()
+            >= QuorumSet::AURORA.write()
+            || bug == Some(PlaneBug::CommonCrashReplaced);
+        let is_due = |node: &&NodeView<K>| match node.trouble {
+            _ if !node.has_room && bug != Some(PlaneBug::ReplacesWithoutRoom) => false,
+            Some(Trouble::DiskLost) => self.lost.get(&node.name) == Some(&self.grace.lost),
+            Some(Trouble::CrashLoop) => is_isolated && self.is_down(&node.name),
+            // It may be loading its data, and has its own timeout for that.
+            Some(Trouble::Unsteady) => false,
+            None => self.is_overdue(&node.name) && bug != Some(PlaneBug::UnreachableKept),
+        };
+        let due = storage.nodes.iter().filter(is_due).map(|node| node.name.clone());
+        due.min_by_key(|name| self.failed.as_ref() == Some(name))
+            .map_or(Remedy::Wait, Remedy::Replace)
+    }
+
+    fn advance(&mut self, bug: Seeded, elapsed: Duration, storage: &StorageView<K>) {
+        let count = |before: Option<&Duration>, limit: Duration| {
+            before.map_or(Duration::ZERO, |before| before.saturating_add(elapsed).min(limit))
+        };
+        let lost = core::mem::take(&mut self.lost);
+        let unreachable = self.unreachable.clone();
+        if bug != Some(PlaneBug::OutagesAccumulate) {
+            self.unreachable.clear();
+        }
+        for NodeView { name, trouble, .. } in &storage.nodes {
+            if *trouble == Some(Trouble::DiskLost) {
+                self.lost.insert(name.clone(), count(lost.get(name), self.grace.lost));
+            }
+            // Without a writer the timers restart: a node may have been up meanwhile.
+            if storage.volume.iter().any(|volume| volume.members.get(name) != Some(&true)) {
+                let time = count(unreachable.get(name), self.grace.unreachable);
+                self.unreachable.insert(name.clone(), time);
+            }
+        }
+        let is_blocked = storage.volume.iter().any(|volume| volume.is_blocked);
+        self.blocked = is_blocked.then(|| count(self.blocked.as_ref(), STUCK_AFTER));
+        self.pause = self.pause.saturating_sub(elapsed);
+    }
+
+    /// Returns the nodes with lost disks, if the others have no write quorum.
+    fn blocking(&self, volume: Option<&VolumeView<K>>) -> Vec<K> {
+        let quorums = QuorumSet::AURORA;
+        let are_too_many = self.lost.len() > quorums.members() - quorums.write();
+        // The nodes may have been removed already, or a group may have had fewer than six.
+        let blocks = |name: &&K| {
+            volume.map_or(are_too_many, |volume| {
+                volume.members.contains_key(name)
+                    && self.blocked.is_some_and(|time| are_too_many || time == STUCK_AFTER)
+            })
+        };
+        self.lost.keys().filter(blocks).cloned().collect()
+    }
+
+    /// Records that a repair has failed, and of which `node`.
+    pub fn fail(&mut self, node: Option<K>) {
+        self.pause = RETRY_DELAY;
+        self.failed = node;
+    }
+
+    /// Gives an unreachable node its whole grace period again.
+    pub fn postpone(&mut self, node: &K) {
+        self.unreachable.remove(node);
+    }
+
+    /// Returns whether the writer does not reach `node`.
+    pub fn is_down(&self, node: &K) -> bool {
+        self.unreachable.contains_key(node)
+    }
+
+    /// Returns whether that has lasted for the grace period.
+    pub fn is_overdue(&self, node: &K) -> bool {
+        self.unreachable.get(node) == Some(&self.grace.unreachable)
+    }
+}

@@ -1,0 +1,9 @@
+//! The locks of the gate and the outbox. `interleavings.rs` compiles those files a second
+//! time, against loom's.
+
+pub(crate) use std::sync::{Condvar, Mutex};
+
+/// Returns `guard`. To seed a race, a loom test releases the lock here for a moment.
+pub(crate) const fn keep_locked<T, G>(_: &Mutex<T>, guard: G) -> G {
+    guard
+}

@@ -1,0 +1,94 @@
+//! A disk that ticks, restarts, is copied and is reverted, and a witness that sometimes sees it.
+
+use quorate_plane::internal::disk_history::{DiskHistory, Mark};
+use quorate_plane::internal::{PlaneBug, SOUND, Seeded};
+use stateright::{Model, Property};
+
+use crate::report::PlaneReport;
+
+const TICKS_MAX: u64 = 6;
+
+/// A history, and the set of all ticks that have really led to it.
+type Disk = (DiskHistory, u8);
+
+#[derive(Clone, Debug, Default, Hash, PartialEq)]
+struct World {
+    disk: Disk,
+    copy: Disk,
+    process: u64,
+    ticks: u64,
+    remembered: Option<Mark>,
+    /// The set of all ticks that the witness has seen.
+    seen: u8,
+    is_reverted: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Step {
+    Tick,
+    Restart,
+    Copy,
+    Revert,
+    Witness,
+}
+
+struct Reverts(Seeded);
+
+impl Reverts {
+    fn is_reported(&self, world: &World) -> bool {
+        world.remembered.is_some_and(|mark| world.disk.0.lacks(self.0, mark))
+    }
+}
+
+impl Model for Reverts {
+    type State = World;
+    type Action = Step;
+
+    fn init_states(&self) -> Vec<World> {
+        vec![World::default()]
+    }
+
+    fn actions(&self, world: &World, actions: &mut Vec<Step>) {
+        actions.extend([Step::Restart, Step::Witness]);
+        actions.extend((world.ticks < TICKS_MAX).then_some(Step::Tick));
+        actions.extend([Step::Copy, Step::Revert].into_iter().filter(|_| !world.is_reverted));
+    }
+
+    fn next_state(&self, before: &World, step: Step) -> Option<World> {
+        let mut world = before.clone();
+        let (history, ticks) = &before.disk;
+        match step {
+            Step::Tick => {
+                world.disk = (history.advanced(world.process), ticks | (1 << world.ticks));
+                world.ticks += 1;
+            }
+            Step::Restart => world.process = world.ticks,
+            Step::Copy => world.copy = world.disk.clone(),
+            Step::Revert => {
+                world.disk = std::mem::take(&mut world.copy);
+                world.process = world.ticks;
+                world.is_reverted = true;
+            }
+            Step::Witness => {
+                world.remembered = history.witnessed(self.0, world.remembered);
+                world.seen |= ticks;
+            }
+        }
+        Some(world)
+    }
+
+    fn properties(&self) -> Vec<Property<Self>> {
+        vec![
+            Property::<Self>::always("exact", |model, world| {
+                model.is_reported(world) == (world.seen & !world.disk.1 != 0)
+            }),
+            Property::<Self>::sometimes("a report", |model, world| model.is_reported(world)),
+        ]
+    }
+}
+
+pub(crate) fn check(report: &mut PlaneReport) {
+    report.detect(Reverts, PlaneBug::RunsByNumber, "exact");
+    report.detect(Reverts, PlaneBug::TicksIgnored, "exact");
+    report.verify(Reverts(SOUND), 10_588);
+}
