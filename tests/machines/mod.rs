@@ -15,4 +15,6 @@ mod pause;
 mod reconfiguration;
 mod regions;
 mod scaling;
+mod scenarios;
+mod spares;
 mod torture;
