@@ -155,7 +155,7 @@ impl Model for Register {
                     sets = sets.into_iter().flat_map(extended).collect();
                 }
             }
-            for voters in sets.into_iter().filter(|set| !set.is_empty()) {
+            for voters in sets {
                 // Acceptances are only counted, so their order does not matter.
                 if matches!(request, Request::Prepare(_)) {
                     steps
@@ -207,11 +207,11 @@ impl Model for Register {
 
 pub(crate) fn check(report: &mut PlaneReport) {
     for (scenario, states) in [
-        (FOUNDING, 261),
-        (CONTENTION, 10_307),
-        (NEW_ZONE, 236_746),
-        (LOST_DISKS, 500),
-        (INTERRUPTED, 12_913),
+        (FOUNDING, 309),
+        (CONTENTION, 12_237),
+        (NEW_ZONE, 261_653),
+        (LOST_DISKS, 658),
+        (INTERRUPTED, 16_527),
     ] {
         report.verify(Register(scenario, SOUND), states);
     }
