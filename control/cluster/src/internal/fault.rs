@@ -20,9 +20,9 @@ pub enum FaultCode {
     Invalid,
     /// A certificate or a permission is missing.
     Denied,
-    /// There is no such machine, node, replica, region or snapshot.
+    /// There is no such machine, node, replica or region.
     NotFound,
-    /// The restore point is not among those that are kept.
+    /// The restore point or snapshot is not among those that are kept.
     OutOfRange,
     /// The cluster or its database is not running.
     Stopped,

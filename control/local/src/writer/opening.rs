@@ -29,7 +29,7 @@ use super::regions::{self, RegionSetup, Regions};
 use crate::signals::StopSignal;
 use crate::{mount, priority};
 
-/// What stays the same while a writer has the volume.
+/// The settings and paths of the active writer during one epoch.
 pub(super) struct Epoch<'a> {
     pub(super) config: &'a VolumeConfig,
     pub(super) listen: SocketAddr,
