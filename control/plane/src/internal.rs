@@ -3,12 +3,14 @@
 pub mod agent;
 pub mod cleanup;
 pub mod clock_steps;
+pub mod custody;
 pub mod cutover;
 pub mod disk_history;
 pub mod duty;
 pub mod founding;
 pub mod healing;
 pub mod offers;
+pub mod operation;
 pub mod reclaiming;
 pub mod register;
 pub mod replacement;
@@ -126,6 +128,26 @@ pub enum PlaneBug {
     LostSuccessorKept,
     /// Another member's replacement is taken for the requested one.
     AnyChangeCompletes,
+    /// A healthy node is moved while another is down.
+    MovesWhileDegraded,
+    /// A node of a cluster that has grown stays on the first machine.
+    MisplacedKept,
+    /// A supervisor records the phases of an operation that another has taken over.
+    DeposedContinues,
+    /// Two operations restart the primary at once.
+    OperationsOverlap,
+    /// A backtrack is judged while its supervisor still has the volume open.
+    JudgedUnfenced,
+    /// A backtrack from the archive counts as applied once it has annulled a write.
+    AnnulledIsRewound,
+    /// The same once it has recorded its last phase.
+    RecordedIsRewound,
+    /// One broken link moves the backtrack history.
+    HistoryMovedByOneLink,
+    /// Short outages of the history's machine add up.
+    HistoryOutagesAccumulate,
+    /// The history stays on a lost machine.
+    HistoryNeverMoved,
     /// A cleanup leaves this check out.
     CleanupSkips(cleanup::CleanupCheck),
     /// The cut-over of a logical import leaves this step out.

@@ -1,5 +1,6 @@
 //! Three of six nodes go down, crash or lose their disks, any number of times. The zone of the
-//! first has no spare machine. Repairs fail, an operator pauses them, and the controller restarts.
+//! first has no spare machine, and the last may belong on another machine. Repairs fail, an
+//! operator pauses them, and the controller restarts.
 
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use crate::report::PlaneReport;
 
 const GRACE: Grace = Grace { lost: Duration::ZERO, unreachable: REPLACE_AFTER };
 const FAULTY: usize = 3;
+const MISPLACED: usize = 5;
 
 const ADMITTED: &str = "a repair starts only alone, unpaused and with a write quorum";
 const JUSTIFIED: &str = "no short outage or common crash replaces a node";
@@ -47,6 +49,7 @@ struct World {
     was_down: [bool; 6],
     repair: Option<usize>,
     is_paused: bool,
+    is_misplaced: bool,
     violated: Option<&'static str>,
 }
 
@@ -73,6 +76,7 @@ impl World {
                 Node::Lost => Some(Trouble::DiskLost),
             },
             has_room: self.has_room(name),
+            is_misplaced: name == MISPLACED && self.is_misplaced,
         };
         let members = self.down().into_iter().map(|is_down| !is_down).enumerate().collect();
         StorageView {
@@ -87,6 +91,9 @@ impl World {
         match self.healer.step(bug, REPLACE_AFTER, &self.view()) {
             Remedy::Replace(node) => {
                 let is_justified = match self.nodes[node] {
+                    Node::Up if node == MISPLACED => {
+                        self.is_misplaced && self.nodes == [Node::Up; 6]
+                    }
                     Node::Up | Node::Restarted => false,
                     Node::Crashing => self.nodes[..FAULTY].contains(&Node::Up),
                     Node::Unreachable => self.was_down[node],
@@ -109,6 +116,7 @@ impl World {
             (Step::Poll, _) => self.poll(bug),
             (Step::Finish, Some(node)) if self.has_room(node) && !self.is_blocked() => {
                 self.nodes[node] = Node::Up;
+                self.is_misplaced &= node != MISPLACED;
                 self.repair = None;
             }
             (Step::Fail | Step::Finish, Some(_)) => self.healer.fail(self.repair.take()),
@@ -133,6 +141,7 @@ impl Model for Storage {
             was_down: [false; 6],
             repair: None,
             is_paused: false,
+            is_misplaced: true,
             violated: None,
         }]
     }
@@ -164,10 +173,13 @@ impl Model for Storage {
                     return true;
                 }
                 let mut world = world.clone();
-                for step in [Step::Finish, Step::Poll].repeat(4) {
+                for step in [Step::Finish, Step::Poll].repeat(5) {
                     world.apply(model.0, step);
                 }
-                world.repair.is_none() && world.nodes[1..] == [Node::Up; 5]
+                let may_stay = world.nodes[0] != Node::Up;
+                world.repair.is_none()
+                    && world.nodes[1..] == [Node::Up; 5]
+                    && (may_stay || !world.is_misplaced)
             }),
             Property::<Self>::sometimes("a lost quorum is left to the operator", |model, world| {
                 let remedy = world.healer.clone().step(model.0, Duration::ZERO, &world.view());
@@ -178,12 +190,14 @@ impl Model for Storage {
 }
 
 pub(crate) fn check(report: &mut PlaneReport) {
-    report.verify(Storage(SOUND), 45_144);
+    report.verify(Storage(SOUND), 134_136);
     report.detect(Storage, PlaneBug::RepairsOverlap, ADMITTED);
     report.detect(Storage, PlaneBug::PauseIgnored, ADMITTED);
     report.detect(Storage, PlaneBug::RepairsWithoutQuorum, ADMITTED);
     report.detect(Storage, PlaneBug::OutagesAccumulate, JUSTIFIED);
     report.detect(Storage, PlaneBug::CommonCrashReplaced, JUSTIFIED);
+    report.detect(Storage, PlaneBug::MovesWhileDegraded, JUSTIFIED);
+    report.detect(Storage, PlaneBug::MisplacedKept, HEALS);
     report.detect(Storage, PlaneBug::UnreachableKept, HEALS);
     report.detect(Storage, PlaneBug::ReplacesWithoutRoom, HEALS);
 }

@@ -5,11 +5,13 @@
 
 mod census;
 mod cleanup;
+mod custody;
 mod cutover;
 mod disk_history;
 mod founding;
 mod healing;
 mod offers;
+mod operation;
 mod reclaiming;
 mod register;
 mod replacement;
@@ -30,12 +32,14 @@ pub mod internal {
     pub type Check = fn(&mut PlaneReport);
 
     /// All models, by name.
-    pub const MODELS: [(&str, Check); 16] = [
+    pub const MODELS: [(&str, Check); 18] = [
         ("register", crate::register::check),
         ("supervision", crate::supervision::check),
         ("standby", crate::standby::check),
         ("healing", crate::healing::check),
         ("replacement", crate::replacement::check),
+        ("operation", crate::operation::check),
+        ("custody", crate::custody::check),
         ("takeover", crate::takeover::check),
         ("tenure", crate::tenure::check),
         ("unattended", crate::unattended::check),

@@ -40,6 +40,8 @@ pub struct NodeView<K> {
     pub trouble: Option<Trouble>,
     /// Whether a successor would have a machine to run on.
     pub has_room: bool,
+    /// Whether it belongs on another machine.
+    pub is_misplaced: bool,
 }
 
 /// What the active writer reports.
@@ -140,15 +142,18 @@ impl<K: Clone + Ord> Healer<K> {
         }
         // Nodes that crash together have a common cause, which a new node would share.
         let is_steady = |node: &&NodeView<K>| node.trouble.is_none() && !self.is_down(&node.name);
-        let is_isolated = storage.nodes.iter().filter(is_steady).count()
-            >= QuorumSet::AURORA.write()
-            || bug == Some(PlaneBug::CommonCrashReplaced);
+        let steady = storage.nodes.iter().filter(is_steady).count();
+        let is_isolated =
+            steady >= QuorumSet::AURORA.write() || bug == Some(PlaneBug::CommonCrashReplaced);
+        // A move must not take the turn of a repair, or risk the quorum.
+        let may_move = steady == storage.nodes.len() || bug == Some(PlaneBug::MovesWhileDegraded);
         let is_due = |node: &&NodeView<K>| match node.trouble {
             _ if !node.has_room && bug != Some(PlaneBug::ReplacesWithoutRoom) => false,
             Some(Trouble::DiskLost) => self.lost.get(&node.name) == Some(&self.grace.lost),
             Some(Trouble::CrashLoop) => is_isolated && self.is_down(&node.name),
             // It may be loading its data, and has its own timeout for that.
             Some(Trouble::Unsteady) => false,
+            None if node.is_misplaced && may_move => bug != Some(PlaneBug::MisplacedKept),
             None => self.is_overdue(&node.name) && bug != Some(PlaneBug::UnreachableKept),
         };
         let due = storage.nodes.iter().filter(is_due).map(|node| node.name.clone());

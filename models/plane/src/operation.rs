@@ -1,0 +1,209 @@
+//! Two backtracks on two machines. At any time their supervisors stop or only seem to, the next
+//! controller takes an operation over, and a standby opens the volume.
+
+use quorate_plane::internal::operation::{Entry, Phase, Verdict, VolumeMark, judge};
+use quorate_plane::internal::{PlaneBug, SOUND, Seeded};
+use stateright::{Model, Property};
+
+use crate::report::PlaneReport;
+
+const TRUTHFUL: &str = "an operation ends complete or rolled back, as its result says";
+const ENDS: &str = "the next controller ends every operation";
+
+/// The process of the next controller. Each backtrack's first one has its index.
+const NEXT: u64 = 2;
+
+/// What the first supervisor of a backtrack does next.
+#[derive(Clone, Copy, Debug, Hash, PartialEq)]
+enum Next {
+    Enter,
+    Record(Phase),
+    Open,
+    Annul,
+    WriteSuperblock,
+    Conclude,
+    Nothing,
+}
+
+#[derive(Clone, Debug, Hash, PartialEq)]
+struct Backtrack {
+    is_archived: bool,
+    next: Next,
+    /// The volume as its first supervisor has last seen it.
+    seen: VolumeMark,
+    entry: Option<Entry>,
+    recorded: (Phase, VolumeMark),
+    /// What the next controller has found in the record.
+    adopted: Option<(Phase, VolumeMark)>,
+    is_applied: bool,
+    /// Whether its result says that it is applied.
+    result: Option<bool>,
+}
+
+#[derive(Clone, Debug, Hash, PartialEq)]
+struct World {
+    backtracks: [Backtrack; 2],
+    volume: VolumeMark,
+    /// The volume as the last standby has opened it.
+    opened: VolumeMark,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Action {
+    Step(usize),
+    Adopt(usize),
+    Judge(usize),
+    StandbyOpens,
+}
+
+impl Backtrack {
+    fn conclude(&mut self, bug: Seeded, process: u64, is_applied: bool) {
+        if let Some(entry) = self.entry.as_mut().filter(|entry| entry.is_run_by(bug, process)) {
+            entry.is_running = false;
+            self.result = Some(is_applied);
+        }
+    }
+}
+
+impl World {
+    fn step(&mut self, bug: Seeded, index: usize) {
+        let is_excluded = self.backtracks[1 - index].entry.is_some_and(|it| it.excludes_later(bug));
+        let (own, volume) = (&mut self.backtracks[index], &mut self.volume);
+        let process = index as u64;
+        let is_fenced = own.seen.epoch != volume.epoch;
+        own.next = match own.next {
+            Next::Enter => {
+                own.entry = Some(Entry { process, is_running: true, is_exclusive: true });
+                if is_excluded { Next::Conclude } else { Next::Record(Phase::Fencing) }
+            }
+            Next::Record(phase) if own.entry.unwrap().is_run_by(bug, process) => {
+                own.recorded = (phase, own.seen);
+                match phase {
+                    Phase::Applying => Next::Annul,
+                    Phase::Rewinding => Next::WriteSuperblock,
+                    Phase::Checking | Phase::Fencing | Phase::Unknown => Next::Open,
+                }
+            }
+            Next::Open => {
+                volume.epoch += 1;
+                own.seen = *volume;
+                Next::Record(Phase::Applying)
+            }
+            Next::Annul if !is_fenced => {
+                volume.epoch += 1;
+                volume.kept_since = volume.epoch;
+                volume.superblock += u64::from(own.is_archived);
+                own.seen = *volume;
+                own.is_applied = !own.is_archived;
+                if own.is_archived { Next::Record(Phase::Rewinding) } else { Next::Conclude }
+            }
+            Next::WriteSuperblock if !is_fenced => {
+                volume.superblock += 1;
+                own.is_applied = true;
+                Next::Conclude
+            }
+            Next::Record(_) | Next::Annul | Next::WriteSuperblock => Next::Conclude,
+            Next::Conclude => {
+                own.conclude(bug, process, own.is_applied);
+                Next::Nothing
+            }
+            Next::Nothing => Next::Nothing,
+        };
+    }
+
+    fn apply(&mut self, bug: Seeded, action: Action) {
+        match action {
+            Action::Step(index) => self.step(bug, index),
+            Action::Adopt(index) => {
+                let own = &mut self.backtracks[index];
+                if let Some(entry) = own.entry.as_mut().filter(|entry| entry.is_running) {
+                    entry.process = NEXT;
+                    own.adopted = Some(own.recorded);
+                }
+            }
+            Action::Judge(index) => {
+                let own = &mut self.backtracks[index];
+                let Some((phase, recorded)) = own.adopted else { return };
+                let verdict = judge(bug, phase, own.is_archived, recorded, self.opened);
+                if verdict != Verdict::Pending {
+                    own.conclude(bug, NEXT, verdict == Verdict::Applied);
+                }
+            }
+            Action::StandbyOpens => {
+                self.volume.epoch += u64::from(self.volume.epoch != self.opened.epoch);
+                self.opened = self.volume;
+            }
+        }
+    }
+}
+
+struct Operations(Seeded);
+
+impl Model for Operations {
+    type State = World;
+    type Action = Action;
+
+    fn init_states(&self) -> Vec<World> {
+        let volume = VolumeMark::default();
+        let backtrack = |is_archived| Backtrack {
+            is_archived,
+            next: Next::Enter,
+            seen: volume,
+            entry: None,
+            recorded: (Phase::Checking, volume),
+            adopted: None,
+            is_applied: false,
+            result: None,
+        };
+        let sources = [[false, false], [false, true], [true, true]];
+        sources.map(|both| World { backtracks: both.map(backtrack), volume, opened: volume }).into()
+    }
+
+    fn actions(&self, _: &World, actions: &mut Vec<Action>) {
+        for index in 0..2 {
+            actions.extend([Action::Step(index), Action::Adopt(index), Action::Judge(index)]);
+        }
+        actions.push(Action::StandbyOpens);
+    }
+
+    fn next_state(&self, before: &World, action: Action) -> Option<World> {
+        let mut world = before.clone();
+        world.apply(self.0, action);
+        Some(world)
+    }
+
+    fn properties(&self) -> Vec<Property<Self>> {
+        vec![
+            Property::<Self>::always(TRUTHFUL, |_, world| {
+                world.backtracks.iter().all(|own| own.result != Some(!own.is_applied))
+            }),
+            Property::<Self>::always(ENDS, |model, world| {
+                let mut world = world.clone();
+                for index in 0..2 {
+                    for action in [Action::Adopt(index), Action::StandbyOpens, Action::Judge(index)]
+                    {
+                        world.apply(model.0, action);
+                    }
+                }
+                world.backtracks.iter().all(|own| own.entry.is_some() == own.result.is_some())
+            }),
+            Property::<Self>::sometimes("the next controller completes a rewind", |_, world| {
+                let own = &world.backtracks[1];
+                own.is_archived && own.adopted.is_some() && own.result == Some(true)
+            }),
+            Property::<Self>::sometimes("it rolls back one that is still running", |_, world| {
+                let own = &world.backtracks[1];
+                own.next == Next::WriteSuperblock && own.result == Some(false)
+            }),
+        ]
+    }
+}
+
+pub(crate) fn check(report: &mut PlaneReport) {
+    report.verify(Operations(SOUND), 9_632);
+    report.detect(Operations, PlaneBug::DeposedContinues, TRUTHFUL);
+    report.detect(Operations, PlaneBug::OperationsOverlap, TRUTHFUL);
+    report.detect(Operations, PlaneBug::JudgedUnfenced, TRUTHFUL);
+    report.detect(Operations, PlaneBug::AnnulledIsRewound, TRUTHFUL);
+    report.detect(Operations, PlaneBug::RecordedIsRewound, TRUTHFUL);
+}
