@@ -19,6 +19,7 @@ use crate::ui::table;
 #[command(after_help = "\
 Example: quorate configure db1.example.com db2.example.com db3.example.com
 With zones: quorate configure 10.0.1.1=east 10.0.1.2=east 10.0.2.1=west fd00::3=north
+From a local cluster: quorate configure --from ./quorate-data db1 db2 db3
 After an edit: quorate configure")]
 pub(crate) struct Configure {
     /// The machines, by host name or IP address. Without zones, they take a, b and c in turn
@@ -27,6 +28,10 @@ pub(crate) struct Configure {
     /// The directory for the files. It holds the key of the certificate authority
     #[arg(long, value_name = "DIR", default_value = "quorate-cluster")]
     into: PathBuf,
+    /// Grow this local cluster, which runs on the first HOST. Its data, settings and password are
+    /// kept
+    #[arg(long, value_name = "DIR", requires = "machines")]
+    from: Option<PathBuf>,
     /// A further name by which clients connect, such as that of a load balancer. It is saved as
     /// `client_names` in a new quorate.toml
     #[arg(long = "name", value_name = "NAME", value_delimiter = ',', value_parser = parse_name)]
@@ -36,7 +41,7 @@ pub(crate) struct Configure {
 impl Configure {
     pub(crate) fn execute(self) -> Outcome {
         let Configured { config, server, operator } =
-            configure::run(&self.into, &self.machines, &self.names)?;
+            configure::run_from(&self.into, &self.machines, &self.names, self.from.as_deref())?;
         let rows = config.machines.iter().map(|it| {
             let priority = if it.is_writer { it.priority.to_string() } else { "-".into() };
             let (nodes, replicas) = (it.nodes.to_string(), it.replicas.to_string());
@@ -45,11 +50,21 @@ impl Configure {
         let headings = ["machine", "host", "zone", ">nodes", ">priority", ">replicas"];
         let (path, server, operator) =
             (config.path.display(), server.display(), operator.display());
+        let growth = self.from.iter().zip(&config.machines).map(|(local, first)| {
+            format!(
+                "Start {} last, with `--dir {}`. That takes the local cluster over, with one \
+                 restart of PostgreSQL, and cannot be undone.\n",
+                first.name,
+                local.display()
+            )
+        });
+        let growth: String = growth.collect();
         Ok(writeln!(
             io::stdout(),
             "{path} describes volume {}:\n\n{}\n\n\
              On every machine, install {server} as /etc/quorate (operations/install does), and \
              run `quorate serve`.\n\
+             {growth}\
              For commands, set QUORATE_CONFIG to the quorate.toml in {operator}.\n\
              Keep {} private: its key can issue any certificate.",
             config.volume,

@@ -54,14 +54,20 @@ fn every_route_is_denied_without_its_own_certificate() {
          | Route | None | Another authority | Another volume | `node` | `operator` | `reader` | \
          `writer` |\n|---|---|---|---|---|---|---|---|\n",
     );
-    for route in Route::ALL {
+    let listed = Route::ALL
+        .iter()
+        .map(|route| (format!("{} {}", route.method(), route.path()), vec![route.role()]));
+    let unlisted = [
+        ("POST /v1/logs".into(), vec![CertifiedRole::Operator]),
+        ("POST /v1/history".into(), vec![CertifiedRole::Operator, CertifiedRole::Writer]),
+    ];
+    for (line, allowed) in listed.chain(unlisted) {
         let strangers = [
             presenting(Arc::new(NoCertificate)),
-            of(Credentials::new(foreign.clone(), volume, route.role())),
-            of(Credentials::new(shared.clone(), other, route.role())),
+            of(Credentials::new(foreign.clone(), volume, allowed[0])),
+            of(Credentials::new(shared.clone(), other, allowed[0])),
         ];
-        let roles = CertifiedRole::ALL.map(|role| (api.config(role), role == route.role()));
-        let line = format!("{} {}", route.method(), route.path());
+        let roles = CertifiedRole::ALL.map(|role| (api.config(role), allowed.contains(&role)));
         table += &format!("| `{line}` |");
         for (config, is_allowed) in strangers.map(|it| (it, false)).into_iter().chain(roles) {
             let outcome = match api.exchange(&config, &request(&line.replace("{id}", "x"), "")) {

@@ -12,9 +12,10 @@ const DATA: &str = "/var/lib/quorate";
 
 type Scenario = fn(&Site<'_>);
 
-const SCENARIOS: [(&str, Scenario); 6] = [
+const SCENARIOS: [(&str, Scenario); 7] = [
     ("overview", the_status_opens_with_an_overview),
     ("operations", operations_print_json_and_their_errors_have_codes),
+    ("undo", a_backtrack_can_be_undone),
     ("crash", the_log_of_a_crashed_writer_is_kept),
     ("standby", a_hung_standby_degrades_the_cluster),
     ("lost disk", a_lost_disk_is_replaced),
@@ -119,6 +120,15 @@ fn operations_print_json_and_their_errors_have_codes(site: &Site<'_>) {
     });
 }
 
+fn a_backtrack_can_be_undone(site: &Site<'_>) {
+    site.run("backup snapshot", "before");
+    site.query("create table later ()");
+    let undo = &site.json("pg backtrack --snapshot before")["undo_lsn"];
+    assert_eq!(site.query("select to_regclass($$later$$)"), "");
+    site.run("pg backtrack", &format!("--to {undo}"));
+    assert_eq!(site.query("select to_regclass($$later$$)"), "later");
+}
+
 fn the_log_of_a_crashed_writer_is_kept(site: &Site<'_>) {
     let writer = &site.settled()["writer"];
     let name = text(&writer["name"]);
@@ -170,10 +180,31 @@ fn the_scenarios_pass_on_one_machine() {
     };
     Site { machines, command }.run_scenarios();
     service.stop();
-    machines[0].run(&format!(": >{DATA}/readers.txt"));
-    let failure = Site { machines, command }.json("up");
-    assert_eq!(failure["code"], "damaged");
-    assert!(text(&failure["error"]).contains("readers.txt"), "{failure}");
+    a_damaged_state_file_is_named(&machines[0]);
+}
+
+fn a_damaged_state_file_is_named(machine: &Machine) {
+    let needed = "cluster.toml database.toml readers.txt postgres.password format.json clone.json \
+                  restore.toml regions.toml founding.toml superseding.toml";
+    // The cluster starts without these, after a warning.
+    let optional = "operations.json usage.json moments.txt";
+    for damage in ["", r"\377\0{"] {
+        let start = |files: &str| {
+            let script = format!(
+                "cd {DATA}; for it in {files}; do mv $it $it.kept || :; printf '{damage}' >$it; done
+                 code=0; quorate up --dir {DATA} --leashed </dev/null 2>&1 || code=$?
+                 for it in {files}; do rm -f $it; mv $it.kept $it || :; done; echo $code"
+            );
+            let output = machine.run(&script);
+            assert!(files.split(' ').all(|file| output.contains(&format!("/{file}"))), "{output}");
+            output
+        };
+        needed.split(' ').for_each(|file| assert!(start(file).ends_with("\n1"), "{file}"));
+        assert!(start(optional).ends_with("\n0"));
+    }
+    machine.run(&format!("sed -i s/1/2/ {DATA}/format.json"));
+    let refusal = machine.run(&format!("! quorate up --dir {DATA} 2>&1"));
+    assert!(refusal.contains("format.json: it has format 2"), "{refusal}");
 }
 
 #[test]

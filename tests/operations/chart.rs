@@ -37,6 +37,7 @@ fn the_configuration_is_valid_and_lists_exactly_the_pods() {
         ("database.pauseAfter=5m,database.instanceSize=1cpu/1GB..2cpu/3GB", 9),
         ("replica.instanceSize=1cpu/1GB,replica.autoscale=1..3", 9),
         ("database.secondary=true", 9),
+        ("database.backtrackWindow=0s,database.backtrackBudget=5GB", 9),
         ("zones={US_West.1,us-west-2,westus-3}", 9),
     ] {
         let objects = render(values);
@@ -60,6 +61,8 @@ fn the_configuration_is_valid_and_lists_exactly_the_pods() {
         let file: toml::Table = file.parse().unwrap();
         for (value, table, key) in [
             ("database.pauseAfter", "database", "pause_after"),
+            ("database.backtrackWindow", "database", "backtrack_window"),
+            ("database.backtrackBudget", "database", "backtrack_budget"),
             ("database.instanceSize", "compute", "size"),
             ("replica.instanceSize", "compute", "replica_size"),
             ("replica.autoscale", "compute", "replica_count"),

@@ -29,7 +29,7 @@ pub(super) struct List {
 
 impl List {
     pub(super) fn execute(self) -> Outcome {
-        let listing = backup::list(&self.repository.settings()?)?;
+        let listing = self.repository.with(backup::list)?;
         if !self.json {
             print(&listing)?;
         }

@@ -11,6 +11,7 @@ use quorate_backup::settings::{BackupSettings, Endpoint, Location};
 use quorate_backup::units::Period;
 use quorate_cluster::database_settings::BackupChanges;
 use quorate_cluster::{Result, archive};
+use quorate_local::api::Session;
 
 use crate::commands::args::{Cluster, ClusterArgs};
 
@@ -62,15 +63,28 @@ pub(super) struct RepositoryArgs {
 }
 
 impl RepositoryArgs {
-    pub(super) fn settings(self) -> Result<BackupSettings> {
-        let mut settings = match self.from {
-            Some(url) => BackupSettings::new(url),
+    /// Runs `work` on the repository.
+    pub(super) fn with<T>(self, work: impl FnOnce(&BackupSettings) -> Result<T>) -> Result<T> {
+        let home = std::env::temp_dir().join(format!("quorate-history-{}", Session::new_id()?));
+        let outcome = self.with_link_in(&home, work);
+        let _ = std::fs::remove_dir_all(home);
+        outcome
+    }
+
+    /// The same, where a link to the history of several machines is in the directory `home`.
+    pub(super) fn with_link_in<T>(
+        self,
+        home: &Path,
+        work: impl FnOnce(&BackupSettings) -> Result<T>,
+    ) -> Result<T> {
+        let (mut settings, _link) = match self.from {
+            Some(url) => (BackupSettings::new(url), None),
             None => match self.cluster.select()? {
                 Cluster::Local(dir) => {
                     let hint = |error| format!("{error}. Hint: name a repository with `--from`");
-                    archive::require_policy(&dir).map_err(hint)?.settings
+                    (archive::require_policy(&dir).map_err(hint)?.settings, None)
                 }
-                Cluster::Machines(config) => config.backup()?,
+                Cluster::Machines(config) => config.archive(home)?,
             },
         };
         let changes = BackupChanges {
@@ -83,7 +97,7 @@ impl RepositoryArgs {
         };
         changes.amend(&mut settings);
         settings.anchor(Path::new("."));
-        Ok(settings)
+        work(&settings)
     }
 }
 

@@ -45,12 +45,16 @@ impl Restore {
     pub(crate) fn execute(self) -> Outcome {
         let (clock, into) = (Clock::start(), ClusterDir::new(self.into));
         clone::check_empty(&into)?;
-        let (settings, target) = (self.repository.settings()?, self.when.target());
-        explained(format!("reading {}", settings.url), || {
-            let point = ArchivedPoint::find(&settings, target.as_ref())?;
-            notice(&format!("restoring the state of {}", point.restore_point()));
-            backup::prepare_restore(&point, &into)
-        })?;
+        let target = self.when.target();
+        let origin = into.directory.join(clone::REMOTE_ORIGIN);
+        let prepared = self.repository.with_link_in(&origin, |settings| {
+            explained(format!("reading {}", settings.url), || {
+                let point = ArchivedPoint::find(settings, target.as_ref())?;
+                notice(&format!("restoring the state of {}", point.restore_point()));
+                backup::prepare_restore(&point, &into)
+            })
+        });
+        prepared.inspect_err(|_| clone::abandon(&into))?;
         clone::watch(&into, (), self.copy.observer(CopyKind::Restore, clock));
         self.copy.run(&into, None)
     }

@@ -53,7 +53,8 @@ pub(super) struct Delete {
 
 impl Delete {
     pub(super) fn execute(self) -> Outcome {
-        let deleted = backup::delete_snapshot(&self.repository.settings()?, &self.name)?;
+        let deleted =
+            self.repository.with(|settings| backup::delete_snapshot(settings, &self.name))?;
         print(&deleted, "deleted", self.json)
     }
 }

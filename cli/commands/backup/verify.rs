@@ -40,11 +40,13 @@ pub(super) struct Verify {
 
 impl Verify {
     pub(super) fn execute(self) -> Outcome {
-        let point = ArchivedPoint::find(&self.repository.settings()?, self.when.target().as_ref())?;
-        notice(&format!("verifying the state of {}", point.restore_point()));
         let progress_file = self.progress_file.as_deref();
         let options = VerifyOptions { all_layers: self.all, progress_file };
-        let verified = backup::verify(&point, options, &notice)?;
+        let verified = self.repository.with(|settings| {
+            let point = ArchivedPoint::find(settings, self.when.target().as_ref())?;
+            notice(&format!("verifying the state of {}", point.restore_point()));
+            backup::verify(&point, options, &notice)
+        })?;
         if self.json {
             return print_json(&verified);
         }

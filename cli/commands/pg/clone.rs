@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use quorate_cluster::locate::ClusterDir;
 use quorate_local::api::OperationRequest;
-use quorate_local::clone::{self, CloneSource};
+use quorate_local::clone::{self, CloneSource, REMOTE_ORIGIN};
 use quorate_runtime::clock::Clock;
 
 use super::backtrack::RestoreArgs;
@@ -60,11 +60,16 @@ impl PgClone {
             (cluster, Some(archive)) => {
                 // The files that the origin's settings name are on its machines.
                 let archive = match &cluster {
-                    Cluster::Local(_) => archive.clone(),
-                    Cluster::Machines(config) => config.backup()?,
+                    Cluster::Local(_) => Ok((archive.clone(), None)),
+                    Cluster::Machines(config) => {
+                        config.archive(&into.directory.join(REMOTE_ORIGIN))
+                    }
                 };
                 let password = cluster.password_file();
-                clone::create_from_archive(&archive, lsn, &password, &into, observe).map(|()| None)
+                archive.and_then(|(archive, _link)| {
+                    clone::create_from_archive(&archive, lsn, &password, &into, observe)
+                        .map(|()| None)
+                })
             }
         };
         self.copy.run(&into, group_pages.inspect_err(|_| clone::abandon(&into))?)

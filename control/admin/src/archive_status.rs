@@ -13,7 +13,7 @@ const LAG_SECONDS_MAX: u64 = 60;
 /// The state of the archive.
 #[derive(Debug, Deserialize, Serialize)]
 pub struct ArchiveReport {
-    /// Whether it is a backup, and not the backtrack history of a local cluster.
+    /// Whether it is a backup, and not the backtrack history.
     pub is_backup: bool,
     /// The repository.
     pub location: String,

@@ -11,12 +11,14 @@ use quorate_cluster::restore::WallTime;
 use quorate_core::lsn::Lsn;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_volume::cluster_file::ClusterFile;
+use quorate_volume::membership::in_flight;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster_status::{ClusterStatus, examine, query_node};
 use crate::members::positions;
 pub use crate::overview::{OperationSummary, Overview, WithOverview};
 use crate::postgres_status::PostgresStatus;
+use crate::repair::{ReplacementError, is_short};
 
 /// How long to wait for a busy writer to respond, and for one that does to have a quorum.
 const WRITER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -78,4 +80,17 @@ pub fn await_writable(file: &ClusterFile) -> Result<(), String> {
         }
         thread::sleep(POLL_INTERVAL);
     }
+}
+
+/// Returns the work that an interrupted repair has left, if any: the position of the node that is
+/// to leave, or `None` if members are missing.
+pub fn unfinished_repair(file: &ClusterFile) -> Result<Option<Option<String>>> {
+    let groups = file.connect(WRITER_TIMEOUT)?.members()?.groups;
+    let first = &groups.first().ok_or(ReplacementError::NoGroup)?.membership;
+    if groups.iter().any(|group| is_short(&group.membership)) {
+        return Ok(Some(None));
+    }
+    let removed = || positions(file).map(|(at, _)| at).find(|at| !first.everyone().contains(*at));
+    let leaving = in_flight(first).map(|(_, change)| change.old.position).or_else(removed);
+    Ok(leaving.map(|position| Some(position.to_string())))
 }

@@ -7,7 +7,7 @@ use std::path::Path;
 use quorate_backup::units;
 use quorate_cluster::database;
 use quorate_cluster::database_settings::DatabaseSettings;
-use quorate_cluster::internal::free_space;
+use quorate_cluster::internal::{free_space, warnings};
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::restore::{rounded_age, wal_position};
 use quorate_core::quorum::QuorumSet;
@@ -52,6 +52,8 @@ pub struct Overview {
     pub free_bytes_per_node: Option<u64>,
     /// The state of the backup, or that there is none.
     pub backup: Option<String>,
+    /// The state of the backtrack history, if it stands in for a backup.
+    pub history: Option<String>,
     /// The running and the last operations, newest first.
     pub operations: Vec<OperationSummary>,
 }
@@ -95,6 +97,12 @@ impl Overview {
             transactions: vitals.map(|vitals| vitals.transactions),
             database_bytes: database.and_then(|database| database.stored_bytes),
             backup: backup.map(|backup| format!("{} ({})", backup.state(), backup.location)),
+            history: status.archive.as_ref().filter(|archive| !archive.is_backup).map(|history| {
+                let reach = history.oldest.map(|oldest| rounded_age(oldest.seconds_ago));
+                let state =
+                    if history.problem.is_some() { "failing".into() } else { history.state() };
+                state + &reach.map(|age| format!(", reaches back {age}")).unwrap_or_default()
+            }),
             ..Self::default()
         };
         if let Some(directory) = directory
@@ -114,6 +122,8 @@ impl Overview {
         hosts.dedup();
         let hosts = hosts.join(",");
         self.connection = Some(format!("host={hosts} port={} user={USER}", address.port()));
+        let history = self.history.take().into_iter().chain(warnings::load_history(file.volume()));
+        self.history = history.reduce(|state, place| format!("{state}, {place}"));
         let writers = database::all_sockets(file);
         self.postgres_version = State::last(&writers).and_then(|(_, last)| major_version(last));
         self.backup.get_or_insert_with(|| match DatabaseSettings::active_backup(directory) {
@@ -166,6 +176,7 @@ impl Overview {
             ("Connect", self.connection.clone()),
             ("Disk", disk),
             ("Backup", self.backup.clone()),
+            ("History", self.history.clone()),
             ("Operations", operations),
         ];
         facts.into_iter().filter_map(|(label, text)| Some((label, text?))).collect()
@@ -227,7 +238,9 @@ fn advice(status: &ClusterStatus) -> String {
 
 impl fmt::Display for OperationSummary {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{} {}", self.kind.replace('_', " "), self.state)?;
+        let is_rolled_back = self.code.as_deref() == Some("rolled_back");
+        let state = if is_rolled_back { "rolled back" } else { &self.state };
+        write!(out, "{} {state}", self.kind.replace('_', " "))?;
         let Some(started) = self.started_ms else { return Ok(()) };
         let seconds = (quorate_backup::now() - started).max(0).unsigned_abs() / 1000;
         write!(out, " ({} ago)", rounded_age(seconds))

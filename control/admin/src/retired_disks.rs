@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_cluster::internal::fault::Fault;
@@ -17,6 +17,7 @@ use quorate_core::membership::Membership;
 use quorate_core::membership::internal::has_retired;
 use quorate_runtime::env::real::RealEnvironment;
 use quorate_runtime::hosts;
+use quorate_runtime::internal::lock;
 use quorate_runtime::tls::Access;
 use quorate_volume::config_file::WriterFile;
 use quorate_volume::internal::member_record;
@@ -113,7 +114,7 @@ impl Sources {
         let guard = Arc::new(Guard(Mutex::new(checks)));
         // The regular writers continue from the memberships that this recovery stores.
         let opened = rebuild::open(forced, Arc::<Guard>::clone(&guard)).map(drop);
-        let mut checks = guard.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut checks = lock(&guard.0);
         if let (Err(_), Some(problem)) = (opened, checks.problem.take()) {
             return Err(problem.into());
         }
@@ -138,7 +139,7 @@ struct Checks {
 
 impl RebuildGuard for Guard {
     fn check(&self, first: &Membership, groups: &[GroupRebuild]) -> RebuildVerdict {
-        let mut checks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut checks = lock(&self.0);
         let outcome = groups.iter().try_for_each(|group| checks.approve(first, group));
         let (verdict, problem) = outcome.err().unzip();
         checks.problem = problem;

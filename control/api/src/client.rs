@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use http_body_util::{BodyExt, Full, Limited};
@@ -15,6 +15,7 @@ use hyper::{Method, Request, Response};
 use hyper_util::rt::TokioIo;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::hosts;
+use quorate_runtime::internal::lock;
 use quorate_runtime::tls::{Credentials, TlsError};
 use quorate_wire::identity::{CertifiedRole, Identity};
 use rustls::pki_types::ServerName;
@@ -23,7 +24,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-use crate::internal::{LOGS_PATH, LogQuery, LogTail};
+use crate::internal::{HISTORY, HISTORY_PATH, LOGS_PATH, LogQuery, LogTail};
 use crate::route::{Call, Route};
 use crate::{ApiError, ErrorCode, transport, tunnel};
 
@@ -104,7 +105,7 @@ impl Client {
         let exchange = || -> Result<_, Failure> {
             loop {
                 let is_recent = |it: &Connection| self.clock.now().since(it.used) < IDLE_TIMEOUT;
-                let kept = self.idle().pop().filter(is_recent);
+                let kept = lock(&self.idle).pop().filter(is_recent);
                 let is_new = kept.is_none();
                 let mut connection = kept.map_or_else(|| self.connect(limit), Ok)?;
                 let receive = async { read(connection.send(method, route, call).await?).await };
@@ -117,10 +118,10 @@ impl Client {
             }
         };
         let (response, connection) = exchange().map_err(|error| {
-            self.idle().clear();
+            lock(&self.idle).clear();
             self.unreachable(&*error)
         })?;
-        let (path, mut idle) = (connection.path, self.idle());
+        let (path, mut idle) = (connection.path, lock(&self.idle));
         idle.truncate(IDLE_MAX - 1);
         idle.push(Connection { used: self.clock.now(), ..connection });
         drop(idle);
@@ -135,14 +136,11 @@ impl Client {
     pub(crate) fn tunnel(&self, call: &Call) -> Result<(Upgraded, Path), Failure> {
         let mut connection = self.connect(CONNECT_TIMEOUT)?;
         let upgrade = async {
-            let response = connection.send(&Method::POST, Route::PeerTunnel.path(), call).await?;
+            let route = if call.id == HISTORY { HISTORY_PATH } else { Route::PeerTunnel.path() };
+            let response = connection.send(&Method::POST, route, call).await?;
             Ok::<_, Failure>(hyper::upgrade::on(response).await?)
         };
         Ok((within(CONNECT_TIMEOUT, upgrade)??, connection.path))
-    }
-
-    fn idle(&self) -> MutexGuard<'_, Vec<Connection>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn connect(&self, limit: Duration) -> Result<Connection, Failure> {
@@ -200,7 +198,7 @@ impl Connection {
         if call.is_forwarded {
             request = request.header(transport::FORWARDED, "1");
         }
-        if route == Route::PeerTunnel.path() {
+        if [Route::PeerTunnel.path(), HISTORY_PATH].contains(&route) {
             request = request.header(CONNECTION, "upgrade").header(UPGRADE, tunnel::PROTOCOL);
         }
         self.sender.ready().await?;

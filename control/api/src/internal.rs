@@ -1,6 +1,7 @@
 //! The parts of the API that the released types cannot gain. The Rust items may change in any
 //! release.
 
+use quorate_plane::internal::operation::Phase;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -8,6 +9,12 @@ use crate::operation::Operation;
 
 /// The route that takes a [`LogQuery`], by `POST`.
 pub(crate) const LOGS_PATH: &str = "/v1/logs";
+
+/// The route that upgrades a `POST` to a stream to the backtrack history.
+pub(crate) const HISTORY_PATH: &str = "/v1/history";
+
+/// The `id` of the call that stands for that route in a tunnel.
+pub const HISTORY: &str = "history";
 
 /// The most lines of one log in a response.
 pub const LOG_LINES_MAX: u16 = 5000;
@@ -41,6 +48,13 @@ pub struct Details {
     /// When it started, in Unix milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started_ms: Option<i64>,
+    /// Its last recorded phase: `checking`, `fencing`, `applying` or `rewinding`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(with = "String")]
+    pub phase: Phase,
+    /// How often another supervisor has taken it over.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub takeovers: u32,
     /// The kind of its failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub code: Option<String>,
@@ -59,4 +73,8 @@ pub struct OperationReport {
     /// The others.
     #[serde(flatten)]
     pub details: Details,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }

@@ -17,6 +17,7 @@ use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::{Body as _, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
+use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use quorate_runtime::tls::Credentials;
@@ -29,7 +30,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
 use crate::client::Path;
-use crate::internal::{LOGS_PATH, LogQuery, LogTail};
+use crate::internal::{HISTORY, HISTORY_PATH, LOGS_PATH, LogQuery, LogTail};
 use crate::route::{Call, Route};
 use crate::tunnel::Destination;
 use crate::{ApiError, ErrorCode, transport, tunnel};
@@ -93,6 +94,14 @@ fn router(volume: VolumeId, service: &Arc<dyn Service>) -> io::Result<Router> {
         let method = MethodFilter::try_from(route.method()).map_err(io::Error::other)?;
         router = router.route(route.path(), on(method, handler));
     }
+    let keeper = Arc::clone(service);
+    let history = move |Extension((peer, path)), request: Request| async move {
+        // Writers archive to it, and an operator's clone reads it.
+        authorize(Route::PeerTunnel, volume, peer).or(authorize(Route::Status, volume, peer))?;
+        let call = Call { id: HISTORY.into(), ..Call::default() };
+        connect(keeper.tunnel(&call)?, hyper::upgrade::on(request), path).await
+    };
+    router = router.route(HISTORY_PATH, post(history));
     let service = Arc::clone(service);
     let logs = move |Extension((peer, _)): Extension<(_, Path)>, body: Body| async move {
         // It has the role and the limit of an operator's other queries.
@@ -165,7 +174,11 @@ async fn handle(
     if route != Route::PeerTunnel {
         return Ok(json(StatusCode::OK, &dispatch(service, route, call).await?));
     }
-    let Destination { socket, origin } = service.tunnel(&call)?;
+    connect(service.tunnel(&call)?, upgrade, path).await
+}
+
+async fn connect(to: Destination, upgrade: OnUpgrade, path: Path) -> Result<Response, ApiError> {
+    let Destination { socket, origin } = to;
     let server = UnixStream::connect(socket).await.map_err(|error| {
         ErrorCode::Unavailable.error(format!("cannot connect to the server: {error}"))
     })?;

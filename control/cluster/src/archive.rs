@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use quorate_backup::internal::HISTORY_SOCKET;
 use quorate_backup::markers::SnapshotName;
 use quorate_backup::settings::{ArchivePolicy, BackupSettings, Location, RETENTION};
 use quorate_backup::status::ArchiveStatus;
@@ -16,17 +17,18 @@ use crate::locate::ClusterDir;
 use crate::restore::RestoreTarget;
 use crate::{Result, database, fault};
 
-/// The default backtrack window of a local cluster.
+/// The default backtrack window.
 pub const BACKTRACK_WINDOW: Period = Period::days(1);
 
-/// The directory of a local cluster that holds its backtrack history.
-const HISTORY: &str = "history";
+/// The subdirectory that holds a backtrack history.
+#[doc(hidden)]
+pub const HISTORY: &str = "history";
 
 /// The file in a cluster directory that says what a new volume is restored from.
 pub const RESTORE_FILE: &str = "restore.toml";
 
 /// Returns what the cluster in `directory` archives: a backup if it has one, and otherwise the
-/// backtrack history of a local cluster. Several machines have no directory in common for that.
+/// backtrack history. Of several machines, one keeps that, and the supervisors lead to it.
 pub fn policy(directory: &Path) -> Result<Option<ArchivePolicy>> {
     let saved = DatabaseSettings::active(directory)?;
     if let Some(settings) = saved.backup {
@@ -34,13 +36,14 @@ pub fn policy(directory: &Path) -> Result<Option<ArchivePolicy>> {
         return Ok(Some(ArchivePolicy { settings, retention, budget: None }));
     }
     let retention = saved.backtrack_window.unwrap_or(BACKTRACK_WINDOW);
-    let is_local =
-        ClusterFile::path(directory).exists() && !ClusterDir::new(directory).is_machine();
-    if !is_local || retention == Period(0) {
+    if !ClusterFile::path(directory).exists() || retention == Period(0) {
         return Ok(None);
     }
-    let settings =
-        BackupSettings::new(Location::Directory(directory.canonicalize()?.join(HISTORY)));
+    let path = match ClusterDir::new(directory).is_machine().then(|| ClusterFile::load(directory)) {
+        Some(file) => file?.map(|file| file.mounts()).unwrap_or_default().join(HISTORY_SOCKET),
+        None => directory.canonicalize()?.join(HISTORY),
+    };
+    let settings = BackupSettings::new(Location::Directory(path));
     Ok(Some(ArchivePolicy {
         settings,
         retention,
@@ -88,9 +91,7 @@ impl RestoreSource {
 
     /// Reads the source of the cluster in `directory`, if it has one.
     pub fn load(directory: &Path) -> Result<Option<Self>> {
-        let path = Self::path(directory);
-        let mut source: Option<Self> =
-            path.exists().then(|| config_file::read(&path)).transpose()?;
+        let mut source: Option<Self> = config_file::read_generated(&Self::path(directory))?;
         source.iter_mut().for_each(|source| source.from.anchor(directory));
         Ok(source)
     }

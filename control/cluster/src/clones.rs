@@ -39,32 +39,41 @@ pub struct IncompleteClone {
 
 /// Records, in both cluster directories, that the cluster in `directory` is a clone of `origin`.
 pub fn register(directory: &Path, origin: &Origin) -> Result<()> {
-    fs::write(directory.join(ORIGIN_FILE), serde_json::to_vec_pretty(origin)?)?;
+    state_file::store(&directory.join(ORIGIN_FILE), serde_json::to_vec_pretty(origin)?)?;
     let list = origin.directory.join(CLONES_FILE);
     let mut list = fs::OpenOptions::new().create(true).append(true).open(list)?;
-    Ok(list.write_all(format!("{}\n", directory.canonicalize()?.display()).as_bytes())?)
+    list.write_all(format!("{}\n", directory.canonicalize()?.display()).as_bytes())?;
+    list.sync_all()?;
+    Ok(state_file::sync_parent(&origin.directory.join(CLONES_FILE))?)
 }
 
 /// Returns the clones of the cluster in `directory` that are not fully copied.
 #[must_use]
 pub fn incomplete(file: &ClusterFile, directory: &Path) -> Vec<IncompleteClone> {
-    let clones = fs::read_to_string(directory.join(CLONES_FILE)).unwrap_or_default();
+    state_file::or_default(find_incomplete(file, directory).map(Some))
+}
+
+/// The same, but fails if a damaged file may hide one.
+#[doc(hidden)]
+pub fn find_incomplete(file: &ClusterFile, directory: &Path) -> io::Result<Vec<IncompleteClone>> {
+    let clones = state_file::load(&directory.join(CLONES_FILE))?.unwrap_or_default();
+    let mut incomplete = Vec::new();
     // A clone that was recreated in the same directory is listed twice.
-    let clones: BTreeSet<&str> = clones.lines().collect();
-    let incomplete = clones.into_iter().filter_map(|clone| {
-        let Origin { volume, at, .. } = origin(Path::new(clone)).ok()??;
-        (volume == file.volume()).then(|| IncompleteClone { directory: clone.into(), at })
-    });
-    incomplete.collect()
+    for clone in BTreeSet::from_iter(clones.lines().map(PathBuf::from)) {
+        match state_file::load_json(&clone.join(ORIGIN_FILE)) {
+            Ok(Some(Origin { volume, at, .. })) if volume == file.volume() => {
+                incomplete.push(IncompleteClone { directory: clone, at });
+            }
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => return Err(error),
+            Ok(_) | Err(_) => {}
+        }
+    }
+    Ok(incomplete)
 }
 
 /// Returns the source of the cluster in `directory`, if it is a clone that is not fully copied.
 pub fn origin(directory: &Path) -> Result<Option<Origin>> {
-    match fs::read(directory.join(ORIGIN_FILE)) {
-        Ok(bytes) => Ok(Some(serde_json::from_slice(&bytes)?)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error.into()),
-    }
+    Ok(state_file::load_json(&directory.join(ORIGIN_FILE))?)
 }
 
 /// Returns the percentage copied, as published by the writer with the socket directory `sockets`.

@@ -2,18 +2,17 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::fs;
-use std::io::{self, Write};
 use std::net::SocketAddr;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use std::{fs, io};
 
 use quorate_postgres::internal::activity;
 use quorate_postgres::pause::{Hold, is_paused};
 use quorate_postgres::{Programs, SOCKETS, State, explanation, internal_role, replica};
 use quorate_runtime::env::real::random;
 use quorate_runtime::internal::stall::StallTimer;
+use quorate_runtime::internal::state_file;
 use quorate_volume::client::{Client, ClientError};
 use quorate_volume::cluster_file::{ClusterFile, Member};
 use quorate_wire::wire::HelloRefusal;
@@ -54,8 +53,10 @@ pub fn running(dir: &ClusterDir) -> Result<(ClusterFile, SocketAddr)> {
 /// Reads the superuser password of the cluster in `directory`.
 pub fn password(directory: &Path) -> Result<String> {
     let path = directory.join(PASSWORD_FILE);
-    let text = fs::read_to_string(&path).map_err(|error| {
-        fault!(Denied, "cannot read the password from {}: {error}", path.display();
+    let hint = "remove it if it is damaged. `quorate pg password` then generates a new one";
+    let text = state_file::load(&path).map_err(|error| fault!(Denied, "{error}"; "{hint}"))?;
+    let text = text.ok_or_else(|| {
+        fault!(Denied, "cannot read the password from {}: it does not exist", path.display();
             "`quorate pg password` generates a new one")
     })?;
     Ok(text.trim().to_string())
@@ -64,12 +65,10 @@ pub fn password(directory: &Path) -> Result<String> {
 /// Generates the password file of the cluster in `directory`, unless it exists.
 pub fn create_password(directory: &Path) -> io::Result<()> {
     let path = directory.join(PASSWORD_FILE);
-    if !path.exists() {
-        let password = format!("{:016x}{:016x}", random()?, random()?);
-        let file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
-        file?.write_all(password.as_bytes())?;
+    if state_file::load(&path)?.is_some() {
+        return Ok(());
     }
-    Ok(())
+    state_file::store_private(&path, format!("{:016x}{:016x}", random()?, random()?))
 }
 
 /// Gives the password file `to` the contents of `from`, if it `may_replace` it. Otherwise fails if

@@ -58,8 +58,7 @@ pub struct DatabaseSettings {
 impl DatabaseSettings {
     /// Reads the settings of the cluster in `directory`. Without a file, returns the defaults.
     pub fn load(directory: &Path) -> Result<Self, ConfigFileError> {
-        let path = directory.join(FILE);
-        let mut own = if path.exists() { config_file::read(&path)? } else { Self::default() };
+        let mut own: Self = config_file::read_generated(&directory.join(FILE))?.unwrap_or_default();
         own.backup.iter_mut().for_each(|backup| backup.anchor(directory));
         Ok(own)
     }
@@ -95,8 +94,8 @@ impl DatabaseSettings {
 
     /// Returns the activated settings, or those of [`FILE`] if `quorate up` has not run here.
     pub fn active(directory: &Path) -> Result<Self, ConfigFileError> {
-        let path = directory.join(ACTIVE_FILE);
-        if path.exists() { config_file::read(&path) } else { Self::load(directory) }
+        config_file::read_generated(&directory.join(ACTIVE_FILE))?
+            .map_or_else(|| Self::load(directory), Ok)
     }
 }
 
@@ -202,7 +201,9 @@ impl RuleChanges {
         let rules = self.apply_to(&DatabaseSettings::load(directory)?);
         let path = directory.join(FILE);
         Ok(AccessControl::watch(path.clone(), rules, move || {
-            let settings = config_file::read(&path).map_err(|error| error.to_string())?;
+            // An editor may have emptied the file for a moment, which must not lift the rules.
+            let settings = config_file::read_generated(&path).map_err(|error| error.to_string())?;
+            let settings = settings.ok_or_else(|| format!("{} does not exist", path.display()))?;
             Ok(self.apply_to(&settings))
         }))
     }

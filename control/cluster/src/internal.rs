@@ -9,6 +9,7 @@ pub mod free_space;
 pub mod logs;
 pub mod process_work;
 pub mod region_founding;
+pub mod state_files;
 pub mod superseding;
 pub mod waiting;
 pub mod warnings;

@@ -123,8 +123,7 @@ impl RegionMember {
 impl RegionList {
     /// Reads the list of the cluster in `directory`. Without a file, it is empty.
     pub fn load(directory: &Path) -> Result<Self, ConfigFileError> {
-        let path = directory.join(REGIONS_FILE);
-        if path.exists() { config_file::read(&path) } else { Ok(Self::default()) }
+        Ok(config_file::read_generated(&directory.join(REGIONS_FILE))?.unwrap_or_default())
     }
 
     /// Writes the list of the cluster in `directory`.

@@ -43,15 +43,16 @@ impl ReplicaSet {
     pub fn read(directory: &Path) -> crate::Result<Option<Self>> {
         let path = directory.join(REPLICAS_FILE);
         let damaged = |cause: &dyn Display| {
-            fault!(Damaged, "cannot read {}: {cause}", path.display();
+            fault!(Damaged, "{cause}";
                 "remove it, and start the cluster with `--readers` and `--readers-port`")
         };
-        let text = match fs::read_to_string(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            text => text.map_err(|error| damaged(&error))?,
+        let Some(text) = state_file::load(&path).map_err(|error| damaged(&error))? else {
+            return Ok(None);
         };
         let mut lines = text.lines();
-        let address = lines.next().unwrap_or_default().parse().map_err(|error| damaged(&error))?;
+        let address = lines.next().unwrap_or_default().parse();
+        let address = address
+            .map_err(|error| damaged(&format!("cannot read {}: {error}", path.display())))?;
         Ok(Some(Self { address, names: lines.map(str::to_string).collect() }))
     }
 

@@ -1,9 +1,9 @@
 //! The capacity that a cluster's servers have had, by the hour.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use std::{fs, io};
 
 use quorate_postgres::State;
 use quorate_postgres::instance::InstanceStatus;
@@ -77,8 +77,7 @@ impl UsageLog {
     #[must_use]
     pub fn load(directory: &Path) -> Self {
         let path = directory.join(FILE);
-        let hours = fs::read(&path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
-        Self { path, hours: hours.unwrap_or_default() }
+        Self { hours: state_file::or_default(state_file::load_json(&path)), path }
     }
 
     /// Adds the `elapsed` time of a server, which ended at `time_ms`.

@@ -1,10 +1,14 @@
 //! The admin API of a cluster directory: its operations, the service that a supervisor runs, and
 //! the session through which commands use it.
 
+pub(crate) mod controller;
 mod executor;
 pub(crate) mod failure;
+mod journal;
 pub(crate) mod logs;
+pub(crate) mod phases;
 mod request;
+mod resumption;
 pub(crate) mod service;
 mod session;
 

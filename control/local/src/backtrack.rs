@@ -4,7 +4,6 @@
 //! the pages that differ, from the archive. The state that is left is archived first, so that the
 //! backtrack can be undone.
 
-use std::cell::RefCell;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
 use std::sync::Arc;
@@ -13,24 +12,20 @@ use std::time::Duration;
 use quorate_admin::internal::await_writable;
 use quorate_backup::BackupError;
 use quorate_backup::internal::{RewindSize, check_rewind};
-use quorate_backup::layer::Point;
 use quorate_backup::rewind::Rewind;
-use quorate_backup::status::Task;
-use quorate_cluster::database::{self, START_TIMEOUT};
-use quorate_cluster::internal::fault::{Fault, FaultCode};
-use quorate_cluster::internal::waiting;
+use quorate_cluster::internal::fault::Fault;
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::{Notify, notify_if_slow};
 use quorate_cluster::regions::region_of;
 use quorate_cluster::restore::{RESTORE_POINTS_FILE, RestoreTarget, WallTime};
-use quorate_cluster::{Result, archive, bail, clones, fault};
+use quorate_cluster::{Result, bail, clones, database, fault};
 use quorate_core::global::Role;
 use quorate_core::lsn::Lsn;
 use quorate_fs::layout::SUPERBLOCK;
 use quorate_fs::pages::{MountedVolume, Pages};
+use quorate_plane::internal::operation::{Phase, VolumeMark};
+use quorate_postgres::is_run_by_first_release;
 use quorate_postgres::restore_points::RestorePoints;
-use quorate_postgres::state::kept_since;
-use quorate_postgres::{State, is_run_by_first_release};
 use quorate_regions::stored_role;
 use quorate_runtime::clock::since_boot;
 use quorate_volume::client::Client;
@@ -40,12 +35,16 @@ use quorate_volume::volume::{PageImage, PageVersion, Volume, VolumeConfig, Volum
 use quorate_wire::consistency::Consistency;
 use serde::{Deserialize, Serialize};
 
+use self::attempt::Attempt;
+pub(crate) use self::attempt::resume;
 use self::undo::Undo;
 use crate::api::failure::fault_of;
+use crate::api::phases::crash_point;
 use crate::clone::lease::Leases;
 use crate::progress::Percentage;
 use crate::target::{self, ArchivedPoint, Found, describe};
 
+mod attempt;
 mod room;
 mod undo;
 
@@ -70,17 +69,13 @@ Replication slots are dropped and subscriptions are disabled.
 The WAL continues on a new timeline: resynchronize subscribers, CDC consumers and external \
 standbys. A WAL archive needs a new base backup.";
 
-/// What a failure adds while pages may remain to be rewritten.
-const UNFINISHED: &str = "\nThe next writer finishes rewriting the pages. If it cannot read the \
-    archive, it rolls the backtrack back, and `quorate pg status` says so.";
-
 /// The same while the writers of an earlier release are running.
 const UNPROTECTED: &str = "\
 This cluster still runs release a005357, which reuses WAL positions and file names. Drop all \
 replication slots, disable subscriptions, rebuild external standbys and start a new WAL archive.";
 
 /// A completed backtrack.
-#[derive(Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Backtracked {
     /// The LSN that the database was backtracked to, with its time if that is known.
     pub point: String,
@@ -106,15 +101,17 @@ pub fn run(
     is_cancelled: &dyn Fn() -> bool,
     notify: Notify<'_>,
 ) -> Result<Backtracked> {
-    run_checked(dir, request, &Leases::default(), &|| Ok(()), is_cancelled, notify)
+    run_checked(dir, request, &Leases::default(), &|| Ok(()), &|_, _| Ok(()), is_cancelled, notify)
 }
 
-/// The same, where `check_writers` fails unless the other machines can read the archive too.
+/// The same, where `check_writers` fails unless the other machines can read the archive too,
+/// and `record` makes each phase durable.
 pub(crate) fn run_checked(
     dir: &ClusterDir,
     request: &BacktrackRequest,
     leases: &Leases,
     check_writers: &dyn Fn() -> Result<()>,
+    record: &dyn Fn(Phase, Option<&Attempt>) -> Result<()>,
     is_cancelled: &dyn Fn() -> bool,
     notify: Notify<'_>,
 ) -> Result<Backtracked> {
@@ -123,16 +120,14 @@ pub(crate) fn run_checked(
     // Opening the volume disconnects all clients, so everything possible is checked first.
     let (found, undo) = prepare(dir, &file, request, leases, check_writers, is_cancelled, notify)
         .map_err(unchanged)?;
-    let sockets = database::all_sockets(&file);
-    let state = || State::last(&sockets).map(|(state, _)| state);
-    let before = state().map_or(0, |state| state.epoch);
-    let is_old = sockets.iter().any(|it| is_run_by_first_release(it));
+    let is_old = database::all_sockets(&file).iter().any(|it| is_run_by_first_release(it));
     let earlier = database::problems(&file);
     // This process is the active writer during the backtrack, and fences the cluster's writers.
     let (config, _) = WriterFile::load(&dir.directory.join(&file.writer.name).join("writer.toml"))?;
     let has_standby = config.is_standby;
     let config = VolumeConfig { is_standby: false, home: None, is_mounted: true, ..config };
     let (access, listen) = (config.access(), free_address()?);
+    record(Phase::Fencing, None).map_err(unchanged)?;
     let step = "waiting for four of six nodes to respond; Ctrl-C leaves the database unchanged";
     let volume = notify_if_slow(notify, step, || quorate_volume::writer::open(config, listen))?;
     // An unfinished rewind must still be able to roll back.
@@ -151,81 +146,58 @@ pub(crate) fn run_checked(
     }
     // This process may be lost before it reports the outcome.
     left.inspect(|point| notify(&format!("the current state is saved as LSN {}", point.lsn)));
-    let mut rewound_in = None;
     let (point, time) = match &found {
         Found::OnNodes(lsn) => {
-            if *lsn == volume.volume().opened().recovery_point.lsn() {
-                touch_superblock(&volume)?;
-            }
-            let lsn = truncate(volume.volume(), *lsn, &points)?;
-            let described =
-                (describe(&points, lsn), RestorePoints::of(&points, lsn).map(|it| it.0));
-            RestorePoints::leave(&points, lsn, volume.volume().opened().recovery_point.lsn())?;
-            described
+            (describe(&points, *lsn), RestorePoints::of(&points, *lsn).map(|it| it.0))
         }
         Found::Archived(archived) => {
-            rewound_in = Some(start_rewind(&volume, archived, left)?);
             (archived.restore_point().to_string(), Some(archived.point.time))
         }
     };
-    drop(volume);
-    notify(if is_old { UNPROTECTED } else { CONSEQUENCES });
-    let undo_lsn = left.map(|point| point.lsn.get());
-    let failed = |failure: Fault| {
-        let undo = undo_lsn.map(|lsn| format!("\nThe state before the backtrack is LSN {lsn}."));
-        let undo = undo.unwrap_or_default();
-        let caveat = if rewound_in.is_some() { UNFINISHED } else { "" };
-        let message = format!("backtracked to {point}, but {failure}{undo}{caveat}");
-        Err(Fault::parse(failure.code, &message).into())
+    let was_idle = matches!((&request.target, time),
+        (RestoreTarget::Time(WallTime(wanted)), Some(at)) if wanted - at > IDLE_MS);
+    let opened = *volume.volume().opened();
+    let end = opened.recovery_point.lsn();
+    let mut attempt = Attempt {
+        result: Backtracked { point, was_idle, undo_lsn: left.map(|point| point.lsn.get()) },
+        mark: VolumeMark { epoch: opened.epoch.counter(), ..VolumeMark::default() },
+        on_nodes,
+        end,
+        time: quorate_backup::now(),
+        was_rewinding: Rewind::pending(&superblock.bytes).is_some(),
     };
-    let (down, up) = (dir.command("down"), dir.command("up"));
-    if !has_standby {
-        return failed(fault!(Stopped, "that fenced the writer, and the cluster has no standby";
-            "start PostgreSQL again with `{down}` and `{up}`"));
-    }
-    let is_open = || state().is_some_and(|state| state.epoch > before && state.is_open);
-    let problem = || database::new_problem(&file, &earlier);
-    let obstacle = RefCell::new(None);
-    let is_over = || {
-        let rewinding = archive::status(&file).filter(|status| {
-            status.progress.is_some_and(|progress| progress.task == Task::Backtrack)
-        });
-        if let Some(cause) = rewinding.and_then(|status| status.problem) {
-            obstacle.replace(Some(cause));
+    record(Phase::Applying, Some(&attempt)).map_err(unchanged)?;
+    match &found {
+        Found::OnNodes(lsn) => {
+            if *lsn == end {
+                touch_superblock(&volume)?;
+            }
+            let lsn = truncate(volume.volume(), *lsn, &points)?;
+            crash_point("truncated");
+            RestorePoints::leave(&points, lsn, end)?;
         }
-        is_open() || dir.is_stopped() || problem().is_some()
-    };
-    let kept_since = || State::last(&sockets).map_or(0, |(_, sockets)| kept_since(sockets));
-    let progress = || {
-        let rewriting = archive::status(&file).and_then(|status| status.progress);
-        let rewriting = rewriting.map(|done| format!("rewriting pages: {} %", done.percent));
-        let parts = rewriting.into_iter().chain(obstacle.borrow().clone());
-        let parts = parts.chain(waiting::primary_progress(&file));
-        parts.reduce(|percentage, detail| format!("{percentage} ({detail})"))
-    };
-    if let Err(stalled) = waiting::while_progressing(START_TIMEOUT, notify, progress, is_over) {
-        failed(fault!(Timeout, "PostgreSQL has not started: {stalled}"; "see `quorate pg status`"))
-    } else if dir.is_stopped() {
-        failed(fault!(Stopped, "the cluster was stopped"; "start it with `{up}`"))
-    } else if is_open() && rewound_in.is_some_and(|epoch| kept_since() > epoch) {
-        let cause = obstacle.take().unwrap_or_else(|| "the writer's log has the cause".into());
-        let cause = Fault::parse(FaultCode::Failed, &cause).cause;
-        let outcome = match Rewind::pending(&superblock.bytes) {
-            Some(_) => "an earlier backtrack was unfinished too: see `quorate pg status`",
-            None => "the database runs with all its earlier commits",
-        };
-        bail!(Failed,
-            "the backtrack to {point} could not finish: {cause}. It was rolled back, and {outcome}";
-            "repair the archive, and retry")
-    } else if is_open() {
-        let was_idle = matches!((&request.target, time),
-            (RestoreTarget::Time(WallTime(wanted)), Some(at)) if wanted - at > IDLE_MS);
-        Ok(Backtracked { point, was_idle, undo_lsn })
-    } else if let Some((_, why)) = problem() {
-        failed(fault!(Failed, "PostgreSQL does not start: {why}"))
-    } else {
-        failed(fault!(Timeout, "PostgreSQL has not started yet"; "see `quorate pg status`"))
+        Found::Archived(archived) => {
+            touch_superblock(&volume)?;
+            attempt.mark.epoch = volume.volume().backtrack(end, BACKTRACK_TIMEOUT)?.epoch.counter();
+            // A rollback returns to this write.
+            let current = touch_superblock(&volume)?;
+            attempt.mark.superblock = current.lsn.unwrap_or_default().get();
+            record(Phase::Rewinding, Some(&attempt))?;
+            // The next writer rewrites the volume, whose archived state is `left`.
+            let rewind = Rewind { target: archived.point.point, from: left };
+            write_superblock(&volume, rewind.superblock(&current.bytes))?;
+        }
     }
+    drop(volume);
+    crash_point("applied");
+    notify(if is_old { UNPROTECTED } else { CONSEQUENCES });
+    if !has_standby {
+        let (down, up) = (dir.command("down"), dir.command("up"));
+        return Err(attempt.fail(&fault!(Stopped,
+            "that fenced the writer, and the cluster has no standby";
+            "start PostgreSQL again with `{down}` and `{up}`")));
+    }
+    attempt.await_primary(dir, &file, &earlier, notify)
 }
 
 /// Finds the target, and checks everything that can be checked while the database runs.
@@ -267,7 +239,9 @@ fn check_clones(dir: &ClusterDir, file: &ClusterFile, leases: &Leases, lsn: Lsn)
             "wait until it is fully copied, or give it up with `quorate down --now --dir DIR` \
             there. A clone that was killed is forgotten after a minute");
     }
-    if let Some(clone) = clones::incomplete(file, &dir.directory).iter().find(|it| it.at > lsn) {
+    if let Some(clone) =
+        clones::find_incomplete(file, &dir.directory)?.iter().find(|it| it.at > lsn)
+    {
         let clone = clone.directory.display();
         bail!(Conflict,
             "cannot backtrack: the clone in {clone} is still copying pages from a later LSN";
@@ -334,28 +308,11 @@ fn truncate(volume: &Volume, lsn: Lsn, points: &Path) -> Result<Lsn> {
     }
 }
 
-/// Makes the next writer rewrite the volume, whose archived state is `from`, to `archived`. Returns
-/// the epoch in which that starts.
-fn start_rewind(
-    volume: &MountedVolume,
-    archived: &ArchivedPoint,
-    from: Option<Point>,
-) -> Result<u64> {
-    let end = volume.volume().opened().recovery_point.lsn();
-    let superblock = touch_superblock(volume)?;
-    let epoch = volume.volume().backtrack(end, BACKTRACK_TIMEOUT)?.epoch.counter();
-    // A rollback returns to this write.
-    touch_superblock(volume)?;
-    let rewind = Rewind { target: archived.point.point, from };
-    write_superblock(volume, rewind.superblock(&superblock)).map(|()| epoch)
-}
-
 /// Rewrites the superblock unchanged, and returns it. Replicas, clones and the WAL learn of a
 /// backtrack from the volume's history, which records one only if it annuls a write.
-fn touch_superblock(volume: &MountedVolume) -> Result<Vec<u8>> {
-    let superblock = volume.read(&[SUPERBLOCK])?.concat();
-    write_superblock(volume, superblock.clone())?;
-    Ok(superblock)
+fn touch_superblock(volume: &MountedVolume) -> Result<PageVersion> {
+    write_superblock(volume, volume.read(&[SUPERBLOCK])?.concat())?;
+    Ok(volume.volume().read(SUPERBLOCK, Consistency::Snapshot)?.wait(PAGE_TIMEOUT)?)
 }
 
 fn write_superblock(volume: &MountedVolume, bytes: Vec<u8>) -> Result<()> {

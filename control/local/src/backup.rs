@@ -112,6 +112,15 @@ pub fn create_snapshot(
     Ok(outline.create_snapshot(name, point)?.into())
 }
 
+/// Returns the snapshot called `name` of the cluster in `dir`, if there is one.
+pub(crate) fn find_snapshot(
+    dir: &ClusterDir,
+    name: &SnapshotName,
+) -> Result<Option<NamedSnapshot>> {
+    let snapshots = Repository::browse(&archive::require_policy(dir)?.settings)?.snapshots()?;
+    Ok(snapshots.into_iter().find(|snapshot| snapshot.name == *name))
+}
+
 /// Deletes the snapshot called `name` from the repository of `settings`.
 pub fn delete_snapshot(settings: &BackupSettings, name: &SnapshotName) -> Result<SnapshotReport> {
     Ok(Repository::browse(settings)?.delete_snapshot(name)?.into())

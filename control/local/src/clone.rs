@@ -27,6 +27,7 @@ use crate::progress::Percentage;
 use crate::target::{self, ArchivedPoint, Found};
 use crate::writer::archive::Restore;
 
+pub(crate) mod history;
 pub(crate) mod lease;
 
 /// The timeout of requests to the source's writer.

@@ -256,7 +256,33 @@ pub fn status(dir: &ClusterDir, _: &StatusRequest, notify: Notify<'_>) -> Result
 /// Checks and copies the source, and returns when the copy follows it. If the copy fails, the
 /// import is cancelled. An import of the same source that is in progress is waited for.
 pub fn start(dir: &ClusterDir, request: &StartRequest, notify: Notify<'_>) -> Result<ImportStatus> {
-    let mut status = call(dir, &Request::StartImport(request.clone()), notify)?;
+    await_copy(dir, call(dir, &Request::StartImport(request.clone()), notify)?, notify)
+}
+
+/// Ends [`start`] for a client that was lost. Returns `None` if no import is in progress.
+pub(crate) fn resume_start(dir: &ClusterDir, notify: Notify<'_>) -> Result<Option<ImportStatus>> {
+    let status = call(dir, &Request::ImportStatus, notify)?;
+    let is_over = matches!(status.phase, ImportPhase::Idle | ImportPhase::Finished);
+    (!is_over).then(|| await_copy(dir, status, notify)).transpose()
+}
+
+/// Returns whether the cut-over is decided. If not, no earlier request can decide it any more.
+pub(crate) fn is_finishing(dir: &ClusterDir, notify: Notify<'_>) -> Result<bool> {
+    let phase = call(dir, &Request::HoldImport, notify)?.phase;
+    Ok(matches!(phase, ImportPhase::Finishing | ImportPhase::Finished))
+}
+
+/// Returns whether no import continues.
+pub(crate) fn is_cancelled(dir: &ClusterDir, notify: Notify<'_>) -> Result<bool> {
+    let phase = call(dir, &Request::ImportStatus, notify)?.phase;
+    Ok(matches!(phase, ImportPhase::Cancelling | ImportPhase::Idle))
+}
+
+fn await_copy(
+    dir: &ClusterDir,
+    mut status: ImportStatus,
+    notify: Notify<'_>,
+) -> Result<ImportStatus> {
     let (mut notices, (file, _)) = (Notices::new(notify), database::running(dir)?);
     let mut polls_left = STREAM_POLLS;
     loop {

@@ -44,14 +44,14 @@ pub mod writer;
 /// Items that only Quorate's own crates share. They may change in any release.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::api::failure::{fail, fault_of};
+    pub use crate::api::controller::{AUTOMATIC, Controller, REPAIR};
+    pub use crate::api::failure::fault_of;
     pub use crate::api::logs::read_logs;
     pub use crate::api::service::recent_operations;
+    pub use crate::clone::history::HistoryLink;
     pub use crate::clone::lease::{API_PORT_FILE, LeaseRequest};
     pub use crate::driver::child::Launch;
-    pub use crate::driver::repairs::{
-        AUTOMATIC, AutomaticRepair, HealingEvent, RepairProgress, StorageHost,
-    };
+    pub use crate::driver::repairs::{AutomaticRepair, HealingEvent, RepairProgress, StorageHost};
     pub use crate::driver::replicas::ReplicaSite;
     pub use crate::driver::{Directions, Host, ProcessEvent, drive};
     pub use crate::supervisor::startup::supervise;

@@ -7,7 +7,7 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 use std::{fs, thread};
 
@@ -37,6 +37,7 @@ use quorate_postgres::state::{self, is_importing};
 use quorate_postgres::{PostgresError, Programs, SOCKETS, ServerPaths, State, explain, ownership};
 use quorate_regions::stored_role;
 use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_runtime::internal::lock;
 use quorate_runtime::tls::FOLDER;
 use quorate_volume::cluster_file::ClusterFile;
 
@@ -149,7 +150,7 @@ fn change<T>(
     change: impl FnOnce(&ClusterFile, &mut ReplicaSet) -> Result<T>,
 ) -> Result<T> {
     static TURN: Mutex<()> = Mutex::new(());
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let _turn = lock(&TURN);
     let (file, mut set) = configured(dir)?;
     let changed = change(&file, &mut set)?;
     set.save(&dir.directory)?;
@@ -259,10 +260,6 @@ pub struct ReplicaLimits {
     pub snapshot_age: u64,
     /// How long a replaced server keeps its idle sessions.
     pub drain_grace: Duration,
-}
-
-fn lock(slots: &Mutex<Slots>) -> MutexGuard<'_, Slots> {
-    slots.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl ReplicaProcess<'_> {

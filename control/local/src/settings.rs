@@ -9,12 +9,12 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::process::Stdio;
 
-use quorate_cluster::database;
 use quorate_cluster::internal::waiting;
 use quorate_cluster::locate::ClusterDir;
-use quorate_cluster::{Result, bail, fault};
+use quorate_cluster::{Result, bail, database, fault};
 use quorate_postgres::settings::SettingReset;
 use quorate_postgres::{Programs, State, internal_role};
+use quorate_runtime::internal::state_file;
 use serde::{Deserialize, Serialize};
 
 /// The file of pending resets. A line has a name, optionally followed by a space and a value.
@@ -84,8 +84,29 @@ fn check(programs: &Programs, setting: &str, value: Option<&str>) -> Result<()> 
 pub fn append(directory: &Path, lines: &str) -> Result<()> {
     let path = directory.join(PENDING_FILE);
     // A value may hold a password.
-    let mut list = fs::OpenOptions::new().create(true).append(true).mode(0o600).open(path)?;
-    Ok(list.write_all(lines.as_bytes())?)
+    let mut list = fs::OpenOptions::new().create(true).append(true).mode(0o600).open(&path)?;
+    list.write_all(lines.as_bytes())?;
+    list.sync_all()?;
+    Ok(state_file::sync_parent(&path)?)
+}
+
+/// Returns the value that the configuration files of the server in `sockets` give to `setting`,
+/// which [`parse_name`] has checked.
+fn configured(sockets: &Path, setting: &str) -> Result<Option<String>> {
+    let query = format!(
+        "select '=' || setting from pg_file_settings where lower(name) = '{setting}' order by \
+         seqno desc limit 1"
+    );
+    Ok(internal_role::query(sockets, &query)?.strip_prefix('=').map(Into::into))
+}
+
+/// Returns whether the running primary is configured as a reset of `setting` to `value` leaves it.
+pub(crate) fn is_in_effect(dir: &ClusterDir, setting: &str, value: Option<&str>) -> Result<bool> {
+    let file = dir.running()?;
+    let Some(primary) = database::primary(&file) else { return Ok(false) };
+    let sockets = database::sockets(&file, &primary);
+    let _hold = database::hold(&sockets)?;
+    Ok(configured(&sockets, &parse_name(setting)?)?.as_deref() == value)
 }
 
 /// The result of [`reset`].
@@ -114,12 +135,10 @@ pub fn reset(
     let primary = database::primary(&file);
     let _hold =
         primary.as_ref().map(|it| database::hold(&database::sockets(&file, it))).transpose()?;
-    let is_set =
-        format!("select exists(select from pg_file_settings where lower(name) = '{setting}')");
     if let Some(primary) = &primary
         && value.is_none()
         && !pending(&dir.directory).iter().any(|other| other.name == setting)
-        && internal_role::query(&database::sockets(&file, primary), &is_set)? != "t"
+        && configured(&database::sockets(&file, primary), &setting)?.is_none()
     {
         bail!(Invalid, "`{setting}` is not set, so there is nothing to reset");
     }

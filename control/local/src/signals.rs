@@ -1,11 +1,12 @@
 //! Tells a server process when to stop: on a signal, or when its standard input closes.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 use std::{io, thread};
 
 use quorate_runtime::env::Waker;
+use quorate_runtime::internal::lock;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
@@ -34,7 +35,7 @@ impl<W: Waker> StopSignal<W> {
 
     /// Waits for up to `timeout` until this process must stop, and returns whether it must.
     pub(crate) fn wait(&self, timeout: Duration) -> bool {
-        let waker = self.waker.lock().unwrap_or_else(PoisonError::into_inner);
+        let waker = lock(&self.waker);
         drop(self.triggered.wait_timeout_while(waker, timeout, |_| !self.is_over()));
         self.is_over()
     }
@@ -46,12 +47,12 @@ impl<W: Waker> StopSignal<W> {
     }
 
     pub(crate) fn set_waker(&self, waker: W) {
-        *self.waker.lock().unwrap_or_else(PoisonError::into_inner) = waker;
+        *lock(&self.waker) = waker;
     }
 
     fn trigger(&self) {
         self.is_over.store(true, Ordering::SeqCst);
-        self.waker.lock().unwrap_or_else(PoisonError::into_inner).wake();
+        lock(&self.waker).wake();
         self.triggered.notify_all();
     }
 }

@@ -4,12 +4,12 @@
 
 use std::path::PathBuf;
 
-use quorate_cluster::database;
 use quorate_cluster::internal::waiting;
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::Notify;
-use quorate_cluster::{Result, bail};
+use quorate_cluster::{Result, bail, database, fault};
 use quorate_postgres::state::major_version;
+use quorate_volume::cluster_file::ClusterFile;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -51,35 +51,45 @@ pub fn run(
     notify: Notify<'_>,
 ) -> Result<UpgradeOutcome> {
     let (file, _) = database::running(dir)?;
-    let running = || {
-        let (epoch, writer) = database::primary_with_epoch(&file)?;
-        Some((epoch, major_version(&database::sockets(&file, &writer))?))
-    };
     database::require_primary(&file)?;
-    let before = running();
+    let (epoch, from) = running_version(&file).unwrap_or_default();
     if let Some(outcome) = control_socket::call(dir, &Request::Upgrade(request.clone()), notify)? {
         return Ok(outcome);
     }
     notify("the active writer was lost; waiting for the next one");
-    let (epoch, from) = before.unwrap_or_default();
-    let next = || running().filter(|(next, _)| *next > epoch).map(|(_, version)| version);
+    await_outcome(dir, epoch, from, notify)?.ok_or_else(|| {
+        fault!(RolledBack, "the upgrade was interrupted, and PostgreSQL {from} runs again";
+            "repeat it")
+        .into()
+    })
+}
+
+/// Returns the epoch and the major version of the primary.
+fn running_version(file: &ClusterFile) -> Option<(u64, u32)> {
+    let (epoch, writer) = database::primary_with_epoch(file)?;
+    Some((epoch, major_version(&database::sockets(file, &writer))?))
+}
+
+/// Waits for a primary after `epoch`, whose start completes an interrupted upgrade or rolls it
+/// back. Returns `None` if it has the version `from`.
+pub(crate) fn await_outcome(
+    dir: &ClusterDir,
+    epoch: u64,
+    from: u32,
+    notify: Notify<'_>,
+) -> Result<Option<UpgradeOutcome>> {
+    let file = dir.running()?;
+    let next = || running_version(&file).filter(|(next, _)| *next > epoch);
     if let Err(stalled) =
         waiting::for_primary(&file, notify, || next().is_some() || dir.is_stopped())
     {
         notify(&stalled.to_string());
     }
-    match next() {
-        Some(to) if to != from => {
-            Ok(UpgradeOutcome { from, to, upgraded: true, downtime_ms: None, notes: Vec::new() })
-        }
-        Some(_) => {
-            bail!(Interrupted, "the upgrade was interrupted, and PostgreSQL {from} runs again";
-                "repeat it")
-        }
-        None => {
-            bail!(Interrupted,
-                "the upgrade was interrupted. The next start completes it or rolls it back";
-                "see `{}`", dir.command("pg status"))
-        }
-    }
+    let Some((_, to)) = next() else {
+        bail!(Interrupted,
+            "the upgrade was interrupted. The next start completes it or rolls it back";
+            "see `{}`", dir.command("pg status"));
+    };
+    let outcome = UpgradeOutcome { from, to, upgraded: true, downtime_ms: None, notes: Vec::new() };
+    Ok((to != from).then_some(outcome))
 }

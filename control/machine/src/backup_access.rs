@@ -1,11 +1,12 @@
-//! Checks that the other machines can open the backup. Any of them may have to finish a backtrack.
+//! Checks that the other machines can open the archive. Any of them may have to finish a
+//! backtrack.
 
 use std::time::Duration;
 
 use quorate_api::route::{Call, Route};
 use quorate_backup::repository::Repository;
 use quorate_cluster::internal::fault::Fault;
-use quorate_cluster::{Result, bail, fault};
+use quorate_cluster::{Result, archive, bail, fault};
 use quorate_wire::config::VolumeId;
 use serde::{Deserialize, Serialize};
 
@@ -23,7 +24,7 @@ pub(crate) struct BackupAccessRequest {
 
 impl BackupAccessRequest {
     pub(crate) fn answer(&self, context: &Context) -> Result<()> {
-        let found = Repository::open(&context.config.backup()?)?.volume();
+        let found = Repository::open(&archive::require_policy(&context.dir)?.settings)?.volume();
         if found != self.backup_of {
             bail!(Refused, "it finds the backup of volume {found}");
         }

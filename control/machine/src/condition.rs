@@ -39,6 +39,8 @@ pub(crate) struct Condition {
     pub(crate) witnessed: BTreeMap<Voter, Mark>,
     /// Why it does not use some of its node directories.
     pub(crate) disk_warnings: Vec<String>,
+    /// Whether its version can keep the backtrack history.
+    pub(crate) can_keep_history: bool,
     /// The free bytes of each of its nodes.
     pub(crate) free_space: Vec<u64>,
 }

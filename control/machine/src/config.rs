@@ -103,12 +103,14 @@ pub struct Machine {
     pub listen: Option<IpAddr>,
 }
 
-/// When and where failed storage nodes are replaced.
+/// When and where storage nodes are replaced.
 #[derive(Clone, Debug)]
 pub(crate) struct RepairSettings {
     pub(crate) grace: Grace,
     /// The machines that have no nodes until others of their zone fail.
     pub(crate) spares: Vec<String>,
+    /// The machine whose local cluster becomes this one.
+    pub(crate) grow_from: Option<String>,
 }
 
 impl ClusterConfig {

@@ -1,5 +1,6 @@
 //! Generates a cluster's configuration, its certificates and the bundles to copy to machines.
 
+use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -7,17 +8,22 @@ use std::str::FromStr;
 
 use quorate_admin::certificates;
 use quorate_cluster::database::{self, PASSWORD_FILE};
+use quorate_cluster::database_settings::DatabaseSettings;
 use quorate_cluster::internal::fault::Fault;
+use quorate_cluster::replicas::ReplicaSet;
 use quorate_cluster::{Result, bail, fault};
 use quorate_proxy::certificate::CERTIFICATE_FILE;
 use quorate_runtime::env::real::random;
 use quorate_runtime::hosts::{self, Host};
 use quorate_runtime::internal::state_file;
 use quorate_runtime::tls::{AUTHORITY_FILE, FOLDER, VALID_FOR};
+use quorate_volume::volume::BACKTRACK_WINDOW_LSNS;
 use quorate_wire::config::VolumeId;
 use quorate_wire::identity::CertifiedRole;
+use toml::Table;
 
 use crate::config::{ClusterConfig, FILE, parse};
+use crate::growth;
 
 /// The certificates of the machines. A supervisor uses the operator's for status and repair.
 const SERVER_FILES: &[&str] =
@@ -61,6 +67,17 @@ pub fn run(
     machines: &[NewMachine],
     client_names: &[String],
 ) -> Result<Configured> {
+    run_from(directory, machines, client_names, None)
+}
+
+/// The same, for a cluster that may grow from the `local` one. That runs on the first machine.
+#[doc(hidden)]
+pub fn run_from(
+    directory: &Path,
+    machines: &[NewMachine],
+    client_names: &[String],
+    local: Option<&Path>,
+) -> Result<Configured> {
     let path = directory.join(FILE);
     let step = format!("cannot write to {}", directory.display());
     let failed = |error| Fault::of(&error).context(&step);
@@ -74,10 +91,15 @@ pub fn run(
                 "edit it and repeat this command without hosts, or choose another directory for a \
                 new cluster");
         }
-        let text = generate(VolumeId::new(random()?), machines, client_names)?;
+        let (volume, tables) = match local {
+            Some(local) => inherit(local)?,
+            None => (VolumeId::new(random()?), String::new()),
+        };
+        let text = generate(volume, machines, client_names, local.is_some())? + &tables;
         ClusterConfig::parse(&path, &text)
             .map_err(|it| fault!(Invalid, "nothing was written: {it}"))?;
         DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(failed)?;
+        local.map(|local| copy_secrets(local, directory)).transpose()?;
         state_file::store_private(&path, text.as_bytes()).map_err(failed)?;
     }
     let config = ClusterConfig::load(&path)?;
@@ -97,7 +119,52 @@ pub fn run(
     Ok(Configured { config, server, operator })
 }
 
-fn generate(volume: VolumeId, machines: &[NewMachine], client_names: &[String]) -> Result<String> {
+/// Returns the volume of the cluster in the directory `local`, and its settings as tables.
+fn inherit(local: &Path) -> Result<(VolumeId, String)> {
+    let shown = local.display();
+    let file = growth::local_file(local)?;
+    let file = file.ok_or_else(|| fault!(NotFound, "there is no local cluster in {shown}"))?;
+    growth::check(local, &file)?;
+    let settings = DatabaseSettings::load(local)?;
+    if settings.direct.is_some_and(|address| address.ip().is_loopback()) {
+        bail!(Refused, "other machines cannot reach the direct ports of the cluster in {shown}";
+            "restart it with `--direct 0.0.0.0:PORT`, or with `--direct off`");
+    }
+    let mut database = Table::try_from(DatabaseSettings { secondary: false, ..settings })?;
+    database.retain(|_, value| value.as_array().is_none_or(|list| !list.is_empty()));
+    let mut tables = Table::new();
+    tables.extend(["compute", "backup"].into_iter().filter_map(|key| database.remove_entry(key)));
+    tables.insert("database".into(), database.into());
+    let read_only = ReplicaSet::read(local)?.map(|replicas| replicas.address);
+    let ports = [("postgres", file.postgres), ("read_only", read_only)].into_iter();
+    let ports = BTreeMap::from_iter(ports.filter_map(|(key, at)| Some((key, at?.port()))));
+    tables.insert("ports".into(), Table::try_from(ports)?.into());
+    let storage = BTreeMap::from([("backtrack_window_lsns", file.backtrack_window_lsns)]);
+    if file.backtrack_window_lsns != BACKTRACK_WINDOW_LSNS {
+        tables.insert("storage".into(), Table::try_from(storage)?.into());
+    }
+    Ok((file.volume(), format!("\n{tables}")))
+}
+
+/// Keeps the password of the `local` cluster, and the certificate authority that its clients trust.
+fn copy_secrets(local: &Path, directory: &Path) -> Result<()> {
+    state_file::store_private(&directory.join(PASSWORD_FILE), database::password(local)?)?;
+    let authority = ["ca.key", AUTHORITY_FILE].map(|name| Path::new(FOLDER).join(name));
+    if authority.iter().all(|file| local.join(file).exists()) {
+        DirBuilder::new().recursive(true).mode(0o700).create(directory.join(FOLDER))?;
+        for file in authority {
+            state_file::store_private(&directory.join(&file), fs::read(local.join(&file))?)?;
+        }
+    }
+    Ok(())
+}
+
+fn generate(
+    volume: VolumeId,
+    machines: &[NewMachine],
+    client_names: &[String],
+    grows: bool,
+) -> Result<String> {
     if machines.len() < 3 {
         bail!(Invalid, "a cluster needs machines in three zones";
             "list at least three hosts. For one machine, use `quorate up --postgres`");
@@ -122,6 +189,9 @@ fn generate(volume: VolumeId, machines: &[NewMachine], client_names: &[String]) 
     for ((number, machine), zone) in (1..).zip(machines).zip(["a", "b", "c"].iter().cycle()) {
         let name = label(machine).filter(|_| labels.len() == machines.len());
         let name = name.unwrap_or_else(|| format!("machine{number}"));
+        if grows && number == 1 {
+            text += &format!("grow_from = \"{name}\"\n");
+        }
         let (host, zone) = (&machine.host, machine.zone.as_deref().unwrap_or(zone));
         text +=
             &format!("\n[[machine]]\nname = \"{name}\"\nhost = \"{host}\"\nzone = \"{zone}\"\n");

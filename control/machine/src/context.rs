@@ -23,6 +23,7 @@ use crate::condition::Condition;
 use crate::config::{ClusterConfig, Machine, RepairSettings};
 use crate::directory::Directory;
 use crate::disks::Disks;
+use crate::history::HistorySocket;
 use crate::lock;
 use crate::metadata::{Metadata, Node};
 use crate::peers::{MachineState, Peer, Published};
@@ -66,6 +67,7 @@ pub(crate) struct Context {
     pub(crate) published: Published,
     pub(crate) operations: Operations,
     pub(crate) directory: Mutex<Directory>,
+    pub(crate) history: HistorySocket,
     pub(crate) orders: Mutex<Orders>,
     /// The disks that a running `repair --lost` has named.
     pub(crate) lost: Mutex<Voters>,
@@ -123,9 +125,10 @@ impl Context {
             published: Published::default(),
             operations: Operations::new(&own.name, process),
             directory: Mutex::new(Directory::create(directory, &config, &own)?),
+            history: HistorySocket::default(),
             orders: Mutex::default(),
             lost: Mutex::default(),
-            condition: Mutex::default(),
+            condition: Mutex::new(Condition { can_keep_history: true, ..Condition::default() }),
             is_admitted: AtomicBool::new(false),
             disk_polled: Mutex::new(since_boot()),
             writer_process: Mutex::default(),
@@ -145,6 +148,13 @@ impl Context {
 
     /// Explains why a machine without metadata has not started its processes.
     pub(crate) fn waiting_for_machines(&self) -> String {
+        if let Some(first) = &self.repair.grow_from {
+            return format!(
+                "the first start is waiting for the local cluster on `{first}`. Hint: run \
+                 `quorate serve` there, with its directory as `--dir`. For a new, empty cluster, \
+                 remove `grow_from` from quorate.toml"
+            );
+        }
         let storage = self.config.machines.iter().filter(|machine| machine.nodes > 0);
         let missing = storage.filter(|machine| self.state_of(&machine.name).is_none());
         let missing: Vec<&str> = missing.map(|machine| &*machine.name).collect();
@@ -176,6 +186,7 @@ impl Context {
         let mut directory = lock(&self.directory);
         let Some(entry) = self.store.chosen().filter(|_| self.disks.root().is_ok()) else { return };
         let written = directory.update(&entry.value, &self.usable_nodes(&entry.value));
+        let written = written.and(self.history.update(self));
         if let (false, Err(error)) =
             (self.is_stale.swap(written.is_err(), Ordering::Relaxed), written)
         {

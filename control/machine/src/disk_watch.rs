@@ -20,7 +20,7 @@ use serde::de::DeserializeOwned;
 use crate::context::Context;
 use crate::disks::REVERTED_FILE;
 use crate::peers::{MachineState, UNREACHABLE_AFTER};
-use crate::{identity, lock, stored};
+use crate::{identity, lock};
 
 /// The file in a node's directory.
 const HISTORY_FILE: &str = "runs.json";
@@ -41,8 +41,10 @@ pub(crate) struct DiskWatch {
 
 /// Reads a file. A missing or damaged one counts as empty.
 fn load<T: DeserializeOwned + Default>(path: PathBuf) -> io::Result<T> {
-    match stored::read(&path) {
-        Err(error) if error.kind() == io::ErrorKind::InvalidData => Ok(T::default()),
+    match state_file::load_versioned(&path) {
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+            Ok(state_file::or_default(Err(error)))
+        }
         read => Ok(read?.unwrap_or_default()),
     }
 }
@@ -86,8 +88,9 @@ impl DiskWatch {
             }
             if is_due || has_new_marks {
                 // A full disk is reported elsewhere, and the marks in memory still count.
-                let write =
-                    |root: &Path| stored::write(&root.join(WITNESSED_FILE), &self.witnessed);
+                let write = |root: &Path| {
+                    state_file::store_versioned(&root.join(WITNESSED_FILE), &self.witnessed)
+                };
                 is_failing = context.disks.root().and_then(write).is_err_and(|error| {
                     matches!(Errno::from_io_error(&error), Some(Errno::IO | Errno::ROFS))
                 });
@@ -119,7 +122,10 @@ impl DiskWatch {
             let history = self.histories.entry(disk.id).or_default();
             let next = history.advanced(self.context.process);
             let home = self.context.disks.home(&name);
-            if home.and_then(|home| stored::write(&home.join(HISTORY_FILE), &next)).is_ok() {
+            if home
+                .and_then(|home| state_file::store_versioned(&home.join(HISTORY_FILE), &next))
+                .is_ok()
+            {
                 *history = next;
             }
         }
@@ -158,7 +164,10 @@ impl DiskWatch {
             has_found = true;
             // If this fails, the next start finds the same evidence.
             let _ = state_file::store_private(&home.join(REVERTED_FILE), []).and_then(|()| {
-                stored::write(&home.join(HISTORY_FILE), &DiskHistory::after_revert(*missed))
+                state_file::store_versioned(
+                    &home.join(HISTORY_FILE),
+                    &DiskHistory::after_revert(*missed),
+                )
             });
         }
         has_found

@@ -16,8 +16,8 @@ use quorate_runtime::internal::state_file;
 use serde::{Deserialize, Serialize};
 
 use crate::identity::is_foreign;
+use crate::lock;
 use crate::metadata::Metadata;
-use crate::{lock, stored};
 
 /// The file in a node's directory.
 const FILE: &str = "vote.json";
@@ -64,11 +64,13 @@ impl Disks {
         let mut disks = BTreeMap::new();
         for entry in fs::read_dir(directory)?.flatten().filter(|entry| entry.path().is_dir()) {
             let name = entry.file_name().to_string_lossy().into_owned();
-            match stored::read(&entry.path().join(FILE)) {
+            match state_file::load_versioned(&entry.path().join(FILE)) {
                 Ok(_) if entry.path().join(REVERTED_FILE).exists() => {}
                 Ok(disk) => disks.extend(disk.map(|disk| (name, disk))),
                 Err(error) if error.kind() == io::ErrorKind::Unsupported => return Err(error),
-                Err(error) if name.contains('.') => tracing::error!(%error, "a node is unusable"),
+                Err(error) if name.contains('.') || error.kind() == io::ErrorKind::InvalidData => {
+                    tracing::error!(%error, "a node is unusable")
+                }
                 // For example `lost+found`.
                 Err(_) => {}
             }
@@ -114,6 +116,16 @@ impl Disks {
         lock(&self.homes).remove(name);
         fs::create_dir_all(&home)?;
         state_file::sync_parent(&home)?;
+        self.save(&mut disks, name, disk.clone()).map(|()| disk.id)
+    }
+
+    /// Returns the ID of the directory `name`, which holds a node of a local cluster.
+    pub(crate) fn adopt(&self, name: &str) -> io::Result<Voter> {
+        let mut disks = lock(&self.disks);
+        if let Some(disk) = disks.get(name) {
+            return Ok(disk.id);
+        }
+        let disk = Disk { id: random()?, has_started: true, acceptor: Acceptor::default() };
         self.save(&mut disks, name, disk.clone()).map(|()| disk.id)
     }
 
@@ -169,7 +181,7 @@ impl Disks {
     }
 
     fn save(&self, disks: &mut BTreeMap<String, Disk>, name: &str, disk: Disk) -> io::Result<()> {
-        stored::write(&self.home(name)?.join(FILE), &disk)?;
+        state_file::store_versioned(&self.home(name)?.join(FILE), &disk)?;
         disks.insert(name.into(), disk);
         *lock(&self.states) = summary(disks);
         Ok(())

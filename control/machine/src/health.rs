@@ -98,6 +98,10 @@ fn is_successor(state: &MachineState, symptom: Symptom) -> bool {
 pub(crate) fn warnings(context: &Context) -> Vec<String> {
     let mut warnings: Vec<String> =
         context.peers.iter().filter_map(|peer| peer.warning()).collect();
+    let misplaced = context.store.chosen().map_or(0, |entry| entry.value.misplaced().count());
+    if misplaced > 0 {
+        warnings.push(format!("{misplaced} of the copies have yet to move to other machines"));
+    }
     for state in
         context.config.machines.iter().filter_map(|machine| context.state_of(&machine.name))
     {

@@ -19,7 +19,9 @@ mod directory;
 mod disk_watch;
 mod disks;
 mod endpoints;
+mod growth;
 mod health;
+mod history;
 mod identity;
 mod maintenance;
 mod metadata;
@@ -34,11 +36,7 @@ mod restore_points;
 pub mod serve;
 mod service;
 mod store;
-mod stored;
+
 mod switchover;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
+use quorate_runtime::internal::lock;

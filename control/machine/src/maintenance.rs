@@ -11,6 +11,7 @@ use quorate_cluster::internal::superseding::SupersedingRegions;
 use quorate_cluster::poll::POLL_INTERVAL;
 use quorate_cluster::regions::RegionList;
 use quorate_plane::internal::SOUND;
+use quorate_plane::internal::custody::Custody;
 use quorate_plane::internal::register::Voters;
 use quorate_plane::internal::unattended::{PeerView, UnattendedWatch};
 use quorate_postgres::WalHistory;
@@ -20,11 +21,11 @@ use quorate_runtime::clock::{Clock, Timestamp};
 use crate::context::Context;
 use crate::identity::is_foreign;
 use crate::metadata::{Metadata, node_name, node_port};
-use crate::peers::MachineState;
-use crate::peers::UNREACHABLE_AFTER;
+use crate::operations::Operator;
+use crate::peers::{MachineState, UNREACHABLE_AFTER};
 use crate::restore_points::{self, Cursor};
 use crate::store::Update;
-use crate::{lock, replicas};
+use crate::{growth, history, lock, replicas};
 
 const INTERVAL: Duration = Duration::from_millis(500);
 
@@ -46,6 +47,7 @@ pub(crate) struct Maintenance {
     /// The restore point file's inode and the epoch at the last search for discarded ranges.
     searched: Option<(u64, u64)>,
     unattended: UnattendedWatch,
+    custody: Custody<String>,
 }
 
 /// Adds what only this machine knows to the metadata, if there is any.
@@ -58,6 +60,7 @@ pub(crate) fn share_local_state(context: &Context) -> Result<()> {
     let superseding = superseding.filter(|own| *own != SupersedingRegions::default());
     update_if_changed(context, &|metadata| {
         metadata.name_founding();
+        metadata.misplaced = metadata.misplaced().map(|node| node.name.clone()).collect();
         let revision = |list: &Option<RegionList>| list.as_ref().map(|list| list.revision);
         if revision(&regions) > revision(&metadata.regions) {
             metadata.regions.clone_from(&regions);
@@ -100,10 +103,12 @@ impl Maintenance {
             followed,
             searched: None,
             unattended: UnattendedWatch::default(),
+            custody: Custody::default(),
         }
     }
 
-    pub(crate) fn run(mut self, context: &Context) {
+    pub(crate) fn run(mut self, operator: &Operator) {
+        let context = &*operator.context;
         let mut logged = Vec::new();
         while !context.is_admitted() {
             thread::sleep(POLL_INTERVAL);
@@ -119,6 +124,9 @@ impl Maintenance {
                 context.write_directory();
                 results.push(self.take_over(context));
                 results.push(share_local_state(context));
+                results.push(operator.take_over_orphans());
+                // Time in which this thread was blocked does not count.
+                results.push(history::keep(context, &mut self.custody, INTERVAL));
                 results.push(self.share_restore_points(context));
             }
             let problems: Vec<_> =
@@ -236,6 +244,11 @@ impl Maintenance {
 fn found_cluster(context: &Context) -> Result<()> {
     let states = || context.config.machines.iter().filter_map(|it| context.state_of(&it.name));
     if states().any(|state| state.metadata.is_some()) {
+        return Ok(());
+    }
+    if context.repair.grow_from.is_some() {
+        let initial = growth::metadata(context)?.ok_or_else(|| context.waiting_for_machines())?;
+        context.apply(&Update { change: &|_| (), initial: Some(initial), lost: Voters::new() })?;
         return Ok(());
     }
     for name in (1..=context.own.nodes).map(|number| node_name(&context.own.name, number)) {

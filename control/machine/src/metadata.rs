@@ -59,6 +59,12 @@ pub(crate) struct Metadata {
     /// What the backup lacked at the last stop, which a repeated one reports again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) unarchived: Option<String>,
+    /// Where the backtrack history is, while there is no backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) history: Option<History>,
+    /// The nodes of a local cluster that have yet to leave its machine.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) misplaced: Vec<String>,
     /// The fields of later versions, which an update during a rolling upgrade must keep.
     #[serde(flatten)]
     unknown: serde_json::Map<String, serde_json::Value>,
@@ -95,6 +101,14 @@ pub(crate) struct Replica {
     pub(crate) is_draining: bool,
 }
 
+/// The place of the backtrack history.
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+pub(crate) struct History {
+    pub(crate) machine: String,
+    /// When an earlier history was given up, in Unix milliseconds, and the machine that kept it.
+    pub(crate) lost: Option<(i64, String)>,
+}
+
 /// The result of `quorate pg resize`. It replaces `[compute]` until that table is edited.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub(crate) struct Resize {
@@ -115,7 +129,7 @@ impl Metadata {
         config: &ClusterConfig,
         disk: impl Fn(&str) -> Option<Voter>,
     ) -> Option<Self> {
-        let mut metadata = Self { group_pages: Some(DEFAULT_GROUP_PAGES), ..Self::default() };
+        let mut metadata = Self::with_group_pages(DEFAULT_GROUP_PAGES);
         // The quorum rules expect the nodes of a zone at adjacent positions.
         let mut machines: Vec<&Machine> = config.machines.iter().collect();
         machines.sort_by_key(|machine| &machine.zone);
@@ -127,6 +141,15 @@ impl Metadata {
         metadata.nodes.iter_mut().for_each(|node| node.is_voter = true);
         metadata.name_founding();
         Some(metadata)
+    }
+
+    pub(crate) fn with_group_pages(pages: u64) -> Self {
+        Self { group_pages: Some(pages), ..Self::default() }
+    }
+
+    /// Returns the nodes that have yet to move to another machine.
+    pub(crate) fn misplaced(&self) -> impl Iterator<Item = &Node> {
+        self.nodes.iter().filter(|node| self.misplaced.contains(&node.name))
     }
 
     /// Gives the founding an ID, unless it has one: the random ID of a disk, which it then

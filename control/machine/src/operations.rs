@@ -1,20 +1,20 @@
 //! The operations that differ from those of a local cluster. The others run unchanged, on the
 //! machine of the primary.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_api::ApiError;
-use quorate_api::operation::{Journal, Operation, Task};
+use quorate_api::operation::{Journal, Operations, Record, Task};
 use quorate_api::route::{Call, Route};
 use quorate_cluster::internal::fault::Fault;
 use quorate_cluster::internal::waiting;
+use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::{notify_if_slow, poll_until};
 use quorate_cluster::regions::{RegionReport, RegionRole};
 use quorate_cluster::{Result, fault};
 use quorate_fs::timeouts;
 use quorate_local::api::{Executor, OperationRequest, to_json};
-use quorate_local::internal::fail;
+use quorate_local::internal::Controller;
 use quorate_local::settings;
 use quorate_local::upgrade::UpgradeRequest;
 use quorate_postgres::Programs;
@@ -59,21 +59,35 @@ impl Operator {
         Self { context: Arc::clone(context), executor }
     }
 
-    pub(crate) fn start(&self, id: &str, request: OperationRequest) -> Result<Operation, ApiError> {
-        let journal: Arc<dyn Journal> = if is_recovery(&request) {
-            Arc::new(Mutex::new(Vec::new()))
-        } else {
-            Arc::clone(&self.context) as _
-        };
-        let (own, body) = (self.clone(), to_json(&request)?);
-        let kind = body.get("kind").and_then(Value::as_str).unwrap_or_default().to_string();
-        self.context.operations.start(journal, id, &body, move |task| {
-            tracing::info!(id = task.id(), kind, "operation started");
-            let result = own.execute(request, task).map_err(|error| fail(task, &*error));
-            let error = result.as_ref().err().map(|error| &error.error);
-            tracing::info!(id = task.id(), kind, error, "operation finished");
-            result
-        })
+    /// Ends the operations whose supervisors are lost. That needs the active writer's machine.
+    pub(crate) fn take_over_orphans(&self) -> Result<()> {
+        let context = &*self.context;
+        let has_writer = context.last_writer().is_some_and(|(_, name)| name == context.own.name);
+        let is_in_charge = has_writer || context.metadata()?.is_stopped;
+        Ok(self.take_over(|Record { operation, process, .. }| {
+            let state = context.state_of(&operation.machine);
+            let is_lost = state.is_none_or(|state| state.process != *process);
+            // Its own record has no task if the entry seemed to fail.
+            is_in_charge && (is_lost || *process == context.process)
+        })?)
+    }
+}
+
+impl Controller for Operator {
+    fn dir(&self) -> &ClusterDir {
+        &self.context.dir
+    }
+
+    fn operations(&self) -> &Operations {
+        &self.context.operations
+    }
+
+    fn journal(&self) -> Arc<dyn Journal> {
+        Arc::clone(&self.context) as _
+    }
+
+    fn is_stopped(&self) -> Option<bool> {
+        Some(self.context.metadata().is_ok_and(|metadata| metadata.is_stopped))
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other operations need no change")]
@@ -158,7 +172,9 @@ impl Operator {
             _ => self.executor.execute(request, task),
         }
     }
+}
 
+impl Operator {
     /// Checks that every machine that may have to run the new version has it.
     fn check_installed(&self, upgrade: &UpgradeRequest) -> Result<()> {
         // The upgrade itself reports a version that this machine lacks.

@@ -1,22 +1,25 @@
 //! What a command needs to use a cluster of several machines, from any machine.
 
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 use std::{fs, thread};
 
 use quorate_admin::http::MachineSummary;
 use quorate_api::client::Client;
-use quorate_api::internal::{LogQuery, LogTail};
+use quorate_api::internal::{HISTORY, LogQuery, LogTail};
 use quorate_api::route::Route;
 use quorate_api::{ApiError, ErrorCode};
+use quorate_backup::settings::BackupSettings;
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::{Result, bail, fault};
 use quorate_local::api::Session;
 use quorate_local::clone::{self, CloneEvent, CloneSource};
-use quorate_local::internal::API_PORT_FILE;
+use quorate_local::internal::{API_PORT_FILE, HistoryLink};
 use quorate_postgres::{USER, psql};
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::config_file;
+use quorate_runtime::internal::state_file;
 use quorate_runtime::tls::AUTHORITY_FILE;
 use quorate_volume::cluster_file::{ClusterFile, WRITERS_FILE, WritersFile};
 use quorate_wire::identity::CertifiedRole;
@@ -138,6 +141,26 @@ impl ClusterConfig {
         Ok(psql)
     }
 
+    /// Returns the backup, or else the backtrack history with a link to it in `directory`.
+    #[doc(hidden)]
+    pub fn archive(&self, directory: &Path) -> Result<(BackupSettings, Option<HistoryLink>)> {
+        if let Ok(backup) = self.backup() {
+            return Ok((backup, None));
+        }
+        let missing = || {
+            fault!(Refused, "the cluster has neither a backup nor a backtrack history";
+"add `[backup]` to {}", self.path.display())
+        };
+        let version: Value = self.session()?.query(Route::Version)?;
+        let keeper =
+            self.machine(version.get(HISTORY).and_then(Value::as_str).ok_or_else(missing)?)?;
+        fs::create_dir_all(directory)?;
+        link_secrets(directory, self)?;
+        HistoryLink::describe(directory, self.volume, keeper.host.address(self.ports.api))?;
+        let link = HistoryLink::open(directory)?.ok_or_else(missing)?;
+        Ok((link.settings.clone(), Some(link)))
+    }
+
     /// Calls [`clone::create`], with a description of this cluster in a subdirectory of `clone`.
     pub fn create_clone(
         &self,
@@ -149,7 +172,7 @@ impl ClusterConfig {
         fs::create_dir_all(&directory)?;
         link_secrets(&directory, self)?;
         source.cluster.save(&directory)?;
-        fs::write(directory.join(API_PORT_FILE), self.ports.api.to_string())?;
+        state_file::store(&directory.join(API_PORT_FILE), self.ports.api.to_string())?;
         let writers = WritersFile { idle: Vec::new(), writers: source.writers };
         config_file::write(&directory.join(WRITERS_FILE), "The origin's writers.", &writers)?;
         clone::create(&directory, clone, source.lsn, observe)

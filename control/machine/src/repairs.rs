@@ -3,12 +3,12 @@
 use std::thread;
 use std::time::Duration;
 
-use quorate_api::operation::Operation;
+use quorate_api::operation::{Journal, Operation, Record};
 use quorate_api::route::{Call, Route};
 use quorate_cluster::poll::poll_until;
 use quorate_cluster::{Result, bail};
 use quorate_local::api::RepairOptions;
-use quorate_local::internal::{AUTOMATIC, HealingEvent, StorageHost};
+use quorate_local::internal::{AUTOMATIC, HealingEvent, REPAIR, StorageHost};
 use quorate_plane::internal::healing::{NodeView, Trouble};
 use quorate_plane::internal::register::Voters;
 use quorate_runtime::clock::{Clock, Timestamp};
@@ -16,9 +16,6 @@ use quorate_runtime::clock::{Clock, Timestamp};
 use crate::context::Context;
 use crate::metadata::Node;
 use crate::nodes;
-
-/// The `kind` of a repair.
-pub(crate) const REPAIR: &str = "repair";
 
 /// How long a cancelled repair may take to stop. It may be waiting for a vote on the metadata.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(45);
@@ -41,6 +38,7 @@ impl StorageHost for Context {
             NodeView {
                 name: node.name.clone(),
                 trouble: self.is_lost(node).then_some(Trouble::DiskLost).or(found),
+                is_misplaced: entry.value.misplaced.contains(&node.name),
                 has_room: nodes::choose(self, &entry.value, node.position).is_ok(),
             }
         };
@@ -78,12 +76,14 @@ pub(crate) fn running(context: &Context) -> Vec<(&str, String)> {
 
 /// Fails if a repair other than that with the ID `own` is running.
 ///
-/// A revert or a forced recovery first cancels automatic repairs. They would undo a revert, and
-/// they never finish without a write quorum.
+/// A revert or a forced recovery first cancels repairs without a client. They would undo a
+/// revert, and they never finish without a write quorum.
 pub(crate) fn take_turn(context: &Context, own: &str, options: &RepairOptions) -> Result<()> {
     let (clock, has_priority) = (Clock::start(), options.revert || !options.lost.is_empty());
     while let Some((machine, id)) = running(context).into_iter().find(|(_, id)| id != own) {
-        let must_yield = has_priority && id.starts_with(AUTOMATIC);
+        let is_it = |record: &Record| record.operation.id == id && record.is_adopted();
+        let must_yield =
+            has_priority && (id.starts_with(AUTOMATIC) || context.records().iter().any(is_it));
         if clock.now() > Timestamp::new(if must_yield { CANCEL_TIMEOUT } else { FINISH_TIMEOUT }) {
             bail!(Conflict, "another repair is running on `{machine}`";
                 "wait for it to finish, or interrupt its command");

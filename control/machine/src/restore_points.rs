@@ -44,12 +44,14 @@ pub(crate) fn path(context: &Context) -> PathBuf {
 }
 
 pub(crate) fn read(path: &Path, after: &Cursor) -> io::Result<Lines> {
-    let mut text = String::new();
+    let mut bytes = Vec::new();
     if path.exists() {
         let mut file = File::open(path)?;
         file.seek(SeekFrom::Start(after.offset))?;
-        file.read_to_string(&mut text)?;
+        file.read_to_end(&mut bytes)?;
     }
+    // The offsets must stay those of the file, even if it is damaged.
+    let mut text: String = bytes.iter().map(|byte| char::from(*byte.min(&0x7f))).collect();
     // The last line may be incomplete.
     text.truncate(text.rfind('\n').map_or(0, |end| end + 1));
     let Some(new) = text.strip_prefix(&after.line) else { return read(path, &Cursor::default()) };

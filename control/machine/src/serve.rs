@@ -9,7 +9,7 @@ use std::thread;
 use quorate_admin::http::{self, MachineView};
 use quorate_cluster::cluster::lock::ClusterLock;
 use quorate_cluster::database_settings::parse_memory;
-use quorate_cluster::internal::logs;
+use quorate_cluster::internal::{logs, state_files};
 use quorate_cluster::locate::{ClusterDir, HOSTS_FILE};
 use quorate_cluster::{Result, bail, fault};
 use quorate_local::api::ADDRESS_FILE;
@@ -19,20 +19,19 @@ use quorate_local::priority;
 use quorate_local::signals::{self, Polled};
 use quorate_postgres::Programs;
 use quorate_postgres::instance::Capacity;
+use quorate_runtime::internal::state_file;
 use quorate_runtime::{config_file, hosts};
-use quorate_volume::cluster_file::ClusterFile;
 use quorate_wire::identity::CertifiedRole;
 use serde::{Deserialize, Serialize};
 
 use crate::compute::MachineFleet;
 use crate::config::{ClusterConfig, Machine};
 use crate::context::{Context, runtime_directory};
-use crate::directory::is_generated;
 use crate::disk_watch::DiskWatch;
 use crate::health::HealthWatch;
 use crate::maintenance::Maintenance;
 use crate::operations::Operator;
-use crate::{compatibility, endpoints, lock};
+use crate::{compatibility, endpoints, growth, lock};
 
 mod directory_watch;
 mod host;
@@ -81,9 +80,11 @@ pub fn run(options: &ServeOptions) -> Result<()> {
         .clone();
     let postgres_problem = check(&config, &own)?;
     let directory = std::path::absolute(&options.directory)?;
-    let _lock = claim(&directory, &config, &own)?;
+    let grows = repair.grow_from.as_ref() == Some(&own.name);
+    let _lock = claim(&directory, &config, &own, grows)?;
     let _runtime_lock = RuntimeLock::take(&runtime_directory(&config, &own))?;
     let replaced = directory_watch::start(directory.join(OWNER_FILE))?;
+    state_files::record_format(&directory);
     logs::keep_in(&directory)?;
     hosts::remember_in(&directory.join(HOSTS_FILE));
     let api = endpoints::bind(&own, "api", config.ports.api)?;
@@ -111,7 +112,7 @@ pub fn run(options: &ServeOptions) -> Result<()> {
     let service = Arc::new(Operator::new(&context));
     // This starts the API's threads, which also carry the WAL of replicas.
     priority::raised(|| quorate_api::server::serve(api, credentials, service.clone()))?;
-    fs::write(directory.join(ADDRESS_FILE), own.local(config.ports.api).to_string())?;
+    state_file::publish(&directory.join(ADDRESS_FILE), own.local(config.ports.api).to_string())?;
     let health = HealthWatch::new(&context, endpoints::serve_clients(&context)?);
     let shown = Arc::clone(&context);
     let view = move || {
@@ -141,7 +142,7 @@ pub fn run(options: &ServeOptions) -> Result<()> {
     thread::Builder::new()
         .name("compatibility".into())
         .spawn(move || compatibility::watch(&checked))?;
-    let maintained = Arc::clone(&context);
+    let maintained = Arc::clone(&service);
     thread::Builder::new()
         .name("maintenance".into())
         .spawn(move || Maintenance::new().run(&maintained))?;
@@ -190,28 +191,40 @@ fn check(config: &ClusterConfig, own: &Machine) -> Result<Option<String>> {
     }
 }
 
-/// Locks `directory`, and checks that it is new or belongs to this machine of this cluster.
-fn claim(directory: &Path, config: &ClusterConfig, own: &Machine) -> Result<ClusterLock> {
+/// Locks `directory`, and checks that it is new or belongs to this machine of this cluster. If the
+/// cluster `grows` from this machine, it may hold that local cluster.
+fn claim(
+    directory: &Path,
+    config: &ClusterConfig,
+    own: &Machine,
+    grows: bool,
+) -> Result<ClusterLock> {
     let (shown, hint) = (directory.display(), "choose another data directory");
     let created = DirBuilder::new().recursive(true).mode(0o700).create(directory);
     created.map_err(|error| fault!(Invalid, "cannot create {shown}: {error}"; "{hint}"))?;
-    let lock = ClusterLock::take(directory)?;
+    state_files::check_format(directory)?;
     let path = directory.join(OWNER_FILE);
+    let is_claimed = path.exists() || ClusterDir::new(directory).is_machine();
+    if !is_claimed && let Some(file) = growth::local_file(directory)? {
+        if !grows {
+            bail!(Invalid, "{shown} holds a local cluster";
+                "{hint}, or grow that cluster with `quorate configure --from {shown}`");
+        }
+        growth::take_over(directory, &file, config, own)?;
+    }
+    let lock = ClusterLock::take(directory)?;
     let owner = Owner { volume: config.volume.to_string(), machine: own.name.clone() };
-    if path.exists() {
-        let found: Owner = config_file::read(&path)?;
-        if found != owner {
+    match config_file::read_generated::<Owner>(&path)? {
+        Some(found) if found == owner => {}
+        Some(found) => {
             bail!(Invalid, "{shown} belongs to machine `{}` of volume {}, not to `{}` of volume {}",
                 found.machine, found.volume, owner.machine, owner.volume;
                 "{hint}, or correct the configuration");
         }
-    } else if ClusterFile::path(directory).exists()
-        && !ClusterDir::new(directory).is_machine()
-        && !is_generated(directory)
-    {
-        bail!(Invalid, "{shown} holds a local cluster"; "{hint}");
-    } else {
-        config_file::write(&path, "The machine that this directory belongs to.", &owner)?;
+        None => config_file::write(&path, "The machine that this directory belongs to.", &owner)?,
+    }
+    if grows {
+        growth::set_secrets_aside(directory, config)?;
     }
     Ok(lock)
 }

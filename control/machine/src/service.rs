@@ -2,13 +2,14 @@
 //! machine that runs them.
 
 use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_admin::cluster_status::ClusterStatus;
 use quorate_admin::internal::{DatabaseStatus, Overview, WithOverview};
 use quorate_admin::postgres_status::{ReplicaList, WaitReport};
-use quorate_api::internal::{LogQuery, LogTail, OperationReport};
-use quorate_api::operation::{Journal, Operation, Record, State};
+use quorate_api::internal::{HISTORY, LogQuery, LogTail, OperationReport};
+use quorate_api::operation::{Journal, Record};
 use quorate_api::route::{Call, Route};
 use quorate_api::server::Service;
 use quorate_api::tunnel::Destination;
@@ -16,7 +17,7 @@ use quorate_api::{ApiError, ErrorCode};
 use quorate_cluster::Result;
 use quorate_cluster::direct::{address, replica_offsets};
 use quorate_local::api::{OperationRequest, to_json, unknown_operation};
-use quorate_local::internal::read_logs;
+use quorate_local::internal::{Controller, read_logs};
 use quorate_postgres::USER;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -30,7 +31,7 @@ use crate::mirror::TunnelRequest;
 use crate::operations::{Operator, available_version, is_recovery};
 use crate::peers::{Peer, StateRequest};
 use crate::remote::{IS_STOPPED, STOPPED, WithMachines};
-use crate::{identity, lock, restore_points};
+use crate::{history, identity, lock, restore_points};
 
 /// How long another machine may take to respond to a forwarded request.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
@@ -49,7 +50,11 @@ impl Service for Operator {
     }
 
     fn tunnel(&self, call: &Call) -> Result<Destination, ApiError> {
-        let (context, request) = (&*self.context, call.parse::<TunnelRequest>()?);
+        let context = &*self.context;
+        if call.id == HISTORY {
+            return history::destination(context);
+        }
+        let request: TunnelRequest = call.parse()?;
         if !context.published.get().servers.contains_key(&request.server) {
             return Err(ErrorCode::NotFound.error("no such server runs here"));
         }
@@ -66,7 +71,8 @@ impl Operator {
                 "version": env!("CARGO_PKG_VERSION"),
                 "machine": context.own.name,
                 "is_cut_off": lock(&context.condition).cut_off.is_some(),
-                IS_STOPPED: context.metadata().is_ok_and(|metadata| metadata.is_stopped),
+                IS_STOPPED: self.is_stopped(),
+                HISTORY: history::place(context).map(|history| history.machine),
             })),
             Route::Description | Route::Regions => self.executor.query(route),
             Route::Status | Route::Members | Route::Postgres | Route::Replicas => self.query(route),
@@ -74,10 +80,7 @@ impl Operator {
                 Some(peer) if !call.is_forwarded => Ok(forward(peer, route, call)?),
                 Some(_) | None => self.executor.query(route),
             },
-            Route::Operations => {
-                let records = context.records().into_iter();
-                to_json(Vec::from_iter(records.map(|record| self.operation_of(record))))
-            }
+            Route::Operations => to_json(self.reports()),
             Route::StartOperation if let Ok(request) = call.parse() => {
                 self.executor.record_lease(request)
             }
@@ -90,11 +93,12 @@ impl Operator {
                 context.metadata()?;
                 match context.peer(context.coordinator()).filter(|_| !is_here) {
                     Some(peer) => Ok(forward(peer, route, call)?),
-                    None => to_json(
-                        context
-                            .operations
-                            .report(self.start(&call.id, request)?, &context.records()),
-                    ),
+                    None => {
+                        let unshared =
+                            is_recovery(&request).then(|| Arc::new(Mutex::new(Vec::new())) as _);
+                        self.start(unshared.unwrap_or_else(|| self.journal()), &call.id, request)?;
+                        to_json(context.operations.report(&call.id, None, &context.records()))
+                    }
                 }
             }
             Route::Operation | Route::CancelOperation | Route::AttachOperation => {
@@ -136,46 +140,25 @@ impl Operator {
     /// Reads or cancels an operation on whichever machine runs it.
     fn follow(&self, route: Route, call: &Call) -> Result<OperationReport, ApiError> {
         let (context, id) = (&*self.context, &call.id);
-        let own = match route == Route::CancelOperation {
-            true => context.operations.cancel(id),
-            false => context.operations.watch(id, call.after),
-        };
-        if let Some(operation) = own {
-            return Ok(context.operations.report(operation, &[]));
+        if route == Route::CancelOperation {
+            context.operations.cancel(id);
         }
-        let find = |records: Vec<Record>| records.into_iter().find(|it| it.operation.id == *id);
-        let record = match find(context.records()) {
-            Some(record) => record,
+        if let Some(own) = context.operations.report(id, call.after, &[]) {
+            return Ok(own);
+        }
+        let find = |records: &[Record]| context.operations.report(id, None, records);
+        let recorded = match find(&context.records()) {
+            Some(recorded) => recorded,
             // This machine may not have learned of it yet.
             None => {
-                find(context.update(&|_| ())?.operations).ok_or_else(|| unknown_operation(id))?
+                find(&context.update(&|_| ())?.operations).ok_or_else(|| unknown_operation(id))?
             }
         };
-        let Operation { machine, state, .. } = &record.operation;
-        let is_running = *state == State::Running;
-        let peer = context.peer(machine).filter(|_| !call.is_forwarded);
-        match peer
-            .filter(|peer| is_running || peer.state().is_some())
-            .map(|it| forward(it, route, call))
-        {
-            Some(Ok(operation)) => Ok(operation),
-            Some(Err(error)) if is_running => Err(error.code.error(format!(
-                "machine `{machine}` runs the operation, and does not respond: {error}. The \
-                 operation may have taken effect. Hint: see `quorate status`"
-            ))),
-            Some(Err(_)) | None => Ok(self.operation_of(record)),
-        }
-    }
-
-    fn operation_of(&self, record: Record) -> OperationReport {
-        let operations = &self.context.operations;
-        let machine = self.context.state_of(&record.operation.machine);
-        let operation = if machine.is_some_and(|state| state.process != record.process) {
-            record.operation.clone().interrupted("its supervisor was restarted")
-        } else {
-            operations.of_record(record.clone())
-        };
-        operations.report(operation, &[record])
+        let peer = context.peer(&recorded.operation.machine).filter(|_| !call.is_forwarded);
+        // While its machine is lost, the operation waits for the next controller.
+        let response =
+            peer.filter(|peer| peer.state().is_some()).map(|it| forward(it, route, call));
+        Ok(response.and_then(Result::ok).unwrap_or(recorded))
     }
 
     /// Answers a query, with what a local cluster does not have.

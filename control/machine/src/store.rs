@@ -1,10 +1,9 @@
 //! Reads and updates the cluster metadata over the network.
 
-use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, mpsc};
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
 use quorate_api::client::Client;
 use quorate_api::route::{Call, Route};
@@ -16,11 +15,12 @@ use quorate_plane::internal::register::{
 };
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::env::real::random;
+use quorate_runtime::internal::state_file;
 
 use crate::disks::Disks;
 use crate::identity::is_foreign;
+use crate::lock;
 use crate::metadata::Metadata;
-use crate::{lock, stored};
 
 /// The file with the newest metadata that this machine knows to be chosen. It lets a machine start
 /// its processes without a quorum.
@@ -65,7 +65,7 @@ impl Store {
         peers: Vec<Arc<Client>>,
     ) -> io::Result<Self> {
         let path = directory.join(FILE);
-        let chosen = match stored::read(&path) {
+        let chosen = match state_file::load_versioned(&path) {
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 tracing::warn!(%error, "fetching the cluster metadata from the other machines");
                 None
@@ -108,7 +108,7 @@ impl Store {
         }
         *lock(&self.chosen) = Some(Arc::new(entry.clone()));
         if let Err(error) =
-            self.disks.root().and_then(|root| stored::write(&root.join(FILE), &entry))
+            self.disks.root().and_then(|root| state_file::store_versioned(&root.join(FILE), &entry))
         {
             tracing::warn!(%error, "cannot save the cluster metadata");
         }
@@ -177,5 +177,50 @@ impl Store {
         let vote = move || disks.vote(&request).into_iter().all(|vote| sender.send(vote).is_ok());
         let _ = thread::Builder::new().spawn(vote);
         replies
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use std::collections::BTreeMap;
+    use std::fs;
+
+    use quorate_plane::internal::disk_history::{DiskHistory, Mark};
+    use quorate_plane::internal::register::Value;
+    use serde::Serialize;
+    use serde::de::DeserializeOwned;
+
+    use super::*;
+    use crate::disks::Disk;
+
+    /// Reads `text` as a file, checks that it is written back the same, and returns its contents.
+    fn round_trip<T: DeserializeOwned + Serialize>(name: &str, text: &str) -> io::Result<T> {
+        let temporary = tempfile::tempdir()?;
+        let path = temporary.path().join(name);
+        fs::write(&path, text)?;
+        let contents = state_file::load_versioned::<T>(&path)
+            .and_then(|it| state_file::store_versioned(&path, &it).map(|()| it.unwrap()));
+        let written = fs::read_to_string(&path)?;
+        let json = |text: &str| text.parse::<serde_json::Value>().ok();
+        assert_eq!(json(&written), json(text));
+        contents
+    }
+
+    #[test]
+    fn the_golden_files_are_read_whole() {
+        let text = include_str!("../golden/1/metadata.json");
+        let Entry::<Metadata> { value, .. } = round_trip("metadata", text).unwrap();
+        assert_eq!((value.voters().len(), value.replicas.len()), (6, 1));
+        round_trip::<Disk>("vote", include_str!("../golden/1/vote.json")).unwrap();
+        round_trip::<DiskHistory>("runs", include_str!("../golden/1/runs.json")).unwrap();
+        let witnessed = include_str!("../golden/1/witnessed.json");
+        round_trip::<BTreeMap<u64, Mark>>("witnessed", witnessed).unwrap();
+        let extended = text.replace("\"is_stopped\"", "\"of_a_later_version\":[1],\"is_stopped\"");
+        round_trip::<Entry<Metadata>>("extended", &extended).unwrap();
+        let later =
+            round_trip::<Entry<Metadata>>("later", &text.replace("\"format\":1", "\"format\":2"));
+        assert_eq!(later.unwrap_err().kind(), io::ErrorKind::Unsupported);
     }
 }

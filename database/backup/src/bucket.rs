@@ -10,17 +10,21 @@ use futures_util::TryStreamExt;
 use object_store::path::Path;
 use object_store::{GetOptions, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
 use quorate_runtime::clock::Clock;
+use serde::{Deserialize, Serialize};
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
 
 pub(crate) use self::directory::DiskSpace;
 use self::failure::{Cause, Failure};
+use self::remote::Request;
+use self::remote::client::Remote;
 use crate::credentials::AccessKey;
 use crate::settings::{BackupSettings, Location};
 use crate::{BackupError, Result, elapsed, lock};
 
 mod directory;
 mod failure;
+pub(crate) mod remote;
 mod s3;
 
 /// A request fails after this long without progress.
@@ -51,7 +55,7 @@ static RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
 type Attempt<T> = std::result::Result<T, Failure>;
 
 /// An object in a listing.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct Listed {
     pub(crate) name: String,
     pub(crate) bytes: u64,
@@ -97,6 +101,9 @@ impl Bucket {
     /// Prepares the client, without a request.
     pub(crate) fn open(settings: &BackupSettings) -> Result<Self> {
         let (store, key) = match &settings.url {
+            Location::Directory(path) if is_remote(&settings.url) => {
+                (Arc::new(Remote::new(path)) as _, None)
+            }
             Location::Directory(path) => (on_disk(&settings.url, path, directory::open)??, None),
             Location::S3 { .. } => {
                 let key = AccessKey::find(settings)?;
@@ -108,7 +115,9 @@ impl Bucket {
 
     /// Like [`Self::open`], but creates a missing directory, which only its owner can read.
     pub(crate) fn create(settings: &BackupSettings) -> Result<Self> {
-        if let Location::Directory(path) = &settings.url {
+        if let Location::Directory(path) = &settings.url
+            && !is_remote(&settings.url)
+        {
             let created = on_disk(&settings.url, path, directory::create)?;
             created.map_err(|error| unavailable(&settings.url, &error))?;
         }
@@ -229,6 +238,9 @@ impl Bucket {
 
     fn prepare(&self, name: &str) -> Result<()> {
         let Location::Directory(root) = self.location() else { return Ok(()) };
+        if is_remote(self.location()) {
+            return Ok(());
+        }
         let name = name.to_owned();
         let prepared = on_disk(self.location(), root, move |root| directory::prepare(root, &name))?;
         prepared.map_err(|error| unavailable(self.location(), &error))
@@ -286,12 +298,18 @@ impl Bucket {
     /// Returns the space on the disk of a directory repository.
     pub(crate) fn disk_space(&self) -> Option<DiskSpace> {
         let Location::Directory(path) = self.location() else { return None };
+        if is_remote(self.location()) {
+            return Remote::new(path).call(&Request::Space, &PutPayload::new()).ok()?.0.space;
+        }
         on_disk(self.location(), path, directory::space).ok()?
     }
 
     /// Removes the temporary files that killed uploads have left in a directory repository.
     pub(crate) fn remove_stale_uploads(&self) {
-        if let Location::Directory(path) = self.location() {
+        let Location::Directory(path) = self.location() else { return };
+        if is_remote(self.location()) {
+            let _ = Remote::new(path).call(&Request::RemoveStaleUploads, &PutPayload::new());
+        } else {
             let now = crate::now();
             // It continues after a timeout.
             let _ = on_disk(self.location(), path, move |root| {
@@ -359,6 +377,12 @@ impl Bucket {
         let store = s3::client(&self.settings, key.as_ref(), sends_checksums);
         store.map(|store| *client = Client { store, key, sends_checksums }).is_ok()
     }
+}
+
+/// Returns whether `location` is the socket of a repository on another machine.
+#[must_use]
+pub fn is_remote(location: &Location) -> bool {
+    matches!(location, Location::Directory(path) if path.ends_with(remote::SOCKET))
 }
 
 /// Runs `work` on the directory `root` of a repository. It fails if that hangs, as a share can.

@@ -8,6 +8,9 @@ use quorate_runtime::internal::state_file;
 use serde::{Deserialize, Serialize};
 
 use crate::BackupError;
+pub use crate::bucket::is_remote;
+pub use crate::bucket::remote::server::Server as HistoryServer;
+pub use crate::bucket::remote::{SOCKET as HISTORY_SOCKET, with_short_path};
 use crate::bugs::SOUND;
 pub use crate::outline::Outline;
 pub use crate::repository::KnownRepository;

@@ -113,8 +113,13 @@ fn lock(path: &Path) -> Option<fs::File> {
     file.lock().ok().map(|()| file)
 }
 
+/// A damaged byte must not hide the other lines.
+fn read_text(path: &Path) -> String {
+    String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into()
+}
+
 fn read(path: &Path) -> Vec<(i64, Lsn)> {
-    parse(&fs::read_to_string(path).unwrap_or_default())
+    parse(&read_text(path))
 }
 
 fn parse(words: &str) -> Vec<(i64, Lsn)> {
@@ -218,7 +223,7 @@ impl RestorePoints {
     /// When the file can't be written.
     pub fn merge(path: &Path, lines: &str) -> io::Result<()> {
         let _lock = lock(path);
-        let all = fs::read_to_string(path).unwrap_or_default() + "\n" + lines;
+        let all = read_text(path) + "\n" + lines;
         let mut left: Vec<_> = all.lines().filter_map(DiscardedRange::parse).collect();
         left.sort_by_key(|range| (range.end, range.above));
         left.dedup_by_key(|range| (range.end, range.above));
@@ -244,7 +249,7 @@ impl RestorePoints {
     /// Returns the ranges that backtracks have discarded, oldest first.
     #[must_use]
     pub fn left(path: &Path) -> Vec<DiscardedRange> {
-        let words = fs::read_to_string(path).unwrap_or_default();
+        let words = read_text(path);
         words.lines().filter_map(DiscardedRange::parse).collect()
     }
 

@@ -79,6 +79,10 @@ database:
   count: 2
   # Stops PostgreSQL after this long without a connection, such as "5m". The pods keep running.
   pauseAfter: ""
+  # Without a backup, one storage pod keeps the history for backtracks. These limit its age, such
+  # as "6h", and its size, such as "5GB". A window of "0s" turns it off.
+  backtrackWindow: ""
+  backtrackBudget: ""
   # Creates no database, and waits for `quorate region add`.
   secondary: false
   # PostgreSQL's size within the pod's limits: "2cpu,3GB", or a range "0.5cpu,1GB..2cpu,3GB".

@@ -30,11 +30,7 @@ pub enum ConfigFileError {
         problem: String,
     },
     /// The file can't be read.
-    #[error(
-        "cannot read {}: {error}. Specify the path of a configuration file; `quorate configure` \
-         and `quorate up` generate them",
-        .path.display()
-    )]
+    #[error("cannot read {}: {error}{}", .path.display(), read_hint(.error))]
     Read {
         /// The file.
         path: PathBuf,
@@ -62,6 +58,16 @@ pub enum ConfigFileError {
     },
 }
 
+fn read_hint(error: &io::Error) -> &'static str {
+    match error.kind() == io::ErrorKind::InvalidData {
+        true => "",
+        false => {
+            ". Specify the path of a configuration file; `quorate configure` and `quorate up` \
+             generate them"
+        }
+    }
+}
+
 /// Reads and parses a TOML file.
 pub fn read<T: DeserializeOwned>(path: &Path) -> Result<T, ConfigFileError> {
     let text = std::fs::read_to_string(path)
@@ -70,6 +76,21 @@ pub fn read<T: DeserializeOwned>(path: &Path) -> Result<T, ConfigFileError> {
         let error = Box::new(error);
         ConfigFileError::Toml { path: path.to_path_buf(), error }
     })
+}
+
+/// Reads a TOML file that [`write()`] has written, if it exists. That is never empty.
+#[doc(hidden)]
+pub fn read_generated<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, ConfigFileError> {
+    match std::fs::metadata(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Ok(file) if file.len() == 0 => {
+            let empty =
+                "the file is empty. Hint: restore it, or remove it to do without its contents";
+            let error = io::Error::new(io::ErrorKind::InvalidData, empty);
+            Err(ConfigFileError::Read { path: path.into(), error })
+        }
+        Ok(_) | Err(_) => read(path).map(Some),
+    }
 }
 
 /// Writes a TOML file atomically, with `comment` at the top.

@@ -6,11 +6,12 @@
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 use std::{io, thread};
 
 use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_runtime::internal::lock;
 use quorate_wire::config::VolumeId;
 use rustix::fs::{FlockOperation, fcntl_lock};
 use rustix::process::{Flock, FlockType, Pid, Signal, fcntl_getlk};
@@ -44,6 +45,7 @@ impl ClusterLock {
     pub fn take(directory: &Path) -> Result<Self, ClusterError> {
         let file = locked(directory, LOCK_NAME).map_err(doing("locking the cluster directory"))?;
         let file = file.ok_or_else(|| ClusterError::Live { directory: directory.to_path_buf() })?;
+
         Ok(Self { _file: file })
     }
 }
@@ -55,21 +57,18 @@ impl ClusterLock {
 /// lock is therefore scoped like those ports, to the network namespace.
 #[derive(Debug)]
 pub(super) struct VolumeLock {
-    #[cfg(target_os = "linux")]
     _listener: std::os::unix::net::UnixListener,
 }
 
 impl VolumeLock {
     /// How long the lock may outlive its owner: a child that another thread has just forked also
     /// holds the socket until it calls `exec`.
-    #[cfg(target_os = "linux")]
     const RELEASE_MAX: Duration = Duration::from_secs(1);
 
     /// Takes the lock of `volume`.
     ///
     /// # Errors
     /// [`ClusterError::Copy`] when another process has it.
-    #[cfg(target_os = "linux")]
     pub(super) fn take(volume: VolumeId) -> Result<Self, ClusterError> {
         use std::os::linux::net::SocketAddrExt;
         use std::os::unix::net::{SocketAddr, UnixListener};
@@ -86,12 +85,6 @@ impl VolumeLock {
                 Err(_) => return Err(ClusterError::Copy { volume }),
             }
         }
-    }
-
-    /// Does nothing: this system has no abstract socket names.
-    #[cfg(not(target_os = "linux"))]
-    pub(super) fn take(_: VolumeId) -> Result<Self, ClusterError> {
-        Ok(Self {})
     }
 }
 
@@ -136,12 +129,9 @@ struct LockedFile(Option<File>, Inode);
 /// A device and an inode number.
 type Inode = (u64, u64);
 
-/// Returns the files that this process has locked. The kernel does not report a process's own
-/// locks to it, and releases them when it closes any descriptor of the file.
-fn own_locks() -> MutexGuard<'static, Vec<Inode>> {
-    static OWN: Mutex<Vec<Inode>> = Mutex::new(Vec::new());
-    OWN.lock().unwrap_or_else(PoisonError::into_inner)
-}
+/// The files that this process has locked. The kernel does not report a process's own locks to it,
+/// and releases them when it closes any descriptor of the file.
+static OWN: Mutex<Vec<Inode>> = Mutex::new(Vec::new());
 
 fn is_among(inodes: &[Inode], path: &Path) -> bool {
     fs::metadata(path).is_ok_and(|file| inodes.contains(&(file.dev(), file.ino())))
@@ -149,7 +139,7 @@ fn is_among(inodes: &[Inode], path: &Path) -> bool {
 
 impl Drop for LockedFile {
     fn drop(&mut self) {
-        let mut own = own_locks();
+        let mut own = lock(&OWN);
         self.0 = None;
         own.retain(|inode| *inode != self.1);
     }
@@ -157,7 +147,7 @@ impl Drop for LockedFile {
 
 /// Returns the file `name` of `directory`, locked, or `None` when it is locked already.
 fn locked(directory: &Path, name: &str) -> io::Result<Option<LockedFile>> {
-    let (path, mut own) = (directory.join(name), own_locks());
+    let (path, mut own) = (directory.join(name), lock(&OWN));
     if is_among(&own, &path) {
         return Ok(None);
     }
@@ -187,7 +177,7 @@ fn holder(directory: &Path) -> io::Result<Option<Pid>> {
 }
 
 fn holder_of(directory: &Path, name: &str) -> io::Result<Option<Pid>> {
-    let (path, own) = (directory.join(name), own_locks());
+    let (path, own) = (directory.join(name), lock(&OWN));
     if is_among(&own, &path) {
         return Ok(Some(rustix::process::getpid()));
     }
@@ -256,7 +246,6 @@ pub(super) fn call(directory: &Path) -> io::Result<bool> {
 ///
 /// The pidfd is opened before the last check of the lock. If the process exits in between and its
 /// pid is reused, the pidfd still refers to the old process, so no other gets the signal.
-#[cfg(target_os = "linux")]
 fn signal_holder(directory: &Path, pid: Pid, signal: Signal) -> io::Result<()> {
     use rustix::process::{PidfdFlags, pidfd_open, pidfd_send_signal};
     let process = match pidfd_open(pid, PidfdFlags::empty()) {
@@ -267,19 +256,6 @@ fn signal_holder(directory: &Path, pid: Pid, signal: Signal) -> io::Result<()> {
         return Ok(());
     }
     match pidfd_send_signal(&process, signal) {
-        Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
-        Err(error) => Err(error.into()),
-    }
-}
-
-/// Sends `signal` to `pid` if it holds the lock. This system has no pidfds, so there is a small
-/// race: the pid could be reused between the check and the signal.
-#[cfg(not(target_os = "linux"))]
-fn signal_holder(directory: &Path, pid: Pid, signal: Signal) -> io::Result<()> {
-    if holder(directory)? != Some(pid) {
-        return Ok(());
-    }
-    match rustix::process::kill_process(pid, signal) {
         Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
         Err(error) => Err(error.into()),
     }

@@ -4,6 +4,7 @@ use std::error::Error;
 use std::{fmt, io};
 
 use quorate_backup::BackupError;
+use quorate_runtime::config_file::ConfigFileError;
 use quorate_runtime::internal::stall::Stalled;
 use serde::{Deserialize, Serialize};
 
@@ -40,8 +41,10 @@ pub enum FaultCode {
     Timeout,
     /// A client has cancelled the operation.
     Cancelled,
-    /// The supervisor that ran the operation was lost.
+    /// The supervisor that ran the operation was lost, and its outcome is unknown.
     Interrupted,
+    /// The supervisor that ran the operation was lost, and it has not taken effect.
+    RolledBack,
     /// Anything else.
     #[default]
     #[serde(other)]
@@ -125,12 +128,16 @@ fn classify(error: &(dyn Error + 'static)) -> Option<FaultCode> {
             _ => error.is_loss().then_some(FaultCode::Damaged),
         };
     }
+    if let Some(ConfigFileError::Read { error, .. }) = error.downcast_ref() {
+        return classify(error);
+    }
     match (error.downcast_ref(), error.downcast_ref().map(io::Error::kind)) {
         (Some(ClusterError::NotRunning { .. }), _) => Some(FaultCode::Stopped),
         (Some(ClusterError::Live { .. } | ClusterError::OtherSteward { .. }), _) => {
             Some(FaultCode::Conflict)
         }
         (_, Some(io::ErrorKind::StorageFull)) => Some(FaultCode::DiskFull),
+        (_, Some(io::ErrorKind::InvalidData)) => Some(FaultCode::Damaged),
         (_, Some(io::ErrorKind::PermissionDenied)) => Some(FaultCode::Denied),
         _ => error.is::<Stalled>().then_some(FaultCode::Timeout),
     }

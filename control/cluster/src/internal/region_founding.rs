@@ -23,8 +23,7 @@ impl RegionFounding {
 
     /// Reads the founding of the cluster in `directory`, if it knows one.
     pub fn load(directory: &Path) -> Result<Option<Self>, ConfigFileError> {
-        let path = directory.join(FILE);
-        path.exists().then(|| config_file::read(&path)).transpose()
+        config_file::read_generated(&directory.join(FILE))
     }
 
     /// Writes it, unless `directory` has one.

@@ -34,8 +34,7 @@ pub fn volume_of(region: RegionId) -> String {
 impl SupersedingRegions {
     /// Reads the record of the cluster in `directory`. Without a file, it is empty.
     pub fn load(directory: &Path) -> Result<Self, ConfigFileError> {
-        let path = directory.join(FILE);
-        if path.exists() { config_file::read(&path) } else { Ok(Self::default()) }
+        Ok(config_file::read_generated(&directory.join(FILE))?.unwrap_or_default())
     }
 
     /// Writes the record unless `directory` has a newer one. Returns the one that is stored.

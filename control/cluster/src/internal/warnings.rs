@@ -8,6 +8,7 @@ use quorate_volume::cluster_file;
 use quorate_wire::config::VolumeId;
 
 const FILE: &str = "machine.warnings";
+const HISTORY_FILE: &str = "machine.history";
 
 /// Returns a supervisor's file in the runtime directory. No machine has a dot in its name.
 pub(super) fn machine_file(volume: VolumeId, name: &str) -> PathBuf {
@@ -37,4 +38,15 @@ pub fn load(volume: VolumeId) -> Option<String> {
 /// Replaces the warnings, if they have changed.
 pub fn publish(volume: VolumeId, warnings: &[String]) -> io::Result<()> {
     replace(&machine_file(volume, FILE), &warnings.join("; "))
+}
+
+/// Returns where the backtrack history of several machines is, and what has shortened it.
+#[must_use]
+pub fn load_history(volume: VolumeId) -> Option<String> {
+    fs::read_to_string(machine_file(volume, HISTORY_FILE)).ok()
+}
+
+/// Replaces that.
+pub fn publish_history(volume: VolumeId, text: &str) -> io::Result<()> {
+    replace(&machine_file(volume, HISTORY_FILE), text)
 }

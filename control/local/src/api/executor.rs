@@ -1,7 +1,7 @@
 //! Carries out the API's requests on a cluster directory.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
 use std::time::Duration;
 
 use quorate_admin::health::DatabaseHealth;
@@ -24,6 +24,7 @@ use quorate_wire::config::FIRST;
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use super::phases;
 use super::request::{AddedReplica, BacktrackOptions, OperationRequest, RepairOptions};
 use crate::clone::lease::{LeaseRequest, Leases};
 use crate::regions::{self, RegionRequest};
@@ -35,8 +36,7 @@ use crate::{backtrack, backup, clone, import, replica, settings, switchover, upg
 pub struct Executor {
     pub(super) dir: ClusterDir,
     supervisor: Arc<dyn Supervisor>,
-    /// Held by an operation that restarts the primary.
-    primary: Mutex<()>,
+
     leases: Leases,
 }
 
@@ -64,7 +64,7 @@ impl Executor {
     /// Returns the executor for the cluster that `supervisor` runs in `dir`.
     #[must_use]
     pub fn new(dir: ClusterDir, supervisor: Arc<dyn Supervisor>) -> Self {
-        Self { dir, supervisor, primary: Mutex::new(()), leases: Leases::default() }
+        Self { dir, supervisor, leases: Leases::default() }
     }
 
     /// Answers a route that only reads the cluster's state.
@@ -106,11 +106,20 @@ impl Executor {
         task: &Task,
     ) -> Result<Value> {
         regions::require_primary(&self.dir)?;
-        let _turn = self.turn()?;
+        task.take_turn()?;
         let is_cancelled = &|| task.cancellation().load(Ordering::Relaxed);
         let notify = &|message: &str| task.notify(message);
         let (Self { dir, leases, .. }, request) = (self, &options.request()?);
-        to_json(backtrack::run_checked(dir, request, leases, check_writers, is_cancelled, notify)?)
+        let record = &|phase, attempt: Option<&_>| phases::advance(task, phase, &attempt);
+        to_json(backtrack::run_checked(
+            dir,
+            request,
+            leases,
+            check_writers,
+            record,
+            is_cancelled,
+            notify,
+        )?)
     }
 
     /// Renews or ends the lease of a clone on another machine.
@@ -129,7 +138,8 @@ impl Executor {
         }
         match request {
             OperationRequest::Switchover { to: None, drain_seconds } => {
-                let (_turn, drain) = (self.turn()?, Duration::from_secs(drain_seconds.into()));
+                task.take_turn()?;
+                let drain = Duration::from_secs(drain_seconds.into());
                 to_json(switchover::run(dir, drain, &*self.supervisor, is_cancelled, notify)?)
             }
             OperationRequest::Backtrack(options) => self.backtrack(&options, &|| Ok(()), task),
@@ -162,7 +172,7 @@ impl Executor {
                 to_json(import::cancel(dir, &request, notify)?)
             }
             OperationRequest::Upgrade(request) => {
-                let _turn = self.turn()?;
+                task.take_turn()?;
                 to_json(upgrade::run(dir, &request, notify)?)
             }
             OperationRequest::DescribeRegion { name, port } => {
@@ -173,7 +183,8 @@ impl Executor {
             OperationRequest::SetRegion(request) => change_regions(RegionRequest::Set(request)),
             OperationRequest::RemoveRegion { name } => change_regions(RegionRequest::Remove(name)),
             OperationRequest::RegionSwitchover { to, drain_seconds } => {
-                let (_turn, drain) = (self.turn()?, Duration::from_secs(drain_seconds.into()));
+                task.take_turn()?;
+                let drain = Duration::from_secs(drain_seconds.into());
                 to_json(regions::switch_over(dir, &to, drain, is_cancelled, notify)?)
             }
             OperationRequest::RegionFailover {} => to_json(regions::fail_over(dir, notify)?),
@@ -201,7 +212,8 @@ impl Executor {
         store: &dyn Fn(&ComputeSettings) -> Result<()>,
         task: &Task,
     ) -> Result<Value> {
-        let (_turn, drain) = (self.turn()?, Duration::from_secs(request.drain_seconds.into()));
+        task.take_turn()?;
+        let drain = Duration::from_secs(request.drain_seconds.into());
         let switch = || {
             task.notify("shared_buffers changes, which needs a switchover");
             let is_cancelled = &|| task.cancellation().load(Ordering::Relaxed);
@@ -212,24 +224,18 @@ impl Executor {
         to_json(resize::run(&self.dir, request, store, &switch)?)
     }
 
-    /// Takes the right to restart the primary.
-    fn turn(&self) -> Result<MutexGuard<'_, ()>> {
-        match self.primary.try_lock() {
-            Ok(turn) => Ok(turn),
-            Err(TryLockError::Poisoned(turn)) => Ok(turn.into_inner()),
-            Err(TryLockError::WouldBlock) => {
-                bail!(Conflict, "another operation is restarting the primary"; "wait for it")
-            }
-        }
-    }
-
     fn repair(&self, options: RepairOptions, task: &Task) -> Result<Value> {
         let RepairOptions { member, revert, lost, timeout_seconds } = options;
         let (replacements, timeout) = (Vec::new(), Duration::from_secs(timeout_seconds));
         let request = RepairRequest { group: FIRST, member, revert, lost, replacements, timeout };
         let supervisor = Arc::clone(&self.supervisor);
         let control = RepairControl { supervisor, is_cancelled: task.cancellation() };
-        let report = &mut |event| task.report(repair_step(&request, event));
+        let report = &mut |event| {
+            task.report(repair_step(&request, event));
+            if let RepairEvent::Progress(_, Progress::Begun(_)) = event {
+                phases::crash_point("copying");
+            }
+        };
         to_json(manual_repair::run(&self.target(), &request, &control, report)?)
     }
 

@@ -227,6 +227,12 @@ impl OperationRequest {
         request.check().map_err(invalid).map(|()| request)
     }
 
+    /// Returns whether a running repair that has no client must make way for it.
+    pub(super) const fn overrules_repairs(&self) -> bool {
+        matches!(self, Self::PauseRepairs { paused: true })
+            || matches!(self, Self::Repair(options) if options.revert || !options.lost.is_empty())
+    }
+
     /// Returns whether it reads or changes the database, which a secondary region cannot do.
     pub(super) const fn needs_primary_region(&self) -> bool {
         matches!(

@@ -1,26 +1,29 @@
 //! The admin API of a local cluster.
 
-use std::fs;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
+use std::{fmt, fs};
 
 use quorate_admin::internal::OperationSummary;
 use quorate_api::internal::{LogQuery, LogTail};
-use quorate_api::operation::{Journal, Operations, Record};
+use quorate_api::operation::{Journal, Operations, Task};
 use quorate_api::route::{Call, Route};
 use quorate_api::server::{self, Service};
 use quorate_api::{ApiError, ErrorCode};
 use quorate_cluster::Result;
 use quorate_cluster::cluster::request::Supervisor;
 use quorate_cluster::locate::ClusterDir;
+use quorate_runtime::env::real::random;
+use quorate_runtime::internal::state_file;
 use quorate_runtime::tls::Transport;
 use quorate_volume::cluster_file::ClusterFile;
 use quorate_wire::identity::CertifiedRole;
 use serde_json::Value;
 
+use super::controller::Controller;
 use super::executor::{Executor, to_json};
-use super::failure::fail;
+use super::journal::StoredJournal;
 use super::logs::read_logs;
 use super::request::OperationRequest;
 
@@ -30,10 +33,10 @@ pub const ADDRESS_FILE: &str = "api.txt";
 /// Returns the error for an operation that is not recorded.
 #[must_use]
 pub fn unknown_operation(id: &str) -> ApiError {
-    let hint =
-        "if it was started, it is old or was interrupted by a restart. Check `quorate status`";
-    ErrorCode::NotFound
-        .error(format!("there is no recent operation with the ID {id}. Hint: {hint}"))
+    ErrorCode::NotFound.error(format!(
+        "there is no recent operation with the ID {id}. Hint: if it was started, it is not among \
+         the last 64. Check `quorate status`"
+    ))
 }
 
 /// Returns the operations that `service` knows, for the console.
@@ -59,7 +62,7 @@ impl LocalApi {
         if let Transport::Tls(credentials) = file.transport.of(CertifiedRole::Writer) {
             let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
             let address = server::serve(listener, credentials, service)?;
-            fs::write(&api.address_file, address.to_string())?;
+            state_file::publish(&api.address_file, address.to_string())?;
         }
         Ok(api)
     }
@@ -71,47 +74,74 @@ impl Drop for LocalApi {
     }
 }
 
-/// The routes of a local cluster. Operations are remembered until the supervisor exits.
-#[derive(Debug)]
+/// The routes of a local cluster.
+#[derive(Clone)]
 pub(crate) struct LocalService {
     pub(super) executor: Arc<Executor>,
-    operations: Operations,
-    journal: Arc<Mutex<Vec<Record>>>,
+    operations: Arc<Operations>,
+    journal: Arc<dyn Journal>,
+}
+
+impl fmt::Debug for LocalService {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.executor.fmt(out)
+    }
 }
 
 impl LocalService {
-    pub(crate) fn new(dir: ClusterDir, supervisor: Arc<dyn Supervisor>) -> Self {
+    /// Returns the service of a command, whose operations end with it.
+    pub(super) fn new(dir: ClusterDir, supervisor: Arc<dyn Supervisor>) -> Self {
         let executor = Arc::new(Executor::new(dir, supervisor));
-        Self { executor, operations: Operations::new("", 0), journal: Arc::default() }
+        let journal = Arc::new(Mutex::new(Vec::new()));
+        Self { executor, operations: Arc::new(Operations::new("", 0)), journal }
+    }
+
+    /// Returns the service of the `supervisor` itself.
+    pub(crate) fn open(dir: ClusterDir, supervisor: Arc<dyn Supervisor>) -> Result<Self> {
+        let journal = Arc::new(StoredJournal::open(&dir.directory));
+        let operations = Arc::new(Operations::new("", random()?));
+        Ok(Self { journal, operations, ..Self::new(dir, supervisor) })
+    }
+}
+
+impl Controller for LocalService {
+    fn dir(&self) -> &ClusterDir {
+        &self.executor.dir
+    }
+
+    fn operations(&self) -> &Operations {
+        &self.operations
+    }
+
+    fn journal(&self) -> Arc<dyn Journal> {
+        Arc::clone(&self.journal)
+    }
+
+    fn execute(&self, request: OperationRequest, task: &Task) -> Result<Value> {
+        self.executor.execute(request, task)
+    }
+
+    fn is_stopped(&self) -> Option<bool> {
+        None
     }
 }
 
 impl Service for LocalService {
     fn logs(&self, query: &LogQuery) -> Result<Vec<LogTail>, ApiError> {
-        read_logs(&self.executor.dir.directory, query)
+        read_logs(&self.dir().directory, query)
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the executor has the other routes")]
     fn call(&self, route: Route, call: &Call) -> Result<Value, ApiError> {
-        let (operations, id) = (&self.operations, &call.id);
-        let operation = match route {
-            Route::StartOperation => {
-                let (request, executor) = (OperationRequest::of(call)?, Arc::clone(&self.executor));
-                let (journal, body) = (Arc::clone(&self.journal), to_json(&request)?);
-                let work = move |task: &_| {
-                    executor.execute(request, task).map_err(|error| fail(task, &*error))
-                };
-                Some(operations.start(journal, id, &body, work)?)
-            }
-            Route::Operation => operations.watch(id, call.after),
-            Route::CancelOperation => operations.cancel(id),
-            Route::Operations => {
-                let records = self.journal.records().into_iter();
-                let report = |record| operations.report(operations.of_record(record), &[]);
-                return Ok(to_json(Vec::from_iter(records.map(report)))?);
-            }
+        let id = &call.id;
+        match route {
+            Route::StartOperation => self.start(self.journal(), id, OperationRequest::of(call)?)?,
+            Route::CancelOperation => drop(self.operations.cancel(id)),
+            Route::Operation => {}
+            Route::Operations => return Ok(to_json(self.reports())?),
             _ => return Ok(self.executor.query(route)?),
-        };
-        Ok(to_json(operations.report(operation.ok_or_else(|| unknown_operation(id))?, &[]))?)
+        }
+        let report = self.operations.report(id, call.after, &self.journal.records());
+        Ok(to_json(report.ok_or_else(|| unknown_operation(id))?)?)
     }
 }

@@ -1,8 +1,7 @@
 //! How a command reaches a cluster's admin API, and follows an operation.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use std::{fs, thread};
 
@@ -16,6 +15,7 @@ use quorate_cluster::Result;
 use quorate_cluster::cluster::request::Signalled;
 use quorate_cluster::internal::fault::Fault;
 use quorate_cluster::locate::ClusterDir;
+use quorate_cluster::poll::POLL_INTERVAL;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::env::real::random;
 use quorate_runtime::hosts;
@@ -139,6 +139,8 @@ impl Session {
             steps.iter().for_each(observe);
             call.after = steps.last().map(|step| step.number).or(call.after);
             match state {
+                // A record without a supervisor is returned at once.
+                State::Running if steps.is_empty() => thread::sleep(POLL_INTERVAL),
                 State::Running => {}
                 State::Succeeded { result } => return Ok(serde_json::from_value(result)?),
                 State::Failed { error } => {
@@ -176,7 +178,8 @@ impl Session {
         match &self.0 {
             Servers::InProcess(service) => service.call(route, call),
             Servers::Supervisor(client, dir) => client.call(route, call, limit).map_err(|error| {
-                let hint = format!("start it with `{}`", dir.command("up"));
+                let up = dir.command("up");
+                let hint = format!("`{up}` starts it, and finishes the operation or rolls it back");
                 let stopped = format!("the cluster was stopped. Hint: {hint}");
                 if dir.is_stopped() { ErrorCode::Failed.error(stopped) } else { error }
             }),

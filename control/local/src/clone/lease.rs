@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Mutex;
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
-use std::sync::{Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 use std::{fs, io};
@@ -16,6 +16,7 @@ use quorate_api::route::{Call, Route};
 use quorate_cluster::{Result, bail, clones, fault};
 use quorate_core::lsn::Lsn;
 use quorate_runtime::clock::Timestamp;
+use quorate_runtime::internal::lock;
 use quorate_runtime::tls::Transport;
 use quorate_volume::cluster_file::ClusterFile;
 use serde::{Deserialize, Serialize};
@@ -57,7 +58,7 @@ pub(crate) struct Leases(Mutex<BTreeMap<String, (Lsn, Timestamp)>>);
 impl Leases {
     pub(crate) fn record(&self, request: LeaseRequest, now: Timestamp) -> Result<()> {
         let LeaseRequest::CloneLease { clone, lsn } = request;
-        let mut leases = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut leases = lock(&self.0);
         leases.retain(|name, (_, renewed)| *name != clone && now.since(*renewed) < LEASE);
         if leases.len() >= LEASES_MAX || clone.len() > NAME_BYTES_MAX {
             let limits = format!("{LEASES_MAX} clones, with names of {NAME_BYTES_MAX} bytes");
@@ -69,7 +70,7 @@ impl Leases {
 
     /// Returns a clone that a backtrack to `target` would lose.
     pub(crate) fn after(&self, target: Lsn, now: Timestamp) -> Option<String> {
-        let leases = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let leases = lock(&self.0);
         let mut live = leases.iter().filter(|(_, (_, renewed))| now.since(*renewed) < LEASE);
         live.find(|(_, (lsn, _))| *lsn > target).map(|(clone, _)| clone.clone())
     }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{io, thread};
 
@@ -17,13 +17,12 @@ use quorate_plane::internal::SOUND;
 use quorate_plane::internal::healing::{Grace, Healer, NodeView, Remedy, StorageView, VolumeView};
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::env::real::random;
+use quorate_runtime::internal::lock;
 use quorate_volume::cluster_file::ClusterFile;
 use quorate_wire::wire::members::GroupMembers;
 
+use crate::api::controller::AUTOMATIC;
 use crate::api::{OperationRequest, RepairOptions};
-
-/// The start of the ID of a repair that no operator has asked for.
-pub const AUTOMATIC: &str = "automatic-";
 
 const INTERVAL: Duration = Duration::from_millis(100);
 
@@ -134,7 +133,7 @@ impl AutomaticRepair {
         // A repair that ends during the query outdates its result.
         let was_busy = self.host.is_busy();
         let volume = query(directory);
-        let mut healing = self.healing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut healing = lock(&self.healing);
         let is_busy = was_busy || self.host.is_busy() || healing.repair.is_some();
         let is_paused = self.host.is_paused();
         let storage = StorageView { nodes: self.host.nodes(), volume, is_paused, is_busy };
@@ -177,7 +176,7 @@ impl AutomaticRepair {
 
     /// Reads or cancels the running repair, and reports its progress.
     fn follow(&self, route: Route) {
-        let mut healing = self.healing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut healing = lock(&self.healing);
         let Some(mut repair) = healing.repair.take() else { return };
         repair.is_cancelled |= route == Route::CancelOperation;
         let response = self.service.call(route, &Call { id: repair.id.clone(), ..Call::default() });

@@ -1,7 +1,7 @@
 //! Publishes what a replica reads, for a primary that starts on the same machine.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::thread;
 use std::time::Duration;
 
@@ -9,6 +9,7 @@ use quorate_cluster::poll::POLL_INTERVAL;
 use quorate_postgres::memory::MemoryShare;
 use quorate_postgres::working_set::{ReadRecorder, WorkingSet};
 use quorate_runtime::clock::Clock;
+use quorate_runtime::internal::lock;
 
 use super::snapshot::ReplicaFiles;
 use crate::signals::StopSignal;
@@ -70,6 +71,6 @@ impl Publisher {
     }
 
     fn state(&self) -> MutexGuard<'_, Recording> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 }

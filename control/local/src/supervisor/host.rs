@@ -13,9 +13,10 @@ use quorate_core::id::Position;
 use quorate_plane::internal::agent::{Agent, Intent, Phase, Role, Slot, Want};
 use quorate_plane::internal::healing::Trouble;
 use quorate_postgres::shutdown::ShutdownWatch;
+use quorate_runtime::internal::lock;
 use quorate_volume::cluster_file::{ClusterFile, Member};
 
-use super::shared::{LocalCluster, Notice, lock};
+use super::shared::{LocalCluster, Notice};
 use super::{Observer, ProcessExit, RepairObserver, RestartEvent, SupervisorEvent};
 use crate::autoscaler::Autoscaler;
 use crate::driver::child::STOP_TIMEOUT;

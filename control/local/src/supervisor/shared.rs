@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::Sender;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::thread::Thread;
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use quorate_cluster::internal::{Roster, answer_request_file, logs};
 use quorate_cluster::poll::poll_until;
 use quorate_cluster::{Result, bail};
 use quorate_plane::internal::healing::{NodeView, Trouble};
+use quorate_runtime::internal::lock;
 
 use crate::internal::{AutomaticRepair, HealingEvent, StorageHost};
 
@@ -51,10 +52,6 @@ pub(super) struct LocalCluster {
     pub(super) repair: OnceLock<Weak<AutomaticRepair>>,
     pub(super) notices: Sender<Notice>,
     pub(super) driver: Thread,
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn stopping() -> ClusterError {
@@ -167,7 +164,12 @@ impl StorageHost for LocalCluster {
     fn nodes(&self) -> Vec<NodeView<String>> {
         let nodes = self.with_roster(|roster| Vec::from_iter(roster.nodes())).unwrap_or_default();
         let troubles = &lock(&self.exchange).troubles;
-        let view = |name| NodeView { trouble: troubles.get(&name).copied(), name, has_room: true };
+        let view = |name| NodeView {
+            trouble: troubles.get(&name).copied(),
+            name,
+            has_room: true,
+            is_misplaced: false,
+        };
         nodes.into_iter().map(|node| view(node.name)).collect()
     }
 

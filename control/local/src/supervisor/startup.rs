@@ -12,12 +12,13 @@ use quorate_cluster::cluster::request::Supervisor;
 use quorate_cluster::cluster::{Cluster, StartOptions};
 use quorate_cluster::database_settings::DatabaseSettings;
 use quorate_cluster::internal::fault::Fault;
-use quorate_cluster::internal::{Roster, logs};
+use quorate_cluster::internal::{Roster, logs, state_files};
 use quorate_cluster::locate::{self, ClusterDir, REQUEST_TIMEOUT};
 use quorate_cluster::{Result, bail, fault};
 use quorate_fs::layout::LayoutError;
 use quorate_plane::internal::healing::{Grace, REPLACE_AFTER};
 use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_runtime::internal::lock;
 use quorate_runtime::tls::Transport;
 use quorate_volume::cluster_file::ClusterFile;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGUSR1};
@@ -25,12 +26,15 @@ use signal_hook::iterator::Signals;
 
 use super::endpoints::Endpoints;
 use super::host::{LocalHost, Observations};
-use super::shared::{LocalCluster, lock};
+use super::shared::LocalCluster;
 use super::{
     Observer, RepairObserver, Startup, SupervisorEvent, SupervisorOptions, own_executable,
 };
+use crate::api::controller::Controller;
 use crate::api::{LocalApi, LocalService};
 use crate::autoscaler::Autoscaler;
+use crate::clone::REMOTE_ORIGIN;
+use crate::clone::history::HistoryLink;
 use crate::clone::lease::Renewal;
 use crate::driver::child::STOP_TIMEOUT;
 use crate::internal::{AutomaticRepair, recent_operations};
@@ -50,6 +54,7 @@ pub fn supervise(
         let shown = directory.display();
         bail!(Refused, "{shown} belongs to one machine of a cluster"; "`quorate serve` runs it");
     }
+    state_files::check_local(directory)?;
     let earlier = ClusterFile::load(directory)?;
     let is_new = earlier.is_none();
     let clock = Clock::start();
@@ -82,7 +87,7 @@ pub fn supervise(
         notices: sender,
         driver: thread::current(),
     });
-    let service = Arc::new(LocalService::new(dir.clone(), shared.clone()));
+    let service = Arc::new(LocalService::open(dir.clone(), shared.clone())?);
     let listed = Arc::clone(&service);
     let page = options.page.unwrap_or((Ipv4Addr::LOCALHOST, 0).into());
     let page =
@@ -90,6 +95,7 @@ pub fn supervise(
     let _lease = Renewal::start(directory).inspect_err(
         |error| tracing::warn!(%error, "a backtrack of its origin may lose the clone"),
     );
+    let _history = HistoryLink::open(&directory.join(REMOTE_ORIGIN))?;
     // The repair controller may send a request as soon as the directory is locked.
     let mut signals = Signals::new([SIGUSR1])?;
     let mut cluster = Cluster::start_under(&executable, directory, terms)?;
@@ -98,6 +104,7 @@ pub fn supervise(
     for signal in [SIGHUP, SIGINT, SIGTERM] {
         signal_hook::flag::register(signal, Arc::clone(&shared.is_over))?;
     }
+    state_files::record_format(directory);
     logs::keep_in(directory)?;
     logs::record("cluster started");
     cluster.pause_repairs(options.no_repair)?;
@@ -110,12 +117,14 @@ pub fn supervise(
     let mut vacant = lock(&shared.roster);
     let _api = LocalApi::start(directory, file, service.clone())
         .inspect_err(|error| tracing::warn!(%error, "the admin API is unavailable"));
-    let repair = AutomaticRepair::start(directory.into(), GRACE, shared.clone(), service)?;
+    let repair = AutomaticRepair::start(directory.into(), GRACE, shared.clone(), service.clone())?;
     shared.repair.get_or_init(|| Arc::downgrade(&repair));
     observer(SupervisorEvent::Started(Startup { file, cluster: &cluster, is_new, elapsed, page }))?;
     let (roster, processes) = Roster::new(cluster);
     *vacant = Some(roster);
     drop(vacant);
+    // Those that this process runs are left alone.
+    service.take_over(|_| true)?;
     if options.exit_with_parent {
         let shared = Arc::clone(&shared);
         thread::spawn(move || {

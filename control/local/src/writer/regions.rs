@@ -9,7 +9,7 @@ use std::net::{Shutdown, SocketAddr};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -28,6 +28,7 @@ use quorate_postgres::internal::replica_refusal;
 use quorate_postgres::internal::requirements::Requirements;
 use quorate_postgres::{REGION_SOCKET, state};
 use quorate_regions::{Channels, LagGate, LocalRegion, stored_role};
+use quorate_runtime::internal::lock;
 use quorate_runtime::tls::{Access, Settings, Transport};
 use quorate_volume::volume::{Opened, VolumeError, VolumeHandle};
 use quorate_wire::identity::CertifiedRole;
@@ -150,10 +151,6 @@ struct Notice {
     promotions: Option<Promotions>,
     #[serde(default)]
     rivals: Promotions,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Regions {

@@ -1,11 +1,11 @@
 //! The record of a backtrack that was rolled back. Its command may have exited by then.
 
-use std::fs;
 use std::path::Path;
 
 use quorate_cluster::internal::fault::{Fault, FaultCode};
 use quorate_cluster::restore::WallTime;
 use quorate_core::lsn::Lsn;
+use quorate_runtime::internal::state_file;
 use serde::{Deserialize, Serialize};
 
 /// The file in the cluster directory.
@@ -28,13 +28,13 @@ impl Rollback {
         let cause = Fault::parse(FaultCode::Failed, cause).cause;
         let record = Self { target, time: quorate_backup::now(), cause };
         let json = serde_json::to_vec(&record).unwrap_or_default();
-        if let Err(error) = fs::write(cluster.join(FILE), json) {
+        if let Err(error) = state_file::store(&cluster.join(FILE), json) {
             tracing::warn!(%error, "cannot record the rollback for the status");
         }
     }
 
     pub(super) fn load(cluster: &Path) -> Option<Self> {
-        serde_json::from_slice(&fs::read(cluster.join(FILE)).ok()?).ok()
+        state_file::or_default(state_file::load_json(&cluster.join(FILE)))
     }
 
     /// Returns what the status says, while the rollback is recent.

@@ -2,11 +2,12 @@
 //!
 //! A server exits with the thread that started it, so only the writer's main thread starts one.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::thread;
 
 use quorate_postgres::internal::delivery::Delivery;
 use quorate_postgres::{PostgresError, SERVER_POLL};
+use quorate_runtime::internal::lock;
 
 /// The state that the main thread shares with one operation at a time.
 #[derive(Debug, Default)]
@@ -51,7 +52,7 @@ fn wait<T>(
 
 impl ServerControl {
     fn lock(&self) -> MutexGuard<'_, Shared> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     pub(super) fn is_running(&self) -> bool {

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_backup::settings::BackupSettings;
-use quorate_backup::units::Period;
+use quorate_backup::units::{Budget, Period};
 use quorate_cluster::archive::RestoreSource;
 use quorate_cluster::compute::ComputeSettings;
 use quorate_cluster::database_settings::{
@@ -45,6 +45,7 @@ const RESERVED: [&str; 4] = [FOLDER, "mount", "readers", "hosts"];
 struct FileText {
     volume: Spanned<String>,
     certificates: Option<PathBuf>,
+    grow_from: Option<Spanned<String>>,
     #[serde(default)]
     client_names: Vec<Spanned<String>>,
     #[serde(default)]
@@ -86,6 +87,8 @@ struct DatabaseText {
     memory: Option<Spanned<String>>,
     direct: Option<Spanned<String>>,
     pause_after: Option<Spanned<String>>,
+    backtrack_window: Option<Period>,
+    backtrack_budget: Option<Budget>,
     secondary: bool,
     allow: Vec<Spanned<String>>,
     deny: Vec<Spanned<String>>,
@@ -165,7 +168,15 @@ pub(super) fn config(path: &Path, text: &str) -> Result<(ClusterConfig, RepairSe
         restore,
         machines: source.machines(&file.machine)?,
     };
-    let repair = source.repair(&file.repair, &file.machine, &config.machines)?;
+    let mut repair = source.repair(&file.repair, &file.machine, &config.machines)?;
+    if let Some(first) = &file.grow_from {
+        if config.restore.is_some() {
+            let cause = "`grow_from` and `[restore]` both name the first data";
+            return Err(source.error(first.span(), cause, "remove one of them"));
+        }
+        // The machine may have left the cluster since.
+        repair.grow_from = Some(source.value(first, "grow_from", name, "correct it")?);
+    }
     Ok((config, repair))
 }
 
@@ -238,6 +249,8 @@ impl Source<'_> {
         let settings = DatabaseSettings {
             memory: text.memory.as_ref().map(memory).transpose()?.flatten(),
             direct: text.direct.as_ref().map(direct).transpose()?.flatten(),
+            backtrack_window: text.backtrack_window,
+            backtrack_budget: text.backtrack_budget,
             secondary: text.secondary,
             allow: ranges(&text.allow, "allow")?,
             deny: ranges(&text.deny, "deny")?,
@@ -407,7 +420,7 @@ impl Source<'_> {
         let after = table.replace_after.as_ref();
         let after = after.map(|text| self.value(text, "replace_after", parse, hint)).transpose()?;
         let grace = Grace { lost: LOST_DISK_GRACE, unreachable: after.unwrap_or(REPLACE_AFTER) };
-        Ok(RepairSettings { grace, spares })
+        Ok(RepairSettings { grace, spares, grow_from: None })
     }
 
     /// Spreads each zone's nodes over those of its machines that do not set `nodes`.

@@ -12,7 +12,7 @@ use quorate_cluster::internal::{free_space, waiting, warnings};
 use quorate_cluster::locate::HOSTS_FILE;
 use quorate_cluster::{Result, bail};
 use quorate_core::id::Position;
-use quorate_local::internal::{Directions, Host, Launch, ProcessEvent, drive};
+use quorate_local::internal::{Directions, Host, Launch, ProcessEvent, REPAIR, drive};
 use quorate_local::signals::StopSignal;
 use quorate_local::supervisor::{own_executable, watch_stuck_mounts};
 use quorate_plane::internal::agent::{Agent, Intent, Phase, Role, Slot, Want};
@@ -32,8 +32,7 @@ use super::{ServeOptions, writer};
 use crate::context::{Context, Orders};
 use crate::metadata::{Metadata, Node};
 use crate::peers::MachineState;
-use crate::repairs::REPAIR;
-use crate::{compatibility, health, identity, lock};
+use crate::{compatibility, health, history, identity, lock};
 
 /// How long the other machines may take to learn that this one is shutting down.
 const NOTICE_TIME: Duration = Duration::from_millis(300);
@@ -117,6 +116,8 @@ impl<'a> MachineHost<'a> {
         let volume = self.context.config.volume;
         let _ = warnings::publish(volume, &[]);
         let _ = free_space::publish(volume, Vec::new());
+        let _ = warnings::publish_history(volume, "");
+        self.context.history.close(self.context);
         self.servers.stop();
         if self.departure.is_some_and(|departure| departure.is_duplicate) {
             bail!(Conflict, "the other machines reach another process as `{}`",
@@ -364,6 +365,8 @@ impl Host for MachineHost<'_> {
         // The next round tries again.
         let _ = warnings::publish(context.config.volume, &health::warnings(context));
         let _ = free_space::publish(context.config.volume, health::free_space(context));
+        let history = history::describe(context).unwrap_or_default();
+        let _ = warnings::publish_history(context.config.volume, &history);
     }
 
     fn watch_shutdown(&self) -> Option<ShutdownWatch> {

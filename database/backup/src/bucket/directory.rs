@@ -7,6 +7,7 @@ use std::{fs, io};
 
 use object_store::ObjectStore;
 use object_store::local::LocalFileSystem;
+use serde::{Deserialize, Serialize};
 
 use super::failure::root_cause;
 use crate::{BackupError, Result};
@@ -19,7 +20,7 @@ const RESERVE_BYTES: u64 = 4 << 30;
 const STALE_MS: u64 = 3_600_000;
 
 /// The size of a disk, and its free space beside the reserve.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(crate) struct DiskSpace {
     pub(crate) total: u64,
     /// What a repository may still take.

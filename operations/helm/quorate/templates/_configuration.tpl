@@ -25,6 +25,12 @@ deny = {{ .Values.clients.deny | toJson }}
 {{- with .Values.database.pauseAfter }}
 pause_after = {{ toJson . }}
 {{- end }}
+{{- with .Values.database.backtrackWindow }}
+backtrack_window = {{ toJson . }}
+{{- end }}
+{{- with .Values.database.backtrackBudget }}
+backtrack_budget = {{ toJson . }}
+{{- end }}
 {{- if .Values.database.secondary }}
 secondary = true
 {{- end }}

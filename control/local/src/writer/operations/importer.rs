@@ -1,7 +1,7 @@
 //! Advances an import from whatever state the volume records, and reports its progress.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::thread;
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ use quorate_postgres::import::{
 };
 use quorate_postgres::internal::delivery::Delivery;
 use quorate_runtime::clock::Clock;
+use quorate_runtime::internal::lock;
 
 use super::Context;
 use crate::import::{ImportPhase, ImportStatus, SourceStatus, StartRequest};
@@ -55,10 +56,6 @@ struct Progress {
     failure: Option<String>,
     /// What a cancelled import has left on the source.
     leftover: Option<String>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Returns the record of an import whose end is not decided.

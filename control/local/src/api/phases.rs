@@ -1,0 +1,88 @@
+//! Records an operation's phases, with the facts by which the next controller judges it.
+
+use quorate_api::operation::Task;
+use quorate_cluster::locate::ClusterDir;
+use quorate_cluster::regions::RegionReport;
+use quorate_cluster::replicas::ReplicaSet;
+use quorate_cluster::{Result, archive, database};
+use quorate_core::lsn::Lsn;
+use quorate_plane::internal::operation::Phase;
+use quorate_postgres::state::major_version;
+use quorate_volume::cluster_file::ClusterFile;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::OperationRequest;
+use crate::import::StartRequest;
+
+/// What the operations other than a backtrack change.
+#[derive(Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(super) struct Observation {
+    /// In Unix milliseconds.
+    pub(super) time: i64,
+    pub(super) primary: Option<String>,
+    pub(super) version: Option<u32>,
+    pub(super) nodes: Vec<String>,
+    pub(super) replicas: Vec<String>,
+    pub(super) archived: Option<Lsn>,
+    /// The number of promotions of regions.
+    pub(super) generation: Option<u64>,
+}
+
+impl Observation {
+    pub(super) fn of(dir: &ClusterDir) -> Self {
+        let Ok(Some(file)) = ClusterFile::load(&dir.directory) else { return Self::default() };
+        let primary = database::primary(&file);
+        Self {
+            time: quorate_backup::now(),
+            version: primary.as_ref().and_then(|it| major_version(&database::sockets(&file, it))),
+            primary,
+            nodes: file.nodes.iter().map(|node| node.name.clone()).collect(),
+            replicas: ReplicaSet::load(&dir.directory).map(|list| list.names).unwrap_or_default(),
+            archived: archive::status(&file).and_then(|status| Some(status.newest?.1)),
+            generation: RegionReport::load(&file).map(|report| report.generation),
+        }
+    }
+}
+
+/// Records that `request` is about to take effect, if it does so in one phase.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the others are recorded as they are")]
+pub(super) fn begin(dir: &ClusterDir, request: &OperationRequest, task: &Task) -> Result<()> {
+    let recorded = match request {
+        OperationRequest::Backtrack(_)
+        | OperationRequest::DescribeRegion { .. }
+        | OperationRequest::PrepareClone(_)
+        | OperationRequest::Scrub {} => return Ok(()),
+        // The writer has the source on record. Its password stays out of the journal.
+        OperationRequest::StartImport(_) => OperationRequest::StartImport(StartRequest {
+            source: String::new(),
+            password: None,
+            skip_unlogged: false,
+        }),
+        other => other.clone(),
+    };
+
+    advance(task, Phase::Applying, &(recorded, Observation::of(dir)))
+}
+
+/// Records `phase`. After an error, the operation must not act.
+pub(crate) fn advance(task: &Task, phase: Phase, facts: &impl Serialize) -> Result<()> {
+    let name = json!(phase);
+    let name = name.as_str().unwrap_or_default();
+    crash_point(&format!("before-{name}"));
+    task.advance(phase, &serde_json::to_value(facts)?)?;
+    crash_point(name);
+    Ok(())
+}
+
+/// Kills this process if a test has written `point` into the file `$QUORATE_TEST_CRASH_FILE`.
+pub(crate) fn crash_point(point: &str) {
+    if cfg!(feature = "seeded-bugs")
+        && let Some(path) = std::env::var_os("QUORATE_TEST_CRASH_FILE")
+        && std::fs::read_to_string(&path).is_ok_and(|wanted| wanted.trim() == point)
+        && std::fs::remove_file(path).is_ok()
+    {
+        let _ = signal_hook::low_level::raise(signal_hook::consts::SIGKILL);
+    }
+}

@@ -1,0 +1,216 @@
+//! Ends an operation whose supervisor was lost.
+//!
+//! A change that has begun is finished. One that has not is rolled back, because the cluster may
+//! have run without it for a long time. Only changes of a setting are repeated.
+
+use std::sync::atomic::Ordering;
+use std::thread;
+use std::time::Duration;
+
+use quorate_admin::internal::unfinished_repair;
+use quorate_api::operation::Task;
+use quorate_cluster::database_settings::DatabaseSettings;
+use quorate_cluster::internal::fault::{Fault, FaultCode};
+use quorate_cluster::internal::waiting;
+use quorate_cluster::locate::ClusterDir;
+use quorate_cluster::poll::{IDLE_INTERVAL, Notify};
+use quorate_cluster::regions::RegionRole;
+use quorate_cluster::{Result, bail, database, fault};
+use quorate_plane::internal::operation::Phase;
+use serde_json::Value;
+
+use super::controller::{AUTOMATIC, Controller};
+use super::phases::Observation;
+use super::{AddedReplica, OperationRequest as Request, RepairOptions, to_json};
+use crate::regions::Promotion;
+use crate::switchover::Switchover;
+use crate::{backtrack, backup, import, regions, replica, settings, upgrade};
+
+const WRITER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Finishes the operation of `task`, or fails with the code `rolled_back`.
+pub(super) fn run(controller: &impl Controller, task: &Task) -> Result<Value> {
+    let dir = controller.dir();
+    let notify = &|message: &str| task.notify(message);
+    let (kind, phase, facts) = task.recorded();
+
+    notify("the operation's supervisor was lost; another one has taken over");
+    let unknown = || {
+        fault!(Interrupted, "the operation `{kind}` was interrupted under another version, and \
+            may have taken effect";
+            "check `quorate status`, and repeat the command if necessary")
+    };
+    let result = match phase {
+        Phase::Unknown => return Err(unknown().into()),
+        Phase::Checking | Phase::Fencing => None,
+        Phase::Applying | Phase::Rewinding if kind == "backtrack" => {
+            await_writer(dir, task)?;
+            let attempt = serde_json::from_value(facts).map_err(|_| unknown())?;
+            backtrack::resume(dir, phase, &attempt, notify)?.map(to_json).transpose()?
+        }
+        Phase::Applying | Phase::Rewinding => {
+            let (request, before) = serde_json::from_value(facts).map_err(|_| unknown())?;
+            finish(controller, request, &before, task)?
+        }
+    };
+    result.ok_or_else(|| {
+        fault!(RolledBack, "the operation `{kind}` was rolled back, because its supervisor was \
+            lost before it took effect"; "repeat it")
+        .into()
+    })
+}
+
+/// Returns the result of `request`, or `None` if it has not taken effect since `before`.
+fn finish(
+    controller: &impl Controller,
+    request: Request,
+    before: &Observation,
+    task: &Task,
+) -> Result<Option<Value>> {
+    let dir = controller.dir();
+    let notify = &|message: &str| task.notify(message);
+    let seconds = || (quorate_backup::now() - before.time).max(0) as f64 / 1000.0;
+    if !matches!(request, Request::Stop {} | Request::Start {} | Request::PauseRepairs { .. })
+        && controller.is_stopped() != Some(true)
+    {
+        await_writer(dir, task)?;
+    }
+    let now = Observation::of(dir);
+    let has_begun = match &request {
+        Request::Switchover { to, .. } => {
+            let primary = await_primary(dir, notify)?;
+            let moved = before.primary.clone().zip(primary).filter(|(from, primary)| {
+                to.as_ref().map_or(from != primary, |wanted| wanted == primary)
+            });
+            let done = |(from, to)| to_json(Switchover { from, to, downtime_seconds: seconds() });
+            return moved.map(done).transpose();
+        }
+        Request::Upgrade(upgrade) if upgrade.check => false,
+        Request::Upgrade(_) => {
+            let Some(from) = before.version else { return Ok(None) };
+            return upgrade::await_outcome(dir, 0, from, notify)?.map(to_json).transpose();
+        }
+        Request::CreateSnapshot { name } => {
+            let found = backup::find_snapshot(dir, name)?;
+            let own = found.filter(|snapshot| Some(snapshot.lsn) >= before.archived);
+            return own.map(|own| to_json(backup::SnapshotReport::from(own))).transpose();
+        }
+        Request::AddReplica { .. } => {
+            match now.replicas.into_iter().rfind(|name| !before.replicas.contains(name)) {
+                // The metadata names the operation of each replica, so a repetition adds none.
+                Some(_) if dir.is_machine() => true,
+                Some(name) => {
+                    let (name, address) = replica::wait_until_open(dir, name, notify)?;
+                    return to_json(AddedReplica { name, address: address.to_string() }).map(Some);
+                }
+                None => false,
+            }
+        }
+        Request::RemoveReplica { name } => {
+            let is_removed = before.replicas.contains(name) && !now.replicas.contains(name);
+            return is_removed
+                .then(|| to_json(replica::wait_until_stopped(dir, name)?))
+                .transpose();
+        }
+        Request::Resize(resize) => {
+            let active = DatabaseSettings::active(&dir.directory)?.compute;
+            resize.changes()?.apply_to(&active) == active
+        }
+        Request::StartImport(_) => {
+            return import::resume_start(dir, notify)?.map(to_json).transpose();
+        }
+        Request::FinishImport(_) => import::is_finishing(dir, notify)?,
+        Request::CancelImport(_) => import::is_cancelled(dir, notify)?,
+        Request::RegionSwitchover { to, .. } => {
+            regions::status(dir)?.is_some_and(|report| report.primary.as_ref() == Some(to))
+        }
+        // A second promotion could overthrow the primary of a later one.
+        Request::RegionFailover {} => {
+            let promoted = regions::status(dir)?.filter(|report| {
+                report.role == RegionRole::Primary && Some(report.generation) > before.generation
+            });
+            let Some(report) = promoted else { return Ok(None) };
+            waiting::until_open(&dir.running()?, notify)?;
+            let primary = report.name;
+            let done =
+                Promotion { primary, was_primary: false, last_commit: None, seconds: seconds() };
+            return to_json(done).map(Some);
+        }
+        Request::Repair(options) => return finish_repair(controller, options, before, task),
+        Request::PauseRepairs { paused } => dir.running()?.repairs_paused == *paused,
+        Request::Stop {} => match controller.is_stopped() {
+            Some(is_stopped) => is_stopped,
+            None => return Ok(Some(Value::Null)),
+        },
+        Request::Start {} => controller.is_stopped() != Some(true),
+        Request::ApplyPassword {} => await_primary(dir, notify).map(|_| true)?,
+        // The primary's start has applied a reset that was on record.
+        Request::ResetSetting { name, value } => {
+            await_primary(dir, notify)?;
+            if settings::is_in_effect(dir, name, value.as_deref())? {
+                return to_json(settings::ResetOutcome::Started).map(Some);
+            }
+            true
+        }
+        Request::AddRegion(_)
+        | Request::JoinRegions(_)
+        | Request::RemoveRegion { .. }
+        | Request::SetRegion(_) => true,
+        Request::Backtrack(_)
+        | Request::DescribeRegion { .. }
+        | Request::PrepareClone(_)
+        | Request::Scrub {} => false,
+    };
+    let is_removal = matches!(request, Request::RemoveRegion { .. });
+    match has_begun.then(|| controller.execute(request, task)).transpose() {
+        Err(error) if is_removal && Fault::of(&*error).code == FaultCode::NotFound => {
+            Ok(Some(Value::Null))
+        }
+        outcome => outcome,
+    }
+}
+
+/// Finishes the replacement that is in progress. It starts no other, and declares no disk lost.
+fn finish_repair(
+    controller: &impl Controller,
+    options: &RepairOptions,
+    before: &Observation,
+    task: &Task,
+) -> Result<Option<Value>> {
+    let dir = controller.dir();
+    let file = dir.running()?;
+    if file.repairs_paused && task.id().starts_with(AUTOMATIC) {
+        bail!(Cancelled, "automatic repair is paused"; "`quorate repair` resumes this one");
+    }
+    let mut reports = Value::Array(Vec::new());
+    if let Some(member) = unfinished_repair(&file)? {
+        let member = member.filter(|_| !options.revert);
+        let rest = RepairOptions { member, lost: Vec::new(), ..options.clone() };
+        reports = controller.execute(Request::Repair(rest), task)?;
+    }
+    let nodes = Observation::of(dir).nodes;
+    Ok(before.nodes.iter().any(|node| !nodes.contains(node)).then_some(reports))
+}
+
+/// Waits for an active writer, without which the outcome cannot be known.
+fn await_writer(dir: &ClusterDir, task: &Task) -> Result<()> {
+    while dir.running()?.connect(WRITER_TIMEOUT).is_err() {
+        if task.cancellation().load(Ordering::Relaxed) {
+            bail!(Interrupted, "the operation was cancelled, and may have taken effect";
+                "check `quorate status`");
+        }
+        thread::sleep(IDLE_INTERVAL);
+    }
+    Ok(())
+}
+
+/// Returns the writer of the primary, or `None` if PostgreSQL does not start.
+fn await_primary(dir: &ClusterDir, notify: Notify<'_>) -> Result<Option<String>> {
+    let file = dir.running()?;
+    let is_over = || database::primary(&file).is_some() || !database::problems(&file).is_empty();
+    waiting::for_primary(&file, notify, is_over).map_err(|cause| {
+        fault!(Interrupted, "the operation may have taken effect, but no primary can confirm \
+            that: {cause}"; "check `quorate status`")
+    })?;
+    Ok(database::primary(&file))
+}

@@ -1,0 +1,161 @@
+//! Makes a local cluster the first machine of several. Its six nodes found the cluster metadata,
+//! and automatic repair then moves those that belong elsewhere.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use quorate_cluster::archive::{HISTORY, RESTORE_FILE};
+use quorate_cluster::cluster::{STANDBY, WRITER, has_no_log};
+use quorate_cluster::database::{self, PASSWORD_FILE};
+use quorate_cluster::database_settings::DatabaseSettings;
+use quorate_cluster::regions::RegionList;
+use quorate_cluster::replicas::ReplicaSet;
+use quorate_cluster::{Result, bail, clones, fault};
+use quorate_local::settings::PENDING_FILE;
+use quorate_local::shutdown;
+use quorate_postgres::WalHistory;
+use quorate_runtime::hosts;
+use quorate_runtime::tls::FOLDER;
+use quorate_volume::cluster_file::ClusterFile;
+
+use crate::config::{ClusterConfig, Machine, REPLICAS_MAX};
+use crate::context::Context;
+use crate::directory::is_generated;
+use crate::endpoints;
+use crate::metadata::{History, Metadata, NODES, Node, Replica, node_port};
+
+/// Stands for the operation that has added a replica of the local cluster.
+const GROWTH: &str = "growth";
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Returns the file of the local cluster in `directory`, if it has one.
+pub(crate) fn local_file(directory: &Path) -> Result<Option<ClusterFile>> {
+    Ok(if is_generated(directory) { None } else { ClusterFile::load(directory)? })
+}
+
+/// Fails unless the local cluster in `directory` can become one of several machines.
+pub(crate) fn check(directory: &Path, file: &ClusterFile) -> Result<()> {
+    let lacks_log = file.nodes.iter().any(|node| has_no_log(&directory.join(&node.name)));
+    let replicas = ReplicaSet::read(directory)?.map_or(0, |list| list.names.len());
+    let fault = if file.postgres.is_none() {
+        fault!(Refused, "it does not run PostgreSQL"; "run a plain volume as separate processes")
+    } else if file.nodes.len() != NODES || lacks_log {
+        fault!(Refused, "it does not have exactly six nodes with their data";
+            "start it, and wait until `quorate status` says healthy")
+    } else if clones::origin(directory)?.is_some() || directory.join(RESTORE_FILE).exists() {
+        fault!(Conflict, "it is still copying the pages of its origin or its backup";
+            "wait until `quorate pg status` shows no copy in progress")
+    } else if let Some(clone) = clones::find_incomplete(file, directory)?.first() {
+        fault!(Conflict, "its clone in {} is still copying pages", clone.directory.display();
+            "wait for that, or remove the clone")
+    } else if !RegionList::load(directory)?.regions.is_empty() {
+        fault!(Refused, "other regions know it by loopback addresses";
+            "remove them with `quorate region remove`, and add them again afterwards")
+    } else if directory.join(PENDING_FILE).exists() {
+        fault!(Conflict, "a reset of a setting is pending"; "apply it with `quorate pg switch`")
+    } else if replicas > REPLICAS_MAX {
+        fault!(Refused, "it has {replicas} replicas"; "remove all but {REPLICAS_MAX}")
+    } else {
+        return Ok(());
+    };
+    Err(fault.context(format!("cannot grow the cluster in {}", directory.display())).into())
+}
+
+/// Stops the local cluster in `directory`, once nothing is known to keep `own` from running it.
+pub(crate) fn take_over(
+    directory: &Path,
+    file: &ClusterFile,
+    config: &ClusterConfig,
+    own: &Machine,
+) -> Result<()> {
+    let shown = directory.display();
+    let hint = format!("generate the configuration with `quorate configure --from {shown}`");
+    let password = fs::read_to_string(config.password_file())?;
+    if file.volume() != config.volume {
+        bail!(Invalid, "{shown} holds volume {}, not {}", file.volume, config.volume; "{hint}");
+    } else if database::password(directory)? != password.trim() {
+        bail!(Invalid, "the cluster in {shown} has another password"; "{hint}");
+    } else if DatabaseSettings::active_backup(directory).is_some() && config.backup().is_err() {
+        bail!(Invalid, "the cluster in {shown} has a backup, and the configuration has none";
+            "{hint}, or start the cluster once with `--backup off`");
+    }
+    check(directory, file)?;
+    let ports = config.ports;
+    let nodes = (0..NODES).map(|position| ("nodes", node_port(config, position)));
+    for (key, port) in nodes.chain([("writer", ports.writer), ("api", ports.api)]) {
+        let _listener = endpoints::bind(own, key, port)?;
+        hosts::connect(own.host.address(port), CONNECT_TIMEOUT).map_err(|error| {
+            fault!(Invalid, "this machine does not reach itself at {}:{port}: {error}", own.host;
+                "correct its `host`, or the firewall. The local cluster is unchanged")
+        })?;
+    }
+    let stopped = shutdown::stop(directory, false, &|step| tracing::info!(step, "stopping"))?;
+    tracing::info!(was_running = stopped.was_running, "taking over the local cluster");
+    Ok(())
+}
+
+/// Moves the local cluster's certificates and password aside, for the links to those of `config`.
+pub(crate) fn set_secrets_aside(directory: &Path, config: &ClusterConfig) -> Result<()> {
+    for (name, shared) in [(FOLDER, &config.certificates), (PASSWORD_FILE, &config.password_file())]
+    {
+        let own = directory.join(name);
+        if own.exists() && !own.is_symlink() && own.canonicalize()? != shared.canonicalize()? {
+            fs::rename(&own, own.with_added_extension("local"))?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the first metadata, if this machine has the local cluster.
+pub(crate) fn metadata(context: &Context) -> Result<Option<Metadata>> {
+    let Context { config, own, dir, .. } = context;
+    let directory = &dir.directory;
+    let is_first = context.repair.grow_from.as_ref() == Some(&own.name);
+    let Some(file) = local_file(directory)?.filter(|_| is_first) else { return Ok(None) };
+    check(directory, &file)?;
+    let storage = config.machines.iter().filter(|machine| machine.nodes > 0);
+    let zones = BTreeSet::from_iter(storage.map(|machine| &machine.zone));
+    let local_zones = BTreeSet::from_iter(file.nodes.iter().map(|node| &node.zone));
+    let zones = BTreeMap::from_iter(local_zones.into_iter().zip(zones));
+    let mut metadata = Metadata::with_group_pages(file.group_pages);
+    metadata.incarnations.iter_mut().zip(&file.disks).for_each(|(own, disk)| *own = *disk);
+    let mut room = own.nodes;
+    for (index, node) in file.nodes.iter().enumerate() {
+        let zone =
+            zones.get(&node.zone).ok_or_else(|| fault!(Damaged, "{} has no zone", node.name))?;
+        if **zone == own.zone && room > 0 {
+            room -= 1;
+        } else {
+            metadata.misplaced.push(node.name.clone());
+        }
+        let position = node.position.unwrap_or(index);
+        metadata.nodes.push(Node {
+            name: node.name.clone(),
+            machine: own.name.clone(),
+            zone: (*zone).clone(),
+            host: own.host.clone(),
+            port: node_port(config, position),
+            revision: file.revision.max(node.revision) + 1,
+            position,
+            incarnation: node.incarnation,
+            disk: context.disks.adopt(&node.name)?,
+            is_voter: true,
+        });
+    }
+    let replicas = ReplicaSet::read(directory)?.into_iter().flat_map(|list| list.names);
+    metadata.replicas.extend(replicas.map(|name| Replica {
+        name,
+        machine: own.name.clone(),
+        operation: Some(GROWTH.into()),
+        is_draining: false,
+    }));
+    let [writer, standby] = [WRITER, STANDBY].map(|name| WalHistory::marks(&directory.join(name)));
+    metadata.wal_marks = WalHistory::merged(&writer, &standby);
+    let history = History { machine: own.name.clone(), lost: None };
+    metadata.history = directory.join(HISTORY).exists().then_some(history);
+    metadata.name_founding();
+    Ok(Some(metadata))
+}

@@ -1,0 +1,335 @@
+//! The supervisor that runs an operation is killed in each of its phases. The operation must end
+//! complete or rolled back, and say which.
+
+use std::process::Output;
+
+use serde_json::Value;
+
+use super::deployment::{BUNDLE, configure};
+use crate::support::machines::{Family, Machine, Service, start_network};
+use crate::support::{require, wait_long_until};
+
+const CRASH_FILE: &str = "/var/lib/crash";
+
+/// A supervisor is not restarted while this file exists.
+const HOLD_FILE: &str = "/var/lib/hold";
+
+/// The shell functions of the cases. `$n` is unique to each attempt.
+const FUNCTIONS: &str = r#"
+sql() { quorate pg psql -qAtXc "$1"; }
+field() { quorate $1 --json | python3 -c "import json, sys; print(json.load(sys.stdin)$2)"; }
+primary() { field status '["writer"]["name"]'; }
+replicas() { field 'pg reader list' '["servers"].__len__()'; }
+verifier() { sql "select rolpassword from pg_authid where rolname = 'postgres'"; }
+phase() { field 'pg import status' '["phase"]'; }
+source() { su postgres -c "cd /var/lib/source && $(dirname $(command -v pg_ctl))/$*" >/dev/null; }
+import() { quorate pg import start 'host=127.0.0.1 port=6000 user=postgres'; }
+region() { field 'region status' "$1"; }
+"#;
+
+/// The points before the first phase, in the only other one, and before the result.
+const POINTS: &[&str] = &["checking", "applying", "done"];
+
+#[derive(Clone, Copy)]
+struct Case {
+    kind: &'static str,
+    setup: &'static str,
+    command: &'static str,
+    /// Succeeds if the operation has taken effect.
+    effect: &'static str,
+    points: &'static [&'static str],
+    /// Whether the crash itself may cause the effect, or undo it.
+    is_volatile: bool,
+}
+
+const fn case(
+    kind: &'static str,
+    setup: &'static str,
+    command: &'static str,
+    effect: &'static str,
+) -> Case {
+    Case { kind, setup, command, effect, points: POINTS, is_volatile: false }
+}
+
+const BACKTRACK: Case = Case {
+    points: &["checking", "fencing", "before-applying", "applying", "truncated", "applied", "done"],
+    ..case(
+        "backtrack",
+        "sleep 0.5; sql 'select now()' >before; sleep 0.5; sql \"create table t$n ()\"",
+        "quorate pg backtrack --to \"$(cat before)\"",
+        "[ -z \"$(sql \"select to_regclass('t$n')\")\" ]",
+    )
+};
+
+const REWIND: Case = Case {
+    points: &["fencing", "applying", "before-rewinding", "rewinding", "applied", "done"],
+    setup: "quorate backup snapshot s$n; sql \"create table t$n ()\"",
+    command: "quorate pg backtrack --snapshot s$n",
+    ..BACKTRACK
+};
+
+const REPAIR: Case = Case {
+    points: &["checking", "applying", "copying", "done"],
+    ..case(
+        "repair",
+        "field status '[\"nodes\"][5][\"name\"]' >before",
+        "quorate repair $(cat before)",
+        "! quorate members | grep -w $(cat before)",
+    )
+};
+
+const CASES: [Case; 11] = [
+    BACKTRACK,
+    REWIND,
+    REPAIR,
+    Case {
+        is_volatile: true,
+        ..case(
+            "switchover",
+            "primary >before",
+            "quorate pg switch",
+            "primary | cmp -s before - && exit 1; :",
+        )
+    },
+    case("create_snapshot", "", "quorate backup snapshot s$n", "quorate backup list | grep -w s$n"),
+    case(
+        "add_replica",
+        "replicas >before",
+        "quorate pg reader add",
+        "[ $(replicas) -gt $(cat before) ]",
+    ),
+    case(
+        "remove_replica",
+        "[ $(replicas) -gt 0 ] || quorate pg reader add
+         field 'pg reader list' '[\"servers\"][0][\"name\"]' >before",
+        "quorate pg reader remove $(cat before)",
+        "! quorate pg reader list | grep -w $(cat before)",
+    ),
+    case(
+        "resize",
+        "quorate pg resize --size auto",
+        "quorate pg resize --size 1cpu,1GB",
+        "quorate pg status --json | grep -q 1cpu,1GB",
+    ),
+    case(
+        "reset_setting",
+        "",
+        "quorate pg reset work_mem --to ${n}MB",
+        "quorate pg switch; [ $(sql 'show work_mem') = ${n}MB ]",
+    ),
+    case(
+        "apply_password",
+        "verifier >before",
+        "quorate pg password",
+        "[ $(verifier) != $(cat before) ]",
+    ),
+    Case {
+        is_volatile: true,
+        ..case(
+            "pause_repairs",
+            "quorate repair --resume",
+            "quorate repair --pause",
+            "paused=$(field status '[\"repairs_paused\"]'); quorate repair --resume
+             [ $paused = True ]",
+        )
+    },
+];
+
+struct Site<'a> {
+    machines: &'a [Machine],
+    operator: &'a Machine,
+    /// The start of each script.
+    prelude: String,
+    attempts: u32,
+    _services: Vec<Service>,
+}
+
+impl<'a> Site<'a> {
+    /// Starts the supervisor `command` on the `machines`, and restarts it whenever it exits.
+    fn start(machines: &'a [Machine], operator: &'a Machine, command: &str, prelude: &str) -> Self {
+        let script = format!(
+            "while :; do [ -e {HOLD_FILE} ] || QUORATE_TEST_CRASH_FILE={CRASH_FILE} {command}; \
+             sleep 0.2; done"
+        );
+        let start = |machine: &Machine| machine.start("supervisor", &["sh", "-c", &script]);
+        let prelude = format!("{prelude}\n{FUNCTIONS}");
+        let _services = machines.iter().map(start).collect();
+        Self { machines, operator, prelude, attempts: 10, _services }
+    }
+
+    fn output(&self, script: &str) -> Output {
+        let script = format!("{}\nn={}\n{script}", self.prelude, self.attempts);
+        self.operator.shell(&script).output().unwrap()
+    }
+
+    fn run(&self, script: &str) {
+        let output = self.output(script);
+        assert!(output.status.success(), "{script}: {output:?}");
+    }
+
+    fn on_all(&self, script: &str) -> String {
+        self.machines.iter().map(|machine| machine.run(script)).collect()
+    }
+
+    fn overview(&self) -> Value {
+        let status = serde_json::from_slice::<Value>(&self.output("quorate status --json").stdout);
+        status.map(|status| status["overview"].clone()).unwrap_or_default()
+    }
+
+    /// Waits for a standby, or for a cluster that is meant to be stopped.
+    fn settle(&self) {
+        wait_long_until("the cluster is healthy", || {
+            let overview = self.overview();
+            overview["health"] == "healthy" || overview["reason"] == "PostgreSQL is stopped"
+        });
+    }
+
+    fn interrupt(&mut self, case: Case) {
+        for point in case.points {
+            println!("{} at {point}", case.kind);
+            self.attempts += 1;
+            self.settle();
+            self.run(case.setup);
+            self.settle();
+            self.on_all(&format!("echo {point} >{CRASH_FILE}"));
+            // In every other attempt, another machine must do without the killed one.
+            if self.machines.len() > 1 && self.attempts.is_multiple_of(2) {
+                self.on_all(&format!("touch {HOLD_FILE}"));
+            }
+            let client = self.output(case.command);
+            let killed = self.on_all(&format!("rm {CRASH_FILE} || echo killed; rm -f {HOLD_FILE}"));
+            assert_eq!(killed, "killed", "{client:?}");
+            let mut operation = Value::Null;
+            wait_long_until("the operation has ended", || {
+                operation = self.overview()["operations"][0].clone();
+                operation["kind"] == case.kind && operation["state"] != "running"
+            });
+            self.settle();
+            let is_complete = operation["state"] == "succeeded";
+            assert!(is_complete || operation["code"] == "rolled_back", "{operation} {client:?}");
+            let effect = self.output(case.effect);
+            if is_complete || !case.is_volatile {
+                assert_eq!(effect.status.success(), is_complete, "{operation} {effect:?}");
+            }
+            match *point {
+                "checking" | "fencing" => assert!(!is_complete),
+                "applied" | "copying" | "done" | "truncated" => {
+                    assert!(is_complete || case.is_volatile)
+                }
+                _ => {}
+            }
+            // The client of a local cluster has lost its only supervisor.
+            if self.machines.len() > 1 {
+                assert_eq!(client.status.success(), is_complete, "{client:?}");
+            }
+        }
+    }
+}
+
+fn on_one_machine(name: &str, test: impl FnOnce(&mut Site<'_>)) {
+    let mut network = start_network(name, Family::V4);
+    let machines = &[network.add("db1")];
+    test(&mut Site::start(machines, &machines[0], "quorate up --postgres", ""));
+}
+
+fn on_three_machines(name: &str, cases: &[Case]) {
+    let mut network = start_network(name, Family::V4);
+    let machines = ["db1", "db2", "db3"].map(|name| network.add(name));
+    let operator = network.add("operator");
+    configure(&operator, "cluster", &machines, "");
+    machines.iter().for_each(|machine| operator.copy("cluster/server", machine, "/etc/quorate"));
+    let prelude = format!("export QUORATE_CONFIG={BUNDLE}/quorate.toml");
+    let mut site = Site::start(&machines, &operator, "quorate serve", &prelude);
+    cases.iter().for_each(|case| site.interrupt(*case));
+}
+
+#[test]
+#[ignore = "system: needs PostgreSQL, FUSE, root, dnsmasq and Python"]
+fn the_next_controller_ends_a_backtrack() {
+    on_three_machines("interrupted", &[Case { points: &["applying", "truncated"], ..BACKTRACK }]);
+}
+
+#[test]
+#[ignore = "long: needs PostgreSQL, FUSE, root, dnsmasq and Python"]
+fn each_phase_ends_on_three_machines() {
+    let is_stopped = "quorate status | grep -q 'PostgreSQL is stopped'";
+    let stop = case("stop", "quorate pg start", "quorate pg stop", is_stopped);
+    let start = case("start", "quorate pg stop", "quorate pg start", "quorate pg status");
+    on_three_machines("interrupted-three", &[&CASES[..], &[stop, start]].concat());
+}
+
+#[test]
+#[ignore = "long: needs PostgreSQL, FUSE, root, dnsmasq and Python"]
+fn each_phase_ends_on_one_machine() {
+    on_one_machine("interrupted-one", |site| {
+        CASES.into_iter().for_each(|case| site.interrupt(case))
+    });
+}
+
+#[test]
+#[ignore = "long: needs PostgreSQL 15 and 18, FUSE, root, dnsmasq and Python"]
+fn each_phase_of_an_import_and_an_upgrade_ends() {
+    on_one_machine("interrupted-import", |site| {
+        site.prelude += &format!("newer={}", require::newer_postgres());
+        site.run(
+            "install -d -o postgres /var/lib/source; source initdb -A trust data
+             source pg_ctl start -D data -l log -o -p6000",
+        );
+        let no_import = "[ $(phase) = idle ] || quorate pg import cancel";
+        let start = "[ $(phase) != idle ] || import";
+        let stop_source =
+            "source pg_ctl status -D data || source pg_ctl start -D data -l log -o -p6000
+            [ $(phase) != idle ] || import; source pg_ctl stop -D data";
+        let version = "[ $(sql 'show server_version_num') -ge 180000 ]";
+        for case in [
+            case("start_import", no_import, "import", "[ $(phase) = following ]"),
+            case("cancel_import", start, "quorate pg import cancel", "[ $(phase) = idle ]"),
+            case(
+                "finish_import",
+                stop_source,
+                "quorate pg import finish",
+                "[ $(phase) = finished ]",
+            ),
+            case("upgrade", "", "quorate pg upgrade --bin $newer", version),
+        ] {
+            site.interrupt(case);
+        }
+    });
+}
+
+#[test]
+#[ignore = "long: needs PostgreSQL, FUSE, root, dnsmasq and Python"]
+fn each_phase_of_a_change_of_regions_ends() {
+    on_one_machine("interrupted-regions", |site| {
+        let west = ["quorate", "up", "--postgres=6000", "--secondary", "--dir", "west"];
+        site.settle();
+        let _west = site.operator.start("west", &west);
+        wait_long_until("the region is added", || {
+            site.output("quorate region add west west").status.success()
+        });
+        let role = "[ $(region '[\"role\"]') = primary ]";
+        for case in [
+            case(
+                "set_region",
+                "",
+                "quorate region set west --max-loss ${n}s",
+                "[ $(region '[\"regions\"][0][\"max_loss_seconds\"]') = $n ]",
+            ),
+            case(
+                "region_switchover",
+                "",
+                "quorate region switchover west",
+                "[ $(region '[\"primary\"]') = west ]",
+            ),
+            case("region_failover", "", "quorate region failover", role),
+            case(
+                "remove_region",
+                "quorate region status | grep -qw west || quorate region add west west",
+                "quorate region remove west",
+                "! quorate region status | grep -w west",
+            ),
+        ] {
+            site.interrupt(case);
+        }
+    });
+}
