@@ -13,8 +13,8 @@ mod verify;
 /// List, restore and verify backups, and name restore points.
 ///
 /// A cluster backs up continuously once it has a repository: see `quorate up --backup`, or
-/// `[backup]` in quorate.toml. Without one, these commands use the backtrack history of a local
-/// cluster, which is on the cluster's own disk.
+/// `[backup]` in quorate.toml. Without one, these commands use the backtrack history, which is on
+/// one of the cluster's own disks.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Example: quorate backup list

@@ -11,7 +11,7 @@ use crate::log::Log;
 
 /// Monitor a cluster and automatically replace unreachable storage nodes.
 ///
-/// This is the repair controller for a cluster on several machines. Run one per volume. It can be
+/// This is the repair controller for a volume of separate processes. Run one per volume. It can be
 /// killed at any time, and resumes when it is restarted. It replaces one node at a time, and none
 /// while the volume has no write quorum.
 #[derive(Args, Debug)]

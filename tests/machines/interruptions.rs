@@ -22,7 +22,9 @@ primary() { field status '["writer"]["name"]'; }
 replicas() { field 'pg reader list' '["servers"].__len__()'; }
 verifier() { sql "select rolpassword from pg_authid where rolname = 'postgres'"; }
 phase() { field 'pg import status' '["phase"]'; }
-source() { su postgres -c "cd /var/lib/source && $(dirname $(command -v pg_ctl))/$*" >/dev/null; }
+source() { su postgres -c "cd /var/lib/source && $(dirname $(command -v pg_ctl))/$*"; }
+start_source() { source pg_ctl start -D data -l log -o "'-p 6000 -k /var/lib/source'"; }
+checkpoint() { source pg_controldata data | sed -n 's/^Latest checkpoint location: *//p'; }
 import() { quorate pg import start 'host=127.0.0.1 port=6000 user=postgres'; }
 region() { field 'region status' "$1"; }
 "#;
@@ -107,9 +109,9 @@ const CASES: [Case; 11] = [
     ),
     case(
         "resize",
-        "quorate pg resize --size auto",
-        "quorate pg resize --size 1cpu,1GB",
-        "quorate pg status --json | grep -q 1cpu,1GB",
+        "quorate pg resize auto",
+        "quorate pg resize 1cpu/1GB",
+        "quorate pg status | grep -q 1cpu,1GB",
     ),
     case(
         "reset_setting",
@@ -273,13 +275,11 @@ fn each_phase_of_an_import_and_an_upgrade_ends() {
         site.prelude += &format!("newer={}", require::newer_postgres());
         site.run(
             "install -d -o postgres /var/lib/source; source initdb -A trust data
-             source pg_ctl start -D data -l log -o -p6000",
+             start_source",
         );
         let no_import = "[ $(phase) = idle ] || quorate pg import cancel";
         let start = "[ $(phase) != idle ] || import";
-        let stop_source =
-            "source pg_ctl status -D data || source pg_ctl start -D data -l log -o -p6000
-            [ $(phase) != idle ] || import; source pg_ctl stop -D data";
+        let stop_source = "[ $(phase) != idle ] || { import; source pg_ctl stop -D data; }";
         let version = "[ $(sql 'show server_version_num') -ge 180000 ]";
         for case in [
             case("start_import", no_import, "import", "[ $(phase) = following ]"),
@@ -287,7 +287,7 @@ fn each_phase_of_an_import_and_an_upgrade_ends() {
             case(
                 "finish_import",
                 stop_source,
-                "quorate pg import finish",
+                "quorate pg import finish --last-checkpoint $(checkpoint)",
                 "[ $(phase) = finished ]",
             ),
             case("upgrade", "", "quorate pg upgrade --bin $newer", version),
