@@ -28,6 +28,7 @@ mod attachment;
 mod first_copy;
 mod heartbeats;
 mod housekeeper;
+mod idleness;
 mod lineage;
 mod live;
 mod uploader;

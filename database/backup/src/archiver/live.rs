@@ -19,7 +19,7 @@ use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::tls::Access;
 use quorate_volume::changes::{ScanError, VolumeLog};
 use quorate_volume::client::{Client, ClientError};
-use quorate_volume::volume::VolumeError;
+use quorate_volume::volume::{PageRead, VolumeError};
 use quorate_wire::consistency::Consistency;
 
 use super::lineage::Lineage;
@@ -77,6 +77,11 @@ impl LiveVolume {
     /// Fails unless a read quorum knows of no newer writer.
     pub(super) fn confirm(&self) -> Result<()> {
         Ok(self.read(&[SUPERBLOCK], Consistency::Strict).map(drop)?)
+    }
+
+    /// Starts the same check without waiting for it.
+    pub(super) fn begin_confirmation(&self) -> Result<PageRead> {
+        Ok(self.with(|volume| volume.volume().read(SUPERBLOCK, Consistency::Strict))?)
     }
 
     /// Returns the pages that the file system uses at `point`.

@@ -11,6 +11,7 @@ use quorate_volume::volume::VolumeError;
 use quorate_wire::consistency::Consistency;
 
 use super::first_copy::FirstCopy;
+use super::idleness::Idleness;
 use super::lineage::Lineage;
 use super::live::Pin;
 use super::{Activity, POLL, Shared, attachment};
@@ -53,6 +54,8 @@ pub(super) struct Uploader<'a> {
     head: Point,
     /// The newest restore point, and a time at which the volume was there.
     newest: Heartbeat,
+    /// The time since then.
+    idleness: Idleness,
     /// Changes that have been taken from the volume's log, and are in no layer yet.
     pending: Option<Interval>,
     /// While the head is no restore point: when the volume left the last one, and the lowest LSN at
@@ -76,6 +79,7 @@ impl<'a> Uploader<'a> {
             start: (shared.volume.start, shared.volume.start_time),
             head: Point::EMPTY,
             newest: Heartbeat { lsn: Lsn::ZERO, time: 0 },
+            idleness: Idleness::default(),
             pending: None,
             fuzzy: None,
             is_new_chain: false,
@@ -154,8 +158,11 @@ impl<'a> Uploader<'a> {
         if is_due {
             self.upload(archive)?;
         } else if self.pending.is_none() && self.fuzzy.is_none() {
-            if shared.volume.changes.oldest().is_none() {
-                archive.confirm(&mut self.newest, now);
+            let is_draining = shared.is_draining.load(Ordering::Relaxed);
+            if shared.volume.changes.oldest().is_none()
+                && let Some(time) = self.idleness.extend(&shared.volume, now, is_draining)
+            {
+                archive.confirm(&mut self.newest, time);
             }
             shared.update(|status| status.pending_since = None);
             shared.report(Activity::Upload, None);
@@ -224,6 +231,7 @@ impl<'a> Uploader<'a> {
         }
         self.head = head.map_or(Point::EMPTY, |head| head.to);
         self.newest = known.unwrap_or(Heartbeat { lsn: Lsn::ZERO, time: 0 });
+        self.idleness = Idleness::default();
         // This clock may also repeat the time after the previous writer's last heartbeat.
         if self.newest.time > crate::now() + STEP_MS_MIN {
             self.newest.time += HEARTBEAT_MS;
@@ -286,10 +294,9 @@ impl<'a> Uploader<'a> {
         // A new full copy of an idle volume must not move its restore point in time.
         let repeated = archive.state().catalog.exact().next_back().copied();
         let repeated = repeated.filter(|newest| newest.to.lsn == pending.end);
-        let timing = repeated.map_or_else(
-            || self.newest.timing_of_next(first, pending.last),
-            |newest| newest.timing,
-        );
+        let seen = Heartbeat { time: self.newest.time.max(self.idleness.latest), ..self.newest };
+        let timing =
+            repeated.map_or_else(|| seen.timing_of_next(first, pending.last), |it| it.timing);
         let time = pending.last;
         let end = Point { lsn: pending.end, writer: volume.epoch.instance().get() };
         let retry = |error: &BackupError| self.is_persistent && retry(shared, archive, error);
@@ -336,7 +343,7 @@ impl<'a> Uploader<'a> {
         }
         (self.head, self.pending) = (end, None);
         if kind == Kind::Exact {
-            self.newest = Heartbeat { lsn: end.lsn, time };
+            (self.newest, self.idleness) = (Heartbeat { lsn: end.lsn, time }, Idleness::default());
             archive.set_newest(self.newest);
             shared
                 .update(|it| (it.newest, it.pending_since) = (Some((timing.last, end.lsn)), None));
