@@ -23,8 +23,15 @@ impl Lineage<'_> {
     /// Returns the openings after that of the writer that archived `point`.
     fn after(&self, point: Point) -> Option<&[TruncationRange]> {
         let is_own = |range: &TruncationRange| range.epoch().instance().get() == point.writer;
-        // A process that backtracks has two epochs, and archives in the first.
-        let own = self.ranges.iter().position(is_own)?;
+        // A writer's attempts to open the volume may alternate with another's. One that backtracks
+        // has two epochs, and archives in the first.
+        let has_reached = |it: &TruncationRange| {
+            is_own(it)
+                && !it.is_backtrack()
+                && (point.lsn == it.after() || point.lsn > it.through())
+        };
+        let first = || self.ranges.iter().position(is_own);
+        let own = self.ranges.iter().rposition(has_reached).or_else(first)?;
         let later = self.ranges.get(own..)?;
         let failed = later.iter().take_while(|it| is_own(it) && !it.is_backtrack()).count();
         later.get(failed.max(1)..)
@@ -97,6 +104,18 @@ mod tests {
             let before = Lineage { ranges: &ranges, end: Lsn::new(15) };
             assert_eq!(before.head(&catalog), None);
         }
+    }
+
+    #[test]
+    fn a_failed_opening_does_not_hide_the_points_of_a_later_one() {
+        let opening = |(counter, writer, after)| {
+            let epoch = VolumeEpoch::new(counter, InstanceId::new(writer));
+            TruncationRange::new(epoch, Lsn::new(after), Lsn::new(after + 5)).unwrap()
+        };
+        let ranges = [(1, 1, 0), (2, 2, 10), (3, 3, 20), (4, 2, 30), (5, 4, 50)].map(opening);
+        let lineage = Lineage { ranges: &ranges, end: Lsn::new(60) };
+        let has_had = |lsn| lineage.has_had(Point { lsn: Lsn::new(lsn), writer: 2 });
+        assert_eq!([30, 40, 50, 51].map(has_had), [true, true, true, false]);
     }
 
     #[test]
