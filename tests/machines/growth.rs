@@ -10,7 +10,7 @@ use crate::support::workload::{SqlClient, Workload};
 const DATA: &str = "/var/lib/quorate";
 
 #[test]
-#[ignore = "system: needs PostgreSQL, FUSE, root and dnsmasq"]
+#[ignore = "system: needs PostgreSQL, FUSE, root, dnsmasq and Python"]
 fn a_local_cluster_grows_to_three_machines() {
     let mut network = start_network("machines-growth", Family::V4);
     let machines = ["db1", "db2", "db3"].map(|name| network.add(name));
@@ -38,6 +38,12 @@ fn a_local_cluster_grows_to_three_machines() {
          ! quorate serve --machine db1 --config /etc/quorate/typo.toml 2>&1",
     );
     assert!(refusal.contains("does not reach itself") && succeeds("pg status"), "{refusal}");
+    let occupant = "import socket, time; own = socket.create_server(('', 7400)); time.sleep(600)";
+    let occupant = first.start("occupant", &["python3", "-c", occupant]);
+    wait_long_until("the port is taken", || !first.run("ss -Hltn sport 7400").is_empty());
+    let refusal = first.run("! quorate serve --machine db1 2>&1");
+    assert!(refusal.contains(":7400") && succeeds("pg status"), "{refusal}");
+    occupant.signal("KILL");
     let mut services = machines.each_ref().map(|_| None);
     services[0] = Some(start_service(first));
     wait_long_until("the local supervisor has exited", || local.exit_status().is_some());

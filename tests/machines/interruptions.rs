@@ -234,21 +234,57 @@ fn on_one_machine(name: &str, test: impl FnOnce(&mut Site<'_>)) {
     test(&mut Site::start(machines, &machines[0], "quorate up --postgres", ""));
 }
 
-fn on_three_machines(name: &str, cases: &[Case]) {
+fn on_three_machines(name: &str, test: impl FnOnce(&mut Site<'_>)) {
     let mut network = start_network(name, Family::V4);
     let machines = ["db1", "db2", "db3"].map(|name| network.add(name));
     let operator = network.add("operator");
     configure(&operator, "cluster", &machines, "");
     machines.iter().for_each(|machine| operator.copy("cluster/server", machine, "/etc/quorate"));
     let prelude = format!("export QUORATE_CONFIG={BUNDLE}/quorate.toml");
-    let mut site = Site::start(&machines, &operator, "quorate serve", &prelude);
-    cases.iter().for_each(|case| site.interrupt(*case));
+    test(&mut Site::start(&machines, &operator, "quorate serve", &prelude));
 }
 
 #[test]
 #[ignore = "system: needs PostgreSQL, FUSE, root, dnsmasq and Python"]
 fn the_next_controller_ends_a_backtrack() {
-    on_three_machines("interrupted", &[Case { points: &["applying", "truncated"], ..BACKTRACK }]);
+    on_three_machines("interrupted", |site| {
+        site.interrupt(Case { points: &["applying", "truncated"], ..BACKTRACK })
+    });
+}
+
+/// The replica is on record, although its machine is lost.
+#[test]
+#[ignore = "system: needs PostgreSQL, FUSE, root, dnsmasq and Python"]
+fn a_takeover_that_cannot_finish_reports_an_unknown_outcome() {
+    on_three_machines("interrupted-unknown", |site| {
+        site.settle();
+        site.on_all(&format!("echo done >{CRASH_FILE}; touch {HOLD_FILE}"));
+        let answer = site.output("quorate pg reader add --machine db1 --json");
+        let answer: Value = serde_json::from_slice(&answer.stdout).unwrap();
+        assert_eq!(answer["code"], "interrupted", "{answer}");
+    });
+}
+
+/// The new nodes have the names of the lost ones.
+#[test]
+#[ignore = "system: needs PostgreSQL, FUSE, root, dnsmasq and Python"]
+fn a_finished_rebuild_is_not_reported_as_rolled_back() {
+    on_one_machine("interrupted-rebuild", |site| {
+        site.settle();
+        site.run(&format!(
+            "touch {HOLD_FILE}; quorate down; rm -r quorate-data/a1 quorate-data/a2 quorate-data/c2
+             echo done >{CRASH_FILE}; rm {HOLD_FILE}"
+        ));
+        wait_long_until("the supervisor is killed", || {
+            let repair = format!("quorate repair --lost a1 a2 c2; [ ! -e {CRASH_FILE} ]");
+            site.output(&repair).status.success()
+        });
+        let last = || site.overview()["operations"][0].clone();
+        wait_long_until("it has ended", || {
+            last()["state"].as_str().is_some_and(|it| it != "running")
+        });
+        assert_eq!(last()["state"], "succeeded");
+    });
 }
 
 #[test]
@@ -257,7 +293,9 @@ fn each_phase_ends_on_three_machines() {
     let is_stopped = "quorate status | grep -q 'PostgreSQL is stopped'";
     let stop = case("stop", "quorate pg start", "quorate pg stop", is_stopped);
     let start = case("start", "quorate pg stop", "quorate pg start", "quorate pg status");
-    on_three_machines("interrupted-three", &[&CASES[..], &[stop, start]].concat());
+    on_three_machines("interrupted-three", |site| {
+        CASES.into_iter().chain([stop, start]).for_each(|case| site.interrupt(case))
+    });
 }
 
 #[test]

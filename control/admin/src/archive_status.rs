@@ -63,17 +63,18 @@ impl From<ArchiveStatus> for ArchiveReport {
 }
 
 impl ArchiveReport {
-    /// Returns why a backup needs attention, if it does.
+    /// Returns why the archive needs attention, if it does.
     #[must_use]
     pub fn degradation(&self) -> Option<&'static str> {
+        if !self.is_backup {
+            return self.problem.as_ref().map(|_| "the backtrack history is failing");
+        }
         let reasons = [
             (self.problem.is_some(), "the backup is failing"),
             (self.newest.is_none(), "the backup has no known restore point yet"),
             (self.lag_seconds > LAG_SECONDS_MAX, "the backup is behind"),
         ];
-        reasons
-            .into_iter()
-            .find_map(|(applies, reason)| (applies && self.is_backup).then_some(reason))
+        reasons.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
     }
 
     pub(crate) fn state(&self) -> String {

@@ -15,7 +15,7 @@ use quorate_volume::membership::in_flight;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster_status::{ClusterStatus, examine, query_node};
-use crate::members::positions;
+use crate::members::{parse_position, positions};
 pub use crate::overview::{OperationSummary, Overview, WithOverview};
 use crate::postgres_status::PostgresStatus;
 use crate::repair::{ReplacementError, is_short};
@@ -80,6 +80,14 @@ pub fn await_writable(file: &ClusterFile) -> Result<(), String> {
         }
         thread::sleep(POLL_INTERVAL);
     }
+}
+
+/// Returns the segments of a cluster's nodes, such as `F#0`, or only that of `member`.
+#[must_use]
+pub fn segments(file: &ClusterFile, member: Option<&str>) -> Vec<String> {
+    let named = member.map(|member| parse_position(member, Some(file)).ok());
+    let nodes = positions(file).filter(|(at, _)| named.is_none_or(|named| named == Some(*at)));
+    nodes.map(|(position, node)| format!("{position}#{}", node.incarnation)).collect()
 }
 
 /// Returns the work that an interrupted repair has left, if any: the position of the node that is

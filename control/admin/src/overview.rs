@@ -198,16 +198,16 @@ fn advice(status: &ClusterStatus) -> String {
     let primary = database.map(|database| &database.primary);
     let mut replicas = database.into_iter().flat_map(|database| &database.replicas);
     let is_up = status.verdict.severity != Severity::Bad;
-    let has_quorum =
-        status.nodes.iter().filter(|node| node.up).count() >= QuorumSet::AURORA.write();
+    let down = Vec::from_iter(status.nodes.iter().filter(|node| !node.up).map(|it| &*it.name));
+    let (up, down) = (status.nodes.len() - down.len(), down.join(", "));
     if status.outdated.is_some() {
         "Add the missing members to the configuration file".into()
     } else if let Some(name) = node(|node| node.is_full == Some(true)) {
         format!("Free space on the disk of {name}")
     } else if let Some(name) = node(|node| node.memory.is_some_and(Memory::is_full)) {
         format!("Raise the `memory_mib` of {name}")
-    } else if !has_quorum {
-        "Start the nodes that are down. If their disks are lost: `quorate repair --lost`".into()
+    } else if up < QuorumSet::AURORA.write() {
+        format!("Bring back {down}. If disks are lost for good: `quorate repair --lost NODE...`")
     } else if status.region.iter().any(|region| region.outage().or(region.degradation()).is_some())
     {
         "See `quorate region status`".into()
@@ -217,8 +217,12 @@ fn advice(status: &ClusterStatus) -> String {
         "A failover takes seconds. If this lasts, see `quorate logs`".into()
     } else if !is_up {
         "If this lasts, see `quorate logs --postgres`".into()
+    } else if status.repairs_paused && !down.is_empty() {
+        format!("Repairs are paused. Bring back {down}, or run `quorate repair --resume`")
     } else if !status.repairs.is_empty() {
         "A node is being replaced. If that has stopped, `quorate repair` resumes it".into()
+    } else if up == QuorumSet::AURORA.write() && !down.is_empty() {
+        format!("One more failure stops writes. Bring back {down}, or replace what is lost")
     } else if let Some(name) =
         node(|node| !node.up || node.scrub.is_some_and(|scrub| scrub.is_unsound))
     {
@@ -229,8 +233,11 @@ fn advice(status: &ClusterStatus) -> String {
         "Close idle sessions, or raise `max_connections`".into()
     } else if let Some(replica) = replicas.find(|replica| !replica.healthy) {
         format!("See `quorate pg reader list` and `quorate logs {}`", replica.name)
-    } else if status.archive.iter().any(|archive| archive.degradation().is_some()) {
-        "If this lasts, check the backup's repository and credentials".into()
+    } else if let Some(archive) = status.archive.as_ref().filter(|it| it.degradation().is_some()) {
+        match archive.is_backup {
+            true => "If this lasts, check the backup's repository and credentials".into(),
+            false => "`quorate pg status` shows the cause".into(),
+        }
     } else {
         "If this lasts, see `quorate logs`".into()
     }
@@ -240,7 +247,8 @@ impl fmt::Display for OperationSummary {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let is_rolled_back = self.code.as_deref() == Some("rolled_back");
         let state = if is_rolled_back { "rolled back" } else { &self.state };
-        write!(out, "{} {state}", self.kind.replace('_', " "))?;
+        let kind = self.kind.replace("pause_", "pause or resume ").replace('_', " ");
+        write!(out, "{kind} {state}")?;
         let Some(started) = self.started_ms else { return Ok(()) };
         let seconds = (quorate_backup::now() - started).max(0).unsigned_abs() / 1000;
         write!(out, " ({} ago)", rounded_age(seconds))

@@ -10,6 +10,7 @@ use quorate_cluster::archive::{HISTORY, RESTORE_FILE};
 use quorate_cluster::cluster::{STANDBY, WRITER, has_no_log};
 use quorate_cluster::database::{self, PASSWORD_FILE};
 use quorate_cluster::database_settings::DatabaseSettings;
+use quorate_cluster::internal::fault::Fault;
 use quorate_cluster::regions::RegionList;
 use quorate_cluster::replicas::ReplicaSet;
 use quorate_cluster::{Result, bail, clones, fault};
@@ -30,6 +31,10 @@ use crate::metadata::{History, Metadata, NODES, Node, Replica, node_port};
 const GROWTH: &str = "growth";
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(crate) fn has_local_file(directory: &Path) -> bool {
+    ClusterFile::path(directory).exists() && !is_generated(directory)
+}
 
 /// Returns the file of the local cluster in `directory`, if it has one.
 pub(crate) fn local_file(directory: &Path) -> Result<Option<ClusterFile>> {
@@ -92,7 +97,17 @@ pub(crate) fn take_over(
                 "correct its `host`, or the firewall. The local cluster is unchanged")
         })?;
     }
+    // The local cluster's own endpoints can be checked only once it has stopped.
+    let replicas = ReplicaSet::read(directory)?.map(|list| list.address);
+    let is_held = |port| file.postgres.iter().chain(&replicas).any(|own| own.port() == port);
+    let others =
+        [("postgres", ports.postgres), ("read_only", ports.read_only), ("status", ports.status)];
+    let bind = |&(key, port): &(&str, u16)| endpoints::bind(own, key, port).map(drop);
+    others.iter().filter(|(_, port)| !is_held(*port)).try_for_each(bind)?;
     let stopped = shutdown::stop(directory, false, &|step| tracing::info!(step, "stopping"))?;
+    others.iter().try_for_each(bind).map_err(|error| {
+        Fault::of(&*error).context("the local cluster is stopped, and `quorate up` still starts it")
+    })?;
     tracing::info!(was_running = stopped.was_running, "taking over the local cluster");
     Ok(())
 }

@@ -17,6 +17,7 @@ use quorate_backup::units::Period;
 use quorate_cluster::Result;
 use quorate_cluster::archive::{BACKTRACK_WINDOW, HISTORY};
 use quorate_cluster::restore::WallTime;
+use quorate_core::quorum::QuorumSet;
 use quorate_plane::internal::SOUND;
 use quorate_plane::internal::custody::{Custody, Holder};
 use quorate_runtime::internal::state_file;
@@ -95,11 +96,15 @@ pub(crate) fn keep(
         return Ok(());
     }
     let own = &context.own.name;
-    let Metadata { history: known, repairs_paused, .. } = context.metadata()?;
+    let Metadata { history: known, repairs_paused, nodes, .. } = context.metadata()?;
+    let voters = nodes.iter().filter(|node| node.is_voter && context.is_reachable(&node.machine));
+    // Silence means nothing to a machine that is cut off itself, or if a pause has announced it.
+    if repairs_paused || voters.count() < QuorumSet::AURORA.write() {
+        *custody = Custody::default();
+    }
     let holder = known.as_ref().map(|History { machine, .. }| Holder {
         name: machine.clone(),
-        // A pause announces that an absent machine will return.
-        is_reachable: repairs_paused || context.is_reachable(machine),
+        is_reachable: context.is_reachable(machine),
         is_reached_by_others: context.others().iter().any(|it| it.processes.contains_key(machine)),
     });
     let directory = context.disks.root()?.join(HISTORY);
@@ -119,7 +124,8 @@ pub(crate) fn keep(
     let lost = known.as_ref().map(|earlier| (quorate_backup::now(), earlier.machine.clone()));
     let history = Some(History { machine: own.clone(), lost });
     context.update(&|metadata| {
-        if metadata.history == known {
+        let is_held = metadata.repairs_paused && known.is_some() && !is_emptied;
+        if metadata.history == known && !is_held {
             metadata.history.clone_from(&history);
         }
     })?;

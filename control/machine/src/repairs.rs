@@ -56,7 +56,9 @@ impl StorageHost for Context {
 
     fn report(&self, event: HealingEvent) {
         match event {
-            HealingEvent::Started(node) => tracing::warn!(node, "replacing a failed node"),
+            HealingEvent::Started(node) => {
+                tracing::warn!(node, "replacing a node that has failed or is misplaced")
+            }
             HealingEvent::Blocked(lost) => {
                 tracing::error!(?lost, "too many disks are lost for an automatic repair");
             }

@@ -205,11 +205,11 @@ fn claim(
     state_files::check_format(directory)?;
     let path = directory.join(OWNER_FILE);
     let is_claimed = path.exists() || ClusterDir::new(directory).is_machine();
+    if !is_claimed && !grows && growth::has_local_file(directory) {
+        bail!(Invalid, "{shown} holds a local cluster";
+            "{hint}, or grow that cluster with `quorate configure --from {shown}`");
+    }
     if !is_claimed && let Some(file) = growth::local_file(directory)? {
-        if !grows {
-            bail!(Invalid, "{shown} holds a local cluster";
-                "{hint}, or grow that cluster with `quorate configure --from {shown}`");
-        }
         growth::take_over(directory, &file, config, own)?;
     }
     let lock = ClusterLock::take(directory)?;

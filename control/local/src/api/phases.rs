@@ -1,5 +1,6 @@
 //! Records an operation's phases, with the facts by which the next controller judges it.
 
+use quorate_admin::internal::segments;
 use quorate_api::operation::Task;
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::regions::RegionReport;
@@ -23,7 +24,8 @@ pub(super) struct Observation {
     pub(super) time: i64,
     pub(super) primary: Option<String>,
     pub(super) version: Option<u32>,
-    pub(super) nodes: Vec<String>,
+    /// The nodes' segments, or that of the member to replace. A name may be used again.
+    pub(super) segments: Vec<String>,
     pub(super) replicas: Vec<String>,
     pub(super) archived: Option<Lsn>,
     /// The number of promotions of regions.
@@ -31,14 +33,19 @@ pub(super) struct Observation {
 }
 
 impl Observation {
-    pub(super) fn of(dir: &ClusterDir) -> Self {
+    pub(super) fn of(dir: &ClusterDir, request: &OperationRequest) -> Self {
         let Ok(Some(file)) = ClusterFile::load(&dir.directory) else { return Self::default() };
         let primary = database::primary(&file);
+        let member = if let OperationRequest::Repair(repair) = request {
+            repair.member.as_deref()
+        } else {
+            None
+        };
         Self {
             time: quorate_backup::now(),
             version: primary.as_ref().and_then(|it| major_version(&database::sockets(&file, it))),
             primary,
-            nodes: file.nodes.iter().map(|node| node.name.clone()).collect(),
+            segments: segments(&file, member),
             replicas: ReplicaSet::load(&dir.directory).map(|list| list.names).unwrap_or_default(),
             archived: archive::status(&file).and_then(|status| Some(status.newest?.1)),
             generation: RegionReport::load(&file).map(|report| report.generation),
@@ -63,7 +70,7 @@ pub(super) fn begin(dir: &ClusterDir, request: &OperationRequest, task: &Task) -
         other => other.clone(),
     };
 
-    advance(task, Phase::Applying, &(recorded, Observation::of(dir)))
+    advance(task, Phase::Applying, &(recorded, Observation::of(dir, request)))
 }
 
 /// Records `phase`. After an error, the operation must not act.

@@ -3,11 +3,12 @@
 //! A change that has begun is finished. One that has not is rolled back, because the cluster may
 //! have run without it for a long time. Only changes of a setting are repeated.
 
+use std::error::Error;
 use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::Duration;
 
-use quorate_admin::internal::unfinished_repair;
+use quorate_admin::internal::{segments, unfinished_repair};
 use quorate_api::operation::Task;
 use quorate_cluster::database_settings::DatabaseSettings;
 use quorate_cluster::internal::fault::{Fault, FaultCode};
@@ -20,6 +21,7 @@ use quorate_plane::internal::operation::Phase;
 use serde_json::Value;
 
 use super::controller::{AUTOMATIC, Controller};
+use super::failure::fault_of;
 use super::phases::Observation;
 use super::{AddedReplica, OperationRequest as Request, RepairOptions, to_json};
 use crate::regions::Promotion;
@@ -50,7 +52,7 @@ pub(super) fn run(controller: &impl Controller, task: &Task) -> Result<Value> {
         }
         Phase::Applying | Phase::Rewinding => {
             let (request, before) = serde_json::from_value(facts).map_err(|_| unknown())?;
-            finish(controller, request, &before, task)?
+            finish(controller, request, &before, task).map_err(|error| undecided(&*error))?
         }
     };
     result.ok_or_else(|| {
@@ -58,6 +60,17 @@ pub(super) fn run(controller: &impl Controller, task: &Task) -> Result<Value> {
             lost before it took effect"; "repeat it")
         .into()
     })
+}
+
+/// An error of the takeover does not show what the lost supervisor has achieved.
+fn undecided(error: &(dyn Error + 'static)) -> Fault {
+    let fault = fault_of(error);
+    if matches!(fault.code, FaultCode::RolledBack | FaultCode::Interrupted | FaultCode::Cancelled) {
+        return fault;
+    }
+    let cause = fault.cause;
+    fault!(Interrupted, "the operation may have taken effect, and the supervisor that has taken \
+        over cannot confirm that: {cause}"; "check `quorate status` before you repeat it")
 }
 
 /// Returns the result of `request`, or `None` if it has not taken effect since `before`.
@@ -75,7 +88,7 @@ fn finish(
     {
         await_writer(dir, task)?;
     }
-    let now = Observation::of(dir);
+    let now = Observation::of(dir, &request);
     let has_begun = match &request {
         Request::Switchover { to, .. } => {
             let primary = await_primary(dir, notify)?;
@@ -182,14 +195,21 @@ fn finish_repair(
     if file.repairs_paused && task.id().starts_with(AUTOMATIC) {
         bail!(Cancelled, "automatic repair is paused"; "`quorate repair` resumes this one");
     }
-    let mut reports = Value::Array(Vec::new());
-    if let Some(member) = unfinished_repair(&file)? {
-        let member = member.filter(|_| !options.revert);
+    let unfinished = unfinished_repair(&file)?;
+    // A replacement that another operation has begun is not this one's to finish.
+    let is_own = |member: &Option<String>| {
+        let leaving = segments(&file, member.as_deref());
+        options.member.is_none() || leaving.iter().any(|it| before.segments.contains(it))
+    };
+    // The report of a revert says whether anything was left to revert.
+    if let Some(member) = if options.revert { Some(None) } else { unfinished.filter(is_own) } {
         let rest = RepairOptions { member, lost: Vec::new(), ..options.clone() };
-        reports = controller.execute(Request::Repair(rest), task)?;
+        return controller.execute(Request::Repair(rest), task).map(Some);
     }
-    let nodes = Observation::of(dir).nodes;
-    Ok(before.nodes.iter().any(|node| !nodes.contains(node)).then_some(reports))
+    let now = segments(&file, None);
+    let is_refilled = options.member.is_none() && now.len() > before.segments.len();
+    let is_replaced = before.segments.iter().any(|segment| !now.contains(segment));
+    Ok((is_refilled || is_replaced).then(|| Value::Array(Vec::new())))
 }
 
 /// Waits for an active writer, without which the outcome cannot be known.
@@ -208,9 +228,6 @@ fn await_writer(dir: &ClusterDir, task: &Task) -> Result<()> {
 fn await_primary(dir: &ClusterDir, notify: Notify<'_>) -> Result<Option<String>> {
     let file = dir.running()?;
     let is_over = || database::primary(&file).is_some() || !database::problems(&file).is_empty();
-    waiting::for_primary(&file, notify, is_over).map_err(|cause| {
-        fault!(Interrupted, "the operation may have taken effect, but no primary can confirm \
-            that: {cause}"; "check `quorate status`")
-    })?;
+    waiting::for_primary(&file, notify, is_over)?;
     Ok(database::primary(&file))
 }
