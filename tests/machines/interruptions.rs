@@ -273,12 +273,15 @@ fn a_finished_rebuild_is_not_reported_as_rolled_back() {
         site.settle();
         site.run(&format!(
             "touch {HOLD_FILE}; quorate down; rm -r quorate-data/a1 quorate-data/a2 quorate-data/c2
-             echo done >{CRASH_FILE}; rm {HOLD_FILE}"
+             rm -f quorate-data/api.txt; echo done >{CRASH_FILE}; rm {HOLD_FILE}"
         ));
-        wait_long_until("the supervisor is killed", || {
-            let repair = format!("quorate repair --lost a1 a2 c2; [ ! -e {CRASH_FILE} ]");
-            site.output(&repair).status.success()
+        // Without the API, the command would run the repair itself.
+        wait_long_until("the supervisor serves its API", || {
+            site.output("quorate status --json | grep -q overview && [ -s quorate-data/api.txt ]")
+                .status
+                .success()
         });
+        site.run(&format!("quorate repair --lost a1 a2 c2; [ ! -e {CRASH_FILE} ]"));
         let last = || site.overview()["operations"][0].clone();
         wait_long_until("it has ended", || {
             last()["state"].as_str().is_some_and(|it| it != "running")

@@ -243,6 +243,8 @@ fn a_planned_stop_keeps_the_primary_from_a_machine_that_lacks_a_new_library() {
     deployment.quorate("pg start");
     let primary = deployment.primary();
     assert_ne!(primary, 0);
+    // A stop waits only 15 s for its check, and the first one after a start is slow under load.
+    deployment.quorate(&format!("pg switch --to {}", deployment.machines[primary].name));
 
     install(&deployment.machines[0], "autoinc");
     leave_out_first(&deployment, "moddatetime");

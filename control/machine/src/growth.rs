@@ -86,6 +86,9 @@ pub(crate) fn take_over(
     } else if DatabaseSettings::active_backup(directory).is_some() && config.backup().is_err() {
         bail!(Invalid, "the cluster in {shown} has a backup, and the configuration has none";
             "{hint}, or start the cluster once with `--backup off`");
+    } else if let Some(node) = file.nodes.iter().find(|node| node.name == own.name) {
+        bail!(Invalid, "this machine and a node of its cluster are both named `{}`", node.name;
+            "give the machine another `name`");
     }
     check(directory, file)?;
     let ports = config.ports;

@@ -29,7 +29,7 @@ struct World {
     holder: Option<usize>,
     down: Option<usize>,
     broken: Option<usize>,
-    /// Whether the holder was cut off from all others at each machine's last poll.
+    /// Whether each machine's last poll had a quorum, and no other machine reached the holder.
     was_lost: [bool; 3],
     has_moved_needlessly: bool,
 }
@@ -48,9 +48,15 @@ impl World {
             is_reachable: self.reaches(own, name),
             is_reached_by_others: others().any(|other| self.reaches(other, name)),
         });
-        let is_lost = self.holder.is_some() && (self.holder == self.down || !has_quorum);
+        if !has_quorum {
+            // The supervisor runs the timer only while it reaches four voters.
+            self.machines[own] = Custody::default();
+        }
+        let is_cut_off =
+            |holder| (0..3).all(|other| other == holder || !self.reaches(other, holder));
+        let is_lost = has_quorum && self.holder.is_some_and(is_cut_off);
         let was_lost = std::mem::replace(&mut self.was_lost[own], is_lost);
-        if self.machines[own].is_vacant(bug, GRACE, GRACE, holder) && has_quorum {
+        if has_quorum && self.machines[own].is_vacant(bug, GRACE, GRACE, holder) {
             self.has_moved_needlessly |= self.holder.is_some() && !(is_lost && was_lost);
             self.holder = Some(own);
         }
@@ -101,7 +107,7 @@ impl Model for History {
 }
 
 pub(crate) fn check(report: &mut PlaneReport) {
-    report.verify(History(SOUND), 6_256);
+    report.verify(History(SOUND), 3_088);
     report.detect(History, PlaneBug::HistoryMovedByOneLink, JUSTIFIED);
     report.detect(History, PlaneBug::HistoryOutagesAccumulate, JUSTIFIED);
     report.detect(History, PlaneBug::HistoryNeverMoved, MOVES);
