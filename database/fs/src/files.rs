@@ -329,6 +329,7 @@ impl<P: Pages> Files<P> {
     /// Runs `act` once the journal has room for another write, and retries it after growing the
     /// volume if it runs out of space.
     fn with_room<T>(&self, mut act: impl FnMut() -> Result<T, Errno>) -> Result<T, Errno> {
+        let mut exhausted = None;
         loop {
             // Wait outside the lock, so that reads continue.
             self.journal.wait_for_room().map_err(|_| Errno::IO)?;
@@ -342,6 +343,10 @@ impl<P: Pages> Files<P> {
                 self.flush(&mut state)?;
                 state.tree.pages()
             };
+            // Another thread may have grown the volume since the attempt.
+            if exhausted.replace(before) != Some(before) {
+                continue;
+            }
             let pages = self.pages.grow(before, Vec::new());
             let pages = pages
                 .map_err(|error| self.report_fault(format!("cannot grow the volume: {error}")))?;
