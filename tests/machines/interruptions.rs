@@ -281,7 +281,7 @@ fn a_finished_rebuild_is_not_reported_as_rolled_back() {
                 .status
                 .success()
         });
-        site.run(&format!("quorate repair --lost a1 a2 c2; [ ! -e {CRASH_FILE} ]"));
+        site.run(&format!("! quorate repair --lost a1 a2 c2 && [ ! -e {CRASH_FILE} ]"));
         let last = || site.overview()["operations"][0].clone();
         wait_long_until("it has ended", || {
             last()["state"].as_str().is_some_and(|it| it != "running")
