@@ -136,7 +136,7 @@ pub enum PlaneBug {
     DeposedContinues,
     /// Two operations restart the primary at once.
     OperationsOverlap,
-    /// A backtrack is judged while its supervisor still has the volume open.
+    /// A backtrack's outcome is decided before its supervisor is fenced.
     JudgedUnfenced,
     /// A backtrack from the archive counts as applied once it has annulled a write.
     AnnulledIsRewound,

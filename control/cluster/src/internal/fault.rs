@@ -43,7 +43,7 @@ pub enum FaultCode {
     Cancelled,
     /// The supervisor that ran the operation was lost, and its outcome is unknown.
     Interrupted,
-    /// The supervisor that ran the operation was lost, and it has not taken effect.
+    /// The operation has not taken effect: its supervisor was lost, or it could not finish.
     RolledBack,
     /// Anything else.
     #[default]
