@@ -90,6 +90,27 @@ fn a_backtrack_by_72_hours_survives_a_kill_and_is_undone() {
     database.up.down();
 }
 
+#[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
+fn the_idle_time_before_a_backtrack_stays_a_target() {
+    require::postgres();
+    let database = Database::start("idle", &["--pause-after=1s"]);
+    database.succeed(&["backup", "snapshot", "before"]);
+    database.query("create table later ()");
+    wait_long_until("the primary has paused", || database.status()["pause"]["is_paused"] == true);
+    database.wait_until_archived();
+    let heartbeat = || fs::read(database.home.join("history/heartbeat.json")).ok();
+    let earlier = heartbeat();
+    wait_until("there is a new heartbeat", || heartbeat() != earlier);
+    // Longer than a heartbeat covers, and shorter than the time to the next.
+    std::thread::sleep(std::time::Duration::from_millis(2500));
+    let idle = quorate_cluster::restore::WallTime(quorate_backup::now()).to_string();
+    database.backtrack(&["--snapshot", "before"]);
+    database.backtrack(&["--to", &idle]);
+    assert_eq!(database.query("select to_regclass('later')"), "later");
+    database.up.down();
+}
+
 /// Kills the writers while pages are rewritten, and returns the LSN that undoes the backtrack. If
 /// the kill comes too late, this undoes it.
 fn kill_during_backtrack(database: &Database, target: &str) -> Option<String> {

@@ -14,7 +14,7 @@ use super::first_copy::FirstCopy;
 use super::idleness::Idleness;
 use super::lineage::Lineage;
 use super::live::Pin;
-use super::{Activity, POLL, Shared, attachment};
+use super::{Activity, POLL, Shared, attachment, heartbeats};
 use crate::archive::Archive;
 use crate::catalog::selection::INEXACT_MS;
 use crate::catalog::{HEARTBEAT_MS, Heartbeat, STEP_MS_MIN};
@@ -117,10 +117,29 @@ impl<'a> Uploader<'a> {
     pub(super) fn flush(mut self) -> Result<Point> {
         self.is_persistent = false;
         while self.step()? {}
-        if self.head.lsn == self.shared.volume.start && self.fuzzy.is_none() {
-            return Ok(self.head);
+        if self.head.lsn != self.shared.volume.start || self.fuzzy.is_some() {
+            return Err(BackupError::Volume("it was written during its last backup".into()));
         }
-        Err(BackupError::Volume("it was written during its last backup".into()))
+        // Without this, the time since the previous writer's last heartbeat is only a gap.
+        if let Err(error) = self.record_idle_time() {
+            tracing::warn!(%error, "cannot write a last heartbeat");
+        }
+        Ok(self.head)
+    }
+
+    /// Records that the volume has stayed at the newest restore point until now, if it has.
+    fn record_idle_time(&mut self) -> Result<()> {
+        let volume = &self.shared.volume;
+        let now = crate::now();
+        volume.confirm()?;
+        let history = volume.history()?;
+        let lineage = Lineage { ranges: history.ranges(), end: volume.start };
+        if self.newest.lsn != volume.start || lineage.is_backtracked_since(self.head) {
+            return Ok(());
+        }
+        let archive = self.archive()?;
+        archive.confirm(&mut self.newest, now);
+        heartbeats::beat(self.shared, &archive)
     }
 
     /// Uploads a layer if one is due, and returns whether it was.
