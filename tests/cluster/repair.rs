@@ -203,6 +203,8 @@ fn node_names_are_never_reused() {
     let new = SegmentId { position: position(6), incarnation: Incarnation::new(1) };
     let place = cluster.provide(position(5), new).unwrap();
     assert_eq!(cluster.provide(position(5), new).unwrap(), place, "it is there");
+    let in_other_zone = cluster.provide(position(0), new);
+    assert!(matches!(in_other_zone, Err(ClusterError::DiskLost { .. })), "{in_other_zone:?}");
     let id = |index| SegmentId { position: position(index), incarnation: Incarnation::new(0) };
     let first: Vec<SegmentId> = (0..6).map(id).collect();
     assert_eq!(cluster.retire(&first).unwrap(), ["c3"]);

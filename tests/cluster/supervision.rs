@@ -6,13 +6,19 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fs, thread};
 
+use quorate_admin::repair::{LocalProvisioner, NodeProvisioner};
+use quorate_core::id::{Incarnation, SegmentId};
+use quorate_core::membership::Step;
 use quorate_volume::config_file::WriterFile;
+use quorate_wire::config::FIRST;
+use quorate_wire::placement::SegmentAddress;
+use quorate_wire::wire::members::Stepped;
 use serde_json::Value;
 
 use crate::support::cluster::Up;
 use crate::support::{
-    PROGRAM, Process, directory, fail, free_port, run, signal, succeed, text, wait_long_until,
-    wait_until,
+    PROGRAM, Process, TIMEOUT, directory, fail, free_port, position, run, signal, succeed, text,
+    wait_long_until, wait_until,
 };
 
 /// Returns the kind and subject of the next event, skipping repair progress.
@@ -446,5 +452,27 @@ fn concurrent_requests_are_all_answered() {
     let home = text(&up.directory);
     let ask = || (0..5).for_each(|_| drop(succeed(&["repair", "--resume", "--dir", home])));
     thread::scope(|scope| (0..6).for_each(|_| drop(scope.spawn(ask))));
+    up.down();
+}
+
+#[test]
+fn an_interrupted_automatic_repair_resumes_although_the_old_node_is_healthy() {
+    let up = Up::start_supervised(&directory("resumed-repair"));
+    let home = text(&up.directory);
+    lose_the_disk_of_c2(&up);
+    while next(&up).0 != "replaced" {}
+    // This leaves the state of an interrupted repair, while the journal's last one is automatic.
+    let mut provisioner = LocalProvisioner::new(&up.directory, TIMEOUT).unwrap();
+    let old = position(0);
+    let new = SegmentId { position: position(7), incarnation: Incarnation::new(1) };
+    let place = provisioner.provide(old, new).unwrap();
+    wait_until("the replacement has begun", || {
+        let addresses = vec![SegmentAddress { position: new.position, place }];
+        let mut client = provisioner.connect().unwrap();
+        client.step(FIRST, Step::Replace { old, new }, addresses).unwrap() == Stepped::Taken
+    });
+    drop(provisioner);
+    wait_until("it is complete", || up.file().nodes.iter().all(|node| node.name != "a1"));
+    succeed(&["write", "1", "kept", "--dir", home]);
     up.down();
 }

@@ -38,6 +38,11 @@ fn a_local_cluster_grows_to_three_machines() {
          ! quorate serve --machine db1 --config /etc/quorate/typo.toml 2>&1",
     );
     assert!(refusal.contains("does not reach itself") && succeeds("pg status"), "{refusal}");
+    let refusal = first.run(
+        "sed /^memory/d /etc/quorate/quorate.toml >/etc/quorate/typo.toml
+         ! timeout 60 quorate serve --machine db1 --config /etc/quorate/typo.toml 2>&1",
+    );
+    assert!(refusal.contains("differ in `memory`") && succeeds("pg status"), "{refusal}");
     let occupant = "import socket, time; own = socket.create_server(('', 7400)); time.sleep(600)";
     let occupant = first.start("occupant", &["python3", "-c", occupant]);
     wait_long_until("the port is taken", || !first.run("ss -Hltn sport 7400").is_empty());

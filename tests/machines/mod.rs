@@ -20,4 +20,5 @@ mod regions;
 mod scaling;
 mod scenarios;
 mod spares;
+mod successors;
 mod torture;

@@ -185,7 +185,7 @@ fn the_scenarios_pass_on_one_machine() {
 
 fn a_damaged_state_file_is_named(machine: &Machine) {
     let needed = "cluster.toml database.toml readers.txt postgres.password format.json clone.json \
-                  restore.toml regions.toml founding.toml superseding.toml";
+                  restore.toml regions.toml founding.toml superseding.toml writer/wal-high-water";
     // The cluster starts without these, after a warning.
     let optional = "operations.json usage.json moments.txt";
     for damage in ["", r"\377\0{"] {

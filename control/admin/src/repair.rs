@@ -52,6 +52,9 @@ const REPORT_AFTER: Duration = Duration::from_secs(2);
 /// How long a member must be unreachable before it counts as failed.
 const DEAD_AFTER: Duration = Duration::from_secs(1);
 
+/// A repair fails once it has lost this many replacement nodes, so that other repairs get a turn.
+const LOST_SUCCESSORS_MAX: usize = 2;
+
 /// An error in replacing a segment.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplacementError {
@@ -271,6 +274,7 @@ pub fn run(
         reported: None,
         has_rebuilt: false,
         provided: None,
+        lost_successors: 0,
         dead: Vec::new(),
         proposed: None,
         hydrated: None,
@@ -347,6 +351,8 @@ struct RepairController<'a> {
     has_rebuilt: bool,
     /// When the replacement node was last checked, and its address.
     provided: Option<(Timestamp, SegmentId, Place)>,
+    /// How many replacement nodes were provided, and then lost.
+    lost_successors: usize,
     /// The unreachable members, and since when.
     dead: Vec<(Position, Timestamp)>,
     proposed: Option<Timestamp>,
@@ -472,6 +478,12 @@ impl RepairController<'_> {
 
     /// Starts the replacement node, and proposes it.
     fn begin(&mut self, group: &GroupMembers) -> Result<Option<Outcome>, ReplacementError> {
+        if self.lost_successors == LOST_SUCCESSORS_MAX {
+            self.hands.retire(&concerned(&group.membership))?;
+            return Err(ReplacementError::Unprovided(format!(
+                "{LOST_SUCCESSORS_MAX} new nodes in a row have failed. Hint: their logs have the cause"
+            )));
+        }
         let Some(change) = self.choose(group)? else { return Ok(None) };
         self.replacement.begin((change.old, change.new));
         let mut keep = concerned(&group.membership);
@@ -540,11 +552,13 @@ impl RepairController<'_> {
     /// Periodically ensures that the replacement node is running. Returns `None` if it is lost.
     fn provide(&mut self, change: Change) -> Result<Option<Place>, ReplacementError> {
         let now = self.clock.now();
+        let was_provided = self.provided.is_some_and(|(_, new, _)| new == change.new);
         self.provided.take_if(|(at, new, _)| *new != change.new || now.since(*at) >= PROVIDE_AFTER);
         if self.provided.is_none() {
             match self.hands.provide(change.old.position, change.new) {
                 Err(ReplacementError::Cluster(ClusterError::DiskLost { .. })) => {
                     self.replacement.lose(change.new);
+                    self.lost_successors += usize::from(was_provided);
                 }
                 place => self.provided = Some((now, change.new, place?)),
             }

@@ -154,7 +154,7 @@ impl Controller {
         let node = |member: &MemberView| NodeView {
             name: member.position,
             trouble: None,
-            is_misplaced: false,
+            must_leave: false,
             has_room: first.is_some_and(|first| {
                 first.membership.quorums().members().contains(member.position)
             }),

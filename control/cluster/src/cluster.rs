@@ -271,6 +271,10 @@ impl Cluster {
 
     /// Writes `cluster.toml`, by which other processes locate the cluster.
     fn record(&self) -> Result<(), ClusterError> {
+        Ok(self.file().save(&self.directory)?)
+    }
+
+    fn file(&self) -> ClusterFile {
         let writer = |name, address, running: &Option<Running>| {
             Member::writer(name, address, running.as_ref().map(Running::id))
         };
@@ -293,8 +297,7 @@ impl Cluster {
             let members = file.nodes.iter_mut().chain([&mut file.writer]).chain(&mut file.standby);
             members.for_each(|member| member.pid = pids.get(&member.name).copied());
         }
-        file.save(&self.directory)?;
-        Ok(())
+        file
     }
 
     /// Restarts the node at `position` on its existing directory, and waits until it responds.

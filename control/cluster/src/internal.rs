@@ -7,6 +7,7 @@ use quorate_volume::cluster_file::ClusterFile;
 pub mod fault;
 pub mod free_space;
 pub mod logs;
+pub mod process_files;
 pub mod process_work;
 pub mod region_founding;
 pub mod state_files;

@@ -71,6 +71,8 @@ pub(crate) struct Context {
     pub(crate) orders: Mutex<Orders>,
     /// The disks that a running `repair --lost` has named.
     pub(crate) lost: Mutex<Voters>,
+    /// The nodes that a repair no longer waits for.
+    pub(crate) abandoned: Mutex<Vec<String>>,
     pub(crate) condition: Mutex<Condition>,
     /// Whether the reachable machines have been asked about this one's identity and disks. It
     /// neither votes nor starts a process before.
@@ -128,6 +130,7 @@ impl Context {
             history: HistorySocket::default(),
             orders: Mutex::default(),
             lost: Mutex::default(),
+            abandoned: Mutex::default(),
             condition: Mutex::new(Condition { can_keep_history: true, ..Condition::default() }),
             is_admitted: AtomicBool::new(false),
             disk_polled: Mutex::new(since_boot()),

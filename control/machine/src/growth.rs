@@ -6,11 +6,13 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use quorate_backup::settings::Location;
 use quorate_cluster::archive::{HISTORY, RESTORE_FILE};
 use quorate_cluster::cluster::{STANDBY, WRITER, has_no_log};
 use quorate_cluster::database::{self, PASSWORD_FILE};
 use quorate_cluster::database_settings::DatabaseSettings;
 use quorate_cluster::internal::fault::Fault;
+use quorate_cluster::internal::state_files;
 use quorate_cluster::regions::RegionList;
 use quorate_cluster::replicas::ReplicaSet;
 use quorate_cluster::{Result, bail, clones, fault};
@@ -83,13 +85,14 @@ pub(crate) fn take_over(
         bail!(Invalid, "{shown} holds volume {}, not {}", file.volume, config.volume; "{hint}");
     } else if database::password(directory)? != password.trim() {
         bail!(Invalid, "the cluster in {shown} has another password"; "{hint}");
-    } else if DatabaseSettings::active_backup(directory).is_some() && config.backup().is_err() {
-        bail!(Invalid, "the cluster in {shown} has a backup, and the configuration has none";
-            "{hint}, or start the cluster once with `--backup off`");
-    } else if let Some(node) = file.nodes.iter().find(|node| node.name == own.name) {
-        bail!(Invalid, "this machine and a node of its cluster are both named `{}`", node.name;
+    } else if let Some(key) = difference(&DatabaseSettings::load(directory)?, &config.database) {
+        bail!(Invalid, "the cluster in {shown} and the configuration differ in `{key}`";
+            "make {shown}/database.toml and quorate.toml agree, or {hint}");
+    } else if own.name == HISTORY || file.nodes.iter().any(|node| node.name == own.name) {
+        bail!(Invalid, "this machine and a directory of its cluster are both named `{}`", own.name;
             "give the machine another `name`");
     }
+    state_files::check_local(directory)?;
     check(directory, file)?;
     let ports = config.ports;
     let nodes = (0..NODES).map(|position| ("nodes", node_port(config, position)));
@@ -113,6 +116,28 @@ pub(crate) fn take_over(
     })?;
     tracing::info!(was_running = stopped.was_running, "taking over the local cluster");
     Ok(())
+}
+
+/// Returns a setting of the `local` cluster that the `shared` ones would change. They may add a
+/// backup, and have other paths for its files.
+fn difference(local: &DatabaseSettings, shared: &DatabaseSettings) -> Option<&'static str> {
+    let backup = |settings: &DatabaseSettings| {
+        let backup = settings.backup.clone()?;
+        let bucket = (!matches!(backup.url, Location::Directory(_))).then_some(backup.url);
+        Some((bucket, backup.retention, backup.key_file.is_some()))
+    };
+    let keys = [
+        ("memory", local.memory == shared.memory),
+        ("direct", local.direct == shared.direct),
+        ("allow", local.allow == shared.allow),
+        ("deny", local.deny == shared.deny),
+        ("backtrack_window", local.backtrack_window == shared.backtrack_window),
+        ("backtrack_budget", local.backtrack_budget == shared.backtrack_budget),
+        ("pause_after", local.pause_after == shared.pause_after),
+        ("compute", local.compute == shared.compute),
+        ("backup", local.backup.is_none() || backup(local) == backup(shared)),
+    ];
+    keys.into_iter().find_map(|(key, is_same)| (!is_same).then_some(key))
 }
 
 /// Moves the local cluster's certificates and password aside, for the links to those of `config`.

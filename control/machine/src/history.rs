@@ -17,9 +17,8 @@ use quorate_backup::units::Period;
 use quorate_cluster::Result;
 use quorate_cluster::archive::{BACKTRACK_WINDOW, HISTORY};
 use quorate_cluster::restore::WallTime;
-use quorate_core::quorum::QuorumSet;
 use quorate_plane::internal::SOUND;
-use quorate_plane::internal::custody::{Custody, Holder};
+use quorate_plane::internal::custody::{Custody, CustodyView, Holder};
 use quorate_runtime::internal::state_file;
 
 use crate::context::Context;
@@ -98,10 +97,6 @@ pub(crate) fn keep(
     let own = &context.own.name;
     let Metadata { history: known, repairs_paused, nodes, .. } = context.metadata()?;
     let voters = nodes.iter().filter(|node| node.is_voter && context.is_reachable(&node.machine));
-    // Silence means nothing to a machine that is cut off itself, or if a pause has announced it.
-    if repairs_paused || voters.count() < QuorumSet::AURORA.write() {
-        *custody = Custody::default();
-    }
     let holder = known.as_ref().map(|History { machine, .. }| Holder {
         name: machine.clone(),
         is_reachable: context.is_reachable(machine),
@@ -109,7 +104,8 @@ pub(crate) fn keep(
     });
     let directory = context.disks.root()?.join(HISTORY);
     let is_own = holder.as_ref().is_some_and(|holder| holder.name == *own);
-    let is_vacant = custody.is_vacant(SOUND, elapsed, context.repair.grace.unreachable, holder);
+    let view = CustodyView { holder, voters: voters.count(), is_paused: repairs_paused };
+    let is_vacant = custody.is_vacant(SOUND, elapsed, context.repair.grace.unreachable, view);
     let is_emptied = is_own && !directory.try_exists()?;
     let is_chosen = is_vacant && preferred(context) == Some(own);
     if !is_emptied && !is_chosen {
@@ -139,7 +135,9 @@ fn preferred(context: &Context) -> Option<&String> {
     let nodes = context.metadata().ok()?.nodes;
     let able = context.config.machines.iter().filter(|machine| {
         let state = context.state_of(&machine.name);
-        nodes.iter().any(|node| node.machine == machine.name)
+        // A writer's directory has the name of its machine.
+        machine.name != HISTORY
+            && nodes.iter().any(|node| node.machine == machine.name)
             && state.is_some_and(|state| state.condition.can_keep_history && !state.is_leaving)
     });
     able.max_by_key(|it| (!it.is_writer, it.priority, &it.name)).map(|machine| &machine.name)

@@ -60,7 +60,7 @@ pub(crate) fn share_local_state(context: &Context) -> Result<()> {
     let superseding = superseding.filter(|own| *own != SupersedingRegions::default());
     update_if_changed(context, &|metadata| {
         metadata.name_founding();
-        metadata.misplaced = metadata.misplaced().map(|node| node.name.clone()).collect();
+        metadata.misplaced.retain(|name| metadata.nodes.iter().any(|node| node.name == *name));
         let revision = |list: &Option<RegionList>| list.as_ref().map(|list| list.revision);
         if revision(&regions) > revision(&metadata.regions) {
             metadata.regions.clone_from(&regions);

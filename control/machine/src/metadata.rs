@@ -20,6 +20,8 @@ use crate::config::{ClusterConfig, Machine};
 /// The number of storage nodes outside a replacement.
 pub(crate) const NODES: usize = 6;
 
+pub(crate) const NODES_PER_ZONE: usize = 2;
+
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 pub(crate) struct Metadata {
     /// The random ID of this cluster's founding. Version 0.1.0 created none.
@@ -149,7 +151,19 @@ impl Metadata {
 
     /// Returns the nodes that have yet to move to another machine.
     pub(crate) fn misplaced(&self) -> impl Iterator<Item = &Node> {
-        self.nodes.iter().filter(|node| self.misplaced.contains(&node.name))
+        let is_third = |node: &Node| self.voters_in(&node.zone).nth(NODES_PER_ZONE) == Some(node);
+        self.nodes.iter().filter(move |node| self.misplaced.contains(&node.name) || is_third(node))
+    }
+
+    /// Returns the zone of the node at `position`, unless that has two others. A repair by version
+    /// 0.1.0 could put a third node there.
+    pub(crate) fn successor_zone(&self, position: usize) -> Option<&String> {
+        let old = self.nodes.iter().find(|node| node.position == position)?;
+        self.voters_in(&old.zone).nth(NODES_PER_ZONE).is_none().then_some(&old.zone)
+    }
+
+    fn voters_in(&self, zone: &str) -> impl Iterator<Item = &Node> {
+        self.nodes.iter().filter(move |node| node.is_voter && node.zone == zone)
     }
 
     /// Gives the founding an ID, unless it has one: the random ID of a disk, which it then

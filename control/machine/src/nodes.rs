@@ -79,9 +79,12 @@ fn provide(context: &Context, old: usize, new: Disk) -> Result<Node> {
     let metadata = context.metadata()?;
     if let Some(node) = find(&metadata) {
         let lost = ClusterError::DiskLost { name: node.name.clone() };
-        let silence = context.peer(&node.machine).map(|peer| *lock(&peer.silence));
-        let is_abandoned = silence > Some(context.repair.grace.unreachable);
-        return if context.is_lost(&node) || is_abandoned { Err(lost.into()) } else { Ok(node) };
+        // The interrupted repair of another zone may have left it.
+        let is_astray = node.position != old
+            && metadata.successor_zone(old).is_some_and(|zone| *zone != node.zone);
+        let is_unusable =
+            is_astray || context.is_lost(&node) || lock(&context.abandoned).contains(&node.name);
+        return if is_unusable { Err(lost.into()) } else { Ok(node) };
     }
     let (machine, used) = (choose(context, &metadata, old)?, || {
         let name = new.id().map(|id| id.to_string()).unwrap_or_default();
@@ -123,7 +126,7 @@ pub(crate) fn choose<'a>(
         let count = |zone: &&String| others().filter(|node| node.zone == **zone).count();
         storage().map(|machine| &machine.zone).min_by_key(count)
     };
-    let zone = metadata.nodes.iter().find(|node| node.position == old).map(|node| &node.zone);
+    let zone = metadata.successor_zone(old);
     let zone =
         zone.or_else(emptiest).ok_or_else(|| fault!(Refused, "no machine has storage nodes"))?;
     let is_up = |it: &Machine| context.state_of(&it.name).is_some_and(|state| !state.is_leaving);

@@ -144,8 +144,6 @@ pub(crate) struct Peer {
     pub(crate) operator: Client,
     pub(crate) tunnels: Tunnels,
     state: Mutex<Option<Arc<MachineState>>>,
-    /// For how long it has not responded.
-    pub(crate) silence: Mutex<Duration>,
     warning: Mutex<Option<String>>,
     /// When it last showed another founding, unless it has shown the same one since.
     foreign: Mutex<Option<Clock>>,
@@ -161,7 +159,6 @@ impl Peer {
             operator,
             tunnels,
             state: Mutex::default(),
-            silence: Mutex::default(),
             warning: Mutex::default(),
             foreign: Mutex::default(),
         }
@@ -188,7 +185,6 @@ impl Peer {
         let (clock, machine) = (Clock::start(), &self.name);
         let (mut after, mut heard, mut is_reported) = ((0, 0), clock.now(), false);
         loop {
-            *lock(&self.silence) = clock.now().since(heard);
             let known = store.chosen().map(|entry| entry.version);
             let call = Call::with(&StateRequest { after, known });
             let sent = wall_time();

@@ -15,7 +15,7 @@ use quorate_runtime::clock::{Clock, Timestamp};
 
 use crate::context::Context;
 use crate::metadata::Node;
-use crate::nodes;
+use crate::{lock, nodes};
 
 /// How long a cancelled repair may take to stop. It may be waiting for a vote on the metadata.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(45);
@@ -38,7 +38,7 @@ impl StorageHost for Context {
             NodeView {
                 name: node.name.clone(),
                 trouble: self.is_lost(node).then_some(Trouble::DiskLost).or(found),
-                is_misplaced: entry.value.misplaced.contains(&node.name),
+                must_leave: entry.value.misplaced().any(|misplaced| misplaced == node),
                 has_room: nodes::choose(self, &entry.value, node.position).is_ok(),
             }
         };
@@ -52,6 +52,10 @@ impl StorageHost for Context {
     fn is_busy(&self) -> bool {
         let has_primary = self.last_writer().is_some_and(|(_, machine)| machine == self.own.name);
         !has_primary || !running(self).is_empty()
+    }
+
+    fn set_abandoned(&self, nodes: Vec<String>) {
+        *lock(&self.abandoned) = nodes;
     }
 
     fn report(&self, event: HealingEvent) {

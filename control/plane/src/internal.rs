@@ -126,6 +126,8 @@ pub enum PlaneBug {
     RetiresBeforeSettled,
     /// A replacement waits for a disk that is lost.
     LostSuccessorKept,
+    /// A replacement waits for a node that is up only between its crashes.
+    CrashingSuccessorKept,
     /// Another member's replacement is taken for the requested one.
     AnyChangeCompletes,
     /// A healthy node is moved while another is down.
@@ -146,6 +148,8 @@ pub enum PlaneBug {
     HistoryMovedByOneLink,
     /// Short outages of the history's machine add up.
     HistoryOutagesAccumulate,
+    /// A machine counts its own isolation as an outage of the history's machine.
+    HistoryTimedWhileCutOff,
     /// The history stays on a lost machine.
     HistoryNeverMoved,
     /// A cleanup leaves this check out.

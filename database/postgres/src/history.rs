@@ -93,6 +93,12 @@ impl WalHistory {
         fs::read_to_string(home.join(HIGH_WATER)).unwrap_or_default().trim().into()
     }
 
+    /// Fails if the marks in the directory `home` are damaged.
+    #[doc(hidden)]
+    pub fn check(home: &Path) -> io::Result<()> {
+        read(&home.join(HIGH_WATER)).map(drop)
+    }
+
     /// Returns the marks that cover both `one` and `other`.
     #[must_use]
     pub fn merged(one: &str, other: &str) -> String {
@@ -173,7 +179,8 @@ impl WalHistory {
 fn read(path: &Path) -> io::Result<Option<HighWater>> {
     match fs::read_to_string(path) {
         Ok(text) => HighWater::parse(&text).map(Some).ok_or_else(|| {
-            io::Error::other(format!("{} is damaged: restore or remove it", path.display()))
+            let message = format!("{} is damaged: restore or remove it", path.display());
+            io::Error::new(io::ErrorKind::InvalidData, message)
         }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),

@@ -1,9 +1,9 @@
 //! One of three machines keeps the backtrack history. Any one machine is down, and any one link is
-//! broken, any number of times.
+//! broken, any number of times. An operator pauses automatic repair.
 
 use std::time::Duration;
 
-use quorate_plane::internal::custody::{Custody, Holder};
+use quorate_plane::internal::custody::{Custody, CustodyView, Holder};
 use quorate_plane::internal::{PlaneBug, SOUND, Seeded};
 use stateright::{Model, Property};
 
@@ -11,7 +11,8 @@ use crate::report::PlaneReport;
 
 const GRACE: Duration = Duration::from_secs(600);
 
-const JUSTIFIED: &str = "no short outage or single broken link moves the history";
+const JUSTIFIED: &str =
+    "no short or announced outage, and no single broken link, moves the history";
 const MOVES: &str = "the history of a lost machine gets another";
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -19,6 +20,7 @@ enum Action {
     /// A machine polls, one grace period after its last time.
     Poll(usize),
     SetDown(Option<usize>),
+    TogglePause,
     /// Breaks the link between the other two machines.
     BreakOpposite(Option<usize>),
 }
@@ -29,7 +31,8 @@ struct World {
     holder: Option<usize>,
     down: Option<usize>,
     broken: Option<usize>,
-    /// Whether each machine's last poll had a quorum, and no other machine reached the holder.
+    is_paused: bool,
+    /// Whether each machine's last poll had a quorum and no pause, and none reached the holder.
     was_lost: [bool; 3],
     has_moved_needlessly: bool,
 }
@@ -48,15 +51,14 @@ impl World {
             is_reachable: self.reaches(own, name),
             is_reached_by_others: others().any(|other| self.reaches(other, name)),
         });
-        if !has_quorum {
-            // The supervisor runs the timer only while it reaches four voters.
-            self.machines[own] = Custody::default();
-        }
+        let voters = 2 + 2 * others().count();
+        let view = CustodyView { holder, voters, is_paused: self.is_paused };
         let is_cut_off =
             |holder| (0..3).all(|other| other == holder || !self.reaches(other, holder));
-        let is_lost = has_quorum && self.holder.is_some_and(is_cut_off);
+        let is_lost = has_quorum && !self.is_paused && self.holder.is_some_and(is_cut_off);
         let was_lost = std::mem::replace(&mut self.was_lost[own], is_lost);
-        if has_quorum && self.machines[own].is_vacant(bug, GRACE, GRACE, holder) {
+        // A move is an update of the metadata, which needs a quorum.
+        if self.machines[own].is_vacant(bug, GRACE, GRACE, view) && has_quorum {
             self.has_moved_needlessly |= self.holder.is_some() && !(is_lost && was_lost);
             self.holder = Some(own);
         }
@@ -75,6 +77,7 @@ impl Model for History {
 
     fn actions(&self, world: &World, actions: &mut Vec<Action>) {
         actions.extend((0..3).filter(|own| world.down != Some(*own)).map(Action::Poll));
+        actions.push(Action::TogglePause);
         for machine in [None, Some(0), Some(1), Some(2)] {
             actions.extend([Action::SetDown(machine), Action::BreakOpposite(machine)]);
         }
@@ -84,6 +87,7 @@ impl Model for History {
         let mut world = before.clone();
         match action {
             Action::Poll(own) => world.poll(self.0, own),
+            Action::TogglePause => world.is_paused ^= true,
             Action::SetDown(machine) => world.down = machine,
             Action::BreakOpposite(machine) => world.broken = machine,
         }
@@ -94,7 +98,7 @@ impl Model for History {
         vec![
             Property::<Self>::always(JUSTIFIED, |_, world| !world.has_moved_needlessly),
             Property::<Self>::always(MOVES, |model, world| {
-                let mut world = World { broken: None, ..world.clone() };
+                let mut world = World { broken: None, is_paused: false, ..world.clone() };
                 let survivor = usize::from(world.down == Some(0));
                 (0..2).for_each(|_| world.poll(model.0, survivor));
                 world.holder.is_some() && world.holder != world.down
@@ -107,8 +111,10 @@ impl Model for History {
 }
 
 pub(crate) fn check(report: &mut PlaneReport) {
-    report.verify(History(SOUND), 3_088);
+    report.verify(History(SOUND), 6_176);
     report.detect(History, PlaneBug::HistoryMovedByOneLink, JUSTIFIED);
     report.detect(History, PlaneBug::HistoryOutagesAccumulate, JUSTIFIED);
+    report.detect(History, PlaneBug::HistoryTimedWhileCutOff, JUSTIFIED);
+    report.detect(History, PlaneBug::PauseIgnored, JUSTIFIED);
     report.detect(History, PlaneBug::HistoryNeverMoved, MOVES);
 }

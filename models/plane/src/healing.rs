@@ -18,6 +18,7 @@ const MISPLACED: usize = 5;
 
 const ADMITTED: &str = "a repair starts only alone, unpaused and with a write quorum";
 const JUSTIFIED: &str = "no short outage or common crash replaces a node";
+const ABANDONS: &str = "a repair gives up exactly the nodes that fail for a whole grace period";
 const HEALS: &str = "with a write quorum, each lost copy that has room is restored";
 
 #[derive(Clone, Copy, Debug, Hash, PartialEq)]
@@ -47,6 +48,8 @@ struct World {
     nodes: [Node; 6],
     /// Whether each was down at the last poll.
     was_down: [bool; 6],
+    /// The same for any fault, with a write quorum and under this controller.
+    was_failing: [bool; 6],
     repair: Option<usize>,
     is_paused: bool,
     is_misplaced: bool,
@@ -76,7 +79,7 @@ impl World {
                 Node::Lost => Some(Trouble::DiskLost),
             },
             has_room: self.has_room(name),
-            is_misplaced: name == MISPLACED && self.is_misplaced,
+            must_leave: name == MISPLACED && self.is_misplaced,
         };
         let members = self.down().into_iter().map(|is_down| !is_down).enumerate().collect();
         StorageView {
@@ -109,6 +112,12 @@ impl World {
             Remedy::Wait | Remedy::Refill => {}
         }
         self.was_down = self.down();
+        let failing = self.nodes.map(|node| node != Node::Up && !self.is_blocked());
+        let overdue = (0..6).filter(|node| failing[*node] && self.was_failing[*node]);
+        if !overdue.eq(self.healer.abandoned()) {
+            self.violated = self.violated.or(Some(ABANDONS));
+        }
+        self.was_failing = failing;
     }
 
     fn apply(&mut self, bug: Seeded, step: Step) {
@@ -123,7 +132,10 @@ impl World {
             (Step::Fail | Step::Finish, None) => {}
             (Step::Become(node, state), _) => self.nodes[node] = state,
             (Step::TogglePause, _) => self.is_paused ^= true,
-            (Step::RestartController, _) => self.healer = Healer::new(GRACE),
+            (Step::RestartController, _) => {
+                self.healer = Healer::new(GRACE);
+                self.was_failing = [false; 6];
+            }
         }
     }
 }
@@ -139,6 +151,7 @@ impl Model for Storage {
             healer: Healer::new(GRACE),
             nodes: [Node::Up; 6],
             was_down: [false; 6],
+            was_failing: [false; 6],
             repair: None,
             is_paused: false,
             is_misplaced: true,
@@ -168,6 +181,7 @@ impl Model for Storage {
         vec![
             Property::<Self>::always(ADMITTED, |_, world| world.violated != Some(ADMITTED)),
             Property::<Self>::always(JUSTIFIED, |_, world| world.violated != Some(JUSTIFIED)),
+            Property::<Self>::always(ABANDONS, |_, world| world.violated != Some(ABANDONS)),
             Property::<Self>::always(HEALS, |model, world| {
                 if world.is_paused || world.is_blocked() {
                     return true;
@@ -190,13 +204,14 @@ impl Model for Storage {
 }
 
 pub(crate) fn check(report: &mut PlaneReport) {
-    report.verify(Storage(SOUND), 134_136);
+    report.verify(Storage(SOUND), 276_696);
     report.detect(Storage, PlaneBug::RepairsOverlap, ADMITTED);
     report.detect(Storage, PlaneBug::PauseIgnored, ADMITTED);
     report.detect(Storage, PlaneBug::RepairsWithoutQuorum, ADMITTED);
     report.detect(Storage, PlaneBug::OutagesAccumulate, JUSTIFIED);
     report.detect(Storage, PlaneBug::CommonCrashReplaced, JUSTIFIED);
     report.detect(Storage, PlaneBug::MovesWhileDegraded, JUSTIFIED);
+    report.detect(Storage, PlaneBug::CrashingSuccessorKept, ABANDONS);
     report.detect(Storage, PlaneBug::MisplacedKept, HEALS);
     report.detect(Storage, PlaneBug::UnreachableKept, HEALS);
     report.detect(Storage, PlaneBug::ReplacesWithoutRoom, HEALS);

@@ -7,7 +7,6 @@ use std::{io, thread};
 
 use quorate_core::id::{Incarnation, Position, Positions, SEGMENTS_MAX, SegmentId};
 use quorate_runtime::clock::{Clock, Timestamp};
-use quorate_runtime::config_file::JoinedMember;
 use quorate_runtime::env::real::LOCK_NAME;
 use quorate_volume::cluster_file::has_log;
 use quorate_wire::placement::Place;
@@ -115,28 +114,6 @@ pub(super) fn disks(earlier: Option<&ClusterFile>) -> Positions<u32> {
         *highest = disk.max(*highest);
     }
     disks
-}
-
-/// Returns the nodes in the form of the configuration files: as a list of addresses by position if
-/// none was ever replaced or moved, otherwise as explicit members.
-pub(super) fn listed(nodes: &[LocalNode]) -> (Vec<SocketAddr>, Vec<JoinedMember>) {
-    let is_first = |(position, node): (Position, &LocalNode)| {
-        node.position == position
-            && node.place.revision == 0
-            && node.place.incarnation == Incarnation::new(0)
-    };
-    let count = NAMES.len();
-    if nodes.len() >= count && Position::first(count).zip(nodes).all(is_first) {
-        let peers = nodes.iter().take(count).map(|node| node.place.address);
-        return (peers.collect(), nodes.iter().skip(count).map(joined).collect());
-    }
-    (Vec::new(), nodes.iter().map(joined).collect())
-}
-
-fn joined(node: &LocalNode) -> JoinedMember {
-    let Place { incarnation, revision, address } = node.place;
-    let (position, incarnation) = (node.position.index(), incarnation.get());
-    JoinedMember { group: 0, position, incarnation, revision, address }
 }
 
 impl Cluster {

@@ -17,17 +17,19 @@ impl Cluster {
     /// returns its address. Creates the node in a new directory unless it already exists.
     ///
     /// # Errors
-    /// Returns [`ClusterError::DiskLost`] if the node existed but its log is missing, or another
-    /// error if it cannot be started.
+    /// Returns [`ClusterError::DiskLost`] if the node exists without its log or in another zone, or
+    /// another error if it cannot be started.
     pub fn provide(&mut self, old: Position, new: SegmentId) -> Result<Place, ClusterError> {
         let position = new.position;
+        let zone = self.seat(old).map(|seat| seat.zone.clone());
         let known = self.nodes.iter_mut().find(|node| node.id() == new);
         if let Some(known) = known {
             known.look(&self.directory);
             let (is_lost, place, has_started) = (known.is_lost, known.place, known.has_started);
             let running = known.running.as_mut();
             let has_ended = running.is_none_or(|it| it.ended().is_ok_and(|end| end.is_some()));
-            if is_lost {
+            // The interrupted repair of another zone may have left it.
+            if is_lost || zone.is_ok_and(|zone| zone != known.zone) {
                 return Err(ClusterError::DiskLost {
                     name: self.name(ProcessRole::Node(position)),
                 });
@@ -53,11 +55,9 @@ impl Cluster {
             return Err(ClusterError::DiskLost { name: new.to_string() });
         }
         *highest = new.incarnation.get();
-        let zone = match self.seat(old) {
-            Ok(seat) => seat.zone.clone(),
-            // The old node is already retired, so use the position's original zone.
-            Err(_) => NAMES.get(old.index()).map_or("?", |(_, zone)| *zone).into(),
-        };
+        // If the old node is already retired, the position's original zone stands in.
+        let zone =
+            zone.unwrap_or_else(|_| NAMES.get(old.index()).map_or("?", |(_, zone)| *zone).into());
         // Forget any earlier disk at this position.
         self.nodes.retain(|node| node.position != position);
         let free = address::choose(&[], &[false])?.pop().ok_or(ClusterError::NoPorts)?;

@@ -3,11 +3,13 @@
 use std::io;
 use std::path::Path;
 
+use quorate_postgres::WalHistory;
 use quorate_runtime::internal::state_file;
 
 use super::region_founding::RegionFounding;
 use super::superseding::SupersedingRegions;
 use crate::archive::RestoreSource;
+use crate::cluster::{STANDBY, WRITER};
 use crate::regions::RegionList;
 use crate::restore::RESTORE_POINTS_FILE;
 use crate::{Result, clones};
@@ -37,6 +39,7 @@ pub fn record_format(directory: &Path) {
 pub fn check_local(directory: &Path) -> Result<()> {
     if directory.is_dir() {
         check_format(directory)?;
+        [WRITER, STANDBY].iter().try_for_each(|name| WalHistory::check(&directory.join(name)))?;
         clones::origin(directory)?;
         RestoreSource::load(directory)?;
         RegionList::load(directory)?;

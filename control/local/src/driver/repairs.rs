@@ -8,20 +8,21 @@ use std::time::Duration;
 use std::{io, thread};
 
 use quorate_admin::manual_repair::RepairReport;
-use quorate_admin::repair::is_short;
+use quorate_admin::repair::{is_short, left_behind};
 use quorate_api::operation::{Operation, State, Step};
 use quorate_api::route::{Call, Route};
 use quorate_api::server::Service;
 use quorate_cluster::Result;
 use quorate_plane::internal::SOUND;
 use quorate_plane::internal::healing::{Grace, Healer, NodeView, Remedy, StorageView, VolumeView};
+use quorate_plane::internal::replacement::in_flight;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::env::real::random;
 use quorate_runtime::internal::lock;
 use quorate_volume::cluster_file::ClusterFile;
 use quorate_wire::wire::members::GroupMembers;
 
-use crate::api::controller::AUTOMATIC;
+use crate::api::controller::{AUTOMATIC, REPAIR};
 use crate::api::{OperationRequest, RepairOptions};
 
 const INTERVAL: Duration = Duration::from_millis(100);
@@ -69,6 +70,9 @@ pub trait StorageHost: Send + Sync {
 
     /// Receives whether lost disks block writes.
     fn set_blocked(&self, _is_blocked: bool) {}
+
+    /// Receives the nodes that count as lost if a repair waits for them.
+    fn set_abandoned(&self, nodes: Vec<String>);
 
     /// Receives an event.
     fn report(&self, event: HealingEvent);
@@ -132,12 +136,18 @@ impl AutomaticRepair {
     fn step(&self, directory: &Path, elapsed: Duration) {
         // A repair that ends during the query outdates its result.
         let was_busy = self.host.is_busy();
-        let volume = query(directory);
+        let (volume, leaving) = query(directory).unzip();
+        let interrupted = leaving.flatten().filter(|_| self.was_last_repair_automatic());
         let mut healing = lock(&self.healing);
         let is_busy = was_busy || self.host.is_busy() || healing.repair.is_some();
         let is_paused = self.host.is_paused();
-        let storage = StorageView { nodes: self.host.nodes(), volume, is_paused, is_busy };
+        let mut nodes = self.host.nodes();
+        for node in &mut nodes {
+            node.must_leave |= interrupted.as_ref() == Some(&node.name);
+        }
+        let storage = StorageView { nodes, volume, is_paused, is_busy };
         let remedy = healing.healer.step(SOUND, elapsed, &storage);
+        self.host.set_abandoned(healing.healer.abandoned());
         let blocked = if let Remedy::Escalate(lost) = &remedy { lost.clone() } else { Vec::new() };
         self.host.set_blocked(!blocked.is_empty());
         // The advice to declare disks lost waits for a repair that may be doing just that.
@@ -164,6 +174,14 @@ impl AutomaticRepair {
                 self.report(RepairProgress::Failed(error.to_string()));
             }
         }
+    }
+
+    /// An operator may have interrupted any other repair on purpose.
+    fn was_last_repair_automatic(&self) -> bool {
+        let all = self.service.call(Route::Operations, &Call::default()).unwrap_or_default();
+        let all: Vec<Operation> = serde_json::from_value(all).unwrap_or_default();
+        let last = all.iter().rfind(|operation| operation.kind == REPAIR);
+        last.is_some_and(|repair| repair.id.starts_with(AUTOMATIC))
     }
 
     fn begin(&self, member: Option<String>) -> Result<String> {
@@ -208,8 +226,8 @@ impl AutomaticRepair {
     }
 }
 
-/// Asks the active writer for the members of all groups.
-fn query(directory: &Path) -> Option<VolumeView<String>> {
+/// Asks the active writer for the members of all groups. Also returns a partly replaced node.
+fn query(directory: &Path) -> Option<(VolumeView<String>, Option<String>)> {
     let file = ClusterFile::load(directory).ok()??;
     let groups = file.connect(MEMBERS_TIMEOUT).ok()?.members().ok()?.groups;
     let mut members = BTreeMap::new();
@@ -218,9 +236,15 @@ fn query(directory: &Path) -> Option<VolumeView<String>> {
             *members.entry(node.name.clone()).or_default() |= segment.is_up;
         }
     }
-    Some(VolumeView {
+    let (first, further) = groups.split_first()?;
+    let old = in_flight(&first.membership).map(|(_, (old, _))| old.position);
+    let old = first.members.iter().find(|member| Some(member.position) == old);
+    let address = old.or_else(|| left_behind(first, further).next()).and_then(|old| old.address);
+    let leaving = file.nodes.into_iter().find(|node| Some(node.address) == address);
+    let volume = VolumeView {
         members,
         is_blocked: !groups.iter().all(GroupMembers::can_write),
         is_short: groups.iter().any(|group| is_short(&group.membership)),
-    })
+    };
+    Some((volume, leaving.map(|node| node.name)))
 }

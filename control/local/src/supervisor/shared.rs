@@ -38,6 +38,8 @@ pub(super) struct Exchange {
     /// The node that a repair waits for. It starts even while restarts are paused.
     pub(super) awaited: Option<String>,
     pub(super) troubles: BTreeMap<String, Trouble>,
+    /// The nodes that a repair no longer waits for.
+    abandoned: Vec<String>,
     /// Whether lost disks block writes.
     pub(super) is_blocked: bool,
 }
@@ -109,9 +111,12 @@ impl LocalCluster {
         Ok((answer, answered))
     }
 
-    /// Returns whether a node runs, or else has lost its disk. It must not be proposed before its
+    /// Returns whether a node runs, or else counts as lost. It must not be proposed before its
     /// log is recorded, or a later start could treat it as new.
     fn await_node(&self, name: &str) -> Result<bool, ClusterError> {
+        if lock(&self.exchange).abandoned.iter().any(|node| node == name) {
+            return Ok(false);
+        }
         let has_started =
             |roster: &Roster| roster.nodes().any(|node| node.name == name && node.has_started);
         let mut outcome = None;
@@ -168,7 +173,7 @@ impl StorageHost for LocalCluster {
             trouble: troubles.get(&name).copied(),
             name,
             has_room: true,
-            is_misplaced: false,
+            must_leave: false,
         };
         nodes.into_iter().map(|node| view(node.name)).collect()
     }
@@ -184,6 +189,10 @@ impl StorageHost for LocalCluster {
 
     fn set_blocked(&self, is_blocked: bool) {
         lock(&self.exchange).is_blocked = is_blocked;
+    }
+
+    fn set_abandoned(&self, nodes: Vec<String>) {
+        lock(&self.exchange).abandoned = nodes;
     }
 
     fn report(&self, event: HealingEvent) {

@@ -24,9 +24,9 @@ use serde::Deserialize;
 use toml::Spanned;
 
 use super::{ClusterConfig, ConfigError, Machine, Ports, REPLICAS_MAX, RepairSettings, Storage};
+use crate::metadata::NODES_PER_ZONE;
 
 const ZONES: usize = 3;
-const NODES_PER_ZONE: usize = 2;
 
 /// Every machine watches every other one, so the number is limited.
 const MACHINES_MAX: usize = 32;

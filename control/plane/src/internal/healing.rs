@@ -40,8 +40,9 @@ pub struct NodeView<K> {
     pub trouble: Option<Trouble>,
     /// Whether a successor would have a machine to run on.
     pub has_room: bool,
-    /// Whether it belongs on another machine.
-    pub is_misplaced: bool,
+    /// Whether it is replaced even if healthy: it belongs on another machine, or its automatic
+    /// replacement was interrupted.
+    pub must_leave: bool,
 }
 
 /// What the active writer reports.
@@ -99,6 +100,8 @@ pub struct Healer<K> {
     grace: Grace,
     lost: BTreeMap<K, Duration>,
     unreachable: BTreeMap<K, Duration>,
+    /// For how long each node has been unreachable or crashing, while a repair could proceed.
+    failing: BTreeMap<K, Duration>,
     blocked: Option<Duration>,
     /// The time until the next repair may start.
     pause: Duration,
@@ -114,6 +117,7 @@ impl<K: Clone + Ord> Healer<K> {
             grace,
             lost: BTreeMap::new(),
             unreachable: BTreeMap::new(),
+            failing: BTreeMap::new(),
             blocked: None,
             pause: Duration::ZERO,
             failed: None,
@@ -153,7 +157,7 @@ impl<K: Clone + Ord> Healer<K> {
             Some(Trouble::CrashLoop) => is_isolated && self.is_down(&node.name),
             // It may be loading its data, and has its own timeout for that.
             Some(Trouble::Unsteady) => false,
-            None if node.is_misplaced && may_move => bug != Some(PlaneBug::MisplacedKept),
+            None if node.must_leave && may_move => bug != Some(PlaneBug::MisplacedKept),
             None => self.is_overdue(&node.name) && bug != Some(PlaneBug::UnreachableKept),
         };
         let due = storage.nodes.iter().filter(is_due).map(|node| node.name.clone());
@@ -166,6 +170,8 @@ impl<K: Clone + Ord> Healer<K> {
             before.map_or(Duration::ZERO, |before| before.saturating_add(elapsed).min(limit))
         };
         let lost = core::mem::take(&mut self.lost);
+        let failing = core::mem::take(&mut self.failing);
+        let is_writable = storage.volume.iter().any(|volume| !volume.is_blocked);
         let unreachable = self.unreachable.clone();
         if bug != Some(PlaneBug::OutagesAccumulate) {
             self.unreachable.clear();
@@ -178,6 +184,10 @@ impl<K: Clone + Ord> Healer<K> {
             if storage.volume.iter().any(|volume| volume.members.get(name) != Some(&true)) {
                 let time = count(unreachable.get(name), self.grace.unreachable);
                 self.unreachable.insert(name.clone(), time);
+            }
+            let crashes = trouble.is_some() && bug != Some(PlaneBug::CrashingSuccessorKept);
+            if is_writable && (crashes || self.is_down(name)) {
+                self.failing.insert(name.clone(), count(failing.get(name), self.grace.unreachable));
             }
         }
         let is_blocked = storage.volume.iter().any(|volume| volume.is_blocked);
@@ -197,6 +207,12 @@ impl<K: Clone + Ord> Healer<K> {
             })
         };
         self.lost.keys().filter(blocks).cloned().collect()
+    }
+
+    /// Returns the nodes that a repair no longer waits for, if they are its replacement nodes.
+    pub fn abandoned(&self) -> Vec<K> {
+        let overdue = self.failing.iter().filter(|(_, time)| **time == self.grace.unreachable);
+        overdue.map(|(name, _)| name.clone()).collect()
     }
 
     /// Records that a repair has failed, and of which `node`.
