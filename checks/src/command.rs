@@ -19,7 +19,6 @@ use crate::progress::Screen;
 use crate::provenance::{Provenance, Stamped};
 use crate::resumed::{Entry, Resumed};
 use crate::run::{Search, Verdict, run_with};
-use crate::specification::EmbeddedSpecification;
 use crate::subject::Subject;
 use crate::suggest::{parse_bug, parse_jobs, parse_specification, parse_subject};
 use crate::trace::{Trace, Under, replay};
@@ -489,10 +488,10 @@ const TLA_DIRECTORY: &str = "tla";
 fn run_tla(arguments: &Tla) -> Result<bool, Failure> {
     let jar = std::env::var_os("TLC_JAR").map(PathBuf::from);
     let is_embedded = arguments.dir == Path::new(TLA_DIRECTORY) && !arguments.dir.exists();
-    let embedded = is_embedded.then(EmbeddedSpecification::extract).transpose();
+    let embedded = is_embedded.then(crate::specification::extract).transpose();
     let embedded =
         embedded.map_err(|error| format!("cannot extract the specification: {error}"))?;
-    let directory = embedded.as_ref().map_or(arguments.dir.as_path(), EmbeddedSpecification::path);
+    let directory = embedded.as_ref().map_or(arguments.dir.as_path(), tempfile::TempDir::path);
     if !directory.join("MCVolume.tla").is_file() {
         let folder = arguments.dir.display();
         return Err(format!("MCVolume.tla not found in {folder}. Hint: set --dir").into());

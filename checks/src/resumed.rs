@@ -131,8 +131,8 @@ mod tests {
     /// Failed rows and rows from other sources must be run again.
     #[test]
     fn only_passing_results_of_current_sources_are_reused() {
-        let path = std::env::temp_dir().join(format!("quorate-resumed-{}", std::process::id()));
-        let _ = fs::remove_file(&path);
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("results");
         let empty = Resumed::read(Some(&path), 0).unwrap();
         assert!(empty.found().is_empty());
         let add = |row| empty.add(&Entry::new(row).unwrap()).unwrap();

@@ -333,17 +333,16 @@ fn describe(result: &CheckResult) -> String {
 
 fn run_tlc(folder: &Path, name: &str, jar: &Path) -> Result<Found, String> {
     let jar = jar.canonicalize().map_err(|error| format!("TLC_JAR: {error}"))?;
-    let metadata = std::env::temp_dir().join(format!("quorate-tlc-{}-{name}", std::process::id()));
+    let metadata = tempfile::tempdir().map_err(|error| error.to_string())?;
     let output = Command::new("java")
         .args(["-XX:+UseParallelGC", "-cp"])
         .arg(jar)
         .args(["tlc2.TLC", "-noGenerateSpecTE", "-workers", "1", "-metadir"])
-        .arg(&metadata)
+        .arg(metadata.path())
         .args(["-config", &format!("{name}.cfg"), &module_of(name)])
         .current_dir(folder)
         .output()
         .map_err(|error| format!("cannot start java: {error}"))?;
-    let _ = std::fs::remove_dir_all(&metadata);
     // JVM startup errors appear only on stderr.
     let said = [output.stdout, output.stderr].concat();
     read_tlc(&String::from_utf8_lossy(&said))

@@ -11,7 +11,8 @@ use rustls::client::ResolvesClientCert;
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, SignatureScheme};
 
-use super::{Api, assert_generated, request};
+use super::{Api, request};
+use crate::support::assert_generated;
 use crate::support::directory;
 
 #[derive(Debug)]

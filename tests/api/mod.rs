@@ -5,11 +5,10 @@ mod access;
 mod configure;
 mod requests;
 
+use std::fs;
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::path::Path;
 use std::sync::Arc;
-use std::{env, fs};
 
 use quorate_runtime::tls::{Credentials, FOLDER};
 use quorate_wire::identity::CertifiedRole;
@@ -17,7 +16,7 @@ use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use serde_json::Value;
 
 use crate::support::cluster::Up;
-use crate::support::{TIMEOUT, repository, unused_path};
+use crate::support::{TIMEOUT, unused_path};
 
 /// A running cluster without PostgreSQL.
 struct Api {
@@ -65,17 +64,4 @@ impl Api {
 fn request(line: &str, body: &str) -> Vec<u8> {
     let headers = format!("Host: quorate\r\nConnection: close\r\nContent-Length: {}", body.len());
     format!("{line} HTTP/1.1\r\n{headers}\r\n\r\n{body}").into()
-}
-
-/// Compares a generated file of the repository with what it should be.
-fn assert_generated(path: &str, expected: &str) {
-    let file = repository().join(Path::new(path));
-    if env::var_os("QUORATE_TEST_UPDATE").is_some_and(|value| value == "1") {
-        fs::write(&file, expected).unwrap();
-    }
-    assert!(
-        fs::read_to_string(file).unwrap_or_default() == expected,
-        "{path} is out of date. To regenerate it: QUORATE_TEST_UPDATE=1 cargo test --test \
-         quorate api::"
-    );
 }

@@ -6,7 +6,8 @@ use std::net::TcpStream;
 use quorate_wire::identity::CertifiedRole;
 use serde_json::{Value, json};
 
-use super::{Api, assert_generated};
+use super::Api;
+use crate::support::assert_generated;
 use crate::support::{succeed, text, wait_until};
 
 fn finish(api: &Api, id: &str) -> Value {

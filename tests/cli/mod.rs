@@ -2,5 +2,6 @@
 
 mod commands;
 mod compat;
+mod messages;
 mod reference;
 mod top;

@@ -1,10 +1,7 @@
 //! Generates `docs/reference/cli.md`, which is also the snapshot of the wording of `--help`.
-#![allow(clippy::unwrap_used)]
 
-use std::{env, fs};
-
+use crate::support::assert_generated;
 use crate::support::help::Help;
-use crate::support::repository;
 
 const PAGE: &str = "docs/reference/cli.md";
 
@@ -33,15 +30,5 @@ fn the_cli_reference_matches_the_help() {
          This page is generated from the `--help` of each command. To regenerate it, run:\n\n\
          ```sh\n{UPDATE}\n```\n\n{contents}{body}"
     );
-
-    let path = repository().join(PAGE);
-    if env::var_os("QUORATE_TEST_UPDATE").is_some_and(|value| value == "1") {
-        fs::write(&path, &expected).unwrap();
-    }
-    let actual = fs::read_to_string(path).unwrap_or_default();
-    let difference = actual.lines().zip(expected.lines()).find(|(old, new)| old != new);
-    assert!(
-        actual == expected,
-        "{PAGE} is out of date. First difference: {difference:?}\nTo regenerate it: {UPDATE}"
-    );
+    assert_generated(PAGE, &expected);
 }

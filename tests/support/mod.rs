@@ -139,3 +139,18 @@ pub(crate) fn position(index: usize) -> Position {
 pub(crate) fn image(page: u64, bytes: &[u8]) -> PageImage {
     PageImage { page: PageId::new(page), bytes: bytes.to_vec() }
 }
+
+/// Compares a generated page of the manual with what it should be. A snapshot of `insta` has a
+/// header, and so cannot be such a page.
+pub(crate) fn assert_generated(path: &str, expected: &str) {
+    if std::env::var_os("QUORATE_TEST_UPDATE").is_some_and(|value| value == "1") {
+        fs::write(repository().join(path), expected).unwrap();
+    }
+    let actual = read_file(path);
+    let difference = actual.lines().zip(expected.lines()).find(|(old, new)| old != new);
+    assert!(
+        actual == expected,
+        "{path} is out of date. First difference: {difference:?}\n\
+         To regenerate it, run this test with QUORATE_TEST_UPDATE=1"
+    );
+}
