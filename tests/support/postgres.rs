@@ -1,5 +1,6 @@
 //! Clients and status queries for PostgreSQL on a local cluster.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -90,10 +91,11 @@ pub(crate) fn status(home: &Path) -> Value {
 /// Repeats `change` until two more restore points exist, and returns the LSN of the last.
 pub(crate) fn restore_point(home: &Path, change: &str) -> String {
     let noted = || fs::read_to_string(home.join("moments.txt")).unwrap_or_default();
-    let before = noted().lines().count();
+    let count = || BTreeSet::from_iter(noted().lines().map(|line| line.split(' ').nth(1))).len();
+    let before = count();
     wait_until("restore points are recorded", || {
         query(home, change);
-        noted().lines().count() > before + 1
+        count() > before + 1
     });
     noted().lines().last().unwrap().split(' ').nth(1).unwrap().to_string()
 }

@@ -15,17 +15,21 @@ use quorate_backup::repository::Repository;
 use quorate_backup::settings::BackupSettings;
 use quorate_backup::snapshot::BackupSnapshot;
 use quorate_cluster::internal::fault::Fault;
+use quorate_cluster::poll::poll_until;
 use quorate_cluster::restore::{RESTORE_POINTS_FILE, RestorePoint, RestoreTarget, WallTime};
 use quorate_cluster::{Result, archive, bail, fault};
 use quorate_core::lsn::Lsn;
 use quorate_fs::pinned::Pinned;
-use quorate_postgres::internal::{Ambiguity, ambiguity};
+use quorate_postgres::internal::{Ambiguity, ambiguity, point_covers};
 use quorate_postgres::restore_points::{DiscardedRange, RestorePoints, now};
 use quorate_postgres::wal_search;
 use quorate_volume::cluster_file::ClusterFile;
 
 /// The timeout of requests to the writer.
 const WRITER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long the writer may take to record the end of an idle period.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Where a state is available.
 #[derive(Debug)]
@@ -267,18 +271,31 @@ impl<'a> Window<'a> {
         )
     }
 
-    /// Returns the LSN of the last restore point before `time`.
+    /// Returns the LSN of the last restore point before `time`, unless later ones are missing.
     fn at_time(&self, time: i64) -> Result<Lsn> {
         let shown = WallTime(time);
         // If backtracks overlap, the most recent one applies.
         if let Some(range) = self.discarded.iter().rfind(|range| range.has_time(time)) {
             return Err(abandoned(&shown, range).into());
         }
-        RestorePoints::at(&self.points, time).map(|(_, lsn)| lsn).ok_or_else(|| {
+        let point = RestorePoints::at(&self.points, time).ok_or_else(|| {
             let first = RestorePoints::since(&self.points, Lsn::ZERO).map(RestorePoint::from);
             let first = first.map(|it| format!(". The first one is {it}")).unwrap_or_default();
-            fault!(OutOfRange, "there is no restore point at or before {shown}{first}").into()
-        })
+            fault!(OutOfRange, "there is no restore point at or before {shown}{first}")
+        })?;
+        let end = self
+            .end
+            .or_else(|| Some(self.file.connect(WRITER_TIMEOUT).ok()?.status().ok()?.vdl.lsn()));
+        if poll_until(RECORD_TIMEOUT, || point_covers(&self.points, point, time, end)) {
+            return Ok(point.1);
+        }
+        let next = RestorePoints::since(&self.points, Lsn::new(point.1.get().saturating_add(1)));
+        let next = next.map_or("now".into(), |next| RestorePoint::from(next).to_string());
+        let last = RestorePoint::from(point);
+        bail!(
+            OutOfRange,
+            "{shown} is in a gap of the storage nodes' restore points, from {last} to {next}"
+        )
     }
 
     fn at_wal(&self, target: &RestoreTarget, position: u64) -> Result<Lsn> {

@@ -11,6 +11,7 @@ pub mod founding;
 pub mod healing;
 pub mod offers;
 pub mod operation;
+pub mod point_coverage;
 pub mod reclaiming;
 pub mod register;
 pub mod replacement;
@@ -152,6 +153,10 @@ pub enum PlaneBug {
     HistoryTimedWhileCutOff,
     /// The history stays on a lost machine.
     HistoryNeverMoved,
+    /// A time without restore points counts as one without commits.
+    SilenceIsIdleness,
+    /// So does the time until a backtrack has returned to a point.
+    ReturnIsIdleness,
     /// A cleanup leaves this check out.
     CleanupSkips(cleanup::CleanupCheck),
     /// The cut-over of a logical import leaves this step out.

@@ -15,5 +15,6 @@ pub mod wal_relay;
 pub use crate::import::logical::cutover::CutoverHost;
 pub use crate::replica::primary_watch::PrimaryReport;
 pub use crate::restore_points::ambiguity::{Ambiguity, ambiguity};
+pub use crate::restore_points::coverage::point_covers;
 pub use crate::restore_points::last_seen::{load_last_seen, store_last_seen};
 pub use crate::working_set::primary::PrimaryWorkingSet;

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::{self, Write};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use quorate_core::lsn::Lsn;
@@ -10,6 +11,7 @@ use quorate_runtime::internal::pinned_directory::PinnedDirectory;
 use quorate_runtime::internal::state_file;
 
 pub(crate) mod ambiguity;
+pub(crate) mod coverage;
 pub(crate) mod last_seen;
 
 /// The maximum number of restore points. Under continuous writes, that covers more than three hours
@@ -22,8 +24,11 @@ const SECONDS_MAX: i64 = 100_000_000_000;
 /// The minimum interval between two restore points, in milliseconds.
 const APART: i64 = 100;
 
+/// A point that stays current for this many milliseconds is repeated at the end of that time.
+const IDLE_MS: i64 = 500;
+
 /// The restore point file. It has one line per restore point, with the Unix time in milliseconds
-/// and the VDL, and one line per [`DiscardedRange`].
+/// and the VDL, and one line per [`DiscardedRange`]. A repeated VDL ends an idle period.
 #[derive(Debug)]
 pub struct RestorePoints {
     path: PathBuf,
@@ -32,6 +37,8 @@ pub struct RestorePoints {
     count: usize,
     /// The time of the last call of [`Self::note`], by this writer or the one before it.
     seen: i64,
+    /// The VDL then, if this writer made that call.
+    seen_vdl: Option<Lsn>,
 }
 
 /// A range of history that a backtrack discarded. It no longer has any restore points.
@@ -91,8 +98,11 @@ pub fn now() -> i64 {
 /// if there are still too many.
 fn thinned(moments: &[(i64, Lsn)]) -> Vec<(i64, Lsn)> {
     let (old, young) = moments.split_at(moments.len() / 2);
-    let mut old = old.to_vec();
-    old.dedup_by_key(|(time, _)| *time / 1000);
+    let mut runs = Vec::from_iter(old.chunk_by(|one, next| one.1 == next.1));
+    let second = |run: &[(i64, Lsn)]| run.first().map(|(time, _)| time / 1000);
+    // Both ends of an idle period are kept.
+    runs.dedup_by(|run, kept| run.len() == 1 && second(run) == second(kept));
+    let mut old = runs.concat();
     if old.len() > young.len() / 2 {
         old.drain(..old.len() / 2);
     }
@@ -113,9 +123,20 @@ fn lock(path: &Path) -> Option<fs::File> {
     file.lock().ok().map(|()| file)
 }
 
-/// A damaged byte must not hide the other lines.
+/// A damaged byte must not hide the other lines. An incomplete last line is left out.
 fn read_text(path: &Path) -> String {
-    String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into()
+    let mut text = String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned();
+    text.truncate(text.rfind('\n').map_or(0, |end| end + 1));
+    text
+}
+
+/// Appends `lines`. An incomplete last line is made invalid, because a part of an LSN is a number.
+fn append(path: &Path, lines: &str) -> io::Result<()> {
+    let mut file = fs::OpenOptions::new().create(true).read(true).append(true).open(path)?;
+    let mut last = *b"\n";
+    file.read_at(&mut last, file.metadata()?.len().saturating_sub(1))?;
+    let separator = if last == *b"\n" { "" } else { "?\n" };
+    file.write_all(format!("{separator}{lines}").as_bytes())
 }
 
 fn read(path: &Path) -> Vec<(i64, Lsn)> {
@@ -152,7 +173,14 @@ impl RestorePoints {
         let last = moments.last().copied().unwrap_or_default();
         let seen = last_seen::load_last_seen(path).unwrap_or_default();
         let directory = PinnedDirectory::new(&path.with_file_name("."));
-        Ok(Self { path: path.to_path_buf(), directory, last, count: moments.len(), seen })
+        Ok(Self {
+            path: path.to_path_buf(),
+            directory,
+            last,
+            count: moments.len(),
+            seen,
+            seen_vdl: None,
+        })
     }
 
     /// Returns the newest restore point, in the form of [`RestorePoints::find`].
@@ -170,11 +198,34 @@ impl RestorePoints {
         self.note_at(now().saturating_add(1), vdl)
     }
 
+    /// Records that a writer opened the volume at the time `opened` and the LSN `start`, and that
+    /// no client has committed since. Before the first point, there may be no database.
+    #[doc(hidden)]
+    pub fn resume(&mut self, opened: i64, start: Lsn) -> io::Result<()> {
+        let time = now();
+        // After a step of the clock, the next point must show that times repeat.
+        if self.count == 0 || opened < self.last.0 || time < self.seen - APART {
+            self.seen_vdl = Some(start).filter(|_| self.count > 0);
+            return Ok(());
+        }
+        self.record(opened, start)?;
+        // This leaves room for the next point.
+        self.record(opened.max(time - APART), start)
+    }
+
+    /// Records the last point of a clean shutdown, however recent the one before is.
+    #[doc(hidden)]
+    pub fn finish(mut self, vdl: Lsn) -> io::Result<()> {
+        self.note(vdl)?;
+        if vdl == self.last.1 { Ok(()) } else { self.record(self.seen, vdl) }
+    }
+
     fn note_at(&mut self, time: i64, vdl: Lsn) -> io::Result<()> {
         let seen = std::mem::replace(&mut self.seen, time);
+        let seen_vdl = self.seen_vdl.replace(vdl);
         if time < seen - APART && self.count > 0 {
             // The times up to there will occur again, and are ambiguous.
-            self.record(seen, self.last.1)?;
+            self.record(seen, seen_vdl.unwrap_or(self.last.1))?;
         }
         if time / 1000 != seen / 1000 && self.directory.path().is_ok() {
             // A failure must not cost a restore point, and the next second repeats it.
@@ -183,6 +234,10 @@ impl RestorePoints {
         // Recording continues if the clock is set back.
         if time.abs_diff(self.last.0) < APART.unsigned_abs() || vdl == self.last.1 {
             return Ok(());
+        }
+        // Only a further commit shows that no other writer has had the volume meanwhile.
+        if seen_vdl == Some(self.last.1) && seen - self.last.0 >= IDLE_MS {
+            self.record(seen, self.last.1)?;
         }
         self.record(time, vdl)
     }
@@ -195,10 +250,10 @@ impl RestorePoints {
             self.count = kept.len();
             write(&self.path, &Self::left(&self.path), kept.into_iter())?;
         }
+        append(&self.path, &format!("{time} {vdl}\n"))?;
         self.count = self.count.saturating_add(1);
         self.last = (time, vdl);
-        let mut file = fs::OpenOptions::new().create(true).append(true).open(&self.path)?;
-        file.write_all(format!("{time} {vdl}\n").as_bytes())
+        Ok(())
     }
 
     /// Records a backtrack from `end` to `target`, and removes the restore points above `target`.
@@ -243,7 +298,7 @@ impl RestorePoints {
     /// When the file can't be written.
     pub fn append(path: &Path, lines: &str) -> io::Result<()> {
         let _lock = lock(path);
-        fs::OpenOptions::new().create(true).append(true).open(path)?.write_all(lines.as_bytes())
+        append(path, lines)
     }
 
     /// Returns the ranges that backtracks have discarded, oldest first.
@@ -262,7 +317,9 @@ impl RestorePoints {
     /// Returns the last restore point at or below `lsn`, in the form of [`RestorePoints::find`].
     #[must_use]
     pub fn of(path: &Path, lsn: Lsn) -> Option<(i64, Lsn)> {
-        read(path).into_iter().rev().find(|(_, at)| *at <= lsn)
+        let mut points = read(path);
+        points.dedup_by_key(|(_, at)| *at);
+        points.into_iter().rfind(|(_, at)| *at <= lsn)
     }
 
     /// Returns the first restore point at or above `lsn`, in the form of [`RestorePoints::find`].
@@ -364,11 +421,12 @@ mod tests {
     /// Ten lines a second are appended for as long as a database runs.
     #[test]
     fn the_file_size_is_bounded() {
-        let moments = |count: i64| (0..count).map(|at| (at * APART, Lsn::new(1))).collect();
+        let moments =
+            |count: i64| (0..count).map(|at| (at * APART, Lsn::new(at.unsigned_abs()))).collect();
         let mut all: Vec<(i64, Lsn)> = moments(10_000);
         let first = thinned(&all);
         assert_eq!((first.len(), first.last()), (5_500, all.last()));
-        assert!(first.starts_with(&[(0, Lsn::new(1)), (1000, Lsn::new(1)), (2000, Lsn::new(1))]));
+        assert!(first.starts_with(&[(0, Lsn::new(0)), (1000, Lsn::new(10)), (2000, Lsn::new(20))]));
         for _ in 0..20 {
             all = thinned(&all);
         }

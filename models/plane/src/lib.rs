@@ -12,6 +12,7 @@ mod founding;
 mod healing;
 mod offers;
 mod operation;
+mod point_coverage;
 mod reclaiming;
 mod register;
 mod replacement;
@@ -32,7 +33,7 @@ pub mod internal {
     pub type Check = fn(&mut PlaneReport);
 
     /// All models, by name.
-    pub const MODELS: [(&str, Check); 18] = [
+    pub const MODELS: [(&str, Check); 19] = [
         ("register", crate::register::check),
         ("supervision", crate::supervision::check),
         ("standby", crate::standby::check),
@@ -51,5 +52,6 @@ pub mod internal {
         ("reclaiming", crate::reclaiming::check),
         ("cleanup", crate::cleanup::check),
         ("cutover", crate::cutover::check),
+        ("point-coverage", crate::point_coverage::check),
     ];
 }

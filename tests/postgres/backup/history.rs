@@ -111,6 +111,34 @@ fn the_idle_time_before_a_backtrack_stays_a_target() {
     database.up.down();
 }
 
+#[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
+fn a_time_without_restore_points_is_not_taken_for_idle() {
+    require::postgres();
+    let database = Database::start("lost-points", &["--backtrack-window=0s"]);
+    let home = database.home.clone();
+    database.query("create table t as select 1 n");
+    let points = fs::read(home.join("moments.txt")).unwrap();
+    database.query("insert into t values (2)");
+    let lost = database.query("select clock_timestamp() from pg_sleep(1.5)");
+    database.query("select pg_sleep(0.5)");
+    // As if the disk had been full.
+    fs::write(home.join("moments.txt"), points).unwrap();
+    database.query("insert into t values (3)");
+    database.up.down();
+    std::thread::sleep(std::time::Duration::from_millis(1500));
+    let stopped = quorate_cluster::restore::WallTime(quorate_backup::now()).to_string();
+
+    let database = Database::start_in(&home, &[]);
+    let refused = fail(&["pg", "backtrack", "--to", &lost, "--dir", text(&home)]);
+    assert!(refused.contains("is in a gap"), "{refused}");
+    database.query("insert into t values (4)");
+    database.prepare_takeover();
+    database.succeed(&["pg", "backtrack", "--to", &stopped]);
+    assert_eq!(database.query("select sum(n) from t"), "6");
+    database.up.down();
+}
+
 /// Kills the writers while pages are rewritten, and returns the LSN that undoes the backtrack. If
 /// the kill comes too late, this undoes it.
 fn kill_during_backtrack(database: &Database, target: &str) -> Option<String> {

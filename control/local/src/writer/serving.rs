@@ -86,6 +86,7 @@ impl Epoch<'_> {
         let mut primary = self.primary(&mounting, &places, file, watchdog.as_ref())?;
         copy.poll(&mounting, &places.sockets)?;
         let mut awake = None;
+        let mut has_points = false;
         while !is_over() {
             // The replicas of other regions cannot resume a paused primary.
             awake = regions.has_others().then(|| awake.or_else(|| hold(&places.sockets))).flatten();
@@ -99,14 +100,25 @@ impl Epoch<'_> {
                 return Err(error.into());
             }
             // A clone has restore points only once it is fully copied. A failure to record one,
-            // such as a full disk, must not stop the database.
+            // such as a full disk, leaves a gap and must not stop the database.
             if copy.poll(&mounting, &places.sockets)? {
+                if !std::mem::replace(&mut has_points, true)
+                    && let Some((lsn, _)) = start
+                {
+                    let _ = restore_points.resume(opened_at, lsn);
+                }
                 let _ = restore_points.note(mounting.files().pages().own().volume().vdl());
                 archiving.poll(&mounting);
             }
             primary.as_mut().map_or_else(|| thread::sleep(POLL_INTERVAL), Primary::wait);
         }
-        self.close(mounting, regions, archiving, primary)
+        let files = Arc::clone(mounting.files());
+        let ending = self.close(mounting, regions, archiving, primary)?;
+        // Clients commit until PostgreSQL has stopped.
+        if has_points && matches!(ending, Ending::Stopped) && files.failed().is_none() {
+            let _ = restore_points.finish(files.pages().own().volume().vdl());
+        }
+        Ok(ending)
     }
 
     /// Empties freed pages once the archive has the states that need them.
