@@ -4,7 +4,7 @@ use super::deployment::{Deployment, configure, install, start_service};
 use crate::support::machines::{Family, start_network};
 use crate::support::wait_long_until;
 
-const TABLES: &str = r#"
+pub(super) const TABLES: &str = r#"
 [[machine]]
 name = "db4"
 host = "db4.example.com"

@@ -1,7 +1,7 @@
 //! Repairs whose replacement node fails, or that are interrupted.
 
-use super::deployment::Deployment;
-use crate::support::machines::{Family, Machine, Service};
+use super::deployment::{Deployment, configure, install, start_service};
+use crate::support::machines::{Family, Machine, Service, start_network};
 use crate::support::wait_long_until;
 
 const TABLES: &str = "\n[repair]\nreplace_after = \"10s\"\n";
@@ -50,4 +50,27 @@ fn a_crashing_replacement_node_does_not_block_other_repairs() {
     // That has freed another position, and with it another port.
     cluster.wait_until_healthy();
     wait_long_until("each zone has two nodes", || placement(&cluster) == BALANCED);
+}
+
+#[test]
+#[ignore = "long: needs PostgreSQL, FUSE, root, dnsmasq and Python"]
+fn a_spare_follows_a_failed_replacement_node_and_reports_its_full_disk() {
+    let mut network = start_network("successors-spare", Family::V4);
+    let machines = ["db1", "db2", "db3"].map(|name| network.add(name));
+    let [spare, operator] = ["db4", "operator"].map(|name| network.add(name));
+    configure(&operator, "cluster", &machines, super::spares::TABLES);
+    let services = install(&operator, "cluster", &machines);
+    operator.copy("cluster/server", &spare, "/etc/quorate");
+    spare.run("mkdir -p /var/lib/quorate && mount -t tmpfs -o size=500m tmpfs /var/lib/quorate");
+    let _service = start_service(&spare);
+    let cluster = Deployment { network, machines, services, operator };
+    cluster.wait_until_healthy();
+    let _occupant = occupy_port(&cluster.machines[0]);
+    cluster.quorate("repair db1.1");
+    wait_long_until("the spare has it", || placement(&cluster) == "db1 db2 db2 db3 db3 db4");
+
+    wait_long_until("the status names the disk", || {
+        spare.run("! cat /dev/zero >>/var/lib/quorate/filler");
+        cluster.json("status")["overview"]["reason"].to_string().contains("disk of `db4` is full")
+    });
 }

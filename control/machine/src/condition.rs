@@ -46,6 +46,11 @@ pub(crate) struct Condition {
 }
 
 impl Condition {
+    /// Returns whether a node has under a mebibyte free. Its preallocated log may still take writes.
+    pub(crate) fn is_disk_full(&self) -> bool {
+        self.free_space.iter().any(|bytes| *bytes < 1 << 20)
+    }
+
     pub(crate) const fn fitness(&self) -> Fitness {
         match (
             self.has_failed || self.is_unreachable || self.is_runtime_full,

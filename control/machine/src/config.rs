@@ -11,6 +11,7 @@ use quorate_cluster::database_settings::DatabaseSettings;
 use quorate_plane::internal::healing::Grace;
 use quorate_runtime::hosts::{self, Host};
 use quorate_runtime::tls::Credentials;
+use quorate_volume::volume::BACKTRACK_WINDOW_LSNS;
 use quorate_wire::config::VolumeId;
 use quorate_wire::identity::CertifiedRole;
 use serde::Deserialize;
@@ -173,6 +174,10 @@ impl ClusterConfig {
                 names.join(", ")
             )
         })
+    }
+
+    pub(crate) fn backtrack_window_lsns(&self) -> u64 {
+        self.storage.backtrack_window_lsns.map_or(BACKTRACK_WINDOW_LSNS, Into::into)
     }
 
     /// Returns the settings of the backup.

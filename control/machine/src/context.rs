@@ -73,6 +73,8 @@ pub(crate) struct Context {
     pub(crate) lost: Mutex<Voters>,
     /// The nodes that a repair no longer waits for.
     pub(crate) abandoned: Mutex<Vec<String>>,
+    /// The position whose replacement node was last given up, and the machine of that.
+    pub(crate) failed_placement: Mutex<Option<(usize, String)>>,
     pub(crate) condition: Mutex<Condition>,
     /// Whether the reachable machines have been asked about this one's identity and disks. It
     /// neither votes nor starts a process before.
@@ -130,6 +132,7 @@ impl Context {
             history: HistorySocket::default(),
             orders: Mutex::default(),
             lost: Mutex::default(),
+            failed_placement: Mutex::default(),
             abandoned: Mutex::default(),
             condition: Mutex::new(Condition { can_keep_history: true, ..Condition::default() }),
             is_admitted: AtomicBool::new(false),

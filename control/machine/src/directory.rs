@@ -23,7 +23,6 @@ use quorate_volume::cluster_file::{
     self, CLUSTER_FILE, ClusterFile, Member, WRITERS_FILE, WritersFile,
 };
 use quorate_volume::config_file::{MountFile, WriterFile};
-use quorate_volume::volume::BACKTRACK_WINDOW_LSNS;
 use serde::Serialize;
 
 use crate::config::{ClusterConfig, Machine};
@@ -212,10 +211,6 @@ impl Directory {
         Member::writer(&machine.name, machine.host.address(self.config.ports.writer), pid)
     }
 
-    fn backtrack_window(&self) -> u64 {
-        self.config.storage.backtrack_window_lsns.map_or(BACKTRACK_WINDOW_LSNS, Into::into)
-    }
-
     fn cluster_file(&self, metadata: &Metadata) -> ClusterFile {
         let member = |node: &Node| Member {
             zone: Some(node.zone.clone()),
@@ -228,7 +223,7 @@ impl Directory {
         ClusterFile {
             volume: self.config.volume.to_string(),
             group_pages: metadata.group_pages(),
-            backtrack_window_lsns: self.backtrack_window(),
+            backtrack_window_lsns: self.config.backtrack_window_lsns(),
             revision: 0,
             disks: metadata.incarnations.to_vec(),
             plain: false,

@@ -85,9 +85,10 @@ pub(crate) fn take_over(
         bail!(Invalid, "{shown} holds volume {}, not {}", file.volume, config.volume; "{hint}");
     } else if database::password(directory)? != password.trim() {
         bail!(Invalid, "the cluster in {shown} has another password"; "{hint}");
-    } else if let Some(key) = difference(&DatabaseSettings::load(directory)?, &config.database) {
-        bail!(Invalid, "the cluster in {shown} and the configuration differ in `{key}`";
-            "make {shown}/database.toml and quorate.toml agree, or {hint}");
+    } else if let Some(keys) = differences(&DatabaseSettings::load(directory)?, file, config) {
+        bail!(Invalid, "the cluster in {shown} and the configuration differ in {keys}";
+            "copy its settings to quorate.toml, run `quorate configure`, and restart the other \
+            machines with the new bundle");
     } else if own.name == HISTORY || file.nodes.iter().any(|node| node.name == own.name) {
         bail!(Invalid, "this machine and a directory of its cluster are both named `{}`", own.name;
             "give the machine another `name`");
@@ -118,9 +119,15 @@ pub(crate) fn take_over(
     Ok(())
 }
 
-/// Returns a setting of the `local` cluster that the `shared` ones would change. They may add a
+/// Returns the settings of the `local` cluster that `config` would change, if any. It may add a
 /// backup, and have other paths for its files.
-fn difference(local: &DatabaseSettings, shared: &DatabaseSettings) -> Option<&'static str> {
+fn differences(
+    local: &DatabaseSettings,
+    file: &ClusterFile,
+    config: &ClusterConfig,
+) -> Option<String> {
+    let shared = &config.database;
+    let set = |ranges: &[_]| BTreeSet::from_iter(ranges.iter().map(ToString::to_string));
     let backup = |settings: &DatabaseSettings| {
         let backup = settings.backup.clone()?;
         let bucket = (!matches!(backup.url, Location::Directory(_))).then_some(backup.url);
@@ -129,15 +136,17 @@ fn difference(local: &DatabaseSettings, shared: &DatabaseSettings) -> Option<&'s
     let keys = [
         ("memory", local.memory == shared.memory),
         ("direct", local.direct == shared.direct),
-        ("allow", local.allow == shared.allow),
-        ("deny", local.deny == shared.deny),
+        ("allow", set(&local.allow) == set(&shared.allow)),
+        ("deny", set(&local.deny) == set(&shared.deny)),
         ("backtrack_window", local.backtrack_window == shared.backtrack_window),
+        ("backtrack_window_lsns", file.backtrack_window_lsns == config.backtrack_window_lsns()),
         ("backtrack_budget", local.backtrack_budget == shared.backtrack_budget),
         ("pause_after", local.pause_after == shared.pause_after),
         ("compute", local.compute == shared.compute),
         ("backup", local.backup.is_none() || backup(local) == backup(shared)),
     ];
-    keys.into_iter().find_map(|(key, is_same)| (!is_same).then_some(key))
+    let keys = keys.iter().filter(|(_, is_same)| !is_same).map(|(key, _)| format!("`{key}`"));
+    keys.reduce(|list, key| format!("{list}, {key}"))
 }
 
 /// Moves the local cluster's certificates and password aside, for the links to those of `config`.

@@ -107,6 +107,9 @@ pub(crate) fn warnings(context: &Context) -> Vec<String> {
     {
         let MachineState { name, condition, .. } = &*state;
         warnings.extend(condition.disk_warnings.iter().cloned());
+        if condition.is_disk_full() {
+            warnings.push(format!("the data disk of `{name}` is full"));
+        }
         if condition.is_runtime_full {
             warnings.push(format!("`{name}` cannot start a server: its runtime directory is full"));
         }

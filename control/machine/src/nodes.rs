@@ -82,8 +82,11 @@ fn provide(context: &Context, old: usize, new: Disk) -> Result<Node> {
         // The interrupted repair of another zone may have left it.
         let is_astray = node.position != old
             && metadata.successor_zone(old).is_some_and(|zone| *zone != node.zone);
-        let is_unusable =
-            is_astray || context.is_lost(&node) || lock(&context.abandoned).contains(&node.name);
+        let is_abandoned = lock(&context.abandoned).contains(&node.name);
+        if is_abandoned {
+            *lock(&context.failed_placement) = Some((old, node.machine.clone()));
+        }
+        let is_unusable = is_astray || is_abandoned || context.is_lost(&node);
         return if is_unusable { Err(lost.into()) } else { Ok(node) };
     }
     let (machine, used) = (choose(context, &metadata, old)?, || {
@@ -140,7 +143,12 @@ pub(crate) fn choose<'a>(
         let state = context.state_of(&machine.name);
         node.zip(state).is_some_and(|(node, state)| state.troubles.contains_key(&node.name))
     };
-    let rank = |machine: &&Machine| (!is_failing(machine), room(machine));
+    let failed = lock(&context.failed_placement).clone();
+    let rank = |machine: &&Machine| {
+        let is_full =
+            context.state_of(&machine.name).is_some_and(|state| state.condition.is_disk_full());
+        (!is_full, failed != Some((old, machine.name.clone())), !is_failing(machine), room(machine))
+    };
     storage().filter(|it| it.zone == *zone && is_up(it)).max_by_key(rank).ok_or_else(|| {
         fault!(Unavailable, "no storage machine of zone `{zone}` is reachable, so the replacement \
             node has nowhere to run";

@@ -150,7 +150,10 @@ impl<K: Clone + Ord> Healer<K> {
         let is_isolated =
             steady >= QuorumSet::AURORA.write() || bug == Some(PlaneBug::CommonCrashReplaced);
         // A move must not take the turn of a repair, or risk the quorum.
-        let may_move = steady == storage.nodes.len() || bug == Some(PlaneBug::MovesWhileDegraded);
+        // An interrupted one may have left a node that is no member, and so is never reached.
+        let members = storage.nodes.iter().filter(|node| volume.members.contains_key(&node.name));
+        let may_move = steady == members.count().max(QuorumSet::AURORA.members())
+            || bug == Some(PlaneBug::MovesWhileDegraded);
         let is_due = |node: &&NodeView<K>| match node.trouble {
             _ if !node.has_room && bug != Some(PlaneBug::ReplacesWithoutRoom) => false,
             Some(Trouble::DiskLost) => self.lost.get(&node.name) == Some(&self.grace.lost),
@@ -234,5 +237,22 @@ impl<K: Clone + Ord> Healer<K> {
     /// Returns whether that has lasted for the grace period.
     pub fn is_overdue(&self, node: &K) -> bool {
         self.unreachable.get(node) == Some(&self.grace.unreachable)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::SOUND;
+    use super::*;
+
+    #[test]
+    fn a_node_that_has_never_joined_does_not_hold_up_a_move() {
+        let node = |name| NodeView { name, trouble: None, has_room: true, must_leave: name == 5 };
+        let members = (0..6).map(|name| (name, true)).collect();
+        let volume = Some(VolumeView { members, is_blocked: false, is_short: false });
+        let nodes = (0..7).map(node).collect();
+        let storage = StorageView { nodes, volume, is_paused: false, is_busy: false };
+        let mut healer = Healer::new(Grace { lost: Duration::ZERO, unreachable: REPLACE_AFTER });
+        assert_eq!(healer.step(SOUND, Duration::ZERO, &storage), Remedy::Replace(5));
     }
 }
