@@ -115,15 +115,10 @@ impl Operations {
         own.map_or(Ok(()), |record| self.spawn(journal, record, work).map(drop))
     }
 
-    /// Reconciles this process's task with its `record`. It gives up one that has been taken over,
-    /// and records a result that it has failed to.
+    /// Records the result of the operation `id`, if this process has one and has failed to.
     #[doc(hidden)]
-    pub fn settle(&self, record: &Record) {
-        let Some(task) = self.task(&record.operation.id) else { return };
-        if record.details.takeovers > lock(&task.record).details.takeovers {
-            task.is_cancelled.store(true, Ordering::Relaxed);
-            task.is_deposed.store(true, Ordering::Relaxed);
-        } else if record.operation.state == State::Running && !task.is_running() {
+    pub fn settle(&self, id: &str) {
+        if let Some(task) = self.task(id).filter(|task| !task.is_running()) {
             conclude(&task, task.watch(None).state);
         }
     }
@@ -331,16 +326,9 @@ mod tests {
         assert_eq!(finish(&next, "x"), resumed);
         assert_eq!(next.watch("x", None).unwrap().steps[0].number, STEP_NUMBERS + 1);
 
-        // Its clients need not wait for its thread.
-        let task = first.task("x").unwrap();
-        first.settle(&journal.records()[0]);
-        assert_eq!(first.report("x", None, &journal.records()).unwrap().operation.state, resumed);
-
         release.send(()).unwrap();
         assert_eq!(reports.recv().unwrap().unwrap_err().code, ErrorCode::Conflict);
-        while Arc::strong_count(&task) > 1 {
-            thread::yield_now();
-        }
+        while first.watch("x", Some(0)).is_some() {}
         let record = journal.records().remove(0);
         assert_eq!((record.operation.state, record.facts), (resumed, Value::Null));
     }

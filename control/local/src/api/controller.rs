@@ -70,9 +70,9 @@ pub trait Controller: Clone + Send + Sync + 'static {
     /// Finishes or rolls back each running operation that `is_orphaned`.
     fn take_over(&self, is_orphaned: impl Fn(&Record) -> bool) -> Result<(), ApiError> {
         let records = self.journal().records();
-        for record in &records {
-            self.operations().settle(record);
-            if record.operation.state == State::Running && is_orphaned(record) {
+        for record in records.iter().filter(|record| record.operation.state == State::Running) {
+            self.operations().settle(&record.operation.id);
+            if is_orphaned(record) {
                 let own = self.clone();
                 let work = move |task: &Task| run(task, || resumption::run(&own, task));
                 self.operations().adopt(self.journal(), record, work)?;
