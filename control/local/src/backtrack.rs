@@ -170,6 +170,8 @@ pub(crate) fn run_checked(
     match &found {
         Found::OnNodes(lsn) => {
             if *lsn == end {
+                // This ends the idle period. A failure only leaves a gap.
+                let _ = RestorePoints::open(&points)?.resume(attempt.time, end);
                 touch_superblock(&volume)?;
             }
             let lsn = truncate(volume.volume(), *lsn, &points)?;

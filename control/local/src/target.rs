@@ -20,6 +20,7 @@ use quorate_cluster::restore::{RESTORE_POINTS_FILE, RestorePoint, RestoreTarget,
 use quorate_cluster::{Result, archive, bail, fault};
 use quorate_core::lsn::Lsn;
 use quorate_fs::pinned::Pinned;
+use quorate_plane::internal::point_coverage::INEXACT_MS;
 use quorate_postgres::internal::{Ambiguity, ambiguity, point_covers};
 use quorate_postgres::restore_points::{DiscardedRange, RestorePoints, now};
 use quorate_postgres::wal_search;
@@ -101,6 +102,19 @@ impl ArchivedPoint {
         })
     }
 
+    /// Fails if `time` is past the archive's confirmed end, unless the volume's `end` is still this
+    /// point. A catalog allows for a heartbeat that is due, but uploads may have failed with it.
+    fn check_confirmed(&self, time: i64, end: Option<Lsn>) -> Result<()> {
+        let catalog = self.outline.catalog();
+        let confirmed = catalog.coverage().last().map_or(self.point.time, |period| period.until);
+        let is_newest = catalog.latest().ok() == Some(self.point);
+        if is_newest && end != Some(self.point.point.lsn) && time > confirmed + INEXACT_MS {
+            bail!(OutOfRange, "it is complete only up to {}", WallTime(confirmed);
+                "retry once `quorate pg status` shows it as up to date");
+        }
+        Ok(())
+    }
+
     /// Finds the restore point at `lsn` again, which a lease has kept.
     pub(crate) fn resume(
         settings: &BackupSettings,
@@ -163,9 +177,13 @@ pub(crate) fn find(
         // This would disconnect all clients for nothing.
         bail!(Invalid, "the target is the current time: choose an earlier one");
     }
+    // An age must not advance during the search.
+    let time = time_of(target);
+    let fixed = time.map(|time| RestoreTarget::Time(WallTime(time)));
+    let target = fixed.as_ref().unwrap_or(target);
     let window = Window::of(file, directory);
     // The archive has the times of the same clocks.
-    window.check_unambiguous(target)?;
+    time.map(|time| window.check_unambiguous(time)).transpose()?;
     if let (RestoreTarget::Lsn(lsn), Some(end)) = (target, window.end)
         && *lsn > end
         && !window.discarded.iter().any(|range| range.has_lsn(*lsn))
@@ -177,7 +195,10 @@ pub(crate) fn find(
     let is_kept = on_nodes.as_ref().is_ok_and(|lsn| *lsn >= window.start());
     let policy = if is_kept { None } else { archive::policy(directory)? };
     let Some(policy) = policy else { return on_nodes.map(Found::OnNodes) };
-    let (on_nodes, error) = match (on_nodes, ArchivedPoint::find(&policy.settings, Some(target))) {
+    let archived = ArchivedPoint::find(&policy.settings, Some(target)).and_then(|point| {
+        time.map(|time| point.check_confirmed(time, window.end)).transpose().map(|_| point)
+    });
+    let (on_nodes, error) = match (on_nodes, archived) {
         (_, Ok(point)) => return Ok(Found::Archived(Box::new(point))),
         (Ok(lsn), Err(_)) => return Ok(Found::OnNodes(lsn)),
         (Err(on_nodes), Err(error)) => (on_nodes, error),
@@ -225,14 +246,7 @@ impl<'a> Window<'a> {
             .max(self.floor)
     }
 
-    fn check_unambiguous(&self, target: &RestoreTarget) -> Result<()> {
-        let time = match target {
-            RestoreTarget::Ago(seconds) => ago(*seconds),
-            RestoreTarget::Time(WallTime(time)) => *time,
-            RestoreTarget::Lsn(_) | RestoreTarget::Wal(_) | RestoreTarget::Snapshot(_) => {
-                return Ok(());
-            }
-        };
+    fn check_unambiguous(&self, time: i64) -> Result<()> {
         let Some(Ambiguity { first, last }) = ambiguity(&self.points, time) else { return Ok(()) };
         let first =
             first.map_or("before the first restore point".into(), |lsn| format!("at LSN {lsn}"));
@@ -283,6 +297,16 @@ impl<'a> Window<'a> {
             let first = first.map(|it| format!(". The first one is {it}")).unwrap_or_default();
             fault!(OutOfRange, "there is no restore point at or before {shown}{first}")
         })?;
+        self.check_covered(&shown, point, time)
+    }
+
+    /// Returns the LSN of `point`, if that stands for `time`, by which `target` had been reached.
+    fn check_covered(
+        &self,
+        target: &dyn std::fmt::Display,
+        point: (i64, Lsn),
+        time: i64,
+    ) -> Result<Lsn> {
         let end = self
             .end
             .or_else(|| Some(self.file.connect(WRITER_TIMEOUT).ok()?.status().ok()?.vdl.lsn()));
@@ -294,7 +318,7 @@ impl<'a> Window<'a> {
         let last = RestorePoint::from(point);
         bail!(
             OutOfRange,
-            "{shown} is in a gap of the storage nodes' restore points, from {last} to {next}"
+            "{target} is in a gap of the storage nodes' restore points, from {last} to {next}"
         )
     }
 
@@ -311,8 +335,13 @@ impl<'a> Window<'a> {
         {
             _ if is_exact => Ok(*lsn),
             Some(range) => Err(abandoned(target, range).into()),
-            None if next.is_none() => bail!(OutOfRange, "the database has not reached {target}"),
-            None => Ok(*lsn),
+            None => {
+                let point = |lsn: &Lsn| RestorePoints::of(&self.points, *lsn);
+                let Some((last, (time, _))) = point(lsn).zip(next.and_then(point)) else {
+                    bail!(OutOfRange, "the database has not reached {target}");
+                };
+                self.check_covered(target, last, time)
+            }
         }
     }
 }
@@ -345,6 +374,14 @@ fn before_wal<'a, T>(
 
 fn too_old(target: &RestoreTarget) -> Fault {
     fault!(OutOfRange, "{target} is before the oldest restore point")
+}
+
+fn time_of(target: &RestoreTarget) -> Option<i64> {
+    match target {
+        RestoreTarget::Ago(seconds) => Some(ago(*seconds)),
+        RestoreTarget::Time(WallTime(time)) => Some(*time),
+        RestoreTarget::Lsn(_) | RestoreTarget::Wal(_) | RestoreTarget::Snapshot(_) => None,
+    }
 }
 
 fn ago(seconds: u32) -> i64 {

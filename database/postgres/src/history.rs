@@ -177,11 +177,13 @@ impl WalHistory {
 }
 
 fn read(path: &Path) -> io::Result<Option<HighWater>> {
-    match fs::read_to_string(path) {
-        Ok(text) => HighWater::parse(&text).map(Some).ok_or_else(|| {
-            let message = format!("{} is damaged: restore or remove it", path.display());
-            io::Error::new(io::ErrorKind::InvalidData, message)
-        }),
+    match fs::read(path) {
+        Ok(bytes) => {
+            HighWater::parse(&String::from_utf8_lossy(&bytes)).map(Some).ok_or_else(|| {
+                let message = format!("{} is damaged: restore or remove it", path.display());
+                io::Error::new(io::ErrorKind::InvalidData, message)
+            })
+        }
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
     }

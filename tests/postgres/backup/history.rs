@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
-use std::{fs, io};
+use std::time::Duration;
+use std::{fs, io, thread};
 
 use quorate_backup::layer::{Layer, Timing};
 use quorate_backup::repository::Repository;
@@ -12,11 +13,14 @@ use quorate_backup::snapshot::Reader;
 use quorate_backup::status::Task;
 use quorate_backup::upload::Upload;
 use quorate_cluster::archive;
+use quorate_cluster::restore::WallTime;
+use quorate_postgres::internal::store_last_seen;
 use quorate_runtime::clock::Clock;
+use quorate_trials::bench::full::SmallDisk;
 
 use super::{CHECKSUM, Database};
-use crate::support::postgres::{query_replica, status};
-use crate::support::{Process, fail, require, text, wait_long_until, wait_until};
+use crate::support::postgres::{query_replica, restore_point, status};
+use crate::support::{Process, directory, fail, require, text, wait_long_until, wait_until};
 
 fn history(home: &Path) -> BackupSettings {
     BackupSettings::new(Location::Directory(home.join("history")))
@@ -103,8 +107,8 @@ fn the_idle_time_before_a_backtrack_stays_a_target() {
     let earlier = heartbeat();
     wait_until("there is a new heartbeat", || heartbeat() != earlier);
     // Longer than a heartbeat covers, and shorter than the time to the next.
-    std::thread::sleep(std::time::Duration::from_millis(2500));
-    let idle = quorate_cluster::restore::WallTime(quorate_backup::now()).to_string();
+    thread::sleep(Duration::from_millis(2500));
+    let idle = WallTime(quorate_backup::now()).to_string();
     database.backtrack(&["--snapshot", "before"]);
     database.backtrack(&["--to", &idle]);
     assert_eq!(database.query("select to_regclass('later')"), "later");
@@ -121,21 +125,56 @@ fn a_time_without_restore_points_is_not_taken_for_idle() {
     let points = fs::read(home.join("moments.txt")).unwrap();
     database.query("insert into t values (2)");
     let lost = database.query("select clock_timestamp() from pg_sleep(1.5)");
-    database.query("select pg_sleep(0.5)");
+    let position = database.query("select pg_current_wal_lsn() from pg_sleep(0.5)");
+    restore_point(&home, "update t set n = n");
     // As if the disk had been full.
     fs::write(home.join("moments.txt"), points).unwrap();
     database.query("insert into t values (3)");
     database.up.down();
-    std::thread::sleep(std::time::Duration::from_millis(1500));
-    let stopped = quorate_cluster::restore::WallTime(quorate_backup::now()).to_string();
+    thread::sleep(Duration::from_millis(1500));
+    let stopped = WallTime(quorate_backup::now()).to_string();
 
     let database = Database::start_in(&home, &[]);
-    let refused = fail(&["pg", "backtrack", "--to", &lost, "--dir", text(&home)]);
-    assert!(refused.contains("is in a gap"), "{refused}");
+    for target in [lost, position] {
+        let refused = fail(&["pg", "backtrack", "--to", &target, "--dir", text(&home)]);
+        assert!(refused.contains("is in a gap"), "{refused}");
+    }
     database.query("insert into t values (4)");
     database.prepare_takeover();
     database.succeed(&["pg", "backtrack", "--to", &stopped]);
     assert_eq!(database.query("select sum(n) from t"), "6");
+    database.up.down();
+}
+
+#[test]
+#[ignore = "system: needs PostgreSQL, FUSE and root"]
+fn the_unconfirmed_end_of_a_stalled_history_is_no_target() {
+    require::postgres();
+    require::root();
+    let home = directory("backup-stalled");
+    let disk = SmallDisk::mount(&home.join("history"), 200 << 20).unwrap();
+    let database = Database::start_in(&home, &[]);
+    database.query("create table t as select 1 n");
+    database.wait_until_archived();
+    let points = fs::read(home.join("moments.txt")).unwrap();
+    let mut remount = Command::new("mount");
+    remount.args(["-o", "remount,ro"]).arg(home.join("history"));
+    wait_until("the history is read-only", || remount.output().unwrap().status.success());
+    database.query("insert into t values (2)");
+    let lost = database.query("select clock_timestamp() from pg_sleep(2.5)");
+    restore_point(&home, "update t set n = n");
+    fs::write(home.join("moments.txt"), points).unwrap();
+    let refused = fail(&["pg", "backtrack", "--to", &lost, "--dir", text(&home)]);
+    assert!(refused.contains("history cannot provide it either"), "{refused}");
+    database.up.down();
+
+    // Nor is it idle time for a next writer whose clock is behind.
+    disk.resize(200 << 20).unwrap();
+    store_last_seen(&home.join("moments.txt"), quorate_backup::now() + 30_000).unwrap();
+    let database = Database::start_in(&home, &[]);
+    database.wait_until_archived();
+    let refused = fail(&["backup", "verify", "--to", &lost, "--dir", text(&home)]);
+    assert!(refused.contains("is in a gap"), "{refused}");
     database.up.down();
 }
 

@@ -56,6 +56,8 @@ pub(super) struct Uploader<'a> {
     newest: Heartbeat,
     /// The time since then.
     idleness: Idleness,
+    /// How far an earlier clock had come after changes that are in no restore point yet.
+    next_time_min: Option<i64>,
     /// Changes that have been taken from the volume's log, and are in no layer yet.
     pending: Option<Interval>,
     /// While the head is no restore point: when the volume left the last one, and the lowest LSN at
@@ -80,6 +82,7 @@ impl<'a> Uploader<'a> {
             head: Point::EMPTY,
             newest: Heartbeat { lsn: Lsn::ZERO, time: 0 },
             idleness: Idleness::default(),
+            next_time_min: None,
             pending: None,
             fuzzy: None,
             is_new_chain: false,
@@ -252,12 +255,16 @@ impl<'a> Uploader<'a> {
         self.newest = known.unwrap_or(Heartbeat { lsn: Lsn::ZERO, time: 0 });
         self.idleness = Idleness::default();
         // This clock may also repeat the time after the previous writer's last heartbeat.
-        if self.newest.time > crate::now() + STEP_MS_MIN {
-            self.newest.time += HEARTBEAT_MS;
-        } else if let Some(previous) = shared.previous_clock
-            && known.is_some_and(|known| known.lsn <= start)
-        {
-            self.newest.time = self.newest.time.max(previous);
+        let reached = if self.newest.time > crate::now() + STEP_MS_MIN {
+            Some(self.newest.time + HEARTBEAT_MS)
+        } else {
+            shared.previous_clock.filter(|_| known.is_some_and(|known| known.lsn <= start))
+        };
+        // If the volume has changed meanwhile, that time belongs to the next restore point.
+        if self.newest.lsn < start {
+            self.next_time_min = reached;
+        } else {
+            self.newest.time = self.newest.time.max(reached.unwrap_or_default());
         }
         archive.set_newest(self.newest);
         let fuzzy = head.filter(|head| head.kind == Kind::Fuzzy);
@@ -309,6 +316,7 @@ impl<'a> Uploader<'a> {
         if is_base {
             pending.pages = volume.used(pending.end)?;
         }
+        pending.last = pending.last.max(self.next_time_min.unwrap_or_default());
         let first = self.fuzzy.map_or(pending.first, |(first, _)| first);
         // A new full copy of an idle volume must not move its restore point in time.
         let repeated = archive.state().catalog.exact().next_back().copied();
@@ -362,6 +370,7 @@ impl<'a> Uploader<'a> {
         }
         (self.head, self.pending) = (end, None);
         if kind == Kind::Exact {
+            self.next_time_min = None;
             (self.newest, self.idleness) = (Heartbeat { lsn: end.lsn, time }, Idleness::default());
             archive.set_newest(self.newest);
             shared
