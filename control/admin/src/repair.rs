@@ -481,7 +481,7 @@ impl RepairController<'_> {
         if self.lost_successors == LOST_SUCCESSORS_MAX {
             self.hands.retire(&concerned(&group.membership))?;
             return Err(ReplacementError::Unprovided(format!(
-                "{LOST_SUCCESSORS_MAX} new nodes in a row have failed. Hint: their logs have the cause"
+                "{LOST_SUCCESSORS_MAX} new nodes in a row have failed. Hint: see their logs"
             )));
         }
         let Some(change) = self.choose(group)? else { return Ok(None) };

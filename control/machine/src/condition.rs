@@ -46,7 +46,7 @@ pub(crate) struct Condition {
 }
 
 impl Condition {
-    /// Returns whether a node has under a mebibyte free. Its preallocated log may still take writes.
+    /// Returns whether a node has under a mebibyte free. Its log may still take writes.
     pub(crate) fn is_disk_full(&self) -> bool {
         self.free_space.iter().any(|bytes| *bytes < 1 << 20)
     }

@@ -103,11 +103,16 @@ fn the_idle_time_before_a_backtrack_stays_a_target() {
     database.query("create table later ()");
     wait_long_until("the primary has paused", || database.status()["pause"]["is_paused"] == true);
     database.wait_until_archived();
-    let heartbeat = || fs::read(database.home.join("history/heartbeat.json")).ok();
-    let earlier = heartbeat();
-    wait_until("there is a new heartbeat", || heartbeat() != earlier);
-    // Longer than a heartbeat covers, and shorter than the time to the next.
-    thread::sleep(Duration::from_millis(2500));
+    let path = database.home.join("history/heartbeat.json");
+    let next_heartbeat = || {
+        let earlier = fs::read(&path).ok();
+        wait_until("there is a new heartbeat", || fs::read(&path).ok() != earlier);
+        fs::read(&path).unwrap()
+    };
+    let outdated = next_heartbeat();
+    next_heartbeat();
+    // As just before a heartbeat, but with time for the backtrack.
+    fs::write(&path, outdated).unwrap();
     let idle = WallTime(quorate_backup::now()).to_string();
     database.backtrack(&["--snapshot", "before"]);
     database.backtrack(&["--to", &idle]);

@@ -48,7 +48,7 @@ impl<K: PartialEq> Custody<K> {
         let CustodyView { holder, voters, is_paused } = view;
         let earlier = self.silence.take();
         let Some(Holder { name, is_reachable, is_reached_by_others }) = holder else { return true };
-        // Silence means nothing to a machine that is cut off itself, or if a pause has announced it.
+        // Silence means nothing to a machine that is cut off itself, or if a pause announces it.
         if (voters < QuorumSet::AURORA.write() && bug != Some(PlaneBug::HistoryTimedWhileCutOff))
             || (is_paused && bug != Some(PlaneBug::PauseIgnored))
         {
