@@ -84,7 +84,8 @@ fn commits_while_the_history_is_cut_off_leave_a_gap_in_it() {
     cluster.wait_until_healthy();
     archive(&cluster, "insert into t values (3)");
 
-    let refusal = cluster.json(&format!("pg backtrack --to '{during}'"));
+    // A backtrack would also ask the nodes, which may still have that state.
+    let refusal = cluster.json(&format!("backup verify --to '{during}'"));
     assert!(refusal["error"].to_string().contains("is in a gap"), "{refusal}");
     visit(&cluster, &first, "1");
 }
