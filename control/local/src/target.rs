@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::thread;
 use std::time::Duration;
 
 use quorate_admin::cluster_status::examine;
@@ -31,6 +32,12 @@ const WRITER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long the writer may take to record the end of an idle period.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// For how long after a time the archive may still confirm it: two heartbeats.
+const CONFIRMATION_MS: i64 = 10_000;
+
+/// How often the archive is read meanwhile.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Where a state is available.
 #[derive(Debug)]
@@ -85,8 +92,8 @@ impl ArchivedPoint {
             None => outline
                 .latest()
                 .inspect_err(|error| repository.report_damage(outline.catalog(), error))?,
-            Some(RestoreTarget::Ago(seconds)) => outline.at_time(ago(*seconds))?,
-            Some(RestoreTarget::Time(WallTime(time))) => outline.at_time(past(*time)?)?,
+            Some(RestoreTarget::Ago(seconds)) => Self::confirmed_at(outline, ago(*seconds))?,
+            Some(RestoreTarget::Time(WallTime(time))) => Self::confirmed_at(outline, past(*time)?)?,
             Some(RestoreTarget::Lsn(lsn)) => outline.at_lsn(*lsn)?,
             Some(RestoreTarget::Snapshot(name)) => {
                 outline.at_pin(repository.snapshot(name)?.lsn)?
@@ -102,17 +109,24 @@ impl ArchivedPoint {
         })
     }
 
-    /// Fails if `time` is past the archive's confirmed end, unless the volume's `end` is still this
-    /// point. A catalog allows for a heartbeat that is due, but uploads may have failed with it.
-    fn check_confirmed(&self, time: i64, end: Option<Lsn>) -> Result<()> {
-        let catalog = self.outline.catalog();
-        let confirmed = catalog.coverage().last().map_or(self.point.time, |period| period.until);
-        let is_newest = catalog.latest().ok() == Some(self.point);
-        if is_newest && end != Some(self.point.point.lsn) && time > confirmed + INEXACT_MS {
-            bail!(OutOfRange, "it is complete only up to {}", WallTime(confirmed);
-                "retry once `quorate pg status` shows it as up to date");
+    /// Returns the point for `time`, once the archive is confirmed up to there. A catalog
+    /// allows for a heartbeat that is due, but uploads may have failed with it.
+    fn confirmed_at(outline: &mut Outline, time: i64) -> Result<catalog::RestorePoint> {
+        loop {
+            let point = outline.at_time(time)?;
+            let catalog = outline.catalog();
+            let confirmed = catalog.coverage().last().map_or(point.time, |period| period.until);
+            if catalog.latest().ok() != Some(point) || time <= confirmed + INEXACT_MS {
+                return Ok(point);
+            }
+            if !(time..time + CONFIRMATION_MS).contains(&now()) {
+                bail!(OutOfRange, "{} is after the end of the backup, which is complete up to {}",
+                    WallTime(time), WallTime(confirmed);
+                    "choose an earlier time, or retry once the backup has caught up");
+            }
+            thread::sleep(RELOAD_INTERVAL);
+            *outline = Outline::load(Arc::clone(outline.repository()))?;
         }
-        Ok(())
     }
 
     /// Finds the restore point at `lsn` again, which a lease has kept.
@@ -195,9 +209,7 @@ pub(crate) fn find(
     let is_kept = on_nodes.as_ref().is_ok_and(|lsn| *lsn >= window.start());
     let policy = if is_kept { None } else { archive::policy(directory)? };
     let Some(policy) = policy else { return on_nodes.map(Found::OnNodes) };
-    let archived = ArchivedPoint::find(&policy.settings, Some(target)).and_then(|point| {
-        time.map(|time| point.check_confirmed(time, window.end)).transpose().map(|_| point)
-    });
+    let archived = ArchivedPoint::find(&policy.settings, Some(target));
     let (on_nodes, error) = match (on_nodes, archived) {
         (_, Ok(point)) => return Ok(Found::Archived(Box::new(point))),
         (Ok(lsn), Err(_)) => return Ok(Found::OnNodes(lsn)),

@@ -171,6 +171,8 @@ fn the_unconfirmed_end_of_a_stalled_history_is_no_target() {
     fs::write(home.join("moments.txt"), points).unwrap();
     let refused = fail(&["pg", "backtrack", "--to", &lost, "--dir", text(&home)]);
     assert!(refused.contains("history cannot provide it either"), "{refused}");
+    let refused = fail(&["backup", "verify", "--to", &lost, "--dir", text(&home)]);
+    assert!(refused.contains("after the end of the backup"), "{refused}");
     database.up.down();
 
     // Nor is it idle time for a next writer whose clock is behind.
