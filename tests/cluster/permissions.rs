@@ -486,7 +486,13 @@ fn every_request_is_denied_without_the_right_certificate() {
             let is_common = match &request.envelope {
                 None | Some(Envelope::StatusRequest) => true,
                 Some(Envelope::Seats(_)) => [Node, Writer].contains(&wrong),
-                Some(Envelope::ToSegment(ToSegment::Pull(_))) => [Node, Reader].contains(&wrong),
+                Some(Envelope::ToSegment(ToSegment::Pull(_))) => wrong != Operator,
+                Some(Envelope::ToSegment(ToSegment::Pulled(_))) => {
+                    let own = hello_of(wrong, request.to).filter(|_| wrong == Writer);
+                    let unasked = own.map(|own| fixture.ask(&transport, &request, own));
+                    assert!(matches!(unasked, None | Some(Response::Ended)), "{unasked:?}");
+                    wrong == Writer
+                }
                 Some(Envelope::ToSegment(ToSegment::Read(_))) => [Reader, Writer].contains(&wrong),
                 Some(_) => false,
             };

@@ -22,6 +22,8 @@ mod catching_up;
 mod client;
 mod cluster;
 #[cfg(test)]
+mod detours;
+#[cfg(test)]
 mod emptied;
 mod faults;
 #[cfg(test)]

@@ -26,6 +26,7 @@ use crate::host::{HostError, Outgoing, SegmentHost};
 use crate::usage::{Share, Total};
 
 mod arrivals;
+mod detour;
 mod error;
 mod inbound;
 mod maintenance;
@@ -39,6 +40,7 @@ mod shedding;
 mod throttle;
 
 use arrivals::Arrivals;
+use detour::Detour;
 pub use error::NodeError;
 use inbound::{CallerRole, HANDSHAKE_TIMEOUT, InboundConnection, is_paused, obeys, waits_for_disk};
 use maintenance::{COLLECT_LSNS, MARK_AFTER, checkpoint_every};
@@ -87,6 +89,7 @@ pub struct Node<E: Environment, R: Rules = Sound> {
     shedding: Shedding,
     throttle: Throttle,
     gossip: Gossip,
+    detour: Detour,
     /// No pull is sent until this many writes are durable: it would fetch the last response again.
     gossip_after: u64,
     /// How many writes the segment had made when the last mark was set, the mark included.
@@ -183,6 +186,7 @@ impl<E: Environment, R: Rules> Node<E, R> {
             shedding: Shedding::default(),
             throttle: Throttle::default(),
             gossip: Gossip::new(now),
+            detour: Detour::default(),
             gossip_after: 0,
             marked: 0,
             wrote: (0, now),
@@ -340,13 +344,17 @@ impl<E: Environment, R: Rules> Node<E, R> {
         for entry in self.host.take_recorded() {
             self.env.record(Line { volume: self.config.volume, entry });
         }
-        for outgoing in self.outgoing.drain(..) {
+        let mut queue = std::mem::take(&mut self.outgoing);
+        for outgoing in queue.drain(..) {
             match outgoing {
                 Outgoing::Answer { frame } => {
                     let caller = asking.and_then(|token| self.callers.get_mut(&token));
                     if let Some(caller) = caller {
                         caller.connection.send(Arc::new(frame));
                     }
+                }
+                Outgoing::Ask { to, frame } if to == self.config.position => {
+                    self.pull_through_writer(frame);
                 }
                 Outgoing::Ask { to, frame } => {
                     if let Some(link) = self.links.get_mut(&to) {
@@ -364,6 +372,7 @@ impl<E: Environment, R: Rules> Node<E, R> {
                 }
             }
         }
+        self.outgoing = queue;
     }
 
     /// Runs the timers: reconnects, gossip, and handshake timeouts.
@@ -401,7 +410,9 @@ impl<E: Environment, R: Rules> Node<E, R> {
             self.history = history;
             self.gossip.begin(self.reachable(random));
         } else if self.gossip.is_due(now, self.host.submitted(), random) && self.may_lack(now) {
-            self.gossip.begin(self.reachable(random).into_iter().take(1).collect());
+            let detour = self.needs_detour(now).then_some(self.config.position);
+            let peer = self.reachable(random).into_iter().next();
+            self.gossip.begin(detour.into_iter().chain(peer).collect());
         }
         if (self.host.settled() >= self.gossip_after || self.host.can_ask_ahead())
             && !self.shedding.is_yielding()

@@ -33,6 +33,7 @@ mod backlog;
 mod bounds;
 mod check;
 mod config;
+mod detour;
 pub mod driver;
 pub mod failure_detector;
 mod feed;
@@ -307,6 +308,10 @@ impl fmt::Display for Unavailable {
             )?;
         }
         match (refusal, distrust) {
+            (None, None) if *impaired == 0 && reached.saturating_add(2) >= *segments => write!(
+                out,
+                ". They did not finish the recovery in time: check their disks and the network"
+            ),
             (None, None) => write!(out, ". Start the missing nodes"),
             (None, Some((address, why))) => {
                 write!(out, ". Cannot connect to {}: {why}", hosts::display(*address))

@@ -52,9 +52,11 @@ const fn roles(envelope: &Envelope) -> &'static [CertifiedRole] {
             | ToSegment::Install(_)
             | ToSegment::Locate(_)
             | ToSegment::Seal(_) => &[Writer],
-            ToSegment::Behind { .. } | ToSegment::Pulled(_) => &[Node],
+            ToSegment::Behind { .. } => &[Node],
+            // A writer carries the gossip of segments that cannot reach each other.
+            ToSegment::Pulled(_) => &[Node, Writer],
             // A backup pulls to learn which pages have changed. It could read them anyway.
-            ToSegment::Pull(_) => &[Node, Reader],
+            ToSegment::Pull(_) => &[Node, Reader, Writer],
             ToSegment::Read(_) => &[Reader, Writer],
         },
         Envelope::FromClient(ClientRequest { question, .. }) => match question {

@@ -96,6 +96,8 @@ impl<E: Environment, R: Rules> Node<E, R> {
         // After an interrupted base transfer, much of the base may already be here.
         let has_more = is_full && (has_advanced || self.host.submitted() > before);
         self.gossip.answered(from, has_more);
+        // The SCL does not move while a base is copied.
+        self.detour.stuck.take_if(|_| has_more);
         self.pace(frame.payload.len());
         self.gossip_after = self.host.submitted();
         self.deliver(None);
@@ -168,8 +170,14 @@ impl<E: Environment, R: Rules> Node<E, R> {
                 self.give_pull(token, position, message)
             }
             // A pull changes nothing, and its response returns on the same connection.
-            (CallerRole::Reader(_), Envelope::ToSegment(message @ ToSegment::Pull(_))) => {
-                self.give_pull(token, self.config.position, message)
+            (
+                CallerRole::Reader(_) | CallerRole::Writer { .. },
+                Envelope::ToSegment(message @ ToSegment::Pull(_)),
+            ) => self.give_pull(token, self.config.position, message),
+            (CallerRole::Writer { .. }, envelope @ Envelope::ToSegment(ToSegment::Pulled(_)))
+                if self.detour.asked == Some(token) =>
+            {
+                self.take_answer(self.config.position, Frame { envelope, ..frame }).map(Some)
             }
             (CallerRole::Writer { instance, .. }, Envelope::ToSegment(message)) => {
                 // A connection belongs to one writer process, whatever its messages claim.

@@ -13,7 +13,7 @@ use quorate_core::epoch::VolumeEpoch;
 use quorate_core::id::{InstanceId, PgId, Position, SegmentSet};
 use quorate_core::lsn::Lsn;
 use quorate_core::membership::{Membership, StepRefusal};
-use quorate_core::message::ToWriter;
+use quorate_core::message::{ToSegment, ToWriter};
 use quorate_core::refusal::Refusal;
 use quorate_core::rules::{Rules, Sound};
 use quorate_core::writer::Writer;
@@ -38,7 +38,7 @@ use super::points::Points;
 use super::reads::Reads;
 use super::recovery::Recovery;
 use super::reply::{Outbox, Reply, Waiter};
-use super::{Command, Committed, Opened, VolumeConfig, VolumeError};
+use super::{Command, Committed, Opened, VolumeConfig, VolumeError, detour};
 use crate::backoff::Backoff;
 use crate::internal::rebuild::RebuildGuard;
 
@@ -364,6 +364,11 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
             let ready =
                 self.peers.iter_mut().position(|peer| peer.link.ready(token, readable, writable));
             self.busy.extend(ready);
+            if ready.is_none() {
+                for detour in self.peers.iter_mut().filter_map(|peer| peer.detour.as_mut()) {
+                    detour.link.ready(token, readable, writable);
+                }
+            }
             self.callers.ready(token, readable, writable);
         }
     }
@@ -402,6 +407,10 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
             }
             self.take_seats(seats);
             return self.look_for_strangers();
+        }
+        if let Envelope::ToSegment(ToSegment::Pull(pull)) = frame.envelope {
+            detour::forward(&mut self.env, self.config.volume, &mut self.peers, index, pull);
+            return;
         }
         let Envelope::ToWriter(message) = frame.envelope else {
             // Any other message violates the protocol.
@@ -476,6 +485,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
             if peer.link.tick(&mut self.env, now) {
                 self.reads.lost((peer.group, peer.position), now);
             }
+            peer.detour.take_if(|detour| !detour.serve(&mut self.env, &mut peer.link));
         }
         self.follow_reported_members();
         self.tick_failure_detector(now);

@@ -10,6 +10,8 @@ use quorate_runtime::link::{self, Link};
 use quorate_wire::placement::GroupAddresses;
 use quorate_wire::wire::{self, Welcome};
 
+use super::detour::Detour;
+
 /// The timeout after which the history is resent to a segment that has not acknowledged it.
 const CATCH_UP: Duration = Duration::from_millis(200);
 
@@ -32,6 +34,7 @@ pub(super) struct Peer<S> {
     pub(super) position: Position,
     pub(super) incarnation: Incarnation,
     pub(super) link: Link<S>,
+    pub(super) detour: Option<Detour<S>>,
     pub(super) welcome: Option<Welcome>,
     /// The address map that it last sent.
     pub(super) told: Option<GroupAddresses>,
@@ -69,7 +72,18 @@ impl<S: quorate_runtime::env::Stream> Peer<S> {
         let flow = Flow::CatchingUp { again: now };
         let (welcome, told, is_stranger) = (None, None, false);
         let lacks = Lsn::ZERO;
-        Self { group, position, incarnation, link, welcome, told, is_stranger, flow, lacks }
+        Self {
+            group,
+            position,
+            incarnation,
+            link,
+            detour: None,
+            welcome,
+            told,
+            is_stranger,
+            flow,
+            lacks,
+        }
     }
 
     /// Records that the segment may have missed the record `lsn`.
@@ -153,6 +167,7 @@ impl<S: quorate_runtime::env::Stream> Peer<S> {
             Flow::Paused { until } => Some(until),
             Flow::Lagging | Flow::Steady => None,
         };
-        flow.into_iter().chain(self.link.deadline()).min()
+        let detour = self.detour.as_ref().and_then(|detour| detour.link.deadline());
+        flow.into_iter().chain(self.link.deadline()).chain(detour).min()
     }
 }
