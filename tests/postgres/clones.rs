@@ -1,11 +1,14 @@
 //! Database clones, with both primaries killed while pages are copied.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing)]
 
+use std::io::{BufRead, BufReader};
 use std::path::Path;
+
+use quorate_cluster::{clones, database};
 
 use crate::support::cluster::Up;
 use crate::support::postgres::{kill_primary, query, reserved_ports, status};
-use crate::support::{directory, fail, require, succeed, text};
+use crate::support::{Process, directory, fail, require, signal, succeed, text};
 
 fn sum(home: &Path) -> String {
     query(home, "select count(*), sum(hashtext(rows::text)::bigint) from rows")
@@ -43,15 +46,20 @@ fn a_clone_is_an_independent_snapshot() {
     let ended = directory("clone-ended");
     let second = Up::run(&ended, &["pg", "clone", text(&ended), "--json", "--dir", text(&home)]);
     assert_eq!(second.next_event()["event"], "open");
-    let printed = succeed(&["down", "--dir", text(&ended)]);
-    assert!(
-        String::from_utf8_lossy(&printed.stderr)
-            .contains("waiting for the clone to finish copying"),
-        "{printed:?}"
-    );
+    let mut down = Process::start(&["down", "--dir", text(&ended)]);
+    let mut printed = BufReader::new(down.0.stderr.take().unwrap()).lines().map(Result::unwrap);
+    assert!(printed.any(|line| line.contains("waiting for the clone to finish copying")));
+    // A failover does not end the wait.
+    let file = second.file();
+    let primary = database::primary(&file);
+    let writer = file.writers().find(|writer| Some(&writer.name) == primary.as_ref());
+    writer.iter().for_each(|writer| signal("-KILL", writer.pid));
+    let printed = Vec::from_iter(printed);
+    assert!(down.0.wait().unwrap().success(), "{printed:?}");
+    assert!(clones::origin(&ended).unwrap().is_none(), "stopped before it was copied");
     drop(second);
     first.down();
-    let second = Up::start(&ended);
+    let second = Up::start_as(&ended, &reserved_ports().each_ref().map(String::as_str));
     assert_eq!(query(&ended, "select count(*) from rows"), "100");
     second.down();
     query(&into, "delete from rows where n = 0");

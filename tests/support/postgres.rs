@@ -10,7 +10,7 @@ use quorate_postgres::Programs;
 use serde_json::Value;
 
 use super::cluster::Up;
-use super::{PROGRAM, free_port, signal, succeed, text, wait_until};
+use super::{PROGRAM, free_port, run, signal, text, wait_until};
 
 /// Returns the port flags for a cluster that restarts, and must then find its ports free.
 pub(crate) fn reserved_ports() -> [String; 2] {
@@ -74,7 +74,9 @@ impl Drop for Psql {
 }
 
 pub(crate) fn query(home: &Path, sql: &str) -> String {
-    let printed = succeed(&["pg", "psql", "--dir", text(home), "--", "-qAtX", "-c", sql]);
+    let printed = run(&["pg", "psql", "--dir", text(home), "--", "-qAtX", "-c", sql]);
+    let status = || run(&["pg", "status", "--dir", text(home)]);
+    assert!(printed.status.success(), "`{sql}` failed: {printed:?}\nstatus: {:?}", status());
     String::from_utf8(printed.stdout).unwrap().trim().to_string()
 }
 

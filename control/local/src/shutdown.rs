@@ -16,6 +16,7 @@ use quorate_cluster::poll::{IDLE_INTERVAL, Notify, poll_until};
 use quorate_cluster::{Result, bail, database, fault};
 use quorate_postgres::internal::activity;
 use quorate_postgres::shutdown::ShutdownWatch;
+use quorate_postgres::{State, explanation};
 use quorate_runtime::internal::stall::StallTimer;
 use quorate_volume::cluster_file::ClusterFile;
 use rustix::process::{Pid, test_kill_process};
@@ -30,8 +31,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long it may then take to remove its mount points.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long the copy of a clone may show no progress.
-const COPY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the copy of a clone may show no progress. A failover has to fit in.
+const COPY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The result of [`stop`].
 #[derive(Debug, Serialize)]
@@ -131,11 +132,24 @@ fn request_stop(dir: &ClusterDir) -> bool {
 
 /// Waits until the cluster, if it is a running clone, has copied all pages.
 fn wait_until_copied(file: &ClusterFile, directory: &Path, notify: Notify<'_>) -> Result<()> {
-    let sockets = || Some(database::sockets(file, &database::primary(file)?));
-    let copied = || clones::progress(&sockets()?);
-    let Some(first) = copied() else { return Ok(()) };
+    let is_incomplete = || directory.join(clones::ORIGIN_FILE).exists();
+    if !is_incomplete() || cluster::running(directory)?.is_none() {
+        return Ok(());
+    }
+    let writers = database::all_sockets(file);
+    let sockets = || State::last(&writers).map(|(_, sockets)| sockets);
+    let problem = sockets().and_then(|sockets| explanation(sockets));
+    if let Some(problem) = problem.filter(|_| database::primary(file).is_none()) {
+        notify(&format!("stopping a clone that is not fully copied: {problem}"));
+        return Ok(());
+    }
+    let copied = || clones::copied(sockets()?);
+    let first = copied().unwrap_or_default();
     notify(&format!("waiting for the clone to finish copying: {first} % of its pages are copied"));
     let progress = || {
+        if database::primary(file).is_none() {
+            return waiting::primary_progress(file);
+        }
         let pages = match fs::read_to_string(sockets()?.with_file_name(activity::COPIED_PAGES_FILE))
         {
             // The file is empty while it is rewritten.
@@ -144,7 +158,7 @@ fn wait_until_copied(file: &ClusterFile, directory: &Path, notify: Notify<'_>) -
         };
         Some(format!("copying: {} %{pages}", copied()?))
     };
-    let waited = waiting::while_progressing(COPY_TIMEOUT, notify, progress, || copied().is_none());
+    let waited = waiting::while_progressing(COPY_TIMEOUT, notify, progress, || !is_incomplete());
     let Err(stalled) = waited else { return Ok(()) };
     bail!(Timeout, "the clone in {} was not stopped: {stalled}. A stopped clone is lost once its \
         source discards the missing pages", directory.display();
