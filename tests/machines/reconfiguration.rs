@@ -77,3 +77,18 @@ fn the_primary_leaves_a_machine_that_the_others_no_longer_list() {
         deployment.client().try_query(HOST_NAME).is_some_and(|name| name != spare.name)
     });
 }
+
+#[test]
+#[ignore = "long: needs PostgreSQL, FUSE, root and dnsmasq"]
+fn a_change_that_reaches_only_one_machine_is_reported() {
+    let mut deployment = Deployment::start("machines-drift", Family::V4);
+    edit(&deployment, |config| config + "\n[database]\ndeny = [\"192.0.2.0/24\"]\n");
+    restart_with_new_bundle(&mut deployment, 2);
+    deployment.wait_until_healthy();
+    wait_long_until("the difference is reported", || {
+        let overview = &deployment.json("status")["overview"];
+        overview["health"] == "degraded" && overview["reason"].to_string().contains("`deny`")
+    });
+    restart_all(&mut deployment);
+    deployment.wait_until_healthy();
+}

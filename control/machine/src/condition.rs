@@ -7,6 +7,8 @@ use quorate_plane::internal::register::Voter;
 use quorate_plane::internal::tenure::Fitness;
 use serde::{Deserialize, Serialize};
 
+use crate::config::digest::SettingsDigest;
+
 /// The default is that of a healthy machine, because one of version 0.1.0 publishes none.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(default)]
@@ -43,6 +45,10 @@ pub(crate) struct Condition {
     pub(crate) can_keep_history: bool,
     /// The free bytes of each of its nodes.
     pub(crate) free_space: Vec<u64>,
+    /// What it has read from `quorate.toml`.
+    pub(crate) settings: SettingsDigest,
+    /// How other machines' settings differ, if that has outlasted a rolling restart.
+    pub(crate) drift: Vec<String>,
 }
 
 impl Condition {

@@ -16,6 +16,7 @@ use quorate_wire::config::VolumeId;
 use quorate_wire::identity::CertifiedRole;
 use serde::Deserialize;
 
+pub(crate) mod digest;
 pub(crate) mod parse;
 #[cfg(test)]
 mod tests;
@@ -178,6 +179,10 @@ impl ClusterConfig {
 
     pub(crate) fn backtrack_window_lsns(&self) -> u64 {
         self.storage.backtrack_window_lsns.map_or(BACKTRACK_WINDOW_LSNS, Into::into)
+    }
+
+    pub(crate) fn digest(&self) -> digest::SettingsDigest {
+        digest::SettingsDigest::new(&self.database, self.backtrack_window_lsns())
     }
 
     /// Returns the settings of the backup.

@@ -134,7 +134,11 @@ impl Context {
             lost: Mutex::default(),
             failed_placement: Mutex::default(),
             abandoned: Mutex::default(),
-            condition: Mutex::new(Condition { can_keep_history: true, ..Condition::default() }),
+            condition: Mutex::new(Condition {
+                can_keep_history: true,
+                settings: config.digest(),
+                ..Condition::default()
+            }),
             is_admitted: AtomicBool::new(false),
             disk_polled: Mutex::new(since_boot()),
             writer_process: Mutex::default(),

@@ -6,7 +6,6 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_backup::settings::Location;
 use quorate_cluster::archive::{HISTORY, RESTORE_FILE};
 use quorate_cluster::cluster::{STANDBY, WRITER, has_no_log};
 use quorate_cluster::database::{self, PASSWORD_FILE};
@@ -23,6 +22,7 @@ use quorate_runtime::hosts;
 use quorate_runtime::tls::FOLDER;
 use quorate_volume::cluster_file::ClusterFile;
 
+use crate::config::digest::SettingsDigest;
 use crate::config::{ClusterConfig, Machine, REPLICAS_MAX};
 use crate::context::Context;
 use crate::directory::is_generated;
@@ -126,27 +126,9 @@ fn differences(
     file: &ClusterFile,
     config: &ClusterConfig,
 ) -> Option<String> {
-    let shared = &config.database;
-    let set = |ranges: &[_]| BTreeSet::from_iter(ranges.iter().map(ToString::to_string));
-    let backup = |settings: &DatabaseSettings| {
-        let backup = settings.backup.clone()?;
-        let bucket = (!matches!(backup.url, Location::Directory(_))).then_some(backup.url);
-        Some((bucket, backup.retention, backup.key_file.is_some()))
-    };
-    let keys = [
-        ("memory", local.memory == shared.memory),
-        ("direct", local.direct == shared.direct),
-        ("allow", set(&local.allow) == set(&shared.allow)),
-        ("deny", set(&local.deny) == set(&shared.deny)),
-        ("backtrack_window", local.backtrack_window == shared.backtrack_window),
-        ("backtrack_window_lsns", file.backtrack_window_lsns == config.backtrack_window_lsns()),
-        ("backtrack_budget", local.backtrack_budget == shared.backtrack_budget),
-        ("pause_after", local.pause_after == shared.pause_after),
-        ("compute", local.compute == shared.compute),
-        ("backup", local.backup.is_none() || backup(local) == backup(shared)),
-    ];
-    let keys = keys.iter().filter(|(_, is_same)| !is_same).map(|(key, _)| format!("`{key}`"));
-    keys.reduce(|list, key| format!("{list}, {key}"))
+    let mut digest = SettingsDigest::new(local, file.backtrack_window_lsns);
+    digest.0.retain(|key, _| key != "backup" || local.backup.is_some());
+    digest.differences(&config.digest())
 }
 
 /// Moves the local cluster's certificates and password aside, for the links to those of `config`.

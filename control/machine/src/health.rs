@@ -17,6 +17,7 @@ use quorate_proxy::internal::set_cut_off;
 use quorate_runtime::clock::{Timestamp, since_boot};
 use rustix::process::{Signal, pidfd_send_signal};
 
+use crate::config::digest::SettingsDigest;
 use crate::context::Context;
 use crate::metadata::Node;
 use crate::peers::MachineState;
@@ -36,6 +37,10 @@ const BYPASSED_AFTER: Duration = Duration::from_secs(1);
 
 /// How long no machine must reach this one. After its start, they find it a moment later.
 const UNREACHED_AFTER: Duration = Duration::from_secs(2);
+
+/// How long the settings of machines may differ in the same way, between two steps of a rolling
+/// restart.
+const DRIFT_AFTER: Duration = Duration::from_secs(120);
 
 /// A postmaster that has run for this long is recovering, whatever became of the last one.
 const RECOVERING_AFTER: Duration = Duration::from_secs(3);
@@ -63,6 +68,8 @@ pub(crate) struct HealthWatch {
     /// Since when a postmaster runs that accepts no connections yet.
     starting: Option<Timestamp>,
     has_withdrawn: bool,
+    /// How other machines' settings differ, and since when.
+    drift: (Vec<String>, Timestamp),
 }
 
 /// Records in `since` when a fact became true. Returns whether it has been so for `duration`.
@@ -98,6 +105,7 @@ fn is_successor(state: &MachineState, symptom: Symptom) -> bool {
 pub(crate) fn warnings(context: &Context) -> Vec<String> {
     let mut warnings: Vec<String> =
         context.peers.iter().filter_map(|peer| peer.warning()).collect();
+    warnings.extend(lock(&context.condition).drift.clone());
     let misplaced = context.store.chosen().map_or(0, |entry| entry.value.misplaced().count());
     if misplaced > 0 {
         warnings.push(format!("{misplaced} of the copies have yet to move to other machines"));
@@ -147,6 +155,7 @@ impl HealthWatch {
             unreached: None,
             starting: None,
             has_withdrawn: false,
+            drift: Default::default(),
         }
     }
 
@@ -206,6 +215,7 @@ impl HealthWatch {
         condition.has_withdrawn = self.has_withdrawn;
         condition.cut_off = cut_off;
         condition.primary = active.map(|(state, name)| (state.epoch, name.into()));
+        condition.drift = self.lasting_drift(&condition.settings, &others, now);
         drop(condition);
 
         if let Some(reason) = reason {
@@ -217,6 +227,23 @@ impl HealthWatch {
             }
             tracing::error!(?reason, "leaving the primary to another machine");
         }
+    }
+
+    fn lasting_drift(
+        &mut self,
+        own: &SettingsDigest,
+        others: &[Arc<MachineState>],
+        now: Timestamp,
+    ) -> Vec<String> {
+        let machine = &self.context.own.name;
+        let drift = Vec::from_iter(others.iter().filter_map(|state| {
+            let keys = own.differences(&state.condition.settings)?;
+            Some(format!("quorate.toml on `{machine}` and on `{}` differs in {keys}", state.name))
+        }));
+        if drift != self.drift.0 {
+            self.drift = (drift.clone(), now);
+        }
+        if now.since(self.drift.1) < DRIFT_AFTER { Vec::new() } else { drift }
     }
 
     fn server_symptom(&mut self, is_open: bool, now: Timestamp) -> Option<Symptom> {

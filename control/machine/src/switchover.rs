@@ -28,7 +28,9 @@ impl Operator {
         request: OperationRequest,
         task: &Task,
     ) -> Result<Value> {
-        let lacks = compatibility::check(&self.context)?;
+        let step = "checking that the other machines can run the database";
+        let check = || compatibility::check(&self.context);
+        let lacks = notify_if_slow(&|message| task.notify(message), step, check)?;
         let best = lacks.iter().min_by_key(|(name, lack)| {
             (lack.is_some(), self.context.config.machine(name).map(|machine| machine.priority).ok())
         });
