@@ -18,7 +18,7 @@ const SHORT_WINDOW: u64 = 16;
 /// third zone is down.
 fn divided(seed: u64, window: u64) -> Steady {
     let mut steady = Steady::start_with(seed, window);
-    steady.level();
+    steady.run_for(Duration::from_secs(1));
     for node in [0, 1] {
         steady.power_off(node);
         steady.part(node, &[2, 3], true);
