@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
+use tracing::level_filters::LevelFilter;
 
 use crate::log::Log;
 
@@ -34,6 +35,7 @@ mod mutant;
 mod node;
 mod operation;
 mod pg;
+mod preflight;
 mod read;
 mod reader;
 mod region;
@@ -57,7 +59,7 @@ mod writer;
 
 /// The headings of `quorate --help` and their commands, with everyday commands first.
 const SECTIONS: [(&str, &[&str]); 7] = [
-    ("Cluster", &["up", "down", "configure", "serve", "status", "top", "logs"]),
+    ("Cluster", &["up", "down", "configure", "preflight", "serve", "status", "top", "logs"]),
     ("PostgreSQL", &["pg", "backup", "region"]),
     ("Volume data", &["read", "write", "load", "cat", "mount", "umount", "backtrack"]),
     ("Repair and administration", &["members", "repair", "scrub", "cleanup", "certify"]),
@@ -105,6 +107,7 @@ pub(crate) enum Command {
     Mount(mount::Mount),
     Node(node::NodeArguments),
     Pg(pg::Pg),
+    Preflight(preflight::Preflight),
     Read(read::Read),
     Reader(reader::ReaderArguments),
     Region(region::Region),
@@ -149,13 +152,13 @@ impl Command {
     }
 
     /// Returns the log level of a command without logging options. The demo runs writers in its own
-    /// process, whose routine events would interrupt its narration.
-    pub(crate) const fn interactive_level(&self) -> tracing::Level {
+    /// process, whose events would interrupt its narration.
+    pub(crate) const fn interactive_level(&self) -> LevelFilter {
         #[cfg(feature = "trials")]
         if matches!(self, Self::Demo(_)) {
-            return tracing::Level::WARN;
+            return LevelFilter::OFF;
         }
-        tracing::Level::INFO
+        LevelFilter::INFO
     }
 
     pub(crate) fn execute(self) -> Result<ExitCode, Box<dyn Error>> {
@@ -186,6 +189,7 @@ impl Command {
             Self::Mount(mount) => mount.execute(),
             Self::Node(node) => node.execute(),
             Self::Pg(pg) => pg.execute(),
+            Self::Preflight(preflight) => preflight.execute(),
             Self::Read(read) => read.execute(),
             Self::Reader(reader) => reader.execute(),
             Self::Region(region) => region.execute(),

@@ -5,6 +5,7 @@ use std::io::{self, IsTerminal};
 use clap::{Args, ValueEnum};
 use quorate_cluster::internal::logs::Tee;
 use tracing::Level;
+use tracing::level_filters::LevelFilter;
 use tracing::subscriber::set_global_default;
 use tracing_subscriber::fmt;
 
@@ -61,7 +62,7 @@ impl LogLevel {
 
 /// Installs the logger. Interactive commands have no options, and log events of `interactive` level
 /// without timestamps.
-pub(crate) fn init(log: Option<Log>, interactive: Level) {
+pub(crate) fn init(log: Option<Log>, interactive: LevelFilter) {
     let is_colored = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
     let lines = fmt()
         .with_writer(Tee::default)

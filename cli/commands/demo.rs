@@ -17,8 +17,9 @@ use crate::ui::print_json;
 ///
 /// The demo first model-checks the protocol and shows how a seeded bug breaks it. It then stores a
 /// file on six storage nodes, kills nodes, backtracks, replaces a lost disk and fails over the
-/// writer. It reads back every acknowledged byte. Finally it kills a whole region, and fails over
-/// to another.
+/// writer. It reads back every acknowledged byte. Next it kills a whole region, and fails over to
+/// another. Where PostgreSQL and FUSE exist, it finally runs SQL through a failover, reads from a
+/// replica and undoes a DELETE.
 ///
 /// Exits with 0 only if every check passes.
 #[derive(Args, Debug)]

@@ -106,7 +106,8 @@ pub(crate) struct Up {
     readers_port: Option<u16>,
     /// Also accept remote PostgreSQL clients at this IP address, with TLS, on the same ports
     ///
-    /// This setting is not saved for later starts.
+    /// With 0.0.0.0, that is every address, and local TCP clients need TLS too. This setting is not
+    /// saved for later starts.
     #[arg(long, value_name = "ADDRESS")]
     #[arg(help_heading = "Connections")]
     listen: Option<IpAddr>,
@@ -396,7 +397,7 @@ fn print_startup(
                 let [writes, reads] = [primary, address].map(|it| SocketAddr::new(ip, it.port()));
                 writeln!(out, "Remote:     {writes}, read-only {reads} (TLS required)")?;
                 let folder = directory.join(FOLDER);
-                if !folder.join(CERTIFICATE_FILE).exists() {
+                if !folder.join(CERTIFICATE_FILE).exists() && !ip.is_unspecified() {
                     writeln!(
                         out,
                         "To verify the server, copy {} to the client and run:\n  psql \"host={ip} \

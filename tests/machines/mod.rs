@@ -15,6 +15,7 @@ mod mistakes;
 mod network;
 mod outages;
 mod pause;
+mod readiness;
 mod reconfiguration;
 mod regions;
 mod scaling;

@@ -38,6 +38,7 @@ pub mod internal;
 mod machine;
 mod sampler;
 
+use internal::MachineProbes;
 use machine::MachineSource;
 pub use machine::{MachineSummary, MachineView};
 use sampler::{START_INTERVAL, Sampler};
@@ -99,7 +100,13 @@ pub fn serve_machine(
     directory: &Path,
     machine: impl Fn() -> MachineView + Send + Sync + 'static,
 ) -> Result<SocketAddr> {
-    internal::serve_supervised(address, directory, Some(Arc::new(machine)), Vec::new, || None)
+    internal::serve_supervised(
+        address,
+        directory,
+        Some(Arc::new(machine)),
+        Vec::new,
+        MachineProbes::default(),
+    )
 }
 
 fn locate_in(directory: &Path) -> impl Fn() -> Result<ClusterFile> + Send + 'static {
@@ -117,13 +124,13 @@ pub fn serve(
     monitor: Monitor,
     locate: impl Fn() -> Result<ClusterFile> + Send + 'static,
 ) -> Result<SocketAddr> {
-    listen(address, Sampler::new(monitor, locate, None), || None)
+    listen(address, Sampler::new(monitor, locate, None), MachineProbes::default())
 }
 
 fn listen(
     address: SocketAddr,
     sampler: Sampler,
-    refusal: impl Fn() -> Option<String> + Clone + Send + Sync + 'static,
+    MachineProbes { refusal, awaited }: MachineProbes,
 ) -> Result<SocketAddr> {
     let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
     let listener = runtime.block_on(TcpListener::bind(address)).map_err(|error| {
@@ -136,8 +143,20 @@ fn listen(
     let mut router = Router::new();
     let mut paths = String::from("/, /console.json, /health, /metrics");
     if let Some(machine) = machine {
-        router = router.route("/ready", get(move || future::ready(ready(&machine()))));
-        paths.push_str(", /ready");
+        let view = Arc::clone(&machine);
+        // Abandoned requests must not pile up threads behind a probe that hangs.
+        let turn = Arc::new(Mutex::new(()));
+        let serving = move || async move {
+            let turn = turn.lock_owned().await;
+            let problem = task::spawn_blocking(move || {
+                let _turn = turn;
+                view().problem.or_else(|| awaited())
+            });
+            ready(problem.await.unwrap_or_else(|error| Some(error.to_string())))
+        };
+        router = router.route("/ready", get(move || future::ready(ready(machine().problem))));
+        router = router.route("/serving", get(serving));
+        paths.push_str(", /ready, /serving");
     }
     let not_found = format!("Not found. The paths are {paths} and /status.json.\n");
     // A sample may wait for the fault that makes the machine refuse clients.
@@ -254,8 +273,8 @@ fn unavailable(text: String) -> Response {
     (StatusCode::SERVICE_UNAVAILABLE, text).into_response()
 }
 
-fn ready(machine: &MachineView) -> Response {
-    match &machine.problem {
+fn ready(problem: Option<String>) -> Response {
+    match problem {
         Some(problem) => unavailable(format!("{problem}\n")),
         None => "This machine is ready.\n".into_response(),
     }
@@ -400,7 +419,7 @@ mod tests {
         };
         let (address, monitor) = (([127, 0, 0, 1], 0).into(), Monitor::local(Path::new("")));
         let sampler = Sampler::new(monitor, locate, Some(Arc::new(machine)));
-        let address = listen(address, sampler, || None).unwrap();
+        let address = listen(address, sampler, MachineProbes::default()).unwrap();
         let get = |path| send(address, &format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n"));
         let _health = get("/health");
         polling.recv().unwrap();

@@ -160,7 +160,7 @@ pub struct ReplicaReport {
 /// What a starting replica is waiting for.
 #[derive(Debug, Deserialize, Serialize)]
 pub struct WaitReport {
-    /// `primary`, `checkpoint`, `replay` or `transactions`.
+    /// `machine`, `primary`, `checkpoint`, `replay` or `transactions`.
     pub reason: String,
     /// The sessions on the primary whose transactions may be the cause.
     pub pids: Vec<u32>,

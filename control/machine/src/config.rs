@@ -8,6 +8,8 @@ use quorate_backup::settings::BackupSettings;
 use quorate_cluster::archive::RestoreSource;
 use quorate_cluster::database::PASSWORD_FILE;
 use quorate_cluster::database_settings::DatabaseSettings;
+use quorate_cluster::fault;
+use quorate_cluster::internal::fault::Fault;
 use quorate_plane::internal::healing::Grace;
 use quorate_runtime::hosts::{self, Host};
 use quorate_runtime::tls::Credentials;
@@ -105,12 +107,14 @@ pub struct Machine {
     pub listen: Option<IpAddr>,
 }
 
-/// When and where storage nodes are replaced.
+/// When and where storage nodes are replaced, and which machines may be missing.
 #[derive(Clone, Debug)]
 pub(crate) struct RepairSettings {
     pub(crate) grace: Grace,
     /// The machines that have no nodes until others of their zone fail.
     pub(crate) spares: Vec<String>,
+    /// The machines that may be started and stopped without a change of the file.
+    pub(crate) optional: Vec<String>,
     /// The machine whose local cluster becomes this one.
     pub(crate) grow_from: Option<String>,
 }
@@ -175,6 +179,12 @@ impl ClusterConfig {
                 names.join(", ")
             )
         })
+    }
+
+    /// Returns the machine called `name`, or else this one.
+    pub(crate) fn select(&self, name: Option<&str>) -> Result<&Machine, Fault> {
+        let machine = name.map_or_else(|| self.this_machine(), |name| self.machine(name));
+        machine.map_err(|text| fault!(NotFound, "{text}"))
     }
 
     pub(crate) fn backtrack_window_lsns(&self) -> u64 {

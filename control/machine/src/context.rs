@@ -244,6 +244,25 @@ impl Context {
         name == self.own.name || self.peer(name).and_then(Peer::state).is_some()
     }
 
+    pub(crate) fn is_optional(&self, name: &str) -> bool {
+        self.repair.optional.iter().any(|optional| optional == name)
+    }
+
+    /// Returns whether a machine is optional, and has never started or has left in order.
+    pub(crate) fn is_absent(&self, name: &str) -> bool {
+        let has_replica = |entry: Arc<Entry<Metadata>>| {
+            entry.value.replicas.iter().any(|replica| replica.machine == name)
+        };
+        self.is_optional(name)
+            && !self.is_reachable(name)
+            && !self.store.chosen().is_some_and(has_replica)
+    }
+
+    /// Returns the other machines, without those that are absent.
+    pub(crate) fn expected_peers(&self) -> impl Iterator<Item = &Peer> {
+        self.peers.iter().filter(|peer| !self.is_absent(&peer.name))
+    }
+
     /// Returns the state of a machine, if it is this one or is reachable.
     pub(crate) fn state_of(&self, name: &str) -> Option<Arc<MachineState>> {
         if name == self.own.name {
@@ -280,7 +299,12 @@ impl Context {
                 replicas: own.map(|replica| replica.name.clone()).collect(),
             }
         };
-        self.config.machines.iter().map(summary).collect()
+        self.config
+            .machines
+            .iter()
+            .filter(|machine| !self.is_absent(&machine.name))
+            .map(summary)
+            .collect()
     }
 }
 

@@ -104,7 +104,7 @@ fn is_successor(state: &MachineState, symptom: Symptom) -> bool {
 /// Returns the faults of all machines that the status of the volume does not show.
 pub(crate) fn warnings(context: &Context) -> Vec<String> {
     let mut warnings: Vec<String> =
-        context.peers.iter().filter_map(|peer| peer.warning()).collect();
+        context.expected_peers().filter_map(|peer| peer.warning()).collect();
     warnings.extend(lock(&context.condition).drift.clone());
     let misplaced = context.store.chosen().map_or(0, |entry| entry.value.misplaced().count());
     if misplaced > 0 {

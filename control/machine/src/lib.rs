@@ -29,6 +29,8 @@ mod mirror;
 mod nodes;
 mod operations;
 mod peers;
+mod preflight;
+mod readiness;
 pub mod remote;
 mod repairs;
 mod replicas;
@@ -36,7 +38,12 @@ mod restore_points;
 pub mod serve;
 mod service;
 mod store;
-
 mod switchover;
 
 use quorate_runtime::internal::lock;
+
+/// Items that only Quorate's own crates use. They may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::preflight::{CheckVerdict, Finding, check_local, check_machine};
+}

@@ -181,7 +181,7 @@ impl Operator {
         let Some(version) = available_version(upgrade) else { return Ok(()) };
         let (context, replicas) = (&*self.context, self.context.metadata()?.replicas);
         let call = Call::with(&UpgradeRequest { to: Some(version), ..upgrade.clone() });
-        for peer in &context.peers {
+        for peer in context.expected_peers() {
             let has_replica = replicas.iter().any(|replica| replica.machine == peer.name);
             if !has_replica && !context.config.machine(&peer.name)?.runs_postgres() {
                 continue;

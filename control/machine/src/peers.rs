@@ -31,7 +31,7 @@ const WAIT_MAX: Duration = Duration::from_millis(500);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The most by which the clocks of two machines may differ without a warning.
-const SKEW_MS_MAX: i64 = 1000;
+pub(crate) const SKEW_MS_MAX: i64 = 1000;
 
 /// A machine that has not responded for this long is unreachable.
 pub(crate) const UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
@@ -41,6 +41,9 @@ const LOST_AFTER: Duration = Duration::from_secs(15);
 
 /// The pause after a failed request.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
+
+/// The same for an optional machine that is not running.
+const ABSENT_RETRY_DELAY: Duration = Duration::from_millis(1500);
 
 /// The state of a machine. Machines of adjacent versions exchange it, so every field has a default.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
@@ -94,7 +97,7 @@ pub(crate) struct StateResponse {
     pub(crate) metadata: Option<Entry<Metadata>>,
     /// The machine's wall clock, in Unix milliseconds.
     #[serde(default)]
-    time: Option<i64>,
+    pub(crate) time: Option<i64>,
 }
 
 impl StateResponse {
@@ -103,6 +106,11 @@ impl StateResponse {
         let sent = || Some(self.metadata.as_ref()?.value.founding());
         self.state.founding.clone().or_else(sent)
     }
+}
+
+/// Returns by how much another clock differs at least, if it has shown `time` since `sent`.
+pub(crate) fn skew(sent: i64, time: i64) -> i64 {
+    (sent - time).max(time - wall_time())
 }
 
 /// This machine's state.
@@ -181,7 +189,12 @@ impl Peer {
 
     /// Follows the machine's state forever. `changed` is called after each change, with any
     /// metadata that is newer than that in `store`.
-    pub(crate) fn watch(&self, store: &Store, changed: impl Fn(Option<Entry<Metadata>>)) {
+    pub(crate) fn watch(
+        &self,
+        store: &Store,
+        is_absent: impl Fn() -> bool,
+        changed: impl Fn(Option<Entry<Metadata>>),
+    ) {
         let (clock, machine) = (Clock::start(), &self.name);
         let (mut after, mut heard, mut is_reported) = ((0, 0), clock.now(), false);
         loop {
@@ -208,7 +221,7 @@ impl Peer {
                     (after, heard, is_reported) = ((state.process, sequence), clock.now(), false);
                     *lock(&self.foreign) = None;
                     self.tunnels.set_path(Some(path));
-                    let skew = time.map_or(0, |time| (sent - time).max(time - wall_time()));
+                    let skew = time.map_or(0, |time| skew(sent, time));
                     *lock(&self.warning) = (skew > SKEW_MS_MAX).then(|| {
                         format!(
                             "the clock of `{machine}` differs by {} s or more, which misplaces \
@@ -232,7 +245,9 @@ impl Peer {
             if (silence >= UNREACHABLE_AFTER || has_left)
                 && !std::mem::replace(&mut is_reported, true)
             {
-                tracing::warn!(machine, error, "machine unreachable");
+                if !is_absent() {
+                    tracing::warn!(machine, error, "machine unreachable");
+                }
                 *lock(&self.state) = None;
                 changed(None);
             }
@@ -243,7 +258,7 @@ impl Peer {
                 self.tunnels.set_path(None);
             }
             after = (0, 0);
-            thread::sleep(RETRY_DELAY);
+            thread::sleep(if is_absent() { ABSENT_RETRY_DELAY } else { RETRY_DELAY });
         }
     }
 }

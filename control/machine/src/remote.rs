@@ -88,7 +88,9 @@ impl ClusterConfig {
             let client = Client::new(machine.host.address(self.ports.api), credentials.clone());
             (&*machine.name, client.logs(query, LOGS_TIMEOUT))
         });
-        Ok(logs.collect())
+        let optional = Self::load_whole(&self.path)?.1.optional;
+        let is_expected = |name: &str| named.is_some() || !optional.iter().any(|one| one == name);
+        Ok(logs.filter(|(name, tails)| tails.is_ok() || is_expected(name)).collect())
     }
 
     /// Waits until a machine responds. Fails if PostgreSQL has been stopped.

@@ -10,10 +10,10 @@ use quorate_local::api::AddedReplica;
 use quorate_local::replica;
 use quorate_runtime::hosts;
 
-use crate::compatibility;
 use crate::config::{Machine, REPLICAS_MAX};
 use crate::context::Context;
 use crate::metadata::{Metadata, Replica};
+use crate::{compatibility, lock};
 
 /// The directory of all replicas' slots within the runtime directory.
 pub(crate) const HOME: &str = "readers";
@@ -51,7 +51,9 @@ pub(crate) fn remove(context: &Context, name: &str) -> Result<()> {
     let found = context.metadata()?.replicas.into_iter().find(|replica| replica.name == name);
     let found = found
         .ok_or_else(|| Fault::parse(FaultCode::NotFound, &replica::unknown(&context.dir, name)))?;
-    if found.operation.is_none() && context.config.machine(&found.machine).is_ok() {
+    let is_gone = context.config.machine(&found.machine).is_err()
+        || (context.is_optional(&found.machine) && !context.is_reachable(&found.machine));
+    if found.operation.is_none() && !is_gone {
         bail!(Refused, "{name} is required by the configuration";
             "lower `replicas` of machine `{}` there, and restart it", found.machine);
     }
@@ -61,6 +63,9 @@ pub(crate) fn remove(context: &Context, name: &str) -> Result<()> {
 
 /// Gives this machine as many replicas as its configuration asks for, as far as the limit allows.
 pub(crate) fn apply_configuration(context: &Context, metadata: &mut Metadata) {
+    if lock(&context.orders).leave {
+        return;
+    }
     let (own, mut count) = (&context.own, 0);
     metadata.replicas.retain(|replica| {
         let is_configured = replica.machine == own.name && replica.operation.is_none();
@@ -68,6 +73,17 @@ pub(crate) fn apply_configuration(context: &Context, metadata: &mut Metadata) {
         !is_configured || count <= own.replicas
     });
     (count..own.replicas).for_each(|_| push(context, metadata, own, None));
+}
+
+/// Removes the replicas that the configuration gives an optional machine, when that has stopped.
+pub(crate) fn withdraw(context: &Context) {
+    let own = &context.own.name;
+    let is_own = |replica: &Replica| replica.machine == *own && replica.operation.is_none();
+    if context.is_optional(own)
+        && let Err(error) = context.update(&|metadata| metadata.replicas.retain(|one| !is_own(one)))
+    {
+        tracing::warn!(%error, "this machine's replicas stay listed");
+    }
 }
 
 pub(crate) fn push(

@@ -1,14 +1,14 @@
 //! Runs one machine's share of a cluster in the foreground.
 
-use std::fs::{self, DirBuilder};
+use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
+use quorate_admin::http::internal::MachineProbes;
 use quorate_admin::http::{self, MachineView};
 use quorate_cluster::cluster::lock::ClusterLock;
-use quorate_cluster::database_settings::parse_memory;
 use quorate_cluster::internal::{logs, state_files};
 use quorate_cluster::locate::{ClusterDir, HOSTS_FILE};
 use quorate_cluster::{Result, bail, fault};
@@ -17,8 +17,6 @@ use quorate_local::autoscaler::Autoscaler;
 use quorate_local::internal::{AutomaticRepair, recent_operations};
 use quorate_local::priority;
 use quorate_local::signals::{self, Polled};
-use quorate_postgres::Programs;
-use quorate_postgres::instance::Capacity;
 use quorate_runtime::internal::state_file;
 use quorate_runtime::{config_file, hosts};
 use quorate_wire::identity::CertifiedRole;
@@ -31,7 +29,8 @@ use crate::disk_watch::DiskWatch;
 use crate::health::HealthWatch;
 use crate::maintenance::Maintenance;
 use crate::operations::Operator;
-use crate::{compatibility, endpoints, growth, lock};
+use crate::readiness::Readiness;
+use crate::{compatibility, endpoints, growth, lock, preflight, replicas};
 
 mod directory_watch;
 mod host;
@@ -72,14 +71,9 @@ struct Owner {
 /// does not shut down cleanly.
 pub fn run(options: &ServeOptions) -> Result<()> {
     let (config, repair) = ClusterConfig::load_whole(&options.config)?;
-    let own = options
-        .machine
-        .as_ref()
-        .map_or_else(|| config.this_machine(), |it| config.machine(it))
-        .map_err(|text| fault!(NotFound, "{text}"))?
-        .clone();
-    let postgres_problem = check(&config, &own)?;
+    let own = config.select(options.machine.as_deref())?.clone();
     let directory = std::path::absolute(&options.directory)?;
+    let postgres_problem = preflight::enforce(&config, &own, &directory)?;
     let grows = repair.grow_from.as_ref() == Some(&own.name);
     let _lock = claim(&directory, &config, &own, grows)?;
     let _runtime_lock = RuntimeLock::take(&runtime_directory(&config, &own))?;
@@ -123,6 +117,9 @@ pub fn run(options: &ServeOptions) -> Result<()> {
     let shown = Arc::clone(&context);
     let refusal = move || lock(&shown.condition).cut_off.clone();
     let address = endpoints::address(own, config.ports.status);
+    let shown = Arc::clone(&context);
+    let readiness = Mutex::new(Readiness::default());
+    let awaited = move || lock(&readiness).check(&shown).err().map(|error| error.to_string());
     let listed = Arc::clone(&service);
     let operations = move || recent_operations(&*listed);
     http::internal::serve_supervised(
@@ -130,7 +127,7 @@ pub fn run(options: &ServeOptions) -> Result<()> {
         &directory,
         Some(Arc::new(view)),
         operations,
-        refusal,
+        MachineProbes { refusal: Arc::new(refusal), awaited: Arc::new(awaited) },
     )?;
     for index in 0..context.peers.len() {
         let context = Arc::clone(&context);
@@ -150,7 +147,7 @@ pub fn run(options: &ServeOptions) -> Result<()> {
         AutomaticRepair::start(directory, context.repair.grace, context.clone(), service)?;
     let _autoscaler = Autoscaler::start(context.dir.clone(), MachineFleet(Arc::clone(&context)))?;
     tracing::info!(machine = own.name, volume = %config.volume, "machine started");
-    let outcome = host.run();
+    let outcome = host.run().inspect(|()| replicas::withdraw(&context));
     tracing::info!(machine = own.name, "machine stopped");
     outcome
 }
@@ -159,36 +156,8 @@ fn watch(context: &Context, index: usize) {
     // A late poll would make a healthy machine look unreachable.
     priority::raise();
     let changed = |newer: Option<_>| newer.map_or_else(|| context.wake(), |it| context.learn(it));
-    context.peers.get(index).inspect(|peer| peer.watch(&context.store, changed));
-}
-
-/// Checks what the machine needs, before anything is changed. Returns why it cannot run PostgreSQL,
-/// if it is not meant to.
-fn check(config: &ClusterConfig, own: &Machine) -> Result<Option<String>> {
-    for role in [CertifiedRole::Node, CertifiedRole::Writer, CertifiedRole::Operator] {
-        config.credentials(role).map_err(|text| fault!(Denied, "{text}"))?;
-    }
-    let check_postgres = || -> Result<()> {
-        let memory = config.database.memory.map(|size| parse_memory(&size.to_string()));
-        memory.transpose().map_err(|error| fault!(Invalid, "invalid `memory`: {error}"))?;
-        let sizes = config.database.compute.check_machine(
-            Capacity::of_machine(),
-            "this machine",
-            own.is_writer,
-        );
-        sizes.map_err(|error| fault!(Invalid, "invalid `compute`: {error}"))?;
-        fs::File::open(config.password_file()).map_err(|error| {
-            fault!(Denied, "cannot read {}: {error}", config.password_file().display();
-                "copy the whole `server` directory that `quorate configure` created")
-        })?;
-        Programs::find()?;
-        quorate_fs::timeouts::check()?;
-        Ok(quorate_fs::mounting::check()?)
-    };
-    match check_postgres() {
-        Err(error) if own.runs_postgres() => Err(error),
-        other => Ok(other.err().map(|error| error.to_string())),
-    }
+    let Some(peer) = context.peers.get(index) else { return };
+    peer.watch(&context.store, || context.is_absent(&peer.name), changed);
 }
 
 /// Locks `directory`, and checks that it is new or belongs to this machine of this cluster. If the

@@ -232,6 +232,12 @@ fn place(context: &Context, list: &mut ReplicaList, metadata: &Metadata) {
     for server in &mut list.servers {
         let replica = metadata.replicas.iter().find(|replica| replica.name == server.name);
         server.machine = replica.map(|replica| replica.machine.clone());
+        if let Some(machine) = server.machine.as_ref().filter(|name| !context.is_reachable(name)) {
+            let message =
+                format!("`{machine}` is unreachable. Hint: start it, or remove the replica");
+            server.waiting =
+                Some(WaitReport { reason: "machine".into(), pids: Vec::new(), message });
+        }
     }
 }
 

@@ -1,10 +1,12 @@
 //! Items that only Quorate's own crates share. They may change in any release.
 
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use quorate_core::geometry::VolumeGeometry;
 use quorate_wire::config::further;
 
+use crate::mounting::MountError;
 pub use crate::reclaiming::Reclaimer;
 pub use crate::source::sliding::{SLIDE_LSNS, Slide};
 
@@ -26,4 +28,17 @@ pub(crate) fn count_read(pages: usize) {
 pub fn capacity_pages(geometry: &VolumeGeometry) -> u64 {
     let groups = further(geometry).last().map(|last| last.get() as usize + 1);
     crate::pages::count(&groups.and_then(|it| geometry.with_groups(it)).unwrap_or(*geometry))
+}
+
+/// Mounts an empty file system on the directory `at`, and unmounts it.
+pub fn try_mount(at: &Path) -> Result<(), MountError> {
+    struct Empty;
+    impl fuser::Filesystem for Empty {}
+
+    let session = fuser::Session::new(Empty, at, &fuser::Config::default());
+    session.map(drop).map_err(|error| {
+        // The helper's message ends with a newline.
+        let error = std::io::Error::new(error.kind(), error.to_string().trim());
+        MountError::Kernel { at: at.into(), error }
+    })
 }

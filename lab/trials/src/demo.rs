@@ -1,6 +1,6 @@
 //! The demo: a file is stored in a real cluster and survives node failures, a lost disk and a
-//! writer failover. Then one region takes over from another. It uses real processes, disks, signals
-//! and sockets.
+//! writer failover. Then one region takes over from another, and PostgreSQL runs on a volume. It
+//! uses real processes, disks, signals and sockets.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -20,6 +20,7 @@ use quorate_wire::consistency::Consistency;
 use quorate_wire::wire::client::ClientRefusal;
 use serde::Serialize;
 
+use crate::pg::{self, Site};
 use crate::stats::millis;
 use crate::timing::{elapsed, timed};
 use crate::torture::TortureError;
@@ -287,6 +288,10 @@ fn run_in(
     if measured.is_ok() && options.mutant.is_none() {
         let failover = regions::fail_over(&options.executable, directory, narrator);
         failover.map_err(io::Error::other).map_err(at(directory))?;
+        let site =
+            Site { executable: options.executable.clone(), directory: directory.join("sql") };
+        let sql = pg::demo::run(&site, narrator);
+        sql.map_err(|error| io::Error::other(error.to_string())).map_err(at(directory))?;
     }
     measured
 }
@@ -504,7 +509,7 @@ fn named(positions: &[Position]) -> String {
     positions.iter().map(name).collect::<Vec<_>>().join(", ")
 }
 
-fn shown(time: Duration) -> String {
+pub(crate) fn shown(time: Duration) -> String {
     if time < Duration::from_millis(10) {
         format!("{:.1} ms", millis(time))
     } else if time < Duration::from_secs(1) {

@@ -12,6 +12,7 @@ mod cgroup;
 mod children;
 pub mod comparison;
 mod database;
+pub(crate) mod demo;
 pub mod failover;
 mod files;
 pub mod first_query;

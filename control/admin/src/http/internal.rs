@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
+use std::sync::Arc;
 
 use quorate_cluster::Result;
 
@@ -9,16 +10,31 @@ use super::{MachineSource, Sampler, listen, locate_in};
 use crate::monitor::Monitor;
 use crate::overview::OperationSummary;
 
-/// Like [`super::serve_machine`]. `/health` also fails while `refusal`, which must not block,
-/// returns why the machine's endpoints refuse clients.
+type Probe = Arc<dyn Fn() -> Option<String> + Send + Sync>;
+
+/// What a machine adds to the health checks.
+pub struct MachineProbes {
+    /// Returns why its endpoints refuse clients, for `/health`. It must not block.
+    pub refusal: Probe,
+    /// Returns what its nodes or servers are waiting for, for `/serving`.
+    pub awaited: Probe,
+}
+
+impl Default for MachineProbes {
+    fn default() -> Self {
+        Self { refusal: Arc::new(|| None), awaited: Arc::new(|| None) }
+    }
+}
+
+/// Like [`super::serve_machine`], with the supervisor's operations and probes.
 pub fn serve_supervised(
     address: SocketAddr,
     directory: &Path,
     machine: Option<MachineSource>,
     operations: impl Fn() -> Vec<OperationSummary> + Send + 'static,
-    refusal: impl Fn() -> Option<String> + Clone + Send + Sync + 'static,
+    probes: MachineProbes,
 ) -> Result<SocketAddr> {
     let mut sampler = Sampler::new(Monitor::local(directory), locate_in(directory), machine);
     sampler.operations = Box::new(operations);
-    listen(address, sampler, refusal)
+    listen(address, sampler, probes)
 }

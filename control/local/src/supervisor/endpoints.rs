@@ -37,8 +37,10 @@ const STUCK_INTERVAL: Duration = Duration::from_secs(1);
 /// The listeners, which are bound before the cluster starts.
 #[derive(Debug)]
 pub(super) struct Endpoints {
-    read_write: TcpListener,
-    read_only: TcpListener,
+    /// The read-write endpoint on the loopback address.
+    pub(super) address: SocketAddr,
+    /// Its listener and the read-only endpoint's, unless the remote ones cover every address.
+    local: Option<[TcpListener; 2]>,
     /// The same two for remote clients.
     remote: Option<[TcpListener; 2]>,
     /// The same two for `quorate pg psql`.
@@ -191,19 +193,22 @@ impl Endpoints {
         if let Some(count) = options.replicas {
             replicas.resize(count);
         }
+        let address = read_write.local_addr()?;
+        let owner = [listen_for_owner(&read_write)?, listen_for_owner(&read_only)?];
+        let is_everywhere = options.remote.is_some_and(|ip| ip.is_unspecified());
+        let local = (!is_everywhere).then_some([read_write, read_only]);
         let mut remote = None;
         if let Some(ip) = options.remote {
-            if ip.is_unspecified() || ip.is_multicast() || ip == Ipv4Addr::LOCALHOST {
+            if ip.is_multicast() || ip == Ipv4Addr::LOCALHOST {
                 bail!(Invalid, "cannot accept remote clients at {ip}";
                     "set `--listen` to one address at which other machines reach this one (see \
                     `hostname -I`)");
             }
             let listen = |local: SocketAddr| remote::listen((ip, local.port()).into(), "--listen");
-            remote = Some([listen(read_write.local_addr()?)?, listen(replicas.address)?]);
+            remote = Some([listen(address)?, listen(replicas.address)?]);
         }
         settings.direct.map(check_direct).transpose()?;
-        let owner = [listen_for_owner(&read_write)?, listen_for_owner(&read_only)?];
-        Ok(Self { read_write, read_only, remote, owner, replicas })
+        Ok(Self { address, local, remote, owner, replicas })
     }
 
     /// Writes the password file and the replica list.
@@ -215,11 +220,6 @@ impl Endpoints {
         self.replicas.save(directory)
     }
 
-    /// Returns the address of the read-write endpoint.
-    pub(super) fn address(&self) -> io::Result<SocketAddr> {
-        self.read_write.local_addr()
-    }
-
     /// Starts to route connections to the primary and the read replicas.
     pub(super) fn serve(self, file: &ClusterFile, directory: &Path) -> Result<()> {
         let (sockets, home) = (database::all_sockets(file), replicas::home(file));
@@ -228,11 +228,11 @@ impl Endpoints {
         let certificate = certificate(directory, volume, ip)?;
         let access = RuleChanges::default().watch(directory)?;
         let mut remote = self.remote.into_iter().flatten();
-        let local = [(self.read_write, None), (self.read_only, Some(home))];
-        for ((local, readers), owner) in local.into_iter().zip(self.owner) {
+        let mut local = self.local.into_iter().flatten();
+        for (readers, owner) in [None, Some(home)].into_iter().zip(self.owner) {
             let certificate = Some(certificate.clone());
             let endpoint = Endpoint::new(sockets.clone(), readers, certificate, access.clone())?;
-            endpoint.serve_local(local)?;
+            local.next().map(|listener| endpoint.serve_local(listener)).transpose()?;
             endpoint.serve_owner(owner, &directory.join(database::PASSWORD_FILE))?;
             remote.next().map(|listener| endpoint.serve_remote(listener)).transpose()?;
         }

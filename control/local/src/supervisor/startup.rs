@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, OnceLock, mpsc};
 use std::time::Duration;
 use std::{io, thread};
 
-use quorate_admin::http::internal::serve_supervised;
+use quorate_admin::http::internal::{MachineProbes, serve_supervised};
 use quorate_backup::repository::Repository;
 use quorate_cluster::cluster::request::Supervisor;
 use quorate_cluster::cluster::{Cluster, StartOptions};
@@ -74,7 +74,7 @@ pub fn supervise(
         options.check_without_postgres()?;
         None
     };
-    let postgres = endpoints.as_ref().map(Endpoints::address).transpose()?;
+    let postgres = endpoints.as_ref().map(|endpoints| endpoints.address);
     let terms = StartOptions { postgres, has_standby: !options.no_standby, ..terms };
     let dir = ClusterDir::new(directory);
     let (sender, notices) = mpsc::channel();
@@ -90,8 +90,8 @@ pub fn supervise(
     let service = Arc::new(LocalService::open(dir.clone(), shared.clone())?);
     let listed = Arc::clone(&service);
     let page = options.page.unwrap_or((Ipv4Addr::LOCALHOST, 0).into());
-    let page =
-        serve_supervised(page, directory, None, move || recent_operations(&*listed), || None)?;
+    let operations = move || recent_operations(&*listed);
+    let page = serve_supervised(page, directory, None, operations, MachineProbes::default())?;
     let _lease = Renewal::start(directory).inspect_err(
         |error| tracing::warn!(%error, "a backtrack of its origin may lose the clone"),
     );

@@ -103,6 +103,8 @@ struct MachineText {
     nodes: Number,
     #[serde(default)]
     spare: bool,
+    #[serde(default)]
+    optional: bool,
     writer: Option<bool>,
     priority: Number,
     replicas: Number,
@@ -392,6 +394,16 @@ impl Source<'_> {
         texts: &[Spanned<MachineText>],
         machines: &[Machine],
     ) -> Result<RepairSettings> {
+        let mut optional = Vec::new();
+        for (text, machine) in
+            texts.iter().zip(machines).filter(|(text, _)| text.get_ref().optional)
+        {
+            if machine.nodes > 0 || text.get_ref().spare {
+                let cause = "an `optional` machine cannot have storage nodes, or be a `spare`";
+                return Err(self.error(text.get_ref().name.span(), cause, "set `nodes = 0`"));
+            }
+            optional.push(machine.name.clone());
+        }
         let mut spares = Vec::new();
         for (text, spare) in texts.iter().map(Spanned::get_ref).zip(machines) {
             if !text.spare {
@@ -420,7 +432,7 @@ impl Source<'_> {
         let after = table.replace_after.as_ref();
         let after = after.map(|text| self.value(text, "replace_after", parse, hint)).transpose()?;
         let grace = Grace { lost: LOST_DISK_GRACE, unreachable: after.unwrap_or(REPLACE_AFTER) };
-        Ok(RepairSettings { grace, spares, grow_from: None })
+        Ok(RepairSettings { grace, spares, optional, grow_from: None })
     }
 
     /// Spreads each zone's nodes over those of its machines that do not set `nodes`.

@@ -243,7 +243,8 @@ impl<'a> MachineHost<'a> {
         let peers = context.peers.iter().filter_map(|it| Some((&it.name, it.state()?.writer)));
         let writers = peers.chain([(&context.own.name, agent.phase(WRITER).into())]);
         let idle = writers.filter(|(_, it)| *it == WriterState::Idle && !metadata.is_stopped);
-        let idle: Vec<String> = idle.map(|(name, _)| name.clone()).collect();
+        let absent = context.repair.optional.iter().filter(|name| context.is_absent(name));
+        let idle: Vec<String> = idle.map(|(name, _)| name).chain(absent).cloned().collect();
         // The maintenance thread writes the files, and may be doing so now.
         if let Ok(mut directory) = context.directory.try_lock() {
             (directory.writer_pid, directory.idle) = (self.writer_pid, idle);

@@ -125,6 +125,12 @@ impl Database {
         Ok(started)
     }
 
+    /// The same with the default options, and with the supervisor's messages in `log`.
+    pub(super) fn start_with_log(site: &Site, log: fs::File) -> Result<Self> {
+        let started = Self::launch(ClusterOptions::default().command(site).stderr(log), site)?;
+        database::wait_open(&started.file).map(|()| started)
+    }
+
     /// Starts a new cluster that waits to become a secondary region.
     pub(super) fn start_secondary(site: &Site) -> Result<Self> {
         Self::launch(ClusterOptions::default().command(site).arg("--secondary"), site)

@@ -1,0 +1,112 @@
+//! Whether a machine does all that it is meant to, so that the next one may be restarted.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_cluster::{Result, bail, replicas};
+use quorate_core::id::PgId;
+use quorate_core::lsn::Lsn;
+use quorate_plane::internal::standby::WriterState;
+use quorate_runtime::clock::{Timestamp, since_boot};
+use quorate_volume::cluster_file::ClusterFile;
+
+use crate::context::Context;
+use crate::metadata::Metadata;
+
+const WRITER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long the endpoints hold new clients while there is no primary.
+const FAILOVER_GRACE: Duration = Duration::from_secs(60);
+
+/// A node has caught up if it has what was durable at most this long ago.
+const LAG_MAX: Duration = Duration::from_secs(10);
+
+/// What earlier probes have seen.
+#[derive(Debug, Default)]
+pub(crate) struct Readiness {
+    /// The PGCL of each group at the last probe. Under load, a node rarely has the current one.
+    marks: BTreeMap<PgId, (Lsn, Timestamp)>,
+    /// When the endpoints last led to a primary, once the machine's servers had started.
+    served: Option<Timestamp>,
+}
+
+impl Readiness {
+    /// Fails with what the machine is waiting for.
+    pub(crate) fn check(&mut self, context: &Context) -> Result<()> {
+        let metadata = context.metadata()?;
+        // Nothing is written, and waiting would block the upgrade of a stopped cluster.
+        if metadata.is_stopped {
+            return Ok(());
+        }
+        let file = context.dir.running()?;
+        self.check_nodes(context, &metadata, &file)?;
+        // A secondary region has no server until it is added.
+        let is_empty = context.config.database.secondary && metadata.regions.is_none();
+        if context.own.runs_postgres() && !is_empty {
+            self.check_servers(context, &metadata, &file)?;
+        }
+        Ok(())
+    }
+
+    fn check_nodes(
+        &mut self,
+        context: &Context,
+        metadata: &Metadata,
+        file: &ClusterFile,
+    ) -> Result<()> {
+        let own = context.usable_nodes(metadata);
+        if own.is_empty() {
+            return Ok(());
+        }
+        let Ok(members) = file.connect(WRITER_TIMEOUT).and_then(|mut writer| writer.members())
+        else {
+            bail!(Unavailable, "no active writer responds");
+        };
+        let now = since_boot();
+        let mut lagging = None;
+        for group in members.groups {
+            let earlier = self.marks.insert(group.group, (group.pgcl, now));
+            let recent = earlier.filter(|(_, at)| now.since(*at) <= LAG_MAX);
+            let target = recent.map_or(group.pgcl, |(mark, _)| mark.min(group.pgcl));
+            lagging = lagging.or(own.iter().find(|node| {
+                !group.members.iter().any(|member| {
+                    member.address == Some(node.address()) && member.is_up && member.scl >= target
+                })
+            }));
+        }
+        match lagging {
+            Some(node) => bail!(Unavailable, "node {} is catching up", node.name),
+            None => Ok(()),
+        }
+    }
+
+    fn check_servers(
+        &mut self,
+        context: &Context,
+        metadata: &Metadata,
+        file: &ClusterFile,
+    ) -> Result<()> {
+        let now = since_boot();
+        if !context.last_writer().is_some_and(|(state, _)| state.is_open) {
+            if self.served.is_some_and(|at| now.since(at) < FAILOVER_GRACE) {
+                return Ok(());
+            }
+            bail!(Unavailable, "no primary accepts connections");
+        }
+        // Later, the endpoints route around a server that restarts.
+        if self.served.is_none() {
+            let writer = context.published.get().writer;
+            if context.own.is_writer && !matches!(writer, WriterState::Idle | WriterState::Ready) {
+                bail!(Unavailable, "the standby is starting");
+            }
+            let own =
+                metadata.replicas.iter().filter(|replica| replica.machine == context.own.name);
+            let open = own.filter_map(|replica| replicas::open(file, &replica.name));
+            if open.count() < context.own.replicas {
+                bail!(Unavailable, "a read replica is starting");
+            }
+        }
+        self.served = Some(now);
+        Ok(())
+    }
+}
