@@ -42,7 +42,8 @@ const DATABASES: &str = r"
 
 /// Lists a database's needs as pairs of a kind and a name. The settings are those of the next
 /// start. The name for ICU says whether the indexes were built with another version. `pg_depend`
-/// omits built-in collations, such as `unicode`.
+/// omits built-in collations, such as `unicode`. The two dozen libraries of built-in encoding
+/// conversions come with the server, and inspecting each would delay every switchover.
 const NEEDS: &str = r#"
     with settings as (
         (select distinct on (lower(name)) lower(name) as name, setting from pg_file_settings
@@ -61,6 +62,7 @@ const NEEDS: &str = r#"
                 union select unnest(partcollation::oid[]) from pg_partitioned_table)),
     libraries (file) as (
         select probin from pg_proc where probin is not null
+            and oid not in (select conproc from pg_conversion where oid < 16384)
         union select case when name ~ '^local' and file !~ '/' then 'plugins/' else '' end || file
             from settings, unnest(string_to_array(setting, ',')) item, btrim(item, ' "') file
             where name ~ '^((shared|session|local)_preload_libraries|archive_library)$'
