@@ -25,7 +25,7 @@ fn render(values: &str) -> Vec<Value> {
 
 #[test]
 #[ignore = "system: needs Helm"]
-fn the_configuration_is_valid_and_lists_exactly_the_pods() {
+fn the_configuration_is_valid_and_lists_the_pods() {
     require::program("helm");
     for (values, count) in [
         ("replica.count=0", 8),
@@ -71,8 +71,9 @@ fn the_configuration_is_valid_and_lists_exactly_the_pods() {
             assert_eq!(file[table].get(key).and_then(toml::Value::as_str), set);
         }
         assert_eq!(file["database"].get("secondary").is_some(), values.contains("secondary"));
-        let machines = file["machine"].as_array().unwrap().iter();
-        let hosts: Vec<&str> = machines.map(|it| it["host"].as_str().unwrap()).collect();
+        let (machines, reserved) = file["machine"].as_array().unwrap().split_at(count);
+        assert!(reserved.iter().all(|machine| machine["optional"] == true.into()), "{values}");
+        let hosts: Vec<&str> = machines.iter().map(|it| it["host"].as_str().unwrap()).collect();
         assert_eq!(hosts, pods, "{values}");
         assert_eq!(pods.len(), count, "{values}");
     }
@@ -87,6 +88,10 @@ fn pods_use_the_version_and_the_user_of_the_image() {
     let objects = render("replica.count=1");
     let sets: Vec<&Value> = objects.iter().filter(|it| it["kind"] == "StatefulSet").collect();
     assert_eq!(sets.len(), 5);
+    let scaled = render("replica.count=4");
+    for (one, other) in sets.iter().zip(scaled.iter().filter(|set| set["kind"] == "StatefulSet")) {
+        assert_eq!(one["spec"]["template"], other["spec"]["template"], "a replica restarts pods");
+    }
     for pod in sets.iter().map(|set| &set["spec"]["template"]["spec"]) {
         assert_eq!(pod["containers"][0]["image"], image);
         let (user, group) =

@@ -2,17 +2,19 @@
 
 mod control_plane;
 mod pod;
+mod runner;
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
-
 use self::control_plane::{ControlPlane, ZONE_LABEL};
-use self::pod::{Pod, string};
+use self::pod::string;
+use self::runner::PodRunner;
+use super::docker::{IMAGE, docker};
 use super::{page, unprivileged};
 use crate::support::machines::Network;
 use crate::support::markdown::code_blocks;
 use crate::support::wait_long_until;
+use crate::support::workload::{SqlClient, Workload};
 
 /// The zones of the documented values, and one that the chart must not use.
 const ZONES: [&str; 4] = ["west-1a", "west-1b", "west-1c", "west-1d"];
@@ -31,18 +33,12 @@ fn install(name: &str) -> (Network, ControlPlane) {
     let mut network = unprivileged::network(name);
     let control_plane = ControlPlane::start(&mut network);
     control_plane.add_nodes(&ZONES, FUSE);
-    control_plane.0.write("values.yaml", &code_blocks(&page("kubernetes"), "yaml")[0]);
+    let values = code_blocks(&page("kubernetes"), "yaml").remove(0);
+    let values = values.replace("registry.example.com/quorate", "quorate-test\n  tag: '1'");
+    control_plane.0.write("values.yaml", &values);
     control_plane.0.run(&documented("helm install"));
     control_plane.0.run(&documented("create secret"));
     (network, control_plane)
-}
-
-fn selects(selector: &Value, pod: &Value) -> bool {
-    selector
-        .as_object()
-        .unwrap()
-        .iter()
-        .all(|(key, value)| pod["metadata"]["labels"][key] == *value)
 }
 
 #[test]
@@ -54,7 +50,7 @@ fn the_api_server_accepts_the_chart_and_the_scheduler_spreads_it() {
     let configuration = control_plane.get("configmap quorate");
     let file: toml::Table = string(&configuration["data"]["quorate.toml"]).parse().unwrap();
     let (mut storage_nodes, mut database_zones) = (BTreeSet::new(), BTreeSet::new());
-    for machine in file["machine"].as_array().unwrap() {
+    for machine in &file["machine"].as_array().unwrap()[..pods.len()] {
         let name = machine["name"].as_str().unwrap();
         let pod = pods.iter().find(|pod| pod["metadata"]["name"] == name).unwrap();
         let node = string(&pod["spec"]["nodeName"]);
@@ -80,6 +76,12 @@ fn the_api_server_accepts_the_chart_and_the_scheduler_spreads_it() {
     assert!(violations.contains("quorate-database-0 (and 2 other pods)"), "{violations}");
     assert!(!violations.contains("storage"), "{violations}");
 
+    // Another Kubernetes cluster with the same names must get another volume.
+    let chart = "quorate operations/helm/quorate --values values.yaml";
+    assert!(!run(&format!("helm template {chart}")).contains(file["volume"].as_str().unwrap()));
+    let refusal = run(&format!("! helm upgrade {chart} --set volume=f00d 2>&1"));
+    assert!(refusal.contains("the claims of this release hold volume"), "{refusal}");
+
     // The other branches of the templates, with the longest name, and the commands of NOTES.txt.
     let release = format!(
         "{} operations/helm/quorate --namespace other --values values.yaml --set \
@@ -102,123 +104,87 @@ fn the_api_server_accepts_the_chart_and_the_scheduler_spreads_it() {
     run(&format!("helm template {release} | {strict} --namespace other"));
 }
 
-/// The pods of the release `quorate`, by name, and the control plane, which is also their client.
-struct Release {
-    pods: Vec<Pod>,
-    control_plane: ControlPlane,
-}
-
-impl Release {
-    fn publish_addresses(&self) {
-        let records: String = self.pods.iter().map(Pod::host_record).collect();
-        for pod in &self.pods {
-            pod.machine.write("/etc/hosts", &format!("127.0.0.1 localhost\n{records}"));
-        }
-    }
-
-    fn start(&mut self, index: usize) {
-        self.pods[index].start(&self.control_plane);
-    }
-
-    /// Replaces a pod, which gives it a new address.
-    fn restart(&mut self, index: usize) {
-        self.pods[index].stop();
-        self.pods[index].machine.change_address();
-        self.publish_addresses();
-        self.start(index);
-        self.wait_long_until_ready();
-    }
-
-    fn wait_long_until_ready(&self) {
-        for pod in &self.pods {
-            wait_long_until(&format!("{} is ready", pod.machine.name), || {
-                pod.passes("readinessProbe")
-            });
-        }
-    }
-
-    /// Runs the documented `psql` against each pod that a Service selects, and returns the outputs.
-    fn query(&self, service: &str, sql: &str) -> Vec<String> {
-        let psql = documented("psql").trim().replace("quorate-primary", service);
-        let spec = &self.control_plane.get(&format!("service {service}"))["spec"];
-        let backends = self.pods.iter().filter(|pod| selects(&spec["selector"], &pod.object));
-        let outputs = backends.map(|pod| {
-            let (address, port) =
-                (pod.machine.address(), pod.port(&spec["ports"][0]["targetPort"]));
-            self.control_plane.0.run(&format!(
-                "cd cluster/operator/certificates; export PGPASSWORD=$(cat ../postgres.password)
-                 PGHOSTADDR={address} PGPORT={port} timeout 60 {psql} -qAtXc '{sql}' 2>&1 || true"
-            ))
-        });
-        outputs.collect()
-    }
-
-    /// Waits until both Services return `rows` rows through each of `backends` pods.
-    fn wait_for_rows(&self, rows: usize, backends: usize) {
-        for (service, is_replica) in [("quorate-primary", "f"), ("quorate-replicas", "t")] {
-            wait_long_until(&format!("{service} returns {rows} rows"), || {
-                self.query(service, "select count(*), pg_is_in_recovery() from kept")
-                    == vec![format!("{rows}|{is_replica}"); backends]
-            });
-        }
-    }
+/// Runs the pods until the rollout has ended with `count` ready ones. Returns the most that were
+/// stopped or not ready at once.
+fn roll_out(runner: &mut PodRunner<'_>, cluster: &ControlPlane, count: usize) -> usize {
+    let mut missing = 0;
+    runner.run_until("the rollout has ended", |runner| {
+        missing = missing.max(count.saturating_sub(runner.ready()));
+        runner.ready() == count
+            && runner.pods.len() == count + 1
+            && cluster.list("jobs").iter().all(|job| job["status"]["succeeded"] == 1)
+    });
+    let command = documented("kubectl exec");
+    let (_, status) = command.split_once(" -- ").unwrap();
+    runner.run_until("the status is healthy", |runner| {
+        let output = runner.pods["quorate-database-0"].container.shell(status).output().unwrap();
+        output.stdout.starts_with(b"HEALTHY")
+    });
+    missing
 }
 
 #[test]
-#[ignore = "long: needs PostgreSQL, root, dnsmasq, Helm, Kubernetes and a setuid fusermount3"]
-fn the_pods_of_the_chart_serve_queries() {
-    let (mut network, control_plane) = install("kubernetes-pods");
-    let pods = control_plane.scheduled_pods("default", 9).into_iter();
-    let pods = pods.map(|object| Pod::new(&mut network, object)).collect();
-    let mut release = Release { pods, control_plane };
-    let (databases, replica, storage) = (0..2, 2, 3..9);
-    release.publish_addresses();
+#[ignore = "long: uses Helm, Kubernetes, Docker, and the images of .ci/images"]
+fn no_change_of_the_release_loses_a_row() {
+    let (_network, cluster) = install("kubernetes-pods");
+    let run = |script: &str| cluster.0.run(script);
+    let mut runner = PodRunner::new(&cluster);
+    roll_out(&mut runner, &cluster, 9);
+    run("cp cluster/operator/certificates/ca.pem .");
+    let client = SqlClient {
+        login: cluster.0.clone(),
+        connection: documented("psql").split('"').nth(1).unwrap().to_owned(),
+        password: run("cat cluster/operator/postgres.password"),
+    };
+    let workload = Workload::start(std::slice::from_ref(&client));
 
-    // The others may be scheduled much later.
-    for index in [databases.start, storage.start] {
-        release.start(index);
-        wait_long_until("a lone pod is live", || release.pods[index].passes("livenessProbe"));
+    for name in run("kubectl get pods --selector quorate/set --output name").lines() {
+        run(&format!("kubectl delete {name} --wait=false"));
+        runner.run_until("the pod is back", |runner| runner.ready() == 9);
+        workload.end_phase(name);
     }
-    assert!(!release.pods[databases.start].passes("readinessProbe"));
-    (1..storage.start).chain(storage.clone().skip(1)).for_each(|index| release.start(index));
-    release.wait_long_until_ready();
-    wait_long_until("the primary accepts connections", || {
-        release.query("quorate-primary", "select 1") == ["1"; 3]
-    });
-    let sql = "set client_min_messages = error; create table if not exists kept (id int); \
-               insert into kept values (1)";
-    assert_eq!(release.query("quorate-primary", sql), [""; 3]);
-    release.wait_for_rows(3, 3);
-    let command = documented("kubectl exec");
-    let (_, status) = command.split_once(" -- ").unwrap();
-    let is_healthy = |pod: &Pod| pod.exec(status).output().unwrap().status.success();
-    wait_long_until("the status is healthy", || is_healthy(&release.pods[0]));
 
-    // Without a write quorum, no pod must be killed.
-    storage.clone().step_by(2).for_each(|index| release.pods[index].stop());
-    wait_long_until("the outage is visible", || !is_healthy(&release.pods[0]));
-    for index in (0..=replica).chain(storage.clone().skip(1).step_by(2)) {
-        assert!(release.pods[index].passes("livenessProbe"), "pod {index}");
+    // Without a write quorum, no liveness probe must fail.
+    let frozen = ["a", "b", "c"].map(|zone| format!("quorate-storage-{zone}-0"));
+    let ids = frozen.each_ref().map(|name| runner.pods[name].container.0.clone()).join(" ");
+    docker(&format!("pause {ids}"));
+    runner.run_until("no pod can serve", |runner| runner.ready() == 0);
+    for (name, pod) in runner.pods.iter().filter(|(name, _)| !name.contains("rollout")) {
+        assert!(frozen.contains(name) || pod.passes("livenessProbe", &cluster), "{name}");
     }
-    storage.clone().step_by(2).for_each(|index| release.pods[index].machine.change_address());
-    release.publish_addresses();
-    storage.step_by(2).for_each(|index| release.start(index));
-    release.wait_long_until_ready();
-    release.wait_for_rows(3, 3);
+    docker(&format!("unpause {ids}"));
+    roll_out(&mut runner, &cluster, 9);
+    workload.end_phase("no quorum");
 
-    // A rolling update to a configuration with another replica. Storage keeps the old one.
-    release.control_plane.0.run(&documented("helm upgrade"));
-    let mut added = Value::Null;
-    wait_long_until("the new pod exists", || {
-        let pods =
-            release.control_plane.list("pods --field-selector metadata.name=quorate-replica-1");
-        pods.into_iter().next().map(|pod| added = pod).is_some()
+    let started = client.query("select pg_postmaster_start_time()");
+    let upgrade = documented("helm upgrade");
+    run(&upgrade);
+    roll_out(&mut runner, &cluster, 10);
+    let connection = format!("{} host=quorate-replicas port=5433", client.connection);
+    let reader = SqlClient { connection, ..client.clone() };
+    wait_long_until("the new replica gets reads", || {
+        reader.query("select pg_read_file('/proc/sys/kernel/hostname')") == "quorate-replica-1"
     });
-    release.pods.push(Pod::new(&mut network, added));
-    release.publish_addresses();
-    release.start(9);
-    (0..=replica).rev().for_each(|index| release.restart(index));
-    release.wait_for_rows(3, 4);
-    assert_eq!(release.query("quorate-primary", "insert into kept values (2)"), [""; 4]);
-    release.wait_for_rows(7, 4);
+    let upgrade = format!("{} --set replica.count=1", upgrade.trim());
+    run(&upgrade);
+    roll_out(&mut runner, &cluster, 9);
+    assert_eq!(client.query("select pg_postmaster_start_time()"), started);
+    workload.end_phase("add and remove a replica");
+
+    docker(&format!("tag {IMAGE} quorate-test:next"));
+    run(&format!("{upgrade},image.tag=next,storage.size=200Gi"));
+    assert_eq!(roll_out(&mut runner, &cluster, 9), 1, "several pods were down at once");
+    for pod in runner.pods.values() {
+        assert_eq!(pod.object["spec"]["containers"][0]["image"], "quorate-test:next");
+    }
+    let claim = cluster.get("persistentvolumeclaim data-quorate-storage-c-1");
+    assert_eq!(claim["spec"]["resources"]["requests"]["storage"], "200Gi");
+    workload.end_phase("upgrade");
+
+    run("helm uninstall quorate");
+    runner.run_until("all pods have stopped", |runner| runner.pods.is_empty());
+    run(&documented("helm install"));
+    roll_out(&mut runner, &cluster, 9);
+    workload.end_phase("reinstall");
+    workload.verify();
 }

@@ -20,7 +20,10 @@ use crate::support::{PROGRAM, directory, read_file, repository, require, text};
 
 mod certificates;
 mod chart;
+mod compose;
+mod docker;
 mod http;
+mod image;
 mod kubernetes;
 mod rehearsal;
 mod systemd;
@@ -242,7 +245,7 @@ fn the_container_build_copies_the_whole_workspace() {
     let version = read_file("rust-toolchain.toml");
     let version = version.lines().find_map(|line| line.strip_prefix("channel = \""));
     let version = version.unwrap().trim_end_matches('"');
-    assert!(file.contains(&format!("FROM rust:{version}-")), "Rust {version}");
+    assert!(file.contains(&format!("BUILD_IMAGE=rust:{version}-")), "Rust {version}");
     let copied = file.lines().filter_map(|line| line.strip_prefix("COPY ")?.rsplit_once(' '));
     let copied = copied.filter(|(from, _)| !from.starts_with("--from"));
     let copied: Vec<&str> = copied.flat_map(|(from, _)| from.split(' ')).collect();

@@ -58,6 +58,8 @@ fn install_refuses_before_it_changes_anything_and_can_be_repeated() {
     refuse("operations/install a", 1, "ca.key");
     refuse("operations/install --binary nowhere a/server", 1, "/nowhere is missing");
     refuse("operations/install --machine db4 a/server", 1, "db1 db2 db3");
+    machine.run("cp -r a/server typo; echo 'replcas = 1' >>typo/quorate.toml");
+    refuse("operations/install typo", 1, "unknown field `replcas`");
     refuse("setpriv --reuid=7000 operations/install a/server", 1, "is not root");
 
     machine.run("operations/install --machine db2 a/server");
@@ -173,4 +175,7 @@ fn the_commands_of_install_start_a_cluster_under_systemd() {
     crashed.run(&format!("kill -KILL {}", crashed.property("MainPID")));
     wait_long_until("systemd has restarted the service", || crashed.property("NRestarts") == "1");
     wait_long_until("the machine has rejoined", || has_row(crashed));
+    crashed.run(&format!("kill -HUP {}", crashed.property("MainPID")));
+    wait_long_until("it restarts after a clean exit too", || crashed.property("NRestarts") == "2");
+    crashed.run("echo 'replcas = 1' >>/etc/quorate/quorate.toml; ! systemctl restart quorate");
 }

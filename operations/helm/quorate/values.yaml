@@ -24,8 +24,8 @@ image:
 # The Secret with the certificates and the password. The default is the release's name.
 secret: ""
 
-# The volume ID, of up to 16 hexadecimal digits. The default is derived from the names of the
-# namespace and the release.
+# The volume ID, of up to 16 hexadecimal digits. The default is random. Under `helm template`, it
+# follows from the names of the namespace and the release.
 volume: ""
 
 clusterDomain: cluster.local
@@ -104,6 +104,8 @@ replica:
   # database and replica pods.
   autoscale: ""
   count: 1
+  # Up to this number, a change of `count` restarts no other pod.
+  reserved: 4
   # Whether a replica pod may run the primary while no database pod is reachable.
   promotable: true
   size: 10Gi

@@ -1,5 +1,4 @@
-//! A real Kubernetes control plane on the loopback address of a machine. There is no kubelet, so
-//! its nodes and disks are only API objects, and its pods are scheduled but never started.
+//! A real Kubernetes control plane on a machine. Its nodes and disks are only API objects.
 
 use std::os::unix::fs::symlink;
 
@@ -20,7 +19,7 @@ kind: Config
 current-context: test
 clusters:
   - name: test
-    cluster: { server: 'https://127.0.0.1:6443', certificate-authority: /srv/tls/apiserver.crt }
+    cluster: { server: 'https://127.0.0.1', certificate-authority: /srv/tls/apiserver.crt }
 users: [{ name: test, user: { token: test } }]
 contexts: [{ name: test, context: { cluster: test, user: test } }]
 ";
@@ -30,15 +29,15 @@ const ETCD: &str = "etcd --data-dir /run/etcd --listen-peer-urls http://127.0.0.
 
 /// Without a kubelet, nothing would remove the taint of a new node.
 const API_SERVER: &str = "kube-apiserver --etcd-servers=http://127.0.0.1:2379 --cert-dir=tls \
-    --bind-address=127.0.0.1 --advertise-address=127.0.0.1 --endpoint-reconciler-type=none \
+    --secure-port=443 --advertise-address=127.0.0.1 --endpoint-reconciler-type=none \
     --service-cluster-ip-range=10.96.0.0/24 --token-auth-file=tokens --authorization-mode=RBAC \
     --service-account-issuer=test --service-account-key-file=accounts.pub \
     --service-account-signing-key-file=accounts.key --allow-privileged \
     --disable-admission-plugins=TaintNodesByCondition";
 
 const CONTROLLERS: &str = "kube-controller-manager --kubeconfig=.kube/config --secure-port=0 \
-    --leader-elect=false \
-    --controllers=disruption,persistentvolume-binder,serviceaccount,statefulset";
+    --leader-elect=false --root-ca-file=tls/apiserver.crt --controllers=disruption,\
+    garbagecollector,job,persistentvolume-binder,root-ca-cert-publisher,serviceaccount,statefulset";
 
 const SCHEDULER: &str =
     "kube-scheduler --kubeconfig=.kube/config --secure-port=0 --leader-elect=false";
@@ -76,7 +75,12 @@ impl ControlPlane {
 
     /// Adds two nodes to each zone, with a device plugin's resource, and enough disks.
     pub(super) fn add_nodes(&self, zones: &[&str], device: &str) {
-        let mut items = Vec::new();
+        let default = json!({ "storageclass.kubernetes.io/is-default-class": "true" });
+        let mut items = vec![json!({
+            "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass",
+            "metadata": { "name": "disks", "annotations": default },
+            "provisioner": "example.com/disks", "allowVolumeExpansion": true,
+        })];
         for (zone, number) in zones.iter().flat_map(|zone| [(zone, 1), (zone, 2)]) {
             let name = format!("{zone}-{number}");
             let labels = json!({ ZONE_LABEL: zone, "kubernetes.io/hostname": name });
@@ -91,6 +95,7 @@ impl ControlPlane {
                 "metadata": { "name": format!("disk-{number}") },
                 "spec": {
                     "accessModes": ["ReadWriteOnce"], "capacity": { "storage": "100Gi" },
+                    "storageClassName": "disks",
                     "hostPath": { "path": format!("/disks/{number}") },
                 },
             })
@@ -112,7 +117,7 @@ impl ControlPlane {
 
     /// Waits until `count` pods of `namespace` are assigned to nodes, and returns them by name.
     pub(super) fn scheduled_pods(&self, namespace: &str, count: usize) -> Vec<Value> {
-        let list = || self.list(&format!("pods --namespace {namespace}"));
+        let list = || self.list(&format!("pods --namespace {namespace} --selector quorate/set"));
         wait_long_until("all pods are scheduled", || {
             list().iter().filter(|pod| pod["spec"]["nodeName"].is_string()).count() == count
         });

@@ -1,14 +1,29 @@
-{{/* quorate.toml, with one machine per pod. */}}
+{{/*
+The volume ID. A new installation gets a random one, because regions must differ. Without an API
+server, and for the claims of an uninstalled 0.1.0, it follows from the namespace and the release.
+*/}}
+{{- define "quorate.volume" -}}
+{{- $namespace := .Release.Namespace }}
+{{- $file := lookup "v1" "ConfigMap" $namespace .Release.Name | dig "data" "quorate.toml" "" }}
+{{- $kept := regexFind "^volume = \"[0-9a-f]+" $file | trimPrefix "volume = \"" }}
+{{- $claims := lookup "v1" "PersistentVolumeClaim" $namespace "" }}
+{{- $hasData := contains (printf "\"data-%s-storage-" .Release.Name) (toJson $claims) }}
+{{- if and $kept $hasData .Values.volume (ne $kept .Values.volume) }}
+  {{- fail (printf "volume is %q, but the claims of this release hold volume %s. Hint: remove the value, or choose another release name" .Values.volume $kept) }}
+{{- end }}
+{{- $seed := ternary (printf "%s/%s" $namespace .Release.Name) uuidv4 (or $hasData (empty $claims)) }}
+{{- coalesce .Values.volume $kept ($seed | sha256sum | trunc 12) }}
+{{- end }}
+
+{{/* The rest of quorate.toml, with one machine for each pod that exists or is reserved. */}}
 {{- define "quorate.toml" -}}
-{{- $derived := printf "%s/%s" .Release.Namespace .Release.Name | sha256sum | trunc 12 -}}
-volume = {{ .Values.volume | default $derived | quote }}
 {{- $names := .Values.clients.names }}
 {{- range $service := list "primary" "replicas" }}
   {{- $name := printf "%s-%s" $.Release.Name $service }}
   {{- $qualified := printf "%s.%s" $name $.Release.Namespace }}
   {{- $full := printf "%s.%s" $name (include "quorate.domain" $) }}
   {{- $names = concat $names (list $name $qualified (print $qualified ".svc") $full) }}
-{{- end }}
+{{- end -}}
 client_names = {{ toJson $names }}
 
 [storage]
@@ -66,7 +81,8 @@ url = {{ toJson . }}
 {{- include "quorate.repository" $ }}
 {{- end }}
 {{- range $set := (include "quorate.sets" . | fromYaml).sets }}
-{{- range $ordinal := until (int $set.count) }}
+{{- $reserved := ternary $.Values.replica.reserved 0 (eq $set.component "replica") }}
+{{- range $ordinal := until (int (max $set.count $reserved)) }}
 
 [[machine]]
 name = "{{ $set.name }}-{{ $ordinal }}"
@@ -82,6 +98,7 @@ nodes = 0
 {{- if eq $set.component "database" }}
 priority = 1
 {{- else }}
+optional = true
 replicas = 1
 {{ ternary "priority = 2" "writer = false" $.Values.replica.promotable }}
 {{- end }}

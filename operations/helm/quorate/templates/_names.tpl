@@ -15,6 +15,11 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
 
+{{/* Changes with every upgrade, also where `helm template` renders each as revision 1. */}}
+{{- define "quorate.revision" -}}
+{{ .Release.Revision }}-{{ list .Values .Chart.Version | toJson | sha256sum | trunc 6 }}
+{{- end }}
+
 {{- define "quorate.secret" -}}
 {{ .Values.secret | default .Release.Name }}
 {{- end }}

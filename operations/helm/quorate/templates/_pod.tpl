@@ -1,6 +1,5 @@
 {{/* A pod that runs one machine of quorate.toml. Takes `root`, `set` and the component's `values`. */}}
 {{- define "quorate.pod" -}}
-{{- $image := .root.Values.image -}}
 {{- $fuse := .root.Values.fuse -}}
 {{- $postgres := ne .set.component "storage" -}}
 {{- $resources := deepCopy .values.resources -}}
@@ -11,23 +10,10 @@ automountServiceAccountToken: false
 # The variables of a Service named quorate-... would look like Quorate's own settings.
 enableServiceLinks: false
 terminationGracePeriodSeconds: {{ .root.Values.terminationGracePeriodSeconds }}
-{{- with $image.pullSecrets }}
-imagePullSecrets:
-  {{- range . }}
-  - name: {{ quote . }}
-  {{- end }}
-{{- end }}
-securityContext:
-  runAsNonRoot: true
-  runAsUser: 7000
-  runAsGroup: 7000
-  fsGroup: 7000
-  fsGroupChangePolicy: OnRootMismatch
-  seccompProfile: { type: RuntimeDefault }
+{{ include "quorate.identity" .root }}
 containers:
   - name: quorate
-    image: {{ printf "%s:%s" $image.repository ($image.tag | default .root.Chart.AppVersion) | quote }}
-    imagePullPolicy: {{ $image.pullPolicy }}
+    {{- include "quorate.image" .root | nindent 4 }}
     # A subdirectory, because the root of a disk belongs to root and may hold lost+found.
     args: [serve, --dir, /var/lib/quorate/data, --log-format, json]
     env:
@@ -43,11 +29,12 @@ containers:
       - { name: primary, containerPort: 5432 }
       - { name: replicas, containerPort: 5433 }
       {{- end }}
+    terminationMessagePolicy: FallbackToLogsOnError
     readinessProbe:
-      httpGet: { path: /ready, port: status }
+      httpGet: { path: /serving, port: status }
       periodSeconds: 2
-      timeoutSeconds: 2
-    # Not /health or /ready: they fail during an outage, and a restart would interrupt the recovery.
+      timeoutSeconds: 5
+    # Not /health or /serving: they fail during an outage, and a restart would interrupt the recovery.
     livenessProbe:
       httpGet: { path: /, port: status }
       periodSeconds: 20
@@ -108,4 +95,26 @@ volumes:
   # Parallel queries need more than the default of 64 MiB.
   - { name: shm, emptyDir: { medium: Memory } }
   {{- end }}
+{{- end }}
+
+{{/* The user and the pull secrets of every pod. */}}
+{{- define "quorate.identity" -}}
+{{- with .Values.image.pullSecrets }}
+imagePullSecrets:
+  {{- range . }}
+  - name: {{ quote . }}
+  {{- end }}
+{{- end }}
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 7000
+  runAsGroup: 7000
+  fsGroup: 7000
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: { type: RuntimeDefault }
+{{- end }}
+
+{{- define "quorate.image" -}}
+image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+imagePullPolicy: {{ .Values.image.pullPolicy }}
 {{- end }}

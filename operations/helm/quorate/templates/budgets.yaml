@@ -9,6 +9,7 @@ metadata:
     {{- include "quorate.labels" $ | nindent 4 }}
 spec:
   maxUnavailable: 1
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels:
       {{- include "quorate.selector" $ | nindent 6 }}

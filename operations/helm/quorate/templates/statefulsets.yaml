@@ -8,18 +8,16 @@ metadata:
   name: {{ $set.name }}
   labels:
     {{- include "quorate.labels" $ | nindent 4 }}
+  annotations:
+    quorate/revision: {{ include "quorate.revision" $ | quote }}
+    quorate/size: {{ $values.size }}
 spec:
   serviceName: {{ $.Release.Name }}-pods
   replicas: {{ $set.count }}
   # No pod becomes ready before the others have started.
   podManagementPolicy: Parallel
-  {{- if eq $set.component "storage" }}
-  # Rolling updates of the three zones would stop three nodes at once, and writes need four of six.
-  updateStrategy: { type: OnDelete }
-  {{- else }}
-  # A ready pod forwards connections, but its standby or replica may still be starting.
-  minReadySeconds: 30
-  {{- end }}
+  # The Job of rollout.yaml replaces the pods.
+  updateStrategy: { type: OnDelete, rollingUpdate: null }
   selector:
     matchLabels:
       {{- include "quorate.selector" $ | nindent 6 }}
@@ -45,5 +43,10 @@ spec:
         {{- with $values.storageClass }}
         storageClassName: {{ quote . }}
         {{- end }}
-        resources: { requests: { storage: {{ $values.size }} } }
+        {{- /* A template cannot change, so the Job grows the claims themselves. */}}
+        {{- $size := $values.size }}
+        {{- with lookup "apps/v1" "StatefulSet" $.Release.Namespace $set.name }}
+          {{- $size = (first .spec.volumeClaimTemplates).spec.resources.requests.storage }}
+        {{- end }}
+        resources: { requests: { storage: {{ $size }} } }
 {{- end }}
