@@ -20,6 +20,8 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use quorate_fs::files::Files;
+use quorate_fs::pages::Pages;
 use quorate_wire::config::VolumeId;
 
 use crate::control::ControlFile;
@@ -127,22 +129,41 @@ impl WalHistory {
         Self { home: home.to_path_buf(), volume, backtrack_epoch }
     }
 
-    /// Restarts the WAL if the volume was backtracked since a server last ran.
-    pub(super) fn prepare(&self, offline: &Offline<'_>) -> Result<(), PostgresError> {
+    /// Returns whether `files` may still have the WAL to which a backtrack has returned.
+    #[doc(hidden)]
+    pub fn is_restart_due<P: Pages>(&self, files: &Files<P>) -> bool {
+        self.backtrack_epoch > 0 && !self.inspect(files).is_ok_and(|(_, used)| used.is_none())
+    }
+
+    fn marker(&self) -> String {
+        format!("backtrack-{}", self.volume)
+    }
+
+    /// Returns the epoch in the marker, and the bounds beyond which the WAL must restart, if so.
+    fn inspect(
+        &self,
+        storage: &dyn Storage,
+    ) -> Result<(Option<u64>, Option<HighWater>), PostgresError> {
         let recorded = self.load().map_err(doing("reading the WAL high-water mark"))?;
-        let marker = format!("backtrack-{}", self.volume);
-        let marked = match offline.storage.read_at(&marker, 0, 32) {
+        let marked = match storage.read_at(&self.marker(), 0, 32) {
             Ok(bytes) => String::from_utf8_lossy(&bytes).trim().parse::<u64>().ok(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(doing("reading the backtrack marker")(error)),
         };
         // With neither, this is the first start of a database, a clone or an upgraded cluster.
         let handled = marked.or(recorded.map(|recorded| recorded.backtrack_epoch));
-        if handled.is_some_and(|handled| handled < self.backtrack_epoch) {
-            restart_wal(offline, recorded.unwrap_or_default().covering(offline.storage))?;
+        let is_due = handled.is_some_and(|handled| handled < self.backtrack_epoch);
+        Ok((marked, is_due.then(|| recorded.unwrap_or_default())))
+    }
+
+    /// Restarts the WAL if the volume was backtracked since a server last ran.
+    pub(super) fn prepare(&self, offline: &Offline<'_>) -> Result<(), PostgresError> {
+        let (marked, used) = self.inspect(offline.storage)?;
+        if let Some(used) = used {
+            restart_wal(offline, used.covering(offline.storage))?;
         }
         if marked != Some(self.backtrack_epoch) {
-            let path = offline.places.files.join(marker);
+            let path = offline.places.files.join(self.marker());
             replace(&path, &self.backtrack_epoch.to_string())
                 .map_err(doing("writing the backtrack marker"))?;
         }

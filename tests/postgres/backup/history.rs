@@ -14,13 +14,17 @@ use quorate_backup::status::Task;
 use quorate_backup::upload::Upload;
 use quorate_cluster::archive;
 use quorate_cluster::restore::WallTime;
+use quorate_core::lsn::Lsn;
 use quorate_postgres::internal::store_last_seen;
+use quorate_postgres::restore_points::RestorePoints;
 use quorate_runtime::clock::Clock;
 use quorate_trials::bench::full::SmallDisk;
 
 use super::{CHECKSUM, Database};
 use crate::support::postgres::{query_replica, restore_point, status};
-use crate::support::{Process, directory, fail, require, text, wait_long_until, wait_until};
+use crate::support::{
+    Process, directory, fail, require, signal, text, wait_long_until, wait_until,
+};
 
 fn history(home: &Path) -> BackupSettings {
     BackupSettings::new(Location::Directory(home.join("history")))
@@ -117,6 +121,33 @@ fn the_idle_time_before_a_backtrack_stays_a_target() {
     database.backtrack(&["--snapshot", "before"]);
     database.backtrack(&["--to", &idle]);
     assert_eq!(database.query("select to_regclass('later')"), "later");
+    database.up.down();
+}
+
+#[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
+fn a_rewound_state_is_no_restore_point_before_its_wal_has_restarted() {
+    require::postgres();
+    let database = Database::start("old-wal", &[]);
+    let home = &database.home;
+    database.succeed(&["backup", "snapshot", "early"]);
+    database.query("create table later ()");
+    let position = database.query("select pg_current_wal_lsn() from pg_sleep(1.5)");
+    database.query("select pg_sleep(1.5); create table last ()");
+    // This keeps the WAL from restarting.
+    fs::create_dir(home.join("other.writers")).unwrap();
+    fs::write(home.join("other.writers/wal-high-water"), "damaged").unwrap();
+    fail(&["pg", "backtrack", "--snapshot", "early", "--dir", text(home)]);
+    let writer = database.up.writer();
+    let rewound = Lsn::new(writer["vdl"].as_u64().unwrap());
+    signal("-KILL", writer["pid"].as_u64().map(|pid| pid.try_into().unwrap()));
+    fs::remove_dir_all(home.join("other.writers")).unwrap();
+    wait_until("another writer is active", || database.up.writer()["epoch"] != writer["epoch"]);
+    assert_eq!(database.query("select to_regclass('later')"), "");
+    database.wait_until_archived();
+    assert!(!RestorePoints::all_since(&home.join("moments.txt"), Lsn::ZERO).contains(&rewound));
+    database.backtrack(&["--to", &position]);
+    assert_eq!(database.query("select to_regclass('later'), to_regclass('last')"), "later|");
     database.up.down();
 }
 

@@ -83,6 +83,10 @@ impl Epoch<'_> {
         let setup = policy.clone().map(|policy| (policy, config.access(), listen));
         let start = (!is_copy && !is_rewound).then_some(start);
         let mut archiving = Archiving::new(setup, start, id, &places, cluster);
+        // A search by WAL position needs restore points whose positions only rise.
+        let history = self.wal_history();
+        let mut has_old_wal = programs.is_some() && history.is_restart_due(mounting.files());
+        let start = start.filter(|_| !has_old_wal || reached.is_some());
         let mut primary = self.primary(&mounting, &places, file, watchdog.as_ref())?;
         copy.poll(&mounting, &places.sockets)?;
         let mut awake = None;
@@ -99,9 +103,10 @@ impl Epoch<'_> {
                 }
                 return Err(error.into());
             }
+            has_old_wal = has_old_wal && history.is_restart_due(mounting.files());
             // A clone has restore points only once it is fully copied. A failure to record one,
             // such as a full disk, leaves a gap and must not stop the database.
-            if copy.poll(&mounting, &places.sockets)? {
+            if copy.poll(&mounting, &places.sockets)? && !has_old_wal {
                 if !std::mem::replace(&mut has_points, true)
                     && let Some((lsn, _)) = start
                 {
@@ -119,6 +124,10 @@ impl Epoch<'_> {
             let _ = restore_points.finish(files.pages().own().volume().vdl());
         }
         Ok(ending)
+    }
+
+    fn wal_history(&self) -> WalHistory {
+        WalHistory::new(self.writer.home(), self.config.volume, self.opened.kept_since.counter())
     }
 
     /// Empties freed pages once the archive has the states that need them.
@@ -154,10 +163,9 @@ impl Epoch<'_> {
         // Without an endpoint, the server is reached only through its socket.
         let port = writer.postgres.or(file.and_then(|it| it.postgres)).map_or(PORT, |it| it.port());
         let direct = self.set_up_direct(mounting, watchdog, needs_lease)?;
-        let history = WalHistory::new(writer.home(), id, opened.kept_since.counter());
         let launch = Launch::new(opened.epoch.counter())
             .with_port(port)
-            .with_history(history)
+            .with_history(self.wal_history())
             .with_direct(direct);
         let launch = launch.with_memory(database_settings::memory_share(settings, id));
         let database = MountedDatabase::new(programs, places, mounting.files());

@@ -255,11 +255,9 @@ impl<'a> Uploader<'a> {
         self.newest = known.unwrap_or(Heartbeat { lsn: Lsn::ZERO, time: 0 });
         self.idleness = Idleness::default();
         // This clock may also repeat the time after the previous writer's last heartbeat.
-        let reached = if self.newest.time > crate::now() + STEP_MS_MIN {
-            Some(self.newest.time + HEARTBEAT_MS)
-        } else {
-            shared.previous_clock.filter(|_| known.is_some_and(|known| known.lsn <= start))
-        };
+        let is_behind = self.newest.time > crate::now() + STEP_MS_MIN;
+        let seen = shared.previous_clock.filter(|_| known.is_some_and(|known| known.lsn <= start));
+        let reached = seen.max(is_behind.then_some(self.newest.time + HEARTBEAT_MS));
         // If the volume has changed meanwhile, that time belongs to the next restore point.
         if self.newest.lsn < start {
             self.next_time_min = reached;
