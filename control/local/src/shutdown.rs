@@ -140,8 +140,8 @@ fn wait_until_copied(file: &ClusterFile, directory: &Path, notify: Notify<'_>) -
     let sockets = || State::last(&writers).map(|(_, sockets)| sockets);
     let problem = sockets().and_then(|sockets| explanation(sockets));
     if let Some(problem) = problem.filter(|_| database::primary(file).is_none()) {
-        notify(&format!("stopping a clone that is not fully copied: {problem}"));
-        return Ok(());
+        bail!(Unavailable, "the clone in {} is not fully copied, and was not stopped: {problem}",
+            directory.display(); "`--now` stops it anyway, which may lose it");
     }
     let copied = || clones::copied(sockets()?);
     let first = copied().unwrap_or_default();

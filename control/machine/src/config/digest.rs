@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_backup::settings::Location;
+use quorate_backup::settings::{Location, RETENTION};
+use quorate_cluster::archive::BACKTRACK_WINDOW;
 use quorate_cluster::database_settings::DatabaseSettings;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -16,16 +17,17 @@ impl SettingsDigest {
         let set = |ranges: &[_]| BTreeSet::from_iter(ranges.iter().map(ToString::to_string));
         let backup = settings.backup.as_ref().map(|backup| {
             let bucket = (!matches!(backup.url, Location::Directory(_))).then_some(&backup.url);
-            (bucket, backup.retention, backup.key_file.is_some())
+            let retention = backup.retention.unwrap_or(RETENTION);
+            (bucket, &backup.endpoint, &backup.region, retention, backup.key_file.is_some())
         });
         let values = [
             ("memory", json!(settings.memory.map(|size| size.to_string()))),
             ("direct", json!(settings.direct)),
             ("allow", json!(set(&settings.allow))),
             ("deny", json!(set(&settings.deny))),
-            ("backtrack_window", json!(settings.backtrack_window)),
+            ("backtrack_window", json!(settings.backtrack_window.unwrap_or(BACKTRACK_WINDOW))),
             ("backtrack_window_lsns", json!(backtrack_window_lsns)),
-            ("backtrack_budget", json!(settings.backtrack_budget)),
+            ("backtrack_budget", json!(settings.backtrack_budget.unwrap_or_default())),
             ("pause_after", json!(settings.pause_after)),
             ("compute", json!(settings.compute)),
             ("backup", json!(backup)),
