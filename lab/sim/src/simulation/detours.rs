@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use quorate_runtime::answer::Outcome;
 use quorate_volume::volume::BACKTRACK_WINDOW_LSNS;
 use quorate_wire::consistency::Consistency;
 
@@ -67,4 +68,18 @@ fn a_recovery_completes_through_the_writer() {
         steady.wait(&opening);
         check_caught_up(&mut steady);
     }
+}
+
+#[test]
+fn commits_wait_while_the_sources_refuse_a_detour() {
+    let mut steady = divided(7, BACKTRACK_WINDOW_LSNS);
+    let refuse = |steady: &Steady, is_on| {
+        [2, 3].into_iter().for_each(|node| steady.world.with(|state| state.refuse(node, is_on)));
+    };
+    refuse(&steady, true);
+    let written = steady.write(PAGES, b"waits");
+    steady.run_for(Duration::from_secs(30));
+    assert!(matches!(written.take(), Outcome::NotYet));
+    refuse(&steady, false);
+    steady.wait(&written);
 }

@@ -94,12 +94,23 @@ fn a_volume_opens_on_full_nodes() {
     steady.wait(&opening);
 }
 
+impl Steady {
+    /// Cuts the last node off from its peers. They also refuse the connections of a detour.
+    fn isolate_last(&mut self, is_on: bool) {
+        for peer in 0..LAST {
+            self.part(LAST, &[peer], is_on);
+            self.world.with(|state| state.refuse(peer, is_on));
+        }
+    }
+}
+
 /// Makes the last node miss a write, and then receive `writes` more of 200 pages while partitioned
 /// from its peers.
 fn fall_behind(steady: &mut Steady, writes: u32) {
     let pages: Vec<u64> = (0..200).collect();
+    steady.run_for(Duration::from_secs(10));
     steady.power_off(LAST);
-    steady.part(LAST, &[0, 1, 2, 3, 4], true);
+    steady.isolate_last(true);
     for turn in 0..=writes {
         let write = steady.write_all(&pages, &turn.to_le_bytes());
         steady.wait(&write);
@@ -123,7 +134,7 @@ fn a_node_that_is_behind_keeps_room_to_catch_up() {
     let mut steady = limited(500);
     fall_behind(&mut steady, 50);
     assert!((200..RECORDS / 2).contains(&last(&steady).records), "{:?}", last(&steady));
-    steady.part(LAST, &[0, 1, 2, 3, 4], false);
+    steady.isolate_last(false);
     steady.level();
 }
 
@@ -142,7 +153,7 @@ fn start_anew(steady: &mut Steady) {
 }
 
 fn assert_catches_up(steady: &mut Steady) {
-    steady.part(LAST, &[0, 1, 2, 3, 4], false);
+    steady.isolate_last(false);
     let scl = steady.nodes.get(&0).unwrap().1.status().scl;
     steady.run_until(Duration::from_secs(60), |steady| last(steady).scl == scl);
     assert_eq!(steady.nodes.get(&LAST).unwrap().1.find_damage(last(steady).base), None);
@@ -189,7 +200,7 @@ fn a_reinitialized_segment_waits_for_another_on_its_node() {
     other.set(Usage { behind: 1, ..Usage::default() });
     steady.total = Some(total);
     start_anew(&mut steady);
-    steady.part(LAST, &[0, 1, 2, 3, 4], false);
+    steady.isolate_last(false);
     let scl = last(&steady).scl;
     steady.run_for(Duration::from_secs(60));
     assert!(last(&steady).records < RECORDS && last(&steady).scl == scl, "{:?}", last(&steady));
