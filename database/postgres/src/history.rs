@@ -21,6 +21,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use quorate_fs::files::Files;
+use quorate_fs::overlay::Snapshot;
 use quorate_fs::pages::Pages;
 use quorate_wire::config::VolumeId;
 
@@ -28,7 +29,7 @@ use crate::control::ControlFile;
 use crate::offline::Offline;
 use crate::storage::Storage;
 use crate::wal::{self, WalFile};
-use crate::{PROCESS, PostgresError, doing, put, replication_settings, settings};
+use crate::{PROCESS, PostgresError, doing, put, replication_settings, settings, wal_search};
 
 const HIGH_WATER: &str = "wal-high-water";
 
@@ -135,21 +136,13 @@ impl WalHistory {
         self.backtrack_epoch > 0 && !self.inspect(files).is_ok_and(|(_, used)| used.is_none())
     }
 
-    fn marker(&self) -> String {
-        format!("backtrack-{}", self.volume)
-    }
-
     /// Returns the epoch in the marker, and the bounds beyond which the WAL must restart, if so.
     fn inspect(
         &self,
         storage: &dyn Storage,
     ) -> Result<(Option<u64>, Option<HighWater>), PostgresError> {
         let recorded = self.load().map_err(doing("reading the WAL high-water mark"))?;
-        let marked = match storage.read_at(&self.marker(), 0, 32) {
-            Ok(bytes) => String::from_utf8_lossy(&bytes).trim().parse::<u64>().ok(),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            Err(error) => return Err(doing("reading the backtrack marker")(error)),
-        };
+        let marked = read_marker(storage, self.volume)?;
         // With neither, this is the first start of a database, a clone or an upgraded cluster.
         let handled = marked.or(recorded.map(|recorded| recorded.backtrack_epoch));
         let is_due = handled.is_some_and(|handled| handled < self.backtrack_epoch);
@@ -163,7 +156,7 @@ impl WalHistory {
             restart_wal(offline, used.covering(offline.storage))?;
         }
         if marked != Some(self.backtrack_epoch) {
-            let path = offline.places.files.join(self.marker());
+            let path = offline.places.files.join(marker(self.volume));
             replace(&path, &self.backtrack_epoch.to_string())
                 .map_err(doing("writing the backtrack marker"))?;
         }
@@ -195,6 +188,23 @@ impl WalHistory {
         }
         Ok(highest)
     }
+}
+
+fn marker(volume: VolumeId) -> String {
+    format!("backtrack-{volume}")
+}
+
+fn read_marker(storage: &dyn Storage, volume: VolumeId) -> Result<Option<u64>, PostgresError> {
+    match storage.read_at(&marker(volume), 0, 32) {
+        Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).trim().parse().ok()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(doing("reading the backtrack marker")(error)),
+    }
+}
+
+/// Returns the epoch of the last backtrack after which `snapshot` has restarted its WAL, if known.
+pub fn handled_backtrack<S: Snapshot>(snapshot: S, volume: VolumeId) -> Option<u64> {
+    read_marker(&wal_search::open(snapshot).ok()?, volume).ok()?
 }
 
 fn read(path: &Path) -> io::Result<Option<HighWater>> {

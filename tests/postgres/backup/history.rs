@@ -137,7 +137,10 @@ fn a_rewound_state_is_no_restore_point_before_its_wal_has_restarted() {
     // This keeps the WAL from restarting.
     fs::create_dir(home.join("other.writers")).unwrap();
     fs::write(home.join("other.writers/wal-high-water"), "damaged").unwrap();
-    fail(&["pg", "backtrack", "--snapshot", "early", "--dir", text(home)]);
+    for is_first in [true, false] {
+        let printed = fail(&["pg", "backtrack", "--snapshot", "early", "--dir", text(home)]);
+        assert_eq!(printed.contains("is saved as LSN"), is_first, "{printed}");
+    }
     let writer = database.up.writer();
     let rewound = Lsn::new(writer["vdl"].as_u64().unwrap());
     signal("-KILL", writer["pid"].as_u64().map(|pid| pid.try_into().unwrap()));

@@ -15,14 +15,28 @@ use quorate_cluster::internal::fault::Fault;
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::{Notify, notify_if_slow};
 use quorate_cluster::{Result, archive, bail};
+use quorate_core::id::PageId;
 use quorate_core::lsn::Lsn;
 use quorate_fs::layout::{self, SUPERBLOCK};
+use quorate_fs::overlay::Snapshot;
 use quorate_fs::pages::{MountedVolume, Pages};
+use quorate_postgres::internal::handled_backtrack;
 use quorate_runtime::tls::Access;
 use quorate_volume::cluster_file::ClusterFile;
+use quorate_volume::volume::VolumeError;
 
 use crate::backup;
 use crate::progress::Percentage;
+
+/// A volume that this process has opened, and has not written yet.
+#[derive(Debug)]
+struct FencedState(Arc<MountedVolume>);
+
+impl Snapshot for FencedState {
+    fn read(&self, pages: &[PageId]) -> Result<Vec<Vec<u8>>, VolumeError> {
+        self.0.read(pages)
+    }
+}
 
 /// The archive that receives the state, if there is a usable one.
 #[derive(Debug)]
@@ -105,7 +119,13 @@ impl Undo {
         let is_whole =
             Rewind::pending(&superblock).is_none() && layout::is_formatted(&superblock) == Ok(true);
         let Some(policy) = self.0 else { return Ok(None) };
-        if !is_whole {
+        // No client has used such a state, and it would mislead a search by WAL position.
+        let has_old_wal = || {
+            let last = volume.volume().opened().kept_since.counter();
+            let state = FencedState(Arc::clone(volume));
+            last > 0 && handled_backtrack(state, access.volume).is_some_and(|epoch| epoch < last)
+        };
+        if !is_whole || has_old_wal() {
             warn(&"an earlier backtrack or a copy has not finished", notify);
             return Ok(None);
         }
