@@ -8,6 +8,7 @@ use quorate_core::id::PgId;
 use quorate_core::lsn::Lsn;
 use quorate_plane::internal::standby::WriterState;
 use quorate_runtime::clock::{Timestamp, since_boot};
+use quorate_volume::client::Client;
 use quorate_volume::cluster_file::ClusterFile;
 
 use crate::context::Context;
@@ -58,10 +59,13 @@ impl Readiness {
         if own.is_empty() {
             return Ok(());
         }
-        let Ok(members) = file.connect(WRITER_TIMEOUT).and_then(|mut writer| writer.members())
-        else {
-            bail!(Unavailable, "no active writer responds");
-        };
+        // One attempt: during an outage, a search would keep every writer busy with handshakes.
+        let members = context.last_writer().and_then(|(_, name)| {
+            let address =
+                context.config.machine(name).ok()?.host.address(context.config.ports.writer);
+            Client::connect(address, &file.access(), WRITER_TIMEOUT).ok()?.members().ok()
+        });
+        let Some(members) = members else { bail!(Unavailable, "no active writer responds") };
         let now = since_boot();
         let mut lagging = None;
         for group in members.groups {
