@@ -24,7 +24,9 @@ use serde_json::Value;
 
 use super::{commands, page, read};
 use crate::support::markdown::code_blocks;
-use crate::support::{PROGRAM, directory, free_port, require, signal, text, wait_until};
+use crate::support::{
+    PROGRAM, directory, free_port, require, signal, text, wait_long_until, wait_until,
+};
 
 /// The section that has the configuration files.
 const START: &str = "Start on three machines";
@@ -384,7 +386,7 @@ fn postgresql_fails_over_as_documented() {
         let output = psql.env("PGPORT", &port).env("PGPASSWORD", "a password").output().unwrap();
         String::from_utf8(output.stdout).unwrap().trim().to_string()
     };
-    wait_until("it takes connections", || query(&deployment, "select 7") == "7");
+    wait_long_until("the database has been created", || query(&deployment, "select 7") == "7");
     query(&deployment, "create table rows as select 8 id");
     deployment.wait_until_healthy();
     let has = deployment.status()["writer"]["address"] == deployment.here("10.0.1.1:7000");

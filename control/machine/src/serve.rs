@@ -9,6 +9,7 @@ use std::thread;
 use quorate_admin::http::internal::MachineProbes;
 use quorate_admin::http::{self, MachineView};
 use quorate_cluster::cluster::lock::ClusterLock;
+use quorate_cluster::internal::fault::{Fault, FaultCode};
 use quorate_cluster::internal::{logs, state_files};
 use quorate_cluster::locate::{ClusterDir, HOSTS_FILE};
 use quorate_cluster::{Result, bail, fault};
@@ -73,10 +74,17 @@ pub fn run(options: &ServeOptions) -> Result<()> {
     let (config, repair) = ClusterConfig::load_whole(&options.config)?;
     let own = config.select(options.machine.as_deref())?.clone();
     let directory = std::path::absolute(&options.directory)?;
-    let postgres_problem = preflight::enforce(&config, &own, &directory)?;
+    let runtime = runtime_directory(&config, &own);
+    let postgres_problem = preflight::enforce(&config, &own, &directory).or_else(|error| {
+        // Another machine on this host is the better explanation for a port in use.
+        if Fault::of(&*error).code == FaultCode::Conflict {
+            RuntimeLock::take(&runtime)?;
+        }
+        Err(error)
+    })?;
     let grows = repair.grow_from.as_ref() == Some(&own.name);
     let _lock = claim(&directory, &config, &own, grows)?;
-    let _runtime_lock = RuntimeLock::take(&runtime_directory(&config, &own))?;
+    let _runtime_lock = RuntimeLock::take(&runtime)?;
     let replaced = directory_watch::start(directory.join(OWNER_FILE))?;
     state_files::record_format(&directory);
     logs::keep_in(&directory)?;
