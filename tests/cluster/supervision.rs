@@ -476,3 +476,18 @@ fn an_interrupted_automatic_repair_resumes_although_the_old_node_is_healthy() {
     succeed(&["write", "1", "kept", "--dir", home]);
     up.down();
 }
+
+#[test]
+fn a_cluster_under_nohup_outlives_its_terminal() {
+    let home = directory("supervision-nohup");
+    let mut command = Command::new("nohup");
+    command.args([PROGRAM, "up", "--json", "--no-repair", "--dir", text(&home)]);
+    let up = Up::spawn(&home, command);
+    let file = up.file();
+    let nodes = file.nodes.iter().map(|node| node.pid);
+    for pid in nodes.chain([file.writer.pid, Some(up.process.0.id())]) {
+        signal("-HUP", pid);
+    }
+    assert_eq!(up.status()["writer"]["up"], true);
+    up.down();
+}

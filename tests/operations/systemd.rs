@@ -175,7 +175,11 @@ fn the_commands_of_install_start_a_cluster_under_systemd() {
     crashed.run(&format!("kill -KILL {}", crashed.property("MainPID")));
     wait_long_until("systemd has restarted the service", || crashed.property("NRestarts") == "1");
     wait_long_until("the machine has rejoined", || has_row(crashed));
-    crashed.run(&format!("kill -HUP {}", crashed.property("MainPID")));
-    wait_long_until("it restarts after a clean exit too", || crashed.property("NRestarts") == "2");
+    let pid = crashed.property("MainPID");
+    crashed.run(&format!("kill -HUP {pid}"));
+    assert!(has_row(crashed));
+    crashed.run("quorate down --dir /var/lib/quorate");
+    wait_long_until("the service stays down", || crashed.property("ActiveState") == "inactive");
+    assert!(!crashed.run("cat /srv/quorate.log").contains("SIGHUP"));
     crashed.run("echo 'replcas = 1' >>/etc/quorate/quorate.toml; ! systemctl restart quorate");
 }

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
-use std::{io, thread};
+use std::{fs, io, thread};
 
 use quorate_runtime::env::Waker;
 use quorate_runtime::internal::lock;
@@ -57,8 +57,16 @@ impl<W: Waker> StopSignal<W> {
     }
 }
 
-/// Returns a stop signal that SIGINT, SIGTERM and SIGHUP trigger. With `exit_with_parent`, so does
-/// the end of standard input.
+/// Returns the signals that stop a server. An ignored SIGHUP, as under `nohup`, stays ignored.
+pub(crate) fn stopping() -> &'static [i32] {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let ignored = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);
+    if ignored & (1 << (SIGHUP - 1)) == 0 { &[SIGHUP, SIGINT, SIGTERM] } else { &[SIGINT, SIGTERM] }
+}
+
+/// Returns a stop signal that SIGINT and SIGTERM trigger, and SIGHUP unless it is ignored. With
+/// `exit_with_parent`, so does the end of standard input.
 pub fn watch<W: Waker>(exit_with_parent: bool, waker: W) -> io::Result<Arc<StopSignal<W>>> {
     let (is_over, is_orphaned) = (AtomicBool::new(false), AtomicBool::new(false));
     let stop = Arc::new(StopSignal {
@@ -67,7 +75,7 @@ pub fn watch<W: Waker>(exit_with_parent: bool, waker: W) -> io::Result<Arc<StopS
         waker: Mutex::new(waker),
         triggered: Condvar::new(),
     });
-    let mut signals = Signals::new([SIGHUP, SIGINT, SIGTERM])?;
+    let mut signals = Signals::new(stopping())?;
     let signalled = Arc::clone(&stop);
     thread::spawn(move || {
         if let Some(signal) = signals.forever().next() {

@@ -21,7 +21,7 @@ use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::internal::lock;
 use quorate_runtime::tls::Transport;
 use quorate_volume::cluster_file::ClusterFile;
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGUSR1};
+use signal_hook::consts::SIGUSR1;
 use signal_hook::iterator::Signals;
 
 use super::endpoints::Endpoints;
@@ -101,7 +101,7 @@ pub fn supervise(
     let mut cluster = Cluster::start_under(&executable, directory, terms)?;
     let elapsed = clock.now().since(Timestamp::default());
     // Until here, these signals kill this process, and the others exit with it.
-    for signal in [SIGHUP, SIGINT, SIGTERM] {
+    for &signal in crate::signals::stopping() {
         signal_hook::flag::register(signal, Arc::clone(&shared.is_over))?;
     }
     state_files::record_format(directory);
