@@ -1,6 +1,7 @@
 //! Watches whether this machine can run the primary and lead clients to it, and acts if it cannot.
 //! This thread never touches the data directory, which may hang.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread;
@@ -68,8 +69,8 @@ pub(crate) struct HealthWatch {
     /// Since when a postmaster runs that accepts no connections yet.
     starting: Option<Timestamp>,
     has_withdrawn: bool,
-    /// How other machines' settings differ, and since when.
-    drift: (Vec<String>, Timestamp),
+    /// Since when each other machine has had other settings.
+    drift: BTreeMap<String, Option<Timestamp>>,
 }
 
 /// Records in `since` when a fact became true. Returns whether it has been so for `duration`.
@@ -155,7 +156,7 @@ impl HealthWatch {
             unreached: None,
             starting: None,
             has_withdrawn: false,
-            drift: Default::default(),
+            drift: BTreeMap::new(),
         }
     }
 
@@ -236,14 +237,13 @@ impl HealthWatch {
         now: Timestamp,
     ) -> Vec<String> {
         let machine = &self.context.own.name;
-        let drift = Vec::from_iter(others.iter().filter_map(|state| {
-            let keys = own.differences(&state.condition.settings)?;
+        Vec::from_iter(others.iter().filter_map(|state| {
+            let keys = own.differences(&state.condition.settings);
+            let since = self.drift.entry(state.name.clone()).or_default();
+            let is_lasting = has_lasted(since, keys.is_some(), now, DRIFT_AFTER);
+            let keys = keys.filter(|_| is_lasting)?;
             Some(format!("quorate.toml on `{machine}` and on `{}` differs in {keys}", state.name))
-        }));
-        if drift != self.drift.0 {
-            self.drift = (drift.clone(), now);
-        }
-        if now.since(self.drift.1) < DRIFT_AFTER { Vec::new() } else { drift }
+        }))
     }
 
     fn server_symptom(&mut self, is_open: bool, now: Timestamp) -> Option<Symptom> {
