@@ -172,7 +172,8 @@ fn no_change_of_the_release_loses_a_row() {
     workload.end_phase("add and remove a replica");
 
     docker(&format!("tag {IMAGE} quorate-test:next"));
-    run(&format!("{upgrade},image.tag=next,storage.size=200Gi"));
+    let upgrade = format!("{upgrade},image.tag=next,storage.size=200Gi,replica.reserved=1");
+    run(&upgrade);
     assert_eq!(roll_out(&mut runner, &cluster, 9), 1, "several pods were down at once");
     for pod in runner.pods.values() {
         assert_eq!(pod.object["spec"]["containers"][0]["image"], "quorate-test:next");
@@ -180,6 +181,9 @@ fn no_change_of_the_release_loses_a_row() {
     let claim = cluster.get("persistentvolumeclaim data-quorate-storage-c-1");
     assert_eq!(claim["spec"]["resources"]["requests"]["storage"], "200Gi");
     workload.end_phase("upgrade");
+    run(&format!("{upgrade},replica.count=2"));
+    roll_out(&mut runner, &cluster, 10);
+    workload.end_phase("add a replica that was not reserved");
 
     run("helm uninstall quorate");
     runner.run_until("all pods have stopped", |runner| runner.pods.is_empty());

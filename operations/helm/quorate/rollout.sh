@@ -13,11 +13,15 @@ api() {
 list() { api "$1/$namespace/$2" --get --data-urlencode "labelSelector=$SELECTOR"; }
 sets() { list apis/apps/v1 statefulsets; }
 
-# Prints "done", "wait REASON" or "replace NAME UID", from the lists of the sets and of the pods.
+# Prints "done", "wait REASON" or "replace NAME UID", from the lists of the sets and of the pods. A new
+# replica cannot be waited for until the configuration of every pod lists it.
 next_step() {
     jq --raw-output --slurp --arg revision "$REVISION" '
         .[0].items as $sets | INDEX(.[1].items[]; .metadata.name) as $pods
-        | [ $sets[] as $set | range($set.spec.replicas) | "\($set.metadata.name)-\(.)" as $name
+        | ([$pods[].metadata.annotations["quorate/replicas"] // empty | tonumber] | min // infinite) as $listed
+        | [ $sets[] as $set | range($set.spec.replicas)
+            | select(. < $listed or ($set.metadata.name | endswith("-replica") | not))
+            | "\($set.metadata.name)-\(.)" as $name
             | $pods[$name] | (. != null and .metadata.deletionTimestamp == null) as $exists
             | { name: $name, uid: .metadata.uid,
                 order: ({storage: 0, replica: 1}[.metadata.labels["app.kubernetes.io/component"] // ""] // 2),

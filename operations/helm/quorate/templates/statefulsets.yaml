@@ -32,6 +32,7 @@ spec:
       annotations:
         # A pod reads quorate.toml when it starts.
         quorate/configuration: {{ include "quorate.toml" $ | sha256sum | quote }}
+        quorate/replicas: {{ max $.Values.replica.count $.Values.replica.reserved | quote }}
     spec:
       {{- $context := dict "root" $ "set" $set "values" $values }}
       {{- include "quorate.placement" $context | nindent 6 }}
