@@ -24,8 +24,9 @@ use quorate_core::lsn::Lsn;
 use quorate_fs::layout::SUPERBLOCK;
 use quorate_fs::pages::{MountedVolume, Pages};
 use quorate_plane::internal::operation::{Phase, VolumeMark};
-use quorate_postgres::is_run_by_first_release;
+use quorate_postgres::internal::raise_high_water;
 use quorate_postgres::restore_points::RestorePoints;
+use quorate_postgres::{WalHistory, is_run_by_first_release};
 use quorate_regions::stored_role;
 use quorate_runtime::clock::since_boot;
 use quorate_volume::client::Client;
@@ -37,7 +38,7 @@ use serde::{Deserialize, Serialize};
 
 use self::attempt::Attempt;
 pub(crate) use self::attempt::resume;
-use self::undo::Undo;
+use self::undo::{FencedState, Undo};
 use crate::api::failure::fault_of;
 use crate::api::phases::crash_point;
 use crate::clone::lease::Leases;
@@ -123,7 +124,8 @@ pub(crate) fn run_checked(
     let is_old = database::all_sockets(&file).iter().any(|it| is_run_by_first_release(it));
     let earlier = database::problems(&file);
     // This process is the active writer during the backtrack, and fences the cluster's writers.
-    let (config, _) = WriterFile::load(&dir.directory.join(&file.writer.name).join("writer.toml"))?;
+    let home = dir.directory.join(&file.writer.name);
+    let (config, _) = WriterFile::load(&home.join("writer.toml"))?;
     let has_standby = config.is_standby;
     let config = VolumeConfig { is_standby: false, home: None, is_mounted: true, ..config };
     let (access, listen) = (config.access(), free_address()?);
@@ -138,6 +140,8 @@ pub(crate) fn run_checked(
     let on_nodes = if let Found::OnNodes(lsn) = found { Some(lsn) } else { None };
     let superblock = superblock.wait(PAGE_TIMEOUT)?;
     check_region(&file, &superblock, on_nodes).map_err(unchanged)?;
+    raise_high_water(FencedState(Arc::clone(&volume)), &home, file.volume())
+        .map_err(|error| unchanged(error.into()))?;
     let left = undo.save(&volume, access, listen, notify).map_err(unchanged)?;
     // A clone may have started during the checks.
     check_clones(dir, &file, leases, found.lsn()).map_err(unchanged)?;
@@ -176,7 +180,9 @@ pub(crate) fn run_checked(
             }
             let lsn = truncate(volume.volume(), *lsn, &points)?;
             crash_point("truncated");
-            RestorePoints::leave(&points, lsn, end)?;
+            RestorePoints::leave(&points, lsn, end).map_err(|error| {
+                attempt.fail(&Fault::of(&error).context("cannot record the discarded range"))
+            })?;
         }
         Found::Archived(archived) => {
             touch_superblock(&volume)?;
@@ -212,6 +218,8 @@ fn prepare(
     is_cancelled: &dyn Fn() -> bool,
     notify: Notify<'_>,
 ) -> Result<(Found, Undo)> {
+    // After the backtrack, the volume could not replace a damaged mark.
+    file.writers().try_for_each(|writer| WalHistory::check(&dir.directory.join(&writer.name)))?;
     // Without an active writer this is not known.
     let read = |mut client: Client| client.read_now(SUPERBLOCK, Consistency::Snapshot);
     let superblock = file.connect(SUPERBLOCK_TIMEOUT).and_then(read).ok();
@@ -298,7 +306,7 @@ fn truncate(volume: &Volume, lsn: Lsn, points: &Path) -> Result<Lsn> {
     match volume.backtrack(lsn, BACKTRACK_TIMEOUT) {
         // No MTR ends at that LSN, so the preceding consistency point has the same contents.
         Err(VolumeError::NoPoint { nearest }) => {
-            check_not_abandoned(points, lsn, nearest)?;
+            target::check_not_abandoned(points, lsn, nearest).map_err(unchanged)?;
             Ok(volume.backtrack(nearest, BACKTRACK_TIMEOUT).map(|_| nearest)?)
         }
         Err(VolumeError::Overtaken { .. }) => {
@@ -320,16 +328,6 @@ fn touch_superblock(volume: &MountedVolume) -> Result<PageVersion> {
 fn write_superblock(volume: &MountedVolume, bytes: Vec<u8>) -> Result<()> {
     volume.volume().write(vec![PageImage { page: SUPERBLOCK, bytes }])?.wait(PAGE_TIMEOUT)?;
     Ok(())
-}
-
-/// Checks that `nearest` has the contents of `target`. Every restore point is a consistency point,
-/// so one between the two was abandoned by a backtrack that was killed before it recorded that.
-fn check_not_abandoned(points: &Path, target: Lsn, nearest: Lsn) -> Result<()> {
-    if RestorePoints::of(points, target).is_none_or(|(_, recorded)| recorded <= nearest) {
-        return Ok(());
-    }
-    let point = describe(points, target);
-    bail!(OutOfRange, "{point} was discarded by an earlier backtrack to LSN {nearest}. {UNCHANGED}")
 }
 
 fn free_address() -> Result<SocketAddr> {

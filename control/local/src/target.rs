@@ -286,6 +286,10 @@ impl<'a> Window<'a> {
             }
         };
         if lsn >= self.horizon {
+            // Without a writer, a clone fails, and a backtrack checks this itself.
+            if let Some(pinned) = self.end.and_then(|_| pin(self.file, lsn).ok()) {
+                check_not_abandoned(&self.points, lsn, pinned.point())?;
+            }
             return Ok(lsn);
         }
         let oldest = RestorePoints::since(&self.points, self.horizon).map(RestorePoint::from);
@@ -361,6 +365,16 @@ impl<'a> Window<'a> {
 /// Pins the last consistency point of the volume at or below `lsn`.
 pub(crate) fn pin(file: &ClusterFile, lsn: Lsn) -> Result<Pinned> {
     Ok(Pinned::near(file.connect(WRITER_TIMEOUT)?, lsn, &file.access(), WRITER_TIMEOUT)?)
+}
+
+/// Checks that `nearest` has the contents of `target`. Every restore point is a consistency point,
+/// so one between the two was abandoned by a backtrack that could not record that.
+pub(crate) fn check_not_abandoned(points: &Path, target: Lsn, nearest: Lsn) -> Result<()> {
+    if RestorePoints::of(points, target).is_none_or(|(_, recorded)| recorded <= nearest) {
+        return Ok(());
+    }
+    let point = describe(points, target);
+    bail!(OutOfRange, "{point} was discarded by an earlier backtrack to LSN {nearest}")
 }
 
 /// Returns the last of `points` that has no WAL beyond `target`, and whether its WAL ends there.

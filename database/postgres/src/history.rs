@@ -207,6 +207,18 @@ pub fn handled_backtrack<S: Snapshot>(snapshot: S, volume: VolumeId) -> Option<u
     read_marker(&wal_search::open(snapshot).ok()?, volume).ok()?
 }
 
+/// Makes the marks cover the WAL of a `snapshot` that a backtrack is about to discard. Its writer's
+/// marks may have been removed, or not stored. An unfinished rewind has no WAL of its own.
+pub fn raise_high_water<S: Snapshot>(snapshot: S, home: &Path, volume: VolumeId) -> io::Result<()> {
+    let Ok(files) = wal_search::open(snapshot) else { return Ok(()) };
+    let Ok(Some(handled)) = read_marker(&files, volume) else { return Ok(()) };
+    let history = WalHistory::new(home, volume, handled);
+    match history.load() {
+        Ok(Some(marks)) if marks.covering(&files) == marks => Ok(()),
+        Ok(_) | Err(_) => history.record(&files),
+    }
+}
+
 fn read(path: &Path) -> io::Result<Option<HighWater>> {
     match fs::read(path) {
         Ok(bytes) => {

@@ -59,12 +59,11 @@ impl DiscardedRange {
     const MARK: &'static str = "left";
 
     fn parse(line: &str) -> Option<Self> {
-        let mut words = line.split(' ');
-        let is_one = words.next() == Some(Self::MARK);
+        let mut words = line.strip_prefix(Self::MARK)?.strip_prefix(' ')?.split(' ');
         let (from, until) = (milliseconds(words.next()?, 0)?, milliseconds(words.next()?, 999)?);
         let mut lsn = || Some(Lsn::new(words.next()?.parse().ok()?));
         let (above, end) = (lsn()?, lsn()?);
-        is_one.then_some(Self { from, until, above, end })
+        Some(Self { from, until, above, end })
     }
 
     /// Returns its line in the file.
@@ -139,8 +138,15 @@ fn append(path: &Path, lines: &str) -> io::Result<()> {
     file.write_all(format!("{separator}{lines}").as_bytes())
 }
 
+/// Returns the points that no backtrack has discarded, in the order of the log. A fenced writer
+/// may have appended its last ones after those of its successor.
 fn read(path: &Path) -> Vec<(i64, Lsn)> {
-    parse(&read_text(path))
+    let text = read_text(path);
+    let left = Vec::from_iter(text.lines().filter_map(DiscardedRange::parse));
+    let mut points = parse(&text);
+    points.retain(|(_, lsn)| !left.iter().any(|range| range.has_lsn(*lsn)));
+    points.sort_by_key(|(_, lsn)| *lsn);
+    points
 }
 
 fn parse(words: &str) -> Vec<(i64, Lsn)> {
@@ -267,8 +273,10 @@ impl RestorePoints {
         let until = now();
         let from = gone.first().map_or(until, |(time, _)| *time);
         let mut left = Self::left(path);
-        left.push(DiscardedRange { from, until, above: target, end });
-        write(path, &left, kept.into_iter())
+        let range = DiscardedRange { from, until, above: target, end };
+        left.push(range);
+        // A disk without room for a second file may have room for one line.
+        write(path, &left, kept.into_iter()).or_else(|_| append(path, &range.line()))
     }
 
     /// Adds the restore points and discarded ranges in `lines`, which are from the file of another
@@ -416,6 +424,15 @@ mod tests {
         }
         let found = [100, 350].map(|seconds| ambiguity::ambiguity(&path, start + seconds * 1000));
         assert_eq!(found.map(|found| found.is_some()), [true, false]);
+    }
+
+    #[test]
+    fn late_points_of_a_fenced_writer_are_not_taken_for_the_newest() {
+        let temporary = tempfile::tempdir().unwrap();
+        let path = temporary.path().join("points.txt");
+        fs::write(&path, "left 11 12 6 8\n10 5\n20 100\n30 6\n31 7\n").unwrap();
+        assert_eq!(RestorePoints::all_since(&path, Lsn::ZERO), [5, 6, 100].map(Lsn::new));
+        assert_eq!(RestorePoints::at(&path, 40_000), Some((20_999, Lsn::new(100))));
     }
 
     /// Ten lines a second are appended for as long as a database runs.

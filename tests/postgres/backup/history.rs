@@ -155,6 +155,28 @@ fn a_rewound_state_is_no_restore_point_before_its_wal_has_restarted() {
 }
 
 #[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
+fn a_backtrack_needs_its_wal_marks_and_an_unrecorded_one_can_be_undone() {
+    require::postgres();
+    let database = Database::start("unrecorded", &[]);
+    let home = &database.home;
+    let early = restore_point(home, "create table early ()");
+    restore_point(home, "create table later ()");
+    fs::write(home.join("writer/wal-high-water"), "damaged").unwrap();
+    let refused = fail(&["pg", "backtrack", "--to", &early, "--dir", text(home)]);
+    assert!(refused.contains("wal-high-water") && refused.contains("unchanged"), "{refused}");
+    fs::remove_file(home.join("writer/wal-high-water")).unwrap();
+    let time = database.query("select clock_timestamp() from pg_sleep(2.5)");
+    restore_point(home, "select pg_sleep(1.5); create table last ()");
+    let points = fs::read(home.join("moments.txt")).unwrap();
+    database.backtrack(&["--to", &early]);
+    fs::write(home.join("moments.txt"), points).unwrap();
+    database.backtrack(&["--to", &time]);
+    assert_eq!(database.query("select to_regclass('later'), to_regclass('last')"), "later|");
+    database.up.down();
+}
+
+#[test]
 #[ignore = "system: needs PostgreSQL and FUSE"]
 fn a_time_without_restore_points_is_not_taken_for_idle() {
     require::postgres();

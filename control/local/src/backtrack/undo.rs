@@ -30,7 +30,7 @@ use crate::progress::Percentage;
 
 /// A volume that this process has opened, and has not written yet.
 #[derive(Debug)]
-struct FencedState(Arc<MountedVolume>);
+pub(super) struct FencedState(pub(super) Arc<MountedVolume>);
 
 impl Snapshot for FencedState {
     fn read(&self, pages: &[PageId]) -> Result<Vec<Vec<u8>>, VolumeError> {

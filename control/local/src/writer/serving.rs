@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread;
+use std::time::Duration;
 
 use quorate_backup::status::ArchiveStatus;
 use quorate_cluster::database::{self, PASSWORD_FILE};
@@ -23,6 +24,7 @@ use quorate_postgres::watchdog::{LEASE, Watchdog};
 use quorate_postgres::{
     Launch, MountedDatabase, PORT, ServerPaths, WalHistory, ownership, replication_settings,
 };
+use quorate_runtime::clock::since_boot;
 use quorate_volume::cluster_file::ClusterFile;
 use quorate_volume::config_file::images_max;
 use quorate_wire::consistency::Consistency;
@@ -38,6 +40,9 @@ use crate::caches::MountCaches;
 use crate::clone::CopyMonitor;
 use crate::direct::DirectServer;
 use crate::{mount, priority};
+
+/// A writer that has not run for this long may have been fenced without knowing it.
+const STALL_MIN: Duration = Duration::from_millis(500);
 
 impl Epoch<'_> {
     /// Serves the mounted volume until the epoch ends.
@@ -91,6 +96,8 @@ impl Epoch<'_> {
         copy.poll(&mounting, &places.sockets)?;
         let mut awake = None;
         let mut has_points = false;
+        let mut polled = since_boot();
+        let mut has_stalled = false;
         while !is_over() {
             // The replicas of other regions cannot resume a paused primary.
             awake = regions.has_others().then(|| awake.or_else(|| hold(&places.sockets))).flatten();
@@ -112,7 +119,17 @@ impl Epoch<'_> {
                 {
                     let _ = restore_points.resume(opened_at, lsn);
                 }
-                let _ = restore_points.note(mounting.files().pages().own().volume().vdl());
+                // A fenced writer must not record its last commits with the current time.
+                let volume = mounting.files().pages().own().volume();
+                let mut vdl = Some(volume.vdl());
+                has_stalled |= since_boot().since(polled) >= STALL_MIN;
+                if has_stalled && vdl != restore_points.last().map(|(_, lsn)| lsn) {
+                    let read = volume.read(SUPERBLOCK, Consistency::Strict);
+                    has_stalled = !read.is_ok_and(|read| read.wait(LEASE).is_ok());
+                    vdl = (!has_stalled).then(|| volume.vdl());
+                }
+                polled = since_boot();
+                let _ = vdl.map(|vdl| restore_points.note(vdl));
                 archiving.poll(&mounting);
             }
             primary.as_mut().map_or_else(|| thread::sleep(POLL_INTERVAL), Primary::wait);

@@ -259,7 +259,7 @@ impl<'a> Uploader<'a> {
         let seen = shared.previous_clock.filter(|_| known.is_some_and(|known| known.lsn <= start));
         let reached = seen.max(is_behind.then_some(self.newest.time + HEARTBEAT_MS));
         // If the volume has changed meanwhile, that time belongs to the next restore point.
-        if self.newest.lsn < start {
+        if self.newest.lsn < start || is_backtracked {
             self.next_time_min = reached;
         } else {
             self.newest.time = self.newest.time.max(reached.unwrap_or_default());
