@@ -46,11 +46,11 @@ pub(crate) struct Preflight {
 impl Preflight {
     pub(crate) fn execute(self) -> Outcome {
         let directory = |default: &str| self.directory.clone().unwrap_or_else(|| default.into());
-        let findings = match self.config.as_deref().map(ClusterConfig::load).transpose()? {
+        let findings = match &self.config {
             None => check_local(&directory(DEFAULT_DIRECTORY)),
-            Some(_) if self.config_only => Vec::new(),
+            Some(config) if self.config_only => ClusterConfig::load(config).map(|_| Vec::new())?,
             Some(config) => {
-                check_machine(&config, self.machine.as_deref(), &directory("/var/lib/quorate"))?
+                check_machine(config, self.machine.as_deref(), &directory("/var/lib/quorate"))?
             }
         };
         let report = json!({ "checks": findings });

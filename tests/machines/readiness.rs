@@ -66,6 +66,8 @@ fn preflight_and_serve_refuse_the_same_faults_and_change_nothing() {
     ] {
         assert_eq!(check(fault, name)["result"], "warning", "{fault}");
     }
+    machine.write("/var/lib/quorate/machine.toml", "volume = 'f00d'\nmachine = 'db2'\n");
+    assert_eq!(check("", "directory")["result"], "failed");
 }
 
 #[test]
@@ -89,6 +91,23 @@ fn a_machine_serves_only_with_its_nodes_caught_up_and_its_replica_open() {
     service.stop();
     deployment.wait_until_healthy();
     assert_eq!(deployment.replicas(), Some(Vec::new()));
+
+    // It returns without a library of the database, and another replica has not taken its name.
+    deployment.client().query("create extension hstore");
+    assert!(deployment.quorate("pg reader add").contains("reader2"));
+    let libraries =
+        deployment.client().query("select setting from pg_config where name = 'PKGLIBDIR'");
+    optional.run(&format!(
+        "cp -r {libraries} libraries; mv libraries/hstore.so .; mount --bind libraries {libraries}"
+    ));
+    let _service = start_service(&optional);
+    wait_long_until("it names what it lacks", || {
+        assert!(!passes(&optional, "/serving"));
+        optional.run("curl -s 127.0.0.1:7400/serving || true").contains("hstore")
+    });
+    optional.run("mv hstore.so libraries");
+    wait_long_until("it serves again", || passes(&optional, "/serving"));
+    assert!(deployment.quorate("pg status").contains("reader1"));
 
     let other = &deployment.machines[(deployment.primary() + 1) % 3];
     wait_long_until("it serves", || passes(other, "/serving"));

@@ -12,7 +12,7 @@ use crate::metadata::Resize;
 use crate::replicas;
 
 /// Stands for the operation that has added a replica for its load.
-const AUTOSCALER: &str = "autoscaler";
+pub(crate) const AUTOSCALER: &str = "autoscaler";
 
 /// Checks the settings against every machine that may run a server, and stores them.
 pub(crate) fn store(context: &Context, compute: &ComputeSettings) -> Result<()> {

@@ -67,6 +67,10 @@ pub(crate) struct Metadata {
     /// The nodes of a local cluster that have yet to leave its machine.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) misplaced: Vec<String>,
+    /// The names of the configured replicas of optional machines that have stopped, each with its
+    /// machine. `synchronous_standby_names` may list them, so they return with it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) withdrawn: BTreeMap<String, String>,
     /// The fields of later versions, which an update during a rolling upgrade must keep.
     #[serde(flatten)]
     unknown: serde_json::Map<String, serde_json::Value>,

@@ -23,6 +23,7 @@ use crate::config::{ClusterConfig, Machine};
 use crate::endpoints;
 use crate::metadata::node_port;
 use crate::peers::{SKEW_MS_MAX, StateRequest, StateResponse, skew};
+use crate::serve::check_owner;
 
 mod system;
 
@@ -85,14 +86,16 @@ pub fn check_local(directory: &Path) -> Vec<Finding> {
     ]
 }
 
-/// Checks this system as the `machine` of `config`, with its data in `directory`.
-pub fn check_machine(
-    config: &ClusterConfig,
-    machine: Option<&str>,
-    directory: &Path,
-) -> Result<Vec<Finding>> {
+/// Checks this system as the `machine` of the configuration `file`, with its data in `directory`.
+pub fn check_machine(file: &Path, machine: Option<&str>, directory: &Path) -> Result<Vec<Finding>> {
+    let (config, repair) = &ClusterConfig::load_whole(file)?;
     let own = config.select(machine)?;
     let mut findings = storage_needs(config, own, directory);
+    let grows = repair.grow_from.as_ref() == Some(&own.name);
+    let owner = check_owner(directory, config, own, grows).map(|is_own| CheckVerdict::Ok {
+        detail: if is_own { "it belongs to this machine" } else { "it is new" }.into(),
+    });
+    findings.push(Finding::new("directory", owner));
     findings.push(Finding::new("clocks", clocks(config, own)));
     if own.runs_postgres() {
         findings.extend(server_needs(config, own));

@@ -1,17 +1,21 @@
 //! Whether a machine does all that it is meant to, so that the next one may be restarted.
 
 use std::collections::BTreeMap;
+use std::thread;
 use std::time::Duration;
 
-use quorate_cluster::{Result, bail, replicas};
+use quorate_cluster::{Result, bail, database, replicas};
 use quorate_core::id::PgId;
 use quorate_core::lsn::Lsn;
 use quorate_plane::internal::standby::WriterState;
+use quorate_postgres::State;
+use quorate_postgres::pause::is_paused;
 use quorate_runtime::clock::{Timestamp, since_boot};
 use quorate_volume::client::Client;
 use quorate_volume::cluster_file::ClusterFile;
 
 use crate::context::Context;
+use crate::lock;
 use crate::metadata::Metadata;
 
 const WRITER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -21,6 +25,9 @@ const FAILOVER_GRACE: Duration = Duration::from_secs(60);
 
 /// A node has caught up if it has what was durable at most this long ago.
 const LAG_MAX: Duration = Duration::from_secs(10);
+
+/// The pause between two samples of a probe that has no recent one to compare with.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(300);
 
 /// What earlier probes have seen.
 #[derive(Debug, Default)]
@@ -40,6 +47,10 @@ impl Readiness {
             return Ok(());
         }
         let file = context.dir.running()?;
+        self.marks.retain(|_, (_, at)| since_boot().since(*at) <= LAG_MAX);
+        if self.marks.is_empty() && self.check_nodes(context, &metadata, &file).is_err() {
+            thread::sleep(SAMPLE_INTERVAL);
+        }
         self.check_nodes(context, &metadata, &file)?;
         // A secondary region has no server until it is added.
         let is_empty = context.config.database.secondary && metadata.regions.is_none();
@@ -70,8 +81,7 @@ impl Readiness {
         let mut lagging = None;
         for group in members.groups {
             let earlier = self.marks.insert(group.group, (group.pgcl, now));
-            let recent = earlier.filter(|(_, at)| now.since(*at) <= LAG_MAX);
-            let target = recent.map_or(group.pgcl, |(mark, _)| mark.min(group.pgcl));
+            let target = earlier.map_or(group.pgcl, |(mark, _)| mark.min(group.pgcl));
             lagging = lagging.or(own.iter().find(|node| {
                 !group.members.iter().any(|member| {
                     member.address == Some(node.address()) && member.is_up && member.scl >= target
@@ -99,6 +109,11 @@ impl Readiness {
         }
         // Later, the endpoints route around a server that restarts.
         if self.served.is_none() {
+            let has_primary = context.last_writer().is_some_and(|(_, at)| at == context.own.name);
+            let lack = lock(&context.condition).incompatibility.clone();
+            if let Some(lack) = lack.filter(|_| !has_primary) {
+                bail!(Unavailable, "the machine cannot run the database: {lack}");
+            }
             let writer = context.published.get().writer;
             if context.own.is_writer && !matches!(writer, WriterState::Idle | WriterState::Ready) {
                 bail!(Unavailable, "the standby is starting");
@@ -106,7 +121,10 @@ impl Readiness {
             let own =
                 metadata.replicas.iter().filter(|replica| replica.machine == context.own.name);
             let open = own.filter_map(|replica| replicas::open(file, &replica.name));
-            if open.count() < context.own.replicas {
+            // No replica starts before a client has resumed the primary.
+            let writers = database::all_sockets(file);
+            let is_paused = State::last(&writers).is_some_and(|(_, sockets)| is_paused(sockets));
+            if open.count() < context.own.replicas && !is_paused {
                 bail!(Unavailable, "a read replica is starting");
             }
         }

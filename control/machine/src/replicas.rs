@@ -10,6 +10,7 @@ use quorate_local::api::AddedReplica;
 use quorate_local::replica;
 use quorate_runtime::hosts;
 
+use crate::compute::AUTOSCALER;
 use crate::config::{Machine, REPLICAS_MAX};
 use crate::context::Context;
 use crate::metadata::{Metadata, Replica};
@@ -75,12 +76,18 @@ pub(crate) fn apply_configuration(context: &Context, metadata: &mut Metadata) {
     (count..own.replicas).for_each(|_| push(context, metadata, own, None));
 }
 
-/// Removes the replicas that the configuration gives an optional machine, when that has stopped.
+/// Removes the configured and the autoscaler's replicas of an optional machine that has stopped.
 pub(crate) fn withdraw(context: &Context) {
     let own = &context.own.name;
-    let is_own = |replica: &Replica| replica.machine == *own && replica.operation.is_none();
+    let remove = |metadata: &mut Metadata| {
+        let removed = metadata.replicas.extract_if(.., |replica| {
+            replica.machine == *own && replica.operation.as_ref().is_none_or(|id| id == AUTOSCALER)
+        });
+        let configured = removed.filter(|replica| replica.operation.is_none());
+        metadata.withdrawn.extend(configured.map(|replica| (replica.name, replica.machine)));
+    };
     if context.is_optional(own)
-        && let Err(error) = context.update(&|metadata| metadata.replicas.retain(|one| !is_own(one)))
+        && let Err(error) = context.update(&remove)
     {
         tracing::warn!(%error, "this machine's replicas stay listed");
     }
@@ -92,12 +99,20 @@ pub(crate) fn push(
     machine: &Machine,
     operation: Option<String>,
 ) {
+    metadata.withdrawn.retain(|name, machine| {
+        context.config.machine(machine).is_ok()
+            && metadata.replicas.iter().all(|replica| replica.name != *name)
+    });
+    let earlier = metadata.withdrawn.iter().find(|(_, owner)| **owner == machine.name);
+    let earlier = earlier.filter(|_| operation.is_none()).map(|(name, _)| name.clone());
     // A replica that is being removed still occupies its slots.
     let is_free = |name: &String| {
         let slots = quorate_cluster::replicas::slots(&context.runtime.join(HOME), name);
-        metadata.replicas.iter().all(|it| it.name != *name) && !slots.iter().any(|it| it.exists())
+        metadata.replicas.iter().all(|it| it.name != *name)
+            && !metadata.withdrawn.contains_key(name)
+            && !slots.iter().any(|it| it.exists())
     };
-    let name = (1_u64..).map(|number| format!("reader{number}")).find(is_free);
+    let name = earlier.or_else(|| (1_u64..).map(|number| format!("reader{number}")).find(is_free));
     let name = name.filter(|_| metadata.replicas.len() < REPLICAS_MAX);
     metadata.replicas.extend(name.map(|name| Replica {
         name,

@@ -45,6 +45,8 @@ use runtime_lock::RuntimeLock;
 /// The file that ties a directory to its machine.
 const OWNER_FILE: &str = "machine.toml";
 
+const ELSEWHERE: &str = "choose another data directory";
+
 /// How to run a machine.
 #[derive(Clone, Debug)]
 pub struct ServeOptions {
@@ -66,6 +68,12 @@ pub struct ServeOptions {
 struct Owner {
     volume: String,
     machine: String,
+}
+
+impl Owner {
+    fn new(config: &ClusterConfig, own: &Machine) -> Self {
+        Self { volume: config.volume.to_string(), machine: own.name.clone() }
+    }
 }
 
 /// Runs the machine until SIGINT, SIGTERM or SIGHUP. Fails if it cannot start, or if its primary
@@ -168,37 +176,52 @@ fn watch(context: &Context, index: usize) {
     peer.watch(&context.store, || context.is_absent(&peer.name), changed);
 }
 
-/// Locks `directory`, and checks that it is new or belongs to this machine of this cluster. If the
-/// cluster `grows` from this machine, it may hold that local cluster.
+/// Checks that `directory` is new or belongs to this machine, and returns whether it does belong.
+/// If the cluster `grows` from this machine, it may hold that local cluster.
+pub(crate) fn check_owner(
+    directory: &Path,
+    config: &ClusterConfig,
+    own: &Machine,
+    grows: bool,
+) -> Result<bool> {
+    let shown = directory.display();
+    state_files::check_format(directory)?;
+    let found = config_file::read_generated::<Owner>(&directory.join(OWNER_FILE))?;
+    let is_claimed = found.is_some() || ClusterDir::new(directory).is_machine();
+    if !is_claimed && !grows && growth::has_local_file(directory) {
+        bail!(Invalid, "{shown} holds a local cluster";
+            "{ELSEWHERE}, or grow that cluster with `quorate configure --from {shown}`");
+    }
+    if let Some(found) = found.filter(|found| *found != Owner::new(config, own)) {
+        bail!(Invalid, "{shown} belongs to machine `{}` of volume {}, not to `{}` of volume {}",
+            found.machine, found.volume, own.name, config.volume;
+            "{ELSEWHERE}, or correct the configuration");
+    }
+    Ok(is_claimed)
+}
+
+/// Locks `directory`, and ties it to this machine.
 fn claim(
     directory: &Path,
     config: &ClusterConfig,
     own: &Machine,
     grows: bool,
 ) -> Result<ClusterLock> {
-    let (shown, hint) = (directory.display(), "choose another data directory");
+    let shown = directory.display();
     let created = DirBuilder::new().recursive(true).mode(0o700).create(directory);
-    created.map_err(|error| fault!(Invalid, "cannot create {shown}: {error}"; "{hint}"))?;
-    state_files::check_format(directory)?;
-    let path = directory.join(OWNER_FILE);
-    let is_claimed = path.exists() || ClusterDir::new(directory).is_machine();
-    if !is_claimed && !grows && growth::has_local_file(directory) {
-        bail!(Invalid, "{shown} holds a local cluster";
-            "{hint}, or grow that cluster with `quorate configure --from {shown}`");
-    }
-    if !is_claimed && let Some(file) = growth::local_file(directory)? {
+    created.map_err(|error| fault!(Invalid, "cannot create {shown}: {error}"; "{ELSEWHERE}"))?;
+    if !check_owner(directory, config, own, grows)?
+        && let Some(file) = growth::local_file(directory)?
+    {
         growth::take_over(directory, &file, config, own)?;
     }
     let lock = ClusterLock::take(directory)?;
-    let owner = Owner { volume: config.volume.to_string(), machine: own.name.clone() };
-    match config_file::read_generated::<Owner>(&path)? {
-        Some(found) if found == owner => {}
-        Some(found) => {
-            bail!(Invalid, "{shown} belongs to machine `{}` of volume {}, not to `{}` of volume {}",
-                found.machine, found.volume, owner.machine, owner.volume;
-                "{hint}, or correct the configuration");
-        }
-        None => config_file::write(&path, "The machine that this directory belongs to.", &owner)?,
+    // Another supervisor may have had the lock meanwhile.
+    check_owner(directory, config, own, grows)?;
+    let path = directory.join(OWNER_FILE);
+    if !path.exists() {
+        let owner = Owner::new(config, own);
+        config_file::write(&path, "The machine that this directory belongs to.", &owner)?;
     }
     if grows {
         growth::set_secrets_aside(directory, config)?;
