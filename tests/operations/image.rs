@@ -68,6 +68,7 @@ impl Volumes {
         self.refuse("rw", &format!("{device} {image}"), "--cap-add SYS_ADMIN");
         self.refuse("ro", &format!("{fuse} {image}"), "read-only file system");
         self.refuse("rw", &format!("{fuse} {image} --raeders 1"), "--raeders");
+        self.refuse("rw", &format!("{fuse} --env PGDATA=/data {image}"), "PGDATA");
         let elsewhere = format!("{fuse} --volume /var/lib/postgresql/data {image}");
         self.refuse("rw", &elsewhere, "/var/lib/postgresql");
     }
@@ -129,6 +130,9 @@ fn a_faulty_first_start_never_serves_a_database() {
     let printed = volumes.fail("rw", &right);
     assert!(printed.contains("nonsense"), "{printed}");
     volumes.refuse("rw", &right, "the first start did not finish");
+    volumes.run("rm -r data/*; echo 'exit 0' >init/0.sh");
+    let printed = volumes.fail("rw", &right);
+    assert!(printed.contains("0.sh ended the first start"), "{printed}");
 }
 
 /// The container downloads the package's dependencies.
@@ -155,6 +159,7 @@ fn the_package_reaches_psql_in_three_commands_and_its_removal_keeps_the_data() {
          check=$(sed -n 's/^ExecStartPre=//p' /lib/systemd/system/quorate.service)
          runuser -u quorate -- $check --machine db1
          ls /usr/share/man/man1/quorate-pg-psql.1.gz /usr/share/bash-completion/completions/quorate
+         apt-config dump APT::NeverAutoRemove | grep postgresql
          apt-get purge quorate; test ! -e /usr/bin/quorate; ls /etc/quorate/quorate.toml",
     );
     assert_eq!(session("table kept"), "7");

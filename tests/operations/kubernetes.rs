@@ -82,6 +82,12 @@ fn the_api_server_accepts_the_chart_and_the_scheduler_spreads_it() {
     let refusal = run(&format!("! helm upgrade {chart} --set volume=f00d 2>&1"));
     assert!(refusal.contains("the claims of this release hold volume"), "{refusal}");
 
+    // A pod of the chart 0.1.0 reads the same ConfigMap.
+    let render = || run(&format!("helm upgrade {chart} --dry-run=server"));
+    assert!(render().contains("optional = true"));
+    run("kubectl annotate pod quorate-storage-c-1 quorate/replicas-");
+    assert!(!render().contains("optional = true"));
+
     // The other branches of the templates, with the longest name, and the commands of NOTES.txt.
     let release = format!(
         "{} operations/helm/quorate --namespace other --values values.yaml --set \

@@ -14,7 +14,8 @@ list() { api "$1/$namespace/$2" --get --data-urlencode "labelSelector=$SELECTOR"
 sets() { list apis/apps/v1 statefulsets; }
 
 # Prints "done", "wait REASON" or "replace NAME UID", from the lists of the sets and of the pods. A new
-# replica cannot be waited for until the configuration of every pod lists it.
+# replica cannot be waited for until the configuration of every pod lists it. A storage pod of the
+# chart 0.1.0 is left to the operator, because its successor converts the disk irreversibly.
 next_step() {
     jq --raw-output --slurp --arg revision "$REVISION" '
         .[0].items as $sets | INDEX(.[1].items[]; .metadata.name) as $pods
@@ -27,7 +28,9 @@ next_step() {
                 order: ({storage: 0, replica: 1}[.metadata.labels["app.kubernetes.io/component"] // ""] // 2),
                 ready: ($exists and any(.status.conditions[]?; .type == "Ready" and .status == "True")),
                 running: any(.status.containerStatuses[]?; .state.running),
-                outdated: ($exists and .metadata.labels["controller-revision-hash"] != $set.status.updateRevision) } ]
+                outdated: ($exists and .metadata.labels["controller-revision-hash"] != $set.status.updateRevision
+                    and (.metadata | .annotations["quorate/replicas"] != null
+                        or .labels["app.kubernetes.io/component"] != "storage")) } ]
         | sort_by(.order, .name) | map(select(.ready | not) | .name) as $unready
         | first(.[] | select(.outdated and ($unready - [.name] == [] or (.running | not)))
                 | "replace \(.name) \(.uid)") // if $unready == [] then "done"
@@ -48,11 +51,13 @@ small_claims() {
         | "\(.metadata.name) \($size)"'
 }
 
+quorate preflight --config /etc/quorate/quorate.toml --config-only
 last=""
-while true; do
-    step=$({ sets && list api/v1 pods; } | next_step)
+# A failed request is repeated, because the API server may be down for longer than a Job retries.
+while sleep 2; do
+    step=$({ sets && list api/v1 pods; } | next_step) || continue
     # A pod may not become ready before its disk has grown.
-    small=$({ sets && list api/v1 persistentvolumeclaims; } | small_claims)
+    small=$({ sets && list api/v1 persistentvolumeclaims; } | small_claims) || continue
     refusal=""
     while read -r name size && [ -n "$name" ]; do
         response=$(api "api/v1/$namespace/persistentvolumeclaims/$name" --request PATCH \
@@ -67,9 +72,9 @@ while true; do
         done) break ;;
         replace)
             api "api/v1/$namespace/pods/$name" --request DELETE --output /dev/null \
-                --header 'Content-Type: application/json' --data '{"preconditions": {"uid": "'"$uid"'"}}'
+                --header 'Content-Type: application/json' --data '{"preconditions": {"uid": "'"$uid"'"}}' ||
+                continue
             ;;
     esac
-    sleep 2
 done
 [ -z "$refusal" ] || { echo "$refusal" >&2; exit 1; }

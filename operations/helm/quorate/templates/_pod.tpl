@@ -9,7 +9,7 @@
 automountServiceAccountToken: false
 # The variables of a Service named quorate-... would look like Quorate's own settings.
 enableServiceLinks: false
-terminationGracePeriodSeconds: {{ .root.Values.terminationGracePeriodSeconds }}
+terminationGracePeriodSeconds: {{ .root.Values.terminationGracePeriodSeconds | default 300 }}
 {{ include "quorate.identity" .root }}
 containers:
   - name: quorate

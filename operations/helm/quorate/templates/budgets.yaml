@@ -9,7 +9,8 @@ metadata:
     {{- include "quorate.labels" $ | nindent 4 }}
 spec:
   maxUnavailable: 1
-  unhealthyPodEvictionPolicy: AlwaysAllow
+  {{- /* Without a writer no storage pod is ready, and the next writer needs four of them. */}}
+  unhealthyPodEvictionPolicy: {{ ternary "IfHealthyBudget" "AlwaysAllow" (eq $component "storage") }}
   selector:
     matchLabels:
       {{- include "quorate.selector" $ | nindent 6 }}

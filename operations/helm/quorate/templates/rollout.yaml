@@ -65,7 +65,11 @@ spec:
             - name: SELECTOR
               value: app.kubernetes.io/name=quorate,app.kubernetes.io/instance={{ .Release.Name }}
           resources: { requests: { cpu: 50m, memory: 64Mi }, limits: { memory: 128Mi } }
+          volumeMounts: [{ name: configuration, mountPath: /etc/quorate, readOnly: true }]
           securityContext:
             readOnlyRootFilesystem: true
             allowPrivilegeEscalation: false
             capabilities: { drop: [ALL] }
+      volumes:
+        - name: configuration
+          projected: { sources: [{ configMap: { name: {{ .Release.Name }} } }] }
