@@ -43,7 +43,7 @@ use crate::api::failure::fault_of;
 use crate::api::phases::crash_point;
 use crate::clone::lease::Leases;
 use crate::progress::Percentage;
-use crate::target::{self, ArchivedPoint, Found, describe};
+use crate::target::{self, ArchivedPoint, Backtracks, Found, describe};
 
 mod attempt;
 mod room;
@@ -142,7 +142,7 @@ pub(crate) fn run_checked(
     check_region(&file, &superblock, on_nodes).map_err(unchanged)?;
     raise_high_water(FencedState(Arc::clone(&volume)), &home, file.volume())
         .map_err(|error| unchanged(error.into()))?;
-    let left = undo.save(&volume, access, listen, notify).map_err(unchanged)?;
+    let left = undo.save(&volume, access.clone(), listen, notify).map_err(unchanged)?;
     // A clone may have started during the checks.
     check_clones(dir, &file, leases, found.lsn()).map_err(unchanged)?;
     if is_cancelled() {
@@ -178,7 +178,11 @@ pub(crate) fn run_checked(
                 let _ = RestorePoints::open(&points)?.resume(attempt.time, end);
                 touch_superblock(&volume)?;
             }
-            let lsn = truncate(volume.volume(), *lsn, &points)?;
+            let lsn = truncate(volume.volume(), *lsn, |nearest| {
+                let own = Client::connect_to_self(listen, opened.epoch, &access, PAGE_TIMEOUT)?;
+                Backtracks::load(own, &access)?.check_kept(*lsn)?;
+                check_not_lost(&points, *lsn, nearest)
+            })?;
             crash_point("truncated");
             RestorePoints::leave(&points, lsn, end).map_err(|error| {
                 attempt.fail(&Fault::of(&error).context("cannot record the discarded range"))
@@ -302,11 +306,11 @@ fn check_archived(
 }
 
 /// Annuls everything above `lsn`, and returns the consistency point at which the volume is then.
-fn truncate(volume: &Volume, lsn: Lsn, points: &Path) -> Result<Lsn> {
+fn truncate(volume: &Volume, lsn: Lsn, check_nearest: impl Fn(Lsn) -> Result<()>) -> Result<Lsn> {
     match volume.backtrack(lsn, BACKTRACK_TIMEOUT) {
         // No MTR ends at that LSN, so the preceding consistency point has the same contents.
         Err(VolumeError::NoPoint { nearest }) => {
-            target::check_not_abandoned(points, lsn, nearest).map_err(unchanged)?;
+            check_nearest(nearest).map_err(unchanged)?;
             Ok(volume.backtrack(nearest, BACKTRACK_TIMEOUT).map(|_| nearest)?)
         }
         Err(VolumeError::Overtaken { .. }) => {
@@ -328,6 +332,15 @@ fn touch_superblock(volume: &MountedVolume) -> Result<PageVersion> {
 fn write_superblock(volume: &MountedVolume, bytes: Vec<u8>) -> Result<()> {
     volume.volume().write(vec![PageImage { page: SUPERBLOCK, bytes }])?.wait(PAGE_TIMEOUT)?;
     Ok(())
+}
+
+/// Checks that `nearest` has the contents of `target`. Every restore point is a consistency point,
+/// so one between the two was lost, as in a forced recovery.
+fn check_not_lost(points: &Path, target: Lsn, nearest: Lsn) -> Result<()> {
+    if RestorePoints::of(points, target).is_none_or(|(_, recorded)| recorded <= nearest) {
+        return Ok(());
+    }
+    bail!(OutOfRange, "{} was discarded by a recovery at LSN {nearest}", describe(points, target))
 }
 
 fn free_address() -> Result<SocketAddr> {

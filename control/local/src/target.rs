@@ -27,6 +27,10 @@ use quorate_postgres::restore_points::{DiscardedRange, RestorePoints, now};
 use quorate_postgres::wal_search;
 use quorate_volume::cluster_file::ClusterFile;
 
+pub(crate) use self::backtracks::Backtracks;
+
+mod backtracks;
+
 /// The timeout of requests to the writer.
 const WRITER_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -237,6 +241,8 @@ struct Window<'a> {
     file: &'a ClusterFile,
     points: PathBuf,
     discarded: Vec<DiscardedRange>,
+    /// Empty without a writer. A clone then fails, and a backtrack loads them itself.
+    backtracks: Backtracks,
     horizon: Lsn,
     /// Below this, the writer has let the nodes discard versions.
     floor: Lsn,
@@ -249,7 +255,17 @@ impl<'a> Window<'a> {
         let horizon = Lsn::new(status.nodes.iter().filter_map(|node| node.base).max().unwrap_or(0));
         let (discarded, end) = (RestorePoints::left(&points), status.writer.vdl.map(Lsn::new));
         let floor = garbage_floor(file, &status);
-        Self { file, points, discarded, horizon, floor, end }
+        let client = end.and_then(|_| file.connect(WRITER_TIMEOUT).ok());
+        let backtracks = client.and_then(|client| Backtracks::load(client, &file.access()).ok());
+        Self {
+            file,
+            points,
+            discarded,
+            backtracks: backtracks.unwrap_or_default(),
+            horizon,
+            floor,
+            end,
+        }
     }
 
     /// Returns the start of the window, which is shorter than configured after a large `DROP`.
@@ -286,10 +302,7 @@ impl<'a> Window<'a> {
             }
         };
         if lsn >= self.horizon {
-            // Without a writer, a clone fails, and a backtrack checks this itself.
-            if let Some(pinned) = self.end.and_then(|_| pin(self.file, lsn).ok()) {
-                check_not_abandoned(&self.points, lsn, pinned.point())?;
-            }
+            self.backtracks.check_kept(lsn)?;
             return Ok(lsn);
         }
         let oldest = RestorePoints::since(&self.points, self.horizon).map(RestorePoint::from);
@@ -326,6 +339,7 @@ impl<'a> Window<'a> {
         let end = self
             .end
             .or_else(|| Some(self.file.connect(WRITER_TIMEOUT).ok()?.status().ok()?.vdl.lsn()));
+        let end = end.filter(|end| !self.backtracks.has_target(*end));
         if poll_until(RECORD_TIMEOUT, || point_covers(&self.points, point, time, end)) {
             return Ok(point.1);
         }
@@ -365,16 +379,6 @@ impl<'a> Window<'a> {
 /// Pins the last consistency point of the volume at or below `lsn`.
 pub(crate) fn pin(file: &ClusterFile, lsn: Lsn) -> Result<Pinned> {
     Ok(Pinned::near(file.connect(WRITER_TIMEOUT)?, lsn, &file.access(), WRITER_TIMEOUT)?)
-}
-
-/// Checks that `nearest` has the contents of `target`. Every restore point is a consistency point,
-/// so one between the two was abandoned by a backtrack that could not record that.
-pub(crate) fn check_not_abandoned(points: &Path, target: Lsn, nearest: Lsn) -> Result<()> {
-    if RestorePoints::of(points, target).is_none_or(|(_, recorded)| recorded <= nearest) {
-        return Ok(());
-    }
-    let point = describe(points, target);
-    bail!(OutOfRange, "{point} was discarded by an earlier backtrack to LSN {nearest}")
 }
 
 /// Returns the last of `points` that has no WAL beyond `target`, and whether its WAL ends there.

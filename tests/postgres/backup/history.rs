@@ -21,6 +21,7 @@ use quorate_runtime::clock::Clock;
 use quorate_trials::bench::full::SmallDisk;
 
 use super::{CHECKSUM, Database};
+use crate::support::machines::output_of;
 use crate::support::postgres::{query_replica, restore_point, status};
 use crate::support::{
     Process, directory, fail, require, signal, text, wait_long_until, wait_until,
@@ -155,24 +156,33 @@ fn a_rewound_state_is_no_restore_point_before_its_wal_has_restarted() {
 }
 
 #[test]
-#[ignore = "long: needs PostgreSQL and FUSE"]
+#[ignore = "long: needs PostgreSQL, FUSE and root"]
 fn a_backtrack_needs_its_wal_marks_and_an_unrecorded_one_can_be_undone() {
     require::postgres();
     let database = Database::start("unrecorded", &[]);
     let home = &database.home;
     let early = restore_point(home, "create table early ()");
-    restore_point(home, "create table later ()");
     fs::write(home.join("writer/wal-high-water"), "damaged").unwrap();
     let refused = fail(&["pg", "backtrack", "--to", &early, "--dir", text(home)]);
     assert!(refused.contains("wal-high-water") && refused.contains("unchanged"), "{refused}");
     fs::remove_file(home.join("writer/wal-high-water")).unwrap();
+
+    // As on a full disk, neither the next points nor the backtrack are recorded.
+    let points = home.join("moments.txt");
+    output_of(Command::new("mount").args(["--bind", "-o", "ro"]).args([&points, &points]));
+    let target = RestorePoints::find(&points, 0).unwrap().1.to_string();
+    database.query("create table later ()");
     let time = database.query("select clock_timestamp() from pg_sleep(2.5)");
-    restore_point(home, "select pg_sleep(1.5); create table last ()");
-    let points = fs::read(home.join("moments.txt")).unwrap();
-    database.backtrack(&["--to", &early]);
-    fs::write(home.join("moments.txt"), points).unwrap();
-    database.backtrack(&["--to", &time]);
-    assert_eq!(database.query("select to_regclass('later'), to_regclass('last')"), "later|");
+    database.query("select pg_sleep(1.5); create table last ()");
+    let printed = fail(&["pg", "backtrack", "--to", &target, "--dir", text(home)]);
+    output_of(Command::new("umount").arg("--lazy").arg(&points));
+    let undo = printed.split("is saved as LSN ").nth(1).unwrap().lines().next().unwrap();
+    let tables = || database.query("select to_regclass('later'), to_regclass('last')");
+    assert_eq!(tables(), "|");
+    for (target, expected) in [(&*time, "later|"), (undo, "later|last")] {
+        database.backtrack(&["--to", target]);
+        assert_eq!(tables(), expected, "{target}");
+    }
     database.up.down();
 }
 

@@ -91,7 +91,9 @@ impl Epoch<'_> {
         // A search by WAL position needs restore points whose positions only rise.
         let history = self.wal_history();
         let mut has_old_wal = programs.is_some() && history.is_restart_due(mounting.files());
-        let start = start.filter(|_| !has_old_wal || reached.is_some());
+        // Without the record of a backtrack, the return to its target would look like idle time.
+        let is_recorded = |lsn| RestorePoints::left(&points).iter().any(|range| range.above == lsn);
+        let start = start.filter(|(lsn, _)| !has_old_wal || reached.is_some() && is_recorded(*lsn));
         let mut primary = self.primary(&mounting, &places, file, watchdog.as_ref())?;
         copy.poll(&mounting, &places.sockets)?;
         let mut awake = None;

@@ -1,0 +1,33 @@
+//! The backtracks in a volume's truncation history. The restore point file may lack some, as after
+//! a full disk.
+
+use quorate_cluster::{Result, bail};
+use quorate_core::lsn::Lsn;
+use quorate_core::truncation::TruncationRange;
+use quorate_runtime::tls::Access;
+use quorate_volume::changes::VolumeLog;
+use quorate_volume::client::Client;
+
+#[derive(Debug, Default)]
+pub(crate) struct Backtracks(Vec<TruncationRange>);
+
+impl Backtracks {
+    /// Reads them from the nodes of the active `writer`.
+    pub(crate) fn load(mut writer: Client, access: &Access) -> Result<Self> {
+        let epoch = writer.status()?.epoch;
+        let history = VolumeLog { access, epoch, members: &writer.members()? }.history()?;
+        Ok(Self(history.ranges().iter().copied().filter(TruncationRange::is_backtrack).collect()))
+    }
+
+    /// Returns whether the volume has ever returned to `lsn`.
+    pub(super) fn has_target(&self, lsn: Lsn) -> bool {
+        self.0.iter().any(|range| range.after() == lsn)
+    }
+
+    /// Fails if a backtrack has annulled `lsn`.
+    pub(crate) fn check_kept(&self, lsn: Lsn) -> Result<()> {
+        let found = self.0.iter().rfind(|range| range.after() < lsn && lsn <= range.through());
+        let Some(target) = found.map(TruncationRange::after) else { return Ok(()) };
+        bail!(OutOfRange, "LSN {lsn} was discarded by an earlier backtrack to LSN {target}")
+    }
+}
