@@ -102,7 +102,12 @@ fn one_container_is_initialized_once_and_keeps_its_data() {
     };
     let first = start(password);
     query(&first, "insert into t values (4)");
+    query(&first, "create database english template template0 locale 'en_US.utf8'");
     assert_eq!(first.run("quorate pg psql -Atc 'select 1'; pg_isready -q; id -u"), "1\n7000");
+    for command in ["", "down"] {
+        let printed = volumes.fail("rw", &format!("{} {IMAGE} {command}", volumes.fuse));
+        assert!(printed.contains("another container"), "{printed}");
+    }
     docker(&format!("stop {}", first.0));
     assert_eq!(inspect(&first.0, "State.ExitCode"), "0");
     volumes.refuse_mistakes();

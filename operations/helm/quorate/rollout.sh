@@ -77,4 +77,6 @@ while sleep 2; do
             ;;
     esac
 done
+list api/v1 pods | jq --raw-output '.items[].metadata | select(.annotations["quorate/replicas"] == null)
+    | "\(.name) is from the chart 0.1.0. Hint: see docs/operating/kubernetes.md"'
 [ -z "$refusal" ] || { echo "$refusal" >&2; exit 1; }

@@ -186,7 +186,12 @@ fn holder_of(directory: &Path, name: &str) -> io::Result<Option<Pid>> {
         other => other?,
     };
     let held = fcntl_getlk(&file, &Flock::from(FlockType::WriteLock))?;
-    Ok(held.and_then(|lock| lock.pid))
+    // A holder in another PID namespace has no pid here.
+    let foreign = || {
+        let message = "it is in use by a process of another container. Hint: run the command there";
+        io::Error::new(io::ErrorKind::ResourceBusy, message)
+    };
+    held.map(|lock| lock.pid.ok_or_else(foreign)).transpose()
 }
 
 /// Returns the pid of the supervisor of the cluster in `directory`, if it is running.

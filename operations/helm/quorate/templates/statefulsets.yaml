@@ -1,4 +1,5 @@
 {{- include "quorate.check" . -}}
+{{- $file := include "quorate.toml" . }}
 {{- range $set := (include "quorate.sets" . | fromYaml).sets }}
 {{- $values := get $.Values $set.component }}
 ---
@@ -31,8 +32,8 @@ spec:
         quorate/endpoints: {{ ne $set.component "storage" | quote }}
       annotations:
         # A pod reads quorate.toml when it starts.
-        quorate/configuration: {{ include "quorate.toml" $ | sha256sum | quote }}
-        quorate/replicas: {{ max $.Values.replica.count $.Values.replica.reserved | quote }}
+        quorate/configuration: {{ $file | sha256sum | quote }}
+        quorate/replicas: {{ regexFindAll "\nreplicas = 1" $file -1 | len | quote }}
     spec:
       {{- $context := dict "root" $ "set" $set "values" $values }}
       {{- include "quorate.placement" $context | nindent 6 }}
