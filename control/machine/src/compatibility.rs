@@ -207,12 +207,13 @@ pub(crate) fn forbids_replicas(context: &Context, machine: &str) -> bool {
     let mut writers = context.config.machines.iter().filter(|other| other.is_writer);
     match differs(machine) {
         Some(true) => writers.any(|other| differs(&other.name) == Some(false)),
-        // It sorts as the last primary did, and the current one does not.
-        Some(false) => {
+        // It sorts as the last primary did, and the current one does not. The guard spares each
+        // round of the supervisor from reading every writer's files for every machine.
+        Some(false) if writers.any(|other| differs(&other.name) == Some(true)) => {
             let primary = context.last_writer().filter(|(state, _)| state.is_open);
             primary.is_some_and(|(_, name)| differs(name) == Some(true)) && is_stale(context)
         }
-        None => false,
+        Some(false) | None => false,
     }
 }
 
