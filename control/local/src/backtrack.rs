@@ -173,14 +173,19 @@ pub(crate) fn run_checked(
     record(Phase::Applying, Some(&attempt)).map_err(unchanged)?;
     match &found {
         Found::OnNodes(lsn) => {
+            let backtracks = || {
+                let own = Client::connect_to_self(listen, opened.epoch, &access, PAGE_TIMEOUT)?;
+                Backtracks::load(own, &access)
+            };
             if *lsn == end {
-                // This ends the idle period. A failure only leaves a gap.
-                let _ = RestorePoints::open(&points)?.resume(attempt.time, end);
+                // This ends the idle period, if it was one. A failure only leaves a gap.
+                if backtracks().is_ok_and(|all| !all.has_target(end)) {
+                    let _ = RestorePoints::open(&points)?.resume(attempt.time, end);
+                }
                 touch_superblock(&volume)?;
             }
             let lsn = truncate(volume.volume(), *lsn, |nearest| {
-                let own = Client::connect_to_self(listen, opened.epoch, &access, PAGE_TIMEOUT)?;
-                Backtracks::load(own, &access)?.check_kept(*lsn)?;
+                backtracks()?.check_kept(*lsn)?;
                 check_not_lost(&points, *lsn, nearest)
             })?;
             crash_point("truncated");

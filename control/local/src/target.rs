@@ -205,6 +205,7 @@ pub(crate) fn find(
     if let (RestoreTarget::Lsn(lsn), Some(end)) = (target, window.end)
         && *lsn > end
         && !window.discarded.iter().any(|range| range.has_lsn(*lsn))
+        && window.backtracks.check_kept(*lsn).is_ok()
     {
         bail!(OutOfRange, "LSN {lsn} is beyond the end of the volume, LSN {end}");
     }
@@ -255,8 +256,7 @@ impl<'a> Window<'a> {
         let horizon = Lsn::new(status.nodes.iter().filter_map(|node| node.base).max().unwrap_or(0));
         let (discarded, end) = (RestorePoints::left(&points), status.writer.vdl.map(Lsn::new));
         let floor = garbage_floor(file, &status);
-        let client = end.and_then(|_| file.connect(WRITER_TIMEOUT).ok());
-        let backtracks = client.and_then(|client| Backtracks::load(client, &file.access()).ok());
+        let backtracks = end.and_then(|_| Backtracks::of(file).ok());
         Self {
             file,
             points,
@@ -339,7 +339,9 @@ impl<'a> Window<'a> {
         let end = self
             .end
             .or_else(|| Some(self.file.connect(WRITER_TIMEOUT).ok()?.status().ok()?.vdl.lsn()));
-        let end = end.filter(|end| !self.backtracks.has_target(*end));
+        // The end shows idle time, unless the volume may have returned there.
+        let end =
+            end.filter(|end| Backtracks::of(self.file).is_ok_and(|all| !all.has_target(*end)));
         if poll_until(RECORD_TIMEOUT, || point_covers(&self.points, point, time, end)) {
             return Ok(point.1);
         }
@@ -354,7 +356,8 @@ impl<'a> Window<'a> {
 
     fn at_wal(&self, target: &RestoreTarget, position: u64) -> Result<Lsn> {
         // The writer serves no point below its own horizon, which may be above the nodes'.
-        let points = RestorePoints::all_since(&self.points, self.horizon.max(self.start()));
+        let mut points = RestorePoints::all_since(&self.points, self.horizon.max(self.start()));
+        points.retain(|lsn| self.backtracks.check_kept(*lsn).is_ok());
         let compare = |lsn: &Lsn| Ok(wal_search::compare(pin(self.file, *lsn)?, position)?);
         let (lsn, is_exact) = before_wal(&points, target, compare)?;
         let next = points.iter().find(|next| *next > lsn);

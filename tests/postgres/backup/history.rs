@@ -169,8 +169,12 @@ fn a_backtrack_needs_its_wal_marks_and_an_unrecorded_one_can_be_undone() {
 
     // As on a full disk, neither the next points nor the backtrack are recorded.
     let points = home.join("moments.txt");
+    let (reached, target) = RestorePoints::find(&points, 0).unwrap();
+    // An earlier backtrack to the same point does not stand in for the record.
+    let earlier = format!("left {0} {0} {target} {target}\n", reached - 1);
+    RestorePoints::append(&points, &earlier).unwrap();
     output_of(Command::new("mount").args(["--bind", "-o", "ro"]).args([&points, &points]));
-    let target = RestorePoints::find(&points, 0).unwrap().1.to_string();
+    let target = target.to_string();
     database.query("create table later ()");
     let time = database.query("select clock_timestamp() from pg_sleep(2.5)");
     database.query("select pg_sleep(1.5); create table last ()");

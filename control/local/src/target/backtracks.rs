@@ -7,11 +7,18 @@ use quorate_core::truncation::TruncationRange;
 use quorate_runtime::tls::Access;
 use quorate_volume::changes::VolumeLog;
 use quorate_volume::client::Client;
+use quorate_volume::cluster_file::ClusterFile;
+
+use super::WRITER_TIMEOUT;
 
 #[derive(Debug, Default)]
 pub(crate) struct Backtracks(Vec<TruncationRange>);
 
 impl Backtracks {
+    pub(super) fn of(file: &ClusterFile) -> Result<Self> {
+        Self::load(file.connect(WRITER_TIMEOUT)?, &file.access())
+    }
+
     /// Reads them from the nodes of the active `writer`.
     pub(crate) fn load(mut writer: Client, access: &Access) -> Result<Self> {
         let epoch = writer.status()?.epoch;
@@ -20,7 +27,7 @@ impl Backtracks {
     }
 
     /// Returns whether the volume has ever returned to `lsn`.
-    pub(super) fn has_target(&self, lsn: Lsn) -> bool {
+    pub(crate) fn has_target(&self, lsn: Lsn) -> bool {
         self.0.iter().any(|range| range.after() == lsn)
     }
 

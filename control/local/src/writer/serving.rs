@@ -92,8 +92,11 @@ impl Epoch<'_> {
         let history = self.wal_history();
         let mut has_old_wal = programs.is_some() && history.is_restart_due(mounting.files());
         // Without the record of a backtrack, the return to its target would look like idle time.
-        let is_recorded = |lsn| RestorePoints::left(&points).iter().any(|range| range.above == lsn);
-        let start = start.filter(|(lsn, _)| !has_old_wal || reached.is_some() && is_recorded(*lsn));
+        let is_recorded = |(time, lsn)| {
+            let left = RestorePoints::left(&points);
+            left.iter().any(|range| range.above == lsn && range.until >= time)
+        };
+        let start = start.filter(|_| !has_old_wal || reached.is_some_and(is_recorded));
         let mut primary = self.primary(&mounting, &places, file, watchdog.as_ref())?;
         copy.poll(&mounting, &places.sockets)?;
         let mut awake = None;
