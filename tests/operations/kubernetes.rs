@@ -150,8 +150,8 @@ fn no_change_of_the_release_loses_a_row() {
         workload.end_phase(name);
     }
 
-    // Without a write quorum, no liveness probe must fail.
-    let frozen = ["a", "b", "c"].map(|zone| format!("quorate-storage-{zone}-0"));
+    // Three nodes would still serve reads. With two, no pod serves, but no liveness probe fails.
+    let frozen = ["a-0", "a-1", "b-0", "c-0"].map(|pod| format!("quorate-storage-{pod}"));
     let ids = frozen.each_ref().map(|name| runner.pods[name].container.0.clone()).join(" ");
     docker(&format!("pause {ids}"));
     runner.run_until("no pod can serve", |runner| runner.ready() == 0);
