@@ -131,6 +131,16 @@ fn a_faulty_first_start_never_serves_a_database() {
     volumes.refuse("rw", &format!("{fuse} {IMAGE}"), "POSTGRES_PASSWORD is not set");
     let right = format!("{fuse} --env POSTGRES_PASSWORD=secret {IMAGE}");
     volumes.refuse("rw", &format!("--env POSTGRES_DATABASE=shop {right}"), "POSTGRES_DATABASE");
+    volumes.refuse("rw", &format!("--user 1234 {right}"), "no user 1234");
+    volumes.run("touch data/PG_VERSION");
+    volumes.refuse("rw", &right, "pg import");
+    volumes.run("rm data/PG_VERSION");
+
+    // A first start that has run no SQL is repeated.
+    let killed =
+        Container::start(&format!("--network none {} {right}", volumes.options("rw")), &[]);
+    wait_long_until("it has a cluster", || volumes.home.join("data/quorate-data/writer").exists());
+    drop(killed);
     fs::write(volumes.home.join("init/1.sql"), "select nonsense; create table t ()").unwrap();
     let printed = volumes.fail("rw", &right);
     assert!(printed.contains("nonsense"), "{printed}");
