@@ -3,8 +3,9 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
-use std::{fs, io, thread};
+use std::{io, thread};
 
+use procfs::process::Process;
 use quorate_runtime::env::Waker;
 use quorate_runtime::internal::lock;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
@@ -59,9 +60,8 @@ impl<W: Waker> StopSignal<W> {
 
 /// Returns the signals that stop a server. An ignored SIGHUP, as under `nohup`, stays ignored.
 pub(crate) fn stopping() -> &'static [i32] {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let ignored = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);
+    let status = Process::myself().and_then(|process| process.status());
+    let ignored = status.map_or(0, |status| status.sigign);
     if ignored & (1 << (SIGHUP - 1)) == 0 { &[SIGHUP, SIGINT, SIGTERM] } else { &[SIGINT, SIGTERM] }
 }
 

@@ -369,6 +369,8 @@ impl<'a> Window<'a> {
             _ if is_exact => Ok(*lsn),
             Some(range) => Err(abandoned(target, range).into()),
             None => {
+                next.map(|next| self.backtracks.check_continuous(target, *lsn..*next))
+                    .transpose()?;
                 let point = |lsn: &Lsn| RestorePoints::of(&self.points, *lsn);
                 let Some((last, (time, _))) = point(lsn).zip(next.and_then(point)) else {
                     bail!(OutOfRange, "the database has not reached {target}");

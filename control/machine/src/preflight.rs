@@ -20,10 +20,10 @@ use quorate_wire::identity::CertifiedRole;
 use serde::Serialize;
 
 use crate::config::{ClusterConfig, Machine};
-use crate::endpoints;
 use crate::metadata::node_port;
 use crate::peers::{SKEW_MS_MAX, StateRequest, StateResponse, skew};
 use crate::serve::check_owner;
+use crate::{endpoints, growth};
 
 mod system;
 
@@ -92,8 +92,13 @@ pub fn check_machine(file: &Path, machine: Option<&str>, directory: &Path) -> Re
     let own = config.select(machine)?;
     let mut findings = storage_needs(config, own, directory);
     let grows = repair.grow_from.as_ref() == Some(&own.name);
+    let unclaimed = if growth::has_local_file(directory) {
+        "it holds the local cluster that will grow"
+    } else {
+        "it is new"
+    };
     let owner = check_owner(directory, config, own, grows).map(|is_own| CheckVerdict::Ok {
-        detail: if is_own { "it belongs to this machine" } else { "it is new" }.into(),
+        detail: if is_own { "it belongs to this machine" } else { unclaimed }.into(),
     });
     findings.push(Finding::new("directory", owner));
     findings.push(Finding::new("clocks", clocks(config, own)));

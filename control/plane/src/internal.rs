@@ -16,6 +16,7 @@ pub mod reclaiming;
 pub mod register;
 pub mod replacement;
 pub mod sliding;
+pub mod stall_guard;
 pub mod standby;
 pub mod succession;
 pub mod takeover;
@@ -157,6 +158,10 @@ pub enum PlaneBug {
     SilenceIsIdleness,
     /// So does the time until a backtrack has returned to a point.
     ReturnIsIdleness,
+    /// A stall holds back the restore point of one poll only.
+    StallForgotten,
+    /// A strict read confirms the epoch although the writer has stalled since.
+    StaleConfirmation,
     /// A cleanup leaves this check out.
     CleanupSkips(cleanup::CleanupCheck),
     /// The cut-over of a logical import leaves this step out.

@@ -18,6 +18,7 @@ mod register;
 mod replacement;
 mod report;
 mod sliding;
+mod stall_guard;
 mod standby;
 mod supervision;
 mod takeover;
@@ -33,7 +34,7 @@ pub mod internal {
     pub type Check = fn(&mut PlaneReport);
 
     /// All models, by name.
-    pub const MODELS: [(&str, Check); 19] = [
+    pub const MODELS: [(&str, Check); 20] = [
         ("register", crate::register::check),
         ("supervision", crate::supervision::check),
         ("standby", crate::standby::check),
@@ -53,5 +54,6 @@ pub mod internal {
         ("cleanup", crate::cleanup::check),
         ("cutover", crate::cutover::check),
         ("point-coverage", crate::point_coverage::check),
+        ("stall-guard", crate::stall_guard::check),
     ];
 }

@@ -134,6 +134,7 @@ fn a_rewound_state_is_no_restore_point_before_its_wal_has_restarted() {
     database.succeed(&["backup", "snapshot", "early"]);
     database.query("create table later ()");
     let position = database.query("select pg_current_wal_lsn() from pg_sleep(1.5)");
+    let position = database.query("select pg_current_wal_lsn()");
     database.query("select pg_sleep(1.5); create table last ()");
     // This keeps the WAL from restarting.
     fs::create_dir(home.join("other.writers")).unwrap();
@@ -183,7 +184,7 @@ fn a_backtrack_needs_its_wal_marks_and_an_unrecorded_one_can_be_undone() {
     let undo = printed.split("is saved as LSN ").nth(1).unwrap().lines().next().unwrap();
     let tables = || database.query("select to_regclass('later'), to_regclass('last')");
     assert_eq!(tables(), "|");
-    for (target, expected) in [(&*time, "later|"), (undo, "later|last")] {
+    for (target, expected) in [(&*time, "later|"), (undo, "later|last"), (&*position, "later|")] {
         database.backtrack(&["--to", target]);
         assert_eq!(tables(), expected, "{target}");
     }

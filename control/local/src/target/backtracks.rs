@@ -1,6 +1,9 @@
 //! The backtracks in a volume's truncation history. The restore point file may lack some, as after
 //! a full disk.
 
+use std::ops::Range;
+
+use quorate_cluster::restore::RestoreTarget;
 use quorate_cluster::{Result, bail};
 use quorate_core::lsn::Lsn;
 use quorate_core::truncation::TruncationRange;
@@ -29,6 +32,17 @@ impl Backtracks {
     /// Returns whether the volume has ever returned to `lsn`.
     pub(crate) fn has_target(&self, lsn: Lsn) -> bool {
         self.0.iter().any(|range| range.after() == lsn)
+    }
+
+    /// Fails if a backtrack has annulled anything between the two `points` around `target`.
+    pub(super) fn check_continuous(
+        &self,
+        target: &RestoreTarget,
+        points: Range<Lsn>,
+    ) -> Result<()> {
+        let found = self.0.iter().map(TruncationRange::after).rfind(|lsn| points.contains(lsn));
+        let Some(lsn) = found else { return Ok(()) };
+        bail!(OutOfRange, "{target} was discarded by an earlier backtrack to LSN {lsn}")
     }
 
     /// Fails if a backtrack has annulled `lsn`.

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread;
-use std::time::Duration;
+use std::time::Instant;
 
 use quorate_backup::status::ArchiveStatus;
 use quorate_cluster::database::{self, PASSWORD_FILE};
@@ -17,6 +17,8 @@ use quorate_cluster::{Result, database_settings};
 use quorate_fs::internal::Reclaimer;
 use quorate_fs::layout::SUPERBLOCK;
 use quorate_fs::mounting::Mounting;
+use quorate_plane::internal::SOUND;
+use quorate_plane::internal::stall_guard::StallGuard;
 use quorate_postgres::direct::DirectListener;
 use quorate_postgres::pause::{Hold, Pauser};
 use quorate_postgres::restore_points::RestorePoints;
@@ -24,7 +26,6 @@ use quorate_postgres::watchdog::{LEASE, Watchdog};
 use quorate_postgres::{
     Launch, MountedDatabase, PORT, ServerPaths, WalHistory, ownership, replication_settings,
 };
-use quorate_runtime::clock::since_boot;
 use quorate_volume::cluster_file::ClusterFile;
 use quorate_volume::config_file::images_max;
 use quorate_wire::consistency::Consistency;
@@ -40,9 +41,6 @@ use crate::caches::MountCaches;
 use crate::clone::CopyMonitor;
 use crate::direct::DirectServer;
 use crate::{mount, priority};
-
-/// A writer that has not run for this long may have been fenced without knowing it.
-const STALL_MIN: Duration = Duration::from_millis(500);
 
 impl Epoch<'_> {
     /// Serves the mounted volume until the epoch ends.
@@ -101,8 +99,8 @@ impl Epoch<'_> {
         copy.poll(&mounting, &places.sockets)?;
         let mut awake = None;
         let mut has_points = false;
-        let mut polled = since_boot();
-        let mut has_stalled = false;
+        let started = Instant::now();
+        let mut guard = StallGuard::default();
         while !is_over() {
             // The replicas of other regions cannot resume a paused primary.
             awake = regions.has_others().then(|| awake.or_else(|| hold(&places.sockets))).flatten();
@@ -124,17 +122,18 @@ impl Epoch<'_> {
                 {
                     let _ = restore_points.resume(opened_at, lsn);
                 }
-                // A fenced writer must not record its last commits with the current time.
                 let volume = mounting.files().pages().own().volume();
-                let mut vdl = Some(volume.vdl());
-                has_stalled |= since_boot().since(polled) >= STALL_MIN;
-                if has_stalled && vdl != restore_points.last().map(|(_, lsn)| lsn) {
-                    let read = volume.read(SUPERBLOCK, Consistency::Strict);
-                    has_stalled = !read.is_ok_and(|read| read.wait(LEASE).is_ok());
-                    vdl = (!has_stalled).then(|| volume.vdl());
+                let vdl = volume.vdl();
+                if guard.poll(SOUND, started.elapsed())
+                    || restore_points.last().is_some_and(|(_, last)| last == vdl)
+                {
+                    let _ = restore_points.note(vdl);
+                } else if let Ok(read) = volume.read(SUPERBLOCK, Consistency::Strict)
+                    && read.wait(LEASE).is_ok()
+                    && guard.confirm(SOUND, started.elapsed())
+                {
+                    let _ = restore_points.note(volume.vdl());
                 }
-                polled = since_boot();
-                let _ = vdl.map(|vdl| restore_points.note(vdl));
                 archiving.poll(&mounting);
             }
             primary.as_mut().map_or_else(|| thread::sleep(POLL_INTERVAL), Primary::wait);
