@@ -76,6 +76,7 @@ fn a_machine_serves_only_with_its_nodes_caught_up_and_its_replica_open() {
     let mut deployment = Deployment::start_with("machines-serving", Family::V4, OPTIONAL);
     let started = deployment.client().query("select pg_postmaster_start_time()");
     deployment.quorate("logs");
+    assert!(deployment.quorate("pg status").contains(",db3.example.com port="));
     let optional = deployment.network.add("db4");
     deployment.operator.copy("cluster/server", &optional, "/etc/quorate");
     let clocks = |offset: &str| {

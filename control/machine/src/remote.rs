@@ -110,10 +110,16 @@ impl ClusterConfig {
         }
     }
 
-    /// Returns a libpq connection string for the read-write endpoints of all machines.
+    /// Returns a libpq connection string for the read-write endpoints of all machines that are not
+    /// optional.
     #[must_use]
     pub fn connection_string(&self) -> String {
-        let has_servers = self.machines.iter().filter(|machine| machine.runs_postgres());
+        let optional =
+            Self::load_whole(&self.path).map(|(_, more)| more.optional).unwrap_or_default();
+        let has_servers = self
+            .machines
+            .iter()
+            .filter(|machine| machine.runs_postgres() && !optional.contains(&machine.name));
         let hosts: Vec<String> = has_servers.map(|machine| machine.host.to_string()).collect();
         let (hosts, port) = (hosts.join(","), self.ports.postgres);
         let authority = self.certificates.join(AUTHORITY_FILE).display().to_string();
