@@ -72,7 +72,8 @@ pub(crate) fn prepare(
 ) -> Result<CloneSource> {
     let (file, _) = database::running(source)?;
     // The writer may have stopped serving a point that the nodes have not discarded yet.
-    let is_served = |lsn| target::pin(&file, lsn).map(drop);
+    let is_served =
+        |lsn| target::pin(&file, lsn).and_then(|_| target::Backtracks::of(&file)?.check_kept(lsn));
     let found =
         target.map(|it| target::find(it, &file, &source.directory, &is_served)).transpose()?;
     let (mut lsn, mut archive) = (None, None);

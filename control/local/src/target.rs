@@ -242,7 +242,7 @@ struct Window<'a> {
     file: &'a ClusterFile,
     points: PathBuf,
     discarded: Vec<DiscardedRange>,
-    /// Empty without a writer. A clone then fails, and a backtrack loads them itself.
+    /// Empty without a writer, so a clone and a backtrack check their LSN again.
     backtracks: Backtracks,
     horizon: Lsn,
     /// Below this, the writer has let the nodes discard versions.
@@ -357,7 +357,8 @@ impl<'a> Window<'a> {
     fn at_wal(&self, target: &RestoreTarget, position: u64) -> Result<Lsn> {
         // The writer serves no point below its own horizon, which may be above the nodes'.
         let mut points = RestorePoints::all_since(&self.points, self.horizon.max(self.start()));
-        points.retain(|lsn| self.backtracks.check_kept(*lsn).is_ok());
+        let backtracks = Backtracks::of(self.file)?;
+        points.retain(|lsn| backtracks.check_kept(*lsn).is_ok());
         let compare = |lsn: &Lsn| Ok(wal_search::compare(pin(self.file, *lsn)?, position)?);
         let (lsn, is_exact) = before_wal(&points, target, compare)?;
         let next = points.iter().find(|next| *next > lsn);
@@ -369,8 +370,7 @@ impl<'a> Window<'a> {
             _ if is_exact => Ok(*lsn),
             Some(range) => Err(abandoned(target, range).into()),
             None => {
-                next.map(|next| self.backtracks.check_continuous(target, *lsn..*next))
-                    .transpose()?;
+                next.map(|next| backtracks.check_continuous(target, *lsn..*next)).transpose()?;
                 let point = |lsn: &Lsn| RestorePoints::of(&self.points, *lsn);
                 let Some((last, (time, _))) = point(lsn).zip(next.and_then(point)) else {
                     bail!(OutOfRange, "the database has not reached {target}");

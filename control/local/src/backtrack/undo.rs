@@ -60,10 +60,14 @@ impl Undo {
         };
         let is_archiving = archive::status(file)
             .is_some_and(|status| status.progress.is_none_or(|it| it.task != Task::Backtrack));
+        let has_problem = || archive::status(file).is_some_and(|status| status.problem.is_some());
         match is_archiving.then(|| backup::catch_up(file, is_cancelled, notify)) {
             Some(Err(error)) if is_cancelled() => Err(error),
-            Some(Err(error)) => give_up(&policy, &*error, notify).map(|()| Self(None)),
-            Some(Ok(_)) | None => Ok(Self(Some(policy))),
+            Some(Err(error)) if has_problem() => {
+                give_up(&policy, &*error, notify).map(|()| Self(None))
+            }
+            // `save` needs no writer, so one that does not respond takes no undo away.
+            Some(_) | None => Ok(Self(Some(policy))),
         }
     }
 

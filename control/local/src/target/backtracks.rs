@@ -18,7 +18,7 @@ use super::WRITER_TIMEOUT;
 pub(crate) struct Backtracks(Vec<TruncationRange>);
 
 impl Backtracks {
-    pub(super) fn of(file: &ClusterFile) -> Result<Self> {
+    pub(crate) fn of(file: &ClusterFile) -> Result<Self> {
         Self::load(file.connect(WRITER_TIMEOUT)?, &file.access())
     }
 

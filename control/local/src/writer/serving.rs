@@ -4,7 +4,6 @@ use std::cell::Cell;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread;
-use std::time::Instant;
 
 use quorate_backup::status::ArchiveStatus;
 use quorate_cluster::database::{self, PASSWORD_FILE};
@@ -26,6 +25,7 @@ use quorate_postgres::watchdog::{LEASE, Watchdog};
 use quorate_postgres::{
     Launch, MountedDatabase, PORT, ServerPaths, WalHistory, ownership, replication_settings,
 };
+use quorate_runtime::clock::{Timestamp, since_boot};
 use quorate_volume::cluster_file::ClusterFile;
 use quorate_volume::config_file::images_max;
 use quorate_wire::consistency::Consistency;
@@ -99,7 +99,8 @@ impl Epoch<'_> {
         copy.poll(&mounting, &places.sockets)?;
         let mut awake = None;
         let mut has_points = false;
-        let started = Instant::now();
+        // On this clock, the time before the first poll counts as a stall.
+        let now = || since_boot().since(Timestamp::default());
         let mut guard = StallGuard::default();
         while !is_over() {
             // The replicas of other regions cannot resume a paused primary.
@@ -117,21 +118,19 @@ impl Epoch<'_> {
             // A clone has restore points only once it is fully copied. A failure to record one,
             // such as a full disk, leaves a gap and must not stop the database.
             if copy.poll(&mounting, &places.sockets)? && !has_old_wal {
-                if !std::mem::replace(&mut has_points, true)
-                    && let Some((lsn, _)) = start
-                {
-                    let _ = restore_points.resume(opened_at, lsn);
-                }
                 let volume = mounting.files().pages().own().volume();
+                let start = start.filter(|_| !has_points);
+                has_points = true;
                 let vdl = volume.vdl();
-                if guard.poll(SOUND, started.elapsed())
-                    || restore_points.last().is_some_and(|(_, last)| last == vdl)
-                {
+                let is_idle = restore_points.last().is_some_and(|(_, last)| last == vdl);
+                let is_confirmed = || {
+                    let read = volume.read(SUPERBLOCK, Consistency::Strict);
+                    read.is_ok_and(|read| read.wait(LEASE).is_ok())
+                };
+                if guard.poll(SOUND, now()) || (is_idle && start.is_none()) {
                     let _ = restore_points.note(vdl);
-                } else if let Ok(read) = volume.read(SUPERBLOCK, Consistency::Strict)
-                    && read.wait(LEASE).is_ok()
-                    && guard.confirm(SOUND, started.elapsed())
-                {
+                } else if is_confirmed() && guard.confirm(SOUND, now()) {
+                    let _ = start.map(|(lsn, _)| restore_points.resume(opened_at, lsn));
                     let _ = restore_points.note(volume.vdl());
                 }
                 archiving.poll(&mounting);
