@@ -49,6 +49,8 @@ fn preflight_and_serve_refuse_the_same_faults_and_change_nothing() {
         ("disk", "mount --bind -o ro /var/lib/quorate /var/lib/quorate"),
         ("ports", "dnsmasq --conf-file=/dev/null --no-resolv --port=5432"),
         ("certificates", "rm /etc/quorate/certificates/node.pem"),
+        ("certificates", "rm /etc/quorate/certificates/ca.pem"),
+        ("disk", "mount -t tmpfs tmpfs /var/lib; ln -s /nowhere /var/lib/quorate"),
     ] {
         assert_ne!(check("", name)["result"], "failed");
         let found = check(fault, name);
@@ -63,6 +65,9 @@ fn preflight_and_serve_refuse_the_same_faults_and_change_nothing() {
         ("disk", "mount -t tmpfs tmpfs /var/lib/quorate"),
         ("disk", "mount -t tmpfs -o size=4k tmpfs /var/lib/quorate"),
         ("files", "ulimit -n 1024"),
+        ("certificates", "rm /etc/quorate/certificates/reader.pem"),
+        ("settings", "echo >/etc/quorate/postgres.password"),
+        ("settings", "printf '[backup]\nurl=\"/b\"\nkey_file=\"/k\"' >>$QUORATE_CONFIG"),
     ] {
         assert_eq!(check(fault, name)["result"], "warning", "{fault}");
     }

@@ -12,7 +12,7 @@ use quorate_cluster::fault;
 use quorate_cluster::internal::fault::Fault;
 use quorate_plane::internal::healing::Grace;
 use quorate_runtime::hosts::{self, Host};
-use quorate_runtime::tls::Credentials;
+use quorate_runtime::tls::{AUTHORITY_FILE, Credentials};
 use quorate_volume::volume::BACKTRACK_WINDOW_LSNS;
 use quorate_wire::config::VolumeId;
 use quorate_wire::identity::CertifiedRole;
@@ -210,14 +210,21 @@ impl ClusterConfig {
     /// Returns the credentials of `role`, once they are known to be usable.
     pub fn credentials(&self, role: CertifiedRole) -> Result<Credentials, String> {
         let credentials = Credentials::new(self.certificates.clone(), self.volume, role);
-        let file = self.certificates.join(format!("{role}.pem"));
-        if let Err(error) = fs::File::open(&file) {
-            let bundle = if role == CertifiedRole::Operator { "operator" } else { "server" };
-            return Err(format!(
-                "cannot read {}: {error}. Hint: use the `{bundle}` directory that `quorate \
-                 configure` created, as the user that owns it",
-                file.display()
-            ));
+        for file in
+            [&format!("{role}.pem"), AUTHORITY_FILE].map(|name| self.certificates.join(name))
+        {
+            if let Err(error) = fs::File::open(&file) {
+                let bundle = if role == CertifiedRole::Operator {
+                    "`operator` or `server`"
+                } else {
+                    "`server`"
+                };
+                return Err(format!(
+                    "cannot read {}: {error}. Hint: use the {bundle} directory that `quorate \
+                     configure` created, as the user that owns it",
+                    file.display()
+                ));
+            }
         }
         credentials.current().map(|_| credentials.clone()).map_err(|error| error.to_string())
     }

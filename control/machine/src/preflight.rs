@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use quorate_api::client::Client;
 use quorate_api::route::{Call, Route};
+use quorate_backup::repository::Repository;
 use quorate_cluster::database_settings::parse_memory;
 use quorate_cluster::internal::fault::Fault;
 use quorate_cluster::{Result, cluster, fault};
@@ -153,6 +154,10 @@ fn certificates(config: &ClusterConfig) -> Result<CheckVerdict> {
         config.credentials(role).map_err(|text| fault!(Denied, "{text}"))?;
     }
     ServerCertificate::load(config.certificates.clone())?;
+    // The machine's nodes and its writer can do without it.
+    if let Err(text) = config.credentials(CertifiedRole::Reader) {
+        return Ok(CheckVerdict::Warning(fault!(Denied, "no read replica can run: {text}")));
+    }
     let files = CertifiedRole::ALL.map(|role| format!("{role}.pem"));
     let files = files.iter().map(String::as_str).chain([AUTHORITY_FILE, CERTIFICATE_FILE]);
     let expiries =
@@ -173,10 +178,21 @@ fn settings(config: &ClusterConfig, own: &Machine) -> Result<CheckVerdict> {
     let capacity = Capacity::of_machine();
     let sizes = config.database.compute.check_machine(capacity, "this machine", own.is_writer);
     sizes.map_err(|error| fault!(Invalid, "invalid `compute`: {error}"))?;
-    fs::File::open(config.password_file()).map_err(|error| {
-        fault!(Denied, "cannot read {}: {error}", config.password_file().display();
-            "copy the whole `server` directory that `quorate configure` created")
-    })?;
+    let path = config.password_file();
+    let hint = "copy the whole `server` directory that `quorate configure` created";
+    let password = fs::read(&path)
+        .map_err(|error| fault!(Denied, "cannot read {}: {error}", path.display(); "{hint}"))?;
+    // An existing database runs despite these.
+    if password.trim_ascii().is_empty() {
+        return Ok(CheckVerdict::Warning(fault!(Denied, "{} is empty", path.display(); "{hint}")));
+    }
+    if let Some(Err(error)) = config.database.backup.as_ref().map(Repository::check_secrets) {
+        let mut fault = Fault::of(&error).context("the backup cannot run here");
+        fault
+            .hint
+            .get_or_insert_with(|| "give this machine the files that `[backup]` names".into());
+        return Ok(CheckVerdict::Warning(fault));
+    }
     Ok(CheckVerdict::Ok { detail: format!("they fit {} MiB of memory", capacity.mib) })
 }
 

@@ -77,7 +77,8 @@ pub enum MountError {
     /// The kernel refused the mount.
     #[error(
         "cannot mount at {}: {error}. Hint: mounting requires the `fuse` kernel module, \
-         /dev/fuse, and either root or `fusermount3` (Debian package `fuse3`). A container needs \
+         /dev/fuse, and either root or `fusermount3` (Debian package `fuse3`) and mode 0666 for \
+         that device. A container needs \
          `--device /dev/fuse --cap-add SYS_ADMIN --security-opt apparmor=unconfined`",
         at.display()
     )]

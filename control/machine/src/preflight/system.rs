@@ -31,7 +31,9 @@ const FREE_BYTES_MIN: u64 = 1 << 30;
 const VOLATILE: [(FsWord, &str); 2] = [(0x0102_1994, "tmpfs"), (0x794c_7630, "overlayfs")];
 
 fn existing_ancestor(path: &Path) -> &Path {
-    path.ancestors().find(|ancestor| ancestor.exists()).unwrap_or(Path::new("."))
+    path.ancestors()
+        .find(|ancestor| ancestor.exists() || ancestor.is_symlink())
+        .unwrap_or(Path::new("."))
 }
 
 pub(super) fn fuse() -> Result<CheckVerdict> {
@@ -73,6 +75,10 @@ pub(super) fn open_files() -> CheckVerdict {
 pub(super) fn disk(directory: &Path) -> Result<CheckVerdict> {
     let shown = directory.display();
     let place = existing_ancestor(directory);
+    if !place.exists() {
+        bail!(NotFound, "the target of the link {} does not exist", place.display();
+            "mount its disk, or correct the link");
+    }
     let latency = match sync_latency(place) {
         Ok(latency) => latency,
         // The nodes still serve reads and count for recoveries.
