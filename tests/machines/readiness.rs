@@ -68,6 +68,7 @@ fn preflight_and_serve_refuse_the_same_faults_and_change_nothing() {
         ("certificates", "rm /etc/quorate/certificates/reader.pem"),
         ("settings", "echo >/etc/quorate/postgres.password"),
         ("settings", "printf '[backup]\nurl=\"/b\"\nkey_file=\"/k\"' >>$QUORATE_CONFIG"),
+        ("disk", "install -d -o 7 other; mount --bind other /var/lib/quorate"),
     ] {
         assert_eq!(check(fault, name)["result"], "warning", "{fault}");
     }

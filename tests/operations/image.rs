@@ -69,6 +69,8 @@ impl Volumes {
         self.refuse("ro", &format!("{fuse} {image}"), "read-only file system");
         self.refuse("rw", &format!("{fuse} {image} --raeders 1"), "--raeders");
         self.refuse("rw", &format!("{fuse} --env PGDATA=/data {image}"), "PGDATA");
+        self.refuse("rw", &format!("{fuse} --read-only {image}"), "--tmpfs");
+        self.refuse("rw", &format!("{fuse} {image} --backup /var/backups/quorate"), "be lost");
         let elsewhere = format!("{fuse} --volume /var/lib/postgresql/data {image}");
         self.refuse("rw", &elsewhere, "/var/lib/postgresql");
     }
@@ -91,7 +93,10 @@ fn one_container_is_initialized_once_and_keeps_its_data() {
     let start = |password: &str| {
         let password = format!("--env=POSTGRES_PASSWORD={password}");
         let names = ["--env=POSTGRES_USER=Shop \"owner", "--env=POSTGRES_DB=my;shop"];
-        let container = Container::start(&options, &[&password, names[0], names[1], IMAGE]);
+        let container = Container::start(
+            &options,
+            &[&password, names[0], names[1], "--env=LANG=en_US.utf8", IMAGE, "--deny", "127.0.0.1"],
+        );
         wait_until_healthy(&container.0);
         container
     };
@@ -102,7 +107,7 @@ fn one_container_is_initialized_once_and_keeps_its_data() {
     };
     let first = start(password);
     query(&first, "insert into t values (4)");
-    query(&first, "create database english template template0 locale 'en_US.utf8'");
+    assert_eq!(query(&first, "select 'a' < 'B'"), "t");
     assert_eq!(first.run("quorate pg psql -Atc 'select 1'; pg_isready -q; id -u"), "1\n7000");
     for command in ["", "down"] {
         let printed = volumes.fail("rw", &format!("{} {IMAGE} {command}", volumes.fuse));
@@ -111,6 +116,17 @@ fn one_container_is_initialized_once_and_keeps_its_data() {
     docker(&format!("stop {}", first.0));
     assert_eq!(inspect(&first.0, "State.ExitCode"), "0");
     volumes.refuse_mistakes();
+
+    // Neither a missing file nor a stale marker makes the scripts run on a used database.
+    let again = format!("{} --env POSTGRES_PASSWORD=another {IMAGE}", volumes.fuse);
+    volumes.run("mv data/quorate-data/cluster.toml .");
+    assert!(volumes.fail("rw", &again).contains("cluster.toml"));
+    volumes.run(
+        "test ! -e data/init-unfinished; mv cluster.toml data/quorate-data
+         install -o 7000 /dev/null data/init-unfinished",
+    );
+    assert!(volumes.fail("rw", &again).contains("has been used"));
+    volumes.run("rm data/init-unfinished");
 
     // A crash would have emptied the unlogged table.
     let second = start("another");
@@ -132,6 +148,7 @@ fn a_faulty_first_start_never_serves_a_database() {
     let right = format!("{fuse} --env POSTGRES_PASSWORD=secret {IMAGE}");
     volumes.refuse("rw", &format!("--env POSTGRES_DATABASE=shop {right}"), "POSTGRES_DATABASE");
     volumes.refuse("rw", &format!("--user 1234 {right}"), "no user 1234");
+    volumes.refuse("rw", &format!("--env LANG=xx_XX {right}"), "xx_XX");
     volumes.run("touch data/PG_VERSION");
     volumes.refuse("rw", &right, "pg import");
     volumes.run("rm data/PG_VERSION");
@@ -174,6 +191,7 @@ fn the_package_reaches_psql_in_three_commands_and_its_removal_keeps_the_data() {
          check=$(sed -n 's/^ExecStartPre=//p' /lib/systemd/system/quorate.service)
          runuser -u quorate -- $check --machine db1
          ls /usr/share/man/man1/quorate-pg-psql.1.gz /usr/share/bash-completion/completions/quorate
+         case $(quorate --version) in *-*) dpkg-query --show quorate | grep '~'; esac
          apt-config dump APT::NeverAutoRemove | grep postgresql
          apt-get purge quorate; test ! -e /usr/bin/quorate; ls /etc/quorate/quorate.toml",
     );

@@ -1,6 +1,7 @@
 //! Runs one machine's share of a cluster in the foreground.
 
 use std::fs::DirBuilder;
+use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -185,7 +186,12 @@ pub(crate) fn check_owner(
     grows: bool,
 ) -> Result<bool> {
     let shown = directory.display();
-    state_files::check_format(directory)?;
+    match state_files::check_format(directory) {
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+            bail!(Denied, "{error}"; "give {shown} to this user, with `chown -R`");
+        }
+        checked => checked?,
+    }
     let found = config_file::read_generated::<Owner>(&directory.join(OWNER_FILE))?;
     let is_claimed = found.is_some() || ClusterDir::new(directory).is_machine();
     if !is_claimed && !grows && growth::has_local_file(directory) {

@@ -52,8 +52,9 @@ pub enum BackupError {
     },
     /// The repository has writes that the volume never had.
     #[error(
-        "{0} has history that this volume lacks, as after a copy of the cluster's disks was \
-         started. Hint: back up to a new prefix"
+        "{0} has history that this volume lacks, as after a start on empty or copied disks. Hint: \
+         mount the real disks, or restore the backup. To keep this database instead, back up to a \
+         new prefix"
     )]
     Diverged(String),
     /// The format is newer than this build.

@@ -8,7 +8,7 @@ use quorate_cluster::cluster::process::Running;
 use quorate_cluster::cluster::{ClusterError, STANDBY};
 use quorate_cluster::internal::{Roster, logs, process_work, waiting};
 use quorate_cluster::replicas::{self, ReplicaSet};
-use quorate_cluster::{Result, bail};
+use quorate_cluster::{Result, bail, database};
 use quorate_core::id::Position;
 use quorate_plane::internal::agent::{Agent, Intent, Phase, Role, Slot, Want};
 use quorate_plane::internal::healing::Trouble;
@@ -50,6 +50,8 @@ pub(super) struct Observations {
     known: BTreeSet<(String, u64)>,
     since_inspection: Duration,
     progress: Option<String>,
+    /// Whether PostgreSQL fails to run, which is logged once.
+    has_problem: bool,
     missing_log: Option<String>,
     /// The nodes that have responded, until that is in the cluster file.
     unrecorded: Vec<String>,
@@ -137,6 +139,11 @@ impl LocalHost<'_> {
         if progress != self.seen.progress {
             progress.as_deref().into_iter().for_each(waiting::log);
             self.seen.progress = progress;
+        }
+        let found = database::problems(self.file).pop_first();
+        let is_logged = std::mem::replace(&mut self.seen.has_problem, found.is_some());
+        if let Some((writer, problem)) = found.filter(|_| !is_logged) {
+            tracing::warn!(writer, problem, "PostgreSQL has a problem");
         }
         self.seen.missing_log = self.cluster.with_roster(|roster| match roster.is_paused() {
             true => Ok(None),

@@ -27,8 +27,9 @@ const SYNC_LATENCY_MAX: Duration = Duration::from_millis(50);
 /// Less free space gets a warning.
 const FREE_BYTES_MIN: u64 = 1 << 30;
 
-/// The file systems that do not outlast a reboot or a container, by their magic numbers.
-const VOLATILE: [(FsWord, &str); 2] = [(0x0102_1994, "tmpfs"), (0x794c_7630, "overlayfs")];
+/// The file systems that may not outlast a reboot or a container, by their magic numbers.
+const VOLATILE: [(FsWord, &str); 3] =
+    [(0x0102_1994, "tmpfs"), (0x794c_7630, "overlayfs"), (0x6573_5546, "FUSE")];
 
 fn existing_ancestor(path: &Path) -> &Path {
     path.ancestors()
@@ -92,12 +93,16 @@ pub(super) fn disk(directory: &Path) -> Result<CheckVerdict> {
         Err(error) => bail!(Invalid, "cannot write to {shown}: {error}";
             "choose a data directory that user {} owns", rustix::process::geteuid().as_raw()),
     };
+    let owner = rustix::fs::stat(directory).map_or(0, |found| found.st_uid);
     let kind = rustix::fs::statfs(place)?.f_type;
     let space = rustix::fs::statvfs(place)?;
     let free = space.f_bavail.saturating_mul(space.f_frsize);
     let detail = format!("{shown} has {} free, and syncs in {latency:.1?}", units::size(free));
     let warning = if let Some((_, name)) = VOLATILE.iter().find(|(magic, _)| *magic == kind) {
         fault!(Invalid, "{shown} is on {name}, where data may not last"; "mount a disk there")
+    } else if rustix::process::geteuid().is_root() && owner != 0 {
+        fault!(Denied, "{shown} belongs to user {owner}, who could not use the files of root";
+            "run Quorate as that user")
     } else if free < FREE_BYTES_MIN {
         fault!(DiskFull, "{detail}"; "free some space")
     } else if latency > SYNC_LATENCY_MAX {
