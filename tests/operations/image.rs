@@ -149,6 +149,8 @@ fn a_faulty_first_start_never_serves_a_database() {
     volumes.refuse("rw", &format!("--env POSTGRES_DATABASE=shop {right}"), "POSTGRES_DATABASE");
     volumes.refuse("rw", &format!("--user 1234 {right}"), "no user 1234");
     volumes.refuse("rw", &format!("--env LANG=xx_XX {right}"), "xx_XX");
+    volumes.refuse("rw", &format!("--env QUORATE_POSTGRES_LOCAL=C {right}"), "is unknown");
+    volumes.refuse("rw", &format!("--security-opt no-new-privileges {right}"), "no-new-priv");
     volumes.run("touch data/PG_VERSION");
     volumes.refuse("rw", &right, "pg import");
     volumes.run("rm data/PG_VERSION");
