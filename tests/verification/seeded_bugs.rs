@@ -94,6 +94,17 @@ fn a_failed_demo_exits_with_1() {
     );
     let words = fs::read_to_string(dir.join("c2/messages.txt")).unwrap();
     assert!(words.contains("WARNING") && words.contains("NoFence"), "{words}");
+
+    // The next demo deletes neither its input nor a file that was added.
+    let is_refused = |input: &str| {
+        let mut demo = Command::new(PROGRAM);
+        demo.args(["demo", "--mutant", "NoFence", "--dir"]).arg(&dir);
+        let output = demo.arg("--file").arg(dir.join(input)).output().unwrap();
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).contains("empty")
+    };
+    assert!(is_refused("c2/messages.txt"));
+    fs::write(dir.join("notes"), "mine").unwrap();
+    assert!(is_refused("missing") && dir.join("notes").exists());
 }
 
 /// A run without a takeover proves nothing unless a takeover would be detected.

@@ -234,13 +234,16 @@ pub struct Measured {
 /// At the first violated invariant, or if a step cannot be carried out.
 pub fn run(options: &Options, narrator: &mut Narrator<'_>) -> Result<Measured, DemoError> {
     let directory = options.directory.clone().unwrap_or_else(|| DIRECTORY.into());
-    prepare(&directory)?;
+    prepare(&directory, options.file.as_deref())?;
     let measured = run_in(options, &directory, narrator);
     match &measured {
         Ok(_) if options.directory.is_none() => {
             std::fs::remove_dir_all(&directory).map_err(at(&directory))?;
         }
         Ok(_) | Err(_) => {
+            // A failure must not hide the demo's result.
+            let _ =
+                entries(&directory).map(|own| std::fs::write(directory.join(MARK), own.join("\n")));
             narrator.detail(&format!("Files and logs are in {}.", directory.display()))?;
         }
     }
@@ -481,15 +484,31 @@ fn describe_nodes(cluster: &Cluster, narrator: &mut Narrator<'_>) -> io::Result<
     })
 }
 
+fn entries(directory: &Path) -> io::Result<Vec<String>> {
+    std::fs::read_dir(directory)?
+        .map(|entry| Ok(entry?.file_name().display().to_string()))
+        .collect()
+}
+
+/// Returns whether an earlier demo left `directory`, and it has neither `input` nor later files.
+fn is_disposable(directory: &Path, input: Option<&Path>) -> io::Result<bool> {
+    // The mark lists the demo's files, unless the demo was interrupted.
+    let Ok(own) = std::fs::read_to_string(directory.join(MARK)) else { return Ok(false) };
+    let is_own = |name: &String| own.is_empty() || own.lines().any(|line| line == name);
+    let directory = directory.canonicalize()?;
+    let input = input.and_then(|input| input.canonicalize().ok());
+    Ok(!input.is_some_and(|input| input.starts_with(&directory))
+        && entries(&directory)?.iter().all(is_own))
+}
+
 /// Creates the working directory, replacing one that an earlier demo left.
-fn prepare(directory: &Path) -> Result<(), DemoError> {
+fn prepare(directory: &Path, input: Option<&Path>) -> Result<(), DemoError> {
     let io = at(directory);
-    let is_marked = directory.join(MARK).exists();
     // Never delete the files of a demo that is still running.
     if quorate_cluster::cluster::running(directory).map_err(&io)?.is_some() {
         return Err(ClusterError::Live { directory: directory.to_path_buf() }.into());
     }
-    if is_marked {
+    if is_disposable(directory, input).map_err(&io)? {
         std::fs::remove_dir_all(directory).map_err(&io)?;
     }
     std::fs::create_dir_all(directory).map_err(&io)?;
