@@ -4,6 +4,7 @@
 //! the pages that differ, from the archive. The state that is left is archived first, so that the
 //! backtrack can be undone.
 
+use std::cell::LazyCell;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
 use std::sync::Arc;
@@ -122,6 +123,7 @@ pub(crate) fn run_checked(
     let (found, undo) = prepare(dir, &file, request, leases, check_writers, is_cancelled, notify)
         .map_err(unchanged)?;
     let is_old = database::all_sockets(&file).iter().any(|it| is_run_by_first_release(it));
+    let consequences = if is_old { UNPROTECTED } else { CONSEQUENCES };
     let earlier = database::problems(&file);
     // This process is the active writer during the backtrack, and fences the cluster's writers.
     let home = dir.directory.join(&file.writer.name);
@@ -190,6 +192,7 @@ pub(crate) fn run_checked(
             })?;
             crash_point("truncated");
             RestorePoints::leave(&points, lsn, end).map_err(|error| {
+                notify(consequences);
                 attempt.fail(&Fault::of(&error).context("cannot record the discarded range"))
             })?;
         }
@@ -207,7 +210,7 @@ pub(crate) fn run_checked(
     }
     drop(volume);
     crash_point("applied");
-    notify(if is_old { UNPROTECTED } else { CONSEQUENCES });
+    notify(consequences);
     if !has_standby {
         let (down, up) = (dir.command("down"), dir.command("up"));
         return Err(attempt.fail(&fault!(Stopped,
@@ -232,11 +235,17 @@ fn prepare(
     // Without an active writer this is not known.
     let read = |mut client: Client| client.read_now(SUPERBLOCK, Consistency::Snapshot);
     let superblock = file.connect(SUPERBLOCK_TIMEOUT).and_then(read).ok();
-    let is_usable = |lsn| superblock.iter().try_for_each(|it| check_region(file, it, Some(lsn)));
+    let writable = LazyCell::new(|| await_writable(file));
+    let is_usable = |lsn| {
+        superblock.iter().try_for_each(|page| check_region(file, page, Some(lsn)))?;
+        // The search may have had no writer to ask. After the fencing, the archive is no option.
+        let known = writable.as_ref().ok().and_then(|()| Backtracks::of(file).ok());
+        known.unwrap_or_default().check_kept(lsn)
+    };
     let found = target::find(&request.target, file, &dir.directory, &is_usable)?;
     let lsn = found.lsn();
     check_clones(dir, file, leases, lsn)?;
-    await_writable(file).map_err(|text| fault!(Unavailable, "{text}"))?;
+    writable.as_ref().map_err(|text| fault!(Unavailable, "{text}"))?;
     crate::import::check_backtrack(file, matches!(found, Found::OnNodes(_)).then_some(lsn))?;
     let undo = Undo::prepare(dir, file, request.no_undo, is_cancelled, notify)?;
     let undo = undo.check(lsn, is_cancelled, notify)?;

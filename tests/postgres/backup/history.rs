@@ -181,6 +181,7 @@ fn a_backtrack_needs_its_wal_marks_and_an_unrecorded_one_can_be_undone() {
     database.query("select pg_sleep(1.5); create table last ()");
     let printed = fail(&["pg", "backtrack", "--to", &target, "--dir", text(home)]);
     output_of(Command::new("umount").arg("--lazy").arg(&points));
+    assert!(printed.contains("Replication slots are dropped"), "{printed}");
     let undo = printed.split("is saved as LSN ").nth(1).unwrap().lines().next().unwrap();
     let tables = || database.query("select to_regclass('later'), to_regclass('last')");
     assert_eq!(tables(), "|");

@@ -60,13 +60,12 @@ impl Undo {
         };
         let is_archiving = archive::status(file)
             .is_some_and(|status| status.progress.is_none_or(|it| it.task != Task::Backtrack));
-        let has_problem = || archive::status(file).is_some_and(|status| status.problem.is_some());
         match is_archiving.then(|| backup::catch_up(file, is_cancelled, notify)) {
             Some(Err(error)) if is_cancelled() => Err(error),
-            Some(Err(error)) if has_problem() => {
+            Some(Err(error)) if policy.budget.is_none() => {
                 give_up(&policy, &*error, notify).map(|()| Self(None))
             }
-            // `save` needs no writer, so one that does not respond takes no undo away.
+            // The failure may be the writer's, or over. `check` and `save` try the history again.
             Some(_) | None => Ok(Self(Some(policy))),
         }
     }

@@ -90,9 +90,10 @@ impl Epoch<'_> {
         let history = self.wal_history();
         let mut has_old_wal = programs.is_some() && history.is_restart_due(mounting.files());
         // Without the record of a backtrack, the return to its target would look like idle time.
+        // So it would if this clock is behind the one of that record.
         let is_recorded = |(time, lsn)| {
             let left = RestorePoints::left(&points);
-            left.iter().any(|range| range.above == lsn && range.until >= time)
+            left.iter().any(|range| range.above == lsn && (time..=opened_at).contains(&range.until))
         };
         let start = start.filter(|_| !has_old_wal || reached.is_some_and(is_recorded));
         let mut primary = self.primary(&mounting, &places, file, watchdog.as_ref())?;
