@@ -125,8 +125,10 @@ fn one_container_is_initialized_once_and_keeps_its_data() {
         "test ! -e data/init-unfinished; mv cluster.toml data/quorate-data
          install -o 7000 /dev/null data/init-unfinished",
     );
-    assert!(volumes.fail("rw", &again).contains("has been used"));
-    volumes.run("rm data/init-unfinished");
+    volumes.refuse("rw", &again, "the first start did not finish");
+    volumes.run("rm data/init-unfinished; mv data/quorate-data data/restored");
+    volumes.refuse("rw", &again, "restored holds a cluster");
+    volumes.run("mv data/restored data/quorate-data");
 
     // A crash would have emptied the unlogged table.
     let second = start("another");
@@ -155,18 +157,21 @@ fn a_faulty_first_start_never_serves_a_database() {
     volumes.refuse("rw", &right, "pg import");
     volumes.run("rm data/PG_VERSION");
 
-    // A first start that has run no SQL is repeated.
     let killed =
         Container::start(&format!("--network none {} {right}", volumes.options("rw")), &[]);
     wait_long_until("it has a cluster", || volumes.home.join("data/quorate-data/writer").exists());
     drop(killed);
+    volumes.refuse("rw", &right, "the first start did not finish");
+    volumes.run("rm -r data/quorate-data");
     fs::write(volumes.home.join("init/1.sql"), "select nonsense; create table t ()").unwrap();
     let printed = volumes.fail("rw", &right);
     assert!(printed.contains("nonsense"), "{printed}");
     volumes.refuse("rw", &right, "the first start did not finish");
-    volumes.run("rm -r data/*; echo 'exit 0' >init/0.sh");
-    let printed = volumes.fail("rw", &right);
-    assert!(printed.contains("0.sh ended the first start"), "{printed}");
+    for script in ["exit 0", "exec true"] {
+        volumes.run(&format!("rm -r data/*; echo {script} >init/0.sh"));
+        let printed = volumes.fail("rw", &right);
+        assert!(printed.contains("ended the first start"), "{printed}");
+    }
 }
 
 /// The container downloads the package's dependencies.
