@@ -153,6 +153,12 @@ fn a_faulty_first_start_never_serves_a_database() {
     volumes.refuse("rw", &format!("--env LANG=xx_XX {right}"), "xx_XX");
     volumes.refuse("rw", &format!("--env QUORATE_POSTGRES_LOCAL=C {right}"), "is unknown");
     volumes.refuse("rw", &format!("--security-opt no-new-privileges {right}"), "no-new-priv");
+    volumes.run("install -d -o 7000 data/quorate-data");
+    volumes.refuse(
+        "rw",
+        &format!("--tmpfs /var/lib/quorate/quorate-data {right}"),
+        "is mounted at",
+    );
     volumes.run("touch data/PG_VERSION");
     volumes.refuse("rw", &right, "pg import");
     volumes.run("rm data/PG_VERSION");

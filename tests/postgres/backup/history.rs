@@ -134,7 +134,6 @@ fn a_rewound_state_is_no_restore_point_before_its_wal_has_restarted() {
     database.succeed(&["backup", "snapshot", "early"]);
     database.query("create table later ()");
     let position = database.query("select pg_current_wal_lsn() from pg_sleep(1.5)");
-    let position = database.query("select pg_current_wal_lsn()");
     database.query("select pg_sleep(1.5); create table last ()");
     // This keeps the WAL from restarting.
     fs::create_dir(home.join("other.writers")).unwrap();
@@ -178,6 +177,7 @@ fn a_backtrack_needs_its_wal_marks_and_an_unrecorded_one_can_be_undone() {
     let target = target.to_string();
     database.query("create table later ()");
     let time = database.query("select clock_timestamp() from pg_sleep(2.5)");
+    let position = database.query("select pg_current_wal_lsn()");
     database.query("select pg_sleep(1.5); create table last ()");
     let printed = fail(&["pg", "backtrack", "--to", &target, "--dir", text(home)]);
     output_of(Command::new("umount").arg("--lazy").arg(&points));
