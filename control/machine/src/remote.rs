@@ -116,11 +116,11 @@ impl ClusterConfig {
     pub fn connection_string(&self) -> String {
         let optional =
             Self::load_whole(&self.path).map(|(_, more)| more.optional).unwrap_or_default();
-        let has_servers = self
-            .machines
-            .iter()
-            .filter(|machine| machine.runs_postgres() && !optional.contains(&machine.name));
-        let hosts: Vec<String> = has_servers.map(|machine| machine.host.to_string()).collect();
+        let servers = self.machines.iter().filter(|machine| machine.runs_postgres());
+        let (optional, required): (Vec<_>, Vec<_>) =
+            servers.partition(|machine| optional.contains(&machine.name));
+        let listed = if required.is_empty() { optional } else { required };
+        let hosts: Vec<String> = listed.iter().map(|machine| machine.host.to_string()).collect();
         let (hosts, port) = (hosts.join(","), self.ports.postgres);
         let authority = self.certificates.join(AUTHORITY_FILE).display().to_string();
         let authority = authority.replace('\\', "\\\\").replace('\'', "\\'");

@@ -15,6 +15,7 @@ use quorate_backup::settings::ArchivePolicy;
 use quorate_backup::snapshot::BackupSnapshot;
 use quorate_backup::status::{ArchiveStatus, Progress, Task};
 use quorate_cluster::archive::RestoreSource;
+use quorate_cluster::database_settings::DatabaseSettings;
 use quorate_cluster::internal::fault::Fault;
 use quorate_cluster::internal::process_work;
 use quorate_cluster::locate::ClusterDir;
@@ -27,6 +28,7 @@ use quorate_postgres::explain;
 use quorate_postgres::internal::activity;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_volume::volume::VolumeError;
+use quorate_wire::config::VolumeId;
 use quorate_wire::consistency::Consistency;
 
 use super::rollback::Rollback;
@@ -62,8 +64,10 @@ pub(crate) struct Restore {
 /// A volume that is open, and not mounted yet.
 pub(super) struct Unmounted<'a> {
     pub(super) volume: &'a MountedVolume,
+    pub(super) id: VolumeId,
     pub(super) policy: Option<&'a ArchivePolicy>,
     pub(super) cluster: &'a Path,
+    pub(super) settings: &'a Path,
     pub(super) sockets: &'a Path,
     pub(super) is_over: &'a dyn Fn() -> bool,
 }
@@ -132,11 +136,32 @@ impl Unmounted<'_> {
             Err(LayoutError::Incomplete(origin)) if origin.directory == Path::new(BACKUP) => {
                 Some(origin)
             }
-            Ok(false) if self.volume.is_new() => None,
+            Ok(false) if self.volume.is_new() => self.check_no_backup().map(|()| None)?,
             Ok(_) | Err(_) => return Ok(None),
         };
         let restore = self.open_restore(origin);
         restore.map_err(|error| Fault::of(&*error).context("cannot restore from the backup").into())
+    }
+
+    /// Fails if this empty volume has a backup, which means that its real disks are missing. An
+    /// unreadable repository does not block a first start: the archiver reports it.
+    fn check_no_backup(&self) -> Result<()> {
+        let Some(policy) = self.policy.filter(|policy| policy.budget.is_none()) else {
+            return Ok(());
+        };
+        let url = &policy.settings.url;
+        let is_refilled = DatabaseSettings::active(self.settings)?.secondary
+            || RestoreSource::load(self.cluster)?.is_some_and(|source| source.from.url == *url);
+        let has_layers = |repository: Repository| {
+            repository.volume() == self.id
+                && !repository.catalog().is_ok_and(|catalog| catalog.layers().is_empty())
+        };
+        if !is_refilled && Repository::browse(&policy.settings).is_ok_and(has_layers) {
+            bail!(Refused, "the volume is empty, but {url} has a backup of it";
+                "mount the real disks, or restore the backup. For a new database, back up to a \
+                 new prefix");
+        }
+        Ok(())
     }
 
     /// Rewrites the pages. Resets the `stall` whenever it gets further than before.

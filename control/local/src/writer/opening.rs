@@ -104,8 +104,15 @@ impl<'a> Epoch<'a> {
         let Self { cluster, sockets, settings, origin, policy, report, .. } = self;
         let volume = MountedVolume::new(volume);
         let is_over = &|| stop.is_over();
-        let unmounted =
-            Unmounted { volume: &volume, policy: policy.as_ref(), cluster, sockets, is_over };
+        let unmounted = Unmounted {
+            volume: &volume,
+            id: config.volume,
+            policy: policy.as_ref(),
+            cluster,
+            settings,
+            sockets,
+            is_over,
+        };
         let restore = match unmounted.settle() {
             Ok(Settled::Ready(restore)) => restore,
             Ok(Settled::RolledBack) => return Ok(Ending::Reopen),
