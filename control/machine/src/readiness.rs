@@ -16,7 +16,6 @@ use quorate_volume::cluster_file::ClusterFile;
 
 use crate::context::Context;
 use crate::metadata::Metadata;
-use crate::peers::Peer;
 use crate::{compatibility, lock};
 
 const WRITER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -110,11 +109,7 @@ impl Readiness {
         }
         // Later, the endpoints route around a server that restarts.
         if self.served.is_none() {
-            // A machine that was away may not know yet what the database needs now.
-            let known = context.store.chosen().map(|entry| entry.version);
-            if context.peers.iter().filter_map(Peer::state).any(|peer| peer.metadata > known) {
-                bail!(Unavailable, "the machine is fetching the cluster's metadata");
-            }
+            // The periodic check may not have seen the newest metadata yet.
             compatibility::check_own(context);
             let has_primary = context.last_writer().is_some_and(|(_, at)| at == context.own.name);
             let lack = lock(&context.condition).incompatibility.clone();
