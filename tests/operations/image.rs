@@ -173,6 +173,8 @@ fn a_faulty_first_start_never_serves_a_database() {
     let printed = volumes.fail("rw", &right);
     assert!(printed.contains("nonsense"), "{printed}");
     volumes.refuse("rw", &right, "the first start did not finish");
+    volumes.run("rm -r data/*; echo 'set +e' >init/0.sh");
+    assert!(volumes.fail("rw", &right).contains("nonsense"));
     for script in ["exit 0", "exec true"] {
         volumes.run(&format!("rm -r data/*; echo {script} >init/0.sh"));
         let printed = volumes.fail("rw", &right);

@@ -235,7 +235,10 @@ fn advice(status: &ClusterStatus) -> String {
         format!("See `quorate pg reader list` and `quorate logs {}`", replica.name)
     } else if let Some(archive) = status.archive.as_ref().filter(|it| it.degradation().is_some()) {
         match archive.is_backup {
-            true => "If this lasts, check the backup's repository and credentials".into(),
+            true => match &archive.problem {
+                Some(problem) => format!("The backup reports: {problem}"),
+                None => "If this lasts, check the backup's repository and credentials".into(),
+            },
             false => "`quorate pg status` shows the cause".into(),
         }
     } else {

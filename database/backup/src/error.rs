@@ -41,8 +41,9 @@ pub enum BackupError {
     NoRepository(String),
     /// The repository is that of another volume.
     #[error(
-        "{location} holds the backup of volume {found}, and not of this cluster's. Hint: give \
-         each cluster a prefix of its own"
+        "{location} holds the backup of volume {found}, and not of this cluster's. Hint: if the \
+         data is missing, mount its disk or restore the backup. Otherwise give each cluster a \
+         prefix of its own"
     )]
     OtherVolume {
         /// The repository.

@@ -144,19 +144,28 @@ impl Unmounted<'_> {
     }
 
     /// Fails if this empty volume has a backup, which means that its real disks are missing. An
-    /// unreadable repository does not block a first start: the archiver reports it.
+    /// unreadable repository does not block a new database: the archiver reports it.
     fn check_no_backup(&self) -> Result<()> {
         let Some(policy) = self.policy.filter(|policy| policy.budget.is_none()) else {
             return Ok(());
         };
         let url = &policy.settings.url;
-        let is_refilled = DatabaseSettings::active(self.settings)?.secondary
-            || RestoreSource::load(self.cluster)?.is_some_and(|source| source.from.url == *url);
-        let has_layers = |repository: Repository| {
-            repository.volume() == self.id
-                && !repository.catalog().is_ok_and(|catalog| catalog.layers().is_empty())
+        let source = RestoreSource::load(self.cluster)?;
+        if DatabaseSettings::active(self.settings)?.secondary
+            || source.as_ref().is_some_and(|source| source.from.url == *url)
+        {
+            return Ok(());
+        }
+        let has_backup = match Repository::browse(&policy.settings) {
+            Ok(found) => found.volume() == self.id && !found.catalog()?.layers().is_empty(),
+            Err(BackupError::NoRepository(_)) => false,
+            // A repeated restore would serve old data, which is harder to notice than none.
+            Err(error) if source.is_some() => {
+                return Err(Fault::of(&error).context("cannot rule out a newer backup").into());
+            }
+            Err(_) => false,
         };
-        if !is_refilled && Repository::browse(&policy.settings).is_ok_and(has_layers) {
+        if has_backup {
             bail!(Refused, "the volume is empty, but {url} has a backup of it";
                 "mount the real disks, or restore the backup. For a new database, back up to a \
                  new prefix");
