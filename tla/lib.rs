@@ -6,6 +6,10 @@ macro_rules! embed {
     ($($name:literal),* $(,)?) => { &[$(($name, include_str!($name))),*] };
 }
 
+/// The actions of the proof, for the refinement check.
+#[doc(hidden)]
+pub const ACTIONS: &str = include_str!("actions.sexp");
+
 /// The name and content of every module and configuration.
 pub const FILES: &[(&str, &str)] = embed![
     "MCVolume.tla",

@@ -3,6 +3,7 @@
 import argparse
 import sys
 
+from . import export
 from .assumptions import AXIOMS
 from .checker import Checker
 from .instance import Bounds, initial_state
@@ -27,6 +28,9 @@ def parse_arguments() -> argparse.Namespace:
         action="store_true",
         help="also check that the proof fails without each needed rule",
     )
+    mode.add_argument(
+        "--export", action="store_true", help="only rewrite tla/actions.sexp from the actions"
+    )
     return parser.parse_args()
 
 
@@ -45,6 +49,12 @@ def report_rules(checker: Checker) -> bool:
 
 def main() -> int:
     arguments = parse_arguments()
+    if arguments.export:
+        export.PATH.write_text(export.export(), encoding="utf-8")
+        return 0
+    if export.PATH.read_text(encoding="utf-8") != export.export():
+        print("error: tla/actions.sexp is stale. Hint: run with --export", file=sys.stderr)
+        return 1
     # Contradictory axioms would prove anything.
     if false_axioms := initial_state(Bounds()).violated(AXIOMS):
         print(f"error: Aurora's quorums violate these axioms: {false_axioms}", file=sys.stderr)

@@ -1,18 +1,10 @@
 """All that the proof assumes besides the actions: the axioms and the initial state."""
 
-from .logic import Sort, Term, all_of, as_term, exists, forall, given, if_else
+from .logic import Sort, all_of, as_term, exists, forall, given, if_else
+from .predicates import intersect
 from .rules import Rule
 from .state import LAL, Acked, Ghost, Membership, Quorums, Record, Response, Segment, Writer
 from .transition import assign
-
-
-def intersect(quorum: Term, other_quorum: Term) -> Term:
-    return exists(
-        lambda segment: all_of(
-            Quorums.contains(quorum, segment), Quorums.contains(other_quorum, segment)
-        )
-    )
-
 
 # `Term::check`, `Formula::check` and `Formula::follows` enforce the axioms about quorums.
 AXIOMS = {
@@ -41,7 +33,8 @@ AXIOMS = {
     "genesis_writable": exists(lambda quorum: Quorums.writes(Quorums.genesis(), quorum)),
 }
 
-# Epoch 1 is open on an empty volume. A variable that is not listed starts with any value.
+# Epoch 1, which is the core's epoch zero, is open on an empty volume. A variable that is not listed
+# starts with any value.
 INITIAL = assign(
     (),
     {
@@ -52,6 +45,9 @@ INITIAL = assign(
         Segment.log: False,
         Segment.scl: 0,
         Segment.vdl: 0,
+        Segment.base: 0,
+        Segment.discarded: False,
+        Segment.damaged: False,
         Acked.scl: lambda epoch, *_: if_else(epoch == 1, as_term(0, Sort.LSN), -1),
         Acked.number: lambda epoch, *_: if_else(epoch == 1, as_term(0, Sort.NUMBER), -1),
         Response.sent: False,
@@ -59,7 +55,8 @@ INITIAL = assign(
         Writer.chosen: lambda epoch: epoch == 1,
         Writer.opened: lambda epoch: epoch == 1,
         Writer.after: 0,
-        Writer.through: LAL(),
+        Writer.through: 0,
+        Writer.cut: 1,
         Writer.annuls: False,
         Writer.tail: 0,
         Writer.end: 0,
@@ -69,6 +66,7 @@ INITIAL = assign(
         Membership.quorums: Quorums.genesis(),
         Membership.before: Quorums.genesis(),
         Membership.target: 0,
+        Membership.rebuild: 1,
         Ghost.live: False,
         Ghost.parent: False,
         Ghost.late: False,

@@ -54,9 +54,9 @@ class FiniteState:
             else:
                 raise ValueError(f"{action.name}: {parameter.name} = {value} is out of bounds")
         scope = FiniteState(self.domains, tables)
-        for index, guard in enumerate(action.transition.guards, 1):
+        for name, guard in action.transition.guards.items():
             if not scope._evaluate(guard, {}):
-                raise GuardError(f"guard {index} of {action.name}{arguments} is false")
+                raise GuardError(f"guard {name} of {action.name}{arguments} is false")
         return FiniteState(self.domains, self.tables | scope.changes(action.transition.updates))
 
     def changes(self, updates: Iterable[Update]) -> Tables:

@@ -2,13 +2,13 @@
 
 from collections.abc import Callable
 
-from .actions import choose, shed, write
-from .invariant import BASICS, dropped, live_in_group
-from .lemmas import prove_link_to_scl
+from .actions import adopt, choose, write
+from .invariant import BASICS, live_in_group
+from .lemmas import current_voter_holds, prove_link_to_scl
 from .logic import Symbol, Term, all_of, any_of, forall, given, not_
-from .predicates import kept, reported, voter_holds
+from .predicates import kept, reported
 from .prover import Argument, Proof
-from .state import Acked, Ghost, Record, Response, Segment, Writer
+from .state import Ghost, Record, Response, Segment, Writer
 from .transition import Action
 
 
@@ -16,27 +16,39 @@ def before_write(proof: Proof, _epoch: Term, _group: Term, lsn: Term, *_: Term) 
     proof.have(all_of(lsn > 0, not_(Record.written(lsn))), "UniqueLsns")
 
 
-def before_shed(proof: Proof, group: Term, segment: Term, lsn: Term) -> None:
+def before_adopt(
+    proof: Proof, epoch: Term, _number: Term, group: Term, segment: Term, scl: Term
+) -> None:
     history = Segment.history(group, segment)
-
-    def unacknowledged(epoch: Term) -> Term:
-        """No acknowledgement that still counts covers a record above the SCL."""
-        return given(
-            Segment.log(group, segment, lsn),
-            Ghost.live(epoch, lsn),
-            lsn <= Acked.scl(epoch, group, segment),
-            then=dropped(epoch, history, lsn),
-        )
-
-    def steps(nested: Proof, _epoch: Term) -> None:
-        prove_link_to_scl(
-            nested, history, group, Segment.scl(group, segment), lsn, "segment_scl segment_log"
-        )
-
-    proof.lemma(
-        "Unacknowledged", unacknowledged, Argument("ack_kept segment_log log_matching", steps)
+    proof.have(
+        forall(
+            lambda lsn: given(
+                Segment.log(group, segment, lsn),
+                then=all_of(
+                    Record.group(lsn) == group,
+                    Ghost.live(epoch, lsn) == kept(epoch, lsn),
+                    given(lsn <= Segment.base(group, segment), then=Ghost.live(epoch, lsn)),
+                ),
+            )
+        ),
+        "log_contents segment_log segment_vdl Ranges BaseFinal",
     )
-    proof.use("Unacknowledged")
+
+    def stays_complete(lsn: Term) -> Term:
+        """The SCL falls below no record that both histories keep."""
+        return given(
+            history >= Writer.cut(epoch),
+            live_in_group(history, group, lsn),
+            Ghost.live(epoch, lsn),
+            lsn <= Segment.scl(group, segment),
+            then=lsn <= scl,
+        )
+
+    def steps(nested: Proof, lsn: Term) -> None:
+        prove_link_to_scl(nested, epoch, group, scl, lsn, "")
+
+    proof.lemma("StaysComplete", stays_complete, Argument("segment_complete log_matching", steps))
+    proof.use("StaysComplete")
 
 
 def before_choose(
@@ -48,6 +60,7 @@ def before_choose(
     vcl: Term,
     recovery_lsn: Term,
     ends: Symbol,
+    _cut_epoch: Term,
 ) -> None:
     proof.have(all_of(Writer.chosen(parent), parent < epoch), "voter_responded response_state")
     proof.have(
@@ -111,10 +124,11 @@ def before_choose(
             all_of(last <= known_vdl, Ghost.live(announcer, last)), f"{BASICS} log_matching"
         )
         # A voter holds the group's last record, which must be the anchor of its response.
-        segment = nested.obtain(lambda segment: voter_holds(epoch, segment, last), "Finds")
+        segment = nested.obtain(lambda segment: current_voter_holds(epoch, segment, last), "Finds")
         vdl = Response.vdl(epoch, group, segment)
         anchor = Response.anchor(epoch, group, segment)
         history = Response.history(epoch, group, segment)
+        nested.have(history >= Writer.cut(parent), "cut_opened")
         nested.have(all_of(last > 0, kept(parent, last), last <= vdl), f"{BASICS} Ranges")
         nested.have(
             all_of(last <= anchor, anchor <= vdl, live_in_group(history, group, anchor)),
@@ -132,7 +146,7 @@ def before_choose(
 
 ACTION_HINTS: dict[Action, Callable[..., None]] = {
     write: before_write,
-    shed: before_shed,
+    adopt: before_adopt,
     choose: before_choose,
 }
 # These need only the clause itself. Given the guards too, z3 follows backlinks without end.

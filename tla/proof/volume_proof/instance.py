@@ -8,7 +8,7 @@ from .assumptions import INITIAL
 from .finite import FiniteState, Tables
 from .logic import Sort, Symbol
 from .rules import switches
-from .state import LAL, Quorums
+from .state import LAL, STARTS_ERA, Quorums
 
 # The members of each term. A write needs a quorum of every term, and a read one of the first.
 Formula = tuple[frozenset[int], ...]
@@ -21,18 +21,15 @@ class Bounds:
     read_quorum: int = 3
     epochs: int = 2
     lal: int = 2
-    # The group of each record of each mini-transaction.
-    mtrs: tuple[tuple[int, ...], ...] = ((0,),)
+    records: int = 2
     # The formulas that membership changes lead to.
     changes: tuple[Formula, ...] = ()
-
-    @property
-    def groups(self) -> range:
-        return range(max(map(max, self.mtrs)) + 1)
+    # The epochs that start an era. A formula with fewer members than `segments` is a forced one.
+    era_starts: tuple[int, ...] = ()
 
     @property
     def lsns(self) -> range:
-        return range(self.lal * self.epochs + sum(map(len, self.mtrs)) + 1)
+        return range(self.lal * self.epochs + self.records + 1)
 
 
 def initial_state(bounds: Bounds, without: Symbol | None = None) -> FiniteState:
@@ -46,7 +43,7 @@ def initial_state(bounds: Bounds, without: Symbol | None = None) -> FiniteState:
     ]
 
     def writes(formula: Formula, members: frozenset[int]) -> bool:
-        return all(len(members & term) >= bounds.write_quorum for term in formula)
+        return all(len(members & term) >= min(bounds.write_quorum, len(term)) for term in formula)
 
     def reads(formula: Formula, members: frozenset[int]) -> bool:
         return len(members & formula[0]) >= bounds.read_quorum
@@ -59,7 +56,8 @@ def initial_state(bounds: Bounds, without: Symbol | None = None) -> FiniteState:
         Sort.EPOCH: range(1, bounds.epochs + 1),
         Sort.LSN: bounds.lsns,
         Sort.NUMBER: range(2 * len(bounds.changes) + 1),  # Each change and its settled mark.
-        Sort.GROUP: bounds.groups,
+        Sort.GROUP: (0,),
+        Sort.PAGE: (0,),
         Sort.SEGMENT: sorted(segments),
         Sort.QUORUM: sets,
         Sort.FORMULA: formulas,
@@ -67,6 +65,8 @@ def initial_state(bounds: Bounds, without: Symbol | None = None) -> FiniteState:
     pairs = list(product(formulas, sets))
     constants: Tables = {
         LAL: {(): bounds.lal},
+        STARTS_ERA: {(epoch,): True for epoch in bounds.era_starts},
+        Quorums.forced: {(formula,): len(formula[0]) < bounds.segments for formula in formulas},
         Quorums.genesis: {(): genesis},
         Quorums.contains: {(members, member): True for members in sets for member in members},
         Quorums.writes: {pair: writes(*pair) for pair in pairs},

@@ -11,12 +11,37 @@ from .logic import (
     exists,
     forall,
     given,
+    if_else,
     maximum,
     not_,
     variables_of,
 )
-from .predicates import current_formula, not_newer, on_quorum, stored, votes
-from .state import LAL, Acked, Ghost, Membership, Quorums, Record, Response, Segment, Writer
+from .predicates import (
+    current_formula,
+    has_responded,
+    intersect,
+    needs_all,
+    not_newer,
+    on_quorum,
+    on_write_quorum,
+    opened_between,
+    stored,
+    supersedes,
+    votes,
+)
+from .rules import Rule
+from .state import (
+    LAL,
+    STARTS_ERA,
+    Acked,
+    Ghost,
+    Membership,
+    Quorums,
+    Record,
+    Response,
+    Segment,
+    Writer,
+)
 
 
 @dataclass(frozen=True, eq=False)
@@ -30,11 +55,12 @@ INVARIANT: dict[str, Clause] = {}
 BASICS = "lal_positive first_epoch phases record_origin log_contents"
 
 
-def clause(using: str = "") -> Callable[[Predicate], None]:
+def clause(using: str = "") -> Callable[[Predicate], Predicate]:
     """Adds a clause, which holds for all values of the function's parameters."""
 
-    def add(body: Predicate) -> None:
+    def add(body: Predicate) -> Predicate:
         INVARIANT[body.__name__] = Clause(forall(body) if variables_of(body) else body(), using)
+        return body
 
     return add
 
@@ -52,13 +78,13 @@ def live_in_group(epoch: Term, group: Term, lsn: Term) -> Term:
 
 
 def dropped(older_epoch: Term, history: Term, lsn: Term) -> Term:
-    """The log of some epoch in (older_epoch, history] lacks the record."""
+    """Some epoch in (older_epoch, history] lacks the record, or has opened on other copies."""
     return exists(
         lambda epoch: all_of(
             Writer.chosen(epoch),
             older_epoch < epoch,
             epoch <= history,
-            not_(Ghost.live(epoch, lsn)),
+            any_of(not_(Ghost.live(epoch, lsn)), Writer.opened(epoch)),
         )
     )
 
@@ -69,7 +95,7 @@ def dropped(older_epoch: Term, history: Term, lsn: Term) -> Term:
 @clause()
 def first_epoch() -> Term:
     """Epoch 1 is open without a recovery."""
-    return all_of(Writer.opened(1), not_(Writer.sealed(1)))
+    return all_of(Writer.opened(1), not_(Writer.sealed(1)), Writer.announced(1, 0))
 
 
 @clause()
@@ -134,7 +160,8 @@ def recovery_point(epoch: Term) -> Term:
         then=all_of(
             cpl_or_zero(epoch, Writer.after(epoch)),
             live_or_zero(epoch, Writer.tail(epoch)),
-            Writer.after(epoch) + LAL() <= Writer.through(epoch),
+            Writer.after(epoch) <= Writer.through(epoch),
+            any_of(epoch == 1, Writer.after(epoch) + LAL() <= Writer.through(epoch)),
         ),
     )
 
@@ -154,6 +181,23 @@ def end_in_log(epoch: Term, group: Term) -> Term:
 def end_is_last(epoch: Term, lsn: Term) -> Term:
     """No record is above its group's end."""
     return given(Ghost.live(epoch, lsn), then=lsn <= Writer.end(epoch, Record.group(lsn)))
+
+
+@clause()
+def recovered_is_last(epoch: Term, lsn: Term) -> Term:
+    """No inherited record is above the end that the recovery found for its group."""
+    return given(
+        Ghost.live(epoch, lsn),
+        Record.epoch(lsn) != epoch,
+        then=lsn <= Writer.recovered(epoch, Record.group(lsn)),
+    )
+
+
+@clause()
+def cut_opened(epoch: Term) -> Term:
+    """A history is cut at an opened epoch."""
+    cut = Writer.cut(epoch)
+    return given(Writer.chosen(epoch), then=all_of(Writer.opened(cut), cut <= epoch))
 
 
 @clause()
@@ -318,6 +362,7 @@ def walk_complete(epoch: Term, parent: Term, group: Term, segment: Term, lsn: Te
         Ghost.parent(epoch, parent),
         votes(epoch, group, segment),
         Response.log(epoch, group, segment, lsn),
+        Response.history(epoch, group, segment) >= Writer.cut(parent),
         Ghost.live(parent, lsn),
         lsn <= Response.scl(epoch, group, segment),
         lsn > Ghost.vcl(epoch),
@@ -344,6 +389,7 @@ def segment_vdl(group: Term, segment: Term) -> Term:
     return all_of(
         Writer.announced(Ghost.announcer(group, segment), Segment.vdl(group, segment)),
         Ghost.announcer(group, segment) <= Segment.history(group, segment),
+        Segment.base(group, segment) <= Segment.vdl(group, segment),
     )
 
 
@@ -362,7 +408,10 @@ def segment_log(group: Term, segment: Term, lsn: Term) -> Term:
         Segment.log(group, segment, lsn),
         then=all_of(
             live_in_group(Segment.history(group, segment), group, lsn),
-            Record.prev_group(lsn) != Segment.scl(group, segment),
+            given(
+                lsn > Segment.scl(group, segment),
+                then=Record.prev_group(lsn) != Segment.scl(group, segment),
+            ),
         ),
     )
 
@@ -377,6 +426,30 @@ def segment_complete(group: Term, segment: Term, lsn: Term) -> Term:
     )
 
 
+@clause(using="segment_log")
+def discarded_superseded(group: Term, segment: Term, lsn: Term) -> Term:
+    """A segment has a later version of each record that it has discarded."""
+    return given(
+        Segment.discarded(group, segment, lsn),
+        then=all_of(
+            Record.written(lsn),
+            exists(supersedes(group, segment, lsn, Segment.base(group, segment))),
+        ),
+    )
+
+
+def has_reached(group: Term, segment: Term, condition: Predicate) -> Term:
+    """`condition` holds for the segment's history, number and SCL, or for its high-water mark."""
+    state = (Segment.history, Segment.number, Segment.scl)
+    mark = (Segment.mark_history, Segment.mark_number, Segment.mark_scl)
+    return any_of(
+        condition(*(field(group, segment) for field in state)),
+        all_of(
+            Segment.damaged(group, segment), condition(*(field(group, segment) for field in mark))
+        ),
+    )
+
+
 @clause(using="segment_history segment_scl segment_log")
 def ack_scl(epoch: Term, group: Term, segment: Term) -> Term:
     """An acknowledged SCL is in the log of an epoch that the segment has reached."""
@@ -384,7 +457,7 @@ def ack_scl(epoch: Term, group: Term, segment: Term) -> Term:
         Acked.scl(epoch, group, segment) >= 0,
         then=all_of(
             Writer.chosen(epoch),
-            epoch <= Segment.history(group, segment),
+            has_reached(group, segment, lambda history, *_: epoch <= history),
             live_or_zero(epoch, Acked.scl(epoch, group, segment)),
         ),
     )
@@ -397,25 +470,28 @@ def ack_number(epoch: Term, group: Term, segment: Term) -> Term:
         Acked.number(epoch, group, segment) >= 0,
         then=all_of(
             Acked.scl(epoch, group, segment) >= 0,
-            not_newer(
-                epoch,
-                Acked.number(epoch, group, segment),
-                Segment.history(group, segment),
-                Segment.number(group, segment),
+            has_reached(
+                group,
+                segment,
+                lambda history, number, _: not_newer(
+                    epoch, Acked.number(epoch, group, segment), history, number
+                ),
             ),
         ),
     )
 
 
-@clause(using="ack_scl segment_complete Ranges recovery_point")
+@clause(using="ack_scl segment_history recovery_point recovered_is_last cut_opened")
 def ack_kept(epoch: Term, group: Term, segment: Term, lsn: Term) -> Term:
-    """An acknowledged record stays on the segment, unless a later history dropped it."""
+    """An acknowledged record stays within the SCL, unless a later history dropped it."""
+
+    def covers(history: Term, _number: Term, scl: Term) -> Term:
+        return any_of(all_of(epoch <= history, lsn <= scl), dropped(epoch, history, lsn))
+
     return given(
         live_in_group(epoch, group, lsn),
         lsn <= Acked.scl(epoch, group, segment),
-        then=any_of(
-            Segment.log(group, segment, lsn), dropped(epoch, Segment.history(group, segment), lsn)
-        ),
+        then=has_reached(group, segment, covers),
     )
 
 
@@ -433,8 +509,8 @@ def voter_responded(epoch: Term, group: Term, segment: Term) -> Term:
             not_newer(
                 Response.history(epoch, group, segment),
                 Response.number(epoch, group, segment),
-                Ghost.found_epoch(epoch, group),
-                Ghost.found_number(epoch, group),
+                Membership.found_epoch(epoch, group),
+                Membership.found_number(epoch, group),
             ),
         ),
     )
@@ -474,7 +550,10 @@ def response_log(epoch: Term, group: Term, segment: Term, lsn: Term) -> Term:
         Response.log(epoch, group, segment, lsn),
         then=all_of(
             live_in_group(Response.history(epoch, group, segment), group, lsn),
-            Record.prev_group(lsn) != Response.scl(epoch, group, segment),
+            given(
+                lsn > Response.scl(epoch, group, segment),
+                then=Record.prev_group(lsn) != Response.scl(epoch, group, segment),
+            ),
             not_(Ghost.late(epoch, lsn)),
             given(
                 lsn <= Response.vdl(epoch, group, segment),
@@ -514,7 +593,7 @@ def response_current(epoch: Term, older_epoch: Term, group: Term, segment: Term)
     )
 
 
-@clause(using="response_state ack_scl ack_kept recovery_point")
+@clause(using="response_state ack_scl ack_kept recovery_point segment_history segment_complete")
 def response_kept(epoch: Term, older_epoch: Term, group: Term, segment: Term, lsn: Term) -> Term:
     """A response has every record ever acknowledged to older epochs, unless it was dropped."""
     return given(
@@ -543,9 +622,9 @@ def latest_number(epoch: Term, group: Term) -> Term:
 
 @clause(using="latest_number")
 def adopted(epoch: Term, group: Term) -> Term:
-    """A recovery adopts a membership of an older epoch, and its voters are a read quorum of it."""
-    found = Ghost.found_epoch(epoch, group)
-    number = Ghost.found_number(epoch, group)
+    """A recovery finds a membership of an older epoch, and its voters are a read quorum of it."""
+    found = Membership.found_epoch(epoch, group)
+    number = Membership.found_number(epoch, group)
     return given(
         Writer.sealed(epoch),
         then=all_of(
@@ -553,9 +632,15 @@ def adopted(epoch: Term, group: Term) -> Term:
             found < epoch,
             number >= 0,
             number <= Membership.latest(found, group),
-            Membership.quorums(epoch, group, 0) == Membership.quorums(found, group, number),
-            Membership.before(epoch, group, 0) == Membership.before(found, group, number),
-            Quorums.reads(Membership.quorums(epoch, group, 0), Writer.voters(epoch, group)),
+            Quorums.reads(Membership.quorums(found, group, number), Writer.voters(epoch, group)),
+            any_of(
+                Membership.rebuild(epoch, group) == epoch,
+                all_of(
+                    Membership.quorums(epoch, group, 0) == Membership.quorums(found, group, number),
+                    Membership.before(epoch, group, 0) == Membership.before(found, group, number),
+                    Membership.rebuild(epoch, group) == Membership.rebuild(found, group),
+                ),
+            ),
         ),
     )
 
@@ -647,4 +732,107 @@ def pgcl_readable(epoch: Term, group: Term, number: Term, quorum: Term) -> Term:
                 Acked.scl(epoch, group, segment) >= Writer.pgcl(epoch, group),
             )
         ),
+    )
+
+
+# Forced rebuilds
+
+
+def is_rebuild(epoch: Term, group: Term) -> Term:
+    return all_of(Writer.sealed(epoch), Membership.rebuild(epoch, group) == epoch)
+
+
+@clause()
+def rebuild_origin(epoch: Term, group: Term) -> Term:
+    """A membership descends from the initial one, or from a forced rebuild."""
+    rebuild = Membership.rebuild(epoch, group)
+    return any_of(rebuild == 1, all_of(rebuild <= epoch, is_rebuild(rebuild, group)))
+
+
+@clause(using="latest_number rebuild_origin")
+def rebuild_formula(epoch: Term, group: Term) -> Term:
+    """A rebuild starts an era, and installs a membership that needs all survivors."""
+    formula = Membership.quorums(epoch, group, 0)
+    return given(
+        is_rebuild(epoch, group),
+        then=all_of(
+            Rule.gossip_above_promise(),
+            STARTS_ERA(epoch),
+            Quorums.forced(formula),
+            needs_all(formula, Writer.voters(epoch, group)),
+        ),
+    )
+
+
+@clause(using="rebuild_origin")
+def rebuilds_meet(epoch: Term, other_epoch: Term, group: Term) -> Term:
+    """Two rebuilds share a survivor, unless one follows the other."""
+    return given(
+        is_rebuild(epoch, group),
+        is_rebuild(other_epoch, group),
+        then=any_of(
+            intersect(Writer.voters(epoch, group), Writer.voters(other_epoch, group)),
+            opened_between(other_epoch, Membership.found_epoch(epoch, group)),
+            opened_between(epoch, Membership.found_epoch(other_epoch, group)),
+        ),
+    )
+
+
+@clause(using="latest_number")
+def era_entered(epoch: Term, first_epoch: Term, group: Term) -> Term:
+    """An ordinary recovery carries a membership into an era only with its write quorums."""
+    found = Membership.found_epoch(epoch, group)
+    return given(
+        Writer.sealed(epoch),
+        Membership.rebuild(epoch, group) != epoch,
+        STARTS_ERA(first_epoch),
+        found < first_epoch,
+        first_epoch <= epoch,
+        then=all_of(
+            *(
+                on_write_quorum(field(epoch, group, 0), has_responded(epoch, group, found))
+                for field in (Membership.quorums, Membership.before)
+            )
+        ),
+    )
+
+
+@clause(using="latest_number")
+def rebuild_resumed(epoch: Term, group: Term, segment: Term) -> Term:
+    """Within its era, a rebuild is adopted only if it has reached all survivors."""
+    found = Membership.found_epoch(epoch, group)
+    return given(
+        Writer.sealed(epoch),
+        Quorums.forced(Membership.quorums(epoch, group, 0)),
+        STARTS_ERA(found),
+        not_(STARTS_ERA(epoch)),
+        votes(epoch, group, segment),
+        then=Response.history(epoch, group, segment) == found,
+    )
+
+
+@clause(using="response_state segment_history")
+def history_fenced(epoch: Term, group: Term, segment: Term) -> Term:
+    """After a response, a segment's next history is that of the recovery or a later one."""
+    own = Segment.history(group, segment)
+    newest = if_else(
+        Segment.damaged(group, segment), maximum(own, Segment.mark_history(group, segment)), own
+    )
+    return given(
+        Rule.gossip_above_promise(),
+        Response.sent(epoch, group, segment),
+        then=any_of(newest == Response.history(epoch, group, segment), newest >= epoch),
+    )
+
+
+@clause(using="response_state history_fenced")
+def responses_agree(epoch: Term, other_epoch: Term, group: Term, segment: Term) -> Term:
+    """A response reflects every older history that the segment ever reports."""
+    other = Response.history(other_epoch, group, segment)
+    return given(
+        Rule.gossip_above_promise(),
+        Response.sent(epoch, group, segment),
+        Response.sent(other_epoch, group, segment),
+        other < epoch,
+        then=other <= Response.history(epoch, group, segment),
     )

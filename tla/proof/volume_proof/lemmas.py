@@ -4,22 +4,11 @@ Each function that takes a `Proof` starts from a counterexample to its lemma.
 """
 
 from .invariant import BASICS, live_in_group
-from .logic import Predicate, Term, all_of, any_of, exists, forall, given, if_else, not_
-from .predicates import kept, stored, voter_holds, votes
+from .logic import Term, all_of, any_of, exists, forall, given, if_else
+from .predicates import kept, supersedes, voter_holds
 from .prover import Argument, Proof
-from .state import LAL, Acked, Ghost, Membership, Quorums, Record, Response, Writer
-
-
-def is_last_opened(opened_epoch: Term, epoch: Term) -> Term:
-    return all_of(
-        Writer.opened(opened_epoch),
-        opened_epoch < epoch,
-        forall(
-            lambda older_epoch: given(
-                Writer.opened(older_epoch), older_epoch < epoch, then=older_epoch <= opened_epoch
-            )
-        ),
-    )
+from .quorum_lemmas import is_last_opened, prove_quorum_lemmas, voter_at_pgcl
+from .state import LAL, Acked, Ghost, Record, Response, Segment, Writer
 
 
 def obtain_parent(proof: Proof, epoch: Term, *_: Term) -> Term:
@@ -27,108 +16,6 @@ def obtain_parent(proof: Proof, epoch: Term, *_: Term) -> Term:
         lambda parent: Ghost.parent(epoch, parent),
         f"{BASICS} has_parent announced_cpl annuls_older",
     )
-
-
-def adopts_recent(epoch: Term, opened_epoch: Term, group: Term) -> Term:
-    def adopts(number: Term) -> Term:
-        return all_of(
-            number >= 0,
-            Membership.quorums(epoch, group, 0) == Membership.quorums(opened_epoch, group, number),
-            Membership.before(epoch, group, 0) == Membership.before(opened_epoch, group, number),
-        )
-
-    latest = Membership.latest(opened_epoch, group)
-    return any_of(adopts(latest), adopts(latest - 1))
-
-
-def recent(epoch: Term, opened_epoch: Term, group: Term) -> Term:
-    """A recovery adopts one of the last two memberships of the last opened epoch below it."""
-    return given(
-        Writer.sealed(epoch),
-        is_last_opened(opened_epoch, epoch),
-        then=adopts_recent(epoch, opened_epoch, group),
-    )
-
-
-def prove_recent(proof: Proof, epoch: Term, _opened_epoch: Term, group: Term) -> None:
-    found = Ghost.found_epoch(epoch, group)
-    number = Ghost.found_number(epoch, group)
-    formula = Membership.quorums(epoch, group, 0)
-    latest = Membership.latest(found, group)
-    proof.have(
-        all_of(
-            Writer.chosen(found),
-            found >= 1,
-            found < epoch,
-            number >= 0,
-            number <= latest,
-            formula == Membership.quorums(found, group, number),
-            Membership.before(epoch, group, 0) == Membership.before(found, group, number),
-            Quorums.reads(formula, Writer.voters(epoch, group)),
-            Quorums.follows(formula, formula),
-        ),
-        "phases adopted follows_itself",
-    )
-    # No voter has the next membership, so it is not durable and has no successor.
-    proof.have(
-        forall(
-            lambda segment: given(
-                votes(epoch, group, segment), then=Acked.number(found, group, segment) <= number
-            )
-        ),
-        "voter_responded response_current",
-    )
-    proof.have(not_(stored(found, group, formula, number + 1)), "follows_intersects")
-    proof.have(number + 1 >= latest, "superseded")
-    # An epoch that never opened only passes on what it adopted.
-    origin = proof.greatest_below(found + 1, Writer.opened)
-    successor = proof.least_above(found, Writer.opened)
-    proof.have(all_of(Writer.opened(origin), origin <= found), "first_epoch")
-    proof.have(any_of(origin == found, is_last_opened(origin, found)))
-    proof.have(
-        any_of(origin == found, all_of(Writer.sealed(found), number == 0)),
-        "first_epoch phases latest_number",
-    )
-    proof.have(any_of(origin == found, adopts_recent(found, origin, group)))
-    proof.have(any_of(number == latest, number == latest - 1))
-    proof.have(adopts_recent(epoch, origin, group))
-    # So another epoch opened in between, and its install must have reached a voter.
-    proof.have(
-        all_of(
-            Writer.opened(successor),
-            found < successor,
-            successor < epoch,
-            adopts_recent(successor, origin, group),
-        ),
-        "first_epoch phases",
-    )
-    proof.have(
-        any_of(
-            Quorums.follows(formula, Membership.quorums(successor, group, 0)),
-            Quorums.follows(formula, Membership.before(successor, group, 0)),
-        ),
-        "phases steps_intersect steps_linked",
-    )
-
-
-def voter_at_pgcl(epoch: Term, opened_epoch: Term, group: Term) -> Predicate:
-    return lambda segment: all_of(
-        votes(epoch, group, segment),
-        Acked.scl(opened_epoch, group, segment) >= Writer.pgcl(opened_epoch, group),
-    )
-
-
-def meets(epoch: Term, opened_epoch: Term, group: Term) -> Term:
-    """A voter has acknowledged the last opened epoch's PGCL. No later lemma mentions quorums."""
-    return given(
-        Writer.sealed(epoch),
-        is_last_opened(opened_epoch, epoch),
-        then=exists(voter_at_pgcl(epoch, opened_epoch, group)),
-    )
-
-
-def prove_meets(proof: Proof, epoch: Term, opened_epoch: Term, group: Term) -> None:
-    proof.have(adopts_recent(epoch, opened_epoch, group), "Recent")
 
 
 def newest(epoch: Term, parent: Term, older_epoch: Term) -> Term:
@@ -159,6 +46,19 @@ def keeps(epoch: Term, older_epoch: Term, vdl: Term) -> Term:
     )
 
 
+def current_voter_holds(epoch: Term, segment: Term, lsn: Term) -> Term:
+    """The voter's history is not from before any cut, so its records count."""
+    history = Response.history(epoch, Record.group(lsn), segment)
+    return all_of(
+        voter_holds(epoch, segment, lsn),
+        forall(
+            lambda opened_epoch: given(
+                Writer.opened(opened_epoch), opened_epoch < epoch, then=opened_epoch <= history
+            )
+        ),
+    )
+
+
 def finds(epoch: Term, older_epoch: Term, vdl: Term, lsn: Term) -> Term:
     """A voter holds each record up to such a VDL."""
     return given(
@@ -167,7 +67,7 @@ def finds(epoch: Term, older_epoch: Term, vdl: Term, lsn: Term) -> Term:
         older_epoch < epoch,
         Ghost.live(older_epoch, lsn),
         lsn <= vdl,
-        then=exists(lambda segment: voter_holds(epoch, segment, lsn)),
+        then=exists(lambda segment: current_voter_holds(epoch, segment, lsn)),
     )
 
 
@@ -223,6 +123,7 @@ def prove_finds_if_kept(proof: Proof, epoch: Term, older_epoch: Term, vdl: Term,
         ),
         "voter_responded response_state announced_durable",
     )
+    proof.have(opened_epoch <= history, "response_current pgcl_natural")
     proof.have(
         forall(
             lambda other_lsn: given(
@@ -260,7 +161,9 @@ def prove_keeps(proof: Proof, epoch: Term, older_epoch: Term, vdl: Term) -> None
         all_of(Ghost.live(older_epoch, following), Writer.sealed(epoch)),
         "log_matching parent_order phases",
     )
-    proof.obtain(lambda segment: voter_holds(epoch, segment, following), "phases FindsIfKept")
+    proof.obtain(
+        lambda segment: current_voter_holds(epoch, segment, following), "phases FindsIfKept"
+    )
 
 
 def rises(epoch: Term, older_epoch: Term) -> Term:
@@ -293,18 +196,27 @@ def ranges(epoch: Term, lsn: Term) -> Term:
     )
 
 
-def prove_lemmas(proof: Proof) -> None:
-    proof.lemma(
-        "Recent",
-        recent,
-        Argument(
-            f"{BASICS} installed installed_before follows_intersects voter_responded "
-            "response_current",
-            prove_recent,
-            induction=True,
-        ),
+def base_final(epoch: Term, group: Term, segment: Term, lsn: Term) -> Term:
+    """The records of a base are in the log of every epoch since the segment's VDL was announced."""
+    return given(
+        Writer.chosen(epoch),
+        epoch >= Ghost.announcer(group, segment),
+        Segment.log(group, segment, lsn),
+        lsn <= Segment.base(group, segment),
+        then=Ghost.live(epoch, lsn),
     )
-    proof.lemma("Meets", meets, Argument(f"{BASICS} adopted pgcl_readable", prove_meets))
+
+
+def prove_base_final(proof: Proof, epoch: Term, group: Term, segment: Term, _lsn: Term) -> None:
+    vdl = Segment.vdl(group, segment)
+    proof.have(
+        all_of(Ghost.live(epoch, vdl), Ghost.live(Segment.history(group, segment), vdl)),
+        f"{BASICS} segment_vdl segment_log announced_cpl Keeps",
+    )
+
+
+def prove_lemmas(proof: Proof) -> None:
+    prove_quorum_lemmas(proof)
     proof.lemma(
         "Newest",
         newest,
@@ -318,8 +230,15 @@ def prove_lemmas(proof: Proof) -> None:
         finds_if_kept,
         Argument(f"{BASICS} response_log log_matching", prove_finds_if_kept),
     )
-    proof.lemma("Keeps", keeps, Argument(f"{BASICS} walk_complete", prove_keeps, induction=True))
+    proof.lemma(
+        "Keeps",
+        keeps,
+        Argument(f"{BASICS} walk_complete parent_order cut_opened", prove_keeps, induction=True),
+    )
     proof.lemma("Finds", finds, Argument(f"{BASICS} FindsIfKept Keeps"))
+    proof.lemma(
+        "BaseFinal", base_final, Argument("segment_vdl segment_log log_matching", prove_base_final)
+    )
     proof.lemma(
         "Rises", rises, Argument(f"{BASICS} parent_order Newest", obtain_parent, induction=True)
     )
@@ -339,6 +258,15 @@ def prove_commit_live(proof: Proof, _epoch: Term, older_epoch: Term, _vdl: Term,
     proof.have(Ghost.live(older_epoch, lsn), f"{BASICS} announced_cpl Ranges")
 
 
+def prove_only_garbage(proof: Proof, group: Term, segment: Term, lsn: Term) -> None:
+    later = proof.obtain(
+        supersedes(group, segment, lsn, Segment.base(group, segment)), "discarded_superseded"
+    )
+    announcer = Ghost.announcer(group, segment)
+    proof.have(Ghost.live(announcer, later), f"{BASICS} segment_vdl announced_cpl BaseFinal")
+    proof.have(kept(announcer, later), f"{BASICS} Ranges")
+
+
 THEOREM_ARGUMENTS = {
     "NothingLost": Argument(f"{BASICS} announced_cpl log_matching Keeps Ranges", prove_commit_live),
     "Held": Argument(f"{BASICS} Finds", prove_commit_live),
@@ -350,4 +278,6 @@ THEOREM_ARGUMENTS = {
     ),
     "UniqueLsns": Argument(f"{BASICS} recovery_point Covers Keeps Rises"),
     "Atomic": Argument("recovery_point"),
+    "OnlyGarbage": Argument(f"{BASICS} segment_vdl", prove_only_garbage),
+    "CutUnneeded": Argument(f"{BASICS} cut_opened segment_log response_log Ranges NoResurrection"),
 }

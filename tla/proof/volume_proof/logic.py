@@ -18,6 +18,7 @@ class Sort(Enum):
     LSN = "lsn"
     NUMBER = "number"  # Of a membership, within an epoch.
     GROUP = "group"
+    PAGE = "page"
     SEGMENT = "segment"
     QUORUM = "quorum"  # Any set of segments.
     FORMULA = "formula"  # Defines read and write quorums, like `Formula` in the core.

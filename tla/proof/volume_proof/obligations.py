@@ -27,7 +27,7 @@ def all_obligations() -> list[Obligation]:
 
     # Each action preserves every clause that reads a variable that the action updates.
     for action in ACTIONS:
-        step = proof.assuming(action.name, action.transition.guards)
+        step = proof.assuming(action.name, list(action.transition.guards.values()))
         if hint := ACTION_HINTS.get(action):
             hint(step, *as_arguments(action.parameters))
         for name, clause in INVARIANT.items():

@@ -75,6 +75,11 @@ class Proof:
         self._step(goal, using)
         self._facts.append(goal)
 
+    def instantiate(self, name: str, goal: Term) -> None:
+        """Like `have`, from one named fact alone. The local facts would distract the solvers."""
+        self._obligations.append(Obligation(self._label + name, [self._named[name]], goal))
+        self._facts.append(goal)
+
     def use(self, name: str) -> None:
         """Makes a named fact local."""
         self._facts.append(self._named[name])

@@ -20,11 +20,20 @@ class Rule:
     install_on_both = Symbol(name="InstallOnBoth")
     step_durable = Symbol(name="StepDurable")
     catch_up = Symbol(name="CatchUp")
+    damaged_abstains = Symbol(name="DamagedAbstains")
+    repair_records = Symbol(name="RepairRecords")
+    repair_membership = Symbol(name="RepairMembership")
+    collect_below_vdl = Symbol(name="CollectBelowVdl")
+    cut_at_opened = Symbol(name="CutAtOpened")
+    rebuild_starts_era = Symbol(name="RebuildStartsEra")
+    enter_era_on_quorum = Symbol(name="EnterEraOnQuorum")
+    resume_in_new_era = Symbol(name="ResumeInNewEra")
+    rebuild_on_one_side = Symbol(name="RebuildOnOneSide")
     gossip_above_promise = Symbol(name="GossipAbovePromise")
 
 
 RULES = {rule.name: rule for rule in vars(Rule).values() if isinstance(rule, Symbol)}
-# The core obeys these rules, but the theorems hold without them.
+# The core obeys these rules, but the theorems hold without them unless a rebuild is forced.
 UNNEEDED = (Rule.gossip_above_promise,)
 
 

@@ -7,6 +7,8 @@ from .logic import Sort, Symbol
 
 # The LSN allocation limit.
 LAL = Symbol(result=Sort.LSN, name="LAL")
+# The epoch has the first counter of an era. Any set of epochs may.
+STARTS_ERA = Symbol(Sort.EPOCH, name="starts_era")
 
 
 class Quorums:
@@ -21,6 +23,8 @@ class Quorums:
     reads = Symbol(Sort.FORMULA, Sort.QUORUM)
     # The formula has one term: no change is in progress.
     single = Symbol(Sort.FORMULA)
+    # It has the shape with which a forced rebuild begins.
+    forced = Symbol(Sort.FORMULA)
     # (new, old): every read quorum of `new` intersects every write quorum of `old`.
     follows = Symbol(Sort.FORMULA, Sort.FORMULA)
 
@@ -31,21 +35,33 @@ class Record:
     written = Symbol(Sort.LSN)
     epoch = Symbol(Sort.LSN, result=Sort.EPOCH)
     group = Symbol(Sort.LSN, result=Sort.GROUP)
+    page = Symbol(Sort.LSN, result=Sort.PAGE)
     is_cpl = Symbol(Sort.LSN)
     prev_volume = Symbol(Sort.LSN, result=Sort.LSN)
     prev_group = Symbol(Sort.LSN, result=Sort.LSN)
 
 
 class Segment:
-    """The state of one disk. All but the VDL survives a crash."""
+    """The state of one disk. All but the VDL survives a crash.
+
+    A lost disk takes no more steps, and its replacement is another segment.
+    """
 
     promised = Symbol(Sort.GROUP, Sort.SEGMENT, result=Sort.EPOCH)
     history = Symbol(Sort.GROUP, Sort.SEGMENT, result=Sort.EPOCH)
     # The number of its membership, within the epoch of its history.
     number = Symbol(Sort.GROUP, Sort.SEGMENT, result=Sort.NUMBER)
+    # Includes the records that garbage collection has discarded.
     log = Symbol(Sort.GROUP, Sort.SEGMENT, Sort.LSN)
     scl = Symbol(Sort.GROUP, Sort.SEGMENT, result=Sort.LSN)
     vdl = Symbol(Sort.GROUP, Sort.SEGMENT, result=Sort.LSN)
+    base = Symbol(Sort.GROUP, Sort.SEGMENT, result=Sort.LSN)
+    discarded = Symbol(Sort.GROUP, Sort.SEGMENT, Sort.LSN)
+    damaged = Symbol(Sort.GROUP, Sort.SEGMENT)
+    # The high-water mark of a damaged segment.
+    mark_history = Symbol(Sort.GROUP, Sort.SEGMENT, result=Sort.EPOCH)
+    mark_number = Symbol(Sort.GROUP, Sort.SEGMENT, result=Sort.NUMBER)
+    mark_scl = Symbol(Sort.GROUP, Sort.SEGMENT, result=Sort.LSN)
 
 
 class Acked:
@@ -82,6 +98,10 @@ class Writer:
     through = Symbol(Sort.EPOCH, result=Sort.LSN)
     # (epoch, record's epoch, LSN): some range in its history annuls such a record.
     annuls = Symbol(Sort.EPOCH, Sort.EPOCH, Sort.LSN)
+    # Its stored history may lack the ranges before that of this epoch.
+    cut = Symbol(Sort.EPOCH, result=Sort.EPOCH)
+    # Each group's last record at or below the recovery point.
+    recovered = Symbol(Sort.EPOCH, Sort.GROUP, result=Sort.LSN)
     # The last record of the volume, and of each group.
     tail = Symbol(Sort.EPOCH, result=Sort.LSN)
     end = Symbol(Sort.EPOCH, Sort.GROUP, result=Sort.LSN)
@@ -99,6 +119,11 @@ class Membership:
     before = Symbol(Sort.EPOCH, Sort.GROUP, Sort.NUMBER, result=Sort.FORMULA)
     # The SCL that must be reached before a change finishes.
     target = Symbol(Sort.EPOCH, Sort.GROUP, result=Sort.LSN)
+    # The membership that the recovery found.
+    found_epoch = Symbol(Sort.EPOCH, Sort.GROUP, result=Sort.EPOCH)
+    found_number = Symbol(Sort.EPOCH, Sort.GROUP, result=Sort.NUMBER)
+    # The last forced rebuild from which its memberships descend, or epoch 1.
+    rebuild = Symbol(Sort.EPOCH, Sort.GROUP, result=Sort.EPOCH)
 
 
 class Ghost:
@@ -116,6 +141,3 @@ class Ghost:
     # The epoch that announced the VDL of a segment, and that of a response.
     announcer = Symbol(Sort.GROUP, Sort.SEGMENT, result=Sort.EPOCH)
     response_announcer = Symbol(Sort.EPOCH, Sort.GROUP, Sort.SEGMENT, result=Sort.EPOCH)
-    # The membership that a recovery adopted.
-    found_epoch = Symbol(Sort.EPOCH, Sort.GROUP, result=Sort.EPOCH)
-    found_number = Symbol(Sort.EPOCH, Sort.GROUP, result=Sort.NUMBER)

@@ -1,8 +1,8 @@
 """What is proved. Each theorem holds for all arguments, in every reachable state."""
 
-from .logic import Predicate, Term, all_of, exists, given, not_
-from .predicates import kept, may_allocate, voter_holds
-from .state import Ghost, Record, Writer
+from .logic import Predicate, Term, all_of, any_of, exists, given, not_
+from .predicates import kept, may_allocate, supersedes, voter_holds
+from .state import Ghost, Record, Response, Segment, Writer
 
 
 def committed(epoch: Term, vdl: Term, lsn: Term) -> Term:
@@ -65,6 +65,36 @@ def atomic(epoch: Term) -> Term:
     return given(Writer.chosen(epoch), point != 0, then=Record.is_cpl(point))
 
 
+def only_garbage(group: Term, segment: Term, lsn: Term) -> Term:
+    """A segment discards a record only for a later version that is committed, and so never lost.
+
+    That version is within the segment's VDL, so no seal response would have listed the record.
+    """
+    vdl = Segment.vdl(group, segment)
+    is_later = supersedes(group, segment, lsn, Segment.base(group, segment))
+    return given(
+        Segment.discarded(group, segment, lsn),
+        then=exists(
+            lambda epoch, later_lsn: all_of(is_later(later_lsn), committed(epoch, vdl, later_lsn))
+        ),
+    )
+
+
+def cut_unneeded(epoch: Term, other_epoch: Term, group: Term, segment: Term, lsn: Term) -> Term:
+    """The ranges before a cut annul no record of a segment, or a response, from after the cut."""
+    cut = Writer.cut(epoch)
+    response = (other_epoch, group, segment)
+    is_held = any_of(
+        all_of(Segment.log(group, segment, lsn), Segment.history(group, segment) >= cut),
+        all_of(
+            Response.sent(*response),
+            Response.log(*response, lsn),
+            Response.history(*response) >= cut,
+        ),
+    )
+    return given(Writer.chosen(epoch), is_held, then=kept(cut, lsn))
+
+
 THEOREMS: dict[str, Predicate] = {
     "NothingLost": nothing_lost,
     "Held": held,
@@ -72,4 +102,6 @@ THEOREMS: dict[str, Predicate] = {
     "NoResurrection": no_resurrection,
     "UniqueLsns": unique_lsns,
     "Atomic": atomic,
+    "OnlyGarbage": only_garbage,
+    "CutUnneeded": cut_unneeded,
 }

@@ -19,7 +19,8 @@ class Update:
 
 @dataclass(frozen=True, eq=False)
 class Transition:
-    guards: Sequence[Term]
+    # By name, which a violation reports.
+    guards: Mapping[str, Term]
     updates: Sequence[Update]
 
     def __post_init__(self) -> None:
