@@ -23,7 +23,7 @@ use crate::subject::Subject;
 use crate::suggest::{parse_bug, parse_jobs, parse_specification, parse_subject};
 use crate::trace::{Trace, Under, replay};
 use crate::workers::{self, WorkerEvent};
-use crate::{evidence, expected, explore, kill, live, pitfalls, plane, tla, unshipped};
+use crate::{evidence, expected, explore, kill, live, pitfalls, plane, refinement, tla, unshipped};
 
 mod bounds;
 mod counterexample;
@@ -67,6 +67,14 @@ enum Command {
     ///
     /// Exits with 0 if all checks pass and 1 otherwise.
     Plane(plane::Plane),
+    /// Check that each step of the core is a sequence of proved actions, with no other property.
+    ///
+    /// Without arguments, verifies that this alone detects the seeded bugs within the proof's
+    /// scope. `run` checks the same property together with the others.
+    ///
+    /// Exits with 0 if all checks pass and 1 otherwise. With --mutant, exits with 1 if the bug is
+    /// detected.
+    Refinement(refinement::Refinement),
     /// Replay and print a saved counterexample.
     ///
     /// Exits with 0 if the outcome matches the file. With --sound or --mutant, exits with 1 if a
@@ -245,9 +253,12 @@ impl Check {
     /// Fails if the command cannot run, for example because a file cannot be read.
     pub fn execute(self) -> Result<bool, Failure> {
         let Some(command) = self.command else {
+            // These searches use one core, so they would leave the others idle afterwards.
+            let rows = std::thread::spawn(|| Vec::from_iter(plane::Plane::default().rows()));
             let is_core_good = run_sound(&Run::default())?;
             writeln!(io::stdout())?;
-            return Ok(plane::Plane::default().run()? && is_core_good);
+            let rows = rows.join().map_err(|_| "a model of the control plane has panicked")?;
+            return Ok(plane::Plane::default().report(rows)? && is_core_good);
         };
         match command {
             Command::Edges(arguments) => pitfalls::print(arguments.json),
@@ -259,7 +270,8 @@ impl Check {
             },
             Command::Live(arguments) => live::command::run(&arguments),
             Command::List(list) => run_list(&list),
-            Command::Plane(arguments) => arguments.run(),
+            Command::Plane(arguments) => arguments.report(arguments.rows()),
+            Command::Refinement(arguments) => arguments.run(),
             Command::Replay(replay) => run_replay(&replay),
             Command::Run(run) if !run.bounds.is_empty() => bounds::run(&run),
             Command::Run(run) => match run.mutant {
@@ -538,7 +550,7 @@ pub(crate) fn without_repeats<T: Copy>(named: &[T], name: impl Fn(&T) -> &'stati
 }
 
 /// Exits with 2, as clap does, for a value that is invalid only in view of other arguments.
-fn exit_with_usage_error(message: &str) -> ! {
+pub(crate) fn exit_with_usage_error(message: &str) -> ! {
     clap::Error::raw(ErrorKind::ValueValidation, format!("{message}\n")).exit()
 }
 

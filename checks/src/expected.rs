@@ -53,7 +53,7 @@ pub const PINS: &[Pin] = &[
     pin("two-groups-r2", 209_775, 1_550_142, 29),
     pin("gossip-messages", 70_165, 1_053_187, 106),
     pin("resend-e2", 40_862, 461_595, 27),
-    pin("collect-e2", 1_529_517, 15_889_412, 39),
+    pin("collect-e2", 1_560_273, 16_202_362, 39),
     pin("collect-changes", 487_546, 2_486_406, 35),
     pin("collect-hold", 110_265, 789_022, 32),
     pin("reader-stream", 157_258, 1_182_064, 36),
@@ -64,14 +64,14 @@ pub const PINS: &[Pin] = &[
     pin("reader-idle", 292_851, 1_965_752, 40),
     pin("reader-backtrack", 1_083_100, 6_667_202, 39),
     pin("change-adopt", 821_660, 17_368_898, 24),
-    pin("change-collect", 114_475, 2_452_384, 27),
+    pin("change-collect", 114_563, 2_453_579, 27),
     pin("change-begin", 101_689, 1_448_421, 30),
     pin("change-again", 359_817, 11_156_017, 32),
     pin("change-seven", 1_873_869, 47_869_200, 33),
     pin("change-joint", 423_520, 6_032_599, 26),
     pin("change-single", 726, 5_827, 13),
     pin("change-repropose", 250_068, 4_190_225, 23),
-    pin("damage-collect", 113_001, 1_223_818, 24),
+    pin("damage-collect", 120_751, 1_312_376, 24),
     pin("damage-change", 20_322, 305_845, 20),
     pin("degraded", 160_939, 3_461_063, 31),
     pin("disk-loss", 26_598, 168_849, 24),
@@ -79,7 +79,7 @@ pub const PINS: &[Pin] = &[
     pin("forced-again", 4_147, 74_653, 16),
     pin("full-and-tail", 8_239, 99_289, 20),
     pin("forced-back", 1_675_497, 24_979_260, 45),
-    pin("collect-six", 23_085, 296_264, 24),
+    pin("collect-six", 23_549, 302_552, 24),
     pin("batch-six", 32_381, 502_788, 28),
     pin("reader-six", 79_271, 510_277, 37),
     pin("forced-return", 265_982, 2_938_532, 29),
@@ -102,6 +102,13 @@ pub const PINS: &[Pin] = &[
     pin("backtrack-forward", 979_737, 8_088_662, 26),
     pin("backtrack-stale", 147_024, 334_510, 17),
     pin("backtrack-base", 2_251, 11_035, 13),
+    pin("undo-abandoned", 28_368, 238_580, 17),
+    pin("cut-sleeper", 51_460, 462_812, 18),
+    pin("cut-backtrack", 19_624, 152_108, 15),
+    pin("base-competing", 41_884, 270_291, 25),
+    pin("cut-damage", 676_683, 7_192_218, 22),
+    pin("cut-competing", 902_987, 9_104_547, 22),
+    pin("cut-undo", 5_545_349, 40_282_077, 23),
     pin("base-refused", 5_080, 25_281, 19),
     pin("backtrack-mtr", 164_466, 2_311_643, 29),
     pin("backtrack-split", 64_940, 417_236, 30),
@@ -194,8 +201,9 @@ const fn live(
 }
 
 /// The pinned liveness results of each configuration with up to five million states, except
-/// `backtrack-base`, in which a segment must be replaced (protocol: backtrack), `replace-six`, and
-/// those in which retired disks return: the check would take those disks for a read quorum.
+/// `backtrack-base`, in which a segment must be replaced (protocol: backtrack), `replace-six`,
+/// `base-competing`, and those in which retired disks return: the check would take those disks for
+/// a read quorum.
 pub const LIVE_PINS: &[LivePin] = &[
     live(Tier::Quick, "change-single", 1, (726, 1_525), [26, 0, 64, 52], (0, 56)),
     live(Tier::Quick, "forced-again", 1, (4_147, 4_905), [32, 13, 79, 53], (0, 0)),
@@ -215,9 +223,12 @@ pub const LIVE_PINS: &[LivePin] = &[
     live(Tier::Quick, "collect-hold", 64, (1_740, 14_163), [23, 0, 60, 48], (0, 3_028)),
     live(Tier::Quick, "backtrack-small", 64, (2_389, 18_127), [29, 15, 78, 56], (0, 0)),
     live(Tier::Quick, "history-full", 64, (2_206, 1_184), [14, 0, 0, 27], (136_418, 3_606)),
-    live(Tier::Quick, "collect-six", 64, (361, 27_671), [42, 25, 162, 71], (0, 0)),
+    live(Tier::Quick, "collect-six", 64, (365, 28_477), [42, 25, 162, 71], (0, 0)),
     live(Tier::Quick, "replace-two", 64, (72, 23_440), [45, 17, 122, 53], (0, 0)),
     live(Tier::Quick, "reader-six", 64, (1_266, 3_056), [38, 22, 154, 87], (0, 8_880)),
+    live(Tier::Quick, "cut-backtrack", 64, (282, 1_197), [20, 0, 55, 39], (0, 0)),
+    live(Tier::Quick, "cut-sleeper", 64, (825, 2_795), [21, 0, 58, 39], (0, 0)),
+    live(Tier::Quick, "undo-abandoned", 64, (415, 1_500), [19, 0, 55, 40], (0, 0)),
     live(Tier::Full, "batch-six", 64, (543, 17_959), [52, 26, 184, 84], (0, 0)),
     live(Tier::Full, "two-groups-r2", 64, (3_244, 603_354), [54, 29, 138, 109], (0, 59_990)),
     live(Tier::Full, "change-joint", 64, (6_638, 85_330), [33, 15, 85, 64], (0, 34_637)),
@@ -226,6 +237,8 @@ pub const LIVE_PINS: &[LivePin] = &[
     live(Tier::Full, "forced", 64, (7_562, 4_138), [20, 18, 79, 37], (408_136, 34_201)),
     live(Tier::Full, "reader-annulled", 64, (2_263, 1_667), [10, 0, 13, 15], (0, 0)),
     live(Tier::Full, "zombie-e3r1", 64, (5_375, 46_434), [38, 22, 154, 83], (0, 0)),
+    live(Tier::Full, "cut-damage", 64, (10_616, 31_203), [21, 0, 58, 42], (0, 10_253)),
+    live(Tier::Full, "cut-competing", 64, (14_309, 21_863), [24, 0, 61, 50], (0, 0)),
     live(Tier::Full, "clone-mtr", 64, (19, 118), [10, 0, 15, 10], (0, 0)),
     live(Tier::Full, "growth-reader", 64, (24, 203), [28, 0, 87, 42], (0, 0)),
     live(Tier::Full, "growth-write", 64, (85, 74_775), [69, 33, 286, 103], (0, 0)),
@@ -240,8 +253,8 @@ pub const LIVE_PINS: &[LivePin] = &[
     live(Tier::Full, "backtrack-split", 64, (1_085, 1_454), [22, 7, 42, 31], (0, 0)),
     live(Tier::Full, "change-split-ends", 64, (1_447, 4_115), [28, 11, 52, 29], (0, 4_551)),
     live(Tier::Full, "growth-backtrack", 64, (1_687, 23_970), [36, 0, 97, 89], (0, 2_114)),
-    live(Tier::Full, "damage-collect", 64, (1_730, 89_013), [26, 10, 79, 35], (0, 0)),
-    live(Tier::Full, "change-collect", 64, (1_815, 36_663), [33, 13, 88, 50], (0, 0)),
+    live(Tier::Full, "damage-collect", 64, (1_840, 94_610), [26, 10, 79, 35], (0, 0)),
+    live(Tier::Full, "change-collect", 64, (1_816, 36_773), [33, 13, 88, 50], (0, 0)),
     live(Tier::Full, "growth-number", 64, (1_928, 42_288), [47, 0, 130, 88], (0, 10_468)),
     live(Tier::Full, "growth-e2", 64, (2_388, 46_310), [42, 0, 111, 91], (0, 16_940)),
     live(Tier::Full, "region-back-three", 64, (2_472, 537), [22, 0, 59, 33], (2_467, 111_403)),
@@ -273,7 +286,7 @@ pub const LIVE_PINS: &[LivePin] = &[
     live(Tier::Full, "backtrack-forward", 1, (979_737, 475_335), [22, 0, 59, 59], (0, 0)),
     live(Tier::Full, "change-split-gossip", 64, (15_652, 4_549), [28, 5, 45, 29], (0, 0)),
     live(Tier::Full, "reader-backtrack", 64, (17_003, 13_155), [22, 0, 59, 49], (0, 26_950)),
-    live(Tier::Full, "collect-e2", 64, (23_634, 163_452), [23, 0, 60, 49], (0, 0)),
+    live(Tier::Full, "collect-e2", 64, (24_102, 166_164), [23, 0, 60, 49], (0, 0)),
     live(Tier::Full, "backtrack-limit", 64, (28_719, 142_544), [24, 0, 63, 58], (0, 0)),
     live(Tier::Full, "forced-back", 64, (26_157, 28_873), [30, 18, 87, 59], (991_288, 34_201)),
     live(Tier::Full, "competing", 64, (41_517, 118_610), [35, 17, 82, 65], (0, 0)),
@@ -430,6 +443,9 @@ pub const KILLERS: &[(Bug, &[&str])] = &[
 
 /// [`KILLERS`] for the other seeded bugs.
 const EXTRA_KILLERS: &[(ExtraBug, &[&str])] = &[
+    (ExtraBug::BaseAcrossHistories, &["base-competing"]),
+    (ExtraBug::CutAtUnopenedEpoch, &["cut-sleeper"]),
+    (ExtraBug::CutDropsBacktrack, &["cut-backtrack"]),
     (ExtraBug::DiskRolledBack, &["damage-e2", "damage-twice"]),
     (ExtraBug::EraEnteredOnNewOnly, &["forced-change"]),
     (ExtraBug::EraStartTrusted, &["forced-tie"]),
@@ -438,6 +454,9 @@ const EXTRA_KILLERS: &[(ExtraBug, &[&str])] = &[
     (ExtraBug::GossipAnyMembership, &["zombie-e2r2", "change-single"]),
     (ExtraBug::RebuildResumedInEra, &["forced-interrupted"]),
     (ExtraBug::RetiredDisksVote, &["forced-return", "forced-six"]),
+    (ExtraBug::StaleRecordsKept, &["cut-sleeper", "cut-damage"]),
+    (ExtraBug::StaleVoterCounted, &["cut-sleeper"]),
+    (ExtraBug::UndoneVdlTrusted, &["undo-abandoned"]),
     (ExtraBug::VdlFollowsLastAck, &["zombie-e2r2", "mtr-e2"]),
 ];
 
@@ -470,8 +489,8 @@ pub const GLOBAL_KILLERS: &[(Bug, &[&str])] = &[
 pub const GAPS: &[(Bug, &str)] = &[(
     Bug::GossipBelowPromise,
     "a dead history can only drop what no epoch has counted yet, as long as completion counts \
-     acknowledgements of its own epoch (CompletionCountsSeals is killed); the rule itself is \
-     stated as SealedProp in tla/, and fails there without it",
+     acknowledgements of its own epoch (CompletionCountsSeals is killed); the proof needs the rule \
+     only for forced rebuilds, and `check refinement` detects the bug",
 )];
 
 /// A property that no seeded bug violates.
@@ -527,6 +546,7 @@ pub const REDUNDANT: &[(&str, &str)] = &[
     ("forced-six", "lost disks return, on six segments"),
     ("forced-retried", "a forced rebuild is repeated while the lost disks are back"),
     ("replace-six", "the search finishes a replacement on six segments"),
+    ("cut-damage", "a damaged log and garbage collection across a cut"),
     ("replace-two", "the later of two replacements is finished first"),
 ];
 

@@ -94,6 +94,9 @@ impl Names {
         if hidden > 0 {
             shown.push(format!("{hidden} more"));
         }
+        if history.cut() > VolumeEpoch::ZERO {
+            shown.push(format!("cut at {}", self.epoch(history.cut())));
+        }
         if shown.is_empty() { "none".to_owned() } else { shown.join(", ") }
     }
 

@@ -18,6 +18,7 @@ pub mod pitfalls;
 mod plane;
 mod progress;
 pub mod provenance;
+mod refinement;
 mod resumed;
 pub mod run;
 pub mod source;

@@ -68,6 +68,12 @@ pub(crate) fn page_with(replay: &Replay, bug: Option<Mutant>, colour: Colour) ->
     let names = Names::of(&replay.configuration);
     let mut page = Page { text: String::new(), colour, names };
     page.header(replay, bug);
+    page.text + &steps(replay, colour)
+}
+
+/// Returns the part of a page below its header.
+pub(crate) fn steps(replay: &Replay, colour: Colour) -> String {
+    let mut page = Page { text: String::new(), colour, names: Names::of(&replay.configuration) };
     page.line(Style::Heading, "\nSteps");
     page.opening(&replay.start);
     for (number, played) in (1usize..).zip(&replay.played) {

@@ -26,7 +26,7 @@ pub(crate) struct Plane {
 }
 
 #[derive(Serialize)]
-struct ModelRow {
+pub(crate) struct ModelRow {
     model: &'static str,
     seconds: f64,
     #[serde(flatten)]
@@ -34,22 +34,26 @@ struct ModelRow {
 }
 
 impl Plane {
-    /// Returns whether all checks passed.
-    pub(crate) fn run(&self) -> Result<bool, Failure> {
+    /// Checks the models, one for each item.
+    pub(crate) fn rows(&self) -> impl Iterator<Item = ModelRow> {
+        let is_wanted = |model| self.names.is_empty() || self.names.iter().any(|it| it == model);
+        MODELS.into_iter().filter(move |(model, _)| is_wanted(*model)).map(|(model, check)| {
+            let start = Instant::now();
+            let mut report = PlaneReport::default();
+            check(&mut report);
+            ModelRow { model, seconds: start.elapsed().as_secs_f64(), report }
+        })
+    }
+
+    /// Prints the rows, and returns whether all checks passed.
+    pub(crate) fn report(&self, rows: impl IntoIterator<Item = ModelRow>) -> Result<bool, Failure> {
         let mut out = io::stdout().lock();
         let mut is_good = true;
         if !self.json {
             writeln!(out, "control plane     states  witnesses  seeded bugs  seconds  result")?;
         }
-        for (model, check) in MODELS {
-            if !self.names.is_empty() && !self.names.iter().any(|name| name == model) {
-                continue;
-            }
-            let start = Instant::now();
-            let mut report = PlaneReport::default();
-            check(&mut report);
-            is_good &= report.failures.is_empty();
-            let row = ModelRow { model, seconds: start.elapsed().as_secs_f64(), report };
+        for row in rows {
+            is_good &= row.report.failures.is_empty();
             if self.json {
                 writeln!(out, "{}", serde_json::to_string(&Stamped::new(row))?)?;
             } else {

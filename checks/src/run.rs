@@ -134,22 +134,31 @@ pub fn try_run<R: Rules, E>(
     seed: u64,
     watch: impl FnMut(Progress) -> Result<(), E>,
 ) -> Result<Outcome, E> {
-    explore(configuration, rules, search, seed, watch).map(|(outcome, _)| outcome)
+    explore(World::new(configuration, rules, seed), search, watch).map(|(outcome, _)| outcome)
 }
 
-/// Like [`try_run`], and also returns the required witnesses that the search has missed.
+/// What a search has found beside its [`Outcome`], which is released as an exhaustive type.
+pub(crate) struct Findings {
+    /// The required witnesses that it has missed.
+    pub(crate) missed: Vec<String>,
+    /// A violation of refinement, and the steps to it. The outcome then covers only part of the
+    /// states.
+    pub(crate) unrefined: Option<(String, Vec<Action>)>,
+    /// Each action of the proof, and whether it was taken.
+    pub(crate) proved_actions: Vec<(&'static str, bool)>,
+}
+
+/// Like [`try_run`], for any model.
 pub(crate) fn explore<R: Rules, E>(
-    configuration: &Configuration,
-    rules: R,
+    world: World<R>,
     search: Search,
-    seed: u64,
     watch: impl FnMut(Progress) -> Result<(), E>,
-) -> Result<(Outcome, Vec<String>), E> {
+) -> Result<(Outcome, Findings), E> {
     let start = Instant::now();
-    let builder = World::new(configuration, rules, seed).checker();
+    let builder = world.checker();
     match search {
-        Search::Depth => finish(configuration, builder.spawn_dfs(), start, watch),
-        Search::Breadth => finish(configuration, builder.spawn_bfs(), start, watch),
+        Search::Depth => finish(builder.spawn_dfs(), start, watch),
+        Search::Breadth => finish(builder.spawn_bfs(), start, watch),
     }
 }
 
@@ -171,24 +180,24 @@ pub(crate) fn join<M: Model, C: Checker<M>, E>(
 }
 
 fn finish<R: Rules, E>(
-    configuration: &Configuration,
     checker: impl Checker<World<R>>,
     start: Instant,
     watch: impl FnMut(Progress) -> Result<(), E>,
-) -> Result<(Outcome, Vec<String>), E> {
+) -> Result<(Outcome, Findings), E> {
     let checker = join(checker, start, watch)?;
     let world = checker.model();
-    let verdict = match checker.discoveries().into_iter().next() {
-        None => Verdict::Holds,
-        Some((_, path)) => {
-            let Some(property) = world.verdict(path.last_state()) else {
-                unreachable!("the checker reported a state that violates no property");
-            };
-            Verdict::Broken { property, actions: path.into_actions() }
+    let (mut verdict, mut unrefined) = (Verdict::Holds, None);
+    if let Some((_, path)) = checker.discoveries().into_iter().next() {
+        if let Some(violation) = world.refinement_violation(path.last_state()) {
+            unrefined = Some((violation, path.into_actions()));
+        } else if let Some(property) = world.verdict(path.last_state()) {
+            verdict = Verdict::Broken { property, actions: path.into_actions() };
+        } else {
+            unreachable!("the checker reported a state that violates no property");
         }
-    };
+    }
     let outcome = Outcome {
-        configuration: *configuration,
+        configuration: *world.configuration(),
         unique_states: checker.unique_state_count(),
         transitions: checker.state_count(),
         depth: checker.max_depth(),
@@ -197,7 +206,8 @@ fn finish<R: Rules, E>(
         witnesses: world.witnesses().seen().collect(),
         interned: world.interned(),
     };
-    Ok((outcome, missed_witnesses(world)))
+    let proved_actions = world.proved_actions().collect();
+    Ok((outcome, Findings { missed: missed_witnesses(world), unrefined, proved_actions }))
 }
 
 /// Returns n^2 / 2^65, an upper bound on the probability that two of `states` distinct states share

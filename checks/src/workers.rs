@@ -11,6 +11,8 @@ use quorate_core::rules::Bug;
 use quorate_core::rules::internal::{Checked, Mutant};
 use quorate_models::configuration::Configuration;
 use quorate_models::global::Scenario;
+use quorate_models::internal::OtherProperties;
+use quorate_models::world::World;
 use serde::{Deserialize, Serialize};
 
 use crate::memory::{Incomplete, MemoryLimit};
@@ -153,14 +155,18 @@ fn work_on_volume(
     seed: u64,
     limit: MemoryLimit,
 ) -> io::Result<()> {
-    let (outcome, missed) =
-        run::explore(configuration, Checked(bug), Search::Depth, seed, watch(limit))?;
+    let world = World::new(configuration, Checked(bug), seed);
+    // Refinement would detect a seeded bug before the property that is meant to.
+    let world = if bug.is_none() { world.with_refinement(OtherProperties::On) } else { world };
+    let (outcome, run::Findings { missed, unrefined, .. }) =
+        run::explore(world, Search::Depth, watch(limit))?;
     let size = outcome.size();
     let problem = match outcome.verdict {
         Verdict::Broken { property, .. } => Some(format!("broken: {}", property.name())),
         Verdict::Holds if missed.is_empty() || bug.is_some() => None,
         Verdict::Holds => Some(format!("vacuous: never reached {}", missed.join(", "))),
     };
+    let problem = unrefined.map(|(why, _)| format!("broken: refinement: {why}")).or(problem);
     let witnesses = outcome.witnesses.iter().map(|it| it.name().to_owned()).collect();
     let row = Row { witnesses, ..Row::of(configuration, size, problem, (seed, bug)) };
     print(&Line::Done(Box::new(row)))

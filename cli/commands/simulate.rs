@@ -20,6 +20,9 @@ use crate::ui::{print_json, progress};
 /// The maximum number of runs in one row of a results file.
 const RUNS_PER_ROW: u64 = 1000;
 
+/// The longest run with `--refinement`, whose cost grows with the square of the duration.
+const REFINED_SECONDS_MAX: u64 = 30;
+
 /// Run whole clusters in a deterministic simulation with injected faults.
 ///
 /// The real node and writer code runs on a simulated network, disk and clock. The seed decides
@@ -50,6 +53,9 @@ pub(crate) struct SimulateArguments {
     /// Simulate three regions of a global database, with switchovers and failovers
     #[arg(long, conflicts_with_all = ["blackouts", "calm", "shrink", "only", "record", "resume"])]
     regions: bool,
+    /// Also check that each step is a sequence of the proof's actions; for runs of up to 30 seconds
+    #[arg(long, conflicts_with_all = ["regions", "shrink", "resume"])]
+    refinement: bool,
     /// Run with a seeded bug from `quorate check list`, or with LyingDisk
     #[arg(long, value_name = "NAME", value_parser = parse_mutant)]
     mutant: Option<Mutant>,
@@ -78,11 +84,17 @@ fn parse_mutant(name: &str) -> Result<Mutant, String> {
 impl SimulateArguments {
     /// Returns whether every run upheld the invariants.
     pub(crate) fn execute(&self) -> Result<bool, Box<dyn Error>> {
+        let is_refined = self.refinement;
+        if is_refined && self.seconds > REFINED_SECONDS_MAX {
+            let limit = format!("--refinement allows at most --seconds {REFINED_SECONDS_MAX}");
+            return Err(format!("{limit}. Hint: run more --seeds instead").into());
+        }
         let mut results = lab::results::<Totals>(self.resume.as_deref())?;
         let next = results.runs().iter().map(|row| row.seed + row.runs).max().unwrap_or(1);
         let (has_regions, only) = (self.regions, self.only.clone());
         let simulate = move |options: &Options| match &only {
             _ if has_regions => regions::run(options),
+            _ if is_refined => simulation::run_refined(options, only.as_deref()),
             Some(faults) => simulation::run_only(options, faults),
             None => simulation::run(options),
         };
@@ -143,7 +155,7 @@ impl SimulateArguments {
         }
         let mut command = format!("quorate simulate --seed {seed} --seconds {}", self.seconds);
         command += &(flag("blackouts", self.blackouts) + &flag("calm", self.calm));
-        command += &flag("regions", self.regions);
+        command += &(flag("regions", self.regions) + &flag("refinement", self.refinement));
         if self.shrink || self.only.is_some() {
             let faults: Vec<String> = failure.faults.iter().map(ToString::to_string).collect();
             command += &format!(

@@ -14,8 +14,9 @@ use crate::lsn::Lsn;
 use crate::membership::Membership;
 use crate::record::Record;
 use crate::records::Records;
+use crate::rules::internal::ExtraBug;
 use crate::rules::{Bug, Rules, Sound};
-use crate::truncation::History;
+use crate::truncation::{History, TruncationRange};
 
 /// The part of a segment's state that survives a crash.
 ///
@@ -231,6 +232,12 @@ impl SegmentImage {
         write: &SegmentWrite,
         vdl: Vdl,
     ) -> Result<Vdl, CorruptImage> {
+        if self.history.epoch() < history.cut() && !rules.has_extra(ExtraBug::StaleRecordsKept) {
+            // The VDL would keep more, but a replay of the log may know a lower one.
+            let all = TruncationRange::new(history.epoch(), self.base(), Lsn::new(u64::MAX));
+            self.log.truncate(rules, all.as_slice());
+            self.aside = None;
+        }
         let mut dropped = self.log.truncate(rules, history.since(&self.history));
         let older = core::mem::replace(&mut self.history, history.clone());
         self.end = write.end;
@@ -465,5 +472,5 @@ fn lowered<R: Rules>(rules: R, history: &History, vdl: Vdl, told_under: VolumeEp
     if rules.has(Bug::KnownVdlNotLowered) {
         return vdl;
     }
-    Vdl::stated(history.lowered(vdl.lsn(), told_under))
+    Vdl::stated(history.valid_vdl(rules, vdl.lsn(), told_under))
 }

@@ -13,6 +13,7 @@ use crate::lsn::Lsn;
 use crate::membership::Membership;
 use crate::message::{Aside, SealAnswer};
 use crate::record::Record;
+use crate::rules::internal::ExtraBug;
 use crate::rules::{Bug, Rules, Sound};
 use crate::truncation::{Branch, History, TruncationRange};
 
@@ -207,13 +208,13 @@ pub fn choose_under<R: Rules>(
 ) -> Choice {
     let found = find_history(rules, answers);
     let mut views: Vec<(PgId, View<'_>)> =
-        answers.iter().map(|(group, answer)| (*group, View::of(&found, answer))).collect();
+        answers.iter().map(|(group, answer)| (*group, View::of(rules, &found, answer))).collect();
     views.sort_by_key(|(group, _)| *group);
     let known = views.iter().map(|(_, view)| {
         if rules.has(Bug::KnownVdlNotLowered) {
             view.vdl.lsn()
         } else {
-            found.lowered(view.vdl.lsn(), view.told_under)
+            found.valid_vdl(rules, view.vdl.lsn(), view.told_under)
         }
     });
     let known = known.max().unwrap_or(Lsn::ZERO);
@@ -292,14 +293,18 @@ pub fn next_history<R: Rules>(
 /// Returns the point below its VDL at which the segment must report its last record, given the
 /// history `found`. Returns `None` if `answer` already does, or if there is no such point.
 #[must_use]
-pub(crate) fn lacks_anchor(found: &History, answer: &SealAnswer) -> Option<Lsn> {
-    let view = View::of(found, answer);
-    let point = found.lowered(view.vdl.lsn(), view.told_under);
+pub(crate) fn lacks_anchor<R: Rules>(
+    rules: R,
+    found: &History,
+    answer: &SealAnswer,
+) -> Option<Lsn> {
+    let view = View::of(rules, found, answer);
+    let point = found.valid_vdl(rules, view.vdl.lsn(), view.told_under);
     let is_known = answer.anchor.is_some_and(|(at, _)| at == point);
     (point < view.vdl.lsn() && !is_known).then_some(point)
 }
 
-/// Returns the history with the highest epoch, neither merged nor shortened (pitfalls 5 and 6).
+/// Returns the history with the highest epoch, unchanged (pitfalls 5 and 6).
 pub(crate) fn find_history<R: Rules>(rules: R, answers: &[(PgId, &SealAnswer)]) -> History {
     if rules.has(Bug::HistoryNotCarried) {
         return History::new();
@@ -332,9 +337,13 @@ struct View<'a> {
 
 impl<'a> View<'a> {
     /// If `found` lacks the backtrack that the segment applied, that backtrack is void and the
-    /// set-aside records count.
-    fn of(found: &History, answer: &'a SealAnswer) -> Self {
+    /// set-aside records count. None count if the segment is stale.
+    fn of<R: Rules>(rules: R, found: &History, answer: &'a SealAnswer) -> Self {
         let SealAnswer { scl, vdl, history, records, .. } = answer;
+        if history.epoch() < found.cut() && !rules.has_extra(ExtraBug::StaleVoterCounted) {
+            let (scl, anchor) = (Scl::of_chain(Lsn::ZERO), Lsn::ZERO);
+            return Self { scl, vdl: *vdl, told_under: history.epoch(), records: &[], anchor };
+        }
         let anchor = answer.anchor.map_or(Lsn::ZERO, |(_, end)| end);
         let branch = history.branch();
         let is_gone = |branch: &Branch<'_>| !found.ranges().contains(branch.range());

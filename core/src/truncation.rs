@@ -1,12 +1,17 @@
 //! Truncation ranges and the history that a writer installs.
 
 use alloc::vec::Vec;
+use core::hash::{Hash, Hasher};
 
 use serde::{Deserialize, Serialize};
 
 use crate::epoch::VolumeEpoch;
 use crate::lsn::Lsn;
 use crate::record::Record;
+use crate::rules::Rules;
+use crate::rules::internal::ExtraBug;
+
+pub(crate) mod shortening;
 
 /// The range `(after, through]`: records of an older epoch with an LSN in it are annulled as long
 /// as the history in force contains it (SIGMOD'17 §4.3).
@@ -25,6 +30,7 @@ pub struct TruncationRange {
 pub struct Branch<'a> {
     /// The history before the backtrack.
     base: &'a [TruncationRange],
+    cut: Option<usize>,
     /// The backtrack's range.
     range: &'a TruncationRange,
 }
@@ -57,7 +63,7 @@ impl Branch<'_> {
     /// Returns the history before the backtrack.
     #[must_use]
     pub fn base(&self) -> History {
-        History { ranges: self.base.to_vec() }
+        History { ranges: self.base.to_vec(), cut: self.cut.filter(|cut| *cut < self.base.len()) }
     }
 
     /// Returns whether `record` is on the branch, above the backtrack target.
@@ -125,19 +131,28 @@ impl TruncationRange {
 
 /// The list of truncation ranges that a writer installed, oldest first.
 ///
-/// A history is always replaced as a whole. Histories are neither merged (pitfall 5) nor shortened
-/// (pitfall 6).
-#[derive(Clone, Debug, Default, Deserialize, Eq, Hash, PartialEq, Serialize)]
+/// A history is always replaced as a whole, and never merged with another (pitfall 5). A recovery
+/// may drop old ranges, but only together with the records that need them (pitfall 6).
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct History {
-    #[serde(deserialize_with = "crate::list::deserialize")]
     ranges: Vec<TruncationRange>,
+    /// The index of the range before which others may have been dropped.
+    cut: Option<usize>,
+}
+
+/// Without a cut it hashes like its ranges, because saved traces number messages by their hashes.
+impl Hash for History {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.ranges.hash(state);
+        self.cut.inspect(|cut| cut.hash(state));
+    }
 }
 
 impl History {
     /// Returns the history of a volume that no writer has opened.
     #[must_use]
     pub const fn new() -> Self {
-        Self { ranges: Vec::new() }
+        Self { ranges: Vec::new(), cut: None }
     }
 
     /// Returns the epoch of the writer that installed this history.
@@ -167,7 +182,11 @@ impl History {
         let back = idle.take_while(|range| !range.is_backtrack()).count();
         let at = self.ranges.len().checked_sub(back.checked_add(1)?)?;
         let range = self.ranges.get(at).filter(|range| range.is_backtrack())?;
-        (range.after == after).then_some(Branch { base: self.ranges.get(..at)?, range })
+        (range.after == after).then_some(Branch {
+            base: self.ranges.get(..at)?,
+            cut: self.cut,
+            range,
+        })
     }
 
     /// Returns the epoch of the backtrack whose branch is still set aside, if any.
@@ -186,6 +205,15 @@ impl History {
             range.is_of_later_region(told_under) || (range.is_backtrack() && vdl <= range.through)
         });
         back.map(|range| range.after).fold(vdl, Lsn::min)
+    }
+
+    /// [`Self::lowered`] for the VDL of a segment. Its history may be that of an abandoned undo,
+    /// which is later than a backtrack and yet lacks it.
+    pub(crate) fn valid_vdl<R: Rules>(&self, rules: R, vdl: Lsn, told_under: VolumeEpoch) -> Lsn {
+        let covering = self.ranges.iter().rev().take_while(|range| vdl <= range.through);
+        let backtracks = covering
+            .filter(|range| range.is_backtrack() && !rules.has_extra(ExtraBug::UndoneVdlTrusted));
+        backtracks.map(|range| range.after).fold(self.lowered(vdl, told_under), Lsn::min)
     }
 
     /// Returns the end of the prefix that this history's log, which ends at `end`, shares with the
@@ -228,12 +256,12 @@ impl History {
     pub fn with(&self, range: TruncationRange) -> Self {
         let mut ranges = self.ranges.clone();
         ranges.push(range);
-        Self { ranges }
+        Self { ranges, cut: self.cut }
     }
 
-    /// Returns the history with these ranges, whatever their order: only seeded bugs use it.
+    /// Returns the history with these ranges, whatever their order.
     pub(crate) fn from_ranges(ranges: Vec<TruncationRange>) -> Self {
-        Self { ranges }
+        Self { ranges, cut: None }
     }
 
     /// Returns whether epochs and ends increase from range to range, as in every installed history.

@@ -92,7 +92,11 @@ impl<R: Rules> World<R> {
         self.start_writer(next, machine, &effects);
         let events = self.events.intern((number, vec![Event::Backtracking(target)]));
         let writer = next.writer(usize::from(number));
-        self.apply_writer(next, usize::from(number), WriterOutcome { writer, events });
+        self.apply_writer(
+            next,
+            usize::from(number),
+            WriterOutcome { writer, events, step: Default::default() },
+        );
         Some(())
     }
 

@@ -12,6 +12,7 @@ mod backtracks;
 mod clones;
 pub(crate) mod global;
 mod growth;
+mod histories;
 mod list;
 mod readers;
 mod rebuilds;
@@ -260,6 +261,7 @@ impl Configuration {
 
     /// Returns the number of segments per group, including spares.
     #[must_use]
+    #[inline]
     pub const fn members(&self) -> usize {
         self.quorums.members().saturating_add(self.joining)
     }

@@ -4,6 +4,7 @@
 //! and input is evaluated once, by the production core, and the result is memoized.
 
 use std::hash::{BuildHasherDefault, DefaultHasher, Hash, Hasher};
+use std::sync::OnceLock;
 
 use dashmap::DashMap;
 use dashmap::mapref::entry::Entry;
@@ -66,26 +67,41 @@ impl<T: Hash + Eq> Arena<T> {
 
 /// Memoized results of a pure function whose arguments are packed losslessly into 64 bits.
 #[derive(Debug)]
-pub(crate) struct Memo<V: Copy>(DashMap<u64, V, Plain>);
+pub(crate) struct Memo<V: Copy> {
+    all: DashMap<u64, V, Plain>,
+    /// The first result for each value of a key's low bits. Reading it takes no lock.
+    front: Box<[OnceLock<(u64, V)>]>,
+}
 
 impl<V: Copy> Memo<V> {
     pub(crate) fn new() -> Self {
-        Self(DashMap::default())
+        Self { all: DashMap::default(), front: Box::default() }
     }
 
+    /// Returns a memo for a function that most transitions call.
+    pub(crate) fn hot() -> Self {
+        Self { front: vec![OnceLock::new(); 1 << u16::BITS].into(), ..Self::new() }
+    }
+
+    #[inline]
     pub(crate) fn get_or(&self, key: u64, compute: impl FnOnce() -> V) -> V {
         // A bijection, so that keys which differ in few bits spread over the shards.
         let key = mix(key);
-        if let Some(known) = self.0.get(&key) {
+        let front = self.front.get((key & 0xffff) as usize);
+        if let Some((_, known)) = front.and_then(OnceLock::get).filter(|(first, _)| *first == key) {
+            return *known;
+        }
+        if let Some(known) = self.all.get(&key) {
             return *known;
         }
         let value = compute();
-        self.0.insert(key, value);
+        self.all.insert(key, value);
+        let _ = front.map(|front| front.set((key, value)));
         value
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.0.len()
+        self.all.len()
     }
 }
 
@@ -98,6 +114,7 @@ pub(crate) fn hash_of<T: Hash + ?Sized>(seed: u64, value: &T) -> u64 {
 }
 
 /// Spreads `word` over 64 bits, one to one (the finaliser of SplitMix64).
+#[inline]
 pub(crate) const fn mix(word: u64) -> u64 {
     let word = (word ^ (word >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let word = (word ^ (word >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -105,6 +122,7 @@ pub(crate) const fn mix(word: u64) -> u64 {
 }
 
 /// Adds `word` to a running hash in which the order of words matters.
+#[inline]
 pub(crate) const fn combine(hash: u64, word: u64) -> u64 {
     mix(hash.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(23) ^ word)
 }

@@ -26,6 +26,7 @@ pub mod liveness;
 mod machine;
 mod operator;
 mod reader;
+mod refinement;
 mod region;
 mod script;
 pub mod step;
@@ -38,6 +39,7 @@ pub mod world;
 pub mod internal {
     pub use crate::bounds::{Bound, BoundError, Bounds, derive, resolve};
     pub use crate::global::inspect::{GlobalView, describe_script};
+    pub use crate::refinement::{OtherProperties, unproved_feature};
     pub use crate::witness::required::missed_witnesses;
 }
 

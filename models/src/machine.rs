@@ -20,6 +20,7 @@ use quorate_core::rules::Rules;
 use quorate_core::rules::internal::ExtraBug;
 use quorate_core::segment::Segment;
 use quorate_core::writer::PhaseName;
+use quorate_refinement::internal::Stopovers;
 
 use crate::configuration::Granularity;
 use crate::intern::hash_of;
@@ -63,6 +64,7 @@ impl<R: Rules> World<R> {
     /// Feeds an input to `slot` and runs it for one step at this configuration's granularity.
     fn step_slot(&self, mut slot: Slot<R>, input: SegmentInput) -> SlotOutcome {
         let before = slot.segment.durable().clone();
+        let stopovers = Stopovers::of(self.rules, &slot.segment);
         let is_durable = matches!(input, SegmentInput::Durable(_));
         let answers = if self.configuration.granularity == Granularity::Fused {
             self.run_segment(&mut slot.segment, input).0
@@ -86,6 +88,8 @@ impl<R: Rules> World<R> {
             answers
         };
         self.witness_slot(&before, &slot, &answers);
+        let sent = answers.iter().map(|(_, message)| message);
+        let step = self.segment_step(&stopovers, slot.segment.durable(), sent);
         let mut at_once = answers;
         if self.configuration.granularity == Granularity::Split {
             // Delaying a response that needed no durable write is equivalent to delaying its
@@ -99,7 +103,15 @@ impl<R: Rules> World<R> {
         }
         let replies: Vec<u32> =
             at_once.into_iter().map(|(_, message)| self.to_writer.intern(message)).collect();
-        SlotOutcome { slot: self.intern_slot(slot), replies: self.replies.intern(replies) }
+        SlotOutcome { slot: self.intern_slot(slot), replies: self.replies.intern(replies), step }
+    }
+
+    /// Restarts the segment of `slot` with `image`.
+    fn restart(&self, mut slot: Slot<R>, image: SegmentImage) -> SlotOutcome {
+        let step = self.segment_step(&Stopovers::of(self.rules, &slot.segment), &image, []);
+        slot.disk = slot.disk.map(|_| Disk { image: image.clone(), writes: Vec::new() });
+        slot.segment = Segment::recover_under(self.rules, image);
+        SlotOutcome { slot: self.intern_slot(slot), replies: 0, step }
     }
 
     fn sort_outbox(&self, slot: &mut Slot<R>) {
@@ -121,6 +133,8 @@ impl<R: Rules> World<R> {
         saw.saw_if(has_less && has_base, Witness::Discarded);
         let gained = after.records().len().saturating_sub(before.records().len());
         saw.reached_if(gained > 1, Milestone::BatchStored);
+        let was_stale = before.history().epoch() < after.history().cut();
+        saw.reached_if(was_stale && has_less, Milestone::StaleSegmentReturned);
         let is_taken = has_base && after.base() > before.scl().lsn();
         saw.saw_if(is_taken, Witness::BaseTaken);
         let had_hole = before.records().last().is_some_and(|last| last.lsn > before.scl().lsn());
@@ -166,7 +180,7 @@ impl<R: Rules> World<R> {
         let key = u64::from(into) << 32 | u64::from(from);
         self.memos.pull.get_or(key, || {
             let slot = self.slots.get(into).slot.clone();
-            let nothing = SlotOutcome { slot: into, replies: 0 };
+            let nothing = SlotOutcome::idle(into);
             let Some(request) = request_of(&slot.segment) else { return nothing };
             let Some(answer) = self.answer_pull(from, request) else { return nothing };
             if let ToSegment::Pulled(pulled) = &answer {
@@ -231,7 +245,7 @@ impl<R: Rules> World<R> {
         };
         let was = machine.phase();
         let was_open = was == PhaseName::Open;
-        machine.step(input, &mut effects);
+        let step = self.run_writer(&mut machine, input, &mut effects);
         if was == PhaseName::Sealing && machine.phase() != was {
             let first = machine.membership(PgId::new(0));
             let has_found = machine.geometry().added() > Added::NONE;
@@ -291,7 +305,7 @@ impl<R: Rules> World<R> {
         }
         let writer = self.intern_writer(machine, sent, node.stream.clone(), &effects);
         let events = if events.is_empty() { 0 } else { self.events.intern((number, events)) };
-        WriterOutcome { writer, events }
+        WriterOutcome { writer, events, step }
     }
 
     fn witness_report(&self, report: &Report) {
@@ -331,7 +345,7 @@ impl<R: Rules> World<R> {
                 number = number.saturating_add(1);
                 kept & 1 << number.saturating_sub(1) != 0
             });
-            SlotOutcome { slot: self.intern_slot(slot), replies: 0 }
+            SlotOutcome::idle(self.intern_slot(slot))
         };
         self.memos.local.get_or(key, keep).slot
     }
@@ -363,7 +377,7 @@ impl<R: Rules> World<R> {
         self.memos.local.get_or(key, || {
             let mut slot = self.slots.get(slot).slot.clone();
             let Some(disk) = &mut slot.disk else {
-                return SlotOutcome { slot: u32::MAX, replies: 0 };
+                return SlotOutcome::idle(u32::MAX);
             };
             let writes = std::mem::take(&mut disk.writes);
             let kept = usize::from(survivors);
@@ -379,8 +393,8 @@ impl<R: Rules> World<R> {
             // An inconsistent image would stop a real segment. Here the segment keeps the writes
             // that it could apply.
             let _ = disk.image.replay_under(self.rules, log);
-            slot.segment = Segment::recover_under(self.rules, disk.image.clone());
-            SlotOutcome { slot: self.intern_slot(slot), replies: 0 }
+            let image = disk.image.clone();
+            self.restart(slot, image)
         })
     }
 
@@ -389,10 +403,8 @@ impl<R: Rules> World<R> {
         self.memos.local.get_or(u64::from(slot) << 32 | 9, || {
             let mut slot = self.slots.get(slot).slot.clone();
             let image = slot.segment.durable().lost(self.rules);
-            slot.segment = Segment::recover_under(self.rules, image.clone());
-            slot.disk = slot.disk.map(|_| Disk { image, writes: Vec::new() });
             slot.inbox.clear();
-            SlotOutcome { slot: self.intern_slot(slot), replies: 0 }
+            self.restart(slot, image)
         })
     }
 
@@ -403,14 +415,14 @@ impl<R: Rules> World<R> {
         let name = kept.map_or(u64::from(u8::MAX), u64::from);
         let key = u64::from(slot) << 32 | name << 8 | 7;
         self.memos.local.get_or(key, || {
-            let mut slot = self.slots.get(slot).slot.clone();
+            let slot = self.slots.get(slot).slot.clone();
             let image = slot.segment.durable();
             let floor = (!self.rules.has_extra(ExtraBug::DiskRolledBack)).then(|| Floor::of(image));
             // The log header with the segment's identity is intact, or the segment could not
             // restart.
             let (group, geometry) = (image.group(), *image.geometry());
             let Some(mut rest) = SegmentImage::join(group, geometry, image.incarnation()) else {
-                return SlotOutcome { slot: u32::MAX, replies: 0 };
+                return SlotOutcome::idle(u32::MAX);
             };
             if let Some(kept) = kept {
                 let kept = usize::from(kept);
@@ -431,9 +443,7 @@ impl<R: Rules> World<R> {
             }
             let mark = SegmentWrite { floor, ..SegmentWrite::default() };
             let _ = rest.apply_under(self.rules, &mark);
-            slot.disk = slot.disk.map(|_| Disk { image: rest.clone(), writes: Vec::new() });
-            slot.segment = Segment::recover_under(self.rules, rest);
-            SlotOutcome { slot: self.intern_slot(slot), replies: 0 }
+            self.restart(slot, rest)
         })
     }
 
@@ -442,11 +452,11 @@ impl<R: Rules> World<R> {
         self.memos.local.get_or(key, || {
             let mut slot = self.slots.get(slot).slot.clone();
             if usize::from(index) >= slot.outbox.len() {
-                return SlotOutcome { slot: u32::MAX, replies: 0 };
+                return SlotOutcome::idle(u32::MAX);
             }
             let (_, message) = slot.outbox.remove(usize::from(index));
             let replies = self.replies.intern(vec![self.to_writer.intern(message)]);
-            SlotOutcome { slot: self.intern_slot(slot), replies }
+            SlotOutcome { slot: self.intern_slot(slot), replies, step: 0 }
         })
     }
 
@@ -458,7 +468,7 @@ impl<R: Rules> World<R> {
             let mut slot = self.slots.get(into).slot.clone();
             let answer = request_of(&slot.segment).and_then(|r| self.answer_pull(from, r));
             slot.inbox = answer.into_iter().collect();
-            SlotOutcome { slot: self.intern_slot(slot), replies: 0 }
+            SlotOutcome::idle(self.intern_slot(slot))
         })
     }
 
@@ -466,7 +476,7 @@ impl<R: Rules> World<R> {
         self.memos.local.get_or(u64::from(slot) << 32 | 5, || {
             let mut slot = self.slots.get(slot).slot.clone();
             let Some(answer) = slot.inbox.pop() else {
-                return SlotOutcome { slot: u32::MAX, replies: 0 };
+                return SlotOutcome::idle(u32::MAX);
             };
             self.step_slot(slot, from_segment(answer))
         })

@@ -41,7 +41,12 @@ impl<R: Rules> World<R> {
                 Scripted::Pull { into, from } => {
                     state = self.act(state, Action::Pull { group, into, from });
                 }
-                Scripted::Recover => state = self.act(state, Action::Recover),
+                Scripted::Recover => {
+                    let writer = state.budget.writers.saturating_sub(1);
+                    let target = self.configuration.scripted_target(state.budget.writers);
+                    let backtrack = target.map(|target| Action::Backtrack { writer, target });
+                    state = self.act(state, backtrack.unwrap_or(Action::Recover));
+                }
                 Scripted::Step { writer, step } => {
                     state = self.act(state, Action::Step { writer, step });
                 }
@@ -65,7 +70,10 @@ impl<R: Rules> World<R> {
             Action::Answer { group, position, index: 0 },
         );
         for action in [sync, answer] {
-            if self.is_possible(&state, action) {
+            let slot = &self.slot(&state, self.slot_index(group.into(), position.into())).slot;
+            let waiting =
+                if action == sync { slot.segment.pending().len() } else { slot.outbox.len() };
+            if waiting > 0 {
                 state = self.act(state, action);
             }
         }
@@ -77,6 +85,7 @@ impl<R: Rules> World<R> {
         let index = self.slot_index(0, position.index());
         let outcome = self.lose(state.slot(index));
         state.set_slot(index, outcome.slot);
+        self.refine_segment(&{ state.proof }, &mut state.proof, (index, outcome.step));
         self.canonical(state)
     }
 

@@ -11,6 +11,7 @@ use quorate_core::record::{Change, Payload};
 use quorate_core::rules::Rules;
 use quorate_core::segment::Segment;
 use quorate_core::writer::{PhaseName, Writer};
+use quorate_refinement::internal::Stopovers;
 use stateright::{Model, Property};
 
 pub use crate::action::{Action, RegionStep};
@@ -19,10 +20,11 @@ use crate::configuration::Granularity;
 use crate::invariant;
 use crate::machine::writer_message;
 pub use crate::reader::ReaderStep;
+use crate::refinement::{OtherProperties, ProofState};
 use crate::volume_spec::{EpochLog, Event, Volume};
 use crate::witness::{Milestone, Witness};
 use crate::world::{
-    Budget, Disk, SLOTS, Slot, State, VolumeOutcome, WRITERS, World, WriterOutcome,
+    Budget, Disk, SLOTS, Slot, SlotOutcome, State, VolumeOutcome, WRITERS, World, WriterOutcome,
 };
 
 impl<R: Rules> World<R> {
@@ -44,16 +46,22 @@ impl<R: Rules> World<R> {
                 segments.push((group, position, Segment::recover_under(self.rules, image)));
             }
         }
+        let mut proof = ProofState::default();
         while !effects.is_empty() {
             for effect in std::mem::take(&mut effects) {
                 let WriterEffect::Send { group, to, message } = effect else { continue };
-                for (of, position, segment) in &mut segments {
+                for (index, (of, position, segment)) in segments.iter_mut().enumerate() {
                     if *of != group || !to.contains(*position) {
                         continue;
                     }
-                    for (_, message) in self.run_segment(segment, writer_message(&message)).0 {
-                        let from = *position;
-                        writer.step(WriterInput::Receive { group, from, message }, &mut effects);
+                    let (answers, _) = self.run_segment(segment, writer_message(&message));
+                    let sent = answers.iter().map(|(_, message)| message);
+                    let step = self.segment_step(&Stopovers::default(), segment.durable(), sent);
+                    self.refine_segment(&{ proof }, &mut proof, (index, step));
+                    for (_, message) in answers {
+                        let input = WriterInput::Receive { group, from: *position, message };
+                        let step = self.run_writer(&mut writer, input, &mut effects);
+                        self.refine_writer(&mut proof, 0, step);
                     }
                 }
             }
@@ -80,6 +88,7 @@ impl<R: Rules> World<R> {
                 expels: self.configuration.expels,
             },
             flaw: None,
+            proof,
             canonical: 0,
         };
         for (index, (_, _, segment)) in segments.into_iter().enumerate() {
@@ -109,13 +118,18 @@ impl<R: Rules> World<R> {
     pub(crate) fn report(&self, state: &mut State, index: u8, events: Vec<Event>) {
         let writer = state.writer(usize::from(index));
         let events = self.events.intern((index, events));
-        self.apply_writer(state, usize::from(index), WriterOutcome { writer, events });
+        self.apply_writer(
+            state,
+            usize::from(index),
+            WriterOutcome { writer, events, step: Default::default() },
+        );
     }
 
     /// Applies a writer's step to the state, and its reports to the abstract volume.
     pub(crate) fn apply_writer(&self, state: &mut State, index: usize, outcome: WriterOutcome) {
         state.set_writer(index, outcome.writer);
-        if outcome.events == 0 {
+        self.refine_writer(&mut state.proof, index, outcome.step);
+        if outcome.events == 0 || !self.checks_safety() {
             return;
         }
         let key = u64::from(state.volume) << 32 | u64::from(outcome.events);
@@ -137,6 +151,10 @@ impl<R: Rules> World<R> {
         });
         state.volume = next.volume;
         state.flaw = state.flaw.or(next.flaw);
+    }
+
+    fn checks_safety(&self) -> bool {
+        self.refinement.as_ref().is_none_or(|it| it.others == OtherProperties::On)
     }
 
     fn witness_event(&self, volume: &Volume, event: &Event, is_late: bool) {
@@ -228,11 +246,16 @@ impl<R: Rules> World<R> {
         let mut next = *state;
         let at =
             |group: u8, position: u8| self.slot_index(usize::from(group), usize::from(position));
+        let mut stepped = (0, 0);
+        let mut apply = |next: &mut State, group: u8, position: u8, outcome: SlotOutcome| {
+            stepped = (at(group, position), outcome.step);
+            next.set_slot(at(group, position), outcome.slot);
+            self.apply_replies(next, group, position, outcome.replies);
+        };
         match action {
             Action::Answer { group, position, index } => {
                 let outcome = self.take_answer(state.slot(at(group, position)), index);
-                next.set_slot(at(group, position), outcome.slot);
-                self.apply_replies(&mut next, group, position, outcome.replies);
+                apply(&mut next, group, position, outcome);
             }
             Action::Ask { writer } => {
                 next.budget.strict_reads = next.budget.strict_reads.checked_sub(1)?;
@@ -250,34 +273,32 @@ impl<R: Rules> World<R> {
             Action::Clone(step) => self.take_clone(state, &mut next, step)?,
             Action::Collect { group, position } => {
                 let outcome = self.collect(state.slot(at(group, position)));
-                next.set_slot(at(group, position), outcome.slot);
+                apply(&mut next, group, position, outcome);
             }
             Action::Crash { group, position, survivors, torn } => {
                 next.budget.crashes = next.budget.crashes.checked_sub(1)?;
                 let outcome = self.crash(state.slot(at(group, position)), survivors, torn);
-                next.set_slot(at(group, position), outcome.slot);
+                apply(&mut next, group, position, outcome);
             }
             Action::Damage { group, position, kept } => {
                 next.budget.damages = next.budget.damages.checked_sub(1)?;
                 let outcome = self.damage(state.slot(at(group, position)), kept);
-                next.set_slot(at(group, position), outcome.slot);
+                apply(&mut next, group, position, outcome);
             }
             Action::Deliver { writer, message, group, position } => {
                 let node = self.writers.get(state.writer(usize::from(writer)));
                 let message = *node.messages.get(usize::from(message))?;
                 let outcome = self.deliver(state.slot(at(group, position)), message);
-                next.set_slot(at(group, position), outcome.slot);
-                self.apply_replies(&mut next, group, position, outcome.replies);
+                apply(&mut next, group, position, outcome);
             }
             Action::Gossip { group, position } => {
                 let outcome = self.receive_gossip(state.slot(at(group, position)));
-                next.set_slot(at(group, position), outcome.slot);
-                self.apply_replies(&mut next, group, position, outcome.replies);
+                apply(&mut next, group, position, outcome);
             }
             Action::Lose { group, position } => {
                 next.budget.losses = next.budget.losses.checked_sub(1)?;
                 let outcome = self.lose(state.slot(at(group, position)));
-                next.set_slot(at(group, position), outcome.slot);
+                apply(&mut next, group, position, outcome);
             }
             Action::Publish { writer } => {
                 self.command(&mut next, writer, 1, WriterInput::Publish);
@@ -288,8 +309,7 @@ impl<R: Rules> World<R> {
                 } else {
                     self.pull(state.slot(at(group, into)), state.slot(at(group, from)))
                 };
-                next.set_slot(at(group, into), outcome.slot);
-                self.apply_replies(&mut next, group, into, outcome.replies);
+                apply(&mut next, group, into, outcome);
             }
             Action::Reader(step) => self.take_reader(state, &mut next, step)?,
             Action::Recover => self.recover(&mut next),
@@ -313,8 +333,7 @@ impl<R: Rules> World<R> {
             }
             Action::Sync { group, position, index } => {
                 let outcome = self.sync(state.slot(at(group, position)), index);
-                next.set_slot(at(group, position), outcome.slot);
-                self.apply_replies(&mut next, group, position, outcome.replies);
+                apply(&mut next, group, position, outcome);
             }
             Action::Write { writer, mtr } => {
                 next.budget.writes = next.budget.writes.checked_sub(1)?;
@@ -327,7 +346,8 @@ impl<R: Rules> World<R> {
                 }
             }
         }
-        if self.configuration.granularity == Granularity::Split {
+        let has_news = || next.slots != state.slots || next.writers != state.writers;
+        if self.configuration.granularity == Granularity::Split && has_news() {
             self.prune(&mut next);
         }
         let is_same = next.slots == state.slots
@@ -336,10 +356,12 @@ impl<R: Rules> World<R> {
             && next.reader == state.reader
             && next.region == state.region
             && next.clones == state.clones
-            && next.flaw == state.flaw;
+            && next.flaw == state.flaw
+            && next.proof.violation == state.proof.violation;
         if is_same {
             return None;
         }
+        self.refine_segment(&state.proof, &mut next.proof, stepped);
         self.witnesses.saw(Witness::of_action(&action));
         Some(self.canonical(next))
     }
@@ -360,9 +382,10 @@ impl<R: Rules> World<R> {
     pub(crate) fn start_writer(
         &self,
         next: &mut State,
-        machine: Writer<R>,
+        mut machine: Writer<R>,
         effects: &[WriterEffect],
     ) {
+        self.configuration.shortening().inspect(|it| machine.shorten_history(*it));
         let number = next.budget.writers;
         let writer = self.intern_writer(machine, Vec::new(), Vec::new(), effects);
         next.set_writer(usize::from(number), writer);
@@ -518,7 +541,7 @@ impl<R: Rules> Model for World<R> {
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
-        if state.flaw.is_some() {
+        if state.flaw.is_some() || state.proof.violation.is_some() {
             return;
         }
         self.push_writer_actions(state, actions);
@@ -535,7 +558,10 @@ impl<R: Rules> Model for World<R> {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        vec![Property::always("safety", |world, state| invariant::broken(world, state).is_none())]
+        vec![Property::always("safety", |world: &Self, state: &State| {
+            state.proof.violation.is_none()
+                && (!world.checks_safety() || invariant::broken(world, state).is_none())
+        })]
     }
 }
 

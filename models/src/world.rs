@@ -26,6 +26,7 @@ use crate::configuration::Configuration;
 use crate::intern::{Arena, Memo, combine, hash_of};
 use crate::invariant;
 use crate::reader::ReaderNode;
+use crate::refinement::{ProofState, Refinement, WriterStep};
 use crate::region::RegionNode;
 use crate::volume_spec::{Event, Flaw, Volume};
 use crate::witness::Witnesses;
@@ -33,7 +34,7 @@ use crate::witness::Witnesses;
 /// The most slots of a state: two groups of six, or three of four.
 pub(crate) const SLOTS: usize = 12;
 /// The most writers of a state.
-pub(crate) const WRITERS: usize = 4;
+pub(crate) const WRITERS: usize = 5;
 /// The most groups of a state.
 pub(crate) const GROUPS: usize = 3;
 /// The most segments of a group.
@@ -61,6 +62,7 @@ pub struct State {
     /// Set when the last step was one that the abstract volume can't take: such a state has no
     /// successors.
     pub(crate) flaw: Option<Flaw>,
+    pub(crate) proof: ProofState,
     /// Fingerprint of the canonical form.
     pub(crate) canonical: u64,
 }
@@ -188,6 +190,15 @@ pub(crate) struct SlotOutcome {
     pub(crate) slot: u32,
     /// The interned list of responses that are delivered immediately.
     pub(crate) replies: u32,
+    /// What the proof sees of the step, or zero.
+    pub(crate) step: u32,
+}
+
+impl SlotOutcome {
+    /// Returns the outcome of a step in which the segment itself does nothing.
+    pub(crate) const fn idle(slot: u32) -> Self {
+        Self { slot, replies: 0, step: 0 }
+    }
 }
 
 /// The result of a writer's step.
@@ -196,6 +207,7 @@ pub(crate) struct WriterOutcome {
     pub(crate) writer: u32,
     /// The interned list of events that the abstract volume must accept.
     pub(crate) events: u32,
+    pub(crate) step: WriterStep,
 }
 
 /// The result of applying a writer's events to the abstract volume.
@@ -230,6 +242,7 @@ pub struct World<R: Rules> {
     /// Counts the pairs that `pair` has numbered.
     pub(crate) pairs: boxcar::Vec<()>,
     pub(crate) witnesses: Witnesses,
+    pub(crate) refinement: Option<Refinement>,
 }
 
 /// Memoized steps. Every key packs the identifiers of all arguments losslessly, except that of
@@ -263,15 +276,15 @@ impl<R: Rules> World<R> {
     #[must_use]
     pub fn new(configuration: &Configuration, rules: R, seed: u64) -> Self {
         let memos = Memos {
-            deliver: Memo::new(),
-            pull: Memo::new(),
-            local: Memo::new(),
-            answer: Memo::new(),
+            deliver: Memo::hot(),
+            pull: Memo::hot(),
+            local: Memo::hot(),
+            answer: Memo::hot(),
             command: Memo::new(),
             volume: Memo::new(),
             quorums: Memo::new(),
-            view: Memo::new(),
-            read: Memo::new(),
+            view: Memo::hot(),
+            read: Memo::hot(),
             pair: Memo::new(),
             follow: Memo::new(),
             fetch: Memo::new(),
@@ -301,6 +314,7 @@ impl<R: Rules> World<R> {
             views: boxcar::Vec::new(),
             pairs: boxcar::Vec::new(),
             witnesses: Witnesses::default(),
+            refinement: None,
         };
         // Number zero is the empty list.
         world.replies.intern(Vec::new());
@@ -467,6 +481,7 @@ impl<R: Rules> World<R> {
         let budget = [writers, writes, crashes, strict_reads, damages, steps, losses, 0];
         let budget = u64::from_le_bytes(budget);
         let flaw = state.flaw.map_or(0, |flaw| 1 + flaw as u64);
+        let flaw = if state.proof.violation.is_some() { u64::MAX } else { flaw };
         let mut hash = combine(combine(self.seed, budget), combine(of_reader, flaw));
         hash = combine(hash, self.volumes.hash(state.volume));
         if state.reader != u32::MAX {

@@ -19,13 +19,13 @@ const BURST: usize = 32;
 const DELAYS: Duration = Duration::from_secs(7);
 
 /// A writer process with its own directory, as under systemd or Kubernetes.
-struct Writer {
-    config: PathBuf,
-    listen: std::net::SocketAddr,
+pub(super) struct Writer {
+    pub(super) config: PathBuf,
+    pub(super) listen: std::net::SocketAddr,
 }
 
 impl Writer {
-    fn configure(cluster: &Cluster, home: &Path, standby: bool) -> Self {
+    pub(super) fn configure(cluster: &Cluster, home: &Path, standby: bool) -> Self {
         let listen = free_port();
         let file = WriterFile::new(cluster.volume(), listen, vec![cluster.addresses().to_vec()]);
         let config = home.join("writer.toml");
@@ -34,12 +34,12 @@ impl Writer {
         Self { config, listen }
     }
 
-    fn start(&self) -> Process {
+    pub(super) fn start(&self) -> Process {
         Process::start(&["writer", "--leashed", "--log", "error", "--config", text(&self.config)])
     }
 
     /// Waits until a writer opens the volume in an epoch above `before`, and returns it.
-    fn wait_open(&self, cluster: &Cluster, before: u64) -> u64 {
+    pub(super) fn wait_open(&self, cluster: &Cluster, before: u64) -> u64 {
         let mut epoch = 0;
         wait_until("the writer opens the volume", || {
             let client = Client::connect(self.listen, &cluster.access(), Duration::from_secs(1));

@@ -11,6 +11,7 @@ mod large_file;
 mod linearizability;
 mod log_recycling;
 mod logging;
+mod long_history;
 mod mount;
 mod permissions;
 mod readers;

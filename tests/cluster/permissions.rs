@@ -147,7 +147,7 @@ const fn has_epoch(envelope: &Envelope) -> bool {
     }
 }
 
-const fn writer() -> Role {
+pub(super) const fn writer() -> Role {
     Role::Writer { instance: InstanceId::new(7), disk: Incarnation::new(0) }
 }
 
@@ -266,7 +266,7 @@ fn requests() -> Vec<Request> {
 
 /// The outcome of a request.
 #[derive(Debug)]
-enum Response {
+pub(super) enum Response {
     Answer(Box<Envelope>),
     Distrusted(TlsError),
     Ended,
@@ -274,7 +274,7 @@ enum Response {
 }
 
 /// Connects, sends the hello and the request, and returns the first outcome.
-fn ask(
+pub(super) fn ask(
     address: SocketAddr,
     transport: &Transport,
     hello: Hello,
@@ -409,7 +409,7 @@ impl Fixture {
     }
 }
 
-fn credentials(folder: &Path, volume: VolumeId, role: CertifiedRole) -> Transport {
+pub(super) fn credentials(folder: &Path, volume: VolumeId, role: CertifiedRole) -> Transport {
     let transport = Transport::Tls(Credentials::new(folder.to_path_buf(), volume, role));
     transport.check().unwrap();
     transport

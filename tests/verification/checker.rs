@@ -67,13 +67,13 @@ fn the_bounds_of_a_built_in_configuration_reach_its_states() {
 fn invalid_bounds_are_usage_errors_with_flag_value_and_limit() {
     for (command, parts) in [
         ("run --segments 9", ["--segments", "9 is not in 1..=8"]),
-        ("run --epochs 0", ["--epochs", "0 is not in 1..=4"]),
+        ("run --epochs 0", ["--epochs", "0 is not in 1..=5"]),
         ("run --write-quorum 7", ["--write-quorum 7", "between 1 and 6"]),
         ("run --segments 3 --read-quorum 4", ["--read-quorum 4", "between 1 and 3"]),
         ("run two-groups --segments 7", ["--segments 7", "between 1 and 6"]),
         ("run change-joint --segments 6", ["--segments 6", "must be 3"]),
         ("run change-joint --crashes 1", ["--crashes 1", "must be 0"]),
-        ("run change-repropose --epochs 1", ["--epochs 1", "and 4"]),
+        ("run change-repropose --epochs 1", ["--epochs 1", "and 5"]),
         ("run growth-write --write-quorum 1", ["--write-quorum 1", "must be 4"]),
         ("run global-six --writes 2", ["--writes 2", "fixed bounds"]),
         ("run --tier full --writes 2", ["--writes", "--tier"]),
@@ -180,4 +180,20 @@ fn bad_input_a_falling_vdl_and_returning_disks_have_counterexamples() {
         assert_eq!([&replayed["bug"], &replayed["broken"]], [bug, property]);
         check(0, "replay --sound", &[text(&file)]);
     }
+}
+
+#[test]
+fn refinement_holds_and_a_violation_names_its_action_and_guard() {
+    let sound = row(0, "refinement damage-collect", &[]);
+    assert_eq!(sound["untaken"], json!(["shed"]));
+    let page = printed(1, "refinement --mutant OpenBeforeComplete", &[]);
+    assert!(page.contains("open_volume(epoch 2) violates its guard complete_on_quorum"), "{page}");
+    check(2, "refinement backtrack-small", &[]);
+    check(2, "refinement --mutant CloneReadsTip", &[]);
+}
+
+#[test]
+#[ignore = "system: is slow"]
+fn refinement_alone_detects_every_seeded_bug_in_its_scope() {
+    check(0, "refinement", &[]);
 }

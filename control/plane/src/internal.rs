@@ -64,6 +64,8 @@ pub enum PlaneBug {
     RivalsForgotten,
     /// A rebuilt or reverted primary region is followed.
     SourceNotChecked,
+    /// A secondary region saves nothing although its epoch is before the cut of its primary.
+    ForgottenEpochTrusted,
     /// Regions do not compare their foundings.
     FoundingsNotCompared,
     /// A supervisor that reaches no other never takes over.

@@ -105,7 +105,7 @@ impl Lineage {
         let is_reached = next.is_none_or(|next| lsn <= next.after());
         let is_kept = (is_reached && self.history.lowered(lsn, term.epoch) == lsn)
             || rules.has(Bug::CommonPointIgnoresBacktrack);
-        let has_epoch = self.history.ranges().iter().any(|range| range.epoch() == term.epoch);
+        let has_epoch = self.history.since_cut().iter().any(|range| range.epoch() == term.epoch);
         term.region == self.region && has_epoch && is_kept && lsn <= self.vdl
     }
 }

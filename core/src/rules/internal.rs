@@ -33,6 +33,12 @@ macro_rules! extra_bugs {
 }
 
 extra_bugs! {
+    /// A segment sends its base to a peer with another history, which may lose records meanwhile.
+    BaseAcrossHistories,
+    /// A history is cut at an epoch that may never have opened.
+    CutAtUnopenedEpoch,
+    /// A cut drops the range of a backtrack.
+    CutDropsBacktrack,
     /// An operator replaces a disk with an older copy of itself.
     DiskRolledBack,
     /// A recovery enters an era with a write quorum of the newest membership, but not of the
@@ -50,6 +56,12 @@ extra_bugs! {
     RebuildResumedInEra,
     /// Disks that were declared lost can seal a group if they return.
     RetiredDisksVote,
+    /// A segment from before a cut keeps its records when it adopts the shortened history.
+    StaleRecordsKept,
+    /// A recovery counts the records of a segment from before the cut.
+    StaleVoterCounted,
+    /// The VDL that an undo restored is trusted although the next recovery keeps the backtrack.
+    UndoneVdlTrusted,
     /// A writer reports a lagging segment's SCL as the VDL.
     VdlFollowsLastAck,
 }

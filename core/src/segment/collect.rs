@@ -7,6 +7,7 @@ use crate::effect::{SegmentEffect, SegmentWrite};
 use crate::lsn::Lsn;
 use crate::message::{Pull, Pulled};
 use crate::record::Record;
+use crate::rules::internal::ExtraBug;
 use crate::rules::{Bug, Rules};
 
 impl<R: Rules> Segment<R> {
@@ -45,6 +46,13 @@ impl<R: Rules> Segment<R> {
     /// must copy, or zero if it needs none.
     pub(super) fn answer_from(&self, pull: &Pull) -> (Lsn, Lsn) {
         let (base, scl) = (self.durable.base(), pull.scl.lsn());
+        // A base or a delta builds on the requester's records, which a change of history may drop.
+        // It gets the history alone, and asks again.
+        let history = &self.durable.history;
+        let builds = base > scl && !self.rules.has_extra(ExtraBug::BaseAcrossHistories);
+        if pull.history < history.cut() || (builds && pull.history != history.epoch()) {
+            return (Lsn::new(u64::MAX), Lsn::ZERO);
+        }
         if base <= scl {
             return (scl, Lsn::ZERO);
         }

@@ -19,9 +19,10 @@ use crate::recovery::{
 };
 use crate::refusal::Refusal;
 use crate::rules::{Bug, Rules};
+use crate::truncation::shortening::Shortening;
 
 /// The seal responses received in this epoch so far.
-#[derive(Clone, Debug, Eq, Hash, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct Sealing {
     /// One entry per group that was asked. The groups that the volume has come first.
     groups: Vec<GroupSeal>,
@@ -29,6 +30,16 @@ pub(super) struct Sealing {
     sealed: Ready,
     /// The backtrack target at which to open, instead of the end of the log.
     backtrack: Option<Backtrack>,
+    shortening: Option<Shortening>,
+}
+
+/// An absent `shortening` adds nothing, because the liveness check derives schedules from hashes.
+impl Hash for Sealing {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        let Self { groups, sealed: _, backtrack, shortening } = self;
+        (groups, backtrack).hash(state);
+        shortening.inspect(|shortening| shortening.hash(state));
+    }
 }
 
 /// What is known of one group.
@@ -95,7 +106,7 @@ impl Sealing {
         backtrack: Option<Backtrack>,
     ) -> Self {
         let sealed = Ready::count(groups.iter().map(|group| group.sealed(rules, epoch).is_some()));
-        Self { groups, sealed, backtrack }
+        Self { groups, sealed, backtrack, shortening: None }
     }
 
     /// Returns whether this writer has asked `group`.
@@ -141,7 +152,7 @@ impl Sealing {
         let answers: Vec<_> = voting.iter().map(|(group, _, answer)| (*group, *answer)).collect();
         let found = find_history(rules, &answers);
         let lacking = |(group, position, answer): &(PgId, Position, &SealAnswer)| {
-            Some((*group, *position, lacks_anchor(&found, answer)?))
+            Some((*group, *position, lacks_anchor(rules, &found, answer)?))
         };
         voting.iter().filter_map(lacking).collect()
     }
@@ -169,7 +180,7 @@ impl Sealing {
     }
 
     pub(super) fn hash_column<H: Hasher>(&self, group: PgId, position: Position, state: &mut H) {
-        let Self { groups, sealed: _, backtrack: _ } = self;
+        let Self { groups, sealed: _, backtrack: _, shortening: _ } = self;
         if let Some(GroupSeal { known: _, lost, answers }) = groups.get(group.get() as usize) {
             (lost.contains(position), answers.at(position)).hash(state);
         }
@@ -178,6 +189,7 @@ impl Sealing {
     pub(super) fn hash_rest<H: Hasher>(&self, state: &mut H) {
         self.groups.len().hash(state);
         self.backtrack.hash(state);
+        self.shortening.inspect(|shortening| shortening.hash(state));
         for GroupSeal { known, lost: _, answers: _ } in &self.groups {
             known.hash(state);
         }
@@ -185,6 +197,14 @@ impl Sealing {
 }
 
 impl<R: Rules> Writer<R> {
+    /// Makes the recovery shorten the history, unless it has already decided.
+    #[doc(hidden)]
+    pub const fn shorten_history(&mut self, shortening: Shortening) {
+        if let Phase::Sealing(sealing) = &mut self.phase {
+            sealing.shortening = Some(shortening);
+        }
+    }
+
     pub(super) fn receive_sealed(
         &mut self,
         group: PgId,
@@ -301,6 +321,10 @@ impl<R: Rules> Writer<R> {
         let Some(history) = next_history(self.rules, self.epoch, &choice, allocation_max) else {
             effects.push(super::refused(CommandRefusal::OutOfLsns));
             return;
+        };
+        let history = match sealing.shortening {
+            Some(shortening) => history.shortened(self.rules, shortening),
+            None => history,
         };
         let ends = choice.ends.clone();
         let tips = choice.tips.clone();

@@ -50,6 +50,7 @@ mod sql;
 pub mod state;
 mod storage;
 pub mod temporary;
+mod timelines;
 pub mod upgrade;
 mod wal;
 mod wal_blocks;

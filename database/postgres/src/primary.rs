@@ -217,6 +217,7 @@ impl Server {
         let _ = launch.record_history(files);
         datadir::include_defaults(programs, &places.files, storage)?;
         internal_role::admit(&offline)?;
+        crate::timelines::prune(&offline);
         let server = startup.recover()?;
         // One that did not stop the server was a prefetch's.
         files.take_fault();

@@ -111,10 +111,15 @@ pub(super) fn files(storage: &dyn Storage) -> Vec<WalFile> {
     files
 }
 
-/// Returns the highest timeline that has a history file.
-pub(super) fn newest_timeline(storage: &dyn Storage) -> u32 {
+/// Returns the timelines that have a history file.
+pub(super) fn timelines(storage: &dyn Storage) -> Vec<u32> {
     let timeline = |name: &str| u32::from_str_radix(name.strip_suffix(".history")?, 16).ok();
-    storage.list(DIRECTORY).iter().filter_map(|(name, _)| timeline(name)).max().unwrap_or(1)
+    storage.list(DIRECTORY).iter().filter_map(|(name, _)| timeline(name)).collect()
+}
+
+/// Returns the highest of them.
+pub(super) fn newest_timeline(storage: &dyn Storage) -> u32 {
+    timelines(storage).into_iter().max().unwrap_or(1)
 }
 
 /// Returns the end of the last complete record, or zero if there is none.

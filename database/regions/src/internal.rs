@@ -69,6 +69,12 @@ pub fn founder(region: &LocalRegion) -> Option<InstanceId> {
     region.founder.filter(|_| region.status().database == region.id)
 }
 
+/// Returns whether the history of the volume has been shortened.
+#[must_use]
+pub const fn has_cut(region: &LocalRegion) -> bool {
+    region.has_cut
+}
+
 impl LocalRegion {
     /// Locks the region in a state that `offer` may replace.
     pub(crate) fn lock_for(

@@ -25,6 +25,7 @@ pub struct LocalRegion {
     pub(crate) id: RegionId,
     /// The first writer of its volume.
     pub(crate) founder: Option<InstanceId>,
+    pub(crate) has_cut: bool,
     pub(crate) storage: Storage,
     /// Locked for the whole of each write of the region's state.
     pub(crate) current: Mutex<Current>,
@@ -85,12 +86,14 @@ impl LocalRegion {
         let StatePage { state, time } = StatePage::decode(id, &bytes, volume.vdl() == Lsn::ZERO)?;
         let history = storage.history()?;
         let founder = history.ranges().first().map(|range| range.epoch().instance());
+        let has_cut = history.cut() > VolumeEpoch::ZERO;
         let machine = Region::new(id, history, state, lsn.unwrap_or_default());
         storage.volume.hold(machine.hold());
         let current = Current { machine, time, session: 0 };
         Ok(Self {
             id,
             founder,
+            has_cut,
             storage,
             status: Mutex::new(current.status()),
             current: Mutex::new(current),

@@ -2,6 +2,7 @@
 
 mod durability;
 mod hosting;
+pub(crate) mod refinement;
 mod staged;
 
 pub use durability::{Finding, Replayed, SegmentRow, replay};

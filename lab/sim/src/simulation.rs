@@ -156,7 +156,7 @@ impl fmt::Display for Failure {
 /// # Errors
 /// Returns a [`Failure`] that describes the violated guarantee.
 pub fn run(options: &Options) -> Result<Report, Box<Failure>> {
-    run_with(options, None, None)
+    cluster(options, None).run(None)
 }
 
 /// Like [`run`], but injects only the faults with these numbers.
@@ -164,7 +164,7 @@ pub fn run(options: &Options) -> Result<Report, Box<Failure>> {
 /// # Errors
 /// As [`run`].
 pub fn run_only(options: &Options, faults: &[u64]) -> Result<Report, Box<Failure>> {
-    run_with(options, Some(faults), None)
+    cluster(options, Some(faults)).run(None)
 }
 
 /// Like [`run`], or [`run_only`] if `faults` is given, and stores the
@@ -177,20 +177,25 @@ pub fn record(
     faults: Option<&[u64]>,
     lines: &mut Vec<Line>,
 ) -> Result<Report, Box<Failure>> {
-    run_with(options, faults, Some(lines))
+    cluster(options, faults).run(Some(lines))
 }
 
-fn run_with(
-    options: &Options,
-    only: Option<&[u64]>,
-    lines: Option<&mut Vec<Line>>,
-) -> Result<Report, Box<Failure>> {
+/// Like [`run`], or [`run_only`] if `faults` is given, and then checks that each step was a
+/// sequence of proved actions. The time for that grows with the square of the duration.
+#[doc(hidden)]
+pub fn run_refined(options: &Options, faults: Option<&[u64]>) -> Result<Report, Box<Failure>> {
+    let cluster = cluster(options, faults);
+    cluster.world.with(|state| state.writer_events = Some(Vec::new()));
+    cluster.run(Some(&mut Vec::new()))
+}
+
+fn cluster(options: &Options, only: Option<&[u64]>) -> Cluster<Selected> {
     let only = only.map(<[u64]>::to_vec);
     let bug = match options.mutant {
         Some(Mutant::Core(bug)) => Some(bug),
         Some(Mutant::LyingDisk) | None => None,
     };
-    Cluster::new(Selected(bug), options, only).run(lines)
+    Cluster::new(Selected(bug), options, only)
 }
 
 /// Formats simulated time as seconds.

@@ -13,7 +13,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use quorate_core::effect::{WriterEffect, WriterInput};
+use quorate_core::epoch::VolumeEpoch;
 use quorate_core::lsn::Lsn;
+use quorate_core::rules::Rules;
+use quorate_core::writer::Writer;
+use quorate_refinement::internal::{Received, WriterOutput};
 use quorate_runtime::clock::Timestamp;
 use quorate_runtime::env::{
     Environment, Event, LogFile, LogFileError, MarkerPolicy, Stream, Token, Waker,
@@ -24,6 +29,8 @@ use quorate_store::format::Marker;
 use quorate_store::internal::{self, MemoryFiles, OpenStore, PageStore, Root, Staged, StoreFile};
 use quorate_store::store::{Snapshot, StoreError, Stored};
 use quorate_wire::identity::PeerIdentity;
+
+use crate::replay::refinement::WriterEvent;
 
 mod clock;
 mod disk;
@@ -75,6 +82,15 @@ pub(crate) struct SimulatedEnvironment {
     process: ProcessId,
     machine: usize,
     woken: Arc<AtomicBool>,
+}
+
+impl SimulatedEnvironment {
+    fn record_writer(&self, event: impl FnOnce() -> Option<WriterEvent>) {
+        let state = &mut *self.world.borrow_mut();
+        if let (Some(events), Some(lines)) = (&mut state.writer_events, &state.recording) {
+            events.extend(event().map(|event| (lines.len(), event)));
+        }
+    }
 }
 
 impl Environment for SimulatedEnvironment {
@@ -158,6 +174,18 @@ impl Environment for SimulatedEnvironment {
         if let Some(lines) = &mut self.world.borrow_mut().recording {
             lines.push(line);
         }
+    }
+
+    fn before_writer_step(&self, epoch: VolumeEpoch, input: &WriterInput) {
+        self.record_writer(|| {
+            Some(WriterEvent::Input(epoch, Box::new(Received::of(epoch, input)?)))
+        });
+    }
+
+    fn after_writer_step<R: Rules>(&self, writer: &Writer<R>, effects: &[WriterEffect]) {
+        self.record_writer(|| {
+            Some(WriterEvent::Output(writer.epoch(), WriterOutput::of(writer, effects)?))
+        });
     }
 
     fn waker(&self) -> SimulatedWaker {

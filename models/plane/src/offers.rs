@@ -4,6 +4,7 @@
 use quorate_core::epoch::VolumeEpoch;
 use quorate_core::global::{Admission, Progress, Region, RegionRefusal, RegionState, Role};
 use quorate_core::id::{InstanceId, RegionId};
+use quorate_core::internal::Shortening;
 use quorate_core::lsn::Lsn;
 use quorate_core::rules::{Bug, Rules};
 use quorate_core::truncation::{History, TruncationRange};
@@ -134,6 +135,8 @@ enum Step {
     },
     /// The first region returns to its first state, with these instances in its history.
     Lose([u64; 2]),
+    /// The same, and it is then opened until its history is cut.
+    LoseAndForget([u64; 2]),
 }
 
 struct Regions {
@@ -168,10 +171,23 @@ impl Regions {
         }
     }
 
+    /// Reopens the first region after some empty writes, and cuts its history.
+    fn forget(&self, site: &mut Site) {
+        site.log.extend([0; 3]);
+        let epoch = VolumeEpoch::new(3, InstanceId::new(5));
+        let range = TruncationRange::new(epoch, site.vdl(), Lsn::new(4)).unwrap();
+        let rules = CoreRules(self.core_bug);
+        let history = site.region.offer(site.vdl()).unwrap().lineage.history.with(range);
+        let history = history.shortened(rules, Shortening { kept: 1, may_begin: true });
+        site.region =
+            Region::new_under(rules, id(0), history, RegionState::first(id(0)), Lsn::ZERO);
+    }
+
     fn offer(&self, world: &mut World, from: usize, to: usize) -> Option<()> {
         let [source, target] = world.sites.get_disjoint_mut([from, to]).unwrap();
         let offer = source.region.offer(source.vdl())?;
-        if offer.generation != target.region.state().generation()
+        let has_cut = offer.lineage.history.cut() > VolumeEpoch::ZERO;
+        if (offer.generation != target.region.state().generation() || has_cut)
             && are_foreign(self.bug, Some(source.founding), Some(target.founding))
         {
             return None;
@@ -292,6 +308,7 @@ impl Model for Regions {
         }
         if used.losses < self.bounds.losses {
             steps.extend([Step::Lose([1, 2]), Step::Lose([3, 4])]);
+            steps.extend([[1, 2], [3, 4]].map(Step::LoseAndForget));
         }
     }
 
@@ -316,8 +333,11 @@ impl Model for Regions {
                 world.sites[to].become_primary(false, source.failover);
             }
             Step::Failover { to, reaches_others } => fail_over(&mut world, to, reaches_others)?,
-            Step::Lose(instances) => {
+            Step::Lose(instances) | Step::LoseAndForget(instances) => {
                 world.sites[0] = self.site(0, &instances);
+                if matches!(step, Step::LoseAndForget(_)) {
+                    self.forget(&mut world.sites[0]);
+                }
                 world.required &= world.kept();
                 world.used.losses += 1;
             }
@@ -356,13 +376,14 @@ pub(crate) fn check(report: &mut PlaneReport) {
         (MISSED, 92_309),
         (REPEATED, 25_839),
         (ABANDONED, 97_037),
-        (LOSS, 7631),
+        (LOSS, 16_411),
     ] {
         report.verify(Regions { bug: SOUND, core_bug: None, bounds }, states);
     }
     for (bug, bounds, property) in [
         (PlaneBug::SecondaryNotSaved, LOSS, "a copy stays"),
         (PlaneBug::SourceNotChecked, LOSS, "a copy stays"),
+        (PlaneBug::ForgottenEpochTrusted, LOSS, "a copy stays"),
         (PlaneBug::HigherGenerationWins, MISSED, "the later failover stays"),
         (PlaneBug::SecondaryFollowsAnyFailover, REPEATED, "the later failover stays"),
         (PlaneBug::RivalsForgotten, FAILOVERS, "a choice is final"),

@@ -9,8 +9,8 @@ use super::scripts::{
     TO_SINGLE_SMALL, replace, replace_by, to_degraded, to_four, to_full_and_tail,
 };
 use super::{
-    Configuration, Granularity, Tier, backtracks, clones, growth, readers, rebuilds, regions,
-    replacements, splits,
+    Configuration, Granularity, Tier, backtracks, clones, growth, histories, readers, rebuilds,
+    regions, replacements, splits,
 };
 
 pub(super) const SMALL: QuorumSet = match QuorumSet::new(4, 3, 2) {
@@ -524,6 +524,13 @@ pub const ALL: &[Configuration] = &[
     backtracks::BACKTRACK_MTR,
     backtracks::BACKTRACK_STALE,
     backtracks::BACKTRACK_BASE,
+    histories::UNDO_ABANDONED,
+    histories::CUT_SLEEPER,
+    histories::CUT_COMPETING,
+    histories::CUT_DAMAGE,
+    histories::CUT_BACKTRACK,
+    histories::CUT_UNDO,
+    histories::BASE_COMPETING,
     splits::BASE_REFUSED,
     splits::BACKTRACK_SPLIT,
     splits::BACKTRACK_CRASH,

@@ -25,6 +25,8 @@ pub(crate) enum Milestone {
     Replaced,
     /// That happened under a later writer, after the first had acknowledged every write.
     ReplacedAfterCrash,
+    /// A stale segment with records adopted a shortened history.
+    StaleSegmentReturned,
 }
 
 impl<R: Rules> World<R> {

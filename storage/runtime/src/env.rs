@@ -13,7 +13,11 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use quorate_core::effect::{WriterEffect, WriterInput};
+use quorate_core::epoch::VolumeEpoch;
 use quorate_core::lsn::Lsn;
+use quorate_core::rules::Rules;
+use quorate_core::writer::Writer;
 use quorate_store::format::Marker;
 use quorate_store::store::{Checkpointed, Snapshot, StoreError, Stored};
 use quorate_wire::identity::PeerIdentity;
@@ -366,6 +370,18 @@ pub trait Environment {
     /// Appends a line to the recording. Call this before the recorded step becomes visible to other
     /// processes.
     fn record(&self, line: Line);
+
+    /// Shows a simulation the next input of the writer of an epoch.
+    #[doc(hidden)]
+    fn before_writer_step(&self, _epoch: VolumeEpoch, _input: &WriterInput) {}
+
+    /// Shows a simulation the result of that step.
+    #[doc(hidden)]
+    fn after_writer_step<R: Rules>(&self, _writer: &Writer<R>, _effects: &[WriterEffect])
+    where
+        Self: Sized,
+    {
+    }
 
     /// Returns a handle that wakes this environment's event loop.
     fn waker(&self) -> Self::Waker;

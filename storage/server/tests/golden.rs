@@ -22,6 +22,7 @@ use quorate_core::id::{
     Incarnation, InstanceId, PageId, PgId, Position, Positions, ReaderId, SegmentId, Ticket,
 };
 use quorate_core::image::SegmentImage;
+use quorate_core::internal::Shortening;
 use quorate_core::lsn::Lsn;
 use quorate_core::membership::{Membership, MembershipEpoch, Step, StepRefusal};
 use quorate_core::message::{
@@ -494,6 +495,24 @@ fn the_delta_format_is_unchanged() {
     let Ok(Decoded::Frame { frame, .. }) = wire::decode(&kept[1]) else { panic!("no frame") };
     let parcels: Vec<_> = frame.deltas.cut(frame.envelope.records(), &frame.payload).collect();
     assert_eq!(parcels, [(&record(), Parcel::Delta(&sample))]);
+}
+
+/// Version 0.1.0 decodes a history as a plain list of ranges.
+#[test]
+fn a_cut_has_an_encoding_that_older_versions_can_neither_use_nor_extend() {
+    let range =
+        |at| TruncationRange::new(epoch(at), Lsn::new(at * 9), Lsn::new(at * 9 + 5)).unwrap();
+    let whole = (1..=4).map(range).fold(History::new(), |history, range| history.with(range));
+    let short = whole.shortened(Sound, Shortening { kept: 1, may_begin: true });
+    assert_eq!((short.ranges(), short.cut()), (&[1, 3, 4].map(range)[..], epoch(3)));
+    let kept = golden("cut.txt", &[("history".into(), wire::encode_value(&short).unwrap())]);
+    assert_eq!(wire::decode_value::<History>(&kept[0]).unwrap(), short);
+
+    let mut plain: Vec<TruncationRange> = wire::decode_value(&kept[0]).unwrap();
+    assert!(!plain.iter().fold(History::new(), |history, it| history.with(*it)).is_well_formed());
+    plain.push(range(5));
+    let extended: History = wire::decode_value(&wire::encode_value(&plain).unwrap()).unwrap();
+    assert!(!extended.is_well_formed());
 }
 
 /// A message must be the same bytes in every build of a version.

@@ -1,7 +1,7 @@
 //! Limits how often a writer process opens its volume.
 //!
-//! Every attempt to open a volume can add a range to its history, which is bounded and never
-//! shrinks. A crash loop, or two writers that fence each other, would use it up within a day. The
+//! Every attempt to open a volume can add a range to its history, which is bounded. Before its
+//! first cut, a crash loop or two writers that fence each other would use it up within a day. The
 //! limit is a leaky bucket in a file in the writer's directory, so it holds across restarts by any
 //! supervisor.
 

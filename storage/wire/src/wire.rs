@@ -140,6 +140,26 @@ pub struct Welcome {
     pub status: Status,
 }
 
+/// Version 13 has no field for features, and no writer reads [`Status::waiting_bytes`]. So a
+/// welcome to a writer carries them in that field's high bits.
+#[doc(hidden)]
+impl Welcome {
+    const ACCEPTS_CUTS: u64 = 1 << 63;
+
+    /// Adds the features of this release.
+    #[must_use]
+    pub const fn for_writer(mut self) -> Self {
+        self.status.waiting_bytes |= Self::ACCEPTS_CUTS;
+        self
+    }
+
+    /// Returns whether the segment accepts a shortened history.
+    #[must_use]
+    pub const fn accepts_cuts(&self) -> bool {
+        self.status.waiting_bytes & Self::ACCEPTS_CUTS != 0
+    }
+}
+
 /// The status of a segment.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, serde::Deserialize)]
 pub struct Status {

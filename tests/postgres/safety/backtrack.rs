@@ -190,3 +190,25 @@ fn a_backtrack_without_a_standby_asks_for_a_restart() {
     assert_eq!(query(&home, "table kept"), "7");
     up.down();
 }
+
+#[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
+fn old_timeline_files_are_removed_unless_they_wait_for_the_archiver() {
+    require::postgres();
+    let db = Database::start("timelines");
+    let files =
+        "select string_agg(f, ' ' order by f) from pg_ls_dir('pg_wal') f where f ~ 'history'";
+    crate::support::signal("-KILL", db.writer());
+    db.query("create table kept as select 1");
+    assert_eq!(db.query(files), "00000002.history");
+    // Each backtrack skips 256 timelines, and leaves its file to an archiver that never runs.
+    for timeline in [0x100, 0x200] {
+        let target = restore_point(&db.home, TOUCH);
+        fs::write(db.home.join("writer/wal-high-water"), format!("0 {timeline} 0")).unwrap();
+        db.succeed(&["pg", "backtrack", "--to", &target]);
+    }
+    crate::support::signal("-KILL", db.writer());
+    assert_eq!(db.query("table kept"), "1");
+    assert_eq!(db.query(files), "00000101.history 00000201.history 00000202.history");
+    db.up.down();
+}

@@ -59,10 +59,15 @@ pub fn judge<R: Rules>(
             // What it has from earlier primaries was judged when it began to follow this one.
             let point = position.map(|anchor| anchor.point);
             let point = point.filter(|point| is_same_primary(point.term, source));
-            let is_known =
-                has_written(offer, point.unwrap_or(Point { term: source, lsn: Lsn::ZERO }))
-                    || bug == Some(PlaneBug::SourceNotChecked);
-            if is_known { OfferVerdict::Accept } else { OfferVerdict::Foreign }
+            let point = point.unwrap_or(Point { term: source, lsn: Lsn::ZERO });
+            if has_written(offer, point) || bug == Some(PlaneBug::SourceNotChecked) {
+                OfferVerdict::Accept
+            } else if is_forgotten(offer, point) {
+                let unsaved = position.filter(|_| bug != Some(PlaneBug::ForgottenEpochTrusted));
+                unsaved.map_or(OfferVerdict::Accept, |anchor| OfferVerdict::SaveFirst(anchor.local))
+            } else {
+                OfferVerdict::Foreign
+            }
         }
         (Role::Secondary { source, .. }, _) => {
             let is_later = source.generation == 0
@@ -84,7 +89,8 @@ pub fn judge<R: Rules>(
 }
 
 /// Returns whether two regions are known to come from different foundings. [`judge`] recognizes
-/// that only within one generation, so a primary checks this before an offer to another generation.
+/// that only within one generation and from a whole history, so a primary checks this before any
+/// other offer.
 #[must_use]
 pub fn are_foreign<Id: PartialEq>(bug: Seeded, own: Option<Id>, other: Option<Id>) -> bool {
     own.zip(other).is_some_and(|(own, other)| own != other)
@@ -117,11 +123,18 @@ fn has_passed<R: Rules>(offer: &Offer, region: &Region<R>, point: Point) -> bool
 /// Returns whether the offering region's own volume has been at `point`, even if an operator has
 /// backtracked it since. An epoch has a random instance, so no other founding has it.
 fn has_written(offer: &Offer, point: Point) -> bool {
-    let ranges = offer.lineage.history.ranges().iter();
+    let ranges = offer.lineage.history.since_cut().iter();
     let mut from = ranges.skip_while(|range| range.epoch() != point.term.epoch);
     point.term.region == offer.lineage.region
         && from.next().is_some()
         && from.next().map_or(point.lsn <= offer.lineage.vdl, |next| {
             next.is_backtrack() || point.lsn <= next.after()
         })
+}
+
+/// Returns whether the offering region's history is too short to tell.
+fn is_forgotten(offer: &Offer, point: Point) -> bool {
+    let history = &offer.lineage.history;
+    history.may_have_forgotten(point.lsn)
+        && history.since_cut().iter().all(|range| range.epoch() != point.term.epoch)
 }

@@ -3,21 +3,21 @@
 use std::collections::BTreeSet;
 
 use quorate_core::lsn::Lsn;
-use quorate_core::truncation::TruncationRange;
+use quorate_core::truncation::{History, TruncationRange};
 
 use crate::catalog::Catalog;
 use crate::layer::{Kind, Layer, Point};
 
 /// The openings and backtracks of a volume.
 pub(super) struct Lineage<'a> {
-    pub(super) ranges: &'a [TruncationRange],
+    pub(super) history: &'a History,
     /// The end of the volume.
     pub(super) end: Lsn,
 }
 
 impl Lineage<'_> {
     pub(super) fn writers(&self) -> BTreeSet<u64> {
-        self.ranges.iter().map(|range| range.epoch().instance().get()).collect()
+        self.history.ranges().iter().map(|range| range.epoch().instance().get()).collect()
     }
 
     /// Returns the openings after that of the writer that archived `point`.
@@ -30,9 +30,10 @@ impl Lineage<'_> {
                 && !it.is_backtrack()
                 && (point.lsn == it.after() || point.lsn > it.through())
         };
-        let first = || self.ranges.iter().position(is_own);
-        let own = self.ranges.iter().rposition(has_reached).or_else(first)?;
-        let later = self.ranges.get(own..)?;
+        let ranges = self.history.since_cut();
+        let first = || ranges.iter().position(is_own);
+        let own = ranges.iter().rposition(has_reached).or_else(first)?;
+        let later = ranges.get(own..)?;
         let failed = later.iter().take_while(|it| is_own(it) && !it.is_backtrack()).count();
         later.get(failed.max(1)..)
     }
@@ -46,10 +47,16 @@ impl Lineage<'_> {
     }
 
     /// Returns whether the newest state in the repository is that of another copy of the volume.
-    pub(super) fn has_diverged(&self, catalog: &Catalog) -> bool {
+    ///
+    /// A shortened history may be unable to tell. A volume that `has_used` the repository then
+    /// keeps it, but finds no [`Self::head`], and is copied in full.
+    pub(super) fn has_diverged(&self, catalog: &Catalog, has_used: bool) -> bool {
         // A copy that rewinds itself leaves a link, which must not make it the owner.
         let newest = catalog.layers().iter().rfind(|layer| layer.kind != Kind::Link);
-        newest.is_some_and(|newest| !self.has_had(newest.to))
+        let is_excused = |point| {
+            has_used && self.after(point).is_none() && self.history.may_have_forgotten(point.lsn)
+        };
+        newest.is_some_and(|newest| !self.has_had(newest.to) && !is_excused(newest.to))
     }
 
     pub(super) fn is_backtracked_since(&self, point: Point) -> bool {
@@ -64,7 +71,7 @@ impl Lineage<'_> {
         let copy = catalog.layers().iter().rfind(|layer| layer.is_base() && layer.level == 0);
         let oldest_base = copy.map_or(Lsn::ZERO, |copy| copy.to.lsn);
         let is_usable = |layer: &&Layer| {
-            let mut backtracks = self.ranges.iter().filter(|range| range.is_backtrack());
+            let mut backtracks = self.history.ranges().iter().filter(|range| range.is_backtrack());
             let lsn = layer.to.lsn;
             catalog.base_of(layer.to).is_some_and(|base| base >= oldest_base)
                 && newest_base.is_none_or(|base| lsn >= base.to.lsn)
@@ -84,15 +91,45 @@ mod tests {
 
     use quorate_core::epoch::VolumeEpoch;
     use quorate_core::id::InstanceId;
+    use quorate_core::internal::Shortening;
+    use quorate_core::rules::Sound;
 
     use super::*;
     use crate::layer::{BASE_LEVEL, Timing};
+
+    fn history(ranges: &[TruncationRange]) -> History {
+        ranges.iter().fold(History::new(), |history, range| history.with(*range))
+    }
+
+    #[test]
+    fn a_point_from_before_a_cut_is_neither_continued_nor_foreign() {
+        let ranges = [1, 2, 3, 4, 5].map(|writer| {
+            let epoch = VolumeEpoch::new(writer, InstanceId::new(writer));
+            TruncationRange::new(epoch, Lsn::new(writer * 10), Lsn::new(writer * 10 + 5)).unwrap()
+        });
+        let history = history(&ranges).shortened(Sound, Shortening { kept: 1, may_begin: true });
+        let lineage = Lineage { history: &history, end: Lsn::new(70) };
+        // A copy has continued the first epoch, whose range is kept, beyond its end here.
+        for (writer, lsn, is_head, has_diverged) in [
+            (1, 25, false, false),
+            (2, 30, false, false),
+            (4, 50, true, false),
+            (9, 60, false, true),
+        ] {
+            let point = Point { lsn: Lsn::new(lsn), writer };
+            let catalog =
+                Catalog::new(vec![Layer::new(Point::EMPTY, point, Timing::default())], None);
+            assert_eq!(lineage.head(&catalog).is_some(), is_head, "{writer}");
+            assert_eq!(lineage.has_diverged(&catalog, true), has_diverged, "{writer}");
+            assert_eq!(lineage.has_diverged(&catalog, false), !is_head, "{writer}");
+        }
+    }
 
     #[test]
     fn a_chain_that_a_full_copy_has_replaced_is_not_continued() {
         let epoch = VolumeEpoch::new(1, InstanceId::new(1));
         let ranges = [TruncationRange::new(epoch, Lsn::ZERO, Lsn::new(5)).unwrap()];
-        let lineage = Lineage { ranges: &ranges, end: Lsn::new(40) };
+        let lineage = Lineage { history: &history(&ranges), end: Lsn::new(40) };
         let point = |lsn| Point { lsn: Lsn::new(lsn), writer: 1 };
         let layer = |from, to| Layer::new(from, point(to), Timing::default());
         let link = Layer { kind: Kind::Link, ..layer(point(10), 30) };
@@ -101,7 +138,7 @@ mod tests {
             let second = Layer { level, ..layer(Point::EMPTY, 20) };
             let catalog = Catalog::new(vec![layer(Point::EMPTY, 10), second, link], None);
             assert_eq!(lineage.head(&catalog).unwrap().to, point(head));
-            let before = Lineage { ranges: &ranges, end: Lsn::new(15) };
+            let before = Lineage { history: &history(&ranges), end: Lsn::new(15) };
             assert_eq!(before.head(&catalog), None);
         }
     }
@@ -113,7 +150,7 @@ mod tests {
             TruncationRange::new(epoch, Lsn::new(after), Lsn::new(after + 5)).unwrap()
         };
         let ranges = [(1, 1, 0), (2, 2, 10), (3, 3, 20), (4, 2, 30), (5, 4, 50)].map(opening);
-        let lineage = Lineage { ranges: &ranges, end: Lsn::new(60) };
+        let lineage = Lineage { history: &history(&ranges), end: Lsn::new(60) };
         let has_had = |lsn| lineage.has_had(Point { lsn: Lsn::new(lsn), writer: 2 });
         assert_eq!([30, 40, 50, 51].map(has_had), [true, true, true, false]);
     }
@@ -132,8 +169,8 @@ mod tests {
             Catalog::new(vec![layer(Point::EMPTY, shared), layer(shared, own), link], None);
         for (writer, has_diverged) in [(2, false), (3, true)] {
             let ranges = [opening(1, 1, 0), opening(2, writer, 10)];
-            let lineage = Lineage { ranges: &ranges, end: Lsn::new(40) };
-            assert_eq!(lineage.has_diverged(&catalog), has_diverged);
+            let lineage = Lineage { history: &history(&ranges), end: Lsn::new(40) };
+            assert_eq!(lineage.has_diverged(&catalog, true), has_diverged);
         }
     }
 }

@@ -101,7 +101,7 @@ impl LiveVolume {
 
     /// Returns the writers that have opened the volume.
     pub(super) fn ancestors(&self) -> Result<BTreeSet<u64>> {
-        Ok(Lineage { ranges: self.history()?.ranges(), end: self.start }.writers())
+        Ok(Lineage { history: &self.history()?, end: self.start }.writers())
     }
 
     pub(super) const fn writer(&self) -> u64 {

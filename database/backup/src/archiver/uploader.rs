@@ -136,7 +136,7 @@ impl<'a> Uploader<'a> {
         let now = crate::now();
         volume.confirm()?;
         let history = volume.history()?;
-        let lineage = Lineage { ranges: history.ranges(), end: volume.start };
+        let lineage = Lineage { history: &history, end: volume.start };
         if self.newest.lsn != volume.start || lineage.is_backtracked_since(self.head) {
             return Ok(());
         }
@@ -220,7 +220,7 @@ impl<'a> Uploader<'a> {
         let catalog = archive.view();
         let history = volume.history()?;
         let (start, last) = self.start;
-        let lineage = Lineage { ranges: history.ranges(), end: start };
+        let lineage = Lineage { history: &history, end: start };
         let mut head = lineage.head(&catalog);
         let newest = catalog.exact().next_back().copied();
         let known = newest.map(|it| Heartbeat { lsn: it.to.lsn, time: it.timing.last });

@@ -17,6 +17,10 @@ use quorate_server::internal::RECORDED_AS_STAGED;
 pub(super) struct StagedRecords(BTreeSet<Record>);
 
 impl StagedRecords {
+    pub(super) fn contains(&self, record: &Record) -> bool {
+        self.0.contains(record)
+    }
+
     /// Repeats a recorded step of `segment`.
     pub(super) fn step<R: Rules>(
         &mut self,

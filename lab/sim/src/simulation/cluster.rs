@@ -25,6 +25,7 @@ use super::oracle::{Oracle, ViolationMessage};
 use super::repair::Rebuilding;
 use super::round::Phase;
 use super::{Failure, Mutant, Options, Report, seconds};
+use crate::replay::refinement;
 use crate::world::random::{Random, mix, nanoseconds};
 use crate::world::{Advance, Crash, Fault, ProcessId, SimulatedEnvironment, World, address};
 
@@ -61,12 +62,12 @@ const SCRUB_SECONDS: u64 = 2;
 const TIGHT_SEEDS: u64 = 4;
 const TIGHT_TURNS: u64 = 100;
 
-/// Small enough that batches, back-pressure and overload come up.
+/// Small enough that batches, back-pressure, overload and stale segments come up.
 const LIMITS: Limits = Limits {
     allocation_max: 128,
     batch_records_max: 16,
     log_records_max: 1 << 24,
-    history_ranges_max: 1 << 12,
+    history_ranges_max: 1 << 10,
     pending_writes_max: 24,
 };
 
@@ -182,9 +183,12 @@ impl<R: Rules> Cluster<R> {
     /// Runs to the end, and stores a recording in `lines` if given.
     pub(super) fn run(mut self, lines: Option<&mut Vec<Line>>) -> Result<Report, Box<Failure>> {
         self.world.with(|state| state.recording = lines.is_some().then(Vec::new));
-        let outcome = self.run_to_end();
+        let mut outcome = self.run_to_end();
         if let Some(lines) = lines {
             *lines = self.world.with(|state| state.recording.take()).unwrap_or_default();
+            if let Some(events) = self.world.with(|state| state.writer_events.take()) {
+                outcome = refinement::check(self.rules, lines, &events).and(outcome);
+            }
         }
         match outcome {
             Ok(()) => Ok(self.report()),

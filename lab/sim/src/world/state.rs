@@ -15,6 +15,7 @@ use super::network::Network;
 use super::random::{Random, mix};
 use super::trace::{Fault, Trace, TraceEvent, TraceEventKind};
 use super::{EndState, Parcel, Side};
+use crate::replay::refinement::WriterEvent;
 
 mod connections;
 mod disks;
@@ -146,6 +147,8 @@ pub(crate) struct State {
     pub(crate) trace: Trace,
     /// The recorded protocol events, if recording is enabled.
     pub(crate) recording: Option<Vec<Line>>,
+    /// The steps of writers, each with the length of the recording then, if refinement is checked.
+    pub(crate) writer_events: Option<Vec<(usize, WriterEvent)>>,
 }
 
 impl State {
@@ -171,6 +174,7 @@ impl State {
             spinning: None,
             trace: Trace::new(seed),
             recording: None,
+            writer_events: None,
         }
     }
 

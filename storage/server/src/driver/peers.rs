@@ -329,6 +329,8 @@ impl<E: Environment, R: Rules> Node<E, R> {
             caller.connection.greeted();
         }
         let welcome = Welcome { geometry, status: self.status() };
+        let is_writer = matches!(role, CallerRole::Writer { .. });
+        let welcome = if is_writer { welcome.for_writer() } else { welcome };
         self.send(token, &Envelope::Welcome(welcome))?;
         // An observer only wants the status.
         if matches!(role, CallerRole::Segment(_) | CallerRole::Writer { .. }) {

@@ -82,12 +82,29 @@ pub(super) fn is_history_full<S>(peers: &[Peer<S>], geometry: &VolumeGeometry) -
     })
 }
 
-/// Returns whether only the reserve of the volume's history is left: its last 64th, which is 1,024
-/// openings with the default limits. A full history would lock the data in for good.
+/// Returns whether each member has said that it accepts a shortened history.
+pub(super) fn all_accept_cuts<S>(peers: &[Peer<S>], group: PgId, membership: &Membership) -> bool {
+    let accepting = peers.iter().filter(|peer| {
+        peer.group == group
+            && peer.welcome.is_some_and(|welcome| welcome.accepts_cuts())
+            && membership.knows(peer.position, peer.incarnation)
+    });
+    let accepting = accepting.map(|peer| SegmentSet::only(peer.position));
+    membership.everyone().is_within(accepting.fold(SegmentSet::EMPTY, SegmentSet::or))
+}
+
+/// Returns how many recent ranges a history keeps: 100 with the default limits. A backup or a
+/// secondary region that has missed more openings needs a full copy.
+pub(super) fn ranges_kept(geometry: &VolumeGeometry) -> usize {
+    (geometry.limits().history_ranges_max as usize / 512).clamp(2, 100)
+}
+
+/// Returns whether only the reserve of the volume's history is left. A full history would lock the
+/// data in for good. Version 0.1.0 reserves twice as much, so an upgraded writer can still cut it.
 pub(super) fn is_history_reserved<S: Stream>(peers: &[Peer<S>], geometry: &VolumeGeometry) -> bool {
     let ranges_max = u64::from(geometry.limits().history_ranges_max);
     let mut statuses = peers.iter().filter_map(|peer| peer.link.status());
-    statuses.any(|(_, status)| status.history_ranges >= ranges_max - ranges_max / 64)
+    statuses.any(|(_, status)| status.history_ranges >= ranges_max - ranges_max / 128)
 }
 
 /// Encodes a message with its records' payloads, as deltas if the receiver `can_build` on earlier

@@ -461,7 +461,9 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
     /// Gives one input to the writer, if there is one, and carries out what follows.
     fn step(&mut self, input: WriterInput) {
         if let Some(writer) = &mut self.writer {
+            self.env.before_writer_step(writer.epoch(), &input);
             writer.step(input, &mut self.effects);
+            self.env.after_writer_step(writer, &self.effects);
             self.carry_out();
         }
     }

@@ -124,7 +124,7 @@ impl Shared {
         let registered = stream.try_clone()?;
         self.with_link(id, |link| link.stream = Some(registered));
         let own_generation = self.generation();
-        if generation != own_generation {
+        if generation != own_generation || internal::has_cut(self.open_region()?) {
             let standing = self.introduce(region)?;
             if generation > own_generation {
                 self.note_rival(own_generation, id, &standing);

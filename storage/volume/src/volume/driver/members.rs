@@ -214,6 +214,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         }
         if let Phase::Recovering(recovery) = &mut self.phase {
             recovery.hear(welcome.status.heard);
+            self.plan_shortening();
         }
         self.step(WriterInput::Resend { group, to: position });
     }

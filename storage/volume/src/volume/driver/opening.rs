@@ -5,13 +5,16 @@ use std::time::Duration;
 
 use quorate_core::effect::WriterInput;
 use quorate_core::id::{PgId, Position, SegmentId};
+use quorate_core::internal::Shortening;
 use quorate_core::membership::Membership;
 use quorate_core::rules::Rules;
-use quorate_core::writer::Writer;
+use quorate_core::writer::{PhaseName, Writer};
 use quorate_runtime::clock::Timestamp;
 use quorate_runtime::env::Environment;
 
-use super::super::check::{Shape, is_history_full, is_history_reserved, shape};
+use super::super::check::{
+    Shape, all_accept_cuts, is_history_full, is_history_reserved, ranges_kept, shape,
+};
 use super::super::flow::Peer;
 use super::super::{Unavailable, VolumeError};
 use super::{Phase, STALL, VolumeDriver};
@@ -108,7 +111,20 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         }
         self.writer = Some(self.next_writer(epoch, geometry, &known));
         self.seat_peers();
+        self.plan_shortening();
         self.carry_out();
+    }
+
+    /// Makes the recovery shorten the history. The first cut waits until all members accept it.
+    pub(super) fn plan_shortening(&mut self) {
+        let sealing = self.writer.as_ref().filter(|writer| writer.phase() == PhaseName::Sealing);
+        let Some(geometry) = sealing.map(Writer::geometry) else { return };
+        let kept = ranges_kept(geometry);
+        let mut groups = (0..).map(PgId::new).zip(self.known_memberships(geometry));
+        let may_begin = groups.all(|(group, known)| all_accept_cuts(&self.peers, group, &known));
+        if let Some(writer) = &mut self.writer {
+            writer.shorten_history(Shortening { kept, may_begin });
+        }
     }
 
     /// Asks the guard, if there is one. Returns the time afterwards, if the attempt may start.
