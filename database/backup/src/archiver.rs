@@ -73,6 +73,8 @@ enum Warning {
 /// What the threads of an archiver share.
 struct Shared {
     policy: ArchivePolicy,
+    /// Whether the repository is in the cluster's own directory, where no copy of it can write.
+    is_private: bool,
     volume: LiveVolume,
     /// The last one that this writer has attached to. It may be stale.
     archive: Mutex<Option<Arc<Archive>>>,
@@ -103,6 +105,7 @@ impl Shared {
         let status =
             ArchiveStatus { pending_since: Some(crate::now()), ..ArchiveStatus::of(&policy) };
         Self {
+            is_private: policy.budget.is_some(),
             policy,
             volume,
             archive: Mutex::default(),
@@ -357,4 +360,10 @@ impl Drop for Archiver {
 /// Archives the state of a `volume` that is not being written, and returns its restore point.
 pub fn flush(policy: ArchivePolicy, volume: LiveVolume) -> Result<Point> {
     Uploader::new(&Shared::new(policy, volume, None)).flush()
+}
+
+/// [`flush`] to a repository in the cluster's own directory.
+#[doc(hidden)]
+pub fn flush_private(policy: ArchivePolicy, volume: LiveVolume) -> Result<Point> {
+    Uploader::new(&Shared { is_private: true, ..Shared::new(policy, volume, None) }).flush()
 }

@@ -46,12 +46,6 @@ pub struct KnownRepository {
     manifest: Manifest,
 }
 
-impl KnownRepository {
-    pub(crate) fn is_at(&self, location: &Location) -> bool {
-        self.location == *location
-    }
-}
-
 impl Repository {
     /// Opens an existing repository, and checks the key.
     pub fn open(settings: &BackupSettings) -> Result<Self> {
@@ -86,7 +80,7 @@ impl Repository {
         volume: VolumeId,
         known: Option<&KnownRepository>,
     ) -> Result<Self> {
-        let Some(known) = known.filter(|known| known.is_at(&settings.url)) else {
+        let Some(known) = known.filter(|known| known.location == settings.url) else {
             return Self::create(settings, volume);
         };
         let bucket = match Bucket::open(settings) {

@@ -36,14 +36,12 @@ pub(super) fn attach(shared: &Shared, end: Lsn, keeps_running: bool) -> Result<A
         Verdict::Reclaim(claim) => (claim, true),
         Verdict::Refuse => return Err(diverged()),
     };
-    let has_used = shared.policy.budget.is_some()
-        || lock(&shared.known).as_ref().is_some_and(|known| known.is_at(repository.location()));
     let check = |mut survey: Survey, ancestors: &BTreeSet<u64>| {
         if rejects {
             reject(&mut survey, newest.map(|claim| claim.writer), ancestors);
         }
         let is_rejected = !survey.exclusions.rejected.is_disjoint(&lineage.writers());
-        if is_rejected || lineage.has_diverged(&survey.catalog, has_used) {
+        if is_rejected || lineage.has_diverged(&survey.catalog, shared.is_private) {
             Err(diverged())
         } else {
             Ok(survey)

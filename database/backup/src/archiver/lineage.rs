@@ -48,13 +48,13 @@ impl Lineage<'_> {
 
     /// Returns whether the newest state in the repository is that of another copy of the volume.
     ///
-    /// A shortened history may be unable to tell. A volume that `has_used` the repository then
-    /// keeps it, but finds no [`Self::head`], and is copied in full.
-    pub(super) fn has_diverged(&self, catalog: &Catalog, has_used: bool) -> bool {
+    /// A shortened history may be unable to tell. The volume then keeps only a repository that
+    /// `is_private`. It finds no [`Self::head`] there, and is copied in full.
+    pub(super) fn has_diverged(&self, catalog: &Catalog, is_private: bool) -> bool {
         // A copy that rewinds itself leaves a link, which must not make it the owner.
         let newest = catalog.layers().iter().rfind(|layer| layer.kind != Kind::Link);
         let is_excused = |point| {
-            has_used && self.after(point).is_none() && self.history.may_have_forgotten(point.lsn)
+            is_private && self.after(point).is_none() && self.history.may_have_forgotten(point.lsn)
         };
         newest.is_some_and(|newest| !self.has_had(newest.to) && !is_excused(newest.to))
     }
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn a_point_from_before_a_cut_is_neither_continued_nor_foreign() {
+    fn a_point_from_before_a_cut_is_not_continued_and_is_foreign_in_a_shared_repository() {
         let ranges = [1, 2, 3, 4, 5].map(|writer| {
             let epoch = VolumeEpoch::new(writer, InstanceId::new(writer));
             TruncationRange::new(epoch, Lsn::new(writer * 10), Lsn::new(writer * 10 + 5)).unwrap()

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quorate_backup::archiver::{self, LiveVolume, VolumeReader};
 use quorate_backup::internal::{Outline, is_remote};
+use quorate_backup::layer::Point;
 use quorate_backup::repository::Repository;
 use quorate_backup::settings::{ArchivePolicy, BackupSettings, Location, RETENTION};
 use quorate_cluster::regions::LostCommits;
@@ -45,13 +46,14 @@ impl Shared {
         // The history of several machines is given up when its machine is lost.
         let policy = policy.filter(|policy| !is_remote(&policy.settings.url));
         let archived = policy.and_then(|policy| {
-            let saved = self.save_state(reader, lsn, policy);
+            let saved = self.save_state(reader, lsn, policy, archiver::flush);
             saved.inspect_err(|error| tracing::warn!(%error, "cannot archive the last state")).ok()
         });
         let directory = self.setup.directory.canonicalize()?.join(LOST_DIRECTORY);
         let settings = BackupSettings::new(Location::Directory(directory));
         let fallback = ArchivePolicy { settings, retention: RETENTION, budget: None };
-        let lost = archived.map_or_else(|| self.save_state(reader, lsn, &fallback), Ok)?;
+        let save = || self.save_state(reader, lsn, &fallback, archiver::flush_private);
+        let lost = archived.map_or_else(save, Ok)?;
         tracing::warn!(lost.repository, lost.snapshot, "last state saved");
         self.update(&lock(&self.changing), |list| {
             list.lost_commits = Some(lost);
@@ -92,6 +94,7 @@ impl Shared {
         reader: &dyn Fn() -> VolumeReader,
         lsn: Lsn,
         policy: &ArchivePolicy,
+        flush: fn(ArchivePolicy, LiveVolume) -> quorate_backup::Result<Point>,
     ) -> Result<LostCommits> {
         let RegionSetup { opened, access, listen, .. } = &self.setup;
         let live = LiveVolume {
@@ -103,7 +106,7 @@ impl Shared {
             access: access.clone(),
             listen: *listen,
         };
-        let lsn = archiver::flush(policy.clone(), live)?.lsn;
+        let lsn = flush(policy.clone(), live)?.lsn;
         let repository = Arc::new(Repository::open(&policy.settings)?);
         let name = format!("lost-{lsn}");
         // An earlier attempt may have failed after this step.
