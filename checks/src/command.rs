@@ -10,6 +10,7 @@ use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use quorate_core::rules::Bug;
 use quorate_core::rules::internal::Mutant;
 use quorate_models::configuration::{self, Tier};
+use quorate_models::internal::unproved_feature;
 use quorate_models::witness::Witness;
 use serde::Serialize;
 
@@ -406,7 +407,11 @@ fn run_sound(arguments: &Run) -> Result<bool, Failure> {
     }
     if !arguments.json && is_good {
         let all = "all properties hold in every reachable state; all pinned counts match";
-        writeln!(io::stdout().lock(), "{all}")?;
+        let volumes = rows.iter().filter_map(|row| configuration::named(&row.name));
+        let refined = volumes.filter(|it| unproved_feature(it).is_none()).count();
+        let mut out = io::stdout().lock();
+        writeln!(out, "{refined} of {} configurations were checked against the proof", rows.len())?;
+        writeln!(out, "{all}")?;
     }
     Ok(is_good)
 }

@@ -46,16 +46,16 @@ fn parse_covered(name: &str) -> Result<Configuration, String> {
 impl Refinement {
     /// Returns whether all checks passed.
     pub(crate) fn run(&self) -> Result<bool, Failure> {
+        if let Some((bug, feature)) = self.mutant.zip(self.mutant.and_then(unproved)) {
+            exit_with_usage_error(&format!(
+                "{} is outside the proof's scope: {feature}",
+                bug.name()
+            ));
+        }
         match self.mutant {
             _ if !self.names.is_empty() => self.explore(&self.names),
             None => self.detect_all(),
-            Some(bug) => match unproved(bug) {
-                None => self.explore(&configurations(bug)),
-                Some(feature) => exit_with_usage_error(&format!(
-                    "{} is outside the proof's scope: {feature}",
-                    bug.name()
-                )),
-            },
+            Some(bug) => self.explore(&configurations(bug)),
         }
     }
 

@@ -87,7 +87,8 @@ impl SimulateArguments {
         let is_refined = self.refinement;
         if is_refined && self.seconds > REFINED_SECONDS_MAX {
             let limit = format!("--refinement allows at most --seconds {REFINED_SECONDS_MAX}");
-            return Err(format!("{limit}. Hint: run more --seeds instead").into());
+            let message = format!("{limit}. Hint: run more --seeds instead\n");
+            clap::Error::raw(clap::error::ErrorKind::ValueValidation, message).exit();
         }
         let mut results = lab::results::<Totals>(self.resume.as_deref())?;
         let next = results.runs().iter().map(|row| row.seed + row.runs).max().unwrap_or(1);

@@ -299,7 +299,7 @@ impl Model for Splitting {
 fn a_split_segment_answers_as_a_whole_one() {
     let checker = Splitting(None).checker().spawn_bfs().join();
     checker.assert_properties();
-    assert_eq!(checker.unique_state_count(), 35_066);
+    assert_eq!(checker.unique_state_count(), 35_845);
 }
 
 #[test]

@@ -11,14 +11,15 @@ const PRODUCT: &[&str] = &["core", "plane", "storage", "database", "control"];
 /// For each top-level directory, the directories whose crates its crates may depend on.
 const LAYERS: &[(&str, &[&str])] = &[
     ("core", &[]),
-    ("models", &["core", "plane"]),
+    ("refinement", &["core", "tla"]),
+    ("models", &["core", "plane", "refinement"]),
     ("tla", &[]),
     ("checks", &["core", "models", "tla"]),
     ("plane", &["core"]),
     ("storage", &["core", "plane", "storage"]),
     ("database", &["core", "plane", "storage", "database"]),
     ("control", PRODUCT),
-    ("lab", &["core", "plane", "storage", "database", "control", "checks", "lab"]),
+    ("lab", &["core", "plane", "storage", "database", "control", "refinement", "checks", "lab"]),
     ("compat", &["core", "storage", "database", "control", "lab"]),
 ];
 
@@ -37,6 +38,10 @@ fn layer(directory: &str) -> &str {
     // It has no I/O, and so is below every driver.
     if directory == "control/plane" {
         return "plane";
+    }
+    // The simulator uses it without the models.
+    if directory == "models/refinement" {
+        return "refinement";
     }
     directory.split('/').find(|part| !part.starts_with('.')).unwrap()
 }

@@ -198,12 +198,12 @@ impl Step<'_> {
                 self.take("shed", [group, OWN, lsn])?;
             }
         }
-        for record in image.records().iter().filter(|record| !self.has(lsn(record.lsn))) {
+        for record in image.records().iter() {
             if shared.records.get(&lsn(record.lsn)) != Some(record) {
                 let action = format!("action store(lsn {})", record.lsn);
                 return Err(Violation(format!("{action} stores another record than the core has")));
             }
-            new.push(lsn(record.lsn));
+            new.extend(Some(lsn(record.lsn)).filter(|lsn| !self.has(*lsn)));
         }
         for lsn in new {
             let scl = self.own(variable!("Segment.scl"));

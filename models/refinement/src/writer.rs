@@ -13,7 +13,7 @@ use quorate_core::rules::Rules;
 use quorate_core::truncation::History;
 use quorate_core::writer::Writer;
 
-use crate::evaluate::{Argument, Result, View, Violation};
+use crate::evaluate::{Argument, Result, View, Violation, same};
 use crate::inbox::Inbox;
 use crate::program::{Part, variable};
 use crate::state::Table;
@@ -34,6 +34,8 @@ pub struct WriterOutput {
     /// The group ends in the installs that it has sent.
     ends: BTreeMap<PgId, Lsn>,
     written: Vec<Record>,
+    /// The LSN for which it has told the caller of a write to wait.
+    commit: Option<Lsn>,
     announced: Vec<Lsn>,
 }
 
@@ -41,14 +43,16 @@ impl WriterOutput {
     /// Returns `None` for a writer that has not decided, or is fenced.
     pub fn of<R: Rules>(writer: &Writer<R>, effects: &[WriterEffect]) -> Option<Self> {
         let (mut ends, mut written, mut announced) = (BTreeMap::new(), Vec::new(), Vec::new());
-        let mut is_write = false;
+        let mut commit = None;
         for effect in effects {
             match effect {
-                WriterEffect::Report(Report::Written { .. }) => is_write = true,
+                WriterEffect::Report(Report::Written { cpl, .. }) => commit = Some(*cpl),
                 WriterEffect::Report(Report::Durable { vdl } | Report::Opened { vdl, .. }) => {
                     announced.push(vdl.lsn());
                 }
-                WriterEffect::Send { message: ToSegment::Append(append), .. } if is_write => {
+                WriterEffect::Send { message: ToSegment::Append(append), .. }
+                    if commit.is_some() =>
+                {
                     written.extend(&append.records);
                 }
                 WriterEffect::Send { message: ToSegment::Install(install), .. } => {
@@ -70,7 +74,7 @@ impl WriterOutput {
         };
         let groups = writer.geometry().groups().map(group).collect();
         let vdl = writer.vdl().map(|vdl| vdl.lsn());
-        Some(Self { epoch: writer.epoch(), history, groups, vdl, ends, written, announced })
+        Some(Self { epoch: writer.epoch(), history, groups, vdl, ends, written, commit, announced })
     }
 
     /// Returns the membership of each group.
@@ -195,6 +199,7 @@ impl Step<'_> {
             self.take("open_volume", [epoch])?;
         }
         output.written.iter().try_for_each(|record| self.write(record))?;
+        same("write", "the last LSN", output.written.last().map(|last| last.lsn), output.commit)?;
         for (group, (membership, pgcl, target)) in (0..).zip(&output.groups) {
             // The PGCL may rise under the formula from before a proposal, or from after it.
             let early = self.advance(group, lsn(*pgcl));

@@ -58,6 +58,7 @@ def recover(
     end: int = 0,
     promises: bool = True,
     is_forced: bool = False,
+    cut: int = 1,
 ) -> FiniteState:
     """Finds membership `number` of the newest history, and a log that ends at `end`."""
     quorum = frozenset(voters)
@@ -79,7 +80,7 @@ def recover(
         lsn: any(state.get(Segment.log, GROUP, segment, lsn) for segment in quorum)
         for lsn in range(FIRST_LSN_OF_EPOCH_2 + 1)
     }
-    return state.take(actions.choose, epoch, parent, 0, complete, end, end, {GROUP: end}, 1)
+    return state.take(actions.choose, epoch, parent, 0, complete, end, end, {GROUP: end}, cut)
 
 
 def open_epoch_2(state: FiniteState) -> FiniteState:
@@ -228,3 +229,16 @@ class ScenarioTest(TestCase):
             return state.take(actions.collect, GROUP, 0, second)
 
         self.assert_needed(Rule.collect_below_vdl, "within_vdl", run, ["OnlyGarbage"])
+
+    def test_a_failed_recovery_is_no_place_for_a_cut(self):
+        """Epoch 2 annuls a record, and epoch 3 keeps it. Each reaches one segment."""
+
+        def run(without):
+            state = initial_state(Bounds(epochs=4), without)
+            state = state.take(actions.write, 1, GROUP, FIRST_LSN, True, 0, PAGE)
+            state = state.take(actions.store, GROUP, 5, FIRST_LSN, FIRST_LSN)
+            state = install(recover(state, 2, range(3)), 2, 0, [0])
+            state = install(recover(state, 3, range(3, 6), end=FIRST_LSN), 3, 0, [5])
+            return recover(state, 4, range(3), cut=2)
+
+        self.assert_needed(Rule.cut_at_opened, "cut_at_opened", run, ["CutUnneeded"])

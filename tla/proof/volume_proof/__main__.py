@@ -12,6 +12,8 @@ from .rules import RULES, UNNEEDED
 from .solvers import SOLVERS
 from .theorems import THEOREMS
 
+WITHOUT_REBUILDS = ", unless a rebuild is forced"
+
 
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
@@ -39,7 +41,7 @@ def report_rules(checker: Checker) -> bool:
     as_expected = True
     for name, rule in RULES.items():
         failure = checker.first_failure(rule)
-        print(f"Without {name}: {failure or 'still proved'}", flush=True)
+        print(f"Without {name}: {failure or 'still proved' + WITHOUT_REBUILDS}", flush=True)
         if (failure is None) != (rule in UNNEEDED):
             expected = "pass" if failure else "fail"
             print(f"error: the proof must {expected} without {name}", file=sys.stderr)
@@ -52,7 +54,7 @@ def main() -> int:
     if arguments.export:
         export.PATH.write_text(export.export(), encoding="utf-8")
         return 0
-    if export.PATH.read_text(encoding="utf-8") != export.export():
+    if not export.PATH.exists() or export.PATH.read_text(encoding="utf-8") != export.export():
         print("error: tla/actions.sexp is stale. Hint: run with --export", file=sys.stderr)
         return 1
     # Contradictory axioms would prove anything.
@@ -66,7 +68,8 @@ def main() -> int:
             print(f"{name}: NOT PROVED: {failure}")
             return 1
         print(f"{name}: all {len(obligations)} obligations proved", flush=True)
-    print(f"Proved: {', '.join(THEOREMS)}")
+    scope = WITHOUT_REBUILDS if RULES.get(arguments.without) in UNNEEDED else ""
+    print(f"Proved{scope}: {', '.join(THEOREMS)}")
     return 1 if arguments.each_rule and not report_rules(checkers["z3"]) else 0
 
 

@@ -99,6 +99,8 @@ impl<'a, R: Rules> Run<'a, R> {
         let stopovers = stopovers.unwrap_or_default();
         if let Entry::Started(start) = entry {
             let image = start.image().ok_or("a segment starts with an invalid state")?;
+            // A transfer starts over, and must supply its records again.
+            *staged = StagedRecords::default();
             self.machines.insert(name, Segment::recover_under(self.rules, image));
         }
         let machine = self.machines.get_mut(&name).ok_or("a segment has not started")?;
