@@ -135,6 +135,15 @@ mod tests {
         (1..=4).for_each(|seed| assert_eq!(violation(seed, None), None, "seed {seed}"));
     }
 
+    /// With this seed, copies of damaged payloads reach a stale segment while it adopts a history.
+    #[test]
+    fn a_scrub_restores_nothing_that_a_cut_drops() {
+        let duration = Duration::from_secs(5);
+        let options =
+            Options { seed: 69, duration, has_blackouts: false, is_calm: false, mutant: None };
+        run_refined(&options, None).unwrap();
+    }
+
     #[test]
     fn a_bug_of_a_writer_or_a_segment_names_its_action() {
         for (bug, action) in

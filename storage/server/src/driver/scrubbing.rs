@@ -284,7 +284,7 @@ impl<E: Environment, R: Rules> Node<E, R> {
     ) -> Result<(), NodeError> {
         let own = &mut self.scrubbing;
         match answer {
-            Scrub::Copy(record) if !self.host.is_crowded() && own.scrubber.copied(&record) => {
+            Scrub::Copy(record) if self.host.can_mend() && own.scrubber.copied(&record) => {
                 own.mended = own.mended.saturating_add(1);
                 let is_last = !own.scrubber.is_under_way() && own.scrubber.damaged().count() == 0;
                 let mended = self.host.mend(record, payload);

@@ -89,9 +89,15 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
         std::mem::take(&mut self.missed)
     }
 
+    /// Returns whether [`Self::mend`] may be called. A history in flight may drop the record, which
+    /// a pull would then list as held, and a replay after a cut would restore.
+    pub(crate) fn can_mend(&self) -> bool {
+        !self.is_crowded() && self.segment.pending().all(|(_, write, _)| write.history.is_none())
+    }
+
     /// Appends `record` again with its verified `payload`, if the segment holds it. This affects
-    /// neither the state machine nor a replay: if a write in flight annuls or discards the record,
-    /// it stays annulled or discarded.
+    /// neither the state machine nor a replay: if a write in flight discards the record, it stays
+    /// discarded.
     pub(crate) fn mend(&mut self, record: Record, payload: &[u8]) -> Result<(), HostError> {
         if self.holds(&record).map_err(unreadable)? {
             let write = SegmentWrite { records: vec![record], ..SegmentWrite::default() };
