@@ -179,3 +179,9 @@ fn a_failure_shrinks_to_a_minimal_set_of_faults() {
         assert!(run_only(&options, &fewer).is_ok(), "{fewer:?}");
     }
 }
+
+/// With this seed, two stale segments fall back to the same base, which is above their last record.
+#[test]
+fn two_segments_with_the_same_gap_ask_a_third() {
+    simulate_with_blackouts(468, None).unwrap();
+}

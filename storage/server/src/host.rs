@@ -428,6 +428,11 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
         beyond.chain(self.log.waiting()).take(most.saturating_add(1)).count() <= most
     }
 
+    /// Returns the number of records with pending writes.
+    pub(crate) fn waiting_records(&self) -> usize {
+        self.segment.pending().map(|(_, write, _)| write.records.len()).sum()
+    }
+
     /// Returns the maximum number of records that a pull lists.
     fn named_max(&self) -> usize {
         self.segment.durable().geometry().limits().batch_records_max as usize

@@ -87,14 +87,15 @@ impl<E: Environment, R: Rules> Node<E, R> {
         } else {
             (false, false)
         };
-        let before = self.host.submitted();
+        let before = self.host.waiting_records();
         let bytes = (&frame.deltas, frame.payload.as_slice());
         let received = self.host.receive(Peer::Segment(from), message, bytes, &mut self.outgoing);
         self.check(received)?;
         // A pull lists only a limited number of the records above a hole. Two segments with the
         // same hole would exchange records that both have for ever, so another peer must be tried.
+        // A write alone is no progress: it may repeat a base that is above the SCL of both.
         // After an interrupted base transfer, much of the base may already be here.
-        let has_more = is_full && (has_advanced || self.host.submitted() > before);
+        let has_more = is_full && (has_advanced || self.host.waiting_records() > before);
         self.gossip.answered(from, has_more);
         // The SCL does not move while a base is copied.
         self.detour.stuck.take_if(|_| has_more);
