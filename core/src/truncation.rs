@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use crate::epoch::VolumeEpoch;
 use crate::lsn::Lsn;
 use crate::record::Record;
-use crate::rules::Rules;
 use crate::rules::internal::ExtraBug;
+use crate::rules::{Bug, Rules};
 
 pub(crate) mod shortening;
 
@@ -211,8 +211,9 @@ impl History {
     /// which is later than a backtrack and yet lacks it.
     pub(crate) fn valid_vdl<R: Rules>(&self, rules: R, vdl: Lsn, told_under: VolumeEpoch) -> Lsn {
         let covering = self.ranges.iter().rev().take_while(|range| vdl <= range.through);
-        let backtracks = covering
-            .filter(|range| range.is_backtrack() && !rules.has_extra(ExtraBug::UndoneVdlTrusted));
+        // The second bug takes effect only without this rule.
+        let is_off = rules.has_extra(ExtraBug::UndoneVdlTrusted) || rules.has(Bug::VdlOfOldHistory);
+        let backtracks = covering.filter(|range| range.is_backtrack() && !is_off);
         backtracks.map(|range| range.after).fold(self.lowered(vdl, told_under), Lsn::min)
     }
 
