@@ -1,6 +1,6 @@
 """Prints the variables and actions as S-expressions, which the refinement check evaluates.
 
-All rules are on. Ghosts are left out, and a term that reads one cannot be printed.
+All rules are on. Proof-only variables are left out, and a term that reads one cannot be printed.
 """
 
 from collections.abc import Iterable, Iterator, Mapping

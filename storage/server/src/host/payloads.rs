@@ -89,8 +89,8 @@ impl<L: LogFile, R: Rules> SegmentHost<L, R> {
         std::mem::take(&mut self.missed)
     }
 
-    /// Returns whether [`Self::mend`] may be called. A history in flight may drop the record, which
-    /// a pull would then list as held, and a replay after a cut would restore.
+    /// Returns whether a payload may be repaired now. A history in flight may drop its record,
+    /// which a pull would then list as held, and a replay after a cut would restore.
     pub(crate) fn can_mend(&self) -> bool {
         !self.is_crowded() && self.segment.pending().all(|(_, write, _)| write.history.is_none())
     }
