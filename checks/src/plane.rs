@@ -17,7 +17,7 @@ pub(crate) struct Plane {
     #[arg(value_name = "MODEL")]
     #[arg(value_parser = PossibleValuesParser::new(MODELS.map(|(name, _)| name)))]
     names: Vec<String>,
-    /// Print a shortest counterexample for each seeded bug
+    /// Print a counterexample for each seeded bug
     #[arg(long)]
     bugs: bool,
     /// Print one JSON object per model

@@ -6,11 +6,15 @@ use std::process::{Command, Stdio};
 use std::sync::mpsc;
 use std::thread;
 
+use quorate_cluster::cluster::Cluster;
+use quorate_core::id::PageId;
 use quorate_volume::client::Client;
 use quorate_volume::cluster_file::ClusterFile;
+use quorate_volume::volume::{Volume, VolumeConfig};
+use quorate_wire::consistency::Consistency;
 use serde_json::Value;
 
-use super::{PROGRAM, Process, TIMEOUT, succeed, text, wait_until};
+use super::{PROGRAM, Process, TIMEOUT, image, position, succeed, text, wait_until};
 
 /// A running `quorate up --json`, and the events that it prints.
 pub(crate) struct Up {
@@ -113,4 +117,19 @@ impl Up {
 pub(crate) fn has_standby(up: &Up) -> bool {
     let status: Value = up.status();
     status["writer"]["up"] == true && status["others"][0]["stands_by"] == true
+}
+
+/// Opens the volume of a stopped cluster until its history is cut after all earlier openings.
+pub(crate) fn cut_history(directory: &Path) {
+    const OPENINGS: u64 = 105;
+    let cluster = Cluster::start(PROGRAM.as_ref(), directory).unwrap();
+    for _ in 0..OPENINGS {
+        let nodes = vec![cluster.addresses().to_vec()];
+        let volume = Volume::open(VolumeConfig::new(cluster.access(), nodes, TIMEOUT)).unwrap();
+        // A cut is at an epoch that has written.
+        let page = volume.read(PageId::new(0), Consistency::Strict).unwrap().wait(TIMEOUT).unwrap();
+        volume.write(vec![image(0, &page.bytes)]).unwrap().wait(TIMEOUT).unwrap();
+    }
+    assert!(cluster.status(position(0)).unwrap().history_ranges < OPENINGS);
+    cluster.end(TIMEOUT).unwrap();
 }

@@ -64,7 +64,7 @@ pub enum PlaneBug {
     RivalsForgotten,
     /// A rebuilt or reverted primary region is followed.
     SourceNotChecked,
-    /// A secondary region saves nothing although its epoch is before the cut of its primary.
+    /// A secondary region follows its primary although its own epoch is before that one's cut.
     ForgottenEpochTrusted,
     /// Regions do not compare their foundings.
     FoundingsNotCompared,

@@ -105,6 +105,8 @@ struct World {
     is_overthrown: bool,
     has_false_base: bool,
     has_merged: bool,
+    /// Whether a region has given up commits of the first primary by following that same primary.
+    is_set_back: bool,
     is_choice_contested: bool,
 }
 
@@ -186,8 +188,7 @@ impl Regions {
     fn offer(&self, world: &mut World, from: usize, to: usize) -> Option<()> {
         let [source, target] = world.sites.get_disjoint_mut([from, to]).unwrap();
         let offer = source.region.offer(source.vdl())?;
-        let has_cut = offer.lineage.history.cut() > VolumeEpoch::ZERO;
-        if (offer.generation != target.region.state().generation() || has_cut)
+        if offer.generation != target.region.state().generation()
             && are_foreign(self.bug, Some(source.founding), Some(target.founding))
         {
             return None;
@@ -222,6 +223,7 @@ impl Regions {
             OfferVerdict::Accept => {}
         }
         world.has_merged |= source.founding != target.founding;
+        world.is_set_back |= offer.generation == 0 && target.commits() & !source.commits() != 0;
         let is_handing_over = target.region.handover().is_some();
         world.is_overthrown |= source.failover < target.failover && !is_handing_over;
         target.failover = source.failover;
@@ -280,6 +282,7 @@ impl Model for Regions {
             is_overthrown: false,
             has_false_base: false,
             has_merged: false,
+            is_set_back: false,
             is_choice_contested: false,
         };
         for to in [1, 1, 2, 2] {
@@ -353,6 +356,7 @@ impl Model for Regions {
             Property::<Self>::always("the later failover stays", |_, world| !world.is_overthrown),
             Property::<Self>::always("copies are whole", |_, world| !world.has_false_base),
             Property::<Self>::always("foundings stay apart", |_, world| !world.has_merged),
+            Property::<Self>::always("a reversion does not spread", |_, world| !world.is_set_back),
             Property::<Self>::always("a choice is final", |_, world| !world.is_choice_contested),
             Property::<Self>::sometimes("all follow one primary again", |model, world| {
                 let primaries = world.sites.iter().filter(|site| site.region.term().is_some());
@@ -376,14 +380,14 @@ pub(crate) fn check(report: &mut PlaneReport) {
         (MISSED, 92_309),
         (REPEATED, 25_839),
         (ABANDONED, 97_037),
-        (LOSS, 16_411),
+        (LOSS, 9935),
     ] {
         report.verify(Regions { bug: SOUND, core_bug: None, bounds }, states);
     }
     for (bug, bounds, property) in [
         (PlaneBug::SecondaryNotSaved, LOSS, "a copy stays"),
         (PlaneBug::SourceNotChecked, LOSS, "a copy stays"),
-        (PlaneBug::ForgottenEpochTrusted, LOSS, "a copy stays"),
+        (PlaneBug::ForgottenEpochTrusted, LOSS, "a reversion does not spread"),
         (PlaneBug::HigherGenerationWins, MISSED, "the later failover stays"),
         (PlaneBug::SecondaryFollowsAnyFailover, REPEATED, "the later failover stays"),
         (PlaneBug::RivalsForgotten, FAILOVERS, "a choice is final"),

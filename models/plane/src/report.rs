@@ -30,7 +30,7 @@ pub struct DetectedBug {
     pub bug: String,
     /// The property that it violates.
     pub property: &'static str,
-    /// The steps of a shortest counterexample.
+    /// The steps of a counterexample.
     pub steps: Vec<String>,
 }
 

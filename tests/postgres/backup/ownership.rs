@@ -7,6 +7,7 @@ use quorate_backup::repository::Repository;
 use quorate_backup::settings::{BackupSettings, Location};
 
 use super::Database;
+use crate::support::cluster::cut_history;
 use crate::support::machines::output_of;
 use crate::support::{PROGRAM, directory, require, text, wait_long_until};
 
@@ -75,4 +76,29 @@ fn a_booted_copy_and_a_late_mount_leave_the_backup_right() {
     let restored = Database::copy("owner-restored", &restore, &[]);
     assert_eq!(restored.query(ROWS), "old original unmounted");
     restored.up.down();
+}
+
+#[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
+fn an_older_copy_does_not_take_the_backup_after_a_cut() {
+    require::postgres();
+    let scratch = directory("backup-cut-files");
+    let [backup, copy] = ["backup", "copy"].map(|name| scratch.join(name));
+    let Database { up, home } = Database::start("cut", &["--backup", text(&backup)]);
+    up.down();
+    output_of(Command::new("cp").arg("-a").args([&home, &copy]));
+    let original = Database::start_in(&home, &[]);
+    original.query("create table orders as select 'original' origin");
+    original.wait_until_archived();
+    original.up.down();
+
+    fs::remove_dir_all(&home).unwrap();
+    fs::rename(copy, &home).unwrap();
+    cut_history(&home);
+    let reverted = Database::start_in(&home, &[]);
+    wait_long_until("the copy is refused", || {
+        reverted.archive()["problem"].to_string().contains("history that this volume lacks")
+    });
+    let restore = ["backup", "restore", "--from", text(&backup)];
+    assert_eq!(Database::copy("cut-restored", &restore, &[]).query(ROWS), "original");
 }

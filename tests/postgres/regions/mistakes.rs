@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use super::{ROWS, Region};
-use crate::support::cluster::Up;
+use crate::support::cluster::{Up, cut_history};
 use crate::support::machines::output_of;
 use crate::support::postgres::status;
 use crate::support::{PROGRAM, directory, require, run, text, unused_path, wait_long_until};
@@ -92,10 +92,37 @@ fn a_reverted_primary_region_is_refused_and_gets_its_commits_back() {
     // The second start has a higher epoch than any that `west` has followed.
     let east = Region::start(Region::start(home, ALONE).down(), ALONE);
     east.wait_for_peer("west", |peer| peer["problem"].to_string().contains("a later state"));
+    let home = east.down();
+    cut_history(&home);
+    let east = Region::start(home, ALONE);
+    east.wait_for_peer("west", |peer| peer["problem"].to_string().contains("100 openings"));
     west.run(&["region", "failover"]);
     west.wait_until_caught_up("east");
     west.run(&["region", "switchover", "east"]);
     assert_eq!(east.query(ROWS), "1");
+}
+
+#[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
+fn a_region_that_has_missed_a_cut_follows_after_a_failover_in_the_primary() {
+    require::postgres();
+    let mut east = Region::primary("missed-cut-east", ALONE);
+    let mut west = Region::empty("missed-cut-west", &["--no-standby", "--backtrack-window=0s"]);
+    east.add("west", &west, &["--primary-name", "east", "--max-loss", "0s"]);
+    // The second save goes to a repository that has missed a cut too.
+    for (row, saved) in [(1, "1"), (2, "1 2")] {
+        east.query(&format!("insert into t values ({row})"));
+        let homes = [east, west].map(Region::down);
+        homes.iter().for_each(|home| cut_history(home));
+        [east, west] = homes.map(|home| Region::start(home, ALONE));
+        east.wait_for_peer("west", |peer| peer["problem"].to_string().contains("100 openings"));
+        east.run(&["region", "failover"]);
+        east.wait_until_caught_up("west");
+        assert!(west.status()["lost_commits"]["repository"].to_string().contains("lost.commits"));
+        assert_eq!(west.saved_rows(&format!("missed-cut-{row}")), saved);
+    }
+    east.run(&["region", "switchover", "west"]);
+    assert_eq!(west.query(ROWS), "1 2");
 }
 
 #[test]

@@ -18,7 +18,8 @@ pub enum OfferVerdict {
     SaveFirst(Lsn),
     /// Refuse: neither promotion is known to be the later one, so an operator must choose.
     Contest,
-    /// Refuse: the region that it followed has been rebuilt, or reverted to an older copy.
+    /// Refuse: the region that it followed has been rebuilt, or reverted to an older copy, or its
+    /// history is too short to rule that out.
     Foreign,
 }
 
@@ -62,9 +63,11 @@ pub fn judge<R: Rules>(
             let point = point.unwrap_or(Point { term: source, lsn: Lsn::ZERO });
             if has_written(offer, point) || bug == Some(PlaneBug::SourceNotChecked) {
                 OfferVerdict::Accept
-            } else if is_forgotten(offer, point) {
-                let unsaved = position.filter(|_| bug != Some(PlaneBug::ForgottenEpochTrusted));
-                unsaved.map_or(OfferVerdict::Accept, |anchor| OfferVerdict::SaveFirst(anchor.local))
+            } else if let Some(anchor) = position
+                && bug == Some(PlaneBug::ForgottenEpochTrusted)
+                && offer.lineage.history.may_have_forgotten(point.lsn)
+            {
+                OfferVerdict::SaveFirst(anchor.local)
             } else {
                 OfferVerdict::Foreign
             }
@@ -89,8 +92,7 @@ pub fn judge<R: Rules>(
 }
 
 /// Returns whether two regions are known to come from different foundings. [`judge`] recognizes
-/// that only within one generation and from a whole history, so a primary checks this before any
-/// other offer.
+/// that only within one generation, so a primary checks this before any other offer.
 #[must_use]
 pub fn are_foreign<Id: PartialEq>(bug: Seeded, own: Option<Id>, other: Option<Id>) -> bool {
     own.zip(other).is_some_and(|(own, other)| own != other)
@@ -130,11 +132,4 @@ fn has_written(offer: &Offer, point: Point) -> bool {
         && from.next().map_or(point.lsn <= offer.lineage.vdl, |next| {
             next.is_backtrack() || point.lsn <= next.after()
         })
-}
-
-/// Returns whether the offering region's history is too short to tell.
-fn is_forgotten(offer: &Offer, point: Point) -> bool {
-    let history = &offer.lineage.history;
-    history.may_have_forgotten(point.lsn)
-        && history.since_cut().iter().all(|range| range.epoch() != point.term.epoch)
 }

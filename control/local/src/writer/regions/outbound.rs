@@ -124,7 +124,7 @@ impl Shared {
         let registered = stream.try_clone()?;
         self.with_link(id, |link| link.stream = Some(registered));
         let own_generation = self.generation();
-        if generation != own_generation || internal::has_cut(self.open_region()?) {
+        if generation != own_generation {
             let standing = self.introduce(region)?;
             if generation > own_generation {
                 self.note_rival(own_generation, id, &standing);
@@ -146,6 +146,13 @@ impl Shared {
             });
         if matches!(outcome, Err(RegionError::RefusedByPeer(RegionRefusal::Conflict))) {
             self.note_rival(own_generation, id, &self.introduce(region)?);
+        }
+        if matches!(outcome, Err(RegionError::RefusedByPeer(RegionRefusal::OtherDatabase)))
+            && internal::has_cut(self.open_region()?)
+        {
+            bail!(Refused, "it holds another database or a later state of this one, or it has \
+                missed over 100 openings of this volume";
+                "run `quorate region failover` in the region that has the right data");
         }
         Ok(outcome?)
     }
