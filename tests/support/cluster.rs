@@ -122,6 +122,7 @@ pub(crate) fn has_standby(up: &Up) -> bool {
 /// Opens the volume of a stopped cluster until its history is cut after all earlier openings.
 pub(crate) fn cut_history(directory: &Path) {
     const OPENINGS: u64 = 105;
+    let file = ClusterFile::load(directory).unwrap().unwrap();
     let cluster = Cluster::start(PROGRAM.as_ref(), directory).unwrap();
     for _ in 0..OPENINGS {
         let nodes = vec![cluster.addresses().to_vec()];
@@ -132,4 +133,6 @@ pub(crate) fn cut_history(directory: &Path) {
     }
     assert!(cluster.status(position(0)).unwrap().history_ranges < OPENINGS);
     cluster.end(TIMEOUT).unwrap();
+    // That start has recorded a cluster without PostgreSQL.
+    file.save(directory).unwrap();
 }
