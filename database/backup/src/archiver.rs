@@ -29,7 +29,7 @@ mod first_copy;
 mod heartbeats;
 mod housekeeper;
 mod idleness;
-mod lineage;
+pub(crate) mod lineage;
 mod live;
 mod uploader;
 mod verifier;

@@ -5,9 +5,11 @@ use std::sync::Arc;
 
 use quorate_core::lsn::Lsn;
 use quorate_core::page_set::PageSet;
+use quorate_core::truncation::History;
 use quorate_fs::space::Extent;
 
 use crate::archive::Archive;
+use crate::archiver::lineage::possible_writers;
 use crate::bucket::concurrently;
 use crate::bugs::SOUND;
 use crate::catalog::spans;
@@ -25,8 +27,8 @@ pub(crate) struct Maintenance<'a> {
     pub(crate) proceed: &'a dyn Fn() -> Result<()>,
     /// Fails unless this is still the active writer.
     pub(crate) confirm: &'a dyn Fn() -> Result<()>,
-    /// Returns the writers in the volume's history.
-    pub(crate) ancestors: &'a dyn Fn() -> Result<BTreeSet<u64>>,
+    /// Returns the volume's history.
+    pub(crate) history: &'a dyn Fn() -> Result<History>,
 }
 
 impl Maintenance<'_> {
@@ -144,7 +146,7 @@ impl Maintenance<'_> {
         }
         drop(state);
         if !strangers.is_empty() {
-            strangers = &strangers - &(self.ancestors)()?;
+            strangers = &strangers - &possible_writers(&(self.history)()?, &unknown);
             // The history lacks a successor too.
             (self.confirm)()?;
         }

@@ -3,12 +3,15 @@
 
 use std::collections::BTreeMap;
 use std::future::{Ready, ready};
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 use object_store::memory::InMemory;
-use quorate_core::id::PageId;
+use quorate_core::epoch::VolumeEpoch;
+use quorate_core::id::{InstanceId, PageId};
 use quorate_core::lsn::Lsn;
+use quorate_core::truncation::{History, TruncationRange};
 use quorate_fs::layout::SUPERBLOCK;
 use quorate_fs::pages::{PAGES_MAX, Pages};
 use quorate_volume::volume::VolumeError;
@@ -179,7 +182,7 @@ impl World {
             archive: &self.archive,
             proceed: &|| Ok(()),
             confirm: &|| Ok(()),
-            ancestors: &|| Ok([1].into()),
+            history: &|| Ok(opened_by(1..2)),
         }
     }
 
@@ -188,6 +191,15 @@ impl World {
         let limits = Limits { now: self.now, retention, budget, pinned: Vec::new() };
         self.maintenance().enforce(&Goal::by_wall_clock(&self.archive.view(), &limits)).unwrap();
     }
+}
+
+/// Returns a history in which each of the `writers` has opened at ten times its number.
+fn opened_by(writers: Range<u64>) -> History {
+    writers.fold(History::new(), |history, writer| {
+        let epoch = VolumeEpoch::new(writer, InstanceId::new(writer));
+        let after = Lsn::new(writer * 10);
+        history.with(TruncationRange::new(epoch, after, after.plus(5).unwrap()).unwrap())
+    })
 }
 
 /// Claims `repository` as a new writer does.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use quorate_core::lsn::Lsn;
 
 use super::Shared;
-use super::lineage::Lineage;
+use super::lineage::{Lineage, possible_writers, writers};
 use crate::archive::Archive;
 use crate::bugs::SOUND;
 use crate::ownership::{self, Claim, Verdict};
@@ -27,7 +27,7 @@ pub(super) fn attach(shared: &Shared, end: Lsn, keeps_running: bool) -> Result<A
     }
     let history = volume.history()?;
     let lineage = Lineage { history: &history, end };
-    let mut ancestors = lineage.writers();
+    let mut ancestors = writers(&history);
     let is_ancestor = newest.is_some_and(|claim| ancestors.contains(&claim.writer));
     let own = previous.as_ref().map(|archive| archive.claim());
     let (claim, rejects) = match ownership::judge(SOUND, volume.writer(), own, newest, is_ancestor)
@@ -38,9 +38,12 @@ pub(super) fn attach(shared: &Shared, end: Lsn, keeps_running: bool) -> Result<A
     };
     let check = |mut survey: Survey, ancestors: &BTreeSet<u64>| {
         if rejects {
-            reject(&mut survey, newest.map(|claim| claim.writer), ancestors);
+            let claimant = newest.map(|claim| claim.writer);
+            let mut possible = possible_writers(&history, survey.catalog.layers());
+            possible.retain(|writer| Some(*writer) != claimant);
+            reject(&mut survey, claimant, &(ancestors | &possible));
         }
-        let is_rejected = !survey.exclusions.rejected.is_disjoint(&lineage.writers());
+        let is_rejected = !survey.exclusions.rejected.is_disjoint(&writers(&history));
         if is_rejected || lineage.has_diverged(&survey.catalog, shared.is_private) {
             Err(diverged())
         } else {

@@ -82,7 +82,7 @@ pub(super) fn run(shared: &Shared) -> Result<()> {
                 if archive.is_stale() { Err(BackupError::Interrupted) } else { shared.proceed() }
             },
             confirm: &|| shared.volume.confirm(),
-            ancestors: &|| shared.volume.ancestors(),
+            history: &|| shared.volume.history(),
         };
         let housekeeper = Housekeeper {
             shared,

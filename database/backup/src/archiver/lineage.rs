@@ -8,6 +8,18 @@ use quorate_core::truncation::{History, TruncationRange};
 use crate::catalog::Catalog;
 use crate::layer::{Kind, Layer, Point};
 
+/// Returns the writers in `history`.
+pub(super) fn writers(history: &History) -> BTreeSet<u64> {
+    history.ranges().iter().map(|range| range.epoch().instance().get()).collect()
+}
+
+/// Returns the writers in `history`, and those of the `layers` that a cut may have removed from it.
+/// A copy that branched so long ago cannot attach, or has been rejected already.
+pub(crate) fn possible_writers(history: &History, layers: &[Layer]) -> BTreeSet<u64> {
+    let old = layers.iter().filter(|layer| history.may_have_forgotten(layer.to.lsn));
+    old.map(|layer| layer.to.writer).chain(writers(history)).collect()
+}
+
 /// The openings and backtracks of a volume.
 pub(super) struct Lineage<'a> {
     pub(super) history: &'a History,
@@ -16,10 +28,6 @@ pub(super) struct Lineage<'a> {
 }
 
 impl Lineage<'_> {
-    pub(super) fn writers(&self) -> BTreeSet<u64> {
-        self.history.ranges().iter().map(|range| range.epoch().instance().get()).collect()
-    }
-
     /// Returns the openings after that of the writer that archived `point`.
     fn after(&self, point: Point) -> Option<&[TruncationRange]> {
         let is_own = |range: &TruncationRange| range.epoch().instance().get() == point.writer;

@@ -1,6 +1,5 @@
 //! The archiver's access to a volume that this process has opened.
 
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +21,6 @@ use quorate_volume::client::{Client, ClientError};
 use quorate_volume::volume::{PageRead, VolumeError};
 use quorate_wire::consistency::Consistency;
 
-use super::lineage::Lineage;
 use crate::{BackupError, Result};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -97,11 +95,6 @@ impl LiveVolume {
 
     pub(super) fn history(&self) -> Result<History> {
         self.ask_nodes(|log| log.history())
-    }
-
-    /// Returns the writers that have opened the volume.
-    pub(super) fn ancestors(&self) -> Result<BTreeSet<u64>> {
-        Ok(Lineage { history: &self.history()?, end: self.start }.writers())
     }
 
     pub(super) const fn writer(&self) -> u64 {

@@ -1,5 +1,8 @@
 //! No deletion breaks a restore, a snapshot or an upload that overlaps it.
 
+use quorate_core::internal::Shortening;
+use quorate_core::rules::Sound;
+
 use super::*;
 use crate::layer::{BASE_LEVEL, PARTS};
 use crate::retention;
@@ -95,6 +98,24 @@ fn a_missing_layer_keeps_its_parts_after_a_new_base() {
     world.maintenance().audit_parts().unwrap();
     repository.bucket().put(&base.name(), object).unwrap();
     assert!(base.parts > 0 && restored() == before);
+}
+
+#[test]
+fn a_layer_that_is_put_back_is_kept_if_a_cut_may_have_removed_its_writer() {
+    for (is_cut, lsn, is_kept) in [(true, 30, true), (true, 61, false), (false, 30, false)] {
+        let history = opened_by(2..7).shortened(Sound, Shortening { kept: 1, may_begin: is_cut });
+        let mut world = World::in_memory();
+        let layer = world.write(1..=lsn, 10);
+        let maintenance = Maintenance { history: &|| Ok(history.clone()), ..world.maintenance() };
+        let bucket = world.repository.bucket();
+        let object = bucket.get(&layer.name()).unwrap();
+        bucket.delete(&layer.name()).unwrap();
+        maintenance.audit(layer.hour()).unwrap();
+        bucket.put(&layer.name(), object).unwrap();
+        maintenance.audit(layer.hour()).unwrap();
+        assert_eq!(world.archive.view().last_layer(layer.to).is_some(), is_kept, "{lsn}");
+        assert_eq!(world.archive.state().exclusions.rejected.is_empty(), is_kept, "{lsn}");
+    }
 }
 
 #[test]
