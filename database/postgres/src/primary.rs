@@ -141,9 +141,11 @@ impl Server {
         is_over: &dyn Fn() -> bool,
     ) -> Result<Self, PostgresError> {
         let reading = activity::reading("starting PostgreSQL");
-        let replaying = activity::replaying();
-        let progress =
-            || format!("{}, {} durable writes{}", reading(), files.durable_writes(), replaying());
+        let wal = files.install(activity::WalProgress::default());
+        let progress = || {
+            let writes = files.durable_writes();
+            format!("{}, {writes} durable writes, {} MiB of WAL read", reading(), wal.mebibytes())
+        };
         let run = |launch: &Launch| {
             activity::publish_during(&places.sockets, progress, || {
                 Self::run(programs, places, files, launch, is_over)

@@ -1,16 +1,20 @@
 //! The progress of a server's start or shutdown, published next to its socket directory for the
 //! processes that wait for it.
 
+use std::collections::HashSet;
 use std::fs;
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
-use procfs::process::{Process, all_processes};
-use quorate_fs::clients::command_line;
+use quorate_core::id::PageId;
+use quorate_fs::files::{Files, Gate};
 use quorate_fs::internal::pages_read;
+use quorate_fs::pages::Pages;
 use quorate_runtime::internal::stall::report_during;
+use rustix::io::Errno;
 
 use crate::explanation;
+use crate::wal::WalFile;
 
 /// The file that holds the progress message.
 pub const FILE: &str = "progress";
@@ -51,28 +55,25 @@ pub fn reading(phase: &'static str) -> impl Fn() -> String + Send + Sync {
     move || format!("{phase}: {} pages read", pages_read().saturating_sub(before))
 }
 
-/// Returns the progress of a recovery, as a suffix with the newest WAL file that it has reached.
-/// A recovery whose pages have been prefetched may neither read nor write the volume.
-pub(crate) fn replaying() -> impl Fn() -> String + Send + Sync {
-    let newest = Mutex::new(None);
-    move || {
-        let mut newest = newest.lock().unwrap_or_else(PoisonError::into_inner);
-        *newest = newest.take().max(replayed_file());
-        newest.as_ref().map(|name| format!(", replaying {name}")).unwrap_or_default()
+/// The mebibytes of WAL that a server has begun to read. A recovery whose pages have been
+/// prefetched shows no other progress. Each counts once, because a hung server may poll.
+#[derive(Debug, Default)]
+pub(crate) struct WalProgress(Mutex<HashSet<u64>>);
+
+impl WalProgress {
+    pub(crate) fn mebibytes(&self) -> usize {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).len()
     }
 }
 
-/// Returns the WAL file in the title of the startup process of this process's server. The server
-/// answers no query yet.
-fn replayed_file() -> Option<String> {
-    let parent = |pid| Some(Process::new(pid).ok()?.stat().ok()?.ppid);
-    let own = std::process::id().cast_signed();
-    let pids = all_processes().ok()?.flatten().map(|process| process.pid);
-    pids.filter(|pid| parent(*pid).and_then(parent) == Some(own)).find_map(|pid| {
-        let title = String::from_utf8(command_line(pid.cast_unsigned())).ok()?;
-        let (_, name) = title.split_once(" recovering ")?;
-        Some(name.trim_end_matches(['\0', ' ']).to_string())
-    })
+impl<P: Pages> Gate<P> for WalProgress {
+    fn before_read(&self, files: &Files<P>, file: PageId, offset: u64) -> Result<(), Errno> {
+        if let Ok(Some(segment)) = WalFile::of(files, file) {
+            let mebibyte = segment.start.saturating_add(offset) >> 20;
+            self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(mebibyte);
+        }
+        Ok(())
+    }
 }
 
 pub(crate) fn withdraw(sockets: &Path) {
