@@ -1,6 +1,7 @@
 //! PostgreSQL while storage nodes are down, or writers fail in quick succession.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing)]
 
+use std::time::Duration;
 use std::{fs, thread};
 
 use quorate_fs::mounting::mounts;
@@ -123,12 +124,16 @@ fn a_writer_killed_during_server_startup_exits() {
     let up = Up::start_as(&directory("pg-stuck"), &["--postgres"]);
     query(&up.directory, "create table rows as select 7 id");
     // The window is short. Every kill must end the writer, and one of them must hit the window.
-    wait_long_until("a writer is killed while it waits for its mount", || kill_next_writer(&up));
+    for is_supervised in [true, false] {
+        wait_long_until("a writer is killed while it waits for its mount", || {
+            kill_next_writer(&up, is_supervised)
+        });
+    }
     up.down();
 }
 
 /// Kills the writer that takes over, and returns whether it was waiting for its own mount.
-fn kill_next_writer(up: &Up) -> bool {
+fn kill_next_writer(up: &Up, is_supervised: bool) -> bool {
     wait_long_until("there is a standby writer", || has_standby(up));
     let file = up.file();
     let active = active_writer(&up.directory).unwrap();
@@ -137,15 +142,32 @@ fn kill_next_writer(up: &Up) -> bool {
         let processes = file.nodes.iter().map(|node| node.pid.unwrap().cast_signed());
         processes.for_each(|it| kill_process(Pid::from_raw(it).unwrap(), how).unwrap());
     };
+    let supervisor = Some(up.process.0.id());
+    if !is_supervised {
+        signal("-STOP", supervisor);
+    }
     kill_primary(up);
     // Poll without sleeping: the writer reads its files within milliseconds.
     let has_mounted = || mounts(file.volume()).unwrap().iter().any(|(_, it)| *it == next);
     wait_until("the next one has its files", || (0..10_000).any(|_| has_mounted()));
-    nodes(Signal::STOP);
     let waits = || fs::read_to_string(format!("/proc/{next}/wchan")).unwrap().contains("request");
-    let was_waiting = (0..100_000).any(|_| waits());
+    // Each step lets the writer run until it needs the nodes again.
+    let was_waiting = (0..300).any(|_| {
+        nodes(Signal::CONT);
+        thread::sleep(Duration::from_millis(1));
+        nodes(Signal::STOP);
+        (0..3).all(|_| {
+            thread::sleep(Duration::from_millis(30));
+            waits()
+        })
+    });
     signal("-KILL", Some(next));
     nodes(Signal::CONT);
+    wait_until("it has exited", || {
+        let status = fs::read_to_string(format!("/proc/{next}/status")).ok();
+        status.is_none_or(|status| status.contains("zombie") && status.contains("Threads:\t1\n"))
+    });
+    signal("-CONT", supervisor);
     wait_until("it has ended", || fs::metadata(format!("/proc/{next}")).is_err());
     assert_eq!(query(&up.directory, "select id from rows"), "7");
     was_waiting

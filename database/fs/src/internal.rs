@@ -6,9 +6,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use quorate_core::geometry::VolumeGeometry;
 use quorate_wire::config::further;
 
-use crate::mounting::MountError;
+use crate::mounting::{MountError, mounts_of};
 pub use crate::reclaiming::Reclaimer;
 pub use crate::source::sliding::{SLIDE_LSNS, Slide};
+use crate::stuck;
 
 static PAGES_READ: AtomicU64 = AtomicU64::new(0);
 
@@ -41,4 +42,15 @@ pub fn try_mount(at: &Path) -> Result<(), MountError> {
         let error = std::io::Error::new(error.kind(), error.to_string().trim());
         MountError::Kernel { at: at.into(), error }
     })
+}
+
+/// Like [`stuck::release`], for the mounts of the process `pid`.
+pub fn release_if_stuck(pid: u32, before_abort: impl Fn()) {
+    if stuck::is_stuck(pid).unwrap_or(false) {
+        before_abort();
+        for (at, _) in mounts_of(None).iter().flatten().filter(|(_, owner)| *owner == pid) {
+            // The process may have exited in the meantime.
+            let _ = stuck::abort(at);
+        }
+    }
 }

@@ -217,12 +217,17 @@ pub fn source(at: &Path) -> io::Result<Option<String>> {
 /// # Errors
 /// Fails if the mount table cannot be read.
 pub fn mounts(volume: VolumeId) -> io::Result<Vec<(PathBuf, u32)>> {
+    mounts_of(Some(volume))
+}
+
+/// [`mounts`] of one volume, or of all.
+pub(crate) fn mounts_of(volume: Option<VolumeId>) -> io::Result<Vec<(PathBuf, u32)>> {
     let mounts = fs::read_to_string("/proc/self/mountinfo")?;
     let found = mounts.lines().filter_map(|line| {
         let (own, system) = line.split_once(" - ")?;
         let (process, rest) =
             system.split(' ').nth(1)?.strip_prefix("quorate:")?.split_once(':')?;
-        let is_own = rest.split(':').next() == Some(&volume.to_string());
+        let is_own = volume.is_none_or(|id| rest.split(':').next() == Some(&id.to_string()));
         let place = own.split(' ').nth(4).filter(|_| is_own)?;
         Some((PathBuf::from(unescaped(place)), process.parse().ok()?))
     });

@@ -29,14 +29,14 @@ pub fn release(volume: VolumeId, before_abort: impl Fn(&Path)) {
 }
 
 /// Returns whether the process has a pending SIGKILL and a thread in uninterruptible sleep.
-fn is_stuck(pid: u32) -> procfs::ProcResult<bool> {
+pub(crate) fn is_stuck(pid: u32) -> procfs::ProcResult<bool> {
     let process = Process::new(pid.cast_signed())?;
     let is_killed = process.status()?.shdpnd & (1 << (Signal::KILL.as_raw() - 1)) != 0;
     let mut threads = process.tasks()?.flatten().flat_map(|thread| thread.stat());
     Ok(is_killed && threads.any(|thread| thread.state == 'D'))
 }
 
-fn abort(at: &Path) -> io::Result<()> {
+pub(crate) fn abort(at: &Path) -> io::Result<()> {
     if rustix::process::geteuid().is_root() {
         return Ok(rustix::mount::unmount(at, UnmountFlags::FORCE)?);
     }

@@ -10,7 +10,7 @@
 //! the deadline the server is suspended, until the lease is renewed or a successor is known.
 
 use std::io::{self, Read, Write};
-use std::os::unix::process::CommandExt;
+use std::os::unix::process::{CommandExt, parent_id};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -18,6 +18,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
+use quorate_fs::internal::release_if_stuck;
 use quorate_fs::mounting::Mounting;
 use quorate_fs::pages::Pages;
 use rustix::time::{ClockId, clock_gettime};
@@ -133,9 +134,15 @@ pub fn run(sockets: &Path, writers: &[PathBuf]) {
             let _ = sender.send(Duration::from_millis(u64::from_le_bytes(message)));
         }
     });
+    let parent = parent_id();
+    let next_deadline = |timeout| {
+        // A killed process that waits for its own mount never closes the pipe.
+        release_if_stuck(parent, || stop_server(sockets));
+        deadlines.recv_timeout(timeout)
+    };
     let is_primary = writers.iter().any(|writer| writer == sockets);
     let mut lease = loop {
-        match deadlines.recv_timeout(RENEW_INTERVAL) {
+        match next_deadline(RENEW_INTERVAL) {
             // The primary of a local cluster needs no lease, because its successor is visible here.
             Err(RecvTimeoutError::Timeout) if is_primary && is_superseded(sockets, writers) => {
                 fail_stop::kill(sockets);
@@ -157,7 +164,7 @@ pub fn run(sockets: &Path, writers: &[PathBuf]) {
             fail_stop::resume(sockets);
         }
         let timeout = if left.is_zero() { POLL_INTERVAL } else { left.min(POLL_INTERVAL) };
-        lease = match deadlines.recv_timeout(timeout) {
+        lease = match next_deadline(timeout) {
             Ok(renewed) => Some(renewed),
             Err(RecvTimeoutError::Timeout) => lease,
             Err(RecvTimeoutError::Disconnected) => None,
