@@ -116,8 +116,10 @@ fn a_region_that_has_missed_a_cut_follows_after_a_failover_in_the_primary() {
         homes.iter().for_each(|home| cut_history(home));
         [east, west] = homes.map(|home| Region::start(home, ALONE));
         east.wait_for_peer("west", |peer| peer["problem"].to_string().contains("100 openings"));
+        wait_long_until("it says why", || west.status()["problem"].to_string().contains("refused"));
         east.run(&["region", "failover"]);
         east.wait_until_caught_up("west");
+        wait_long_until("the warning ends", || west.status()["problem"].is_null());
         assert!(west.status()["lost_commits"]["repository"].to_string().contains("lost.commits"));
         assert_eq!(west.saved_rows(&format!("missed-cut-{row}")), saved);
     }

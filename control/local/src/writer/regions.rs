@@ -129,6 +129,8 @@ struct State {
     change: Option<Change>,
     /// Why this region cannot step down.
     problem: Option<String>,
+    /// Whether it has refused an offer as another database's since it last followed one.
+    has_refused: bool,
     /// The region that has last shown a later promotion, and this one's generation then.
     overruled: Option<(RegionId, u64)>,
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use quorate_api::peering::Acceptor;
 use quorate_cluster::regions::region_of;
+use quorate_core::global::RegionRefusal;
 use quorate_core::id::RegionId;
 use quorate_core::lsn::Lsn;
 use quorate_plane::internal::SOUND;
@@ -52,6 +53,9 @@ impl Acceptor for Shared {
             // The region can take no step while the outcome of its write is unknown.
             Some(Err(RegionError::Volume(error))) => state.change = Some(Change::Lost(error)),
             Some(Err(error @ RegionError::Unsaved(_))) => state.problem = Some(error.to_string()),
+            Some(Err(RegionError::Refused(RegionRefusal::OtherDatabase))) => {
+                state.has_refused = state.following.is_none();
+            }
             Some(Err(error)) if was_followed && !self.is_closed() => {
                 tracing::warn!(%error, "disconnected from the primary region");
             }
@@ -99,6 +103,7 @@ impl Shared {
             state.change.get_or_insert(Change::Lineage);
         }
         state.problem = None;
+        state.has_refused = false;
         state.compatibility.is_promised = promotions.is_some();
         if let Some(promotions) = promotions {
             state.superseding.update_succession(self.generation(), |own| {

@@ -214,6 +214,12 @@ impl Shared {
                 || (role == RegionRole::Secondary && status.time.is_some() && !own.is_catching_up)
         };
         let others = state.list.regions.iter().filter(|region| region.id() != self.id);
+        let refusal = (state.has_refused && role == RegionRole::Secondary).then(|| {
+            "this region has refused a running primary: that was rebuilt or reverted, or this one \
+             has missed over 100 openings of its volume. Hint: run `quorate region failover` in \
+             the region that has the right data"
+                .to_string()
+        });
         Some(RegionReport {
             name: own.map(|own| own.name.clone()),
             database: VolumeId::new(status.database.get()).to_string(),
@@ -226,7 +232,7 @@ impl Shared {
             max_loss_seconds: own
                 .filter(|own| is_bounded(own))
                 .and_then(|own| own.max_loss_seconds),
-            problem: state.problem.clone().or(rival).or(problem).or(lack),
+            problem: state.problem.clone().or(rival).or(problem).or(refusal).or(lack),
             lost_commits: state.list.lost_commits.clone(),
             regions: others.map(|region| self.report_peer(&state, region)).collect(),
         })
