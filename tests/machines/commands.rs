@@ -158,7 +158,7 @@ impl Tour {
 
     fn stop_and_start(&self) {
         // This only ever stops a local cluster.
-        self.run("down");
+        assert!(!self.deployment.shell("quorate down").output().unwrap().status.success());
         assert_eq!(self.query("select 1"), "1");
         self.run("pg stop");
         assert!(!self.deployment.shell("quorate pg init").output().unwrap().status.success());

@@ -54,16 +54,21 @@ fn three_lost_disks_are_replaced_while_postgresql_is_stopped() {
 
 #[test]
 #[ignore = "long: needs PostgreSQL, FUSE, root and dnsmasq"]
-fn a_forced_recovery_cancels_a_stalled_automatic_repair() {
+fn no_automatic_repair_without_a_quorum_blocks_a_forced_recovery() {
     let mut deployment = Deployment::start("machines-stalled", Family::V4);
     deployment.client().query("create table kept as select 7 id");
     let [erased, damaged] = others(&deployment);
     let node = format!("{}.1", deployment.machines[damaged].name);
-    // Its supervisor still votes on the metadata, so a repair starts and cannot finish.
+    let primary = deployment.primary();
+    // Its supervisor still votes on the metadata, so a repair could start, and would not finish.
     deployment.machines[damaged].run(&format!("kill -STOP $(pgrep -f '/{node}/node[.]toml')"));
     restart_without(&mut deployment, erased, "*");
-    wait_long_until("a replacement has begun", || {
-        deployment.json("status")["repairs"].as_array().is_some_and(|it| !it.is_empty())
+    wait_long_until("the repair is left to the operator", || {
+        let logged = "grep -q 'too many disks are lost' /var/lib/quorate/messages.txt";
+        deployment.machines[primary].shell(logged).status().unwrap().success()
+    });
+    wait_long_until("no repair runs", || {
+        deployment.json("status")["repairs"].as_array().is_some_and(Vec::is_empty)
     });
     restart_without(&mut deployment, damaged, &node);
     recover(&deployment, [erased, damaged]);

@@ -96,7 +96,7 @@ fn recorded_page_stores_are_converted() {
     for recording in Recording::all("store", "quorate-data") {
         let machine = &recording.machine;
         let up = recording.start("up", "quorate up");
-        wait_long_until("it runs", || recording.try_run("status").status.success());
+        wait_long_until("it runs", || recording.try_run("read 0").status.success());
         recording.run("scrub");
         let converted = "grep -l 'converting the page store' quorate-data/*/messages.txt";
         assert_eq!(machine.run(converted).lines().count(), 6);
