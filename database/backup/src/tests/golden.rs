@@ -11,7 +11,7 @@ use crate::format::VERSION;
 /// From version 2 on, its hour `is_sealed`. Returns the state at each restore point.
 fn play(world: &mut World, is_sealed: bool) -> Vec<(i64, State)> {
     let mut states = Vec::new();
-    let mut write = |world: &mut World, pages: std::ops::Range<u64>, length| {
+    let mut write = |world: &mut World, pages: Range<u64>, length| {
         let layer = world.write(pages, length);
         states.push((world.now, world.state.clone()));
         layer
