@@ -1,6 +1,7 @@
 """Prints the variables and actions as S-expressions, which the refinement check evaluates.
 
-All rules are on. Proof-only variables are left out, and a term that reads one cannot be printed.
+Every protocol rule is enabled. Proof-only variables are omitted, and exporting an expression that
+uses one is an error.
 """
 
 from collections.abc import Iterable, Iterator, Mapping

@@ -121,11 +121,12 @@ pub fn wait_until_seeded(primary: &Session, name: &str, notify: Notify<'_>) -> R
             PeerState::Streaming | PeerState::Copying => connected = Clock::start(),
             PeerState::Disconnected if connected.now() > Timestamp::new(CONNECT_TIMEOUT) => {
                 let cause = peer.problem.unwrap_or_else(|| "it does not respond".into());
-                let (cause, hint) = cause.split_once(". Hint: ").unwrap_or((
-                    &cause,
+                let problem = quorate_cluster::fault!(Unavailable, "{cause}");
+                let cause = problem.cause;
+                let hint = problem.hint.as_deref().unwrap_or(
                     "if it cannot be reached, check the firewall and its addresses in `quorate \
                      region status`",
-                ));
+                );
                 bail!(Unavailable, "region `{name}` was added, but does not follow: {cause}. The \
                     primary keeps trying"; "{hint}");
             }
