@@ -54,6 +54,8 @@ struct Member {
     replayed: u64,
     /// How often the primary has sent an error instead of WAL, and the last one.
     refusals: (u32, String),
+    /// Whether no stream has started since the last of them.
+    is_refused: bool,
 }
 
 #[derive(Debug)]
@@ -108,18 +110,24 @@ impl Group {
 
     /// Records a message of the primary for the server `id`.
     fn observe(&mut self, id: u64, message: &[u8]) {
-        let Some(Member { refusals, .. }) = self.members.get_mut(&id) else { return };
+        let Some(Member { refusals, is_refused, .. }) = self.members.get_mut(&id) else { return };
         let fields = || message.get(5..).unwrap_or_default().split(|byte| *byte == 0);
         let text = |kind| fields().find_map(|field| field.strip_prefix(kind)).unwrap_or_default();
         let has_code = |state: SqlState| text(b"C") == state.code().as_bytes();
         match message.first() {
-            Some(b'd') => refusals.0 = 0,
+            Some(b'd') => {
+                refusals.0 = 0;
+                *is_refused = false;
+            }
+            // The start of a stream. An idle primary may send nothing more.
+            Some(b'W') => *is_refused = false,
             Some(b'E') if !has_code(SqlState::CANNOT_CONNECT_NOW) => {
                 let mut cause = String::from_utf8_lossy(text(b"M")).into_owned();
                 if has_code(SqlState::TOO_MANY_CONNECTIONS) {
                     cause += ". Raise max_wal_senders to two for each replica, and restart it";
                 }
                 *refusals = (refusals.0.saturating_add(1), cause);
+                *is_refused = true;
             }
             Some(_) | None => {}
         }
@@ -227,6 +235,12 @@ impl WalRelay {
         self.group.lock().members.entry(self.id).and_modify(|member| member.has_clients = true);
     }
 
+    /// Returns whether the server's last attempt to stream has ended in an error.
+    #[must_use]
+    pub fn is_refused(&self) -> bool {
+        self.group.lock().members.get(&self.id).is_some_and(|member| member.is_refused)
+    }
+
     /// Returns the error with which the primary keeps refusing to send WAL, if it does.
     #[must_use]
     pub fn refusal(&self) -> Option<String> {
@@ -251,6 +265,18 @@ mod tests {
     #![allow(clippy::unwrap_used, clippy::indexing_slicing)]
 
     use super::*;
+
+    #[test]
+    fn a_server_is_refused_until_a_stream_starts() {
+        let mut group = Group::default();
+        group.members.insert(0, Member::default());
+        // An error, then a login and a query that succeed, then a stream without WAL.
+        let is_refused = b"ERZTDCZW".map(|kind| {
+            group.observe(0, &[kind, 0, 0, 0, 4]);
+            group.members[&0].is_refused
+        });
+        assert_eq!(is_refused, [true, true, true, true, true, true, true, false]);
+    }
 
     #[test]
     fn one_connection_acknowledges_what_all_servers_with_clients_have_replayed() {
