@@ -5,6 +5,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use procfs::process::{Process, Status};
@@ -12,7 +13,7 @@ use quorate_runtime::clock::Timestamp;
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
 
-use crate::{DATA, Server, fail_stop, socket};
+use crate::{DATA, PROCESS, Server, fail_stop, socket};
 
 /// How long a postmaster may sleep before it gets a connection.
 const SLEEP_MAX: Duration = Duration::from_secs(5);
@@ -37,16 +38,22 @@ pub fn is_running(sockets: &Path) -> bool {
     status(sockets).is_some_and(|status| !status.state.starts_with('T'))
 }
 
+/// Another process reads the status. If this one were killed while it waited for its own mount, it
+/// could not exit, and a killed container has no watchdog left to release it.
+fn is_stopping(data: &Path) -> bool {
+    let search = Command::new("grep").args(["-qx", "stopping"]).arg(data.join(PROCESS)).output();
+    search.is_ok_and(|output| output.status.success())
+}
+
 /// Returns why the running `server` will never admit another session, if so. That must not be asked
 /// while Quorate itself stops it.
 #[must_use]
 pub fn lockout(server: &Server) -> Option<&'static str> {
     let places = server.places();
-    let lock_file = fs::read_to_string(places.files.join(DATA).join("postmaster.pid"));
     let maps = fs::read_to_string(format!("/proc/{}/maps", server.pid())).unwrap_or_default();
     let is_removed =
         |line: &str| line.contains("/dev/shm/PostgreSQL.") && line.ends_with("(deleted)");
-    if lock_file.is_ok_and(|text| text.lines().any(|line| line.trim_end() == "stopping")) {
+    if is_stopping(&places.files.join(DATA)) {
         Some("another process has asked it to shut down")
     } else if matches!(socket(&places.sockets).try_exists(), Ok(false)) {
         Some("its socket has been removed")
