@@ -444,10 +444,13 @@ fn every_request_is_denied_without_the_right_certificate() {
     let expired = expired.unwrap();
     let expired = |role| &expired.iter().find(|(of, _)| *of == role).unwrap().1;
     let observer = fixture.hello(Role::Observer);
-    wait_until("certificates expire", || {
-        let response = ask(fixture.address(To::Node), expired(Operator), observer, None);
-        matches!(response, Response::Distrusted(TlsError::OursExpired))
-    });
+    // They may have been issued in different seconds.
+    for role in CertifiedRole::ALL {
+        wait_until("the certificate expires", || {
+            let response = ask(fixture.address(To::Node), expired(role), observer, None);
+            matches!(response, Response::Distrusted(TlsError::OursExpired))
+        });
+    }
 
     let mut seen = BTreeSet::new();
     for request in requests() {
