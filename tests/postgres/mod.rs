@@ -10,6 +10,7 @@ mod import;
 mod lifecycle;
 mod major_upgrade;
 mod outages;
+mod own_mount;
 mod pause;
 mod regions;
 mod remote_clients;

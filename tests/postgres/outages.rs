@@ -3,9 +3,6 @@
 
 use std::{fs, thread};
 
-use quorate_fs::mounting::mounts;
-use rustix::process::{Pid, Signal, kill_process};
-
 use crate::support::cluster::{Up, has_standby};
 use crate::support::postgres::{
     Psql, active_writer, client, kill_primary, query, restore_point, status,
@@ -111,79 +108,5 @@ fn a_database_whose_files_are_deleted_is_not_replaced_by_an_empty_one() {
     wait_long_until("there is a standby writer", || has_standby(&up));
     succeed(&["pg", "backtrack", "--dir", text(home), "--to", &point]);
     assert_eq!(query(home, "table kept"), "7");
-    up.down();
-}
-
-/// A process that is killed while it waits for its own FUSE mount can hang forever, which leaves no
-/// standby.
-#[test]
-#[ignore = "long: needs PostgreSQL and FUSE"]
-fn a_writer_killed_during_server_startup_exits() {
-    require::postgres();
-    let up = Up::start_as(&directory("pg-stuck"), &["--postgres"]);
-    query(&up.directory, "create table rows as select 7 id");
-    // The window is short. Every kill must end the writer, and one of them must hit the window.
-    wait_long_until("a writer is killed while it waits for its mount", || kill_next_writer(&up));
-    up.down();
-}
-
-/// Kills the writer that takes over, and returns whether it was waiting for its own mount.
-fn kill_next_writer(up: &Up) -> bool {
-    wait_long_until("there is a standby writer", || has_standby(up));
-    let file = up.file();
-    let active = active_writer(&up.directory).unwrap();
-    let next = file.writers().find(|writer| writer.name != active).unwrap().pid.unwrap();
-    let nodes = |how| {
-        let processes = file.nodes.iter().map(|node| node.pid.unwrap().cast_signed());
-        processes.for_each(|it| kill_process(Pid::from_raw(it).unwrap(), how).unwrap());
-    };
-    kill_primary(up);
-    // Poll without sleeping: the writer reads its files within milliseconds.
-    let has_mounted = || mounts(file.volume()).unwrap().iter().any(|(_, it)| *it == next);
-    wait_until("the next one has its files", || (0..10_000).any(|_| has_mounted()));
-    nodes(Signal::STOP);
-    let waits = || fs::read_to_string(format!("/proc/{next}/wchan")).unwrap().contains("request");
-    let was_waiting = (0..100_000).any(|_| waits());
-    signal("-KILL", Some(next));
-    nodes(Signal::CONT);
-    wait_until("it has ended", || fs::metadata(format!("/proc/{next}")).is_err());
-    assert_eq!(query(&up.directory, "select id from rows"), "7");
-    was_waiting
-}
-
-#[test]
-#[ignore = "long: needs PostgreSQL and FUSE"]
-fn a_writer_killed_on_its_own_mount_exits_without_a_supervisor() {
-    require::postgres();
-    let home = directory("pg-unsupervised");
-    let start = || {
-        let up = Up::start_as(&home, &["--postgres=0", "--readers-port=0", "--no-standby"]);
-        query(&home, "select 1");
-        up
-    };
-    let up = start();
-    let uncached = up.file().files_of("writer").join("uncached");
-    fs::write(&uncached, "\n".repeat(100_000)).unwrap();
-    up.down();
-
-    let up = start();
-    let file = up.file();
-    let others = file.nodes.iter().map(|node| node.pid).chain([Some(up.process.0.id())]);
-    others.clone().for_each(|pid| signal("-STOP", pid));
-    // The writer polls its settings.
-    let [settings, saved] = ["database.active.toml", "saved"].map(|name| home.join(name));
-    fs::rename(&settings, &saved).unwrap();
-    std::os::unix::fs::symlink(uncached, &settings).unwrap();
-    let is_waiting = || {
-        let threads = fs::read_dir(format!("/proc/{}/task", file.writer.pid.unwrap())).unwrap();
-        let mut calls = threads.flatten().flat_map(|it| fs::read(it.path().join("wchan")));
-        calls.any(|call| call.starts_with(b"request"))
-    };
-    wait_until("it waits for its mount", || (0..1000).all(|_| is_waiting()));
-    signal("-KILL", file.writer.pid);
-    wait_until("it has exited", || std::net::TcpListener::bind(file.writer.address).is_ok());
-    fs::rename(saved, settings).unwrap();
-    others.for_each(|pid| signal("-CONT", pid));
-    assert_eq!(query(&home, "select 1"), "1");
     up.down();
 }

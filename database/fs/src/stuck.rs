@@ -1,7 +1,7 @@
 //! Releases killed processes that are deadlocked on their own FUSE mount.
 //!
-//! A writer accesses its mount through the kernel and also serves the kernel's requests. If it is
-//! killed with such a request in flight, it waits for the reply forever and keeps its addresses
+//! A writer serves the kernel's requests for its mount. If it is killed while one of its own
+//! system calls needs such a request, it waits for the reply forever and keeps its addresses
 //! (see "Kernel - userspace interface" in Linux's `Documentation/filesystems/fuse`). Only another
 //! process can release it, by aborting the FUSE connection.
 

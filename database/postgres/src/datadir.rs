@@ -1,6 +1,5 @@
 //! Creates a data directory, and prepares an existing one for a server.
 
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{fs, io};
@@ -8,10 +7,11 @@ use std::{fs, io};
 use quorate_fs::files::{Files, is_relation_name};
 use quorate_fs::layout::{BLOCK_BYTES, ROOT};
 use quorate_fs::pages::Pages;
-use rustix::fs::{Mode, OFlags, XattrFlags};
+use quorate_fs::tree::Ownership;
+use rustix::fs::{AtFlags, CWD, StatxFlags, XattrFlags};
 
 use crate::instance::MemorySettings;
-use crate::internal::locale;
+use crate::internal::{locale, own_mount};
 use crate::storage::{Storage, field};
 use crate::{
     DATA, PROCESS, PostgresError, Programs, ServerPaths, USER, chown, doing, job, prepend, put,
@@ -62,14 +62,18 @@ pub(super) fn prepare<P: Pages>(
     places: &ServerPaths,
     files: &Files<P>,
 ) -> Result<(PathBuf, Programs), PostgresError> {
-    let device = |path: &Path| fs::metadata(path).ok().map(|found| found.dev());
+    let device = |path: &Path| {
+        // This sends no request to the file system.
+        let found = rustix::fs::statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::empty());
+        found.ok().map(|found| (found.stx_dev_major, found.stx_dev_minor))
+    };
     if device(&places.files) == places.files.parent().and_then(device) {
         // The volume was unmounted. A database created in the directory below would not be on it.
         return Err(PostgresError::Ended);
     }
     let data = places.files.join(DATA);
     let is_marked = files.look(|tree| tree.xattrs(ROOT)).is_ok_and(|it| it.contains_key(CREATED));
-    if !data.join("PG_VERSION").try_exists().map_err(doing("looking for the database"))? {
+    if !files.exists("data/PG_VERSION") {
         if is_marked {
             return Err(doing("looking for the database")(io::Error::other(
                 "its files were deleted from the volume. Hint: return to before that with \
@@ -85,7 +89,9 @@ pub(super) fn prepare<P: Pages>(
         marked.map_err(io::Error::from).map_err(doing("marking the database as created"))?;
     }
     let programs = programs_for(programs, files)?;
-    remove_stale_lock(&data);
+    if files.exists(&format!("{DATA}/{PROCESS}")) {
+        remove_stale_lock(&data, &files.lock_file(DATA));
+    }
     Ok((data, programs))
 }
 
@@ -198,10 +204,10 @@ pub(super) fn initdb(programs: &Programs, directory: &Path, owner: &str) -> Comm
 fn create(programs: &Programs, places: &ServerPaths, data: &Path) -> Result<(), PostgresError> {
     let new = places.files.join("data.new");
     // Another user may have mounted the volume before.
-    chown(&places.files, programs.owner())?;
-    if new.exists() {
-        fs::remove_dir_all(&new).map_err(doing("removing a partial database"))?;
-    }
+    let Ownership { user, group } = programs.owner();
+    own_mount::run("chown", &[&format!("+{user}:+{group}")], &[&places.files])
+        .map_err(doing("changing the volume's owner to the server's user"))?;
+    own_mount::remove(&new).map_err(doing("removing a partial database"))?;
     // The server's user reads the password once, from a private copy.
     let password = places.sockets.with_file_name("password");
     fs::copy(&places.password, &password).map_err(doing("reading the password"))?;
@@ -212,7 +218,7 @@ fn create(programs: &Programs, places: &ServerPaths, data: &Path) -> Result<(), 
     fs::remove_file(&password).map_err(doing("removing a copy of the password"))?;
     made?;
     put(programs, &new.join("postgresql.conf"), CONFIGURATION)?;
-    fs::rename(&new, data).map_err(doing("renaming the new database"))
+    own_mount::rename(&new, data).map_err(doing("renaming the new database"))
 }
 
 /// Removes `postmaster.pid` if an unrelated process now has the pid in it. Otherwise the server
@@ -220,10 +226,9 @@ fn create(programs: &Programs, places: &ServerPaths, data: &Path) -> Result<(), 
 ///
 /// The old status is always removed. The next server may get the same pid, as in a container, and
 /// would seem ready before it has recovered.
-fn remove_stale_lock(data: &Path) {
+fn remove_stale_lock(data: &Path, words: &str) {
     const LINES_BEFORE_STATUS: usize = 7;
     let path = data.join(PROCESS);
-    let words = fs::read_to_string(&path).unwrap_or_default();
     let process = words.lines().next().and_then(|line| line.trim().parse().ok());
     let process = process.filter(|number| *number > 0).and_then(rustix::process::Pid::from_raw);
     let is_gone =
@@ -231,15 +236,12 @@ fn remove_stale_lock(data: &Path) {
     let remove_status = || {
         let length: usize =
             words.split_inclusive('\n').take(LINES_BEFORE_STATUS).map(str::len).sum();
-        let file = rustix::fs::open(
-            &path,
-            OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC,
-            Mode::empty(),
-        )?;
-        rustix::fs::ftruncate(file, length as u64)
+        // Unlike `truncate`, this does not follow a symlink.
+        let script = format!(r#"exec dd of="$0" oflag=nofollow conv=nocreat bs=1 seek={length}"#);
+        own_mount::run("sh", &["-c", &script], &[&path])
     };
     if !process.is_some_and(is_gone) || remove_status().is_err() {
-        let _ = fs::remove_file(path);
+        let _ = own_mount::remove(&path);
     }
 }
 
@@ -256,7 +258,7 @@ mod tests {
         let lock = format!("{pid}\n/data\n1700000000\n5432\n/sockets\n\n  1234 5\n");
         fs::write(data.join(PROCESS), format!("{lock}ready   \n"))?;
         assert_eq!(crate::progress(data, pid), crate::READY);
-        remove_stale_lock(data);
+        remove_stale_lock(data, &fs::read_to_string(data.join(PROCESS))?);
         assert_eq!(crate::progress(data, pid), "");
         assert_eq!(fs::read_to_string(data.join(PROCESS))?, lock);
         Ok(())

@@ -26,6 +26,7 @@ use quorate_fs::pages::Pages;
 use quorate_wire::config::VolumeId;
 
 use crate::control::ControlFile;
+use crate::internal::own_mount;
 use crate::offline::Offline;
 use crate::storage::Storage;
 use crate::wal::{self, WalFile};
@@ -254,7 +255,7 @@ fn restart_wal(offline: &Offline<'_>, used: HighWater) -> Result<(), PostgresErr
     if !was_shut_down {
         disable_subscriptions(offline)?;
     }
-    let _ = fs::remove_file(data.join(PROCESS));
+    let _ = own_mount::remove(&data.join(PROCESS));
     let size = wal::files(*storage).last().map_or(crate::datadir::WAL_FILE_BYTES, |file| file.size);
     let first = WalFile { start: used.wal_limit, timeline: used.timeline.saturating_add(1), size };
     let name = first.name();

@@ -17,8 +17,11 @@ pub const SERVER_POLL: Duration = Duration::from_millis(10);
 /// Returns the status in `postmaster.pid` of `data`, or an empty string if `process` has not
 /// written one yet.
 pub fn progress(data: &Path, process: u32) -> String {
-    let words = fs::read_to_string(data.join(PROCESS)).unwrap_or_default();
-    let mut lines = words.lines();
+    status_in(&fs::read_to_string(data.join(PROCESS)).unwrap_or_default(), process)
+}
+
+pub(crate) fn status_in(lock_file: &str, process: u32) -> String {
+    let mut lines = lock_file.lines();
     if lines.next() != Some(&process.to_string()) {
         return String::new();
     }
@@ -52,7 +55,7 @@ pub(crate) fn store(
     feed(command, text)
 }
 
-fn feed(mut command: Command, text: &[u8]) -> Result<(), PostgresError> {
+pub(crate) fn feed(mut command: Command, text: &[u8]) -> Result<(), PostgresError> {
     command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
     let done = command.spawn().and_then(|mut child| {
         // If it has already exited, its status says why.

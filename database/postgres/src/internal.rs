@@ -3,6 +3,7 @@
 pub mod activity;
 pub mod delivery;
 pub mod locale;
+pub mod own_mount;
 pub mod postmaster;
 pub mod recovery_budget;
 pub mod replica_refusal;

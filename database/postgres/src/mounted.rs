@@ -11,6 +11,7 @@ use std::sync::Arc;
 use quorate_fs::files::Files;
 use quorate_fs::pages::Pages;
 
+use crate::internal::own_mount;
 use crate::storage::Storage;
 use crate::{DATA, PostgresError, Programs, ServerPaths, datadir, doing, import, store, upgrade};
 
@@ -29,8 +30,8 @@ pub struct MountedDatabase {
 }
 
 /// Returns the data directory in `files` that the next server starts on.
-pub(super) fn next_data_directory(files: &Path) -> PathBuf {
-    Some(files.join(NEXT)).filter(|next| next.exists()).unwrap_or_else(|| files.join(DATA))
+pub(super) fn next_data_directory(files: &Path) -> io::Result<PathBuf> {
+    Ok(files.join(if own_mount::size(&files.join(NEXT))?.is_some() { NEXT } else { DATA }))
 }
 
 impl MountedDatabase {

@@ -3,13 +3,14 @@
 use std::io::Write;
 use std::path::Path;
 use std::process::Stdio;
-use std::{fs, thread};
+use std::thread;
 
 use crate::control::ControlFile;
+use crate::internal::own_mount;
 use crate::logs::ServerLog;
 use crate::overrides::{self, Role};
 use crate::storage::Storage;
-use crate::{PostgresError, Programs, SERVER_POLL, STANDBY, ServerPaths, doing, sql};
+use crate::{DATA, PostgresError, Programs, SERVER_POLL, STANDBY, ServerPaths, doing, sql};
 
 /// A data directory that no server is running on.
 pub(super) struct Offline<'a> {
@@ -23,6 +24,10 @@ pub(super) struct Offline<'a> {
 }
 
 impl Offline<'_> {
+    pub(super) fn is_standby(&self) -> bool {
+        self.storage.exists(&format!("{DATA}/{STANDBY}"))
+    }
+
     /// Runs crash recovery if necessary, then `statement` as a superuser, and shuts down cleanly.
     pub(super) fn execute(&self, statement: &str) -> Result<(), PostgresError> {
         if ControlFile::read(self.storage)?.is_shut_down() {
@@ -39,7 +44,7 @@ impl Offline<'_> {
     }
 
     fn run(&self, statement: &str, is_over: &dyn Fn() -> bool) -> Result<(), PostgresError> {
-        let _ = fs::remove_file(self.data.join(STANDBY));
+        let _ = own_mount::remove(&self.data.join(STANDBY));
         let log = ServerLog::open(&self.places.log)?;
         let mut command = self.programs.single_user();
         command.arg("-D").arg(self.data);

@@ -2,11 +2,9 @@
 //! at a time.
 
 use std::collections::{HashMap, HashSet};
-use std::ffi::OsString;
-use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak, mpsc};
-use std::{fs, thread};
+use std::thread;
 
 use quorate_core::id::PageId;
 use quorate_fs::files::{Files, Gate};
@@ -15,6 +13,7 @@ use quorate_fs::pages::Pages;
 use rustix::io::Errno;
 
 use crate::control::ControlFile;
+use crate::storage::Storage;
 use crate::wal::{self, WalFile, WalReader};
 use crate::wal_blocks::locate;
 use crate::{DATA, SERVER_POLL};
@@ -85,14 +84,14 @@ pub(super) fn start<P: Pages>(major: u32, files: &Arc<Files<P>>) -> Arc<ReplayPo
     replay
 }
 
-/// Warms the cache in the background with the database in `data`, small files first, up to three
+/// Warms the cache in the background with the database, small files first, up to three
 /// quarters of its capacity. A replica replays changes to pages that no query has read, and would
 /// otherwise wait for each one.
-pub(super) fn warm<P: Pages>(data: &Path, files: Weak<Files<P>>) {
-    let data = data.to_path_buf();
+pub(super) fn warm<P: Pages>(files: Weak<Files<P>>) {
     let _ = thread::Builder::new().name("prefetch".into()).spawn(move || {
         let mut left = files.upgrade().map_or(0, |files| files.cache_blocks() / 4 * 3);
-        for (file, blocks) in relations(&data) {
+        let relations = files.upgrade().map(|files| relations(&*files));
+        for (file, blocks) in relations.unwrap_or_default() {
             let blocks: Vec<(String, u64)> =
                 (0..blocks.min(left)).map(|block| (file.clone(), block)).collect();
             left = left.saturating_sub(blocks.len() as u64);
@@ -104,18 +103,13 @@ pub(super) fn warm<P: Pages>(data: &Path, files: Weak<Files<P>>) {
     });
 }
 
-/// Returns the files of all databases in `data`, by their paths in the volume, with the number of
-/// their blocks, the smallest first.
-fn relations(data: &Path) -> Vec<(String, u64)> {
-    let entries = |path: &Path| fs::read_dir(path).into_iter().flatten().flatten();
+/// Returns the files of all databases with the number of their blocks, the smallest first.
+fn relations(storage: &dyn Storage) -> Vec<(String, u64)> {
     let mut found = Vec::new();
-    for database in entries(&data.join("base")) {
-        for file in entries(&database.path()) {
-            let names = [database.file_name(), file.file_name()].map(OsString::into_string);
-            if let ([Ok(database), Ok(name)], Ok(about)) = (names, file.metadata()) {
-                let blocks = about.len().div_ceil(BLOCK_BYTES as u64);
-                found.push((format!("{DATA}/base/{database}/{name}"), blocks));
-            }
+    for (database, _) in storage.list(&format!("{DATA}/base")) {
+        let directory = format!("{DATA}/base/{database}");
+        for (name, size) in storage.list(&directory) {
+            found.push((format!("{directory}/{name}"), size.div_ceil(BLOCK_BYTES as u64)));
         }
     }
     found.sort_by_key(|(_, blocks)| *blocks);

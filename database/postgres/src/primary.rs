@@ -1,6 +1,5 @@
 //! Starts a primary: recovery, promotion, and opening it to clients.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::{fs, thread};
 
@@ -15,15 +14,16 @@ use crate::history::WalHistory;
 use crate::import::{ImportRecord, NoEarlyPromotion};
 use crate::instance::{MemorySettings, SizeRange};
 use crate::internal::sort_versions::SortVersions;
-use crate::internal::{activity, text_order};
+use crate::internal::{activity, own_mount, text_order};
 use crate::memory::MemoryShare;
 use crate::offline::Offline;
 use crate::overrides::Role;
 use crate::server::{self, Spawn};
+use crate::storage::Storage;
 use crate::{
-    MountedDatabase, PORT, PostgresError, Programs, READY, SERVER_POLL, STANDBY, Server,
-    ServerPaths, datadir, doing, internal_role, orphans, prefetch, progress, put,
-    replication_settings, state,
+    DATA, MountedDatabase, PORT, PostgresError, Programs, READY, SERVER_POLL, STANDBY, Server,
+    ServerPaths, datadir, doing, internal_role, orphans, prefetch, put, replication_settings,
+    state,
 };
 
 /// How a primary is started.
@@ -151,7 +151,7 @@ impl Server {
                 Self::run(programs, places, files, launch, is_over)
             })
         };
-        if launch.direct.is_some() && replication_settings::has_attached_subscriptions(places)? {
+        if launch.direct.is_some() && replication_settings::has_attached_subscriptions(&**files) {
             // A direct client could connect before they are detached.
             let closed = launch.clone().with_direct(None);
             run(&closed)?.end()?;
@@ -224,7 +224,7 @@ impl Server {
         // One that did not stop the server was a prefetch's.
         files.take_fault();
         let _ = launch.record_history(files);
-        replication_settings::detach_subscriptions(places, &|| files.failed().is_some())?;
+        replication_settings::detach_subscriptions(places, storage)?;
         Ok(checked(server))
     }
 }
@@ -256,7 +256,7 @@ impl<P: Pages> Startup<'_, P> {
             // A standby cannot replay WAL written with `wal_level = minimal`, or WAL that refers to
             // pages dropped between an earlier promotion and its first checkpoint.
             Err((PostgresError::Failed { .. }, Cause::Server)) if !is_over() => {
-                let _ = fs::remove_file(data.join(STANDBY));
+                let _ = own_mount::remove(&data.join(STANDBY));
                 drop_kernel_cache(self.files)?;
                 self.run(is_over)
             }
@@ -277,7 +277,7 @@ impl<P: Pages> Startup<'_, P> {
         let mut server = Server::spawn(programs, places, self.files, spawn)?;
         server.no_early_promotion = Some(gate);
         self.files.keep_temporary_in(&server.temporary_tables());
-        while progress(data, server.pid()) != READY {
+        while self.files.status(DATA, server.pid()) != READY {
             server.check_running()?;
             if is_over() {
                 return Err(PostgresError::Ended);
@@ -289,17 +289,17 @@ impl<P: Pages> Startup<'_, P> {
 
     /// Starts the server, and waits until it accepts writes.
     fn run(&self, is_over: &dyn Fn() -> bool) -> Result<Server, (PostgresError, Cause)> {
-        let Offline { programs, places, data, .. } = self.offline;
+        let Offline { programs, places, .. } = self.offline;
         let Launch { epoch, port, .. } = *self.launch;
         // Without hot standby, its limits may be lower than those of the last primary.
-        let is_standby = data.join(STANDBY).exists();
+        let is_standby = self.offline.is_standby();
         let settings = is_standby.then(|| "hot_standby=off".to_string()).into_iter().collect();
         let direct = self.launch.direct.as_ref();
         let has_size = self.launch.size.is_some();
         let spawn = Spawn { role: Role::Primary, epoch, port, direct, settings, has_size };
         let started = Server::spawn(programs, places, self.files, spawn).map(|mut server| {
             self.files.keep_temporary_in(&server.temporary_tables());
-            (wait_ready(&mut server, data, programs, is_over), server)
+            (wait_ready(&mut server, self.offline, is_over), server)
         });
         match started {
             Ok((Ok(()), server)) => Ok(server),
@@ -318,8 +318,7 @@ enum Cause {
 /// Waits until the server accepts writes, and asks a standby to promote at the end of its WAL.
 fn wait_ready(
     server: &mut Server,
-    data: &Path,
-    programs: &Programs,
+    offline: &Offline<'_>,
     is_over: &dyn Fn() -> bool,
 ) -> Result<(), PostgresError> {
     let mut is_asked = false;
@@ -328,14 +327,14 @@ fn wait_ready(
         if is_over() {
             return Err(PostgresError::Ended);
         }
-        let progress = progress(data, server.pid());
+        let progress = offline.storage.status(DATA, server.pid());
         if progress == READY {
             return Ok(());
         }
-        if !progress.is_empty() && data.join(STANDBY).exists() {
+        if !progress.is_empty() && offline.is_standby() {
             // The server removes a `promote` file that exists before it starts.
             if !is_asked {
-                put(programs, &data.join("promote"), "")?;
+                put(offline.programs, &offline.data.join("promote"), "")?;
                 is_asked = true;
             }
             server.signal(Signal::USR1);

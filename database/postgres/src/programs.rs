@@ -102,7 +102,7 @@ fn setpriv() -> Option<PathBuf> {
 
 /// Returns a command with an explicit environment. The caller's could redirect it: libpq and the
 /// server read dozens of `PG*` variables.
-fn plain(program: &Path) -> Command {
+pub(super) fn plain(program: &Path) -> Command {
     let mut path = OsString::from(SYSTEM_PATH);
     if let Some(own) = env::var_os("PATH") {
         path.extend([":".into(), own]);
@@ -287,6 +287,15 @@ impl Programs {
 
     pub(super) fn job_at(&self, program: &Path) -> Command {
         self.with_environment(self.command_with(program, &["--pdeathsig", "KILL"]))
+    }
+
+    /// Like [`Self::job`], but ended by `signal`, and in a `directory` of this process's mount. A
+    /// child that entered it before its `exec` would hold the FUSE connection while it waits.
+    pub(super) fn job_in(&self, directory: &Path, program: &str, signal: &str) -> Command {
+        let mut command = self.command_with(Path::new("/bin/sh"), &["--pdeathsig", signal]);
+        command.args(["-c", r#"cd "$0" && exec "$@""#]);
+        command.arg(directory).arg(self.directory.join(program));
+        self.with_environment(command)
     }
 
     fn with_environment(&self, mut command: Command) -> Command {

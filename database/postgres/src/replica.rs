@@ -25,8 +25,8 @@ use crate::control::ControlFile;
 use crate::direct::DirectListener;
 use crate::guard::NoLastingState;
 use crate::instance::{MemorySettings, Scaling, SizeRange};
-use crate::internal::activity;
 use crate::internal::sort_versions::{self, SortVersions};
+use crate::internal::{activity, own_mount};
 use crate::memory::MemoryShare;
 use crate::mounted::refusal;
 use crate::overrides::{self, Role};
@@ -36,8 +36,7 @@ use crate::storage::Storage;
 use crate::wal::{self, Position};
 use crate::{
     DATA, PORT, PROCESS, PostgresError, Programs, READY, SERVER_POLL, STANDBY, Server, ServerPaths,
-    State, datadir, doing, internal_role, orphans, prefetch, progress, put, replication_settings,
-    state,
+    State, datadir, doing, internal_role, orphans, prefetch, put, replication_settings, state,
 };
 
 mod configuration;
@@ -308,7 +307,7 @@ impl ReadReplica {
             return Err(PostgresError::Early);
         }
         let data = places.files.join(DATA);
-        let _ = fs::remove_file(data.join(PROCESS));
+        let _ = own_mount::remove(&data.join(PROCESS));
         replication_settings::remove_slots(programs, &data)?;
         let _prefetching = prefetch::start(programs.major(), files);
         put(programs, &data.join(STANDBY), "")?;
@@ -335,7 +334,7 @@ impl ReadReplica {
         let mut server = Server::spawn(programs, places, files, spawn)?;
         server.memory = memory;
         let pid = server.pid();
-        let is_ready = || progress(&data, pid) == READY;
+        let is_ready = || files.status(DATA, pid) == READY;
         wait(&mut server, files, is_over, &mut || {
             if is_ready() {
                 return Ok(Progress::Done);
@@ -377,7 +376,7 @@ impl ReadReplica {
         Waiting::clear(&self.server.places.sockets);
         self.reopen()?;
         // Warm the cache last, because that delays other reads.
-        prefetch::warm(&self.server.places.files.join(DATA), Arc::downgrade(files));
+        prefetch::warm(Arc::downgrade(files));
         Ok(())
     }
 
@@ -465,8 +464,14 @@ impl ReadReplica {
     /// Returns and publishes the replica's lag. Without a recent sample, it counts as not
     /// streaming.
     pub fn lag(&mut self) -> Lag {
+        self.publish_lag(false)
+    }
+
+    /// Like [`Self::lag`]. A replica whose stream the primary has refused is not streaming either.
+    #[doc(hidden)]
+    pub fn publish_lag(&mut self, is_refused: bool) -> Lag {
         let (Sample { mut lag, .. }, age) = self.sample();
-        lag.is_following &= age < LAG_AGE_MAX;
+        lag.is_following &= age < LAG_AGE_MAX && !is_refused;
         if self.published != Some(lag) {
             // Best effort: a full disk here is no reason to stop a server.
             let _ = lag.save(&self.server.places.sockets);

@@ -9,8 +9,7 @@ use rustix::process::Signal;
 use crate::logs::ServerLog;
 use crate::sql::Session;
 use crate::{
-    MountedDatabase, PORT, PostgresError, Programs, READY, SERVER_POLL, doing, orphans, progress,
-    signal,
+    MountedDatabase, PORT, PostgresError, Programs, READY, SERVER_POLL, doing, orphans, signal,
 };
 
 /// The options of such a server: it reaches no other system, and logs to standard error.
@@ -45,15 +44,15 @@ impl<'a> SideServer<'a> {
         programs.run_tool("mkdir", &[Path::new("-pm700"), &sockets])?;
         let log = ServerLog::open(&places.log.with_file_name("maintenance.log"))?;
         let data = database.path(directory);
-        let mut command = programs.server();
-        command.current_dir(&places.files).arg("-D").arg(&data).arg("-k").arg(&sockets);
+        let mut command = programs.job_in(&places.files, "postgres", "QUIT");
+        command.arg("-D").arg(&data).arg("-k").arg(&sockets);
         command.arg(format!("--data_directory={}", data.display()));
         command.args(["--listen_addresses=", &format!("--port={PORT}")]);
         command.args(ISOLATED.split_whitespace().chain(options.split_whitespace()));
         let child = command.stdin(Stdio::null()).stdout(log.file()?).stderr(log.file()?).spawn();
         let child = child.map_err(doing("starting a server"))?;
         let mut server = Self { child, log, sockets, is_over };
-        while progress(&data, server.child.id()) != READY {
+        while database.storage.status(directory, server.child.id()) != READY {
             if server.poll()? {
                 return Err(PostgresError::Ended);
             }

@@ -1,14 +1,16 @@
 //! Direct access to a server's files, bypassing the kernel.
 //!
-//! A process that is killed while it waits on its own FUSE mount cannot exit, so the supervisor
-//! reads this way where it can.
+//! [`crate::internal::own_mount`] says why.
 
 use std::fmt::Debug;
 use std::io;
 
 use quorate_fs::files::Files;
+use quorate_fs::layout::BLOCK_BYTES;
 use quorate_fs::pages::Pages;
 use quorate_volume::volume::VolumeError;
+
+use crate::{PROCESS, host};
 
 /// The files of a server, whatever their pages are stored in. Paths start at the volume's root.
 pub(super) trait Storage: Debug + Send + Sync {
@@ -20,6 +22,14 @@ pub(super) trait Storage: Debug + Send + Sync {
 
     /// Returns whether there is a file or a directory at `path`.
     fn exists(&self, path: &str) -> bool;
+
+    /// Returns the contents of `postmaster.pid` in `directory`, or nothing if it cannot be read.
+    fn lock_file(&self, directory: &str) -> String;
+
+    /// Returns the status in that file, as [`host::progress`] does.
+    fn status(&self, directory: &str, pid: u32) -> String {
+        host::status_in(&self.lock_file(directory), pid)
+    }
 
     /// Waits until all changes are durable.
     fn sync(&self) -> io::Result<()>;
@@ -55,6 +65,12 @@ impl<P: Pages> Storage for Files<P> {
 
     fn exists(&self, path: &str) -> bool {
         self.look(|tree| tree.resolve(path)).is_ok()
+    }
+
+    fn lock_file(&self, directory: &str) -> String {
+        let file = self.look(|tree| tree.resolve(&format!("{directory}/{PROCESS}")));
+        let bytes = file.and_then(|file| self.poll(file, 0, BLOCK_BYTES));
+        String::from_utf8(bytes.unwrap_or_default()).unwrap_or_default()
     }
 
     fn sync(&self) -> io::Result<()> {

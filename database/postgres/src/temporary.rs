@@ -3,11 +3,12 @@
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, symlink};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use quorate_runtime::env::real::random;
 
+use crate::internal::own_mount;
 use crate::{PostgresError, Programs, chown, doing};
 
 /// The system directory for large temporary files.
@@ -89,13 +90,8 @@ impl Temporary {
 
     /// Replaces `own` with a symlink to this directory.
     fn link(&self, own: &Path) -> io::Result<()> {
-        match fs::symlink_metadata(own) {
-            Ok(found) if found.is_dir() => fs::remove_dir_all(own)?,
-            Ok(_) => fs::remove_file(own)?,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(error),
-        }
-        symlink(self.place.join(FILES), own)
+        own_mount::remove(own)?;
+        own_mount::run("ln", &["-sT"], &[&self.place.join(FILES), own]).map(drop)
     }
 }
 

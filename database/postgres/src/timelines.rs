@@ -1,8 +1,7 @@
 //! Removes old timeline history files. Each failover adds one that lists all earlier timelines, and
 //! PostgreSQL never removes them.
 
-use std::fs;
-
+use crate::internal::own_mount;
 use crate::offline::Offline;
 use crate::wal;
 
@@ -14,15 +13,15 @@ const KEPT: u32 = 16;
 const REMOVED_MAX: usize = 128;
 
 /// Removes those that neither a recovery nor the archiver needs. The next start retries a failure.
-pub(super) fn prune(&Offline { storage, data, .. }: &Offline<'_>) {
+pub(super) fn prune(&Offline { storage, places, .. }: &Offline<'_>) {
     let oldest = wal::files(storage).iter().map(|file| file.timeline).min().unwrap_or(0);
-    let directory = data.join("pg_wal");
-    let status = |name: &str, kind| directory.join(format!("archive_status/{name}.{kind}"));
+    let status = |name: &str, kind| format!("data/pg_wal/archive_status/{name}.{kind}");
     let old = wal::timelines(storage).into_iter().filter(|it| *it < oldest.saturating_sub(KEPT));
     let names = old.map(|timeline| format!("{timeline:08X}.history"));
-    let is_archived = |name: &String| status(name, "ready").try_exists().is_ok_and(|it| !it);
-    for name in names.filter(is_archived).take(REMOVED_MAX) {
-        let _ = fs::remove_file(status(&name, "done"));
-        let _ = fs::remove_file(directory.join(name));
+    let archived = names.filter(|name| !storage.exists(&status(name, "ready"))).take(REMOVED_MAX);
+    let paths = archived.flat_map(|name| [status(&name, "done"), format!("data/pg_wal/{name}")]);
+    let paths: Vec<_> = paths.map(|path| places.files.join(path)).collect();
+    if !paths.is_empty() {
+        let _ = own_mount::run("rm", &["-f"], &Vec::from_iter(paths.iter().map(AsRef::as_ref)));
     }
 }

@@ -314,9 +314,7 @@ impl<'a> Upgrade<'a> {
     }
 
     fn command(&self, program: &str) -> Command {
-        let mut command = self.new.job(program);
-        command.current_dir(self.database.path(WORK));
-        command
+        self.new.job_in(&self.database.path(WORK), program, "KILL")
     }
 
     fn create(&mut self) -> Result<(), PostgresError> {

@@ -189,7 +189,7 @@ impl Sandbox<'_> {
         let is_over = &|| is_over() || problem().is_some();
         let run = || -> Result<()> {
             ownership::adopt(programs, &files)?;
-            if !places.files.join(quorate_postgres::DATA).join("PG_VERSION").exists() {
+            if files.look(|tree| tree.resolve("data/PG_VERSION")).is_err() {
                 bail!(OutOfRange, "the restore point holds no database");
             }
             replication_settings::cut(programs, &places.files, id)?;

@@ -180,10 +180,10 @@ impl ReplicaServer {
         }
         let (now, epoch) = (self.clock.now(), self.source().epoch().counter());
         self.replica.join(epoch).map_err(|error| error.to_string())?;
-        let Lag { is_following, applied, .. } = self.replica.lag();
         // A WAL receiver reports that it streams as soon as it has connected, even if it then gets
         // an error, as for a timeline history file that has been removed.
-        let is_following = is_following && !self.link.relay.is_refused();
+        let is_refused = self.link.relay.is_refused();
+        let Lag { is_following, applied, .. } = self.replica.publish_lag(is_refused);
         // PostgreSQL reconnects only after it has replayed the WAL that it has.
         if applied > self.replayed {
             self.replayed = applied;

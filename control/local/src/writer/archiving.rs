@@ -1,10 +1,10 @@
 //! Runs the archiver of the active writer.
 
+use std::io;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fs, io};
 
 use quorate_backup::archiver::{Archiver, LiveVolume};
 use quorate_backup::internal::{Assurance, KnownRepository};
@@ -14,9 +14,8 @@ use quorate_cluster::restore::RESTORE_POINTS_FILE;
 use quorate_core::lsn::Lsn;
 use quorate_fs::mounting::Mounting;
 use quorate_postgres::ServerPaths;
-use quorate_postgres::internal::{activity, load_last_seen};
+use quorate_postgres::internal::{activity, load_last_seen, own_mount};
 use quorate_runtime::clock::{Clock, Timestamp};
-use quorate_runtime::internal::state_file;
 use quorate_runtime::tls::Access;
 use quorate_wire::config::VolumeId;
 
@@ -41,7 +40,7 @@ pub(super) struct Archiving<'a> {
     published: (Clock, Option<(ArchiveStatus, Assurance)>),
     /// The file that identifies the backup's repository. It is on the volume, so that a machine
     /// without the repository's share notices that.
-    identity: PathBuf,
+    identity: String,
     /// What that file says, once it has been read.
     known: Option<Option<KnownRepository>>,
     rollback: Option<Rollback>,
@@ -63,7 +62,7 @@ impl<'a> Archiving<'a> {
             sockets: &places.sockets,
             published: (Clock::start(), None),
             // A clone and another region have the files of this volume too.
-            identity: places.files.join(format!("backup-{volume}")),
+            identity: format!("backup-{volume}"),
             known: None,
             rollback: Rollback::load(cluster),
         }
@@ -72,11 +71,15 @@ impl<'a> Archiving<'a> {
     /// Starts the archiver unless it runs, and publishes its status. The volume must have all its
     /// pages.
     pub(super) fn poll(&mut self, mounting: &Mounting) {
+        let path = mounting.at().join(&self.identity);
         let known = self.known.get_or_insert_with(|| {
-            if self.waiting.as_ref().is_none_or(|(policy, ..)| policy.budget.is_some()) {
-                let _ = fs::remove_file(&self.identity);
+            let stored = own_mount::read(mounting.files(), &self.identity).ok()?;
+            if self.waiting.as_ref().is_none_or(|(policy, ..)| policy.budget.is_some())
+                && own_mount::remove(&path).is_ok()
+            {
+                return None;
             }
-            serde_json::from_slice(&fs::read(&self.identity).ok()?).ok()
+            serde_json::from_slice(&stored).ok()
         });
         if let Some((policy, access, listen)) = self.waiting.take() {
             let (volume, files) =
@@ -109,7 +112,7 @@ impl<'a> Archiving<'a> {
             let mut status = (archiver.status(), archiver.assurance());
             status.1.warnings.extend(self.rollback.iter().filter_map(Rollback::warning));
             let attached = archiver.known_repository();
-            if *known != attached && store(&self.identity, attached.as_ref()).is_ok() {
+            if *known != attached && store(&path, attached.as_ref()).is_ok() {
                 *known = attached;
             }
             if published.as_ref() != Some(&status)
@@ -140,5 +143,5 @@ impl<'a> Archiving<'a> {
 }
 
 fn store(path: &Path, known: Option<&KnownRepository>) -> io::Result<()> {
-    state_file::publish(path, serde_json::to_vec(&known)?)
+    own_mount::replace(path, &serde_json::to_vec(&known)?)
 }

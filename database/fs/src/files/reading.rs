@@ -154,11 +154,17 @@ impl<P: Pages> Files<P> {
     /// # Errors
     /// As [`Tree::pages_of`], and `EIO` when the volume can't be read.
     pub fn read(&self, id: PageId, offset: u64, length: usize) -> Result<Vec<u8>, Errno> {
+        self.read_count.fetch_add(1, Ordering::Relaxed);
+        self.poll(id, offset, length)
+    }
+
+    /// Like [`Self::read`], but [`Self::read_count`] does not take it for progress.
+    #[doc(hidden)]
+    pub fn poll(&self, id: PageId, offset: u64, length: usize) -> Result<Vec<u8>, Errno> {
         if self.failed().is_some() {
             // Another writer may have made the cache stale.
             return Err(Errno::IO);
         }
-        self.read_count.fetch_add(1, Ordering::Relaxed);
         while self.reads == Reads::Strict
             && let Err(error) = self.pages.confirm()
         {

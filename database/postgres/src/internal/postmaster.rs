@@ -5,7 +5,6 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use procfs::process::{Process, Status};
@@ -13,6 +12,7 @@ use quorate_runtime::clock::Timestamp;
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
 
+use super::own_mount;
 use crate::{DATA, PROCESS, Server, fail_stop, socket};
 
 /// How long a postmaster may sleep before it gets a connection.
@@ -38,11 +38,8 @@ pub fn is_running(sockets: &Path) -> bool {
     status(sockets).is_some_and(|status| !status.state.starts_with('T'))
 }
 
-/// Another process reads the status. If this one were killed while it waited for its own mount, it
-/// could not exit, and a killed container has no watchdog left to release it.
 fn is_stopping(data: &Path) -> bool {
-    let search = Command::new("grep").args(["-qx", "stopping"]).arg(data.join(PROCESS)).output();
-    search.is_ok_and(|output| output.status.success())
+    own_mount::run("grep", &["-qx", "stopping"], &[&data.join(PROCESS)]).is_ok()
 }
 
 /// Returns why the running `server` will never admit another session, if so. That must not be asked

@@ -248,11 +248,17 @@ pub(super) fn query<T: serde::de::DeserializeOwned>(
 ) -> Result<T, PostgresError> {
     let clock = Clock::start();
     let is_late = &|| clock.now() > Timestamp::new(QUERY_TIMEOUT);
-    let session = Session::connect_to(sockets, database, is_late)?;
     // A backend that waits for a lock does not notice that its client is gone.
     let timeout = QUERY_TIMEOUT.as_millis();
-    session.ask(&format!("select set_config('statement_timeout', '{timeout}', false)"), is_late)?;
-    session.json(statement, is_late)
+    let limit = format!("select set_config('statement_timeout', '{timeout}', false)");
+    let answer = Session::connect_to(sockets, database, is_late).and_then(|session| {
+        session.ask(&limit, is_late)?;
+        session.json(statement, is_late)
+    });
+    match answer {
+        Err(PostgresError::Ended) => Err(PostgresError::Late(QUERY_TIMEOUT)),
+        answer => answer,
+    }
 }
 
 /// Returns the databases that admit connections, with or without the templates.

@@ -8,6 +8,7 @@ use std::sync::Weak;
 
 use postgres_protocol::escape::escape_literal;
 
+use crate::internal::own_mount;
 use crate::internal_role::{ACCESS, NO_TCP, is_rejected_over_tcp};
 use crate::mounted::refusal;
 use crate::sql::Session;
@@ -96,7 +97,7 @@ impl ReplicaFiles {
         let own = self.storage.upgrade().ok_or(PostgresError::Ended)?.read_at(path, 0, usize::MAX);
         let target = self.mount.join(path);
         let Some(contents) = contents else {
-            let is_left = own.is_ok() && target.is_file();
+            let is_left = own.is_ok() && own_mount::run("test", &["-f"], &[&target]).is_ok();
             return if is_left { self.programs.run_tool("rm", &[&target]) } else { Ok(()) };
         };
         let before = String::from_utf8_lossy(own.as_deref().unwrap_or_default());
