@@ -158,8 +158,10 @@ impl WalHistory {
         }
         if marked != Some(self.backtrack_epoch) {
             let path = offline.places.files.join(marker(self.volume));
-            replace(&path, &self.backtrack_epoch.to_string())
-                .map_err(doing("writing the backtrack marker"))?;
+            // The draft of an earlier release may belong to root.
+            let _ = own_mount::remove(&path.with_extension("new"));
+            crate::store(offline.programs, &path, format!("{}\n", self.backtrack_epoch))?;
+            offline.storage.sync().map_err(doing("writing the backtrack marker"))?;
         }
         Ok(())
     }
