@@ -284,15 +284,14 @@ fn a_machine_whose_runtime_directory_is_full_is_passed_over() {
     wait_long_until("the status warns", || {
         deployment.quorate("status || true").contains("`db2` cannot start a server")
     });
+    // The client then tries db2 first, which cannot learn of the next primary.
     deployment.services[0].take().unwrap().stop();
-    deployment.restart_service(0);
     wait_long_until("a client commits", || {
-        deployment
-            .shell("quorate pg psql -c 'drop table if exists t; create table t ()'")
-            .output()
-            .unwrap()
-            .status
-            .success()
+        let commit = "quorate pg psql -c 'drop table if exists t; create table t ()'";
+        let output = deployment.shell(commit).output().unwrap();
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(!error.contains("no database server responded"), "{error}");
+        output.status.success()
     });
     assert_ne!(deployment.primary(), 1);
 }

@@ -296,6 +296,14 @@ impl HealthWatch {
         if let Some((_, machine)) = beyond.filter(|_| is_bypassed) {
             return Some(format!("the machine cannot reach the primary on `{machine}`"));
         }
+        // The endpoints find another machine's primary through copies of its state files.
+        let is_unknown = |(epoch, machine): &(u64, String)| {
+            *machine != context.own.name
+                && last.is_none_or(|(state, _)| (state.epoch, state.is_open) < (*epoch, true))
+        };
+        if newest.is_some_and(is_unknown) && is_full(&context.runtime) {
+            return Some("the machine's runtime directory is full".into());
+        }
         // A primary that is not suspended has its lease, and so is still the current one.
         let is_served = |name: &str| match others.iter().find(|state| state.name == name) {
             Some(state) => state.condition.cut_off.is_none(),
