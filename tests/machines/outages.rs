@@ -279,15 +279,19 @@ fn a_machine_whose_runtime_directory_is_full_is_passed_over() {
     deployment.quorate("pg switch --to db1");
     deployment.machines[1].run(
         "[ $(findmnt -no FSTYPE -M /run) = tmpfs ]
-         mount -o remount,size=8m /run; cat /dev/zero >/run/filler || true",
+         mount -o remount,size=8m /run; cat /dev/zero >/run/filler || true
+         # With a second link, a file that is removed frees nothing.
+         files=$(find /run -xdev -type f || true); mkdir /run/links
+         ln --backup=numbered -t /run/links $files || true; cat /dev/zero >>/run/filler || true",
     );
     wait_long_until("the status warns", || {
         deployment.quorate("status || true").contains("`db2` cannot start a server")
     });
-    // The client then tries db2 first, which cannot learn of the next primary.
+    // db2 cannot learn of the next primary, and must let its clients try their next host.
     deployment.services[0].take().unwrap().stop();
     wait_long_until("a client commits", || {
-        let commit = "quorate pg psql -c 'drop table if exists t; create table t ()'";
+        let commit = "quorate pg psql -- -h db2.example.com,db3.example.com \
+            -c 'drop table if exists t; create table t ()'";
         let output = deployment.shell(commit).output().unwrap();
         let error = String::from_utf8_lossy(&output.stderr);
         assert!(!error.contains("no database server responded"), "{error}");
