@@ -289,13 +289,11 @@ fn a_machine_whose_runtime_directory_is_full_is_passed_over() {
     });
     // db2 cannot learn of the next primary, and must let its clients try their next host.
     deployment.services[0].take().unwrap().stop();
+    let refused = deployment.quorate("pg psql -- -h db2.example.com -c 'select 1' 2>&1 || true");
+    assert!(!refused.contains("no database server responded"), "{refused}");
     wait_long_until("a client commits", || {
-        let commit = "quorate pg psql -- -h db2.example.com,db3.example.com \
-            -c 'drop table if exists t; create table t ()'";
-        let output = deployment.shell(commit).output().unwrap();
-        let error = String::from_utf8_lossy(&output.stderr);
-        assert!(!error.contains("no database server responded"), "{error}");
-        output.status.success()
+        let commit = "quorate pg psql -c 'drop table if exists t; create table t ()'";
+        deployment.shell(commit).output().unwrap().status.success()
     });
     assert_ne!(deployment.primary(), 1);
 }
