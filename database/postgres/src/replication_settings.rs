@@ -46,7 +46,7 @@ pub fn cut(programs: &Programs, files: &Path, volume: VolumeId) -> Result<(), Po
 /// [`PostgresError`] when its files cannot be written.
 pub fn upgrade(programs: &Programs, files: &Path, volume: VolumeId) -> Result<(), PostgresError> {
     let marker = marker(files, volume);
-    if !matches!(size(&marker), Ok(Some(0))) {
+    if size(&marker)? != Some(0) {
         return Ok(());
     }
     let local_jobs = "\ncron.use_background_workers = 'on'\n";
