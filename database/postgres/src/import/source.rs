@@ -6,8 +6,10 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::Command;
+use std::thread;
 use std::time::Duration;
 
+use quorate_runtime::clock::{Clock, Timestamp};
 use serde::de::DeserializeOwned;
 
 use super::ConnectionString;
@@ -16,6 +18,9 @@ use crate::{PostgresError, Programs, job, sql};
 
 /// How long a probe waits for the source's machine.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How often a probe checks whether a source that gave no answer has exited.
+const EXIT_POLL: Duration = Duration::from_millis(20);
 
 /// The exit code of `pg_isready` for a server that is starting or shutting down.
 const REJECTING: i32 = 1;
@@ -122,6 +127,7 @@ impl Source<'_> {
         if let Some(state) = self.absence() {
             return state;
         }
+        let clock = Clock::start();
         let mut command = self.programs.job("pg_isready");
         command.arg(format!("--timeout={}", PROBE_TIMEOUT.as_secs()));
         command.arg("--dbname").arg(self.connection.with(&[]));
@@ -130,8 +136,17 @@ impl Source<'_> {
             Err(PostgresError::Failed { status, .. }) if status.code() == Some(REJECTING) => {
                 SourceState::Rejecting
             }
-            // It may have exited just now.
-            Err(_) => self.absence().unwrap_or(SourceState::Unreachable),
+            // At the end of a shutdown, version 18 closes connections while it still listens.
+            Err(_) => loop {
+                if self.absence() == Some(SourceState::Stopped) {
+                    // Not `Stopped`: if it had stopped before, it has been started again.
+                    break SourceState::Rejecting;
+                }
+                if clock.now() > Timestamp::new(PROBE_TIMEOUT) || (self.is_over)() {
+                    break SourceState::Unreachable;
+                }
+                thread::sleep(EXIT_POLL);
+            },
         }
     }
 
@@ -152,6 +167,10 @@ impl Source<'_> {
         };
         let kinds = attempts.into_iter().map(|it| it.err().map(|error| error.kind()));
         let mut kinds: Vec<ErrorKind> = kinds.collect::<Option<_>>()?;
+        // A listener that closes resets the connections that it has not accepted.
+        if kinds.contains(&ErrorKind::ConnectionReset) {
+            return None;
+        }
         // This machine may lack IPv6.
         kinds.retain(|it| {
             ![ErrorKind::AddrNotAvailable, ErrorKind::NetworkUnreachable].contains(it)
@@ -162,5 +181,35 @@ impl Source<'_> {
         } else {
             SourceState::Unreachable
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+    use std::net::TcpListener;
+
+    use super::*;
+
+    /// Probes a server that closes the connection of `pg_isready`, and one more.
+    fn probe_without_answer(keeps_listening: bool) -> SourceState {
+        let programs = &Programs::find().unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let text = format!("host=127.0.0.1 port={port} user=any sslmode=disable");
+        let connection = &ConnectionString::parse(&text, None).unwrap();
+        let _kept = keeps_listening.then(|| listener.try_clone().unwrap());
+        thread::spawn(move || {
+            while listener.accept().unwrap().0.read(&mut [0]).unwrap() == 0 {}
+            listener.accept().unwrap();
+        });
+        Source { programs, connection, is_over: &|| false }.probe()
+    }
+
+    #[test]
+    #[ignore = "system: needs PostgreSQL"]
+    fn a_source_without_an_answer_is_shutting_down_only_if_it_exits() {
+        assert_eq!(probe_without_answer(false), SourceState::Rejecting);
+        assert_eq!(probe_without_answer(true), SourceState::Unreachable);
     }
 }
