@@ -212,7 +212,8 @@ fn both_regions_warn_of_what_the_secondary_lacks() {
     east.query(r#"create table names (name text collate "und-x-icu" primary key)"#);
     let other_icu = r#"printf '#!/bin/sh\necho libicui18n.so.1\n' >"$HOME/ldd"
         chmod 755 "$HOME/ldd"; mount --bind "$HOME/ldd" "$(command -v ldd)""#;
-    let no_extensions = r#"mount -t tmpfs tmpfs "$(pg_config --sharedir)/extension""#;
+    let shared = east.query("select setting from pg_config where name = 'SHAREDIR'");
+    let no_extensions = &format!("mount -t tmpfs tmpfs '{shared}/extension'");
     let scratch = directory("regions-lacking-scratch");
     let start = |home: PathBuf, change: &str| {
         let script = format!("{change}\nexec \"$0\" \"$@\"");
