@@ -15,7 +15,7 @@ use quorate_volume::volume::PageImage;
 use quorate_wire::consistency::Consistency;
 
 use crate::support::cluster::Up;
-use crate::support::{directory, signal, wait_until};
+use crate::support::{SetOnDrop, directory, signal, wait_until};
 
 /// Few, so that clients contend for them.
 const PAGES: u64 = 3;
@@ -67,6 +67,7 @@ fn clients_see_a_linearizable_history_across_failovers() {
     let (history, is_done) = (Arc::new(Mutex::new(History::default())), AtomicBool::new(false));
     let operations = || history.lock().unwrap().operations();
     thread::scope(|scope| {
+        let _stop = SetOnDrop(&is_done);
         for own in 0..CLIENTS {
             let (file, history, is_done) = (&file, &history, &is_done);
             scope.spawn(move || work(own, file, history, is_done));
@@ -89,7 +90,6 @@ fn clients_see_a_linearizable_history_across_failovers() {
                 up.status()["others"][0]["stands_by"] == true
             });
         }
-        is_done.store(true, Ordering::Relaxed);
     });
     let mut history = history.lock().unwrap();
     assert!(history.operations() > 1800);

@@ -40,7 +40,7 @@ use quorate_wire::wire::client::{ClientRequest, Question};
 use quorate_wire::wire::scrub::Scrub;
 use quorate_wire::wire::{self, Envelope, Hello, HelloRefusal, Role};
 
-use crate::support::{PROGRAM, TIMEOUT, idle, unused_path, wait_until};
+use crate::support::{PROGRAM, SetOnDrop, TIMEOUT, idle, unused_path, wait_until};
 
 /// The recipient of a request.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -564,6 +564,7 @@ fn certificates_rotate_without_a_failed_write() {
     let writer = fixture.address(To::Writer);
     let is_done = AtomicBool::new(false);
     let written = thread::scope(|scope| {
+        let stop = SetOnDrop(&is_done);
         let writing = scope.spawn(|| {
             let mut client = Client::connect(writer, &access, TIMEOUT).unwrap();
             let mut written = 0_u64;
@@ -606,7 +607,7 @@ fn certificates_rotate_without_a_failed_write() {
                 members.filter(|member| member.is_up).count() == 6
             });
         }
-        is_done.store(true, Ordering::SeqCst);
+        drop(stop);
         writing.join().unwrap()
     });
     assert!(written > 0);

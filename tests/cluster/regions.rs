@@ -20,7 +20,9 @@ use quorate_volume::volume::{PageImage, Volume, VolumeConfig};
 use quorate_volume::writer;
 use quorate_wire::consistency::Consistency;
 
-use crate::support::{PROGRAM, TIMEOUT, free_port, image, position, unused_path, wait_until};
+use crate::support::{
+    PROGRAM, SetOnDrop, TIMEOUT, free_port, image, position, unused_path, wait_until,
+};
 
 /// The database has the pages from 1 to this, in three groups.
 const PAGES: u64 = 1500;
@@ -218,12 +220,6 @@ fn prefix(site: &Site) -> u64 {
 
 /// Runs the workload on `site` during `work`, and returns the LSN of each write.
 fn under_load(site: &Site, work: impl FnOnce()) -> Vec<Lsn> {
-    struct Stop<'a>(&'a AtomicBool);
-    impl Drop for Stop<'_> {
-        fn drop(&mut self) {
-            self.0.store(true, Ordering::Relaxed);
-        }
-    }
     let (is_over, volume) = (AtomicBool::new(false), &site.volume);
     thread::scope(|scope| {
         let load = scope.spawn(|| {
@@ -233,7 +229,7 @@ fn under_load(site: &Site, work: impl FnOnce()) -> Vec<Lsn> {
             };
             (1..).take_while(|_| !is_over.load(Ordering::Relaxed)).map(write).collect()
         });
-        let stop = Stop(&is_over);
+        let stop = SetOnDrop(&is_over);
         work();
         drop(stop);
         load.join().unwrap()

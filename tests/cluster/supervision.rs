@@ -17,8 +17,8 @@ use serde_json::Value;
 
 use crate::support::cluster::Up;
 use crate::support::{
-    PROGRAM, Process, TIMEOUT, directory, fail, free_port, position, run, signal, succeed, text,
-    wait_long_until, wait_until,
+    PROGRAM, Process, SetOnDrop, TIMEOUT, directory, fail, free_port, position, run, signal,
+    succeed, text, wait_long_until, wait_until,
 };
 
 /// Returns the kind and subject of the next event, skipping repair progress.
@@ -169,6 +169,7 @@ fn requests_do_not_kill_a_starting_cluster() {
     Up::start_supervised(&directory).down();
     let is_done = AtomicBool::new(false);
     thread::scope(|scope| {
+        let _stop = SetOnDrop(&is_done);
         scope.spawn(|| {
             while !is_done.load(Ordering::Relaxed) {
                 let arguments = ["repair", "--resume", "--dir", text(&directory)];
@@ -178,7 +179,6 @@ fn requests_do_not_kill_a_starting_cluster() {
         for _ in 0..3 {
             Up::start_supervised(&directory).down();
         }
-        is_done.store(true, Ordering::Relaxed);
     });
     fs::remove_dir_all(&directory).unwrap();
 }

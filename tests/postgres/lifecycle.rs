@@ -19,7 +19,7 @@ use crate::support::postgres::{
     Psql, active_writer, query, query_replica, reserved_ports, restore_point, status,
 };
 use crate::support::{
-    PROGRAM, Process, directory, fail, require, signal, succeed, text, wait_until,
+    PROGRAM, Process, SetOnDrop, directory, fail, require, signal, succeed, text, wait_until,
 };
 
 /// Returns each replica's name, and whether it accepts connections.
@@ -222,6 +222,7 @@ fn clients_see_no_io_errors_during_a_backtrack() {
     let is_done = AtomicBool::new(false);
     let printed = Mutex::new(String::new());
     thread::scope(|scope| {
+        let _stop = SetOnDrop(&is_done);
         for _ in 0..12 {
             scope.spawn(|| {
                 while !is_done.load(Ordering::Relaxed) {
@@ -237,7 +238,6 @@ fn clients_see_no_io_errors_during_a_backtrack() {
             thread::sleep(std::time::Duration::from_secs(2));
             succeed(&["pg", "backtrack", "--ago", "1", "--dir", text(&home)]);
         }
-        is_done.store(true, Ordering::Relaxed);
     });
     let printed = printed.into_inner().unwrap();
     assert!(printed.contains("closed the connection"), "nobody was cut off: {printed}");

@@ -20,6 +20,7 @@ pub(crate) mod workload;
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{fs, thread};
 
@@ -76,6 +77,15 @@ fn poll(what: &str, timeout: Duration, interval: Duration, mut condition: impl F
     while !condition() {
         assert!(clock.now() < Timestamp::new(timeout), "timed out waiting until {what}");
         thread::sleep(interval);
+    }
+}
+
+/// Sets the flag that stops scoped threads, so that a panic fails the test instead of hanging it.
+pub(crate) struct SetOnDrop<'a>(pub(crate) &'a AtomicBool);
+
+impl Drop for SetOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::SeqCst);
     }
 }
 
