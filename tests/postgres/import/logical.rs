@@ -96,6 +96,31 @@ fn a_logical_import_refuses_what_it_cannot_carry_and_reopens_its_source() {
     up.down();
 }
 
+#[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
+fn a_cut_over_waits_for_a_slow_copy_but_not_for_a_blocked_one() {
+    require::postgres();
+    let source = Source::managed("import-backlog");
+    let up = cluster("import-backlog");
+    source.query("alter system set wal_sender_timeout = 0");
+    // Each row takes the copy a second.
+    source.query(
+        "select pg_reload_conf(); alter table rows add primary key (n), add check (
+         pg_sleep((current_setting('session_replication_role') = 'replica')::int) is not null)",
+    );
+    answer(source.import_logically(&up));
+    let mut blocker = Psql::connect(&up.directory);
+    blocker.query("begin read write; lock rows in share mode; select 1").unwrap();
+    source.query("insert into rows select from generate_series(1, 50)");
+    let printed = refusal(import(&up, &["finish"]));
+    assert!(printed.contains("applied no change"), "{printed}");
+
+    drop(blocker);
+    assert_eq!(answer(import(&up, &["finish"]))["phase"], "finished");
+    assert_eq!(query(&up.directory, "select count(*) from rows"), "50");
+    up.down();
+}
+
 /// `QUORATE_TEST_IMPORT_SCALE` is pgbench's scale. The default makes a database of 1 GB.
 #[test]
 #[ignore = "long: is slow, and needs PostgreSQL and FUSE"]

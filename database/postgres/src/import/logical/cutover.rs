@@ -262,13 +262,31 @@ impl Attempt<'_> {
             if row.starts_with(&complete) {
                 return Ok(());
             }
-            stall.check(Some(row)).map_err(|_| {
-                failure(format!(
-                    "the copy has applied no change for {STEP_TIMEOUT:?}. Hint: see the status \
-                     of the import"
-                ))
-            })?;
+            if stall.check(Some(row)).is_err() {
+                self.check_applying(&end, source.is_over)?;
+                stall = StallTimer::new(STEP_TIMEOUT);
+            }
             thread::sleep(SERVER_POLL * 2);
         }
+    }
+
+    /// Fails unless the copy is still applying changes before `end`. The slots do not show that,
+    /// because a subscription with a backlog rarely reports its position.
+    fn check_applying(&self, end: &str, is_over: &dyn Fn() -> bool) -> Result<(), PostgresError> {
+        // A worker that fails receives some changes each time it is restarted.
+        let query = format!(
+            "select count(*) from pg_stat_subscription join pg_stat_activity using (pid)
+            where received_lsn < {} and last_msg_receipt_time
+              > greatest(backend_start + interval '1 s', now() - interval '{} s')",
+            escape_literal(end),
+            STEP_TIMEOUT.as_secs()
+        );
+        if Session::connect(&self.database.places.sockets, is_over)?.ask(&query, is_over)? == "0" {
+            return Err(failure(format!(
+                "the copy has applied no change for {STEP_TIMEOUT:?}. Hint: see the status of the \
+                 import"
+            )));
+        }
+        Ok(())
     }
 }
