@@ -185,6 +185,7 @@ impl Source<'_> {
 }
 
 #[cfg(test)]
+#[allow(clippy::unwrap_used)]
 mod tests {
     use std::io::Read;
     use std::net::TcpListener;
