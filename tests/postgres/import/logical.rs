@@ -111,12 +111,22 @@ fn a_cut_over_waits_for_a_slow_copy_but_not_for_a_blocked_one() {
     answer(source.import_logically(&up));
     let mut blocker = Psql::connect(&up.directory);
     blocker.query("begin read write; lock rows in share mode; select 1").unwrap();
-    source.query("insert into rows select from generate_series(1, 50)");
+    source.query("insert into rows select from generate_series(1, 3)");
     let printed = refusal(import(&up, &["finish"]));
     assert!(printed.contains("applied no change"), "{printed}");
 
+    // The backlog continues past the commit that the cut-over waits for.
+    let waiting = format!(
+        "select count(*) from pg_stat_activity where application_name = 'quorate cutover' \
+         and query like '%confirmed_flush_lsn%' and backend_start > '{}'",
+        source.query("select now()")
+    );
+    let command = import(&up, &["finish"]);
+    let finish = thread::spawn(|| answer(command));
+    wait_until("the cut-over waits", || source.query(&waiting) == "1");
+    source.query("insert into rows select from generate_series(1, 47)");
     drop(blocker);
-    assert_eq!(answer(import(&up, &["finish"]))["phase"], "finished");
+    assert_eq!(finish.join().unwrap()["phase"], "finished");
     assert_eq!(query(&up.directory, "select count(*) from rows"), "50");
     up.down();
 }

@@ -25,6 +25,9 @@ const CAUGHT_UP: Duration = Duration::from_millis(1500);
 /// The timeout of each step while the source may be closed, and of a copy that stands still.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How often a cut-over that waits checks the progress of the copy.
+const PROGRESS_POLL: Duration = Duration::from_secs(2);
+
 /// How long the removal of the publications may delay the first write.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -250,43 +253,53 @@ impl Attempt<'_> {
         // This commit also flushes the asynchronous ones before it.
         let end = self.ask("select pg_logical_emit_message(true, 'quorate', '')", source)?;
         let query = format!(
-            "select count(*) filter (where confirmed_flush_lsn >= {}), min(confirmed_flush_lsn) \
-             from pg_replication_slots where starts_with(slot_name, '{}')",
+            "select count(*) filter (where confirmed_flush_lsn >= {0}), min(confirmed_flush_lsn),
+              string_agg(slot_name, ',') filter (where confirmed_flush_lsn < {0})
+            from pg_replication_slots where starts_with(slot_name, '{1}')",
             escape_literal(&end),
             self.record.slot
         );
         let complete = format!("{}|", self.record.subscriptions().count());
         let mut stall = StallTimer::new(STEP_TIMEOUT);
+        let (mut applied, mut is_due) = (String::new(), after(PROGRESS_POLL));
         loop {
             let row = self.ask(&query, source)?;
             if row.starts_with(&complete) {
                 return Ok(());
             }
-            if stall.check(Some(row)).is_err() {
-                self.check_applying(&end, source.is_over)?;
-                stall = StallTimer::new(STEP_TIMEOUT);
+            if is_due() {
+                let behind = row.rsplit('|').next().unwrap_or_default();
+                applied = self.apply_progress(behind, source.is_over)?;
+                is_due = after(PROGRESS_POLL);
+            }
+            if stall.check(Some(row + &applied)).is_err() {
+                return Err(failure(format!(
+                    "the copy has applied no change for {STEP_TIMEOUT:?}. Hint: see the status of \
+                     the import"
+                )));
             }
             thread::sleep(SERVER_POLL * 2);
         }
     }
 
-    /// Fails unless the copy is still applying changes before `end`. The slots do not show that,
-    /// because a subscription with a backlog rarely reports its position.
-    fn check_applying(&self, end: &str, is_over: &dyn Fn() -> bool) -> Result<(), PostgresError> {
-        // A worker that fails receives some changes each time it is restarted.
+    /// Returns a text that changes while the subscriptions of the comma-separated `slots` apply
+    /// changes. The slots do not show that: a worker with a backlog rarely reports its position.
+    fn apply_progress(
+        &self,
+        slots: &str,
+        is_over: &dyn Fn() -> bool,
+    ) -> Result<String, PostgresError> {
+        // Within a transaction, only the time of the last message moves. That of a new worker does
+        // not count, because one that fails receives the same changes after each restart.
         let query = format!(
-            "select count(*) from pg_stat_subscription join pg_stat_activity using (pid)
-            where received_lsn < {} and last_msg_receipt_time
-              > greatest(backend_start + interval '1 s', now() - interval '{} s')",
-            escape_literal(end),
-            STEP_TIMEOUT.as_secs()
+            "select remote_lsn, case when last_msg_receipt_time > backend_start + interval '{} s'
+                then last_msg_receipt_time end
+            from pg_stat_subscription left join pg_stat_activity using (pid)
+              left join pg_replication_origin_status on external_id = 'pg_' || subid
+            where subname = any(string_to_array({}, ',')) order by subid",
+            STEP_TIMEOUT.as_secs() / 2,
+            escape_literal(slots)
         );
-        if Session::connect(&self.database.places.sockets, is_over)?.ask(&query, is_over)? == "0" {
-            return Err(failure(format!(
-                "the copy has applied no change for {STEP_TIMEOUT:?}. Hint: see the status of the \
-                 import"
-            )));
-        }
-        Ok(())
+        Session::connect(&self.database.places.sockets, is_over)?.ask(&query, is_over)
     }
 }
