@@ -27,6 +27,7 @@ use serde::{Deserialize, Serialize};
 use crate::archive_status::ArchiveReport;
 use crate::health::{BacktrackWindow, DatabaseHealth, Severity, Verdict};
 use crate::members::positions;
+use crate::openings;
 
 /// A process that takes longer to respond counts as down.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -380,7 +381,8 @@ fn verdict(writer: &ActiveWriter, nodes: &[NodeStatus]) -> Verdict {
     let short = writer.groups.iter().find(|group| group.segments < COPIES || group.up < first_up);
     let short = short
         .map(|GroupSummary { group, up, .. }| format!("group {group} has {up} of {COPIES} copies"));
-    match memory.or(disk).or(damaged).or(unsound).or(down).or(lagging).or(short) {
+    let history = openings::problem(nodes).map(String::from);
+    match memory.or(disk).or(damaged).or(unsound).or(down).or(history).or(lagging).or(short) {
         Some(problem) => Verdict::new(Severity::Warn, format!("Accepting writes, {problem}")),
         None => Verdict::new(Severity::Good, "Accepting writes, all nodes are up".into()),
     }

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster_status::{ClusterStatus, examine, query_node};
 use crate::members::{parse_position, positions};
+pub use crate::openings::check_openings_left;
 pub use crate::overview::{OperationSummary, Overview, WithOverview};
 use crate::postgres_status::PostgresStatus;
 use crate::repair::{ReplacementError, is_short};

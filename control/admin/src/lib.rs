@@ -24,6 +24,7 @@ pub mod manual_repair;
 pub mod members;
 mod metrics;
 pub mod monitor;
+mod openings;
 mod overview;
 pub mod postgres_status;
 mod probe;

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_admin::internal::await_writable;
+use quorate_admin::internal::{await_writable, check_openings_left};
 use quorate_backup::BackupError;
 use quorate_backup::internal::{RewindSize, check_rewind};
 use quorate_backup::rewind::Rewind;
@@ -230,6 +230,7 @@ fn prepare(
     is_cancelled: &dyn Fn() -> bool,
     notify: Notify<'_>,
 ) -> Result<(Found, Undo)> {
+    check_openings_left(file)?;
     // After the backtrack, the volume could not replace a damaged mark.
     file.writers().try_for_each(|writer| WalHistory::check(&dir.directory.join(&writer.name)))?;
     // Without an active writer this is not known.

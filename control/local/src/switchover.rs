@@ -5,7 +5,7 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
-use quorate_admin::internal::await_writable;
+use quorate_admin::internal::{await_writable, check_openings_left};
 use quorate_cluster::cluster::request::Supervisor;
 use quorate_cluster::database::{self, START_TIMEOUT};
 use quorate_cluster::internal::fault::Fault;
@@ -134,6 +134,7 @@ pub(crate) fn prepare_shutdown(
     drain: Duration,
     notify: Notify<'_>,
 ) -> Result<()> {
+    check_openings_left(file)?;
     let pid = writer_pid(file, name)?;
     // This keeps the shutdown checkpoint short.
     let sockets = database::sockets(file, name);

@@ -12,6 +12,7 @@ use quorate_wire::wire::{self, Envelope};
 use super::flow::Peer;
 use super::images::InFlightPayloads;
 use super::{PageImage, VolumeConfig, VolumeError};
+use crate::internal::history_reserve_start;
 
 /// Returns why a write can't be carried out in any volume.
 pub(super) fn refuse(pages: &[PageImage]) -> Option<VolumeError> {
@@ -99,12 +100,11 @@ pub(super) fn ranges_kept(geometry: &VolumeGeometry) -> usize {
     (geometry.limits().history_ranges_max as usize / 512).clamp(2, 100)
 }
 
-/// Returns whether only the reserve of the volume's history is left. A full history would lock the
-/// data in for good. Version 0.1.0 reserves twice as much, so an upgraded writer can still cut it.
+/// Returns whether only the reserve of the volume's history is left.
 pub(super) fn is_history_reserved<S: Stream>(peers: &[Peer<S>], geometry: &VolumeGeometry) -> bool {
-    let ranges_max = u64::from(geometry.limits().history_ranges_max);
+    let reserve = history_reserve_start(&geometry.limits());
     let mut statuses = peers.iter().filter_map(|peer| peer.link.status());
-    statuses.any(|(_, status)| status.history_ranges >= ranges_max - ranges_max / 128)
+    statuses.any(|(_, status)| status.history_ranges >= reserve)
 }
 
 /// Encodes a message with its records' payloads, as deltas if the receiver `can_build` on earlier

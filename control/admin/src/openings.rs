@@ -1,0 +1,28 @@
+//! Whether the volume's history has room for the openings of a failover or a planned operation.
+
+use quorate_cluster::{Result, bail};
+use quorate_core::geometry::Limits;
+use quorate_volume::cluster_file::ClusterFile;
+use quorate_volume::internal::history_reserve_start;
+
+use crate::cluster_status::{NodeStatus, examine};
+
+/// The most openings that one operation needs: a backtrack fences the writer, truncates the log,
+/// and leaves the volume to the next writer.
+const OPENINGS_MAX: u64 = 3;
+
+/// Fails if no writer may be able to open the volume after the active one has stopped.
+pub fn check_openings_left(file: &ClusterFile) -> Result<()> {
+    if let Some(problem) = problem(&examine(file).nodes) {
+        bail!(Refused, "{problem}, so the primary keeps running";
+            "see QuorateHistoryFillsUp in docs/operating/alerts.md");
+    }
+    Ok(())
+}
+
+/// Describes the problem if the history on one of the `nodes` is too long.
+pub(crate) fn problem(nodes: &[NodeStatus]) -> Option<&'static str> {
+    let longest = nodes.iter().filter_map(|node| node.history_ranges).max()?;
+    (longest.saturating_add(OPENINGS_MAX) > history_reserve_start(&Limits::DEFAULT))
+        .then_some("the truncation history is too full for another writer to take over")
+}
