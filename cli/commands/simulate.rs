@@ -14,6 +14,7 @@ use quorate_sim::simulation::{self, Failure, Mutant, Options, Report, SECONDS_MA
 use quorate_trials::results::build_id;
 
 use super::lab::{self, flag};
+use super::mutant;
 use crate::Outcome;
 use crate::ui::{print_json, progress};
 
@@ -77,8 +78,7 @@ pub(crate) struct SimulateArguments {
 }
 
 fn parse_mutant(name: &str) -> Result<Mutant, String> {
-    Mutant::named(name)
-        .ok_or_else(|| format!("unknown seeded bug {name}: see `quorate check list`"))
+    Mutant::named(name).map_or_else(|| mutant::parse(name).map(Mutant::Core), Ok)
 }
 
 impl SimulateArguments {
@@ -179,12 +179,13 @@ impl SimulateArguments {
         let Report { rounds, trace_hash, snapshot_reads, strict_reads, .. } = report;
         let totals @ Totals { seed, seconds, commits, openings, events, .. } =
             &Totals::of(report, self.calm);
+        let refinement = if self.refinement { "\n  refinement holds in every step" } else { "" };
         Ok(writeln!(
             io::stdout(),
             "seed {seed}: {seconds:.1} s simulated in {:.2} s, {rounds} rounds, trace \
              {trace_hash}\n  {commits} commits, {snapshot_reads} snapshot reads, {strict_reads} \
              strict reads, {openings} writers opened\n  {events} events, {:.0} per second\n  \
-             faults: {}",
+             faults: {}{refinement}",
             wall.as_secs_f64(),
             *events as f64 / wall.as_secs_f64(),
             list_faults(totals)

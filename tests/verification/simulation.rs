@@ -164,6 +164,13 @@ fn a_failure_prints_how_to_reproduce_it() {
 }
 
 #[test]
+fn a_seeded_bug_that_only_the_models_have_is_refused_with_their_command() {
+    let output = Command::new(PROGRAM).args(["simulate", "--mutant", "StaleRecordsKept"]).output();
+    let printed = String::from_utf8(output.unwrap().stderr).unwrap();
+    assert!(printed.contains("quorate check run --mutant StaleRecordsKept"), "{printed}");
+}
+
+#[test]
 fn a_failure_shrinks_to_a_minimal_set_of_faults() {
     let (duration, mutant) = (Duration::from_secs(1), Some(Mutant::LyingDisk));
     let options = |seed| Options { seed, duration, has_blackouts: false, is_calm: false, mutant };
