@@ -8,6 +8,8 @@ pub(crate) enum Bug {
     RetentionByWallClock,
     /// The original takes the claim of a copy for that of a predecessor.
     CopiesNotRejected,
+    /// The claim in an older state of the repository is taken for that of a copy.
+    OlderClaimContested,
     /// The original takes the repository back from a copy of any age.
     ClaimsNeverEstablished,
     /// A copy lets the original's newest point expire while its claim can be contested.

@@ -180,6 +180,7 @@ impl Maintenance<'_> {
         let catalog = &state.catalog;
         let is_whole = !catalog.check_complete().is_err_and(|error| error.is_loss())
             && catalog.exact().all(|layer| catalog.last_layer(layer.to).is_some())
+            && !retention::may_lack_chain(catalog)
             && !snapshots.iter().any(|snapshot| retention::is_omitted(catalog, snapshot.lsn));
         if orphans.is_empty() || !is_whole {
             return Ok(());

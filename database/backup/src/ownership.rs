@@ -61,9 +61,12 @@ pub(crate) fn judge(
     let Some((own, newest)) = own.zip(newest) else { return Verdict::Take(next) };
     // The original is an ancestor of its copy too, but its claim is established at once.
     let is_final = newest.established > own.number && bug != Some(Bug::ClaimsNeverEstablished);
+    // A copy claims after this writer. An older claim is from an earlier state of the repository,
+    // and a cut may have removed its writer from the history.
+    let is_later = newest.number >= own.number || bug == Some(Bug::OlderClaimContested);
     if is_final && newest.writer != writer {
         Verdict::Refuse
-    } else if (is_final || !is_ancestor) && bug != Some(Bug::CopiesNotRejected) {
+    } else if (is_final || (is_later && !is_ancestor)) && bug != Some(Bug::CopiesNotRejected) {
         Verdict::Reclaim(last.establish())
     } else {
         Verdict::Take(next)

@@ -8,7 +8,7 @@ use quorate_core::lsn::Lsn;
 use crate::ages::Ages;
 use crate::bugs::{Bug, Seeded};
 use crate::catalog::Catalog;
-use crate::layer::{BASE_LEVEL, Layer, Point};
+use crate::layer::{BASE_LEVEL, Kind, Layer, Point};
 
 /// This many layers are merged into one of the next level: about four minutes of writes, and then
 /// about 16 hours. A chain has at most about twice as many of each level. Tests merge sooner.
@@ -179,6 +179,20 @@ pub(crate) fn deletable(
 pub(crate) fn is_omitted(catalog: &Catalog, lsn: Lsn) -> bool {
     let mut routed = catalog.layers().iter().filter(|layer| catalog.last_layer(layer.to).is_some());
     !routed.any(|layer| layer.to.lsn == lsn || layer.surrounds(lsn))
+}
+
+/// Returns whether a whole chain may be missing: since the last rebase, a layer names a previous
+/// restore point on another chain, and `catalog` lacks that. It may also have expired.
+pub(crate) fn may_lack_chain(catalog: &Catalog) -> bool {
+    let is_rebase =
+        |layer: &Layer| layer.is_base() && layer.level == BASE_LEVEL && layer.kind == Kind::Exact;
+    let recent = catalog.layers().iter().rev().take_while(|layer| !is_rebase(layer));
+    recent.filter(|layer| layer.level == 0).any(|layer| {
+        let previous = layer.timing.previous;
+        // The full copy of an idle volume ends at the point that it replaces.
+        ![Lsn::ZERO, layer.from.lsn].contains(&previous)
+            && (previous == layer.to.lsn || is_omitted(catalog, previous))
+    })
 }
 
 pub(crate) fn bytes(layers: &[Layer]) -> u64 {

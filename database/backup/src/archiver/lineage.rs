@@ -14,10 +14,15 @@ pub(super) fn writers(history: &History) -> BTreeSet<u64> {
 }
 
 /// Returns the writers in `history`, and those of the `layers` that a cut may have removed from it.
-/// A copy that branched so long ago cannot attach, or has been rejected already.
+/// A copy that branched so long ago cannot attach, or has been rejected already. A writer with any
+/// layer after the cut is no ancestor, or the history would have it.
 pub(crate) fn possible_writers(history: &History, layers: &[Layer]) -> BTreeSet<u64> {
-    let old = layers.iter().filter(|layer| history.may_have_forgotten(layer.to.lsn));
-    old.map(|layer| layer.to.writer).chain(writers(history)).collect()
+    let writers_of = |is_old: bool| -> BTreeSet<u64> {
+        let ends = layers.iter().map(|layer| layer.to);
+        let ends = ends.filter(|end| history.may_have_forgotten(end.lsn) == is_old);
+        ends.map(|end| end.writer).collect()
+    };
+    &(&writers_of(true) - &writers_of(false)) | &writers(history)
 }
 
 /// The openings and backtracks of a volume.

@@ -218,6 +218,9 @@ impl<'a> Uploader<'a> {
         let shared = self.shared;
         let volume = &shared.volume;
         let catalog = archive.view();
+        if let Some(error) = catalog.latest().err().filter(BackupError::is_loss) {
+            tracing::warn!(%error, "the archive has lost restore points");
+        }
         let history = volume.history()?;
         let (start, last) = self.start;
         let lineage = Lineage { history: &history, end: start };

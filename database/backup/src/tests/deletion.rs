@@ -101,6 +101,40 @@ fn a_missing_layer_keeps_its_parts_after_a_new_base() {
 }
 
 #[test]
+fn a_missing_chain_keeps_its_parts_until_a_rebase_has_passed_it() {
+    for pages in [0, 1] {
+        let mut world = World::in_memory();
+        let base = world.write(1..=40, 4000);
+        world.repository.bucket().delete(&base.name()).unwrap();
+        world.maintenance().audit(base.hour()).unwrap();
+        world.head = Point::EMPTY;
+        world.write(1..=pages, 10);
+        lock(&world.repository.uploads).clear();
+        world.maintenance().audit_parts().unwrap();
+        assert!(base.parts > 0 && objects(&world, PARTS) == base.parts as usize);
+
+        for _ in 0..3 {
+            world.write([1], 4000);
+        }
+        world.now += 60_000;
+        world.enforce(10, None);
+        world.maintenance().audit_parts().unwrap();
+        assert_eq!(objects(&world, PARTS), 0);
+    }
+}
+
+#[test]
+fn a_stranger_with_a_layer_after_the_cut_is_rejected_with_its_earlier_ones() {
+    let history = opened_by(2..7).shortened(Sound, Shortening { kept: 1, may_begin: true });
+    let mut world = World::in_memory();
+    let layers = [world.write(1..=30, 10), world.write(1..=31, 10)];
+    world.archive.state().catalog.replace(&layers, &[]);
+    let maintenance = Maintenance { history: &|| Ok(history.clone()), ..world.maintenance() };
+    maintenance.audit(layers[0].hour()).unwrap();
+    assert_eq!(world.archive.view().layers(), []);
+}
+
+#[test]
 fn a_layer_that_is_put_back_is_kept_if_a_cut_may_have_removed_its_writer() {
     for (is_cut, lsn, is_kept) in [(true, 30, true), (true, 61, false), (false, 30, false)] {
         let history = opened_by(2..7).shortened(Sound, Shortening { kept: 1, may_begin: is_cut });

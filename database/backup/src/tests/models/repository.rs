@@ -2,7 +2,8 @@
 //!
 //! A step is one request. Any archiver may take its next step at any later time, or never, which
 //! covers late requests and a crash between any two steps. The second archiver is a successor,
-//! which fences the first, or belongs to a copy of the volume.
+//! which fences the first, or belongs to a copy of the volume. After a cut has removed the first
+//! from the successor's history, the repository may be reverted to its initial state.
 
 use std::collections::BTreeSet;
 
@@ -122,6 +123,7 @@ struct Counts {
     restores: u8,
     successors: u8,
     copies: u8,
+    reversions: u8,
 }
 
 #[derive(Clone, Debug, Hash, PartialEq)]
@@ -145,6 +147,7 @@ enum Step {
     Retain(usize),
     RemoveOrphan(usize),
     Establish,
+    Revert,
     SetClock(i64),
     Start { is_copy: bool },
     Restore(usize),
@@ -174,14 +177,13 @@ impl Archivers {
                 let last = store.catalog(self.bug).layers().last().map(|layer| layer.to);
                 let has_diverged =
                     own.claim.is_none() && last.is_some_and(|to| to.lsn.get() > own.lsn);
-                match judge(
-                    self.bug,
-                    own.writer,
-                    own.claim,
-                    Some(newest),
-                    newest.writer <= own.writer,
-                ) {
+                let is_forgotten = |writer| world.used.reversions > 0 && writer == 1;
+                let is_ancestor = newest.writer <= own.writer && !is_forgotten(newest.writer);
+                match judge(self.bug, own.writer, own.claim, Some(newest), is_ancestor) {
                     _ if is_rejected || has_diverged => Phase::Off,
+                    Verdict::Take(_) if last.is_some_and(|to| is_forgotten(to.writer)) => {
+                        Phase::Off
+                    }
                     Verdict::Take(claim) => Phase::WriteClaim(claim, false),
                     Verdict::Reclaim(claim) => Phase::WriteClaim(claim, true),
                     Verdict::Refuse => Phase::Off,
@@ -195,7 +197,8 @@ impl Archivers {
             }
             Phase::Survey(rejects) => {
                 own.exclusions = store.summary.1.clone();
-                own.exclusions.rejected.extend(rejects.then_some(2));
+                let other = if own.writer == 1 { 2 } else { 1 };
+                own.exclusions.rejected.extend(rejects.then_some(other));
                 own.layers = store.catalog(self.bug).layers().to_vec();
                 own.layers.retain(|layer| !own.exclusions.is_invalid(self.bug, layer));
                 Phase::FirstSave
@@ -352,6 +355,9 @@ impl Model for Archivers {
         offer(is_alone && self.bounds.successors > 0, Step::Start { is_copy: false });
         offer(is_alone && self.bounds.copies > 0, Step::Start { is_copy: true });
         offer(used.copies > 0 && !world.is_copy_established, Step::Establish);
+        let is_quiet =
+            matches!(world.archivers.each_ref().map(|own| &own.phase), [Phase::Off, Phase::Idle]);
+        offer(is_quiet && used.reversions < self.bounds.reversions, Step::Revert);
         for by in [-100 * TICK, -TICK - TICK / 2, 100 * TICK] {
             offer(used.clock_steps < self.bounds.clock_steps, Step::SetClock(by));
         }
@@ -396,6 +402,10 @@ impl Model for Archivers {
                 copy.claim = Some(world.store.claim);
                 world.is_copy_established = true;
             }
+            Step::Revert => {
+                world.store = self.init_states().pop()?.store;
+                world.used.reversions += 1;
+            }
             Step::SetClock(by) => {
                 world.offset += by;
                 world.used.clock_steps += 1;
@@ -434,7 +444,8 @@ impl Model for Archivers {
                 let start =
                     world.archived.iter().rposition(|(_, time, _)| *time <= world.time - RETENTION);
                 let mut promised = world.archived.iter().skip(start.unwrap_or(0));
-                world.used.copies > 0 || promised.all(|(point, ..)| catalog.chain(*point).is_ok())
+                world.used.copies + world.used.reversions > 0
+                    || promised.all(|(point, ..)| catalog.chain(*point).is_ok())
             }),
             Property::<Self>::always("every chain is whole", |model, world| {
                 let catalog = world.store.catalog(model.bug);
@@ -458,6 +469,9 @@ impl Model for Archivers {
             Property::<Self>::always("an established copy stays", |_, world| {
                 !world.is_copy_established || world.store.summary.1.rejected.is_empty()
             }),
+            Property::<Self>::always("an ancestor is never rejected", |_, world| {
+                !world.store.summary.1.rejected.contains(&1)
+            }),
             Property::<Self>::sometimes("all has happened", |model, world| {
                 world.used == model.bounds
             }),
@@ -468,18 +482,26 @@ impl Model for Archivers {
     }
 }
 
-const NONE: Counts =
-    Counts { writes: 2, clock_steps: 0, tasks: 2, restores: 0, successors: 0, copies: 0 };
+const NONE: Counts = Counts {
+    writes: 2,
+    clock_steps: 0,
+    tasks: 2,
+    restores: 0,
+    successors: 0,
+    copies: 0,
+    reversions: 0,
+};
 const CLOCKS: Counts = Counts { writes: 3, clock_steps: 2, ..NONE };
 const FAILOVER: Counts = Counts { tasks: 3, successors: 1, restores: 1, ..NONE };
 const SKEW: Counts = Counts { clock_steps: 1, successors: 1, ..NONE };
 const COPY: Counts = Counts { writes: 3, copies: 1, ..NONE };
+const REVERSION: Counts = Counts { successors: 1, reversions: 1, ..NONE };
 
 #[test]
 fn no_interleaving_loses_or_confuses_a_restore_point() {
-    let states =
-        [CLOCKS, FAILOVER, SKEW, COPY].map(|bounds| verify(Archivers { bug: SOUND, bounds }));
-    assert_eq!(states, [2460, 19_640, 7422, 55_471]);
+    let states = [CLOCKS, FAILOVER, SKEW, COPY, REVERSION]
+        .map(|bounds| verify(Archivers { bug: SOUND, bounds }));
+    assert_eq!(states, [2460, 19_640, 7422, 55_471, 0]);
 }
 
 #[test]
@@ -488,6 +510,7 @@ fn each_rule_of_the_repository_is_needed() {
         (Bug::AmbiguityIgnored, CLOCKS, "a time selects its state or is refused"),
         (Bug::RetentionByWallClock, CLOCKS, "the retention is kept"),
         (Bug::CopiesNotRejected, COPY, "the owner's state is the newest"),
+        (Bug::OlderClaimContested, REVERSION, "an ancestor is never rejected"),
         (Bug::ClaimsNeverEstablished, COPY, "an established copy stays"),
         (Bug::ContestOutlastsRetention, COPY, "the owner's state is the newest"),
         (Bug::LateLayerUsed, FAILOVER, "every chain is whole"),
