@@ -130,7 +130,9 @@ impl Maintenance<'_> {
 
     /// Compares the catalog with the directory of `hour`.
     pub(crate) fn audit(&self, hour: i64) -> Result<()> {
-        let has_changed = self.archive.relist(hour, |unknown| self.sort_out(unknown))?;
+        let exclusions = self.archive.state().exclusions.clone();
+        let has_changed = self.archive.relist(hour, |unknown| self.sort_out(unknown))?
+            || self.archive.state().exclusions != exclusions;
         let divided = spans::divided(self.archive.state().catalog.layers());
         self.archive.unfold(|span| divided.contains(span))?;
         if has_changed { self.archive.save() } else { Ok(()) }

@@ -132,6 +132,7 @@ fn a_stranger_with_a_layer_after_the_cut_is_rejected_with_its_earlier_ones() {
     let maintenance = Maintenance { history: &|| Ok(history.clone()), ..world.maintenance() };
     maintenance.audit(layers[0].hour()).unwrap();
     assert_eq!(world.archive.view().layers(), []);
+    assert_eq!(world.outline().catalog().layers(), [], "readers still use them");
 }
 
 #[test]
