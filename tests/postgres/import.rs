@@ -305,9 +305,12 @@ fn an_import_cuts_over_only_after_a_clean_shutdown() {
     source.query(insert);
     source.stop("fast");
     assert!(finish.0.wait().unwrap().success());
-    assert_eq!(answer(import(&up, &["finish"]))["phase"], "finished");
+    let finished = answer(import(&up, &["finish"]));
+    assert!(finished["phase"] == "finished" && finished["problem"].is_null(), "{finished}");
     refusal(import(&up, &["cancel"]));
     assert_equal_dumps(&source, &up);
+    let restarted = answer(import(&up, &["finish"]));
+    assert!(restarted["problem"].to_string().contains("runs at the source"), "{restarted}");
 
     query(home, insert);
     let settings = "select current_setting('work_mem'), current_setting('statement_timeout')";

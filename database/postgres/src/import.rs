@@ -245,6 +245,21 @@ impl ImportRecord {
         Source { programs, connection: &self.source, is_over }.run(None, &["checkpoint"]).map(drop)
     }
 
+    /// Returns whether a server responds at the source's address.
+    ///
+    /// # Errors
+    /// When the programs of the database's version are missing.
+    #[doc(hidden)]
+    pub fn is_source_up(
+        &self,
+        database: &MountedDatabase,
+        is_over: &dyn Fn() -> bool,
+    ) -> Result<bool, PostgresError> {
+        let programs = &database.programs()?;
+        let state = Source { programs, connection: &self.source, is_over }.probe();
+        Ok(matches!(state, SourceState::Running | SourceState::Rejecting))
+    }
+
     /// Prepares the data directory for a server. Returns the role of Quorate's sessions with it,
     /// and the settings of a standby, or `None` if the server is to be a primary.
     pub(super) fn prepare(

@@ -240,7 +240,7 @@ impl ShutdownWatch {
         let reason = reason.split(". Hint: ").next().unwrap_or_default();
         Err(format!(
             "the database has stopped cleanly and its data is kept, but {reason}. Hint: the next \
-             start sends the rest"
+             start sends the rest, unless that cause remains"
         ))
     }
 

@@ -27,6 +27,9 @@ const PAUSED: &str = "replay is paused, by a client or because the source has ra
     as max_connections. Hint: call pg_wal_replay_resume(), after `quorate pg reset NAME --to \
     VALUE` for a limit";
 
+const RESTARTED: &str = "a server runs at the source's address again. If that is the source, its \
+    commits since the cut-over are not in this cluster. Hint: stop it, and compare the two";
+
 /// What clients have asked of the import, and what it has done in this epoch.
 #[derive(Debug, Default)]
 pub(super) struct Importer {
@@ -114,7 +117,8 @@ impl Importer {
         Ok(())
     }
 
-    pub(super) fn status(&self, Context { database, .. }: &Context) -> Result<ImportStatus> {
+    pub(super) fn status(&self, context: &Context) -> Result<ImportStatus> {
+        let database = &context.database;
         let record = ImportRecord::load(database)?;
         let Progress { copied, replay, problem, unchecked, failure, leftover, .. } =
             lock(&self.progress).clone();
@@ -134,7 +138,13 @@ impl Importer {
             if !record.is_logical() {
                 record.notes.push(format!("if you start the source again, drop its slot {slot}"));
             }
-            return Ok(describe(ImportPhase::Finished, record));
+            // A restart of the source looks like a shutdown. Later writers do not check for one,
+            // since the address may have been reused.
+            let is_restarted = !record.is_logical()
+                && replay.is_some()
+                && record.is_source_up(database, &|| context.is_over())?;
+            let problem = is_restarted.then(|| RESTARTED.into());
+            return Ok(ImportStatus { problem, ..describe(ImportPhase::Finished, record) });
         };
         let phase = match record.decision {
             Some(ImportDecision::Finish) => ImportPhase::Finishing,
