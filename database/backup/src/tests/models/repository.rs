@@ -501,7 +501,7 @@ const REVERSION: Counts = Counts { successors: 1, reversions: 1, ..NONE };
 fn no_interleaving_loses_or_confuses_a_restore_point() {
     let states = [CLOCKS, FAILOVER, SKEW, COPY, REVERSION]
         .map(|bounds| verify(Archivers { bug: SOUND, bounds }));
-    assert_eq!(states, [2460, 19_640, 7422, 55_471, 0]);
+    assert_eq!(states, [2460, 19_640, 7422, 55_471, 1224]);
 }
 
 #[test]
