@@ -1,5 +1,5 @@
 //! A volume that is close to the limit of its history.
-#![allow(clippy::unwrap_used)]
+#![allow(clippy::indexing_slicing, clippy::unwrap_used)]
 
 use std::fs;
 use std::os::unix::fs::symlink;
