@@ -10,6 +10,8 @@ pub(crate) enum Bug {
     CopiesNotRejected,
     /// The claim in an older state of the repository is taken for that of a copy.
     OlderClaimContested,
+    /// The repository of another branch is put in place, and its claim is taken for that of a copy.
+    OtherRepositoryContested,
     /// The original takes the repository back from a copy of any age.
     ClaimsNeverEstablished,
     /// A copy lets the original's newest point expire while its claim can be contested.

@@ -175,7 +175,7 @@ impl Maintenance<'_> {
         let mut uploads = lock(&repository.uploads);
         uploads.retain(|id| !used.contains(id));
         let ids = sizes.keys().map(|(id, _)| *id);
-        let orphans =
+        let mut orphans =
             BTreeSet::from_iter(ids.filter(|id| !used.contains(id) && !uploads.contains(id)));
         drop(uploads);
         // A layer that is missing may be put back, and then needs its parts.
@@ -187,8 +187,14 @@ impl Maintenance<'_> {
         if orphans.is_empty() || !is_whole {
             return Ok(());
         }
-        let abandoned = state.exclusions.abandon(&orphans);
         drop(state);
+        // A layer may have been put back since its hour was audited.
+        for hour in repository.hours()? {
+            (self.proceed)()?;
+            orphans = &orphans - &known(&repository.list_hour(hour)?);
+        }
+        repository.check_mount()?;
+        let abandoned = self.archive.state().exclusions.abandon(&orphans);
         self.announce()?;
         // A reader may have found the layer of a request that landed late.
         if !repository.leases()?.is_empty() {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::bugs::{Bug, Seeded};
+use crate::catalog::Catalog;
 
 /// For how long a claim can be contested. Later, the writer that it replaced may be a machine that
 /// was suspended, and has been given up.
@@ -17,6 +18,16 @@ pub(crate) const CONTEST_PERIOD: Duration = Duration::from_secs(600);
 /// anything expires. From then on, the retention may take the point at which a copy has branched.
 pub(crate) fn outlasts_retention(bug: Seeded, held: i64, retention: i64) -> bool {
     held >= retention && bug != Some(Bug::ContestOutlastsRetention)
+}
+
+/// Returns whether a writer with the catalog `own` may take back a repository in which it has
+/// `found` another. A copy leaves the original's newest point restorable. Without that point, the
+/// repository has been replaced, and may be the only one with its layers.
+pub(crate) fn may_reclaim(bug: Seeded, own: &Catalog, found: &Catalog) -> bool {
+    let mut routed = found.layers().iter().filter(|layer| found.last_layer(layer.to).is_some());
+    let newest = own.layers().last();
+    newest.is_none_or(|newest| routed.any(|layer| layer.to == newest.to || layer.includes(newest)))
+        || bug == Some(Bug::OtherRepositoryContested)
 }
 
 /// A writer's claim to a repository. The one with the highest number holds.
@@ -41,7 +52,7 @@ impl Claim {
 pub(crate) enum Verdict {
     /// Write this claim, unless the newest layer is not in the volume's history.
     Take(Claim),
-    /// Write this claim, and reject the layers of the copy.
+    /// Write this claim, and reject the layers of the copy, if [`may_reclaim`].
     Reclaim(Claim),
     Refuse,
 }

@@ -38,6 +38,10 @@ pub(super) fn attach(shared: &Shared, end: Lsn, keeps_running: bool) -> Result<A
     };
     let check = |mut survey: Survey, ancestors: &BTreeSet<u64>| {
         if rejects {
+            let own = previous.as_ref().map(|archive| archive.view()).unwrap_or_default();
+            if !ownership::may_reclaim(SOUND, &own, &survey.catalog) {
+                return Err(diverged());
+            }
             let claimant = newest.map(|claim| claim.writer);
             let mut possible = possible_writers(&history, survey.catalog.layers());
             possible.retain(|writer| Some(*writer) != claimant);

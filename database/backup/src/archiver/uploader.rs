@@ -154,7 +154,10 @@ impl<'a> Uploader<'a> {
             return Ok(false);
         }
         let archive = &*self.archive()?;
-        if shared.needs_base.swap(false, Ordering::Relaxed) {
+        if shared.needs_base.load(Ordering::Relaxed) {
+            // A full copy would make a repository that was put in place look like this writer's.
+            archive.check_owned()?;
+            shared.needs_base.store(false, Ordering::Relaxed);
             let end = shared.volume.vdl()?;
             let now = crate::now();
             let first = self.pending.as_ref().map_or(now, |pending| pending.first);

@@ -124,6 +124,19 @@ fn a_missing_chain_keeps_its_parts_until_a_rebase_has_passed_it() {
 }
 
 #[test]
+fn a_layer_that_appears_after_its_hour_was_audited_keeps_its_parts() {
+    let (world, [_, second]) = before_rebase();
+    let base = Layer { from: Point::EMPTY, level: BASE_LEVEL, ..second };
+    let mut upload = Upload::new(&world.repository, base, &|_| false).unwrap();
+    upload.copy((1..=40).map(PageId::new), |pages| Ok(world.volume.read(pages)?)).unwrap();
+    assert!(upload.finish(Kind::Exact).unwrap().parts > 0);
+    lock(&world.repository.uploads).clear();
+    let parts = objects(&world, PARTS);
+    world.maintenance().audit_parts().unwrap();
+    assert_eq!(objects(&world, PARTS), parts);
+}
+
+#[test]
 fn a_stranger_with_a_layer_after_the_cut_is_rejected_with_its_earlier_ones() {
     let history = opened_by(2..7).shortened(Sound, Shortening { kept: 1, may_begin: true });
     let mut world = World::in_memory();

@@ -3,7 +3,8 @@
 //! A step is one request. Any archiver may take its next step at any later time, or never, which
 //! covers late requests and a crash between any two steps. The second archiver is a successor,
 //! which fences the first, or belongs to a copy of the volume. After a cut has removed the first
-//! from the successor's history, the repository may be reverted to its initial state.
+//! from the successor's history, the repository may be reverted to its initial state. It may also
+//! be replaced by the repository of a copy that has had its own.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +17,7 @@ use crate::bugs::{Bug, SOUND, Seeded};
 use crate::catalog::exclusions::Exclusions;
 use crate::catalog::{Catalog, Heartbeat};
 use crate::layer::{Layer, Point, Timing};
-use crate::ownership::{Claim, Verdict, judge, outlasts_retention};
+use crate::ownership::{Claim, Verdict, judge, may_reclaim, outlasts_retention};
 use crate::retention::{self, Goal, Limits, Pins};
 
 /// The time between two writes, in milliseconds.
@@ -124,6 +125,7 @@ struct Counts {
     successors: u8,
     copies: u8,
     reversions: u8,
+    replacements: u8,
 }
 
 #[derive(Clone, Debug, Hash, PartialEq)]
@@ -148,6 +150,7 @@ enum Step {
     RemoveOrphan(usize),
     Establish,
     Revert,
+    Replace,
     SetClock(i64),
     Start { is_copy: bool },
     Restore(usize),
@@ -185,8 +188,12 @@ impl Archivers {
                         Phase::Off
                     }
                     Verdict::Take(claim) => Phase::WriteClaim(claim, false),
-                    Verdict::Reclaim(claim) => Phase::WriteClaim(claim, true),
-                    Verdict::Refuse => Phase::Off,
+                    Verdict::Reclaim(claim)
+                        if may_reclaim(self.bug, &own.catalog(), &store.catalog(self.bug)) =>
+                    {
+                        Phase::WriteClaim(claim, true)
+                    }
+                    Verdict::Reclaim(_) | Verdict::Refuse => Phase::Off,
                 }
             }
             Phase::WriteClaim(claim, _) if claim.number <= store.claim.number => Phase::ReadClaim,
@@ -263,6 +270,13 @@ impl Archivers {
             &catalog,
             &Goal::new(self.bug, &catalog, &limits, &own.ages),
         )? {
+            // A rebase reads its chain, which another branch's repository lacks.
+            retention::Step::Rebase(base)
+                if world.used.replacements > 0
+                    && !world.store.has(&catalog.chain(base.to).ok()?) =>
+            {
+                return None;
+            }
             retention::Step::Rebase(base) => {
                 Phase::PutPart(Layer { id: own.writer * 1000 + base.id, parts: 1, ..base })
             }
@@ -358,6 +372,9 @@ impl Model for Archivers {
         let is_quiet =
             matches!(world.archivers.each_ref().map(|own| &own.phase), [Phase::Off, Phase::Idle]);
         offer(is_quiet && used.reversions < self.bounds.reversions, Step::Revert);
+        let first = &world.archivers[0];
+        let has_branched = first.phase == Phase::Idle && first.newest().lsn.get() > 1;
+        offer(has_branched && used.replacements < self.bounds.replacements, Step::Replace);
         for by in [-100 * TICK, -TICK - TICK / 2, 100 * TICK] {
             offer(used.clock_steps < self.bounds.clock_steps, Step::SetClock(by));
         }
@@ -406,6 +423,14 @@ impl Model for Archivers {
                 world.store = self.init_states().pop()?.store;
                 world.used.reversions += 1;
             }
+            Step::Replace => {
+                world.store = self.init_states().pop()?.store;
+                let branch = world.store.layers.first()?.to;
+                let end = Point { lsn: Lsn::new(12), writer: 2 };
+                world.store.layers.insert(layer(branch, end, Timing::default()));
+                world.store.claim = Claim { number: 2, writer: 2, established: 0 };
+                world.used.replacements += 1;
+            }
             Step::SetClock(by) => {
                 world.offset += by;
                 world.used.clock_steps += 1;
@@ -430,7 +455,7 @@ impl Model for Archivers {
                 let catalog = world.store.catalog(model.bug);
                 let mut kept =
                     world.archived.iter().filter(|(point, ..)| catalog.chain(*point).is_ok());
-                world.used.copies > 0
+                world.used.copies + world.used.replacements > 0
                     || kept.all(|(point, _, wall)| {
                         catalog
                             .at_time_under(model.bug, *wall)
@@ -444,7 +469,7 @@ impl Model for Archivers {
                 let start =
                     world.archived.iter().rposition(|(_, time, _)| *time <= world.time - RETENTION);
                 let mut promised = world.archived.iter().skip(start.unwrap_or(0));
-                world.used.copies + world.used.reversions > 0
+                world.used.copies + world.used.reversions + world.used.replacements > 0
                     || promised.all(|(point, ..)| catalog.chain(*point).is_ok())
             }),
             Property::<Self>::always("every chain is whole", |model, world| {
@@ -472,6 +497,14 @@ impl Model for Archivers {
             Property::<Self>::always("an ancestor is never rejected", |_, world| {
                 !world.store.summary.1.rejected.contains(&1)
             }),
+            Property::<Self>::always("another branch's repository is kept", |_, world| {
+                world.used.replacements == 0 || world.store.summary.1.rejected.is_empty()
+            }),
+            Property::<Self>::always("only an established copy displaces", |_, world| {
+                world.used.copies == 0
+                    || world.is_copy_established
+                    || world.archivers[0].phase != Phase::Off
+            }),
             Property::<Self>::sometimes("all has happened", |model, world| {
                 world.used == model.bounds
             }),
@@ -490,18 +523,20 @@ const NONE: Counts = Counts {
     successors: 0,
     copies: 0,
     reversions: 0,
+    replacements: 0,
 };
 const CLOCKS: Counts = Counts { writes: 3, clock_steps: 2, ..NONE };
 const FAILOVER: Counts = Counts { tasks: 3, successors: 1, restores: 1, ..NONE };
 const SKEW: Counts = Counts { clock_steps: 1, successors: 1, ..NONE };
 const COPY: Counts = Counts { writes: 3, copies: 1, ..NONE };
 const REVERSION: Counts = Counts { successors: 1, reversions: 1, ..NONE };
+const REPLACEMENT: Counts = Counts { replacements: 1, ..NONE };
 
 #[test]
 fn no_interleaving_loses_or_confuses_a_restore_point() {
-    let states = [CLOCKS, FAILOVER, SKEW, COPY, REVERSION]
+    let states = [CLOCKS, FAILOVER, SKEW, COPY, REVERSION, REPLACEMENT]
         .map(|bounds| verify(Archivers { bug: SOUND, bounds }));
-    assert_eq!(states, [2460, 19_640, 7422, 55_471, 1224]);
+    assert_eq!(states, [2460, 19_640, 7422, 55_471, 1224, 41]);
 }
 
 #[test]
@@ -512,7 +547,8 @@ fn each_rule_of_the_repository_is_needed() {
         (Bug::CopiesNotRejected, COPY, "the owner's state is the newest"),
         (Bug::OlderClaimContested, REVERSION, "an ancestor is never rejected"),
         (Bug::ClaimsNeverEstablished, COPY, "an established copy stays"),
-        (Bug::ContestOutlastsRetention, COPY, "the owner's state is the newest"),
+        (Bug::ContestOutlastsRetention, COPY, "only an established copy displaces"),
+        (Bug::OtherRepositoryContested, REPLACEMENT, "another branch's repository is kept"),
         (Bug::LateLayerUsed, FAILOVER, "every chain is whole"),
         (Bug::LeaseKeepsBestChain, FAILOVER, "a restore keeps its layers"),
     ] {
