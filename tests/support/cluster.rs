@@ -109,7 +109,10 @@ impl Up {
 
     pub(crate) fn down(mut self) {
         succeed(&["down", "--dir", text(&self.directory)]);
-        assert!(self.process.0.wait().unwrap().success());
+        let status = self.process.0.wait().unwrap();
+        let mut stderr = self.process.0.stderr.take();
+        let mut printed = || stderr.as_mut().map(io::read_to_string);
+        assert!(status.success(), "{status}: {:?}", printed());
     }
 }
 
@@ -122,17 +125,23 @@ pub(crate) fn has_standby(up: &Up) -> bool {
 /// Opens the volume of a stopped cluster until its history is cut after all earlier openings.
 pub(crate) fn cut_history(directory: &Path) {
     const OPENINGS: u64 = 105;
+    assert!(open_repeatedly(directory, OPENINGS) < OPENINGS);
+}
+
+/// Opens the volume of a stopped cluster `count` times, and returns the length of its history.
+pub(crate) fn open_repeatedly(directory: &Path, count: u64) -> u64 {
     let file = ClusterFile::load(directory).unwrap().unwrap();
     let cluster = Cluster::start(PROGRAM.as_ref(), directory).unwrap();
-    for _ in 0..OPENINGS {
+    for _ in 0..count {
         let nodes = vec![cluster.addresses().to_vec()];
         let volume = Volume::open(VolumeConfig::new(cluster.access(), nodes, TIMEOUT)).unwrap();
         // A cut is at an epoch that has written.
         let page = volume.read(PageId::new(0), Consistency::Strict).unwrap().wait(TIMEOUT).unwrap();
         volume.write(vec![image(0, &page.bytes)]).unwrap().wait(TIMEOUT).unwrap();
     }
-    assert!(cluster.status(position(0)).unwrap().history_ranges < OPENINGS);
+    let ranges = cluster.status(position(0)).unwrap().history_ranges;
     cluster.end(TIMEOUT).unwrap();
     // That start has recorded a cluster without PostgreSQL.
     file.save(directory).unwrap();
+    ranges
 }

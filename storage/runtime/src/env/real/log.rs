@@ -447,7 +447,7 @@ impl<D: SegmentDirectory> SplitLog for RealLog<D> {
 
 impl<D: SegmentDirectory> Drop for RealLog<D> {
     fn drop(&mut self) {
-        self.checkpointing = None;
+        self.checkpointing.take().into_iter().for_each(Checkpointing::cancel);
         if let Some(mut writing) = self.writing.take() {
             writing.is_closing.store(true, Ordering::Relaxed);
             writing.submissions.close();

@@ -10,7 +10,7 @@ use quorate_store::internal::{self, Root, Sources, Staged, Written};
 use quorate_store::store::{Snapshot, StoreError};
 
 use super::opened::Files;
-use super::priority::BackgroundPriority;
+use super::priority::{BackgroundPriority, ThreadId};
 use super::store_files::StoreFiles;
 use super::{Layout, Reports, SegmentDirectory};
 use crate::allocator;
@@ -34,6 +34,8 @@ struct Shared {
     root: OnceLock<Arc<Root>>,
     /// Whether the event loop has stopped reading the previous checkpoint.
     is_over: AtomicBool,
+    /// The thread, once it has set its priority.
+    thread: OnceLock<ThreadId>,
 }
 
 /// The input of a checkpoint.
@@ -67,6 +69,15 @@ impl Checkpointing {
         self.shared.root.get().cloned().inspect(|_| self.end())
     }
 
+    /// Drops it while a shutdown waits. On a busy machine, a thread with background priority may not
+    /// be scheduled before its node is killed as stalled.
+    pub(super) fn cancel(self) {
+        let is_running = self.thread.as_ref().is_some_and(|thread| !thread.is_finished());
+        if let Some(thread) = self.shared.thread.get().filter(|_| is_running) {
+            thread.inherit_priority();
+        }
+    }
+
     fn end(&self) {
         self.shared.is_over.store(true, Ordering::Release);
         self.thread.iter().for_each(|thread| thread.thread().unpark());
@@ -86,6 +97,7 @@ impl<D: SegmentDirectory> Job<D> {
         let files = StoreFiles::new(self.directory.clone());
         let log = Files::new(self.directory.clone(), self.layout);
         let priority = (self.snapshot.added.len() < URGENT_RECORDS).then(BackgroundPriority::begin);
+        shared.thread.get_or_init(ThreadId::current);
         let log = |at, into: &mut [u8]| {
             priority.iter().for_each(BackgroundPriority::look);
             if is_over() { Err(io::ErrorKind::Interrupted.into()) } else { log.read_at(at, into) }
@@ -132,5 +144,37 @@ impl<D: SegmentDirectory> Job<D> {
                 outcome => return outcome,
             }
         }
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use std::sync::mpsc;
+
+    use rustix::process::getpriority_process;
+
+    use super::*;
+
+    #[test]
+    #[ignore = "system: needs root"]
+    fn a_shutdown_does_not_wait_for_a_thread_with_background_priority() {
+        let shared = Arc::<Shared>::default();
+        let own = Arc::clone(&shared);
+        let (sender, priorities) = mpsc::channel();
+        let thread = thread::spawn(move || {
+            BackgroundPriority::begin();
+            own.thread.get_or_init(ThreadId::current);
+            sender.send(getpriority_process(None).unwrap()).unwrap();
+            while !own.is_over.load(Ordering::Acquire) {
+                thread::park();
+            }
+            sender.send(getpriority_process(None).unwrap()).unwrap();
+        });
+        let waiting = getpriority_process(None).unwrap();
+        assert!(priorities.recv().unwrap() > waiting);
+        Checkpointing { shared, thread: Some(thread) }.cancel();
+        assert_eq!(priorities.recv().unwrap(), waiting, "this test needs root");
     }
 }

@@ -3,6 +3,8 @@
 use std::cell::Cell;
 use std::time::Duration;
 
+use rustix::process::Pid;
+
 use crate::clock::{Clock, Timestamp};
 
 /// The thread's nice value relative to the rest of its process. Nice values range from -20 (highest
@@ -47,6 +49,27 @@ impl BackgroundPriority {
             self.is_over.set(true);
             set_priority(self.own.saturating_add(BEHIND_OWN));
         }
+    }
+}
+
+/// A thread that may have lowered its priority.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ThreadId(Pid);
+
+impl ThreadId {
+    #[cfg(target_os = "linux")]
+    pub(super) fn current() -> Self {
+        Self(rustix::thread::gettid())
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    pub(super) fn current() -> Self {
+        Self(rustix::process::getpid())
+    }
+
+    /// Gives it the priority of the calling thread, as far as the user's limits allow.
+    pub(super) fn inherit_priority(self) {
+        let _ = priority().map(|own| rustix::process::setpriority_process(Some(self.0), own));
     }
 }
 
