@@ -100,7 +100,7 @@ impl ArchivedPoint {
             Some(RestoreTarget::Time(WallTime(time))) => Self::confirmed_at(outline, past(*time)?)?,
             Some(RestoreTarget::Lsn(lsn)) => outline.at_lsn(*lsn)?,
             Some(RestoreTarget::Snapshot(name)) => {
-                outline.at_pin(repository.snapshot(name)?.lsn)?
+                outline.at_snapshot(&repository.snapshot(name)?)?
             }
             Some(target @ RestoreTarget::Wal(position)) => {
                 let compare = |pages| -> Result<_> { Ok(wal_search::compare(pages, *position)?) };

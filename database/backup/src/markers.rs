@@ -73,7 +73,7 @@ pub struct NamedSnapshot {
 }
 
 impl NamedSnapshot {
-    fn object(&self) -> String {
+    pub(crate) fn object(&self) -> String {
         format!("{SNAPSHOTS}/{}_{}_{}", self.lsn, self.time, self.name)
     }
 

@@ -88,6 +88,22 @@ impl Outline {
         }
     }
 
+    /// Returns the restore point of `snapshot`. Copies of a cluster reuse LSNs, so a repository that
+    /// was assembled from several may have another state at that LSN.
+    pub fn at_snapshot(&mut self, snapshot: &NamedSnapshot) -> Result<RestorePoint> {
+        let found = self.at_pin(snapshot.lsn)?;
+        let is_named =
+            |layer: &Layer| layer.to == found.point && layer.timing.last == snapshot.time;
+        if self.catalog().layers().iter().any(is_named) {
+            return Ok(found);
+        }
+        Err(BackupError::Damaged {
+            object: snapshot.object(),
+            problem: "is for another time than the restore point at its LSN, which may be from a \
+                      copy of the cluster. Hint: to restore that point anyway, give its LSN",
+        })
+    }
+
     fn select(
         &mut self,
         is_needed: impl Fn(&Layer) -> bool,
@@ -220,10 +236,13 @@ impl Outline {
             let mut spans = self.catalog().layers().iter();
             let known = spans.find(|span| span.surrounds(snapshot.lsn)).map(|span| span.to.lsn);
             let lsn = known.unwrap_or(snapshot.lsn);
-            if self.catalog().at_lsn(lsn).is_ok_and(|found| found.point.lsn == lsn) {
+            let is_named = |found: RestorePoint| {
+                found.point.lsn == lsn && (known.is_some() || found.time == snapshot.time)
+            };
+            if self.catalog().at_lsn(lsn).is_ok_and(is_named) {
                 return Ok(());
             }
-            self.clone().at_pin(snapshot.lsn).map(drop).map_err(|error| snapshot.blame(error))
+            self.clone().at_snapshot(snapshot).map(drop).map_err(|error| snapshot.blame(error))
         })
     }
 

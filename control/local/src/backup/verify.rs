@@ -139,7 +139,7 @@ fn check_layers(
     });
     for snapshot in snapshots {
         let mut outline = archived.outline.clone();
-        let found = outline.at_pin(snapshot.lsn)?;
+        let found = outline.at_snapshot(&snapshot)?;
         let chain = outline.chain(found.point)?;
         checked.verify(repository, outline.catalog(), &chain, &mut advance)?;
     }

@@ -83,7 +83,7 @@ fn verify(shared: &Shared, archive: &Archive, rate: u64) -> Result<Option<Backup
     let mut layers: BTreeMap<Layer, Option<NamedSnapshot>> = BTreeMap::new();
     let mut damage = None;
     for snapshot in repository.snapshots()? {
-        match outline.at_pin(snapshot.lsn).and_then(|found| outline.chain(found.point)) {
+        match outline.at_snapshot(&snapshot).and_then(|found| outline.chain(found.point)) {
             Ok(chain) => {
                 layers.extend(chain.into_iter().map(|layer| (layer, Some(snapshot.clone()))))
             }

@@ -237,3 +237,19 @@ fn a_merge_copies_intact_blocks_and_refuses_a_corrupt_one() {
         assert!(restore_latest(&settings).unwrap() == world.state);
     }
 }
+
+#[test]
+fn a_snapshot_does_not_restore_another_history_at_its_lsn() {
+    let [mut own, mut other] = [World::in_memory(), World::in_memory()];
+    other.now += 60_000;
+    let layers = [own.write([1], 100), other.write([2], 100)];
+    assert_eq!(layers[0].to.lsn, layers[1].to.lsn);
+    let name = |world: &World| {
+        world.repository.create_snapshot("kept".parse().unwrap(), (&layers[0]).into()).unwrap()
+    };
+    assert_eq!(own.outline().at_snapshot(&name(&own)), Ok((&layers[0]).into()));
+    let snapshot = name(&other);
+    let error = other.outline().at_snapshot(&snapshot).unwrap_err();
+    assert!(error.to_string().contains("is for another time"), "{error}");
+    assert!(other.outline().check_snapshots(&[snapshot]).is_err());
+}
