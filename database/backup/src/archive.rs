@@ -114,6 +114,8 @@ impl Archive {
 
     /// Stores the catalog.
     pub(crate) fn save(&self) -> Result<()> {
+        // It would replace the catalog of a repository that was put in place of this one.
+        self.check_owned()?;
         let mut version = lock(&self.version);
         version.1 += 1;
         let current = (version.0.number, version.1);

@@ -12,6 +12,10 @@ pub(crate) enum Bug {
     OlderClaimContested,
     /// The repository of another branch is put in place, and its claim is taken for that of a copy.
     OtherRepositoryContested,
+    /// An upload that has landed in a reverted repository makes that look like the writer's.
+    StrayLayerTrusted,
+    /// So does a stored catalog.
+    StrayCatalogTrusted,
     /// The original takes the repository back from a copy of any age.
     ClaimsNeverEstablished,
     /// A copy lets the original's newest point expire while its claim can be contested.

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::bugs::{Bug, Seeded};
 use crate::catalog::Catalog;
+use crate::layer::{Kind, Point};
 
 /// For how long a claim can be contested. Later, the writer that it replaced may be a machine that
 /// was suspended, and has been given up.
@@ -28,6 +29,26 @@ pub(crate) fn may_reclaim(bug: Seeded, own: &Catalog, found: &Catalog) -> bool {
     let newest = own.layers().last();
     newest.is_none_or(|newest| routed.any(|layer| layer.to == newest.to || layer.includes(newest)))
         || bug == Some(Bug::OtherRepositoryContested)
+}
+
+/// Returns the points that a volume's history must have for its writer to take a repository.
+///
+/// An upload may land in a repository that has just been put in place of the writer's own. So the
+/// newest layer with a chain counts too, unless the claimant `is_recent`: an ancestor since the cut.
+pub(crate) fn required_points(bug: Seeded, found: &Catalog, is_recent: bool) -> Vec<Point> {
+    // A copy that rewinds itself leaves a link, which must not make it the owner.
+    let layers = found.layers().iter().filter(|layer| layer.kind != Kind::Link);
+    let mut ends = layers.map(|layer| layer.to);
+    let newest = ends.clone().next_back();
+    let is_trusted = is_recent || bug == Some(Bug::StrayLayerTrusted);
+    let routed = ends.rfind(|end| !is_trusted && found.last_layer(*end).is_some());
+    newest.into_iter().chain(routed).collect()
+}
+
+/// Returns whether the catalog that was `stored` under that claim number has landed in a repository
+/// that was put in place of its writer's own. It may hide the layers that tell the two apart.
+pub(crate) fn is_stray_catalog(bug: Seeded, stored: u64, newest: Claim, is_recent: bool) -> bool {
+    stored > newest.number && !is_recent && bug != Some(Bug::StrayCatalogTrusted)
 }
 
 /// A writer's claim to a repository. The one with the highest number holds.

@@ -7,7 +7,7 @@ use quorate_backup::repository::Repository;
 use quorate_backup::settings::{BackupSettings, Location};
 
 use super::Database;
-use crate::support::cluster::cut_history;
+use crate::support::cluster::{cut_history, open_repeatedly};
 use crate::support::machines::output_of;
 use crate::support::{PROGRAM, directory, require, text, wait_long_until};
 
@@ -101,4 +101,45 @@ fn an_older_copy_does_not_take_the_backup_after_a_cut() {
     });
     let restore = ["backup", "restore", "--from", text(&backup)];
     assert_eq!(Database::copy("cut-restored", &restore, &[]).query(ROWS), "original");
+}
+
+#[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
+fn an_upload_does_not_make_a_reverted_repository_the_writers() {
+    require::postgres();
+    let scratch = directory("backup-stray-files");
+    let [backup, older, newer] = ["backup", "older", "newer"].map(|name| scratch.join(name));
+    let database = Database::start("stray", &["--backup", text(&backup)]);
+    database.query("create table orders as select 'old' origin");
+    database.wait_until_archived();
+    let Database { up, home } = database;
+    up.down();
+    output_of(Command::new("cp").arg("-a").args([&backup, &older]));
+    // The cut passes the older repository, but not the writer's own.
+    open_repeatedly(&home, 60);
+    let database = Database::start_in(&home, &[]);
+    database.query("update orders set origin = 'newer'");
+    database.wait_until_archived();
+    database.up.down();
+    assert!(open_repeatedly(&home, 60) < 120);
+    let database = Database::start_in(&home, &[]);
+    database.query("update orders set origin = 'new'");
+    database.wait_until_archived();
+
+    // The claim is checked just before each heartbeat, so the next upload comes first.
+    let beat = || fs::read(backup.join("heartbeat.json")).ok();
+    let last = beat();
+    wait_long_until("the next heartbeat", || beat() != last);
+    fs::rename(&backup, &newer).unwrap();
+    fs::rename(&older, &backup).unwrap();
+    database.query("update orders set origin = 'newest'");
+    wait_long_until("the older repository is refused", || {
+        database.archive()["problem"].to_string().contains("history that this volume lacks")
+    });
+
+    fs::rename(&backup, &older).unwrap();
+    fs::rename(&newer, &backup).unwrap();
+    database.wait_until_archived();
+    let restore = ["backup", "restore", "--from", text(&backup)];
+    assert_eq!(Database::copy("stray-restored", &restore, &[]).query(ROWS), "newest");
 }

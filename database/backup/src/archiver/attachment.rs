@@ -29,6 +29,9 @@ pub(super) fn attach(shared: &Shared, end: Lsn, keeps_running: bool) -> Result<A
     let lineage = Lineage { history: &history, end };
     let mut ancestors = writers(&history);
     let is_ancestor = newest.is_some_and(|claim| ancestors.contains(&claim.writer));
+    // The history keeps some writers from before its cut.
+    let mut recent = history.since_cut().iter().map(|range| range.epoch().instance().get());
+    let is_recent = newest.is_some_and(|claim| recent.any(|writer| writer == claim.writer));
     let own = previous.as_ref().map(|archive| archive.claim());
     let (claim, rejects) = match ownership::judge(SOUND, volume.writer(), own, newest, is_ancestor)
     {
@@ -48,7 +51,8 @@ pub(super) fn attach(shared: &Shared, end: Lsn, keeps_running: bool) -> Result<A
             reject(&mut survey, claimant, &(ancestors | &possible));
         }
         let is_rejected = !survey.exclusions.rejected.is_disjoint(&writers(&history));
-        if is_rejected || lineage.has_diverged(&survey.catalog, shared.is_private) {
+        let required = ownership::required_points(SOUND, &survey.catalog, is_recent);
+        if is_rejected || lineage.has_diverged(&required, shared.is_private) {
             Err(diverged())
         } else {
             Ok(survey)
@@ -58,9 +62,13 @@ pub(super) fn attach(shared: &Shared, end: Lsn, keeps_running: bool) -> Result<A
         ancestors.extend(previous.state().catalog.layers().iter().map(|layer| layer.to.writer));
     }
     let mut survey = check(repository.survey(Depth::Recent)?, &ancestors)?;
-    repository.upgrade()?;
     // Claims may have been lost, and the catalog with the highest number counts.
     let stored = survey.version.map_or(0, |(number, _)| number);
+    let is_stray = |newest| ownership::is_stray_catalog(SOUND, stored, newest, is_recent);
+    if !shared.is_private && newest.is_some_and(is_stray) {
+        return Err(diverged());
+    }
+    repository.upgrade()?;
     let claim = Claim { number: claim.number.max(stored + 1), ..claim };
     repository.write_claim(claim)?;
     // The last owner may have announced a deletion meanwhile.

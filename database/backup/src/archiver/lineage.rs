@@ -59,17 +59,15 @@ impl Lineage<'_> {
         })
     }
 
-    /// Returns whether the newest state in the repository is that of another copy of the volume.
+    /// Returns whether any of the `required` points of a repository is another copy's.
     ///
     /// A shortened history may be unable to tell. The volume then keeps only a repository that
     /// `is_private`. It finds no [`Self::head`] there, and is copied in full.
-    pub(super) fn has_diverged(&self, catalog: &Catalog, is_private: bool) -> bool {
-        // A copy that rewinds itself leaves a link, which must not make it the owner.
-        let newest = catalog.layers().iter().rfind(|layer| layer.kind != Kind::Link);
+    pub(super) fn has_diverged(&self, required: &[Point], is_private: bool) -> bool {
         let is_excused = |point| {
             is_private && self.after(point).is_none() && self.history.may_have_forgotten(point.lsn)
         };
-        newest.is_some_and(|newest| !self.has_had(newest.to) && !is_excused(newest.to))
+        required.iter().any(|point| !self.has_had(*point) && !is_excused(*point))
     }
 
     pub(super) fn is_backtracked_since(&self, point: Point) -> bool {
@@ -108,7 +106,9 @@ mod tests {
     use quorate_core::rules::Sound;
 
     use super::*;
+    use crate::bugs::SOUND;
     use crate::layer::{BASE_LEVEL, Timing};
+    use crate::ownership::required_points;
 
     fn history(ranges: &[TruncationRange]) -> History {
         ranges.iter().fold(History::new(), |history, range| history.with(*range))
@@ -133,8 +133,8 @@ mod tests {
             let catalog =
                 Catalog::new(vec![Layer::new(Point::EMPTY, point, Timing::default())], None);
             assert_eq!(lineage.head(&catalog).is_some(), is_head, "{writer}");
-            assert_eq!(lineage.has_diverged(&catalog, true), has_diverged, "{writer}");
-            assert_eq!(lineage.has_diverged(&catalog, false), !is_head, "{writer}");
+            assert_eq!(lineage.has_diverged(&[point], true), has_diverged, "{writer}");
+            assert_eq!(lineage.has_diverged(&[point], false), !is_head, "{writer}");
         }
     }
 
@@ -183,7 +183,8 @@ mod tests {
         for (writer, has_diverged) in [(2, false), (3, true)] {
             let ranges = [opening(1, 1, 0), opening(2, writer, 10)];
             let lineage = Lineage { history: &history(&ranges), end: Lsn::new(40) };
-            assert_eq!(lineage.has_diverged(&catalog, true), has_diverged);
+            let required = required_points(SOUND, &catalog, true);
+            assert_eq!(lineage.has_diverged(&required, true), has_diverged);
         }
     }
 }

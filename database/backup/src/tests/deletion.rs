@@ -47,7 +47,7 @@ fn a_marker_after_the_announcement_is_refused_and_one_before_it_holds() {
     let expired = retention::expired(&world.archive.view(), Lsn::new(u64::MAX), &[]);
     let snapshot = early.create_snapshot("early".parse().unwrap(), (&base).into()).unwrap();
     world.maintenance().delete(&expired).unwrap();
-    assert_eq!(world.outline().at_pin(snapshot.lsn).unwrap().point, base.to);
+    assert_eq!(world.outline().at_snapshot(&snapshot).unwrap().point, base.to);
     assert!(late.clone().protect(world.head, None).is_err());
     assert!(late.create_snapshot("late".parse().unwrap(), (&expired[2]).into()).is_err());
     assert_eq!((objects(&world, "leases"), objects(&world, "snapshots")), (0, 1));
@@ -227,4 +227,16 @@ fn an_audit_accepts_a_snapshot_whose_layers_have_expired_and_still_exist() {
     world.maintenance().delete(&old).unwrap();
     assert!(world.outline().at_lsn(base.to.lsn).is_err());
     world.outline().audit().unwrap();
+}
+
+#[test]
+fn no_catalog_is_stored_in_a_repository_that_has_been_reverted() {
+    let world = World::in_memory();
+    let (bucket, claim) = (world.repository.bucket(), world.archive.claim());
+    let successor = attach(&world.repository);
+    let versions = world.repository.summary_versions().unwrap();
+    bucket.list("owners").unwrap().iter().for_each(|own| bucket.delete(&own.name).unwrap());
+    world.repository.write_claim(claim).unwrap();
+    assert!(successor.save().is_err());
+    assert_eq!(world.repository.summary_versions().unwrap(), versions);
 }

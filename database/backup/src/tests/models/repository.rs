@@ -17,7 +17,9 @@ use crate::bugs::{Bug, SOUND, Seeded};
 use crate::catalog::exclusions::Exclusions;
 use crate::catalog::{Catalog, Heartbeat};
 use crate::layer::{Layer, Point, Timing};
-use crate::ownership::{Claim, Verdict, judge, may_reclaim, outlasts_retention};
+use crate::ownership::{
+    Claim, Verdict, is_stray_catalog, judge, may_reclaim, outlasts_retention, required_points,
+};
 use crate::retention::{self, Goal, Limits, Pins};
 
 /// The time between two writes, in milliseconds.
@@ -182,9 +184,11 @@ impl Archivers {
                     own.claim.is_none() && last.is_some_and(|to| to.lsn.get() > own.lsn);
                 let is_forgotten = |writer| world.used.reversions > 0 && writer == 1;
                 let is_ancestor = newest.writer <= own.writer && !is_forgotten(newest.writer);
+                let required = required_points(self.bug, &store.catalog(self.bug), is_ancestor);
+                let is_stray = is_stray_catalog(self.bug, store.summary.0.0, newest, is_ancestor);
                 match judge(self.bug, own.writer, own.claim, Some(newest), is_ancestor) {
-                    _ if is_rejected || has_diverged => Phase::Off,
-                    Verdict::Take(_) if last.is_some_and(|to| is_forgotten(to.writer)) => {
+                    _ if is_rejected || has_diverged || is_stray => Phase::Off,
+                    Verdict::Take(_) if required.iter().any(|to| is_forgotten(to.writer)) => {
                         Phase::Off
                     }
                     Verdict::Take(claim) => Phase::WriteClaim(claim, false),
@@ -497,6 +501,12 @@ impl Model for Archivers {
             Property::<Self>::always("an ancestor is never rejected", |_, world| {
                 !world.store.summary.1.rejected.contains(&1)
             }),
+            Property::<Self>::always("a reverted repository is not adopted", |model, world| {
+                let points = world.store.catalog(model.bug).points();
+                world.used.reversions == 0
+                    || world.store.claim.writer == 1
+                    || points.iter().any(|own| own.point.writer == 2)
+            }),
             Property::<Self>::always("another branch's repository is kept", |_, world| {
                 world.used.replacements == 0 || world.store.summary.1.rejected.is_empty()
             }),
@@ -536,7 +546,7 @@ const REPLACEMENT: Counts = Counts { replacements: 1, ..NONE };
 fn no_interleaving_loses_or_confuses_a_restore_point() {
     let states = [CLOCKS, FAILOVER, SKEW, COPY, REVERSION, REPLACEMENT]
         .map(|bounds| verify(Archivers { bug: SOUND, bounds }));
-    assert_eq!(states, [2460, 19_640, 7422, 55_471, 1224, 41]);
+    assert_eq!(states, [2460, 19_640, 7422, 55_471, 1184, 41]);
 }
 
 #[test]
@@ -546,6 +556,8 @@ fn each_rule_of_the_repository_is_needed() {
         (Bug::RetentionByWallClock, CLOCKS, "the retention is kept"),
         (Bug::CopiesNotRejected, COPY, "the owner's state is the newest"),
         (Bug::OlderClaimContested, REVERSION, "an ancestor is never rejected"),
+        (Bug::StrayLayerTrusted, REVERSION, "a reverted repository is not adopted"),
+        (Bug::StrayCatalogTrusted, REVERSION, "a reverted repository is not adopted"),
         (Bug::ClaimsNeverEstablished, COPY, "an established copy stays"),
         (Bug::ContestOutlastsRetention, COPY, "only an established copy displaces"),
         (Bug::OtherRepositoryContested, REPLACEMENT, "another branch's repository is kept"),
