@@ -22,8 +22,8 @@ pub(crate) struct Archive {
     state: Mutex<ArchiveState>,
     /// The claim, and the counter of the last stored catalog. Held while either is written.
     version: Mutex<(Claim, u64)>,
-    /// Held while the heartbeat is written or deleted.
-    beating: Mutex<()>,
+    /// The stored heartbeat, if it is known. Held while that is read, written or deleted.
+    last_beat: Mutex<Option<HeartbeatRecord>>,
     /// Whether the claim or the repository has been replaced.
     is_stale: AtomicBool,
 }
@@ -47,7 +47,7 @@ impl Archive {
             repository,
             state: Mutex::new(ArchiveState { catalog, exclusions, sealed: BTreeSet::new() }),
             version: Mutex::new((claim, 0)),
-            beating: Mutex::default(),
+            last_beat: Mutex::default(),
             is_stale: AtomicBool::new(false),
         };
         archive.state().fold();
@@ -72,10 +72,19 @@ impl Archive {
         self.is_stale.load(Ordering::Relaxed)
     }
 
-    /// Fails, and becomes stale, unless the location has this repository with this writer's claim.
+    /// Fails, and becomes stale, unless the location has this repository with this writer's claim
+    /// and its last heartbeat. An older copy of the repository may have the same claim.
     pub(crate) fn check_owned(&self) -> Result<()> {
-        let version = lock(&self.version);
-        if !self.is_stale() && self.repository.is_in_place()? && self.repository.holds(version.0)? {
+        let repository = &self.repository;
+        let has_claim = || {
+            let version = lock(&self.version);
+            repository.holds(version.0)
+        };
+        let has_heartbeat = || {
+            let last = lock(&self.last_beat);
+            last.as_ref().map_or(Ok(true), |last| repository.has_heartbeat(last))
+        };
+        if !self.is_stale() && repository.is_in_place()? && has_claim()? && has_heartbeat()? {
             return Ok(());
         }
         self.is_stale.store(true, Ordering::Relaxed);
@@ -195,16 +204,21 @@ impl Archive {
     /// Writes the heartbeat, and returns whether there is one.
     pub(crate) fn beat(&self, upkeep: Upkeep) -> Result<bool> {
         let writer = self.claim().writer;
-        let _beating = lock(&self.beating);
+        let mut last = lock(&self.last_beat);
         let Some(newest) = self.newest() else { return Ok(false) };
         let set_back = self.state().catalog.set_back.filter(|other| other.lsn == newest.lsn);
         let set_back = set_back.map(|heartbeat| heartbeat.time);
-        self.repository.beat(&HeartbeatRecord { newest, set_back, writer, upkeep }).map(|()| true)
+        let record = HeartbeatRecord { newest, set_back, writer, upkeep };
+        let written = self.repository.beat(&record);
+        // A request that has failed may still have taken effect.
+        *last = written.is_ok().then_some(record);
+        written.map(|()| true)
     }
 
     /// Deletes the heartbeat, before the layer that it names is deleted.
     pub(crate) fn forget_newest(&self) -> Result<()> {
-        let _beating = lock(&self.beating);
+        let mut last = lock(&self.last_beat);
+        *last = None;
         self.state().catalog.set_heartbeat(None);
         self.repository.forget_heartbeat()
     }

@@ -14,7 +14,9 @@ pub(crate) enum Bug {
     OtherRepositoryContested,
     /// An upload that has landed in a reverted repository makes that look like the writer's.
     StrayLayerTrusted,
-    /// So does a stored catalog.
+    /// Such an upload hides the layers that an ancestor has written on another branch.
+    AncestorsBranchIgnored,
+    /// A stored catalog that has landed there makes it look like the writer's.
     StrayCatalogTrusted,
     /// The original takes the repository back from a copy of any age.
     ClaimsNeverEstablished,

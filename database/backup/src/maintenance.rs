@@ -138,7 +138,8 @@ impl Maintenance<'_> {
         if has_changed { self.archive.save() } else { Ok(()) }
     }
 
-    /// Returns those `unknown` layers that belong to this volume, and lets the others expire.
+    /// Returns those `unknown` layers that belong to this volume. Those of abandoned uploads expire.
+    /// Those of rejected writers are only hidden: an operator may have copied them in.
     fn sort_out(&self, mut unknown: Vec<Layer>) -> Result<Vec<Layer>> {
         let state = self.archive.state();
         unknown.retain(|layer| !state.exclusions.is_expired(layer));
@@ -152,16 +153,26 @@ impl Maintenance<'_> {
             // The history lacks a successor too.
             (self.confirm)()?;
         }
+        if !strangers.is_empty() {
+            tracing::warn!(
+                "the backup has layers of another copy of this cluster; they are hidden"
+            );
+        }
         let exclusions = &mut self.archive.state().exclusions;
         exclusions.rejected.append(&mut strangers);
+        unknown.retain(|layer| !exclusions.rejected.contains(&layer.to.writer));
         let (invalid, valid): (Vec<_>, _) =
             unknown.into_iter().partition(|layer| exclusions.is_invalid(SOUND, layer));
         exclusions.expire(&invalid);
         Ok(valid)
     }
 
-    /// Compares the catalog with the parts, and deletes those without a layer.
-    pub(crate) fn audit_parts(&self) -> Result<()> {
+    /// Compares the catalog with the parts, and deletes those without a layer if the IDs of their
+    /// uploads `are_settled`.
+    pub(crate) fn audit_parts(
+        &self,
+        are_settled: impl FnOnce(&BTreeSet<u64>) -> bool,
+    ) -> Result<()> {
         let repository = &self.archive.repository;
         let known = |layers: &[Layer]| BTreeSet::from_iter(layers.iter().map(|layer| layer.id));
         let before = known(self.archive.state().catalog.layers());
@@ -184,7 +195,7 @@ impl Maintenance<'_> {
             && catalog.exact().all(|layer| catalog.last_layer(layer.to).is_some())
             && !retention::may_lack_chain(catalog)
             && !snapshots.iter().any(|snapshot| retention::is_omitted(catalog, snapshot.lsn));
-        if orphans.is_empty() || !is_whole {
+        if !are_settled(&orphans) || orphans.is_empty() || !is_whole {
             return Ok(());
         }
         drop(state);

@@ -3,6 +3,7 @@
 //! A copy that starts looks like a successor. But a successor fences the writer before it, and a
 //! copy cannot. So a writer that finds another's claim, and still has its volume, is the original.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -32,21 +33,34 @@ pub(crate) fn may_reclaim(bug: Seeded, own: &Catalog, found: &Catalog) -> bool {
 }
 
 /// Returns the points that a volume's history must have for its writer to take a repository.
+/// `recent` are the writers since the history's cut.
 ///
-/// An upload may land in a repository that has just been put in place of the writer's own. So the
-/// newest layer with a chain counts too, unless the claimant `is_recent`: an ancestor since the cut.
-pub(crate) fn required_points(bug: Seeded, found: &Catalog, is_recent: bool) -> Vec<Point> {
+/// The newest layer is not enough: an upload may land in a repository that has just been put in
+/// place of the writer's own. So the last one of each recent writer counts too, and unless the
+/// `claimant` is among them, the newest one with a chain.
+pub(crate) fn required_points(
+    bug: Seeded,
+    found: &Catalog,
+    recent: &BTreeSet<u64>,
+    claimant: Option<u64>,
+) -> Vec<Point> {
     // A copy that rewinds itself leaves a link, which must not make it the owner.
     let layers = found.layers().iter().filter(|layer| layer.kind != Kind::Link);
-    let mut ends = layers.map(|layer| layer.to);
-    let newest = ends.clone().next_back();
-    let is_trusted = is_recent || bug == Some(Bug::StrayLayerTrusted);
-    let routed = ends.rfind(|end| !is_trusted && found.last_layer(*end).is_some());
-    newest.into_iter().chain(routed).collect()
+    let ends = layers.map(|layer| layer.to);
+    let mut required = Vec::from_iter(ends.clone().next_back());
+    if bug != Some(Bug::AncestorsBranchIgnored) {
+        required
+            .extend(recent.iter().filter_map(|own| ends.clone().rfind(|end| end.writer == *own)));
+    }
+    if claimant.is_none_or(|own| !recent.contains(&own)) && bug != Some(Bug::StrayLayerTrusted) {
+        required.extend(ends.clone().rfind(|end| found.last_layer(*end).is_some()));
+    }
+    required
 }
 
 /// Returns whether the catalog that was `stored` under that claim number has landed in a repository
 /// that was put in place of its writer's own. It may hide the layers that tell the two apart.
+/// `is_recent` says whether the claimant has opened the volume since the history's cut.
 pub(crate) fn is_stray_catalog(bug: Seeded, stored: u64, newest: Claim, is_recent: bool) -> bool {
     stored > newest.number && !is_recent && bug != Some(Bug::StrayCatalogTrusted)
 }

@@ -1,7 +1,8 @@
 //! A copy of the cluster and a missing mount never displace the real backup.
 
-use std::fs;
 use std::process::Command;
+use std::time::Duration;
+use std::{fs, thread};
 
 use quorate_backup::repository::Repository;
 use quorate_backup::settings::{BackupSettings, Location};
@@ -142,4 +143,31 @@ fn an_upload_does_not_make_a_reverted_repository_the_writers() {
     database.wait_until_archived();
     let restore = ["backup", "restore", "--from", text(&backup)];
     assert_eq!(Database::copy("stray-restored", &restore, &[]).query(ROWS), "newest");
+}
+
+#[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
+fn a_repository_that_is_being_copied_into_place_is_not_claimed() {
+    require::postgres();
+    let scratch = directory("backup-moved-files");
+    let [backup, away] = ["backup", "away"].map(|name| scratch.join(name));
+    let database = Database::start("moved", &["--backup", text(&backup)]);
+    database.query("create table orders as select 'old' origin");
+    database.wait_until_archived();
+    fs::rename(&backup, &away).unwrap();
+    wait_long_until("it is missed", || database.archive()["problem"].is_string());
+
+    fs::create_dir_all(backup.join("parts/0")).unwrap();
+    fs::copy(away.join("repository.json"), backup.join("repository.json")).unwrap();
+    for number in 0..15 {
+        fs::write(backup.join(format!("parts/0/{number:06}")), "part").unwrap();
+        thread::sleep(Duration::from_secs(1));
+        assert!(!backup.join("owners").exists(), "claimed after {number} s");
+    }
+    assert!(database.archive()["problem"].to_string().contains("waiting for any copy"));
+    output_of(Command::new("cp").arg("-a").args([&away.join("."), &backup]));
+    database.query("insert into orders values ('then')");
+    database.wait_until_archived();
+    let restore = ["backup", "restore", "--from", text(&backup)];
+    assert_eq!(Database::copy("moved-restored", &restore, &[]).query(ROWS), "old then");
 }

@@ -2,21 +2,59 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_core::lsn::Lsn;
 
-use super::Shared;
 use super::lineage::{Lineage, possible_writers, writers};
+use super::{Activity, Shared};
 use crate::archive::Archive;
 use crate::bugs::SOUND;
+use crate::layer::{LAYERS, PARTS};
 use crate::ownership::{self, Claim, Verdict};
 use crate::repository::Repository;
 use crate::repository::survey::{Depth, Survey};
 use crate::{BackupError, Result, lock};
 
+/// For how long a repository that has been replaced, or lacks objects, must stay unchanged.
+const SETTLE_TIME: Duration = Duration::from_secs(10);
+
 /// Attaches the writer, whose archived points are at or below `end`. One that `keeps_running`
 /// confirms its epoch.
 pub(super) fn attach(shared: &Shared, end: Lsn, keeps_running: bool) -> Result<Arc<Archive>> {
+    let mut is_settled = shared.is_private || !keeps_running;
+    loop {
+        if let Some(archive) = try_attach(shared, end, keeps_running, is_settled)? {
+            return Ok(archive);
+        }
+        is_settled = settle(shared)?;
+    }
+}
+
+/// Returns whether the repository has stayed unchanged for a while. One that is being copied into
+/// place cannot be judged yet.
+fn settle(shared: &Shared) -> Result<bool> {
+    let repository = open(shared)?;
+    let location = repository.location();
+    let problem =
+        format!("{location} has been replaced or lacks objects; waiting for any copy to end");
+    shared.report(Activity::Upload, Some(&problem));
+    let size = |directory| -> Result<(usize, u64)> {
+        let objects = repository.bucket().list(directory)?;
+        Ok((objects.len(), objects.iter().map(|object| object.bytes).sum()))
+    };
+    let before = (size(LAYERS)?, size(PARTS)?);
+    shared.pause(SETTLE_TIME)?;
+    Ok(before == (size(LAYERS)?, size(PARTS)?))
+}
+
+/// Returns `None` if the repository may be incomplete, unless it `is_settled`.
+fn try_attach(
+    shared: &Shared,
+    end: Lsn,
+    keeps_running: bool,
+    is_settled: bool,
+) -> Result<Option<Arc<Archive>>> {
     let volume = &shared.volume;
     let mut repository = open(shared)?;
     let diverged = || BackupError::Diverged(shared.policy.settings.url.to_string());
@@ -30,8 +68,9 @@ pub(super) fn attach(shared: &Shared, end: Lsn, keeps_running: bool) -> Result<A
     let mut ancestors = writers(&history);
     let is_ancestor = newest.is_some_and(|claim| ancestors.contains(&claim.writer));
     // The history keeps some writers from before its cut.
-    let mut recent = history.since_cut().iter().map(|range| range.epoch().instance().get());
-    let is_recent = newest.is_some_and(|claim| recent.any(|writer| writer == claim.writer));
+    let recent = history.since_cut().iter().map(|range| range.epoch().instance().get());
+    let recent = BTreeSet::from_iter(recent);
+    let claimant = newest.map(|claim| claim.writer);
     let own = previous.as_ref().map(|archive| archive.claim());
     let (claim, rejects) = match ownership::judge(SOUND, volume.writer(), own, newest, is_ancestor)
     {
@@ -45,13 +84,15 @@ pub(super) fn attach(shared: &Shared, end: Lsn, keeps_running: bool) -> Result<A
             if !ownership::may_reclaim(SOUND, &own, &survey.catalog) {
                 return Err(diverged());
             }
-            let claimant = newest.map(|claim| claim.writer);
             let mut possible = possible_writers(&history, survey.catalog.layers());
             possible.retain(|writer| Some(*writer) != claimant);
             reject(&mut survey, claimant, &(ancestors | &possible));
         }
         let is_rejected = !survey.exclusions.rejected.is_disjoint(&writers(&history));
-        let required = ownership::required_points(SOUND, &survey.catalog, is_recent);
+        // The heartbeat names the last writer too, if the claim is lost or unreadable.
+        let beating = survey.upkeep.as_ref().map(|(writer, _)| *writer);
+        let last = claimant.filter(|writer| *writer != 0).or(beating);
+        let required = ownership::required_points(SOUND, &survey.catalog, &recent, last);
         if is_rejected || lineage.has_diverged(&required, shared.is_private) {
             Err(diverged())
         } else {
@@ -64,9 +105,15 @@ pub(super) fn attach(shared: &Shared, end: Lsn, keeps_running: bool) -> Result<A
     let mut survey = check(repository.survey(Depth::Recent)?, &ancestors)?;
     // Claims may have been lost, and the catalog with the highest number counts.
     let stored = survey.version.map_or(0, |(number, _)| number);
+    let is_recent = claimant.is_some_and(|writer| recent.contains(&writer));
     let is_stray = |newest| ownership::is_stray_catalog(SOUND, stored, newest, is_recent);
     if !shared.is_private && newest.is_some_and(is_stray) {
         return Err(diverged());
+    }
+    let is_known = lock(&shared.known).is_some();
+    let is_incomplete = is_known && survey.catalog.latest().is_err();
+    if !is_settled && !rejects && (previous.is_some() || is_incomplete) {
+        return Ok(None);
     }
     repository.upgrade()?;
     let claim = Claim { number: claim.number.max(stored + 1), ..claim };
@@ -76,6 +123,9 @@ pub(super) fn attach(shared: &Shared, end: Lsn, keeps_running: bool) -> Result<A
         survey = check(repository.survey(Depth::Recent)?, &ancestors)?;
     }
     let Survey { catalog, exclusions, upkeep, .. } = survey;
+    if previous.as_ref().is_some_and(|own| !ownership::may_reclaim(SOUND, &own.view(), &catalog)) {
+        tracing::warn!("the backup has gone back to an older state; the retention applies to it");
+    }
     let archive = Arc::new(Archive::new(Arc::new(repository), claim, catalog, exclusions)?);
     if rejects {
         tracing::warn!("a copy of this cluster has used its backup; its layers are rejected");
@@ -86,7 +136,7 @@ pub(super) fn attach(shared: &Shared, end: Lsn, keeps_running: bool) -> Result<A
         *lock(&shared.known) = Some(archive.repository.identity());
     }
     *lock(&shared.archive) = Some(Arc::clone(&archive));
-    Ok(archive)
+    Ok(Some(archive))
 }
 
 fn open(shared: &Shared) -> Result<Repository> {

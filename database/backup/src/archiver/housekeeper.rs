@@ -54,6 +54,19 @@ impl Timer {
     }
 }
 
+/// The uploads with parts but no layer, and since when they have been the same.
+#[derive(Default)]
+struct Orphans(Option<(BTreeSet<u64>, Clock)>);
+
+impl Orphans {
+    /// Returns whether they have been `ids` for an audit interval. A repository that is being copied
+    /// into place may get its parts before its layers.
+    fn observe(&mut self, ids: &BTreeSet<u64>) -> bool {
+        self.0.take_if(|(last, _)| last != ids);
+        elapsed(self.0.get_or_insert_with(|| (ids.clone(), Clock::start())).1) >= AUDIT_INTERVAL
+    }
+}
+
 struct Housekeeper<'a> {
     shared: &'a Shared,
     archive: &'a Archive,
@@ -68,6 +81,7 @@ struct Housekeeper<'a> {
     audit_stepped: Clock,
     /// The hours that the running audit has yet to list.
     unaudited: Option<BTreeSet<i64>>,
+    orphans: Orphans,
     /// Since when the disk has been short of space.
     shortage: Option<Clock>,
 }
@@ -96,6 +110,7 @@ pub(super) fn run(shared: &Shared) -> Result<()> {
             audit_started: Timer::default(),
             audit_stepped: Clock::start(),
             unaudited: None,
+            orphans: Orphans::default(),
             shortage: None,
         };
         housekeeper.run()?;
@@ -227,7 +242,8 @@ impl Housekeeper<'_> {
             hours.remove(&hour);
         }
         if hours.is_empty() {
-            self.maintenance.audit_parts()?;
+            let is_private = self.shared.is_private;
+            self.maintenance.audit_parts(|ids| self.orphans.observe(ids) || is_private)?;
             self.unaudited = None;
         }
         let newest = self.archive.state().catalog.latest();
@@ -338,7 +354,8 @@ impl Housekeeper<'_> {
         let uploading = lock(&shared.uploading);
         shared
             .report(Activity::Suspension, Some(&format!("the backtrack history is off: {cause}")));
-        let cleared = self.maintenance.clear().and_then(|()| self.maintenance.audit_parts());
+        let cleared =
+            self.maintenance.clear().and_then(|()| self.maintenance.audit_parts(|_| true));
         drop(uploading);
         shared.summarize(self.archive);
         shared.update(|status| {

@@ -183,7 +183,7 @@ mod tests {
         for (writer, has_diverged) in [(2, false), (3, true)] {
             let ranges = [opening(1, 1, 0), opening(2, writer, 10)];
             let lineage = Lineage { history: &history(&ranges), end: Lsn::new(40) };
-            let required = required_points(SOUND, &catalog, true);
+            let required = required_points(SOUND, &catalog, &[1, writer].into(), Some(writer));
             assert_eq!(lineage.has_diverged(&required, true), has_diverged);
         }
     }

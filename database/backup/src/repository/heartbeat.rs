@@ -57,6 +57,11 @@ impl Repository {
         self.put(HEARTBEAT, to_json(record))
     }
 
+    /// Returns whether `record` is the stored heartbeat.
+    pub(crate) fn has_heartbeat(&self, record: &HeartbeatRecord) -> Result<bool> {
+        Ok(self.bucket.find(HEARTBEAT)? == Some(to_json(record)))
+    }
+
     /// Returns the storage's own time of the last heartbeat.
     pub(crate) fn heartbeat_time(&self) -> Result<i64> {
         Ok(self.bucket.head(HEARTBEAT)?.modified)

@@ -253,3 +253,16 @@ fn a_snapshot_does_not_restore_another_history_at_its_lsn() {
     assert!(error.to_string().contains("is for another time"), "{error}");
     assert!(other.outline().check_snapshots(&[snapshot]).is_err());
 }
+
+#[test]
+fn an_older_copy_with_the_same_claim_is_noticed() {
+    let mut world = World::in_memory();
+    world.write([1], 100);
+    world.beat();
+    let older = world.repository.bucket().find("heartbeat.json").unwrap().unwrap();
+    world.write([2], 100);
+    world.beat();
+    world.archive.check_owned().unwrap();
+    world.repository.put("heartbeat.json", older).unwrap();
+    assert!(world.archive.check_owned().is_err() && world.archive.is_stale());
+}

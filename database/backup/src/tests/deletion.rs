@@ -68,13 +68,13 @@ fn the_parts_of_an_upload_are_kept_and_a_late_base_without_its_parts_is_ignored(
     let last_request = repository.bucket().get(&late.name()).unwrap();
     repository.bucket().delete(&late.name()).unwrap();
     let parts = objects(&world, PARTS);
-    world.maintenance().audit_parts().unwrap();
+    world.maintenance().audit_parts(|_| true).unwrap();
     assert_eq!(objects(&world, PARTS), parts);
 
     // A successor does not know the upload.
     lock(&repository.uploads).clear();
     world.archive = attach(&repository);
-    world.maintenance().audit_parts().unwrap();
+    world.maintenance().audit_parts(|_| true).unwrap();
     assert_eq!(objects(&world, PARTS), parts - late.parts as usize);
     repository.bucket().put(&late.name(), last_request).unwrap();
     assert!(world.outline().catalog().layers().iter().all(|layer| layer.id != late.id));
@@ -95,7 +95,7 @@ fn a_missing_layer_keeps_its_parts_after_a_new_base() {
     world.head = Point::EMPTY;
     world.write([1], 10);
     lock(&repository.uploads).clear();
-    world.maintenance().audit_parts().unwrap();
+    world.maintenance().audit_parts(|_| true).unwrap();
     repository.bucket().put(&base.name(), object).unwrap();
     assert!(base.parts > 0 && restored() == before);
 }
@@ -110,7 +110,7 @@ fn a_missing_chain_keeps_its_parts_until_a_rebase_has_passed_it() {
         world.head = Point::EMPTY;
         world.write(1..=pages, 10);
         lock(&world.repository.uploads).clear();
-        world.maintenance().audit_parts().unwrap();
+        world.maintenance().audit_parts(|_| true).unwrap();
         assert!(base.parts > 0 && objects(&world, PARTS) == base.parts as usize);
 
         for _ in 0..3 {
@@ -118,7 +118,7 @@ fn a_missing_chain_keeps_its_parts_until_a_rebase_has_passed_it() {
         }
         world.now += 60_000;
         world.enforce(10, None);
-        world.maintenance().audit_parts().unwrap();
+        world.maintenance().audit_parts(|_| true).unwrap();
         assert_eq!(objects(&world, PARTS), 0);
     }
 }
@@ -132,7 +132,7 @@ fn a_layer_that_appears_after_its_hour_was_audited_keeps_its_parts() {
     assert!(upload.finish(Kind::Exact).unwrap().parts > 0);
     lock(&world.repository.uploads).clear();
     let parts = objects(&world, PARTS);
-    world.maintenance().audit_parts().unwrap();
+    world.maintenance().audit_parts(|_| true).unwrap();
     assert_eq!(objects(&world, PARTS), parts);
 }
 
@@ -146,6 +146,10 @@ fn a_stranger_with_a_layer_after_the_cut_is_rejected_with_its_earlier_ones() {
     maintenance.audit(layers[0].hour()).unwrap();
     assert_eq!(world.archive.view().layers(), []);
     assert_eq!(world.outline().catalog().layers(), [], "readers still use them");
+    maintenance.audit(layers[0].hour()).unwrap();
+    maintenance.audit_parts(|_| true).unwrap();
+    assert_eq!(world.archive.state().exclusions.expired, []);
+    assert!(layers.iter().all(|layer| exists(&world, layer)));
 }
 
 #[test]

@@ -4,7 +4,8 @@
 //! covers late requests and a crash between any two steps. The second archiver is a successor,
 //! which fences the first, or belongs to a copy of the volume. After a cut has removed the first
 //! from the successor's history, the repository may be reverted to its initial state. It may also
-//! be replaced by the repository of a copy that has had its own.
+//! be replaced by the repository of a copy that has had its own, or by one that the first archiver
+//! has continued on another branch.
 
 use std::collections::BTreeSet;
 
@@ -26,6 +27,9 @@ use crate::retention::{self, Goal, Limits, Pins};
 const TICK: i64 = 10_000;
 
 const RETENTION: i64 = TICK;
+
+/// A point of the first archiver that its successor's volume never had.
+const BRANCHED: Point = Point { lsn: Lsn::new(5), writer: 1 };
 
 #[derive(Clone, Debug, Default, Hash, PartialEq)]
 struct Store {
@@ -127,6 +131,7 @@ struct Counts {
     successors: u8,
     copies: u8,
     reversions: u8,
+    branches: u8,
     replacements: u8,
 }
 
@@ -152,6 +157,7 @@ enum Step {
     RemoveOrphan(usize),
     Establish,
     Revert,
+    Branch,
     Replace,
     SetClock(i64),
     Start { is_copy: bool },
@@ -184,13 +190,14 @@ impl Archivers {
                     own.claim.is_none() && last.is_some_and(|to| to.lsn.get() > own.lsn);
                 let is_forgotten = |writer| world.used.reversions > 0 && writer == 1;
                 let is_ancestor = newest.writer <= own.writer && !is_forgotten(newest.writer);
-                let required = required_points(self.bug, &store.catalog(self.bug), is_ancestor);
+                let recent = (1..=own.writer).filter(|writer| !is_forgotten(*writer)).collect();
+                let found = store.catalog(self.bug);
+                let required = required_points(self.bug, &found, &recent, Some(newest.writer));
+                let is_foreign = |to: &Point| is_forgotten(to.writer) || *to == BRANCHED;
                 let is_stray = is_stray_catalog(self.bug, store.summary.0.0, newest, is_ancestor);
                 match judge(self.bug, own.writer, own.claim, Some(newest), is_ancestor) {
                     _ if is_rejected || has_diverged || is_stray => Phase::Off,
-                    Verdict::Take(_) if required.iter().any(|to| is_forgotten(to.writer)) => {
-                        Phase::Off
-                    }
+                    Verdict::Take(_) if required.iter().any(is_foreign) => Phase::Off,
                     Verdict::Take(claim) => Phase::WriteClaim(claim, false),
                     Verdict::Reclaim(claim)
                         if may_reclaim(self.bug, &own.catalog(), &store.catalog(self.bug)) =>
@@ -276,7 +283,7 @@ impl Archivers {
         )? {
             // A rebase reads its chain, which another branch's repository lacks.
             retention::Step::Rebase(base)
-                if world.used.replacements > 0
+                if world.used.replacements + world.used.branches > 0
                     && !world.store.has(&catalog.chain(base.to).ok()?) =>
             {
                 return None;
@@ -376,6 +383,7 @@ impl Model for Archivers {
         let is_quiet =
             matches!(world.archivers.each_ref().map(|own| &own.phase), [Phase::Off, Phase::Idle]);
         offer(is_quiet && used.reversions < self.bounds.reversions, Step::Revert);
+        offer(is_quiet && used.branches < self.bounds.branches, Step::Branch);
         let first = &world.archivers[0];
         let has_branched = first.phase == Phase::Idle && first.newest().lsn.get() > 1;
         offer(has_branched && used.replacements < self.bounds.replacements, Step::Replace);
@@ -427,6 +435,12 @@ impl Model for Archivers {
                 world.store = self.init_states().pop()?.store;
                 world.used.reversions += 1;
             }
+            Step::Branch => {
+                world.store = self.init_states().pop()?.store;
+                let branch = world.store.layers.first()?.to;
+                world.store.layers.insert(layer(branch, BRANCHED, Timing::default()));
+                world.used.branches += 1;
+            }
             Step::Replace => {
                 world.store = self.init_states().pop()?.store;
                 let branch = world.store.layers.first()?.to;
@@ -459,7 +473,7 @@ impl Model for Archivers {
                 let catalog = world.store.catalog(model.bug);
                 let mut kept =
                     world.archived.iter().filter(|(point, ..)| catalog.chain(*point).is_ok());
-                world.used.copies + world.used.replacements > 0
+                world.used.copies + world.used.replacements + world.used.branches > 0
                     || kept.all(|(point, _, wall)| {
                         catalog
                             .at_time_under(model.bug, *wall)
@@ -473,7 +487,8 @@ impl Model for Archivers {
                 let start =
                     world.archived.iter().rposition(|(_, time, _)| *time <= world.time - RETENTION);
                 let mut promised = world.archived.iter().skip(start.unwrap_or(0));
-                world.used.copies + world.used.reversions + world.used.replacements > 0
+                let Counts { copies, reversions, branches, replacements, .. } = world.used;
+                copies + reversions + branches + replacements > 0
                     || promised.all(|(point, ..)| catalog.chain(*point).is_ok())
             }),
             Property::<Self>::always("every chain is whole", |model, world| {
@@ -507,6 +522,9 @@ impl Model for Archivers {
                     || world.store.claim.writer == 1
                     || points.iter().any(|own| own.point.writer == 2)
             }),
+            Property::<Self>::always("an ancestor's branch is not adopted", |_, world| {
+                world.used.branches == 0 || world.store.claim.writer == 1
+            }),
             Property::<Self>::always("another branch's repository is kept", |_, world| {
                 world.used.replacements == 0 || world.store.summary.1.rejected.is_empty()
             }),
@@ -533,6 +551,7 @@ const NONE: Counts = Counts {
     successors: 0,
     copies: 0,
     reversions: 0,
+    branches: 0,
     replacements: 0,
 };
 const CLOCKS: Counts = Counts { writes: 3, clock_steps: 2, ..NONE };
@@ -540,13 +559,14 @@ const FAILOVER: Counts = Counts { tasks: 3, successors: 1, restores: 1, ..NONE }
 const SKEW: Counts = Counts { clock_steps: 1, successors: 1, ..NONE };
 const COPY: Counts = Counts { writes: 3, copies: 1, ..NONE };
 const REVERSION: Counts = Counts { successors: 1, reversions: 1, ..NONE };
+const BRANCH: Counts = Counts { successors: 1, branches: 1, ..NONE };
 const REPLACEMENT: Counts = Counts { replacements: 1, ..NONE };
 
 #[test]
 fn no_interleaving_loses_or_confuses_a_restore_point() {
-    let states = [CLOCKS, FAILOVER, SKEW, COPY, REVERSION, REPLACEMENT]
+    let states = [CLOCKS, FAILOVER, SKEW, COPY, REVERSION, BRANCH, REPLACEMENT]
         .map(|bounds| verify(Archivers { bug: SOUND, bounds }));
-    assert_eq!(states, [2460, 19_640, 7422, 55_471, 1184, 41]);
+    assert_eq!(states, [2460, 19_640, 7422, 55_471, 1184, 1032, 41]);
 }
 
 #[test]
@@ -558,6 +578,7 @@ fn each_rule_of_the_repository_is_needed() {
         (Bug::OlderClaimContested, REVERSION, "an ancestor is never rejected"),
         (Bug::StrayLayerTrusted, REVERSION, "a reverted repository is not adopted"),
         (Bug::StrayCatalogTrusted, REVERSION, "a reverted repository is not adopted"),
+        (Bug::AncestorsBranchIgnored, BRANCH, "an ancestor's branch is not adopted"),
         (Bug::ClaimsNeverEstablished, COPY, "an established copy stays"),
         (Bug::ContestOutlastsRetention, COPY, "only an established copy displaces"),
         (Bug::OtherRepositoryContested, REPLACEMENT, "another branch's repository is kept"),
