@@ -138,8 +138,8 @@ impl Maintenance<'_> {
         if has_changed { self.archive.save() } else { Ok(()) }
     }
 
-    /// Returns those `unknown` layers that belong to this volume. Those of abandoned uploads expire.
-    /// Those of rejected writers are only hidden: an operator may have copied them in.
+    /// Returns those `unknown` layers that belong to this volume. Those of abandoned uploads
+    /// expire. Those of rejected writers are only hidden: an operator may have copied them in.
     fn sort_out(&self, mut unknown: Vec<Layer>) -> Result<Vec<Layer>> {
         let state = self.archive.state();
         unknown.retain(|layer| !state.exclusions.is_expired(layer));

@@ -88,8 +88,8 @@ impl Outline {
         }
     }
 
-    /// Returns the restore point of `snapshot`. Copies of a cluster reuse LSNs, so a repository that
-    /// was assembled from several may have another state at that LSN.
+    /// Returns the restore point of `snapshot`. Copies of a cluster reuse LSNs, so a repository
+    /// that was assembled from several may have another state at that LSN.
     pub fn at_snapshot(&mut self, snapshot: &NamedSnapshot) -> Result<RestorePoint> {
         let found = self.at_pin(snapshot.lsn)?;
         let is_named =

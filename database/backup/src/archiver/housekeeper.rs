@@ -59,8 +59,8 @@ impl Timer {
 struct Orphans(Option<(BTreeSet<u64>, Clock)>);
 
 impl Orphans {
-    /// Returns whether they have been `ids` for an audit interval. A repository that is being copied
-    /// into place may get its parts before its layers.
+    /// Returns whether they have been `ids` for an audit interval. A repository that is being
+    /// copied into place may get its parts before its layers.
     fn observe(&mut self, ids: &BTreeSet<u64>) -> bool {
         self.0.take_if(|(last, _)| last != ids);
         elapsed(self.0.get_or_insert_with(|| (ids.clone(), Clock::start())).1) >= AUDIT_INTERVAL

@@ -69,8 +69,8 @@ impl Checkpointing {
         self.shared.root.get().cloned().inspect(|_| self.end())
     }
 
-    /// Drops it while a shutdown waits. On a busy machine, a thread with background priority may not
-    /// be scheduled before its node is killed as stalled.
+    /// Drops it while a shutdown waits. On a busy machine, a thread with background priority may
+    /// not be scheduled before its node is killed as stalled.
     pub(super) fn cancel(self) {
         let is_running = self.thread.as_ref().is_some_and(|thread| !thread.is_finished());
         if let Some(thread) = self.shared.thread.get().filter(|_| is_running) {
