@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use quorate_core::lsn::Lsn;
 
+use crate::bucket::concurrently;
 use crate::catalog::exclusions::Exclusions;
 use crate::catalog::{Catalog, Heartbeat, spans};
 use crate::layer::{Layer, Point};
@@ -15,7 +16,7 @@ use crate::ownership::Claim;
 use crate::repository::Repository;
 use crate::repository::heartbeat::{HeartbeatRecord, Upkeep};
 use crate::repository::summary::Summary;
-use crate::{Result, lock};
+use crate::{BackupError, Result, lock};
 
 pub(crate) struct Archive {
     pub(crate) repository: Arc<Repository>,
@@ -24,6 +25,8 @@ pub(crate) struct Archive {
     version: Mutex<(Claim, u64)>,
     /// The stored heartbeat, if it is known. Held while that is read, written or deleted.
     last_beat: Mutex<Option<HeartbeatRecord>>,
+    /// The last layer that [`Self::check_layers`] has found, and those added after it.
+    unchecked: Mutex<Vec<Layer>>,
     /// Whether the claim or the repository has been replaced.
     is_stale: AtomicBool,
 }
@@ -48,6 +51,7 @@ impl Archive {
             state: Mutex::new(ArchiveState { catalog, exclusions, sealed: BTreeSet::new() }),
             version: Mutex::new((claim, 0)),
             last_beat: Mutex::default(),
+            unchecked: Mutex::default(),
             is_stale: AtomicBool::new(false),
         };
         archive.state().fold();
@@ -91,6 +95,24 @@ impl Archive {
         Err(self.repository.contested())
     }
 
+    /// Fails, and becomes stale, if the location lacks a recently added layer. A copy of the
+    /// repository that was put in its place may differ in nothing else.
+    pub(crate) fn check_layers(&self) -> Result<()> {
+        let layers = lock(&self.unchecked).clone();
+        concurrently(&layers, |layer| match self.repository.bucket().head(&layer.name()) {
+            // A layer leaves the catalog before this writer deletes it.
+            Err(BackupError::Missing(_)) if self.state().catalog.count_of(layer) == 0 => Ok(()),
+            Err(BackupError::Missing(_)) => {
+                self.is_stale.store(true, Ordering::Relaxed);
+                Err(self.repository.contested())
+            }
+            found => found.map(drop),
+        })?;
+        let earlier = layers.split_last().map_or(&[][..], |(_, earlier)| earlier);
+        lock(&self.unchecked).retain(|layer| !earlier.contains(layer));
+        Ok(())
+    }
+
     /// Ends the period in which the claim can be contested.
     pub(crate) fn establish(&self) -> Result<()> {
         let mut version = lock(&self.version);
@@ -107,6 +129,11 @@ impl Archive {
         state.catalog.add(layer);
         let is_hidden = state.sealed.contains(&layer.hour());
         drop(state);
+        let mut unchecked = lock(&self.unchecked);
+        if unchecked.last() != Some(&layer) {
+            unchecked.push(layer);
+        }
+        drop(unchecked);
         if is_hidden { self.save() } else { Ok(()) }
     }
 

@@ -171,3 +171,32 @@ fn a_repository_that_is_being_copied_into_place_is_not_claimed() {
     let restore = ["backup", "restore", "--from", text(&backup)];
     assert_eq!(Database::copy("moved-restored", &restore, &[]).query(ROWS), "old then");
 }
+
+#[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
+fn a_copy_that_lacks_only_the_last_layer_is_completed() {
+    require::postgres();
+    let scratch = directory("backup-synced-files");
+    let [backup, other] = ["backup", "other"].map(|name| scratch.join(name));
+    let database = Database::start("synced", &["--backup", text(&scratch.join("first"))]);
+    database.query("create table orders as select 'old' origin");
+    database.wait_until_archived();
+    let database = database.restart(&["--backup", text(&backup)]);
+    database.wait_until_archived();
+    assert!(!database.succeed(&["logs"]).contains("waiting for any copy"));
+
+    output_of(Command::new("cp").arg("-a").args([&backup.join("layers"), &other]));
+    database.query("insert into orders values ('then')");
+    database.wait_until_archived();
+    fs::rename(backup.join("layers"), scratch.join("layers")).unwrap();
+    fs::rename(&other, backup.join("layers")).unwrap();
+    let settings = BackupSettings::new(Location::Directory(backup.clone()));
+    let newest = || Repository::browse(&settings)?.catalog()?.latest();
+    let archived = database.archive()["newest"]["lsn"].as_u64();
+    wait_long_until("the writer claims it again", || {
+        !backup.join("owners/000000000001").exists()
+            && newest().is_ok_and(|newest| Some(newest.point.lsn.get()) >= archived)
+    });
+    let restore = ["backup", "restore", "--from", text(&backup)];
+    assert_eq!(Database::copy("synced-restored", &restore, &[]).query(ROWS), "old then");
+}

@@ -110,8 +110,9 @@ fn try_attach(
     if !shared.is_private && newest.is_some_and(is_stray) {
         return Err(diverged());
     }
-    let is_known = lock(&shared.known).is_some();
-    let is_incomplete = is_known && survey.catalog.latest().is_err();
+    let is_known = *lock(&shared.known) == Some(repository.identity());
+    // With a recent claim, it is this volume's own, and may be amid its first full copy.
+    let is_incomplete = is_known && !is_recent && survey.catalog.latest().is_err();
     if !is_settled && !rejects && (previous.is_some() || is_incomplete) {
         return Ok(None);
     }

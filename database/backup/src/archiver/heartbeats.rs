@@ -46,6 +46,7 @@ pub(super) fn run(shared: &Shared) -> Result<()> {
 
 pub(super) fn beat(shared: &Shared, archive: &Archive) -> Result<()> {
     archive.check_owned()?;
+    archive.check_layers()?;
     let upkeep = lock(&shared.upkeep).clone();
     let before = crate::now();
     if archive.beat(upkeep)? {
