@@ -210,6 +210,14 @@ impl Shared {
         has_newer_base || lsn <= *lock(&self.replaced_at)
     }
 
+    /// Reports no restore point, because the repository may not be the one that had them.
+    fn withdraw_points(&self) {
+        self.update(|it| {
+            (it.oldest, it.newest, it.gap) = (None, None, None);
+            it.pending_since.get_or_insert_with(crate::now);
+        });
+    }
+
     /// Brings what the status says about the repository up to date.
     fn summarize(&self, archive: &Archive) {
         let state = archive.state();

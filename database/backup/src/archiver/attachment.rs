@@ -39,6 +39,7 @@ fn settle(shared: &Shared) -> Result<bool> {
     let problem =
         format!("{location} has been replaced or lacks objects; waiting for any copy to end");
     shared.report(Activity::Upload, Some(&problem));
+    shared.withdraw_points();
     let size = |directory| -> Result<(usize, u64)> {
         let objects = repository.bucket().list(directory)?;
         Ok((objects.len(), objects.iter().map(|object| object.bytes).sum()))
@@ -113,7 +114,10 @@ fn try_attach(
     let is_known = *lock(&shared.known) == Some(repository.identity());
     // With a recent claim, it is this volume's own, and may be amid its first full copy.
     let is_incomplete = is_known && !is_recent && survey.catalog.latest().is_err();
-    if !is_settled && !rejects && (previous.is_some() || is_incomplete) {
+    let is_reverted = previous
+        .as_ref()
+        .is_some_and(|own| !ownership::may_reclaim(SOUND, &own.view(), &survey.catalog));
+    if !is_settled && !rejects && (is_reverted || is_incomplete) {
         return Ok(None);
     }
     repository.upgrade()?;
@@ -124,7 +128,7 @@ fn try_attach(
         survey = check(repository.survey(Depth::Recent)?, &ancestors)?;
     }
     let Survey { catalog, exclusions, upkeep, .. } = survey;
-    if previous.as_ref().is_some_and(|own| !ownership::may_reclaim(SOUND, &own.view(), &catalog)) {
+    if is_reverted && !rejects {
         tracing::warn!("the backup has gone back to an older state; the retention applies to it");
     }
     let archive = Arc::new(Archive::new(Arc::new(repository), claim, catalog, exclusions)?);

@@ -107,11 +107,7 @@ impl<'a> Uploader<'a> {
                     shared.proceed()?;
                     shared.report(Activity::Upload, Some(&error));
                     if matches!(error, BackupError::Diverged(_)) {
-                        // What it has uploaded is not in the repository that is there now.
-                        shared.update(|it| {
-                            (it.oldest, it.newest, it.gap) = (None, None, None);
-                            it.pending_since.get_or_insert_with(crate::now);
-                        });
+                        shared.withdraw_points();
                         REFUSAL_DELAY
                     } else {
                         RETRY_DELAY
