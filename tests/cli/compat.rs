@@ -66,8 +66,15 @@ impl Observer {
         for route in
             ["/", "/console.css", "/console.js", "/health", "/metrics", "/status.json", "/missing"]
         {
-            let (status, body) = get(&up.page(), route);
-            self.interface.response(route, status, &body);
+            let mut response = get(&up.page(), route);
+            // The page samples the cluster by itself, and may lag behind `quorate status`.
+            if route == "/status.json" {
+                wait_until("the page shows a healthy cluster", || {
+                    response = get(&up.page(), route);
+                    response.1.parse::<Value>().is_ok_and(|it| it["verdict"]["mood"] == "good")
+                });
+            }
+            self.interface.response(route, response.0, &response.1);
         }
     }
 
