@@ -29,6 +29,8 @@ pub(crate) struct Archive {
     unchecked: Mutex<Vec<Layer>>,
     /// Whether the claim or the repository has been replaced.
     is_stale: AtomicBool,
+    /// Whether the last check of that got no answer.
+    is_unconfirmed: AtomicBool,
 }
 
 pub(crate) struct ArchiveState {
@@ -53,6 +55,7 @@ impl Archive {
             last_beat: Mutex::default(),
             unchecked: Mutex::default(),
             is_stale: AtomicBool::new(false),
+            is_unconfirmed: AtomicBool::new(false),
         };
         archive.state().fold();
         // From now on, no catalog of an earlier writer counts.
@@ -79,6 +82,16 @@ impl Archive {
     /// Fails, and becomes stale, unless the location has this repository with this writer's claim
     /// and its last heartbeat. An older copy of the repository may have the same claim.
     pub(crate) fn check_owned(&self) -> Result<()> {
+        let is_owned = self.is_owned();
+        self.is_unconfirmed.store(is_owned.is_err(), Ordering::Relaxed);
+        if is_owned? {
+            return Ok(());
+        }
+        self.is_stale.store(true, Ordering::Relaxed);
+        Err(self.repository.contested())
+    }
+
+    fn is_owned(&self) -> Result<bool> {
         let repository = &self.repository;
         let has_claim = || {
             let version = lock(&self.version);
@@ -88,11 +101,19 @@ impl Archive {
             let last = lock(&self.last_beat);
             last.as_ref().map_or(Ok(true), |last| repository.has_heartbeat(last))
         };
-        if !self.is_stale() && repository.is_in_place()? && has_claim()? && has_heartbeat()? {
-            return Ok(());
+        Ok(!self.is_stale() && repository.is_in_place()? && has_claim()? && has_heartbeat()?)
+    }
+
+    /// Fails if an object may land in a repository that is not this writer's, whose newest restore
+    /// point it would become. A bucket is checked only after an outage, because the requests would
+    /// multiply the time of each upload.
+    pub(crate) fn check_before_upload(&self) -> Result<()> {
+        let is_doubtful = self.is_stale() || self.is_unconfirmed.load(Ordering::Relaxed);
+        if is_doubtful || self.repository.bucket().is_directory() {
+            self.check_owned()?;
+            self.check_layers()?;
         }
-        self.is_stale.store(true, Ordering::Relaxed);
-        Err(self.repository.contested())
+        Ok(())
     }
 
     /// Fails, and becomes stale, if the location lacks a recently added layer. A copy of the

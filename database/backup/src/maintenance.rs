@@ -228,7 +228,7 @@ impl Maintenance<'_> {
         let pages = snapshot.page_set()?;
         let pages =
             pages.iter().filter(|page| used.as_ref().is_none_or(|used| used.contains(*page)));
-        let mut upload = Upload::new(repository, layer, &|_| false)?;
+        let mut upload = Upload::owned(self.archive, layer, &|_| false)?;
         if let Err(error) = snapshot.copy_to(&mut upload, pages, self.proceed) {
             // An audit removes what remains, but much later.
             let _ = upload.abandon();

@@ -7,6 +7,7 @@ use object_store::PutPayload;
 use quorate_core::id::PageId;
 use quorate_runtime::env::real::random;
 
+use crate::archive::Archive;
 use crate::bucket::PendingPut;
 use crate::format::{BLOCK_PAGES, Compressed, Encoder};
 use crate::layer::{Kind, Layer};
@@ -38,6 +39,8 @@ pub struct Upload<'a> {
 /// The parts of a layer so far. While they are registered, no cleanup takes them for orphans.
 struct Parts<'a> {
     repository: &'a Repository,
+    /// The archive of the writer, if that has claimed the repository.
+    owner: Option<&'a Archive>,
     layer: Layer,
     sizes: Vec<usize>,
     in_flight: VecDeque<PendingPut>,
@@ -52,9 +55,23 @@ impl<'a> Upload<'a> {
         let layer = Layer { id, parts: 0, size: 0, bytes: 0, ..layer };
         let encoder = Encoder::new(repository.layer_key(&layer)?, repository.format())?;
         let in_flight = VecDeque::new();
-        let parts =
-            Parts { repository, layer, sizes: Vec::new(), in_flight, retry, is_finished: false };
+        let parts = Parts {
+            repository,
+            owner: None,
+            layer,
+            sizes: Vec::new(),
+            in_flight,
+            retry,
+            is_finished: false,
+        };
         Ok(Self { layer, encoder, object: Vec::new(), parts })
+    }
+
+    /// Like [`Self::new`], for a layer that only the owner of the repository may write.
+    pub(crate) fn owned(archive: &'a Archive, layer: Layer, retry: Retry<'a>) -> Result<Self> {
+        let mut upload = Self::new(&archive.repository, layer, retry)?;
+        upload.parts.owner = Some(archive);
+        Ok(upload)
     }
 
     /// Adds `pages`, whose contents `read` returns batch by batch.
@@ -110,7 +127,10 @@ impl<'a> Upload<'a> {
         let size = object.len() as u64;
         let payload = PutPayload::from(object);
         parts.wait_for_room(0, size)?;
-        parts.persist(|| repository.put(&name, payload.clone()))?;
+        parts.persist(|| {
+            parts.check_destination()?;
+            repository.put(&name, payload.clone())
+        })?;
         parts.is_finished = true;
         repository.uploaded.fetch_add(1, Ordering::Relaxed);
         Ok(Layer { kind, size, bytes: layer.bytes + size, ..layer })
@@ -123,7 +143,7 @@ impl Parts<'_> {
         lock(&repository.uploads).insert(self.layer.id);
         self.wait_for_room(PARTS_IN_FLIGHT - 1, payload.content_length() as u64)?;
         let pending = self.persist(|| {
-            repository.check_mount()?;
+            self.check_destination()?;
             repository.bucket().start_put(self.layer.part_name(number), payload.clone())
         })?;
         self.sizes.push(payload.content_length());
@@ -160,12 +180,17 @@ impl Parts<'_> {
             && let Some(mut part) = self.in_flight.pop_front()
         {
             self.persist(|| {
-                self.repository.check_mount()?;
+                self.check_destination()?;
                 self.repository.bucket().finish_put(&mut part)
             })?;
             self.repository.uploaded.fetch_add(1, Ordering::Relaxed);
         }
         Ok(())
+    }
+
+    fn check_destination(&self) -> Result<()> {
+        self.repository.check_mount()?;
+        self.owner.map_or(Ok(()), Archive::check_before_upload)
     }
 
     fn persist<T>(&self, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {

@@ -7,7 +7,7 @@ use std::{fs, thread};
 use quorate_backup::repository::Repository;
 use quorate_backup::settings::{BackupSettings, Location};
 
-use super::Database;
+use super::{CHECKSUM, Database};
 use crate::support::cluster::{cut_history, open_repeatedly};
 use crate::support::machines::output_of;
 use crate::support::{PROGRAM, directory, require, text, wait_long_until};
@@ -127,21 +127,32 @@ fn an_upload_does_not_make_a_reverted_repository_the_writers() {
     database.query("update orders set origin = 'new'");
     database.wait_until_archived();
 
-    // The claim is checked just before each heartbeat, so the next upload comes first.
+    // The next upload must come before the next heartbeat, which checks the claim too.
     let beat = || fs::read(backup.join("heartbeat.json")).ok();
     let last = beat();
     wait_long_until("the next heartbeat", || beat() != last);
     fs::rename(&backup, &newer).unwrap();
     fs::rename(&older, &backup).unwrap();
     database.query("update orders set origin = 'newest'");
-    wait_long_until("the older repository is refused", || {
-        database.archive()["problem"].to_string().contains("history that this volume lacks")
-    });
+    let wait_for_refusal = |database: &Database| {
+        wait_long_until("the older repository is refused", || {
+            database.archive()["problem"].to_string().contains("history that this volume lacks")
+        });
+    };
+    wait_for_refusal(&database);
+    let restore = ["backup", "restore", "--from", text(&backup)];
+    assert_eq!(Database::copy("stray-older", &restore, &[]).query(ROWS), "old");
+
+    // An upload that has passed its check may still land.
+    let own = Repository::browse(&BackupSettings::new(Location::Directory(newer.clone()))).unwrap();
+    let stray = own.catalog().unwrap().layers().last().unwrap().name();
+    output_of(Command::new("install").arg("-D").args([newer.join(&stray), backup.join(&stray)]));
+    database.fail_over();
+    wait_for_refusal(&database);
 
     fs::rename(&backup, &older).unwrap();
     fs::rename(&newer, &backup).unwrap();
     database.wait_until_archived();
-    let restore = ["backup", "restore", "--from", text(&backup)];
     assert_eq!(Database::copy("stray-restored", &restore, &[]).query(ROWS), "newest");
 }
 
@@ -199,4 +210,25 @@ fn a_copy_that_lacks_only_the_last_layer_is_completed() {
     });
     let restore = ["backup", "restore", "--from", text(&backup)];
     assert_eq!(Database::copy("synced-restored", &restore, &[]).query(ROWS), "old then");
+}
+
+#[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
+fn a_copy_that_lacks_parts_is_completed_before_a_stop_succeeds() {
+    require::postgres();
+    let backup = directory("backup-partless-files").join("backup");
+    let database = Database::start("partless", &[]);
+    database.fill(10_000);
+    let database = database.restart(&["--backup", text(&backup)]);
+    let checksum = database.query(CHECKSUM);
+    database.wait_until_archived();
+
+    fs::remove_dir_all(backup.join("parts")).unwrap();
+    fs::remove_file(backup.join("owners/000000000001")).unwrap();
+    wait_long_until("the writer claims it again", || backup.join("owners/000000000002").exists());
+    database.query("create table later ()");
+    database.wait_until_archived();
+    database.up.down();
+    let restore = ["backup", "restore", "--from", text(&backup)];
+    assert_eq!(Database::copy("partless-restored", &restore, &[]).query(CHECKSUM), checksum);
 }

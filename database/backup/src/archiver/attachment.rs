@@ -123,8 +123,11 @@ fn try_attach(
     repository.upgrade()?;
     let claim = Claim { number: claim.number.max(stored + 1), ..claim };
     repository.write_claim(claim)?;
-    // The last owner may have announced a deletion meanwhile.
-    if repository.summary_versions()?.pop() != survey.version {
+    if previous.is_some() && !rejects {
+        // A copy that has been put in place may lack objects that its stored catalog lists.
+        survey = check(repository.survey(Depth::Folded)?, &ancestors)?;
+    } else if repository.summary_versions()?.pop() != survey.version {
+        // The last owner has announced a deletion meanwhile.
         survey = check(repository.survey(Depth::Recent)?, &ancestors)?;
     }
     let Survey { catalog, exclusions, upkeep, .. } = survey;

@@ -70,8 +70,7 @@ impl<'a> FirstCopy<'a> {
         let to = Point { lsn: Lsn::new(previous + 1), writer: volume.epoch.instance().get() };
         let now = crate::now();
         let layer = Layer::new(from, to, Timing { previous: Lsn::ZERO, first: now, last: now });
-        let mut upload =
-            Upload::new(&archive.repository, Layer { level: BASE_LEVEL, ..layer }, retry)?;
+        let mut upload = Upload::owned(archive, Layer { level: BASE_LEVEL, ..layer }, retry)?;
         let mut done = total - self.rest().count() as u64;
         upload.copy(pages.iter(), |pages| {
             shared.proceed_with(archive)?;

@@ -338,8 +338,7 @@ impl<'a> Uploader<'a> {
         }
         let is_first = is_base || self.newest.lsn == Lsn::ZERO;
         let task = if is_base { Task::FullCopy } else { Task::CatchUp };
-        let mut upload =
-            Upload::new(&archive.repository, Layer::new(self.head, end, timing), &retry)?;
+        let mut upload = Upload::owned(archive, Layer::new(self.head, end, timing), &retry)?;
         let copied = upload.copy(pending.pages.iter(), |pages| {
             shared.proceed_with(archive)?;
             pin.renew();

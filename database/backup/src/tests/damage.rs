@@ -266,3 +266,49 @@ fn an_older_copy_with_the_same_claim_is_noticed() {
     world.repository.put("heartbeat.json", older).unwrap();
     assert!(world.archive.check_owned().is_err() && world.archive.is_stale());
 }
+
+/// Uploads a layer after the head as an archiver does, and returns the number of new objects.
+fn objects_of_next_upload(world: &World) -> usize {
+    let bucket = world.repository.bucket();
+    let count = || bucket.list("layers").unwrap().len() + bucket.list("parts").unwrap().len();
+    let before = count();
+    let end = Point { lsn: Lsn::new(1000), writer: 1 };
+    let layer = Layer::new(world.head, end, Timing::default());
+    let mut upload = Upload::owned(&world.archive, layer, &|_| false).unwrap();
+    let copied = upload.copy(world.state.keys().copied(), |pages| Ok(world.volume.read(pages)?));
+    let outcome = copied.and_then(|()| upload.finish(Kind::Exact));
+    assert_eq!(outcome.is_err(), world.archive.is_stale());
+    count() - before
+}
+
+#[test]
+fn no_upload_lands_in_a_directory_that_has_been_replaced() {
+    for pages in [1, 40] {
+        for lacking in ["owners", "layers"] {
+            let scratch = Scratch::new();
+            let mut world =
+                World::over(Repository::create(&scratch.settings(None), VOLUME).unwrap());
+            world.write(1..=pages, 4000);
+            assert!(objects_of_next_upload(&world) > 0);
+            fs::remove_dir_all(scratch.0.path().join("repository").join(lacking)).unwrap();
+            assert_eq!(objects_of_next_upload(&world), 0, "{pages} pages, no {lacking}");
+        }
+    }
+}
+
+#[test]
+fn no_upload_lands_in_a_bucket_that_was_claimed_during_an_outage() {
+    let scratch = Scratch::new();
+    let store = object_store::local::LocalFileSystem::new_with_prefix(&scratch.0).unwrap();
+    let bucket = Bucket::over(Arc::new(store));
+    let mut world =
+        World::over(Repository::create_in(bucket, &scratch.settings(None), VOLUME).unwrap());
+    world.write([1], 100);
+    // A link to itself cannot be read.
+    let next_claim = scratch.0.path().join("owners/000000000002");
+    std::os::unix::fs::symlink(&next_claim, &next_claim).unwrap();
+    assert!(world.archive.check_owned().is_err() && !world.archive.is_stale());
+    fs::remove_file(next_claim).unwrap();
+    let _copy = attach(&world.repository);
+    assert_eq!(objects_of_next_upload(&world), 0);
+}
