@@ -26,6 +26,10 @@ fn recover(deployment: &Deployment, [erased, damaged]: [usize; 2]) {
             .as_array()
             .is_some_and(|it| it.iter().all(|it| it["is_reachable"] == true))
     });
+    // A supervisor responds before its nodes do.
+    wait_long_until("the remaining node responds", || {
+        deployment.nodes_up().contains(&format!("{damaged}.2"))
+    });
     deployment.quorate(&format!("repair --lost {erased}.1 {erased}.2 {damaged}.1"));
     deployment.wait_until_healthy();
     assert_eq!(deployment.client().query("select id from kept"), "7");

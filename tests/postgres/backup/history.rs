@@ -161,7 +161,7 @@ fn a_backtrack_needs_its_wal_marks_and_an_unrecorded_one_can_be_undone() {
     require::postgres();
     let database = Database::start("unrecorded", &[]);
     let home = &database.home;
-    let early = restore_point(home, "create table early ()");
+    let early = restore_point(home, "create table early (); drop table early");
     fs::write(home.join("writer/wal-high-water"), "damaged").unwrap();
     let refused = fail(&["pg", "backtrack", "--to", &early, "--dir", text(home)]);
     assert!(refused.contains("wal-high-water") && refused.contains("unchanged"), "{refused}");
