@@ -12,6 +12,7 @@ use crate::bucket::concurrently;
 use crate::catalog::exclusions::Exclusions;
 use crate::catalog::{Catalog, Heartbeat, spans};
 use crate::layer::{Layer, Point};
+use crate::outline::Outline;
 use crate::ownership::Claim;
 use crate::repository::Repository;
 use crate::repository::heartbeat::{HeartbeatRecord, Upkeep};
@@ -31,6 +32,8 @@ pub(crate) struct Archive {
     is_stale: AtomicBool,
     /// Whether the last check of that got no answer.
     is_unconfirmed: AtomicBool,
+    /// Whether any such check has got none since [`Self::take_outage`].
+    has_had_outage: AtomicBool,
 }
 
 pub(crate) struct ArchiveState {
@@ -56,6 +59,7 @@ impl Archive {
             unchecked: Mutex::default(),
             is_stale: AtomicBool::new(false),
             is_unconfirmed: AtomicBool::new(false),
+            has_had_outage: AtomicBool::new(false),
         };
         archive.state().fold();
         // From now on, no catalog of an earlier writer counts.
@@ -84,11 +88,17 @@ impl Archive {
     pub(crate) fn check_owned(&self) -> Result<()> {
         let is_owned = self.is_owned();
         self.is_unconfirmed.store(is_owned.is_err(), Ordering::Relaxed);
+        self.has_had_outage.fetch_or(is_owned.is_err(), Ordering::Relaxed);
         if is_owned? {
             return Ok(());
         }
         self.is_stale.store(true, Ordering::Relaxed);
         Err(self.repository.contested())
+    }
+
+    /// Returns whether the repository has been unavailable since the last call.
+    pub(crate) fn take_outage(&self) -> bool {
+        self.has_had_outage.swap(false, Ordering::Relaxed)
     }
 
     fn is_owned(&self) -> Result<bool> {
@@ -132,6 +142,19 @@ impl Archive {
         let earlier = layers.split_last().map_or(&[][..], |(_, earlier)| earlier);
         lock(&self.unchecked).retain(|layer| !earlier.contains(layer));
         Ok(())
+    }
+
+    /// Fails unless a reader finds the newest restore point with all its objects, and no later one
+    /// of another writer. It relies on nothing that this writer remembers of those objects.
+    pub(crate) fn check_restorable(&self) -> Result<()> {
+        let own = self.state().catalog.latest()?.point;
+        let found = Outline::load(Arc::clone(&self.repository))?.check_latest()?.point;
+        let is_known = self.state().catalog.last_layer(found).is_some();
+        if found.lsn >= own.lsn && (is_known || found.writer == self.claim().writer) {
+            return Ok(());
+        }
+        self.is_stale.store(true, Ordering::Relaxed);
+        Err(self.repository.contested())
     }
 
     /// Ends the period in which the claim can be contested.

@@ -299,10 +299,10 @@ impl Archiver {
         let mut working = started;
         let mut advanced = (started, None);
         let mut may_wait = || {
-            let uploaded =
-                shared.archive().map(|own| own.repository.uploaded.load(Ordering::Relaxed));
-            if uploaded > advanced.1 {
-                advanced = (Clock::start(), uploaded);
+            let progress =
+                shared.archive().map(|own| own.repository.progress.load(Ordering::Relaxed));
+            if progress > advanced.1 {
+                advanced = (Clock::start(), progress);
             }
             thread::sleep(POLL / 5);
             is_wanted() && elapsed(advanced.0) < DRAIN_STALL_TIMEOUT
@@ -323,10 +323,20 @@ impl Archiver {
         }
         let status = self.status();
         if status.pending_since.is_none() && !shared.has_failed(Activity::Verification) {
-            let archive = shared.archive().filter(|_| status.problem.is_none())?;
+            let Some(archive) = shared.archive() else {
+                let cause = status.problem.unwrap_or_else(|| "it has been replaced".into());
+                return Some(format!("may be incomplete: {cause}"));
+            };
+            // No stop waits for a backtrack history that is failing.
+            if shared.is_private && status.problem.is_some() {
+                return None;
+            }
             let shared = Arc::clone(&self.0);
             let beat = thread::spawn(move || {
                 heartbeats::beat(&shared, &archive)?;
+                if !shared.is_private {
+                    archive.check_restorable()?;
+                }
                 // The housekeeper may not have seen a recent report.
                 let damage = archive.repository.damage()?;
                 Ok::<_, BackupError>(damage.is_some_and(|lsn| !shared.has_replaced(&archive, lsn)))

@@ -8,7 +8,9 @@ use std::{fmt, io, thread};
 
 use futures_util::TryStreamExt;
 use object_store::path::Path;
-use object_store::{GetOptions, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
+use object_store::{
+    GetOptions, GetRange, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutPayload,
+};
 use quorate_runtime::clock::Clock;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::{Builder, Runtime};
@@ -155,7 +157,7 @@ impl Bucket {
             .or_else(|error| if error.is_loss() { Ok(None) } else { Err(error) })
     }
 
-    /// Reads `range`, which must start inside the object.
+    /// Reads as much of `range` as the object has.
     pub(crate) fn get_range(&self, name: &str, range: Range<u64>) -> Result<Vec<u8>> {
         self.download(name, &GetOptions { range: Some(range.into()), ..GetOptions::default() })
     }
@@ -179,6 +181,13 @@ impl Bucket {
         self.request(name, async |store| match attempt(store).await {
             // One request may hang while the server answers the others.
             Err(failure) if failure.cause == Cause::Stalled && is_alive() => attempt(store).await,
+            // A range that starts after the end of a truncated object is refused.
+            Err(failure) if failure.cause == Cause::Refused => {
+                let Some(GetRange::Bounded(range)) = &options.range else { return Err(failure) };
+                let found = within(STALL_TIMEOUT, store.head(&path)).await;
+                let is_short = found.is_ok_and(|object| object.size <= range.start);
+                if is_short { Ok(Vec::new()) } else { Err(failure) }
+            }
             outcome => outcome,
         })
     }

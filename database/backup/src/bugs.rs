@@ -18,6 +18,8 @@ pub(crate) enum Bug {
     AncestorsBranchIgnored,
     /// A stored catalog that has landed there makes it look like the writer's.
     StrayCatalogTrusted,
+    /// Layers that were copied in from another branch become restore points when a writer attaches.
+    MergedLayersAdopted,
     /// The original takes the repository back from a copy of any age.
     ClaimsNeverEstablished,
     /// A copy lets the original's newest point expire while its claim can be contested.

@@ -153,13 +153,11 @@ impl Maintenance<'_> {
             // The history lacks a successor too.
             (self.confirm)()?;
         }
-        if !strangers.is_empty() {
-            tracing::warn!(
-                "the backup has layers of another copy of this cluster; they are hidden"
-            );
-        }
         let exclusions = &mut self.archive.state().exclusions;
-        exclusions.rejected.append(&mut strangers);
+        if !strangers.is_subset(&exclusions.rejected) {
+            exclusions.rejected.append(&mut strangers);
+            exclusions.log_rejected();
+        }
         unknown.retain(|layer| !exclusions.rejected.contains(&layer.to.writer));
         let (invalid, valid): (Vec<_>, _) =
             unknown.into_iter().partition(|layer| exclusions.is_invalid(SOUND, layer));

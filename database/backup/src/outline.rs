@@ -194,6 +194,15 @@ impl Outline {
         })
     }
 
+    /// Returns the newest restore point, after the checks that precede its restore.
+    pub(crate) fn check_latest(&self) -> Result<RestorePoint> {
+        self.with_fallback(|outline| {
+            let newest = outline.latest()?;
+            let chain = outline.chain(newest.point)?;
+            self.repository.check_indexes(outline.catalog(), &chain).map(|()| newest)
+        })
+    }
+
     /// Opens the target of `rewind`, and finds the pages that may differ.
     pub fn prepare(&self, rewind: Rewind) -> Result<Rewriter> {
         self.with_fallback(|outline| {

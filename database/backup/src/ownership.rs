@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::bugs::{Bug, Seeded};
 use crate::catalog::Catalog;
-use crate::layer::{Kind, Point};
+use crate::layer::{Kind, Layer, Point};
 
 /// For how long a claim can be contested. Later, the writer that it replaced may be a machine that
 /// was suspended, and has been given up.
@@ -56,6 +56,18 @@ pub(crate) fn required_points(
         required.extend(ends.clone().rfind(|end| found.last_layer(*end).is_some()));
     }
     required
+}
+
+/// Returns the writers of those layers in a writer's own repository that were copied in from another
+/// branch: they are not `possible` in its history, and its newest state does not descend from them.
+pub(crate) fn strangers(bug: Seeded, found: &Catalog, possible: &BTreeSet<u64>) -> BTreeSet<u64> {
+    if bug == Some(Bug::MergedLayersAdopted) {
+        return BTreeSet::new();
+    }
+    let writers = |layers: &[Layer]| BTreeSet::from_iter(layers.iter().map(|own| own.to.writer));
+    let newest = found.exact().rfind(|layer| possible.contains(&layer.to.writer));
+    let chain = newest.and_then(|newest| found.chain(newest.to).ok()).unwrap_or_default();
+    &(&writers(found.layers()) - possible) - &writers(&chain)
 }
 
 /// Returns whether the catalog that was `stored` under that claim number has landed in a repository

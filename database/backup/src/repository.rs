@@ -34,8 +34,8 @@ pub struct Repository {
     key: Option<MasterKey>,
     /// The IDs of the layers whose parts this process has uploaded, or is uploading.
     pub(crate) uploads: Mutex<BTreeSet<u64>>,
-    /// The number of layers and parts that it has stored.
-    pub(crate) uploaded: AtomicU64,
+    /// The number of layers and parts that it has stored or checked.
+    pub(crate) progress: AtomicU64,
 }
 
 /// The repository that a volume has been archived to.
@@ -153,7 +153,7 @@ impl Repository {
             manifest,
             key,
             uploads: Mutex::default(),
-            uploaded: AtomicU64::default(),
+            progress: AtomicU64::default(),
         })
     }
 
@@ -271,7 +271,8 @@ fn check_volume(bucket: &Bucket, manifest: &Manifest, volume: Option<VolumeId>) 
 fn displaced(location: &Location) -> BackupError {
     BackupError::Settings(format!(
         "the repository that was in {location} is missing, or another has replaced it. Hint: mount \
-         it. If it is lost, choose a new location, or run the cluster once without a backup"
+         it, or name its new location if it was moved. If it is lost, choose a new location, or \
+         run the cluster once without a backup"
     ))
 }
 

@@ -132,7 +132,7 @@ impl<'a> Upload<'a> {
             repository.put(&name, payload.clone())
         })?;
         parts.is_finished = true;
-        repository.uploaded.fetch_add(1, Ordering::Relaxed);
+        repository.progress.fetch_add(1, Ordering::Relaxed);
         Ok(Layer { kind, size, bytes: layer.bytes + size, ..layer })
     }
 }
@@ -183,7 +183,7 @@ impl Parts<'_> {
                 self.check_destination()?;
                 self.repository.bucket().finish_put(&mut part)
             })?;
-            self.repository.uploaded.fetch_add(1, Ordering::Relaxed);
+            self.repository.progress.fetch_add(1, Ordering::Relaxed);
         }
         Ok(())
     }

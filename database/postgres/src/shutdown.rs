@@ -237,9 +237,9 @@ impl ShutdownWatch {
         let Some(reason) = outcomes.iter().find_map(|line| line.strip_prefix("unarchived ")) else {
             return Ok(());
         };
-        let reason = reason.split(". Hint: ").next().unwrap_or_default();
+        let advice = if reason.contains(". Hint: ") { "The" } else { "Hint: the" };
         Err(format!(
-            "the database has stopped cleanly and its data is kept, but {reason}. Hint: the next \
+            "the database has stopped cleanly and its data is kept, but {reason}. {advice} next \
              start sends the rest, unless that cause remains"
         ))
     }

@@ -4,13 +4,16 @@ use std::process::Command;
 use std::time::Duration;
 use std::{fs, thread};
 
+use quorate_backup::layer::{Kind, Layer, Point};
 use quorate_backup::repository::Repository;
 use quorate_backup::settings::{BackupSettings, Location};
+use quorate_backup::upload::Upload;
+use quorate_core::lsn::Lsn;
 
 use super::{CHECKSUM, Database};
 use crate::support::cluster::{cut_history, open_repeatedly};
 use crate::support::machines::output_of;
-use crate::support::{PROGRAM, directory, require, text, wait_long_until};
+use crate::support::{PROGRAM, directory, require, run, text, wait_long_until};
 
 const ROWS: &str = "select string_agg(origin, ' ' order by origin) from orders";
 
@@ -214,7 +217,7 @@ fn a_copy_that_lacks_only_the_last_layer_is_completed() {
 
 #[test]
 #[ignore = "long: needs PostgreSQL and FUSE"]
-fn a_copy_that_lacks_parts_is_completed_before_a_stop_succeeds() {
+fn a_copy_that_lacks_parts_fails_a_stop_and_is_completed_at_the_next_start() {
     require::postgres();
     let backup = directory("backup-partless-files").join("backup");
     let database = Database::start("partless", &[]);
@@ -224,11 +227,52 @@ fn a_copy_that_lacks_parts_is_completed_before_a_stop_succeeds() {
     database.wait_until_archived();
 
     fs::remove_dir_all(backup.join("parts")).unwrap();
-    fs::remove_file(backup.join("owners/000000000001")).unwrap();
-    wait_long_until("the writer claims it again", || backup.join("owners/000000000002").exists());
-    database.query("create table later ()");
-    database.wait_until_archived();
+    let verify = ["backup", "verify", "--from", text(&backup)];
+    // The writer's own first check may have come in between.
+    assert!(!database.run(&["down"]).status.success() || run(&verify).status.success());
+    drop(database.up);
+    let database = Database::start_in(&database.home, &[]);
+    wait_long_until("a new full copy is complete", || {
+        backup.join("parts").exists() && database.archive()["problem"].is_null()
+    });
     database.up.down();
     let restore = ["backup", "restore", "--from", text(&backup)];
     assert_eq!(Database::copy("partless-restored", &restore, &[]).query(CHECKSUM), checksum);
+}
+
+#[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
+fn layers_of_another_branch_are_hidden_and_kept() {
+    require::postgres();
+    let backup = directory("backup-merged-files");
+    let database = Database::start("merged", &["--backup", text(&backup), "--backup-retention=4s"]);
+    database.wait_until_archived();
+    let settings = BackupSettings::new(Location::Directory(backup.clone()));
+    let repository = Repository::open(&settings).unwrap();
+    let layers = || repository.catalog().unwrap().layers().to_vec();
+    let plant = |writer| {
+        let end = Point { lsn: Lsn::new(1), writer };
+        let layer = Layer::new(Point::EMPTY, end, layers()[0].timing);
+        Upload::new(&repository, layer, &|_| false).unwrap().finish(Kind::Exact).unwrap()
+    };
+    database.up.down();
+    let found = plant(1);
+    let database = Database::start_in(&database.home, &[]);
+    database.wait_until_archived();
+    assert!(!layers().contains(&found));
+
+    // With a later claim, it looks like the layer of a running copy.
+    let contested = plant(2);
+    let claim = r#"{"number":90,"writer":2,"established":0}"#;
+    fs::write(backup.join("owners/000000000090"), claim).unwrap();
+    fs::write(backup.join("heartbeat.json"), "").unwrap();
+    wait_long_until("the writer takes it back", || backup.join("owners/000000000091").exists());
+    let own = *layers().last().unwrap();
+    wait_long_until("later layers are deleted", || {
+        database.query("create table churn (); drop table churn");
+        !backup.join(own.name()).exists()
+    });
+    for layer in [found, contested] {
+        assert!(backup.join(layer.name()).exists() && !layers().contains(&layer), "{layer:?}");
+    }
 }

@@ -21,9 +21,9 @@ const START: i64 = 1_600_000_000_000;
 
 const OLD_LAYERS: &str = "shop/layers/2020-";
 
-/// Returns the names that an archiver would have written, sorted.
-fn names() -> Vec<String> {
-    let point = |lsn| if lsn == 0 { Point::EMPTY } else { Point { lsn: Lsn::new(lsn), writer: 1 } };
+/// Returns the names that `writer` would have written, sorted.
+fn names(writer: u64) -> Vec<String> {
+    let point = |lsn| if lsn == 0 { Point::EMPTY } else { Point { lsn: Lsn::new(lsn), writer } };
     let mut names = Vec::new();
     for lsn in 1..=POINTS {
         let last = START + lsn.cast_signed() * 1000;
@@ -102,13 +102,14 @@ fn a_week_of_restore_points_costs_few_requests_and_little_memory() {
     database.wait_until_archived();
     let database = database.restart(&[]);
     database.wait_until_archived();
+    let writer = database.up.writer()["epoch"]["instance"].as_str().unwrap().parse().unwrap();
     let baseline = peak_memory(&database);
     let home = database.home.clone();
     database.up.down();
 
     let requests = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&requests);
-    let names = names();
+    let names = names(writer);
     proxy.handle(move |request| {
         counted.fetch_add((!request.has_pages()).into(), Ordering::SeqCst);
         thread::sleep(Duration::from_millis(100));

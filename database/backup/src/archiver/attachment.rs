@@ -123,21 +123,21 @@ fn try_attach(
     repository.upgrade()?;
     let claim = Claim { number: claim.number.max(stored + 1), ..claim };
     repository.write_claim(claim)?;
-    if previous.is_some() && !rejects {
-        // A copy that has been put in place may lack objects that its stored catalog lists.
-        survey = check(repository.survey(Depth::Folded)?, &ancestors)?;
-    } else if repository.summary_versions()?.pop() != survey.version {
-        // The last owner has announced a deletion meanwhile.
+    // The last owner may have announced a deletion meanwhile.
+    if repository.summary_versions()?.pop() != survey.version {
         survey = check(repository.survey(Depth::Recent)?, &ancestors)?;
+    }
+    if !shared.is_private {
+        let possible = &ancestors | &possible_writers(&history, survey.catalog.layers());
+        let strangers = ownership::strangers(SOUND, &survey.catalog, &possible);
+        hide(&mut survey, &strangers);
     }
     let Survey { catalog, exclusions, upkeep, .. } = survey;
     if is_reverted && !rejects {
         tracing::warn!("the backup has gone back to an older state; the retention applies to it");
     }
     let archive = Arc::new(Archive::new(Arc::new(repository), claim, catalog, exclusions)?);
-    if rejects {
-        tracing::warn!("a copy of this cluster has used its backup; its layers are rejected");
-    }
+    archive.state().exclusions.log_rejected();
     let inherited = upkeep.filter(|(writer, _)| previous.is_none() && ancestors.contains(writer));
     inherited.into_iter().for_each(|(_, upkeep)| *lock(&shared.upkeep) = upkeep);
     if shared.policy.budget.is_none() {
@@ -159,18 +159,22 @@ fn open(shared: &Shared) -> Result<Repository> {
 
 /// Excludes the `claimant`, and all other writers that are not among the `ancestors`.
 fn reject(survey: &mut Survey, claimant: Option<u64>, ancestors: &BTreeSet<u64>) {
+    let beating = survey.upkeep.as_ref().map(|(writer, _)| *writer);
+    let writers = survey.catalog.layers().iter().map(|layer| layer.to.writer);
+    let writers = BTreeSet::from_iter(writers.chain(claimant).chain(beating));
+    hide(survey, &(&writers - ancestors));
+}
+
+/// Hides the layers and the heartbeat of `writers`. The layers are not deleted, because an operator
+/// may have moved them here from another repository.
+fn hide(survey: &mut Survey, writers: &BTreeSet<u64>) {
     let Survey { catalog, exclusions, upkeep, .. } = survey;
-    let foreign = catalog.layers().iter().filter(|layer| !ancestors.contains(&layer.to.writer));
+    let foreign = catalog.layers().iter().filter(|layer| writers.contains(&layer.to.writer));
     let foreign = Vec::from_iter(foreign.copied());
-    let beating = upkeep.as_ref().map(|(writer, _)| *writer).filter(|own| !ancestors.contains(own));
-    let writers = foreign.iter().map(|layer| layer.to.writer).chain(claimant).chain(beating);
-    // An unreadable claim has no writer.
-    exclusions
-        .rejected
-        .extend(writers.filter(|writer| *writer != 0 && !ancestors.contains(writer)));
-    exclusions.expire(&foreign);
     catalog.replace(&foreign, &[]);
-    if beating.is_some() {
+    // An unreadable claim has no writer.
+    exclusions.rejected.extend(writers.iter().filter(|writer| **writer != 0));
+    if upkeep.as_ref().is_some_and(|(writer, _)| writers.contains(writer)) {
         catalog.set_heartbeat(None);
     }
 }

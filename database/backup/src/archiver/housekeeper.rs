@@ -77,6 +77,7 @@ struct Housekeeper<'a> {
     /// The damage that the retention has last met, when, and the pause after it.
     damage: Option<(BackupError, Clock, Duration)>,
     probed: Timer,
+    chain_checked: Timer,
     audit_started: Timer,
     audit_stepped: Clock,
     /// The hours that the running audit has yet to list.
@@ -107,6 +108,7 @@ pub(super) fn run(shared: &Shared) -> Result<()> {
             enforced: Timer::default(),
             damage: None,
             probed: Timer::default(),
+            chain_checked: Timer::default(),
             audit_started: Timer::default(),
             audit_stepped: Clock::start(),
             unaudited: None,
@@ -149,6 +151,7 @@ impl Housekeeper<'_> {
         // Each step may make room for the others, so none waits for another to succeed.
         let steps = [
             self.probe(),
+            self.check_chain(),
             self.enforce(),
             self.maintenance.merge(),
             self.archive.seal(),
@@ -216,6 +219,35 @@ impl Housekeeper<'_> {
             shared.replace_chain(archive, &REPORTED_DAMAGE);
             self.audit_started = Timer::default();
         }
+        Ok(())
+    }
+
+    /// Replaces the newest chain of a backup if a restore could not start from it. The repository
+    /// that the writer has attached to, or that returns from an outage, may be an incomplete copy.
+    fn check_chain(&mut self) -> Result<()> {
+        let Self { shared, archive, .. } = *self;
+        if archive.take_outage() {
+            self.chain_checked = Timer::default();
+        }
+        if shared.is_private || !self.chain_checked.is_due(AUDIT_INTERVAL) {
+            return Ok(());
+        }
+        // The uploader repairs what the catalog shows, or is replacing the chain already.
+        let progress = lock(&shared.status).progress;
+        if archive.state().catalog.latest().is_err()
+            || progress.is_some_and(|progress| progress.task == Task::FullCopy)
+            || shared.has_failed(Activity::Verification)
+        {
+            return Ok(());
+        }
+        match archive.check_restorable() {
+            Err(loss) if loss.is_loss() => {
+                archive.check_owned()?;
+                shared.replace_chain(archive, &loss);
+            }
+            outcome => outcome?,
+        }
+        self.chain_checked.restart();
         Ok(())
     }
 

@@ -380,7 +380,8 @@ impl<'a> Uploader<'a> {
             shared
                 .update(|it| (it.newest, it.pending_since) = (Some((timing.last, end.lsn)), None));
         }
-        if is_first || (timing.last - timing.first).abs() > HEARTBEAT_MS {
+        let lacks_extent = lock(&shared.status).oldest.is_none();
+        if is_first || lacks_extent || (timing.last - timing.first).abs() > HEARTBEAT_MS {
             shared.summarize(archive);
         }
         self.is_new_chain |= is_base;

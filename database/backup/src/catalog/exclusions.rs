@@ -25,6 +25,14 @@ impl Exclusions {
             || (self.abandoned.contains(&layer.id) && bug != Some(Bug::LateLayerUsed))
     }
 
+    /// Logs the rejected writers as the names of their layers have them, if there are any.
+    pub(crate) fn log_rejected(&self) {
+        if !self.rejected.is_empty() {
+            let writers = Vec::from_iter(self.rejected.iter().map(|writer| format!("{writer:x}")));
+            tracing::warn!(?writers, "the backup hides any layers of a copy of this cluster");
+        }
+    }
+
     pub(crate) fn is_expired(&self, layer: &Layer) -> bool {
         let start = self.expired.partition_point(|other| other.to < layer.to);
         let later = self.expired.iter().skip(start);

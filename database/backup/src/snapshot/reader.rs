@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use super::BackupSnapshot;
 use super::cache::Cache;
@@ -90,18 +91,18 @@ impl Reader {
         catalog: &Catalog,
         layers: &[Layer],
     ) -> Result<BackupSnapshot> {
-        let opened = concurrently(layers, |layer| self.read_index(catalog, layer))?;
+        let opened = concurrently(layers, |layer| self.read_index(catalog, layer, Access::Scan))?;
         Ok(BackupSnapshot::new(Arc::clone(self), opened))
     }
 
-    fn read_index(&self, catalog: &Catalog, layer: &Layer) -> Result<OpenLayer> {
+    fn read_index(&self, catalog: &Catalog, layer: &Layer, access: Access) -> Result<OpenLayer> {
         let object = (layer.parts, layer.size);
         let damaged = |problem| damaged(layer, layer.parts, problem);
         let trailer = layer.size.checked_sub(TRAILER_BYTES).ok_or_else(|| damaged(TRUNCATED))?;
-        let trailer = self.bytes(layer, object, trailer..layer.size, Access::Scan)?;
+        let trailer = self.bytes(layer, object, trailer..layer.size, access)?;
         let (frame, version) =
             format::locate_index(&trailer, layer.parts, layer.size).map_err(damaged)?;
-        let stored = self.bytes(layer, object, frame.offset.into()..frame.end(), Access::Scan)?;
+        let stored = self.bytes(layer, object, frame.offset.into()..frame.end(), access)?;
         let key = self.repository.layer_key(layer)?;
         let volume = self.repository.volume();
         let index = format::index((frame, stored), version, key.as_ref(), volume, &layer.name());
@@ -182,6 +183,21 @@ impl Reader {
 }
 
 impl Repository {
+    /// Fails if an object of `layers` is missing or truncated. Downloads only their indexes.
+    pub(crate) fn check_indexes(
+        self: &Arc<Self>,
+        catalog: &Catalog,
+        layers: &[Layer],
+    ) -> Result<()> {
+        let reader = Reader::new(Arc::clone(self));
+        let checked = concurrently(layers, |layer| {
+            reader.read_index(catalog, layer, Access::Random)?;
+            self.progress.fetch_add(1, Ordering::Relaxed);
+            Ok(())
+        });
+        checked.map(drop)
+    }
+
     /// Downloads and checks every block of `layers`. `advance` receives the size of each, and may
     /// interrupt the check.
     pub fn verify(
@@ -192,7 +208,8 @@ impl Repository {
     ) -> Result<()> {
         // Each layer is read in order. Its last chunk, which has the index, comes first.
         let reader = Reader::with_cache(Arc::clone(self), CACHED_CHUNKS.min(layers.len() + 3));
-        for layer in concurrently(layers, |layer| reader.read_index(catalog, layer))? {
+        for layer in concurrently(layers, |layer| reader.read_index(catalog, layer, Access::Scan))?
+        {
             for section in &layer.sections {
                 let entries = reader.section(&layer, section)?;
                 for (number, (frame, _)) in (section.first_block..).zip(entries.iter()) {

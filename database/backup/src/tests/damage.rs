@@ -308,7 +308,41 @@ fn no_upload_lands_in_a_bucket_that_was_claimed_during_an_outage() {
     let next_claim = scratch.0.path().join("owners/000000000002");
     std::os::unix::fs::symlink(&next_claim, &next_claim).unwrap();
     assert!(world.archive.check_owned().is_err() && !world.archive.is_stale());
+    assert!(world.archive.take_outage() && !world.archive.take_outage());
     fs::remove_file(next_claim).unwrap();
     let _copy = attach(&world.repository);
     assert_eq!(objects_of_next_upload(&world), 0);
+}
+
+#[test]
+fn a_writer_finds_each_missing_or_truncated_object_of_the_newest_chain() {
+    let scratch = Scratch::new();
+    let mut world = World::over(Repository::create(&scratch.settings(None), VOLUME).unwrap());
+    let base = world.write(1..=40, 4000);
+    // The stored catalog keeps the name and the size of the base.
+    world.now += 3_600_000;
+    let newest = world.write([1], 100);
+    world.archive.seal().unwrap();
+    world.beat();
+    let bucket = world.repository.bucket();
+    for name in [base.name(), base.part_name(0), newest.name()] {
+        world.archive.check_restorable().unwrap();
+        let bytes = bucket.get(&name).unwrap();
+        for length in [None, Some(0), Some(bytes.len() / 2), Some(bytes.len() - 1)] {
+            bucket.delete(&name).unwrap();
+            length.iter().for_each(|length| bucket.put(&name, bytes[..*length].to_vec()).unwrap());
+            let error = world.archive.check_restorable().unwrap_err();
+            assert!(error.is_loss(), "{name}, {length:?}: {error}");
+        }
+        bucket.put(&name, bytes).unwrap();
+    }
+}
+
+#[test]
+fn a_writer_notices_that_a_restore_would_get_another_writers_state() {
+    let mut world = World::in_memory();
+    let own = world.write([1], 100);
+    let other = Layer::new(own.to, Point { lsn: Lsn::new(9), writer: 2 }, own.timing);
+    Upload::new(&world.repository, other, &|_| false).unwrap().finish(Kind::Exact).unwrap();
+    assert!(world.archive.check_restorable().is_err() && world.archive.is_stale());
 }

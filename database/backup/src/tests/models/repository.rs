@@ -5,7 +5,7 @@
 //! which fences the first, or belongs to a copy of the volume. After a cut has removed the first
 //! from the successor's history, the repository may be reverted to its initial state. It may also
 //! be replaced by the repository of a copy that has had its own, or by one that the first archiver
-//! has continued on another branch.
+//! has continued on another branch. Or the layers of a third writer are copied into it.
 
 use std::collections::BTreeSet;
 
@@ -20,6 +20,7 @@ use crate::catalog::{Catalog, Heartbeat};
 use crate::layer::{Layer, Point, Timing};
 use crate::ownership::{
     Claim, Verdict, is_stray_catalog, judge, may_reclaim, outlasts_retention, required_points,
+    strangers,
 };
 use crate::retention::{self, Goal, Limits, Pins};
 
@@ -30,6 +31,9 @@ const RETENTION: i64 = TICK;
 
 /// A point of the first archiver that its successor's volume never had.
 const BRANCHED: Point = Point { lsn: Lsn::new(5), writer: 1 };
+
+/// A point of a copy that has had its own repository.
+const MERGED: Point = Point { lsn: Lsn::new(2), writer: 3 };
 
 #[derive(Clone, Debug, Default, Hash, PartialEq)]
 struct Store {
@@ -133,6 +137,7 @@ struct Counts {
     reversions: u8,
     branches: u8,
     replacements: u8,
+    merges: u8,
 }
 
 #[derive(Clone, Debug, Hash, PartialEq)]
@@ -159,6 +164,7 @@ enum Step {
     Revert,
     Branch,
     Replace,
+    Merge,
     SetClock(i64),
     Start { is_copy: bool },
     Restore(usize),
@@ -218,6 +224,7 @@ impl Archivers {
                 let other = if own.writer == 1 { 2 } else { 1 };
                 own.exclusions.rejected.extend(rejects.then_some(other));
                 own.layers = store.catalog(self.bug).layers().to_vec();
+                own.exclusions.rejected.extend(strangers(self.bug, &own.catalog(), &[1, 2].into()));
                 own.layers.retain(|layer| !own.exclusions.is_invalid(self.bug, layer));
                 Phase::FirstSave
             }
@@ -387,6 +394,8 @@ impl Model for Archivers {
         let first = &world.archivers[0];
         let has_branched = first.phase == Phase::Idle && first.newest().lsn.get() > 1;
         offer(has_branched && used.replacements < self.bounds.replacements, Step::Replace);
+        let is_ahead = has_branched && first.newest().lsn > MERGED.lsn;
+        offer(is_ahead && used.merges < self.bounds.merges, Step::Merge);
         for by in [-100 * TICK, -TICK - TICK / 2, 100 * TICK] {
             offer(used.clock_steps < self.bounds.clock_steps, Step::SetClock(by));
         }
@@ -449,6 +458,12 @@ impl Model for Archivers {
                 world.store.claim = Claim { number: 2, writer: 2, established: 0 };
                 world.used.replacements += 1;
             }
+            Step::Merge => {
+                world.store.layers.insert(layer(Point::EMPTY, MERGED, Timing::default()));
+                // The other heartbeat arrives too.
+                world.archivers[0].phase = Phase::ReadClaim;
+                world.used.merges += 1;
+            }
             Step::SetClock(by) => {
                 world.offset += by;
                 world.used.clock_steps += 1;
@@ -473,7 +488,8 @@ impl Model for Archivers {
                 let catalog = world.store.catalog(model.bug);
                 let mut kept =
                     world.archived.iter().filter(|(point, ..)| catalog.chain(*point).is_ok());
-                world.used.copies + world.used.replacements + world.used.branches > 0
+                let Counts { copies, branches, replacements, merges, .. } = world.used;
+                copies + branches + replacements + merges > 0
                     || kept.all(|(point, _, wall)| {
                         catalog
                             .at_time_under(model.bug, *wall)
@@ -528,6 +544,12 @@ impl Model for Archivers {
             Property::<Self>::always("another branch's repository is kept", |_, world| {
                 world.used.replacements == 0 || world.store.summary.1.rejected.is_empty()
             }),
+            Property::<Self>::always("merged layers are hidden and kept", |model, world| {
+                let is_hidden = world.store.catalog(model.bug).chain(MERGED).is_err();
+                let is_kept = world.store.layers.iter().any(|layer| layer.to == MERGED);
+                world.used.merges == 0
+                    || (is_kept && (is_hidden || world.archivers[0].phase != Phase::Idle))
+            }),
             Property::<Self>::always("only an established copy displaces", |_, world| {
                 world.used.copies == 0
                     || world.is_copy_established
@@ -553,6 +575,7 @@ const NONE: Counts = Counts {
     reversions: 0,
     branches: 0,
     replacements: 0,
+    merges: 0,
 };
 const CLOCKS: Counts = Counts { writes: 3, clock_steps: 2, ..NONE };
 const FAILOVER: Counts = Counts { tasks: 3, successors: 1, restores: 1, ..NONE };
@@ -561,12 +584,13 @@ const COPY: Counts = Counts { writes: 3, copies: 1, ..NONE };
 const REVERSION: Counts = Counts { successors: 1, reversions: 1, ..NONE };
 const BRANCH: Counts = Counts { successors: 1, branches: 1, ..NONE };
 const REPLACEMENT: Counts = Counts { replacements: 1, ..NONE };
+const MERGE: Counts = Counts { writes: 3, merges: 1, ..NONE };
 
 #[test]
 fn no_interleaving_loses_or_confuses_a_restore_point() {
-    let states = [CLOCKS, FAILOVER, SKEW, COPY, REVERSION, BRANCH, REPLACEMENT]
+    let states = [CLOCKS, FAILOVER, SKEW, COPY, REVERSION, BRANCH, REPLACEMENT, MERGE]
         .map(|bounds| verify(Archivers { bug: SOUND, bounds }));
-    assert_eq!(states, [2460, 19_640, 7422, 55_471, 1184, 1032, 41]);
+    assert_eq!(states, [2460, 19_640, 7422, 55_471, 1184, 1032, 41, 136]);
 }
 
 #[test]
@@ -582,6 +606,7 @@ fn each_rule_of_the_repository_is_needed() {
         (Bug::ClaimsNeverEstablished, COPY, "an established copy stays"),
         (Bug::ContestOutlastsRetention, COPY, "only an established copy displaces"),
         (Bug::OtherRepositoryContested, REPLACEMENT, "another branch's repository is kept"),
+        (Bug::MergedLayersAdopted, MERGE, "merged layers are hidden and kept"),
         (Bug::LateLayerUsed, FAILOVER, "every chain is whole"),
         (Bug::LeaseKeepsBestChain, FAILOVER, "a restore keeps its layers"),
     ] {
