@@ -87,6 +87,7 @@ impl ArchiveReport {
             }
             (_, None) if self.problem.is_some() => "not running".into(),
             (_, None) => "no restore point".into(),
+            (_, Some(_)) if self.lag_seconds <= 2 && self.problem.is_some() => "failing".into(),
             (_, Some(_)) if self.lag_seconds <= 2 => "up to date".into(),
             (_, Some(_)) => format!("{} behind", rounded_age(self.lag_seconds)),
         }
@@ -128,6 +129,16 @@ mod tests {
     use quorate_core::lsn::Lsn;
 
     use super::*;
+
+    #[test]
+    fn an_idle_backup_that_fails_is_not_called_up_to_date() {
+        let state = |problem| {
+            let newest = Some((1, Lsn::new(1)));
+            ArchiveReport::from(ArchiveStatus { newest, problem, ..ArchiveStatus::default() })
+                .state()
+        };
+        assert_ne!(state(Some("it is missing".into())), state(None));
+    }
 
     #[test]
     fn a_backup_is_degraded_until_it_can_be_restored() {

@@ -32,8 +32,6 @@ pub(crate) struct Archive {
     is_stale: AtomicBool,
     /// Whether the last check of that got no answer.
     is_unconfirmed: AtomicBool,
-    /// Whether any such check has got none since [`Self::take_outage`].
-    has_had_outage: AtomicBool,
 }
 
 pub(crate) struct ArchiveState {
@@ -59,7 +57,6 @@ impl Archive {
             unchecked: Mutex::default(),
             is_stale: AtomicBool::new(false),
             is_unconfirmed: AtomicBool::new(false),
-            has_had_outage: AtomicBool::new(false),
         };
         archive.state().fold();
         // From now on, no catalog of an earlier writer counts.
@@ -88,17 +85,11 @@ impl Archive {
     pub(crate) fn check_owned(&self) -> Result<()> {
         let is_owned = self.is_owned();
         self.is_unconfirmed.store(is_owned.is_err(), Ordering::Relaxed);
-        self.has_had_outage.fetch_or(is_owned.is_err(), Ordering::Relaxed);
         if is_owned? {
             return Ok(());
         }
         self.is_stale.store(true, Ordering::Relaxed);
         Err(self.repository.contested())
-    }
-
-    /// Returns whether the repository has been unavailable since the last call.
-    pub(crate) fn take_outage(&self) -> bool {
-        self.has_had_outage.swap(false, Ordering::Relaxed)
     }
 
     fn is_owned(&self) -> Result<bool> {

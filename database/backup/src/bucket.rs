@@ -1,7 +1,7 @@
 //! Blocking access to the objects under one prefix.
 
 use std::ops::Range;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, mpsc};
 use std::time::Duration;
 use std::{fmt, io, thread};
@@ -84,6 +84,7 @@ pub(crate) struct Bucket {
     client: Mutex<Client>,
     /// The number of requests that have succeeded.
     responses: AtomicUsize,
+    has_had_outage: AtomicBool,
 }
 
 /// An upload that runs in the background.
@@ -135,7 +136,12 @@ impl Bucket {
 
     fn new(settings: BackupSettings, store: Arc<dyn ObjectStore>, key: Option<AccessKey>) -> Self {
         let client = Mutex::new(Client { store, key, sends_checksums: false });
-        Self { settings, client, responses: AtomicUsize::new(0) }
+        Self {
+            settings,
+            client,
+            responses: AtomicUsize::new(0),
+            has_had_outage: AtomicBool::new(false),
+        }
     }
 
     pub(crate) const fn location(&self) -> &Location {
@@ -144,6 +150,11 @@ impl Bucket {
 
     pub(crate) const fn is_directory(&self) -> bool {
         matches!(self.location(), Location::Directory(_))
+    }
+
+    /// Returns whether a request has stalled, or failed for seconds, since the last call.
+    pub(crate) fn take_outage(&self) -> bool {
+        self.has_had_outage.swap(false, Ordering::Relaxed)
     }
 
     pub(crate) fn get(&self, name: &str) -> Result<Vec<u8>> {
@@ -347,6 +358,9 @@ impl Bucket {
                 }
                 Err(failure) => failure,
             };
+            if failure.cause == Cause::Stalled || delay == RETRY_DELAY_MAX {
+                self.has_had_outage.store(true, Ordering::Relaxed);
+            }
             let is_known = self.responses.load(Ordering::Relaxed) > 0 && !self.is_directory();
             let timeout = match failure.cause {
                 Cause::Denied | Cause::Refused if self.adapt(&failure) => continue,
@@ -458,4 +472,26 @@ pub(crate) fn concurrently<I: Sync, T: Send>(
     let mut results = std::mem::take(&mut *lock(&results));
     results.sort_unstable_by_key(|(index, _)| *index);
     results.into_iter().map(|(_, result)| result).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use object_store::memory::InMemory;
+
+    use super::*;
+
+    #[test]
+    fn an_outage_is_noticed_although_a_repeated_request_outlasts_it() -> Result<()> {
+        let bucket = Bucket::over(Arc::new(InMemory::new()));
+        for (failures, is_outage) in [(6, true), (1, false)] {
+            let attempts = AtomicUsize::new(0);
+            bucket.request("object", async |_| {
+                let mut busy = Failure::stalled(Duration::ZERO);
+                busy.cause = Cause::Busy;
+                if attempts.fetch_add(1, Ordering::Relaxed) < failures { Err(busy) } else { Ok(()) }
+            })?;
+            assert_eq!(bucket.take_outage(), is_outage);
+        }
+        Ok(())
+    }
 }

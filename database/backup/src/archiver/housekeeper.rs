@@ -34,6 +34,9 @@ const AUDIT_STEP: Duration = Duration::from_secs(20);
 /// The least time between the starts of two audits.
 const AUDIT_INTERVAL: Duration = Duration::from_secs(3600);
 
+/// The least time between two checks of the newest chain, which add load to a throttling server.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
+
 /// For how long a backtrack history stays off whose budget is too small for the database.
 const SUSPENSION: Duration = Duration::from_secs(3600);
 
@@ -226,7 +229,8 @@ impl Housekeeper<'_> {
     /// that the writer has attached to, or that returns from an outage, may be an incomplete copy.
     fn check_chain(&mut self) -> Result<()> {
         let Self { shared, archive, .. } = *self;
-        if archive.take_outage() {
+        if self.chain_checked.is_due(RECHECK_INTERVAL) && archive.repository.bucket().take_outage()
+        {
             self.chain_checked = Timer::default();
         }
         if shared.is_private || !self.chain_checked.is_due(AUDIT_INTERVAL) {

@@ -308,7 +308,6 @@ fn no_upload_lands_in_a_bucket_that_was_claimed_during_an_outage() {
     let next_claim = scratch.0.path().join("owners/000000000002");
     std::os::unix::fs::symlink(&next_claim, &next_claim).unwrap();
     assert!(world.archive.check_owned().is_err() && !world.archive.is_stale());
-    assert!(world.archive.take_outage() && !world.archive.take_outage());
     fs::remove_file(next_claim).unwrap();
     let _copy = attach(&world.repository);
     assert_eq!(objects_of_next_upload(&world), 0);
