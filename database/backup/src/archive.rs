@@ -5,8 +5,11 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::thread;
+use std::time::Duration;
 
 use quorate_core::lsn::Lsn;
+use quorate_runtime::clock::Clock;
 
 use crate::bucket::concurrently;
 use crate::catalog::exclusions::Exclusions;
@@ -17,7 +20,10 @@ use crate::ownership::Claim;
 use crate::repository::Repository;
 use crate::repository::heartbeat::{HeartbeatRecord, Upkeep};
 use crate::repository::summary::Summary;
-use crate::{BackupError, Result, lock};
+use crate::{BackupError, Result, elapsed, lock};
+
+/// For how long a listing may lack a new object. Not every S3-compatible server lists one at once.
+const LISTING_LAG_MAX: Duration = Duration::from_secs(10);
 
 pub(crate) struct Archive {
     pub(crate) repository: Arc<Repository>,
@@ -85,7 +91,7 @@ impl Archive {
     pub(crate) fn check_owned(&self) -> Result<()> {
         let is_owned = self.is_owned();
         self.is_unconfirmed.store(is_owned.is_err(), Ordering::Relaxed);
-        if is_owned? {
+        if is_owned.inspect_err(|_| self.repository.bucket().note_outage())? {
             return Ok(());
         }
         self.is_stale.store(true, Ordering::Relaxed);
@@ -135,17 +141,28 @@ impl Archive {
         Ok(())
     }
 
-    /// Fails unless a reader finds the newest restore point with all its objects, and no later one
-    /// of another writer. It relies on nothing that this writer remembers of those objects.
-    pub(crate) fn check_restorable(&self) -> Result<()> {
+    /// Fails unless a reader finds the newest restore point with all its objects. It relies on
+    /// nothing that this writer remembers of those objects. Returns the layer of another writer, if
+    /// a restore would choose that.
+    pub(crate) fn check_restorable(&self) -> Result<Option<Layer>> {
         let own = self.state().catalog.latest()?.point;
-        let found = Outline::load(Arc::clone(&self.repository))?.check_latest()?.point;
-        let is_known = self.state().catalog.last_layer(found).is_some();
-        if found.lsn >= own.lsn && (is_known || found.writer == self.claim().writer) {
-            return Ok(());
+        let load = || Outline::load(Arc::clone(&self.repository));
+        let mut outline = load()?;
+        let started = Clock::start();
+        while !self.repository.bucket().is_directory()
+            && outline.chain(own).is_err_and(|error| error.is_loss())
+            && elapsed(started) < LISTING_LAG_MAX
+        {
+            thread::sleep(LISTING_LAG_MAX / 5);
+            outline = load()?;
         }
-        self.is_stale.store(true, Ordering::Relaxed);
-        Err(self.repository.contested())
+        let newest = outline.catalog().exact().next_back();
+        let other = newest.filter(|layer| layer.to.writer != self.claim().writer);
+        let is_unknown = |layer: &&Layer| self.state().catalog.count_of(layer) == 0;
+        if let Some(layer) = other.filter(|layer| layer.to.lsn >= own.lsn).filter(is_unknown) {
+            return Ok(Some(*layer));
+        }
+        outline.check_objects(own).map(|()| None)
     }
 
     /// Ends the period in which the claim can be contested.

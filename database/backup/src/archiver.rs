@@ -335,7 +335,10 @@ impl Archiver {
             let beat = thread::spawn(move || {
                 heartbeats::beat(&shared, &archive)?;
                 if !shared.is_private {
-                    archive.check_restorable()?;
+                    archive.repository.check_key(&shared.policy.settings)?;
+                    if archive.check_restorable()?.is_some() {
+                        return Err(archive.repository.contested());
+                    }
                 }
                 // The housekeeper may not have seen a recent report.
                 let damage = archive.repository.damage()?;

@@ -1,7 +1,7 @@
 //! Blocking access to the objects under one prefix.
 
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, mpsc};
 use std::time::Duration;
 use std::{fmt, io, thread};
@@ -84,7 +84,7 @@ pub(crate) struct Bucket {
     client: Mutex<Client>,
     /// The number of requests that have succeeded.
     responses: AtomicUsize,
-    has_had_outage: AtomicBool,
+    outages: AtomicUsize,
 }
 
 /// An upload that runs in the background.
@@ -136,12 +136,7 @@ impl Bucket {
 
     fn new(settings: BackupSettings, store: Arc<dyn ObjectStore>, key: Option<AccessKey>) -> Self {
         let client = Mutex::new(Client { store, key, sends_checksums: false });
-        Self {
-            settings,
-            client,
-            responses: AtomicUsize::new(0),
-            has_had_outage: AtomicBool::new(false),
-        }
+        Self { settings, client, responses: AtomicUsize::new(0), outages: AtomicUsize::new(0) }
     }
 
     pub(crate) const fn location(&self) -> &Location {
@@ -152,9 +147,14 @@ impl Bucket {
         matches!(self.location(), Location::Directory(_))
     }
 
-    /// Returns whether a request has stalled, or failed for seconds, since the last call.
-    pub(crate) fn take_outage(&self) -> bool {
-        self.has_had_outage.swap(false, Ordering::Relaxed)
+    /// Records an outage. A request that stalls, or fails for seconds, does so itself.
+    pub(crate) fn note_outage(&self) {
+        self.outages.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Returns a number that grows during each outage.
+    pub(crate) fn outages(&self) -> usize {
+        self.outages.load(Ordering::Relaxed)
     }
 
     pub(crate) fn get(&self, name: &str) -> Result<Vec<u8>> {
@@ -359,7 +359,7 @@ impl Bucket {
                 Err(failure) => failure,
             };
             if failure.cause == Cause::Stalled || delay == RETRY_DELAY_MAX {
-                self.has_had_outage.store(true, Ordering::Relaxed);
+                self.note_outage();
             }
             let is_known = self.responses.load(Ordering::Relaxed) > 0 && !self.is_directory();
             let timeout = match failure.cause {
@@ -483,14 +483,14 @@ mod tests {
     #[test]
     fn an_outage_is_noticed_although_a_repeated_request_outlasts_it() -> Result<()> {
         let bucket = Bucket::over(Arc::new(InMemory::new()));
-        for (failures, is_outage) in [(6, true), (1, false)] {
+        for (failures, is_outage) in [(1, false), (6, true)] {
             let attempts = AtomicUsize::new(0);
             bucket.request("object", async |_| {
                 let mut busy = Failure::stalled(Duration::ZERO);
                 busy.cause = Cause::Busy;
                 if attempts.fetch_add(1, Ordering::Relaxed) < failures { Err(busy) } else { Ok(()) }
             })?;
-            assert_eq!(bucket.take_outage(), is_outage);
+            assert_eq!(bucket.outages() > 0, is_outage);
         }
         Ok(())
     }

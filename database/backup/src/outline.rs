@@ -194,12 +194,11 @@ impl Outline {
         })
     }
 
-    /// Returns the newest restore point, after the checks that precede its restore.
-    pub(crate) fn check_latest(&self) -> Result<RestorePoint> {
+    /// Makes the checks that precede a restore of `point`.
+    pub(crate) fn check_objects(&self, point: Point) -> Result<()> {
         self.with_fallback(|outline| {
-            let newest = outline.latest()?;
-            let chain = outline.chain(newest.point)?;
-            self.repository.check_indexes(outline.catalog(), &chain).map(|()| newest)
+            let chain = outline.chain(point)?;
+            self.repository.check_indexes(outline.catalog(), &chain)
         })
     }
 

@@ -34,6 +34,8 @@ pub struct Upload<'a> {
     /// The object that is being filled.
     object: Vec<u8>,
     parts: Parts<'a>,
+    /// The bucket's count of outages at the start.
+    outages: usize,
 }
 
 /// The parts of a layer so far. While they are registered, no cleanup takes them for orphans.
@@ -64,7 +66,13 @@ impl<'a> Upload<'a> {
             retry,
             is_finished: false,
         };
-        Ok(Self { layer, encoder, object: Vec::new(), parts })
+        Ok(Self {
+            layer,
+            encoder,
+            object: Vec::new(),
+            parts,
+            outages: repository.bucket().outages(),
+        })
     }
 
     /// Like [`Self::new`], for a layer that only the owner of the repository may write.
@@ -120,7 +128,7 @@ impl<'a> Upload<'a> {
 
     /// Writes the layer's own object, and returns the layer.
     pub fn finish(self, kind: Kind) -> Result<Layer> {
-        let Self { layer, encoder, mut object, mut parts } = self;
+        let Self { layer, encoder, mut object, mut parts, outages } = self;
         let repository = parts.repository;
         let name = Layer { kind, ..layer }.name();
         encoder.finish(repository.volume(), &name, &parts.sizes, &mut object)?;
@@ -132,6 +140,10 @@ impl<'a> Upload<'a> {
             repository.put(&name, payload.clone())
         })?;
         parts.is_finished = true;
+        if layer.parts > 0 && repository.bucket().outages() > outages {
+            // The check that follows an outage may have come before this layer.
+            repository.bucket().note_outage();
+        }
         repository.progress.fetch_add(1, Ordering::Relaxed);
         Ok(Layer { kind, size, bytes: layer.bytes + size, ..layer })
     }

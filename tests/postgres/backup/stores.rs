@@ -216,7 +216,11 @@ fn the_next_writer_knows_of_damage_and_a_replaced_key_is_reported() {
     wait_long_until("the status warns of the key", warns);
     fs::write(&s3.key, key).unwrap();
     wait_long_until("all is well", || !warns() && database.archive()["problem"].is_null());
-    database.up.down();
+
+    let database = database.restart(&[]);
+    database.wait_until_archived();
+    fs::write(&s3.key, "another key".repeat(4)).unwrap();
+    assert!(fail(&["down", "--dir", text(&database.home)]).contains("another key"));
 }
 
 #[test]

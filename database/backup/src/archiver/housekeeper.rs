@@ -81,6 +81,8 @@ struct Housekeeper<'a> {
     damage: Option<(BackupError, Clock, Duration)>,
     probed: Timer,
     chain_checked: Timer,
+    /// The bucket's count of outages before that check.
+    outages: usize,
     audit_started: Timer,
     audit_stepped: Clock,
     /// The hours that the running audit has yet to list.
@@ -112,6 +114,7 @@ pub(super) fn run(shared: &Shared) -> Result<()> {
             damage: None,
             probed: Timer::default(),
             chain_checked: Timer::default(),
+            outages: 0,
             audit_started: Timer::default(),
             audit_stepped: Clock::start(),
             unaudited: None,
@@ -229,11 +232,9 @@ impl Housekeeper<'_> {
     /// that the writer has attached to, or that returns from an outage, may be an incomplete copy.
     fn check_chain(&mut self) -> Result<()> {
         let Self { shared, archive, .. } = *self;
-        if self.chain_checked.is_due(RECHECK_INTERVAL) && archive.repository.bucket().take_outage()
-        {
-            self.chain_checked = Timer::default();
-        }
-        if shared.is_private || !self.chain_checked.is_due(AUDIT_INTERVAL) {
+        let outages = archive.repository.bucket().outages();
+        let interval = if outages > self.outages { RECHECK_INTERVAL } else { AUDIT_INTERVAL };
+        if shared.is_private || !self.chain_checked.is_due(interval) {
             return Ok(());
         }
         // The uploader repairs what the catalog shows, or is replacing the chain already.
@@ -249,9 +250,13 @@ impl Housekeeper<'_> {
                 archive.check_owned()?;
                 shared.replace_chain(archive, &loss);
             }
-            outcome => outcome?,
+            Err(error) => return Err(error),
+            // The next pass checks what the audit has not hidden.
+            Ok(Some(other)) => return self.maintenance.audit(other.hour()),
+            Ok(None) => {}
         }
         self.chain_checked.restart();
+        self.outages = outages;
         Ok(())
     }
 

@@ -308,6 +308,7 @@ fn no_upload_lands_in_a_bucket_that_was_claimed_during_an_outage() {
     let next_claim = scratch.0.path().join("owners/000000000002");
     std::os::unix::fs::symlink(&next_claim, &next_claim).unwrap();
     assert!(world.archive.check_owned().is_err() && !world.archive.is_stale());
+    assert!(world.repository.bucket().outages() > 0);
     fs::remove_file(next_claim).unwrap();
     let _copy = attach(&world.repository);
     assert_eq!(objects_of_next_upload(&world), 0);
@@ -343,5 +344,23 @@ fn a_writer_notices_that_a_restore_would_get_another_writers_state() {
     let own = world.write([1], 100);
     let other = Layer::new(own.to, Point { lsn: Lsn::new(9), writer: 2 }, own.timing);
     Upload::new(&world.repository, other, &|_| false).unwrap().finish(Kind::Exact).unwrap();
-    assert!(world.archive.check_restorable().is_err() && world.archive.is_stale());
+    let found = world.archive.check_restorable().unwrap().unwrap();
+    assert_eq!(found.to, other.to);
+    world.maintenance().audit(found.hour()).unwrap();
+    assert_eq!(world.archive.check_restorable(), Ok(None));
+    assert_eq!(world.outline().latest().unwrap().point, own.to);
+}
+
+#[test]
+fn a_layer_whose_parts_have_met_an_outage_asks_for_another_check() {
+    let mut world = World::in_memory();
+    let base = world.write(1..=40, 4000);
+    let bucket = world.repository.bucket();
+    assert_eq!(bucket.outages(), 0);
+    let mut upload = Upload::owned(&world.archive, base, &|_| false).unwrap();
+    upload.copy(world.state.keys().copied(), |pages| Ok(world.volume.read(pages)?)).unwrap();
+    bucket.note_outage();
+    let checked = bucket.outages();
+    upload.finish(Kind::Exact).unwrap();
+    assert!(bucket.outages() > checked);
 }
