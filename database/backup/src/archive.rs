@@ -44,7 +44,9 @@ pub(crate) struct ArchiveState {
     pub(crate) catalog: Catalog,
     pub(crate) exclusions: Exclusions,
     /// The hours that readers may not list.
-    sealed: BTreeSet<i64>,
+    pub(crate) sealed: BTreeSet<i64>,
+    /// Whether the last attempt to store the catalog has failed.
+    pub(crate) is_unsaved: bool,
 }
 
 impl Archive {
@@ -57,7 +59,12 @@ impl Archive {
     ) -> Result<Self> {
         let archive = Self {
             repository,
-            state: Mutex::new(ArchiveState { catalog, exclusions, sealed: BTreeSet::new() }),
+            state: Mutex::new(ArchiveState {
+                catalog,
+                exclusions,
+                sealed: BTreeSet::new(),
+                is_unsaved: false,
+            }),
             version: Mutex::new((claim, 0)),
             last_beat: Mutex::default(),
             unchecked: Mutex::default(),
@@ -86,6 +93,12 @@ impl Archive {
         self.is_stale.load(Ordering::Relaxed)
     }
 
+    /// Becomes stale, so that the writer judges the repository again, and returns the error.
+    pub(crate) fn give_up(&self) -> BackupError {
+        self.is_stale.store(true, Ordering::Relaxed);
+        self.repository.contested()
+    }
+
     /// Fails, and becomes stale, unless the location has this repository with this writer's claim
     /// and its last heartbeat. An older copy of the repository may have the same claim.
     pub(crate) fn check_owned(&self) -> Result<()> {
@@ -94,8 +107,7 @@ impl Archive {
         if is_owned.inspect_err(|_| self.repository.bucket().note_outage())? {
             return Ok(());
         }
-        self.is_stale.store(true, Ordering::Relaxed);
-        Err(self.repository.contested())
+        Err(self.give_up())
     }
 
     fn is_owned(&self) -> Result<bool> {
@@ -130,10 +142,7 @@ impl Archive {
         concurrently(&layers, |layer| match self.repository.bucket().head(&layer.name()) {
             // A layer leaves the catalog before this writer deletes it.
             Err(BackupError::Missing(_)) if self.state().catalog.count_of(layer) == 0 => Ok(()),
-            Err(BackupError::Missing(_)) => {
-                self.is_stale.store(true, Ordering::Relaxed);
-                Err(self.repository.contested())
-            }
+            Err(BackupError::Missing(_)) => Err(self.give_up()),
             found => found.map(drop),
         })?;
         let earlier = layers.split_last().map_or(&[][..], |(_, earlier)| earlier);
@@ -202,6 +211,7 @@ impl Archive {
 
     /// Stores the catalog.
     pub(crate) fn save(&self) -> Result<()> {
+        self.state().is_unsaved = true;
         // It would replace the catalog of a repository that was put in place of this one.
         self.check_owned()?;
         let mut version = lock(&self.version);
@@ -210,10 +220,10 @@ impl Archive {
         let summary = self.state().summarize();
         self.repository.write_summary(current, &summary)?;
         self.state().sealed = summary.sealed;
+        self.state().is_unsaved = false;
         // The next version repeats a deletion that fails.
         if self.repository.delete_summaries(current).is_ok_and(|newest| newest > Some(current)) {
-            self.is_stale.store(true, Ordering::Relaxed);
-            return Err(self.repository.contested());
+            return Err(self.give_up());
         }
         Ok(())
     }

@@ -336,8 +336,9 @@ impl Archiver {
                 heartbeats::beat(&shared, &archive)?;
                 if !shared.is_private {
                     archive.repository.check_key(&shared.policy.settings)?;
-                    if archive.check_restorable()?.is_some() {
-                        return Err(archive.repository.contested());
+                    if let Some(other) = archive.check_restorable()? {
+                        let problem = "is from a copy of this cluster, and a restore would use it";
+                        return Err(BackupError::Damaged { object: other.name(), problem });
                     }
                 }
                 // The housekeeper may not have seen a recent report.

@@ -53,9 +53,9 @@ pub enum BackupError {
     },
     /// The repository has writes that the volume never had.
     #[error(
-        "{0} either has history that this volume lacks, as after a start on empty or copied disks, or it \
-         has missed over 100 starts and failovers. Hint: if this is the right database, back up to \
-         a new prefix or directory. Otherwise mount the real disks, or restore the backup"
+        "{0} either has history that this volume lacks, as after a start on empty or copied disks, \
+         or has missed over 100 starts and failovers. Hint: if this is the right database, back \
+         up to a new prefix or directory. Otherwise mount the real disks, or restore the backup"
     )]
     Diverged(String),
     /// The format is newer than this build.

@@ -9,7 +9,7 @@ use quorate_core::truncation::History;
 use quorate_fs::space::Extent;
 
 use crate::archive::Archive;
-use crate::archiver::lineage::possible_writers;
+use crate::archiver::lineage::{is_other_branch, possible_writers};
 use crate::bucket::concurrently;
 use crate::bugs::SOUND;
 use crate::catalog::spans;
@@ -128,14 +128,16 @@ impl Maintenance<'_> {
         self.archive.check_owned()
     }
 
-    /// Compares the catalog with the directory of `hour`.
+    /// Compares the catalog with the directory of `hour`. The archive becomes stale if readers
+    /// find a layer of another branch there that cannot be hidden.
     pub(crate) fn audit(&self, hour: i64) -> Result<()> {
         let exclusions = self.archive.state().exclusions.clone();
         let has_changed = self.archive.relist(hour, |unknown| self.sort_out(unknown))?
             || self.archive.state().exclusions != exclusions;
         let divided = spans::divided(self.archive.state().catalog.layers());
         self.archive.unfold(|span| divided.contains(span))?;
-        if has_changed { self.archive.save() } else { Ok(()) }
+        let is_unsaved = self.archive.state().is_unsaved;
+        if has_changed || is_unsaved { self.archive.save() } else { Ok(()) }
     }
 
     /// Returns those `unknown` layers that belong to this volume. Those of abandoned uploads
@@ -148,8 +150,18 @@ impl Maintenance<'_> {
             strangers.remove(&layer.to.writer);
         }
         drop(state);
+        if unknown.is_empty() {
+            return Ok(unknown);
+        }
+        let history = (self.history)()?;
+        // Their writer cannot be rejected, because this volume needs its earlier layers.
+        for layer in unknown.extract_if(.., |layer| is_other_branch(&history, layer)) {
+            if !self.archive.state().sealed.contains(&layer.hour()) {
+                return Err(self.archive.give_up());
+            }
+        }
         if !strangers.is_empty() {
-            strangers = &strangers - &possible_writers(&(self.history)()?, &unknown);
+            strangers = &strangers - &possible_writers(&history, &unknown);
             // The history lacks a successor too.
             (self.confirm)()?;
         }

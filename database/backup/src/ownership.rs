@@ -58,8 +58,8 @@ pub(crate) fn required_points(
     required
 }
 
-/// Returns the writers of those layers in a writer's own repository that were copied in from another
-/// branch: they are not `possible` in its history, and its newest state does not descend from them.
+/// Returns the writers whose layers were copied in from another branch: they are not `possible` in
+/// the volume's history, and its newest state does not descend from them.
 pub(crate) fn strangers(bug: Seeded, found: &Catalog, possible: &BTreeSet<u64>) -> BTreeSet<u64> {
     if bug == Some(Bug::MergedLayersAdopted) {
         return BTreeSet::new();

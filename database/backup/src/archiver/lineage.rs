@@ -25,6 +25,12 @@ pub(crate) fn possible_writers(history: &History, layers: &[Layer]) -> BTreeSet<
     &(&writers_of(true) - &writers_of(false)) | &writers(history)
 }
 
+/// Returns whether a writer of `history` has written `layer` after this volume parted from it.
+pub(crate) fn is_other_branch(history: &History, layer: &Layer) -> bool {
+    let lineage = Lineage { history, end: Lsn::new(u64::MAX) };
+    layer.kind != Kind::Link && lineage.after(layer.to).is_some() && !lineage.has_had(layer.to)
+}
+
 /// The openings and backtracks of a volume.
 pub(super) struct Lineage<'a> {
     pub(super) history: &'a History,

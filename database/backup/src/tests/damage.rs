@@ -364,3 +364,31 @@ fn a_layer_whose_parts_have_met_an_outage_asks_for_another_check() {
     upload.finish(Kind::Exact).unwrap();
     assert!(bucket.outages() > checked);
 }
+
+#[test]
+fn a_layer_that_an_ancestor_has_written_on_another_branch_is_not_adopted() {
+    // The second writer has opened the volume at LSN 20.
+    for (lsn, is_adopted) in [(20, true), (21, false)] {
+        let mut world = World::in_memory();
+        let own = world.write([1], 100);
+        let late = Layer::new(own.to, Point { lsn: Lsn::new(lsn), writer: 1 }, own.timing);
+        Upload::new(&world.repository, late, &|_| false).unwrap().finish(Kind::Exact).unwrap();
+        let maintenance = Maintenance { history: &|| Ok(opened_by(1..3)), ..world.maintenance() };
+        assert_eq!(maintenance.audit(own.hour()).is_ok(), is_adopted);
+        assert_eq!(world.archive.view().chain(late.to).is_ok(), is_adopted);
+        assert_eq!(world.archive.is_stale(), !is_adopted);
+    }
+}
+
+#[test]
+fn an_audit_stores_the_rejection_that_an_earlier_one_could_not() {
+    let scratch = Scratch::new();
+    let mut world = World::over(Repository::create(&scratch.settings(None), VOLUME).unwrap());
+    let own = world.write([1], 100);
+    let other = Layer::new(own.to, Point { lsn: Lsn::new(9), writer: 2 }, own.timing);
+    Upload::new(&world.repository, other, &|_| false).unwrap().finish(Kind::Exact).unwrap();
+    fs::create_dir(scratch.0.path().join("repository/catalog/000000000001_000000000002")).unwrap();
+    world.maintenance().audit(own.hour()).unwrap_err();
+    world.maintenance().audit(own.hour()).unwrap();
+    assert_eq!(world.outline().latest().unwrap().point, own.to);
+}
