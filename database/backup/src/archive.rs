@@ -211,7 +211,10 @@ impl Archive {
 
     /// Stores the catalog.
     pub(crate) fn save(&self) -> Result<()> {
-        self.state().is_unsaved = true;
+        self.write_catalog().inspect_err(|_| self.state().is_unsaved = true)
+    }
+
+    fn write_catalog(&self) -> Result<()> {
         // It would replace the catalog of a repository that was put in place of this one.
         self.check_owned()?;
         let mut version = lock(&self.version);
@@ -220,7 +223,6 @@ impl Archive {
         let summary = self.state().summarize();
         self.repository.write_summary(current, &summary)?;
         self.state().sealed = summary.sealed;
-        self.state().is_unsaved = false;
         // The next version repeats a deletion that fails.
         if self.repository.delete_summaries(current).is_ok_and(|newest| newest > Some(current)) {
             return Err(self.give_up());
@@ -335,6 +337,7 @@ impl ArchiveState {
 
     /// Returns the catalog to store.
     fn summarize(&mut self) -> Summary {
+        self.is_unsaved = false;
         let sealed = self.complete_hours();
         let layers = self.catalog.layers().iter().filter(|layer| sealed.contains(&layer.hour()));
         let layers = layers.copied().collect();

@@ -154,26 +154,29 @@ impl Maintenance<'_> {
             return Ok(unknown);
         }
         let history = (self.history)()?;
-        // Their writer cannot be rejected, because this volume needs its earlier layers.
-        for layer in unknown.extract_if(.., |layer| is_other_branch(&history, layer)) {
-            if !self.archive.state().sealed.contains(&layer.hour()) {
-                return Err(self.archive.give_up());
-            }
-        }
         if !strangers.is_empty() {
             strangers = &strangers - &possible_writers(&history, &unknown);
             // The history lacks a successor too.
             (self.confirm)()?;
         }
-        let exclusions = &mut self.archive.state().exclusions;
+        let mut state = self.archive.state();
+        let exclusions = &mut state.exclusions;
         if !strangers.is_subset(&exclusions.rejected) {
             exclusions.rejected.append(&mut strangers);
             exclusions.log_rejected();
         }
         unknown.retain(|layer| !exclusions.rejected.contains(&layer.to.writer));
-        let (invalid, valid): (Vec<_>, _) =
+        let (invalid, mut valid): (Vec<_>, _) =
             unknown.into_iter().partition(|layer| exclusions.is_invalid(SOUND, layer));
         exclusions.expire(&invalid);
+        // Their writer cannot be rejected, because this volume needs its earlier layers.
+        let branched = Vec::from_iter(valid.extract_if(.., |own| is_other_branch(&history, own)));
+        if let Some(first) = branched.iter().min() {
+            tracing::warn!(first = first.name(), "the backup has layers of another branch");
+            if !state.sealed.contains(&first.hour()) {
+                return Err(self.archive.give_up());
+            }
+        }
         Ok(valid)
     }
 

@@ -25,10 +25,10 @@ pub(crate) fn possible_writers(history: &History, layers: &[Layer]) -> BTreeSet<
     &(&writers_of(true) - &writers_of(false)) | &writers(history)
 }
 
-/// Returns whether a writer of `history` has written `layer` after this volume parted from it.
+/// Returns whether an ancestor has written `layer` after the volume of `history` parted from it.
 pub(crate) fn is_other_branch(history: &History, layer: &Layer) -> bool {
     let lineage = Lineage { history, end: Lsn::new(u64::MAX) };
-    layer.kind != Kind::Link && lineage.after(layer.to).is_some() && !lineage.has_had(layer.to)
+    layer.kind != Kind::Link && lineage.has_diverged(&[layer.to], true)
 }
 
 /// The openings and backtracks of a volume.

@@ -2,6 +2,9 @@
 
 use std::fs;
 
+use quorate_core::internal::Shortening;
+use quorate_core::rules::Sound;
+
 use super::*;
 use crate::cipher::MasterKey;
 use crate::retention::FAN_IN;
@@ -368,12 +371,16 @@ fn a_layer_whose_parts_have_met_an_outage_asks_for_another_check() {
 #[test]
 fn a_layer_that_an_ancestor_has_written_on_another_branch_is_not_adopted() {
     // The second writer has opened the volume at LSN 20.
-    for (lsn, is_adopted) in [(20, true), (21, false)] {
+    let whole = opened_by(1..7);
+    let cut = whole.clone().shortened(Sound, Shortening { kept: 1, may_begin: true });
+    for (history, lsn, is_adopted) in
+        [(&whole, 20, true), (&whole, 21, false), (&cut, 20, true), (&cut, 99, false)]
+    {
         let mut world = World::in_memory();
         let own = world.write([1], 100);
         let late = Layer::new(own.to, Point { lsn: Lsn::new(lsn), writer: 1 }, own.timing);
         Upload::new(&world.repository, late, &|_| false).unwrap().finish(Kind::Exact).unwrap();
-        let maintenance = Maintenance { history: &|| Ok(opened_by(1..3)), ..world.maintenance() };
+        let maintenance = Maintenance { history: &|| Ok(history.clone()), ..world.maintenance() };
         assert_eq!(maintenance.audit(own.hour()).is_ok(), is_adopted);
         assert_eq!(world.archive.view().chain(late.to).is_ok(), is_adopted);
         assert_eq!(world.archive.is_stale(), !is_adopted);
