@@ -21,6 +21,31 @@ fn losing_the_machine_of_the_primary_loses_nothing() {
     workload.verify();
 }
 
+#[test]
+#[ignore = "long: needs PostgreSQL, FUSE, root and dnsmasq"]
+fn a_standby_that_was_fenced_is_not_taken_for_the_active_writer() {
+    let deployment = Deployment::start("machines-fenced", Family::V4);
+    let signal = |index: usize, name: &str| {
+        deployment.machines[index].run(&format!("pkill -{name} -f '[ ]writer --leashed'"));
+    };
+    deployment.quorate("pg switch --to db1");
+    deployment.wait_until_healthy();
+    signal(0, "STOP");
+    wait_long_until("the primary has moved", || deployment.primary() != 0);
+    let second = deployment.primary();
+    signal(0, "CONT");
+    wait_long_until("db1 is the only standby", || {
+        deployment.service(0).log().contains("continuing as the standby")
+            && deployment.machines[3 - second].run("pgrep -cf '[ ]writer --leashed' || true") == "0"
+    });
+    // The standby is slow, but not overdue.
+    signal(0, "STOP");
+    signal(second, "KILL");
+    deployment.operator.run("sleep 3");
+    signal(0, "CONT");
+    assert_eq!(deployment.primary(), 0);
+}
+
 /// The procedure of `docs/operating/upgrading.md`. The cluster gets the ID of its founding.
 #[test]
 #[ignore = "long: needs PostgreSQL, FUSE, root, dnsmasq and the binary of the last release"]

@@ -54,6 +54,7 @@ pub(super) struct MachineHost<'a> {
     directory_watch: JoinHandle<()>,
     clock: Clock,
     duty: Duty,
+    active_epoch: writer::ActiveEpoch,
     writer_pid: Option<u32>,
     /// The last shutdown of the writer.
     shutdown: Option<ShutdownWatch>,
@@ -96,6 +97,7 @@ impl<'a> MachineHost<'a> {
             directory_watch,
             clock: Clock::start(),
             duty: Duty::new(options.take_over),
+            active_epoch: writer::ActiveEpoch::default(),
             writer_pid: None,
             shutdown: None,
             servers: LocalServers::new(context),
@@ -177,7 +179,9 @@ impl<'a> MachineHost<'a> {
         let mut slots = self.servers.update(context, &metadata.replicas, agent, runs_replicas);
         if context.own.is_writer {
             let state = self.writer(agent);
-            let want = writer::decide(&mut self.duty, elapsed, context, metadata, orders, state);
+            let Self { duty, active_epoch, .. } = self;
+            let want =
+                writer::decide(duty, active_epoch, elapsed, context, metadata, orders, state);
             slots.push(Slot::new(WRITER, Role::Writer, want));
         }
         let lingers = self.departure.iter().any(|departure| departure.linger.is_some())

@@ -7,14 +7,32 @@ use quorate_plane::internal::agent::Want;
 use quorate_plane::internal::duty::{Circumstances, Duty};
 use quorate_plane::internal::standby::{Candidate, Situation, WriterState};
 use quorate_plane::internal::tenure::Fitness;
+use quorate_postgres::State;
 
 use crate::context::{Context, Orders};
 use crate::metadata::Metadata;
 use crate::{identity, lock};
 
+/// The epoch of the last writer that this machine has known to be active.
+#[derive(Debug, Default)]
+pub(super) struct ActiveEpoch(u64);
+
+impl ActiveEpoch {
+    /// Returns whether the highest published `state` may be the active writer's. A fenced writer
+    /// keeps its state as a standby, and that is the highest again when its successor exits.
+    fn observe(&mut self, state: State) -> bool {
+        let is_current = state.is_open || state.epoch >= self.0;
+        if is_current {
+            self.0 = state.epoch;
+        }
+        is_current
+    }
+}
+
 /// Returns what is wanted of this machine's `writer`.
 pub(super) fn decide(
     duty: &mut Duty,
+    epoch: &mut ActiveEpoch,
     elapsed: Duration,
     context: &Context,
     metadata: &Metadata,
@@ -27,7 +45,7 @@ pub(super) fn decide(
     let other = |name: &str| states.iter().find(|state| state.name == name);
     let writer_of =
         |name: &str| other(name).map(|state| state.writer).or((name == own).then_some(writer));
-    let active = context.last_writer();
+    let active = context.last_writer().filter(|(state, _)| epoch.observe(*state));
     let active = active.filter(|(_, name)| writer_of(name).is_some_and(WriterState::is_running));
     let writers = context.config.machines.iter().filter(|machine| {
         machine.is_writer && other(&machine.name).is_none_or(|state| !state.is_leaving)
