@@ -9,6 +9,7 @@ use quorate_cluster::Result;
 use quorate_cluster::poll::POLL_INTERVAL;
 use quorate_fs::mounting;
 use quorate_postgres::{Programs, temporary};
+use quorate_runtime::allocator;
 use quorate_volume::config_file::MountFile;
 use quorate_volume::volume::{VolumeConfig, VolumeError};
 use quorate_volume::writer::WriterError;
@@ -40,6 +41,8 @@ pub(super) fn serve(
     options: &WriterOptions,
 ) -> Result<()> {
     quorate_fs::timeouts::check()?;
+    // Without a fixed threshold, the 16 MiB buffers of FUSE threads may be cleared, and resident.
+    allocator::keep_freed_memory();
     let stop = signals::watch(options.exit_with_parent, Polled)?;
     if options.exit_with_parent {
         priority::start_session();
