@@ -72,7 +72,7 @@ impl From<NamedSnapshot> for SnapshotReport {
 /// Lists what the repository of `settings` can restore.
 pub fn list(settings: &BackupSettings) -> Result<Listing> {
     let mut outline = Outline::load(Repository::browse(settings)?)?;
-    let problem = outline.latest().err();
+    let problem = outline.check_one_branch(None).and_then(|()| outline.latest()).err();
     let repository = outline.repository();
     let catalog = outline.catalog();
     let snapshots = repository.snapshots()?;

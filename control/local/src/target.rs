@@ -92,6 +92,12 @@ impl ArchivedPoint {
         target: Option<&RestoreTarget>,
     ) -> Result<catalog::RestorePoint> {
         let repository = Arc::clone(outline.repository());
+        match target {
+            // It has the time of its restore point too.
+            Some(RestoreTarget::Snapshot(_)) => {}
+            Some(RestoreTarget::Lsn(lsn)) => outline.check_one_branch(Some(*lsn))?,
+            Some(_) | None => outline.check_one_branch(None)?,
+        }
         Ok(match target {
             None => outline
                 .latest()

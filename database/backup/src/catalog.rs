@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::layer::{Kind, Layer, Point, Timing};
 use crate::{BackupError, Result};
 
+mod branches;
 pub(crate) mod exclusions;
 pub(crate) mod selection;
 pub(crate) mod spans;

@@ -53,6 +53,18 @@ impl Outline {
         check_writable(self.repository.bucket())
     }
 
+    /// Fails if the restore points are from several copies of the volume, unless exactly one is at
+    /// `lsn`.
+    pub fn check_one_branch(&mut self, lsn: Option<Lsn>) -> Result<()> {
+        // The stored catalog is that of one copy, and lacks the earlier hours of another.
+        let catalog = self.catalog();
+        if self.depth == Depth::Recent && catalog.points().len() < catalog.exact().count() {
+            *self = self.reload(Depth::Folded)?;
+        }
+        self.unfold(|span| lsn.is_some_and(|lsn| span.surrounds(lsn)))?;
+        self.catalog().check_one_branch(lsn)
+    }
+
     /// Returns the newest restore point.
     pub fn latest(&mut self) -> Result<RestorePoint> {
         self.select(|_| false, Catalog::latest)

@@ -13,7 +13,7 @@ use quorate_core::lsn::Lsn;
 use super::{CHECKSUM, Database};
 use crate::support::cluster::{cut_history, open_repeatedly};
 use crate::support::machines::output_of;
-use crate::support::{PROGRAM, directory, require, run, text, wait_long_until};
+use crate::support::{PROGRAM, directory, fail, require, run, text, wait_long_until};
 
 const ROWS: &str = "select string_agg(origin, ' ' order by origin) from orders";
 
@@ -274,5 +274,40 @@ fn layers_of_another_branch_are_hidden_and_kept() {
     });
     for layer in [found, contested] {
         assert!(backup.join(layer.name()).exists() && !layers().contains(&layer), "{layer:?}");
+    }
+}
+
+#[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
+fn a_restore_does_not_choose_between_merged_branches() {
+    require::postgres();
+    let scratch = directory("backup-fork-files");
+    let [backup, other, copy] = ["backup", "other", "copy"].map(|name| scratch.join(name));
+    let database = Database::start("fork", &["--backup", text(&backup)]);
+    database.query("create table orders as select 'old' origin");
+    database.wait_until_archived();
+    let Database { up, home } = database;
+    up.down();
+    output_of(Command::new("cp").arg("-a").args([&home, &copy]));
+    output_of(Command::new("cp").arg("-a").args([&backup, &other]));
+    let branches = [(&copy, &other, "copy", 2000), (&home, &backup, "original", 1)];
+    let ends = branches.map(|(home, path, origin, rows)| {
+        let database = Database::start_in(home, &["--backup", text(path)]);
+        database.query(&format!("update orders set origin = '{origin}'"));
+        database.wait_until_archived();
+        database.fill(rows);
+        database.up.down();
+        let settings = BackupSettings::new(Location::Directory(path.clone()));
+        (Repository::browse(&settings).unwrap().catalog().unwrap().latest().unwrap(), origin)
+    });
+    output_of(Command::new("cp").arg("-a").args([&other.join("."), &backup]));
+
+    let refusal = fail(&["backup", "verify", "--from", text(&backup)]);
+    assert_eq!(run(&["backup", "list", "--from", text(&backup)]).status.code(), Some(1));
+    for (end, origin) in ends {
+        let lsn = end.point.lsn.to_string();
+        assert!(refusal.contains(&format!("LSN {lsn}")), "{refusal}");
+        let restore = ["backup", "restore", "--from", text(&backup), "--to", &lsn];
+        assert_eq!(Database::copy(&format!("fork-{origin}"), &restore, &[]).query(ROWS), origin);
     }
 }

@@ -137,7 +137,7 @@ impl Housekeeper<'_> {
             if let Some(error) =
                 problem.as_ref().filter(|_| lock(&shared.status).retention_problem.is_none())
             {
-                tracing::warn!(%error, "cannot merge or delete layers");
+                tracing::warn!(%error, "cannot check, merge or delete layers");
             }
             shared.update(|status| status.retention_problem = problem);
             if let Some(loss) =

@@ -12,8 +12,8 @@ use crate::{BackupError, Result};
 /// A restore point may stand for a time at which the volume had been changing for this long.
 pub(crate) const INEXACT_MS: i64 = 2000;
 
-/// The most candidates that the error for an ambiguous time names.
-const CANDIDATES_MAX: usize = 8;
+/// The most candidates that the error for an ambiguous target names.
+pub(super) const CANDIDATES_MAX: usize = 8;
 
 /// Returns whether the start of `layer` does not stand for all states up to its end.
 pub(super) fn is_gap(layer: &Layer) -> bool {
@@ -25,7 +25,7 @@ fn time_at(heartbeat: Option<Heartbeat>, layer: &Layer) -> Option<i64> {
     heartbeat.filter(|heartbeat| heartbeat.lsn == layer.to.lsn).map(|heartbeat| heartbeat.time)
 }
 
-fn shown(point: RestorePoint) -> String {
+pub(super) fn shown(point: RestorePoint) -> String {
     format!("{} (LSN {})", instant(point.time), point.point.lsn)
 }
 

@@ -66,6 +66,7 @@ proptest! {
         }
         world.beat();
         let outline = world.outline();
+        prop_assert_eq!(outline.clone().check_one_branch(None), Ok(()));
         let complete = outline.audit().unwrap();
         prop_assert_eq!(outline.catalog().coverage(), complete.coverage());
         prop_assert_eq!(outline.catalog().extent(), complete.extent());
