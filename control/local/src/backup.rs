@@ -72,12 +72,15 @@ impl From<NamedSnapshot> for SnapshotReport {
 /// Lists what the repository of `settings` can restore.
 pub fn list(settings: &BackupSettings) -> Result<Listing> {
     let mut outline = Outline::load(Repository::browse(settings)?)?;
-    let problem = outline.check_one_branch(None).and_then(|()| outline.latest()).err();
+    let branches = outline.check_one_branch(None);
+    // No time can be restored if there are several.
+    let coverage = if branches.is_ok() { outline.catalog().coverage() } else { Vec::new() };
+    let problem = branches.and_then(|()| outline.latest()).err();
     let repository = outline.repository();
     let catalog = outline.catalog();
     let snapshots = repository.snapshots()?;
     let problem = problem.or_else(|| outline.check_snapshots(&snapshots).err());
-    let periods = catalog.coverage().into_iter().map(|period| RestorablePeriod {
+    let periods = coverage.into_iter().map(|period| RestorablePeriod {
         from: WallTime(period.first.time),
         until: WallTime(period.until),
     });

@@ -146,6 +146,7 @@ impl ArchivedPoint {
         lsn: Lsn,
     ) -> Result<Self> {
         let mut outline = Outline::load(repository)?;
+        outline.check_one_branch(Some(lsn))?;
         Ok(Self { settings: settings.clone(), point: outline.at_pin(lsn)?, outline })
     }
 

@@ -56,9 +56,13 @@ impl Outline {
     /// Fails if the restore points are from several copies of the volume, unless exactly one is at
     /// `lsn`.
     pub fn check_one_branch(&mut self, lsn: Option<Lsn>) -> Result<()> {
-        // The stored catalog is that of one copy, and lacks the earlier hours of another.
+        // The stored catalog is that of one copy, and lacks the earlier hours of another. A writer
+        // deletes its older versions, so a second one may be the other's.
         let catalog = self.catalog();
-        if self.depth == Depth::Recent && catalog.points().len() < catalog.exact().count() {
+        let has_strays = catalog.points().len() < catalog.exact().count();
+        if self.depth == Depth::Recent
+            && (has_strays || self.repository.summary_versions()?.len() > 1)
+        {
             *self = self.reload(Depth::Folded)?;
         }
         self.unfold(|span| lsn.is_some_and(|lsn| span.surrounds(lsn)))?;
@@ -270,6 +274,7 @@ impl Outline {
     /// needs. Returns the complete catalog.
     pub fn audit(&self) -> Result<Catalog> {
         let complete = self.reload(Depth::Complete)?;
+        complete.catalog().check_one_branch(None)?;
         complete.catalog().check_complete()?;
         complete.check_snapshots(&self.repository.snapshots()?)?;
         let Survey { catalog, exclusions, .. } = complete.survey;

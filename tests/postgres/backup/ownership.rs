@@ -303,7 +303,9 @@ fn a_restore_does_not_choose_between_merged_branches() {
     output_of(Command::new("cp").arg("-a").args([&other.join("."), &backup]));
 
     let refusal = fail(&["backup", "verify", "--from", text(&backup)]);
-    assert_eq!(run(&["backup", "list", "--from", text(&backup)]).status.code(), Some(1));
+    let list = run(&["backup", "list", "--json", "--from", text(&backup)]);
+    let listing: serde_json::Value = serde_json::from_slice(&list.stdout).unwrap();
+    assert_eq!((list.status.code(), &listing["periods"]), (Some(1), &serde_json::json!([])));
     for (end, origin) in ends {
         let lsn = end.point.lsn.to_string();
         assert!(refusal.contains(&format!("LSN {lsn}")), "{refusal}");

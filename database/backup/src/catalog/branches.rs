@@ -24,14 +24,15 @@ impl Catalog {
             return Ok(());
         }
         let mut ends = self.ends(&points);
-        if !have_concurrent_writers(&points) && !ends.iter().any(|end| is_bypassed(&points, end)) {
+        let is_in_order = |end: &&Layer| !is_out_of_order(&points, end);
+        if !have_concurrent_writers(&points) && ends.iter().all(is_in_order) {
             return Ok(());
         }
         ends.sort_by_key(|end| Reverse(end.timing.last));
         let name = |end: &Layer| format!("{} with writer {:x}", shown(end.into()), end.to.writer);
         Err(BackupError::NoPoint(format!(
             "the backup has layers of several copies of the cluster, which end at {}. Hint: give \
-             one of these LSNs as the target, or move the other copy's layers out",
+             one of these LSNs as the target, or see Merged repositories in docs/postgres/backup.md",
             Vec::from_iter(ends.into_iter().take(CANDIDATES_MAX).map(name)).join(", and at ")
         )))
     }
@@ -70,15 +71,22 @@ fn have_concurrent_writers(points: &[&Layer]) -> bool {
     })
 }
 
-/// Returns whether `end` is later than the point with the highest LSN, and a writer has continued
-/// from several points before it. A single one may be the late upload of a fenced writer.
-fn is_bypassed(points: &[&Layer], end: &Layer) -> bool {
-    let before = if end.is_span() { end.to.lsn } else { end.timing.previous };
-    let bypasses = |layer: &&Layer| {
-        layer.to.lsn > before && (Lsn::new(1)..before).contains(&layer.timing.previous)
-    };
-    points.last().is_some_and(|highest| end.timing.last > highest.timing.last + STEP_MS_MIN)
-        && points.iter().any(bypasses)
+/// Returns whether no writer has continued from `end`, although it is later than a point that
+/// follows it in the log.
+fn is_out_of_order(points: &[&Layer], end: &Layer) -> bool {
+    let is_rival = |layer: &&&Layer| layer.to.lsn >= end.to.lsn && layer.to != end.to;
+    let mut rivals = Vec::from_iter(points.iter().filter(is_rival));
+    let has_successor = |lsn| rivals.iter().any(|layer| layer.timing.previous == lsn);
+    // The first point after a backtrack lies below the abandoned ones.
+    if has_successor(end.to.lsn) || end.timing.previous > end.to.lsn {
+        return false;
+    }
+    // A single point may be the late upload of a fenced writer whose clock was ahead. It counts
+    // only while a restore would prefer an older one.
+    if !end.is_span() && has_successor(end.timing.previous) {
+        rivals.drain(..rivals.len() - 1);
+    }
+    rivals.iter().any(|layer| layer.timing.last + STEP_MS_MIN < end.timing.last)
 }
 
 #[cfg(test)]
@@ -108,11 +116,15 @@ mod tests {
         for (event, start, points, is_one) in [
             ("a failover", 40, [(45, 50), (90, 60)], true),
             ("a failover to a clock that is behind", 40, [(45, 1), (90, 2)], true),
-            ("the same with a late upload", 30, [(45, 1), (90, 2)], true),
+            ("the same with a late upload", 30, [(45, 1), (90, 41)], true),
             ("a listing that lags", 10, [(45, 50), (90, 60)], true),
+            ("layers that were put back", 10, [(40, 41), (90, 2)], true),
             ("a backtrack", 20, [(25, 50), (90, 60)], true),
             ("a copy with the same LSNs", 10, [(25, 50), (35, 60)], false),
             ("an older copy with higher LSNs", 20, [(80, 21), (90, 22)], false),
+            ("an older copy beside one point", 30, [(80, 31), (90, 32)], false),
+            ("an older copy with the same end", 30, [(35, 31), (40, 32)], false),
+            ("a copy that ran at the same time", 20, [(80, 21), (90, 60)], false),
             ("strays without a chain", 15, [(25, 50), (35, 60)], true),
         ] {
             assert_eq!(continued(start, &points).check_one_branch(None).is_ok(), is_one, "{event}");
@@ -124,6 +136,13 @@ mod tests {
         let start = Point { lsn: Lsn::new(40), writer: 1 };
         let mut layers = continued(40, &[(71, 50), (80, 51)]).layers;
         layers.extend(run(start, 3, &[(78, 60), (90, 61)]));
+        assert!(Catalog::new(layers, None).check_one_branch(None).is_err());
+    }
+
+    #[test]
+    fn an_older_copy_is_a_branch_after_its_first_layers_have_expired() {
+        let mut layers = continued(40, &[]).layers;
+        layers.extend(run(Point::EMPTY, 2, &[(80, 25), (90, 26)]));
         assert!(Catalog::new(layers, None).check_one_branch(None).is_err());
     }
 

@@ -4,6 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::catalog::RestorePoint;
+use crate::repository::summary::Summary;
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -103,4 +104,23 @@ fn a_search_finds_a_point_inside_a_span() {
             world.outline().search(|pages| Ok::<_, BackupError>(pages.end().cmp(&(page + 1))));
         assert_eq!(found, Ok(Some((layer.into(), true))));
     }
+}
+
+#[test]
+fn a_stored_catalog_does_not_hide_another_copy() {
+    let mut world = World::in_memory();
+    let shared = world.write([1], 8);
+    world.write([2], 8);
+    world.now += 3_600_000;
+    world.write([3], 8);
+    world.archive.seal().unwrap();
+    let timing = Timing { previous: shared.to.lsn, first: START + 5000, last: START + 5000 };
+    let layer = Layer::new(shared.to, Point { lsn: Lsn::new(50), writer: 2 }, timing);
+    Upload::new(&world.repository, layer, &|_| false).unwrap().finish(Kind::Exact).unwrap();
+    assert!(matches!(world.outline().audit(), Err(BackupError::NoPoint(_))));
+
+    world.repository.write_summary((0, 1), &Summary::default()).unwrap();
+    let mut outline = world.outline();
+    assert!(matches!(outline.check_one_branch(None), Err(BackupError::NoPoint(_))));
+    assert_eq!(outline.at_pin(layer.to.lsn), Ok((&layer).into()));
 }
