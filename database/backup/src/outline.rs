@@ -58,15 +58,22 @@ impl Outline {
     pub fn check_one_branch(&mut self, lsn: Option<Lsn>) -> Result<()> {
         // The stored catalog is that of one copy, and lacks the earlier hours of another. A writer
         // deletes its older versions, so a second one may be the other's.
-        let catalog = self.catalog();
-        let has_strays = catalog.points().len() < catalog.exact().count();
         if self.depth == Depth::Recent
-            && (has_strays || self.repository.summary_versions()?.len() > 1)
+            && (self.has_strays() || self.repository.summary_versions()?.len() > 1)
         {
             *self = self.reload(Depth::Folded)?;
         }
+        // It may also list the layers that both share as expired.
+        if lsn.is_none() && self.has_strays() && !self.survey.exclusions.expired.is_empty() {
+            self.reload(Depth::WithExpired)?.catalog().check_one_branch(None)?;
+        }
         self.unfold(|span| lsn.is_some_and(|lsn| span.surrounds(lsn)))?;
         self.catalog().check_one_branch(lsn)
+    }
+
+    /// Returns whether any restore point lacks a chain.
+    fn has_strays(&self) -> bool {
+        self.catalog().points().len() < self.catalog().exact().count()
     }
 
     /// Returns the newest restore point.

@@ -71,22 +71,20 @@ fn have_concurrent_writers(points: &[&Layer]) -> bool {
     })
 }
 
-/// Returns whether no writer has continued from `end`, although it is later than a point that
-/// follows it in the log.
+/// Returns whether no writer has continued from `end`, although it is later than the next point in
+/// the log.
 fn is_out_of_order(points: &[&Layer], end: &Layer) -> bool {
-    let is_rival = |layer: &&&Layer| layer.to.lsn >= end.to.lsn && layer.to != end.to;
-    let mut rivals = Vec::from_iter(points.iter().filter(is_rival));
-    let has_successor = |lsn| rivals.iter().any(|layer| layer.timing.previous == lsn);
+    let mut rivals = points.iter().filter(|layer| layer.to.lsn >= end.to.lsn && layer.to != end.to);
+    let has_successor = |lsn| rivals.clone().any(|layer| layer.timing.previous == lsn);
     // The first point after a backtrack lies below the abandoned ones.
     if has_successor(end.to.lsn) || end.timing.previous > end.to.lsn {
         return false;
     }
     // A single point may be the late upload of a fenced writer whose clock was ahead. It counts
     // only while a restore would prefer an older one.
-    if !end.is_span() && has_successor(end.timing.previous) {
-        rivals.drain(..rivals.len() - 1);
-    }
-    rivals.iter().any(|layer| layer.timing.last + STEP_MS_MIN < end.timing.last)
+    let is_single = !end.is_span() && has_successor(end.timing.previous);
+    let rival = if is_single { rivals.next_back() } else { rivals.next() };
+    rival.is_some_and(|layer| layer.timing.last + STEP_MS_MIN < end.timing.last)
 }
 
 #[cfg(test)]
@@ -140,10 +138,16 @@ mod tests {
     }
 
     #[test]
-    fn an_older_copy_is_a_branch_after_its_first_layers_have_expired() {
-        let mut layers = continued(40, &[]).layers;
-        layers.extend(run(Point::EMPTY, 2, &[(80, 25), (90, 26)]));
-        assert!(Catalog::new(layers, None).check_one_branch(None).is_err());
+    fn a_later_base_is_a_branch_only_if_it_is_older() {
+        for (times, is_one) in [([25, 26], false), ([50, 60], true), ([50, 26], true)] {
+            let mut layers = continued(40, &[]).layers;
+            layers.extend(run(Point::EMPTY, 2, &Vec::from_iter([80, 90].into_iter().zip(times))));
+            assert_eq!(
+                Catalog::new(layers, None).check_one_branch(None).is_ok(),
+                is_one,
+                "{times:?}"
+            );
+        }
     }
 
     #[test]

@@ -124,3 +124,19 @@ fn a_stored_catalog_does_not_hide_another_copy() {
     assert!(matches!(outline.check_one_branch(None), Err(BackupError::NoPoint(_))));
     assert_eq!(outline.at_pin(layer.to.lsn), Ok((&layer).into()));
 }
+
+#[test]
+fn the_retention_of_one_copy_does_not_hide_another() {
+    let mut world = World::in_memory();
+    let shared = world.write([1], 8);
+    world.write([2], 8);
+    world.now += 3000;
+    world.write([3], 8);
+    let timing = Timing { previous: Lsn::new(49), first: START + 2000, last: START + 2000 };
+    let base = Layer::new(Point::EMPTY, Point { lsn: Lsn::new(50), writer: 2 }, timing);
+    Upload::new(&world.repository, base, &|_| false).unwrap().finish(Kind::Exact).unwrap();
+    let mut summary = Summary::default();
+    summary.exclusions.expired.push(shared);
+    world.repository.write_summary((9, 1), &summary).unwrap();
+    assert!(matches!(world.outline().check_one_branch(None), Err(BackupError::NoPoint(_))));
+}
