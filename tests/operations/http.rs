@@ -21,6 +21,9 @@ fn metrics_and_health_report_the_current_state() {
     let up = Up::start(&directory("metrics"));
     let page = up.page();
     succeed(&["write", "1", "words", "--dir", text(&up.directory)]);
+    wait_until("a sample after the write is served", || {
+        get(&page, "/metrics").1.contains("quorate_writer_commits_total 1\n")
+    });
     let (status, metrics) = get(&page, "/metrics");
     assert_eq!(status, 200);
     assert!(metrics.ends_with("# EOF\n"), "{metrics}");
