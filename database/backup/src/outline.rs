@@ -56,24 +56,40 @@ impl Outline {
     /// Fails if the restore points are from several copies of the volume, unless exactly one is at
     /// `lsn`.
     pub fn check_one_branch(&mut self, lsn: Option<Lsn>) -> Result<()> {
-        // The stored catalog is that of one copy, and lacks the earlier hours of another. A writer
-        // deletes its older versions, so a second one may be the other's.
-        if self.depth == Depth::Recent
-            && (self.has_strays() || self.repository.summary_versions()?.len() > 1)
-        {
+        let is_needed = |span: &Layer| lsn.is_some_and(|lsn| span.surrounds(lsn));
+        self.unfold(is_needed)?;
+        if self.depth == Depth::Recent && self.may_hide_branch(lsn)? {
             *self = self.reload(Depth::Folded)?;
+            self.unfold(is_needed)?;
         }
-        // It may also list the layers that both share as expired.
+        // One copy's catalog may list the layers that both share as expired.
         if lsn.is_none() && self.has_strays() && !self.survey.exclusions.expired.is_empty() {
-            self.reload(Depth::WithExpired)?.catalog().check_one_branch(None)?;
+            self.reload(Depth::WithExpired)?.check_listed_branches(None)?;
         }
-        self.unfold(|span| lsn.is_some_and(|lsn| span.surrounds(lsn)))?;
-        self.catalog().check_one_branch(lsn)
+        self.check_listed_branches(lsn)
+    }
+
+    /// Returns whether the stored catalog may be that of one copy, and lack the hours of another.
+    /// A writer deletes its older versions, so a second one may be the other's.
+    fn may_hide_branch(&self, lsn: Option<Lsn>) -> Result<bool> {
+        let is_unknown = |lsn| self.catalog().exact().all(|layer| layer.to.lsn != lsn);
+        Ok(self.has_strays()
+            || lsn.is_some_and(is_unknown)
+            || self.repository.summary_versions()?.len() > 1)
     }
 
     /// Returns whether any restore point lacks a chain.
     fn has_strays(&self) -> bool {
         self.catalog().points().len() < self.catalog().exact().count()
+    }
+
+    /// Reads the snapshots only if they can change the result.
+    fn check_listed_branches(&self, lsn: Option<Lsn>) -> Result<()> {
+        self.catalog().check_one_branch(lsn, &[]).or_else(|_| {
+            let snapshots = self.repository.snapshots()?;
+            let pinned = Vec::from_iter(snapshots.iter().map(|snapshot| snapshot.lsn));
+            self.catalog().check_one_branch(lsn, &pinned)
+        })
     }
 
     /// Returns the newest restore point.
@@ -281,7 +297,7 @@ impl Outline {
     /// needs. Returns the complete catalog.
     pub fn audit(&self) -> Result<Catalog> {
         let complete = self.reload(Depth::Complete)?;
-        complete.catalog().check_one_branch(None)?;
+        complete.check_listed_branches(None)?;
         complete.catalog().check_complete()?;
         complete.check_snapshots(&self.repository.snapshots()?)?;
         let Survey { catalog, exclusions, .. } = complete.survey;

@@ -13,8 +13,9 @@ use crate::layer::{Kind, Layer};
 use crate::{BackupError, Result};
 
 impl Catalog {
-    /// Fails if the restore points are on several branches, unless exactly one is at `lsn`.
-    pub(crate) fn check_one_branch(&self, lsn: Option<Lsn>) -> Result<()> {
+    /// Fails if the restore points are on several branches, unless exactly one is at `lsn`. Named
+    /// snapshots keep those at `pinned`.
+    pub(crate) fn check_one_branch(&self, lsn: Option<Lsn>, pinned: &[Lsn]) -> Result<()> {
         let exact = self.layers.iter().filter(|layer| layer.kind == Kind::Exact);
         let mut points = Vec::from_iter(exact.filter(|layer| self.routes.contains_key(&layer.to)));
         points.dedup_by_key(|layer| layer.to);
@@ -24,7 +25,7 @@ impl Catalog {
             return Ok(());
         }
         let mut ends = self.ends(&points);
-        let is_in_order = |end: &&Layer| !is_out_of_order(&points, end);
+        let is_in_order = |end: &&Layer| !is_out_of_order(&points, end, pinned);
         if !have_concurrent_writers(&points) && ends.iter().all(is_in_order) {
             return Ok(());
         }
@@ -32,7 +33,8 @@ impl Catalog {
         let name = |end: &Layer| format!("{} with writer {:x}", shown(end.into()), end.to.writer);
         Err(BackupError::NoPoint(format!(
             "the backup has layers of several copies of the cluster, which end at {}. Hint: give \
-             one of these LSNs as the target, or see Merged repositories in docs/postgres/backup.md",
+             one of these LSNs as the target, or see \"Merged repositories\" in \
+             docs/postgres/backup.md",
             Vec::from_iter(ends.into_iter().take(CANDIDATES_MAX).map(name)).join(", and at ")
         )))
     }
@@ -73,18 +75,24 @@ fn have_concurrent_writers(points: &[&Layer]) -> bool {
 
 /// Returns whether no writer has continued from `end`, although it is later than the next point in
 /// the log.
-fn is_out_of_order(points: &[&Layer], end: &Layer) -> bool {
+fn is_out_of_order(points: &[&Layer], end: &Layer, pinned: &[Lsn]) -> bool {
     let mut rivals = points.iter().filter(|layer| layer.to.lsn >= end.to.lsn && layer.to != end.to);
     let has_successor = |lsn| rivals.clone().any(|layer| layer.timing.previous == lsn);
     // The first point after a backtrack lies below the abandoned ones.
     if has_successor(end.to.lsn) || end.timing.previous > end.to.lsn {
         return false;
     }
+    let Some(next) = rivals.clone().next() else { return false };
+    // Unless the next point skips `end`, retention may have deleted the layers between the two.
+    let is_skipped = (Lsn::new(1)..end.to.lsn).contains(&next.timing.previous);
+    if !is_skipped && (next.to.writer == end.to.writer || pinned.contains(&end.to.lsn)) {
+        return false;
+    }
     // A single point may be the late upload of a fenced writer whose clock was ahead. It counts
     // only while a restore would prefer an older one.
     let is_single = !end.is_span() && has_successor(end.timing.previous);
-    let rival = if is_single { rivals.next_back() } else { rivals.next() };
-    rival.is_some_and(|layer| layer.timing.last + STEP_MS_MIN < end.timing.last)
+    let rival = rivals.next_back().filter(|_| is_single).unwrap_or(next);
+    rival.timing.last + STEP_MS_MIN < end.timing.last
 }
 
 #[cfg(test)]
@@ -125,7 +133,11 @@ mod tests {
             ("a copy that ran at the same time", 20, [(80, 21), (90, 60)], false),
             ("strays without a chain", 15, [(25, 50), (35, 60)], true),
         ] {
-            assert_eq!(continued(start, &points).check_one_branch(None).is_ok(), is_one, "{event}");
+            assert_eq!(
+                continued(start, &points).check_one_branch(None, &[]).is_ok(),
+                is_one,
+                "{event}"
+            );
         }
     }
 
@@ -134,26 +146,28 @@ mod tests {
         let start = Point { lsn: Lsn::new(40), writer: 1 };
         let mut layers = continued(40, &[(71, 50), (80, 51)]).layers;
         layers.extend(run(start, 3, &[(78, 60), (90, 61)]));
-        assert!(Catalog::new(layers, None).check_one_branch(None).is_err());
+        assert!(Catalog::new(layers, None).check_one_branch(None, &[]).is_err());
     }
 
     #[test]
-    fn a_later_base_is_a_branch_only_if_it_is_older() {
-        for (times, is_one) in [([25, 26], false), ([50, 60], true), ([50, 26], true)] {
+    fn a_later_base_is_a_branch_only_if_nothing_else_explains_its_time() {
+        for (event, writer, times, pinned, is_one) in [
+            ("an older copy", 2, [25, 26], None, false),
+            ("a later clock step", 2, [50, 26], None, true),
+            ("a clock step under one writer", 1, [25, 26], None, true),
+            ("a clock step after a snapshot", 2, [25, 26], Some(Lsn::new(40)), true),
+        ] {
             let mut layers = continued(40, &[]).layers;
-            layers.extend(run(Point::EMPTY, 2, &Vec::from_iter([80, 90].into_iter().zip(times))));
-            assert_eq!(
-                Catalog::new(layers, None).check_one_branch(None).is_ok(),
-                is_one,
-                "{times:?}"
-            );
+            layers.extend(run(Point::EMPTY, writer, &[(80, times[0]), (90, times[1])]));
+            let outcome = Catalog::new(layers, None).check_one_branch(None, pinned.as_slice());
+            assert_eq!(outcome.is_ok(), is_one, "{event}");
         }
     }
 
     #[test]
     fn an_lsn_chooses_a_branch_if_only_that_has_a_point_there() {
         let catalog = continued(10, &[(25, 50), (30, 55), (35, 60)]);
-        let is_clear = |lsn| catalog.check_one_branch(Some(Lsn::new(lsn))).is_ok();
+        let is_clear = |lsn| catalog.check_one_branch(Some(Lsn::new(lsn)), &[]).is_ok();
         assert_eq!([10, 30, 35, 37, 40].map(is_clear), [true, false, true, false, true]);
     }
 }

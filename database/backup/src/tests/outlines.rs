@@ -119,10 +119,12 @@ fn a_stored_catalog_does_not_hide_another_copy() {
     Upload::new(&world.repository, layer, &|_| false).unwrap().finish(Kind::Exact).unwrap();
     assert!(matches!(world.outline().audit(), Err(BackupError::NoPoint(_))));
 
-    world.repository.write_summary((0, 1), &Summary::default()).unwrap();
     let mut outline = world.outline();
-    assert!(matches!(outline.check_one_branch(None), Err(BackupError::NoPoint(_))));
-    assert_eq!(outline.at_pin(layer.to.lsn), Ok((&layer).into()));
+    outline.check_one_branch(Some(layer.to.lsn)).unwrap();
+    assert_eq!(outline.at_lsn(layer.to.lsn), Ok((&layer).into()));
+
+    world.repository.write_summary((0, 1), &Summary::default()).unwrap();
+    assert!(matches!(world.outline().check_one_branch(None), Err(BackupError::NoPoint(_))));
 }
 
 #[test]
@@ -139,4 +141,16 @@ fn the_retention_of_one_copy_does_not_hide_another() {
     summary.exclusions.expired.push(shared);
     world.repository.write_summary((9, 1), &summary).unwrap();
     assert!(matches!(world.outline().check_one_branch(None), Err(BackupError::NoPoint(_))));
+}
+
+#[test]
+fn a_snapshot_from_before_a_clock_step_is_no_branch() {
+    let mut world = World::in_memory();
+    let kept = world.write([1], 8);
+    let timing = Timing { previous: Lsn::new(49), first: START - 60_000, last: START - 60_000 };
+    let base = Layer::new(Point::EMPTY, Point { lsn: Lsn::new(50), writer: 2 }, timing);
+    Upload::new(&world.repository, base, &|_| false).unwrap().finish(Kind::Exact).unwrap();
+    world.outline().create_snapshot("kept".parse().unwrap(), (&kept).into()).unwrap();
+    assert_eq!(world.outline().check_one_branch(None), Ok(()));
+    world.outline().audit().unwrap();
 }
