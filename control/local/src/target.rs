@@ -72,15 +72,18 @@ pub struct ArchivedPoint {
 impl ArchivedPoint {
     /// Finds `target`, or the newest restore point, in the repository of `settings`.
     pub fn find(settings: &BackupSettings, target: Option<&RestoreTarget>) -> Result<Self> {
-        Self::select(settings, Arc::new(Repository::open(settings)?), target)
+        let repository = Repository::open(settings)?;
+        // Copies of a cluster reuse LSNs, and a stored catalog has only those of one.
+        let is_lsn = matches!(target, Some(RestoreTarget::Lsn(_)));
+        let outline = if is_lsn { Outline::list(repository)? } else { Outline::load(repository)? };
+        Self::select(settings, outline, target)
     }
 
     pub(crate) fn select(
         settings: &BackupSettings,
-        repository: Arc<Repository>,
+        mut outline: Outline,
         target: Option<&RestoreTarget>,
     ) -> Result<Self> {
-        let mut outline = Outline::load(repository)?;
         let point = Self::choose(&mut outline, target).inspect_err(|error| {
             error.downcast_ref().into_iter().for_each(|error| outline.report_shared_damage(error));
         })?;

@@ -28,6 +28,11 @@ impl Outline {
         Self::at_depth(repository.into(), Depth::Recent)
     }
 
+    /// Lists all layers, including those that the stored catalog omits.
+    pub fn list(repository: impl Into<Arc<Repository>>) -> Result<Self> {
+        Self::at_depth(repository.into(), Depth::Folded)
+    }
+
     fn at_depth(repository: Arc<Repository>, depth: Depth) -> Result<Self> {
         Ok(Self { survey: repository.survey(depth)?, repository, depth })
     }
@@ -70,12 +75,14 @@ impl Outline {
     }
 
     /// Returns whether the stored catalog may be that of one copy, and lack the hours of another.
-    /// A writer deletes its older versions, so a second one may be the other's.
     fn may_hide_branch(&self, lsn: Option<Lsn>) -> Result<bool> {
         let is_unknown = |lsn| self.catalog().exact().all(|layer| layer.to.lsn != lsn);
-        Ok(self.has_strays()
-            || lsn.is_some_and(is_unknown)
-            || self.repository.summary_versions()?.len() > 1)
+        Ok(self.has_strays() || lsn.is_some_and(is_unknown) || self.has_several_catalogs()?)
+    }
+
+    /// A writer deletes its older versions, so a second one may be another copy's.
+    fn has_several_catalogs(&self) -> Result<bool> {
+        Ok(self.repository.summary_versions()?.len() > 1)
     }
 
     /// Returns whether any restore point lacks a chain.
@@ -85,7 +92,10 @@ impl Outline {
 
     /// Reads the snapshots only if they can change the result.
     fn check_listed_branches(&self, lsn: Option<Lsn>) -> Result<()> {
-        self.catalog().check_one_branch(lsn, &[]).or_else(|_| {
+        self.catalog().check_one_branch(lsn, &[]).or_else(|error| {
+            if self.has_several_catalogs()? {
+                return Err(error);
+            }
             let snapshots = self.repository.snapshots()?;
             let pinned = Vec::from_iter(snapshots.iter().map(|snapshot| snapshot.lsn));
             self.catalog().check_one_branch(lsn, &pinned)

@@ -260,7 +260,9 @@ impl Unmounted<'_> {
                 bail!(Invalid, "{url} is not the backup of volume {}", origin.volume);
             }
             (Some(origin), _) => ArchivedPoint::resume(&source.from, repository, origin.at)?,
-            (None, target) => ArchivedPoint::select(&source.from, repository, target.as_ref())?,
+            (None, target) => {
+                ArchivedPoint::select(&source.from, Outline::load(repository)?, target.as_ref())?
+            }
         };
         let lease = point.protect(Some(backup::lease_holder(&ClusterDir::new(self.cluster))))?;
         let snapshot = Arc::new(point.open()?);

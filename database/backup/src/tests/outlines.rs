@@ -144,7 +144,7 @@ fn the_retention_of_one_copy_does_not_hide_another() {
 }
 
 #[test]
-fn a_snapshot_from_before_a_clock_step_is_no_branch() {
+fn a_snapshot_from_before_a_clock_step_is_no_branch_unless_another_catalog_exists() {
     let mut world = World::in_memory();
     let kept = world.write([1], 8);
     let timing = Timing { previous: Lsn::new(49), first: START - 60_000, last: START - 60_000 };
@@ -153,4 +153,29 @@ fn a_snapshot_from_before_a_clock_step_is_no_branch() {
     world.outline().create_snapshot("kept".parse().unwrap(), (&kept).into()).unwrap();
     assert_eq!(world.outline().check_one_branch(None), Ok(()));
     world.outline().audit().unwrap();
+
+    for version in [(0, 1), (9, 1)] {
+        world.repository.write_summary(version, &Summary::default()).unwrap();
+    }
+    assert!(matches!(world.outline().check_one_branch(None), Err(BackupError::NoPoint(_))));
+}
+
+#[test]
+fn a_full_listing_finds_an_lsn_that_two_copies_have() {
+    let mut world = World::in_memory();
+    let shared = world.write([1], 8);
+    let own = world.write([2], 8);
+    world.write([3], 8);
+    world.now += 3_600_000;
+    world.write([4], 8);
+    world.archive.seal().unwrap();
+    let mut from = shared.to;
+    for (lsn, time) in [(own.to.lsn, START + 9000), (Lsn::new(50), START + 10_000)] {
+        let timing = Timing { previous: from.lsn, first: time, last: time };
+        let layer = Layer::new(from, Point { lsn, writer: 2 }, timing);
+        Upload::new(&world.repository, layer, &|_| false).unwrap().finish(Kind::Exact).unwrap();
+        from = layer.to;
+    }
+    let outcome = Outline::list(world.repository).unwrap().check_one_branch(Some(own.to.lsn));
+    assert!(matches!(outcome, Err(BackupError::NoPoint(_))), "{outcome:?}");
 }
