@@ -100,9 +100,10 @@ fn a_week_of_restore_points_costs_few_requests_and_little_memory() {
     let flags: Vec<&str> = flags.iter().map(String::as_str).chain(["--backup", URL]).collect();
     let database = database.restart(&flags);
     database.wait_until_archived();
+    // No other writer's layers may lie between those of this one.
+    let writer = database.up.writer()["epoch"]["instance"].as_str().unwrap().parse().unwrap();
     let database = database.restart(&[]);
     database.wait_until_archived();
-    let writer = database.up.writer()["epoch"]["instance"].as_str().unwrap().parse().unwrap();
     let baseline = peak_memory(&database);
     let home = database.home.clone();
     database.up.down();
