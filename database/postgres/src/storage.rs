@@ -56,8 +56,7 @@ impl<P: Pages> Storage for Files<P> {
     }
 
     fn read_at(&self, path: &str, offset: u64, length: usize) -> io::Result<Vec<u8>> {
-        let file = self.look(|tree| tree.resolve(path))?;
-        self.read(file, offset, length).map_err(|errno| {
+        self.with_file(path, |file| self.read(file, offset, length))?.map_err(|errno| {
             let reason = self.failed().map(|error| error.to_string()).or_else(|| self.fault());
             reason.map_or_else(|| errno.into(), io::Error::other)
         })
@@ -68,8 +67,8 @@ impl<P: Pages> Storage for Files<P> {
     }
 
     fn lock_file(&self, directory: &str) -> String {
-        let file = self.look(|tree| tree.resolve(&format!("{directory}/{PROCESS}")));
-        let bytes = file.and_then(|file| self.poll(file, 0, BLOCK_BYTES));
+        let path = format!("{directory}/{PROCESS}");
+        let bytes = self.with_file(&path, |file| self.poll(file, 0, BLOCK_BYTES)).flatten();
         String::from_utf8(bytes.unwrap_or_default()).unwrap_or_default()
     }
 

@@ -149,6 +149,16 @@ impl<P: Pages> Files<P> {
         Errno::IO
     }
 
+    /// Runs `act` on the file at `path`, and holds it as an open file is held. A file that is
+    /// replaced or unlinked meanwhile keeps its contents, and no other file gets its inode.
+    #[doc(hidden)]
+    pub fn with_file<T>(&self, path: &str, act: impl FnOnce(PageId) -> T) -> Result<T, Errno> {
+        let file = self.look(|tree| tree.remember(tree.resolve(path)?))?.inode;
+        let outcome = act(file);
+        self.forget(file, 1);
+        Ok(outcome)
+    }
+
     /// Reads up to `length` bytes of a file from `offset` on; fewer at its end.
     ///
     /// # Errors

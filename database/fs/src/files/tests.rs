@@ -545,6 +545,28 @@ fn an_unlinked_file_stays_readable_while_open() {
 
 /// Files that grow side by side, block by block, as tables do, must not end up in single blocks.
 #[test]
+fn a_file_that_is_replaced_while_it_is_read_by_path_keeps_its_contents() {
+    let files = Files::open(Memory::default(), 0, Syncs::All, Ownership::default()).unwrap();
+    let new = New { kind: Kind::File, mode: 0, owner: Ownership::default(), target: &[] };
+    let replace = |contents: &[u8]| {
+        let file = files.create(ROOT, b"new", new).unwrap().inode;
+        files.write(file, 0, contents).unwrap();
+        let (from, to) = ((ROOT, &b"new"[..]), (ROOT, &b"record"[..]));
+        files.change(|tree, now, changes| tree.rename(from, to, false, now, changes)).unwrap();
+        files.forget(file, 1);
+    };
+    replace(b"first");
+    let read = files.with_file("record", |file| {
+        replace(b"second");
+        replace(b"third");
+        (file, files.read(file, 0, 99))
+    });
+    let (file, contents) = read.unwrap();
+    assert_eq!(contents, Ok(b"first".to_vec()));
+    assert_eq!(files.show(file).err(), Some(Errno::STALE), "it is freed afterwards");
+}
+
+#[test]
 fn files_that_grow_concurrently_stay_in_few_extents() {
     let pages = Memory::default();
     pages.log().grown = 10_000;
