@@ -129,6 +129,12 @@ fn refusal(mut command: Command) -> String {
     String::from_utf8(output.stderr).unwrap()
 }
 
+#[track_caller]
+fn assert_refusal(command: Command, cause: &str) {
+    let printed = refusal(command);
+    assert!(printed.contains(cause), "expected `{cause}` in: {printed}");
+}
+
 fn wait_for_source(up: &Up, wanted: &str) {
     wait_until(wanted, || answer(import(up, &["status"]))["source_status"] == wanted);
 }
@@ -218,7 +224,7 @@ fn a_source_that_sorts_the_default_locale_differently_is_refused() {
     stdout(start.env("LOCPATH", &source.home).output().unwrap());
     assert_eq!(source.query("select 'a' < 'B'"), "t");
 
-    assert!(refusal(source.import(&up)).contains("sorts C.UTF-8 differently"));
+    assert_refusal(source.import(&up), "sorts C.UTF-8 differently");
     up.down();
 }
 
@@ -229,11 +235,11 @@ fn an_import_is_checked_first_and_can_be_cancelled() {
     let (source, up) = (Source::create("import-cancel"), cluster("import-cancel"));
     let home = &up.directory;
     query(home, "create table mine ()");
-    assert!(refusal(source.import(&up)).contains("relation mine"));
+    assert_refusal(source.import(&up), "relation mine");
     query(home, "drop table mine");
     let mut wrong = source.import(&up);
     wrong.env("PGPASSWORD", "");
-    assert!(refusal(wrong).contains(&source.port));
+    assert_refusal(wrong, &source.port);
 
     let link = source.home.join("data/linked.crt");
     std::os::unix::fs::symlink("/etc/hostname", &link).unwrap();
@@ -299,7 +305,7 @@ fn an_import_cuts_over_only_after_a_clean_shutdown() {
     refusal(import(&up, &["finish", "--timeout=1"]));
     source.start();
     source.query("create unlogged table queue ()");
-    assert!(refusal(import(&up, &["finish"])).contains("public.queue"));
+    assert_refusal(import(&up, &["finish"]), "public.queue");
     source.query("alter table queue set logged");
     let mut finish = start_finish(&up);
     source.query(insert);

@@ -6,7 +6,9 @@ use std::{env, thread};
 
 use quorate_runtime::clock::Clock;
 
-use super::{Source, answer, cluster, fail_over, import, refusal, stdout, wait_for_source};
+use super::{
+    Source, answer, assert_refusal, cluster, fail_over, import, refusal, stdout, wait_for_source,
+};
 use crate::support::cluster::Up;
 use crate::support::postgres::{Psql, query};
 use crate::support::{Process, require, signal, wait_long_until, wait_until};
@@ -61,12 +63,12 @@ fn a_logical_import_refuses_what_it_cannot_carry_and_reopens_its_source() {
         )
     };
     unguarded("insert into rows values (9)");
-    assert!(refusal(import(&up, &["finish"])).contains("public.rows"));
+    assert_refusal(import(&up, &["finish"]), "public.rows");
     unguarded("delete from rows");
     wait_until("the source is open", || source.query(LIMIT) == "-1");
 
     source.query("create view added as select");
-    assert!(refusal(import(&up, &["finish"])).contains("public.added"));
+    assert_refusal(import(&up, &["finish"]), "public.added");
     source.query("drop view added");
 
     // A frozen client keeps the cut-over waiting while the source is closed.
