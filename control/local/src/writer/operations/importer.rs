@@ -203,7 +203,7 @@ impl Importer {
                 return self.decide_to_cancel(context);
             }
             None if record.may_have_closed_source() => {
-                return self.cut_over(context, is_interrupted);
+                return Ok(self.cut_over(context, is_interrupted)?);
             }
             None => {}
         }

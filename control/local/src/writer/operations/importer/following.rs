@@ -1,5 +1,6 @@
 //! An import whose copy follows the source: it repeats the checks, and cuts over when asked to.
 
+use std::cell::Cell;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{io, thread};
@@ -33,6 +34,23 @@ fn valid(permission: &Option<Permission>) -> Option<&Permission> {
 
 fn refuse(obstacles: Option<String>) -> Outcome {
     obstacles.map_or(Ok(()), |cause| Err(doing("cannot cut over")(io::Error::other(cause))))
+}
+
+/// Runs `work` until it is first not wanted. That interruption is no failure: a client that was
+/// only slow renews its permission, and gets another attempt.
+fn attempt(
+    is_wanted: impl Fn() -> bool,
+    work: impl FnOnce(&dyn Fn() -> bool) -> Outcome,
+) -> Outcome {
+    let has_lapsed = Cell::new(false);
+    let is_over = || {
+        has_lapsed.set(has_lapsed.get() || !is_wanted());
+        has_lapsed.get()
+    };
+    match work(&is_over) {
+        Err(error) if matches!(error, PostgresError::Ended) || is_over() => Ok(()),
+        outcome => outcome,
+    }
 }
 
 /// An import whose record is locked.
@@ -145,11 +163,8 @@ impl Importer {
         while self.observe(context, record, &mut watch, is_interrupted) {
             if record.is_logical() {
                 drop(watch);
-                let outcome = self.cut_over(context, &|| is_interrupted() || !self.is_allowed());
-                if let Err(error) = outcome
-                    && !is_interrupted()
-                    && self.is_allowed()
-                {
+                let is_wanted = || !is_interrupted() && self.is_allowed();
+                if let Err(error) = attempt(is_wanted, |is_over| self.cut_over(context, is_over)) {
                     tracing::warn!(%error, "the cut-over has failed");
                     self.report_refusal(error.to_string());
                 }
@@ -219,10 +234,33 @@ impl Importer {
     }
 
     /// Cuts a logical import over, or reopens its source after an attempt that has failed.
-    pub(super) fn cut_over(&self, context: &Context, is_over: &dyn Fn() -> bool) -> Result<()> {
+    pub(super) fn cut_over(&self, context: &Context, is_over: &dyn Fn() -> bool) -> Outcome {
         let _record = lock(&self.record);
         let Some(record) = undecided(context)? else { return Ok(()) };
         let host = Locked { importer: self, context, is_over };
-        Ok(record.cut_over(&context.database, &host, is_over)?)
+        record.cut_over(&context.database, &host, is_over)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_permission_that_is_renewed_late_does_not_make_the_cut_over_fail() {
+        let is_allowed = Cell::new(true);
+        let is_wanted = || is_allowed.get();
+        let failure = || refuse(Some("an obstacle".into()));
+        assert!(attempt(is_wanted, |_| failure()).is_err());
+        // The decision checks the permission itself.
+        assert!(attempt(is_wanted, |_| Err(PostgresError::Ended)).is_ok());
+        let interrupted = attempt(is_wanted, |is_over| {
+            is_allowed.set(false);
+            assert!(is_over());
+            is_allowed.set(true);
+            assert!(is_over(), "its sessions are already killed");
+            failure()
+        });
+        assert!(interrupted.is_ok());
     }
 }
