@@ -170,14 +170,15 @@ fn store<P: Pages>(files: &Files<P>, owner: Ownership, text: &[u8]) -> Result<()
     if files.look(|tree| Ok(tree.free()))? < (2 * FILE_BYTES_MAX / BLOCK_BYTES) as u64 {
         return Ok(());
     }
-    let file = files.look(|tree| tree.resolve(FILE)).or_else(|_| {
+    if files.look(|tree| tree.resolve(FILE)).is_err() {
         let new = New { kind: Kind::File, mode: 0o600, owner, target: &[] };
-        let created = files.create(ROOT, FILE.as_bytes(), new).map(|created| created.inode);
-        created.inspect(|file| files.forget(*file, 1))
-    })?;
-    files.resize(file, 0)?;
+        files.forget(files.create(ROOT, FILE.as_bytes(), new)?.inode, 1);
+    }
     let mut parts = (0..FILE_BYTES_MAX).step_by(WRITE_BYTES_MAX).zip(text.chunks(WRITE_BYTES_MAX));
-    parts.try_for_each(|(offset, part)| files.write(file, offset as u64, part).map(drop))
+    files.with_file(FILE, |file| {
+        files.resize(file, 0)?;
+        parts.try_for_each(|(offset, part)| files.write(file, offset as u64, part).map(drop))
+    })?
 }
 
 /// Adds the stored set to `set`, and loads as much of it as that holds, with those of `replicas`.
