@@ -1,8 +1,19 @@
-//! A backup that not every machine can use.
+//! Backups that several machines must refuse.
 
-use super::deployment::Deployment;
-use crate::support::machines::{Family, output_of};
-use crate::support::wait_long_until;
+use std::path::Path;
+use std::process::Command;
+
+use quorate_backup::layer::{Kind, Layer, Point};
+use quorate_backup::repository::Repository;
+use quorate_backup::settings::{BackupSettings, Location};
+use quorate_backup::upload::Upload;
+use quorate_core::lsn::Lsn;
+
+use super::deployment::{Deployment, configure, install};
+use crate::support::cluster::Up;
+use crate::support::machines::{Family, output_of, start_network};
+use crate::support::postgres::query;
+use crate::support::{PROGRAM, directory, require, text, wait_long_until};
 
 #[test]
 #[ignore = "system: needs PostgreSQL, FUSE, root and dnsmasq"]
@@ -33,5 +44,55 @@ fn a_backtrack_without_the_repository_and_a_start_without_disks_are_refused() {
         let status = deployment.json("pg status");
         assert_ne!(status["primary"]["up"], true, "{status}");
         status.to_string().contains("the volume is empty, but")
+    });
+}
+
+/// Writes a backup with the layers of two copies, and returns an LSN that both have. It lies in an
+/// old hour, and the stored catalog has only the first copy.
+fn merged_backup(home: &Path, backup: &Path) -> Lsn {
+    for offset in ["-3h", "-2h", "+0"] {
+        let mut command = Command::new(require::program("faketime"));
+        command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1").args(["-m", "-f", offset, PROGRAM]);
+        command.args(["up", "--json", "--postgres=0", "--readers-port=0", "--dir", text(home)]);
+        command.args(["--backup", text(backup)]);
+        let up = Up::spawn(home, command);
+        query(home, "select txid_current()");
+        up.down();
+    }
+    let repository = Repository::open(&BackupSettings::new(Location::Directory(backup.into())));
+    let repository = repository.unwrap();
+    let catalog = repository.catalog().unwrap();
+    let is_old = |layer: &&Layer| layer.timing.last < quorate_backup::now() - 3_600_000;
+    let own = catalog.layers().iter().rfind(is_old).unwrap();
+    let mut from = own.from;
+    for lsn in [own.to.lsn, Lsn::new(own.to.lsn.get() + 1)] {
+        let layer = Layer::new(from, Point { lsn, writer: 2 }, own.timing);
+        Upload::new(&repository, layer, &|_| false).unwrap().finish(Kind::Exact).unwrap();
+        from = layer.to;
+    }
+    own.to.lsn
+}
+
+#[test]
+#[ignore = "long: needs PostgreSQL, FUSE, root, dnsmasq and faketime"]
+fn machines_do_not_restore_an_lsn_that_two_merged_copies_have() {
+    require::postgres();
+    let backup = directory("machines-merged-backup");
+    let lsn = merged_backup(&directory("machines-merged-origin"), &backup);
+    let mut network = start_network("machines-merged", Family::V4);
+    let machines = ["db1", "db2", "db3"].map(|name| network.add(name));
+    let operator = network.add("operator");
+    for machine in &machines {
+        output_of(Command::new("cp").arg("-a").arg(&backup).arg(machine.path("/var/lib/share")));
+    }
+    let tables = format!("\n[restore]\nto = \"{lsn}\"\nfrom.url = \"/var/lib/share\"\n");
+    configure(&operator, "cluster", &machines, &tables);
+    let services = install(&operator, "cluster", &machines);
+    let deployment = Deployment { network, machines, services, operator };
+    wait_long_until("the status explains the refusal", || {
+        let status = deployment.shell("quorate pg status --json").output().unwrap().stdout;
+        let status: serde_json::Value = serde_json::from_slice(&status).unwrap_or_default();
+        assert_ne!(status["primary"]["up"], true, "{status}");
+        status.to_string().contains("several copies")
     });
 }

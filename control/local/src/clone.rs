@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, thread};
 
+use quorate_backup::internal::Outline;
+use quorate_backup::repository::Repository;
 use quorate_backup::settings::BackupSettings;
 use quorate_cluster::archive::RESTORE_FILE;
 use quorate_cluster::clones::{self, COMPLETE, ORIGIN_FILE};
@@ -165,7 +167,10 @@ pub fn create_from_archive(
     observe: impl Fn(CloneEvent<'_>, &ClusterFile) + Send + Sync + 'static,
 ) -> Result<()> {
     let target = lsn.map(|lsn| RestoreTarget::Lsn(Lsn::new(lsn)));
-    crate::backup::prepare_restore(&ArchivedPoint::find(archive, target.as_ref())?, into)?;
+    // The origin has already found this point, so no full listing is needed.
+    let outline = Outline::load(Repository::open(archive)?)?;
+    let point = ArchivedPoint::select(archive, outline, target.as_ref())?;
+    crate::backup::prepare_restore(&point, into)?;
     fs::copy(password, into.directory.join(PASSWORD_FILE))?;
     watch(into, (), observe);
     Ok(())

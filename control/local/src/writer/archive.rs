@@ -260,6 +260,10 @@ impl Unmounted<'_> {
                 bail!(Invalid, "{url} is not the backup of volume {}", origin.volume);
             }
             (Some(origin), _) => ArchivedPoint::resume(&source.from, repository, origin.at)?,
+            (None, target) if ClusterDir::new(self.cluster).is_machine() => {
+                ArchivedPoint::find(&source.from, target.as_ref())?
+            }
+            // `prepare_restore` has recorded a point that was already found.
             (None, target) => {
                 ArchivedPoint::select(&source.from, Outline::load(repository)?, target.as_ref())?
             }
