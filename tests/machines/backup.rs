@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use quorate_backup::layer::{Kind, Layer, Point};
+use quorate_backup::layer::{Kind, Layer, Point, Timing};
 use quorate_backup::repository::Repository;
 use quorate_backup::settings::{BackupSettings, Location};
 use quorate_backup::upload::Upload;
@@ -42,7 +42,7 @@ fn a_backtrack_without_the_repository_and_a_start_without_disks_are_refused() {
     }
     wait_long_until("the status explains the refusal", || {
         let status = deployment.json("pg status");
-        assert_ne!(status["primary"]["up"], true, "{status}");
+        assert_ne!(status["answers"], true, "{status}");
         status.to_string().contains("the volume is empty, but")
     });
 }
@@ -50,23 +50,29 @@ fn a_backtrack_without_the_repository_and_a_start_without_disks_are_refused() {
 /// Writes a backup with the layers of two copies, and returns an LSN that both have. It lies in an
 /// old hour, and the stored catalog has only the first copy.
 fn merged_backup(home: &Path, backup: &Path) -> Lsn {
-    for offset in ["-3h", "-2h", "+0"] {
+    let open = || Repository::open(&BackupSettings::new(Location::Directory(backup.into())));
+    let count = || open().and_then(|it| it.catalog()).map_or(0, |it| it.layers().len());
+    for offset in ["-4h", "-2h", "+0"] {
         let mut command = Command::new(require::program("faketime"));
         command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1").args(["-m", "-f", offset, PROGRAM]);
         command.args(["up", "--json", "--postgres=0", "--readers-port=0", "--dir", text(home)]);
         command.args(["--backup", text(backup)]);
         let up = Up::spawn(home, command);
-        query(home, "select txid_current()");
+        wait_long_until("the backup has several layers", || {
+            query(home, "select txid_current()");
+            count() >= 3
+        });
         up.down();
     }
-    let repository = Repository::open(&BackupSettings::new(Location::Directory(backup.into())));
-    let repository = repository.unwrap();
+    let repository = open().unwrap();
     let catalog = repository.catalog().unwrap();
-    let is_old = |layer: &&Layer| layer.timing.last < quorate_backup::now() - 3_600_000;
+    let is_old = |layer: &&Layer| layer.timing.last < quorate_backup::now() - 3 * 3_600_000;
     let own = catalog.layers().iter().rfind(is_old).unwrap();
-    let mut from = own.from;
-    for lsn in [own.to.lsn, Lsn::new(own.to.lsn.get() + 1)] {
-        let layer = Layer::new(from, Point { lsn, writer: 2 }, own.timing);
+    let (mut from, mut time) = (own.from, own.timing.last);
+    for lsn in (own.to.lsn.get() - 2..own.to.lsn.get() + 2).map(Lsn::new) {
+        time += 1000;
+        let timing = Timing { previous: from.lsn, first: time, last: time };
+        let layer = Layer::new(from, Point { lsn, writer: 2 }, timing);
         Upload::new(&repository, layer, &|_| false).unwrap().finish(Kind::Exact).unwrap();
         from = layer.to;
     }
@@ -92,7 +98,7 @@ fn machines_do_not_restore_an_lsn_that_two_merged_copies_have() {
     wait_long_until("the status explains the refusal", || {
         let status = deployment.shell("quorate pg status --json").output().unwrap().stdout;
         let status: serde_json::Value = serde_json::from_slice(&status).unwrap_or_default();
-        assert_ne!(status["primary"]["up"], true, "{status}");
+        assert_ne!(status["answers"], true, "{status}");
         status.to_string().contains("several copies")
     });
 }
