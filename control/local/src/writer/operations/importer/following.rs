@@ -48,7 +48,10 @@ fn attempt(
         has_lapsed.get()
     };
     match work(&is_over) {
-        Err(error) if matches!(error, PostgresError::Ended) || is_over() => Ok(()),
+        Err(error) if matches!(error, PostgresError::Ended) || is_over() => {
+            tracing::warn!("the cut-over was interrupted; it is repeated if a client waits");
+            Ok(())
+        }
         outcome => outcome,
     }
 }
@@ -67,8 +70,11 @@ impl Locked<'_> {
         let Some(mut record) = undecided(self.context)? else { return Ok(None) };
         if record.is_copied(database)? && !record.may_have_closed_source() {
             let clock = Clock::start();
-            let is_over = || (self.is_over)() || clock.now() > Timestamp::new(CHECK_TIMEOUT);
-            let compared = record.compare_again(database, &is_over);
+            let is_late = || clock.now() > Timestamp::new(CHECK_TIMEOUT);
+            let timeout = || doing("comparing the source")(io::ErrorKind::TimedOut.into());
+            let compared = record
+                .compare_again(database, &|| (self.is_over)() || is_late())
+                .map_err(|error| if is_late() { timeout() } else { error });
             let failure = compared.as_ref().err().filter(|_| !(self.is_over)());
             lock(&self.importer.progress).unchecked = failure.map(ToString::to_string);
             compared?;
