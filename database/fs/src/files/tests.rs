@@ -543,7 +543,6 @@ fn an_unlinked_file_stays_readable_while_open() {
     assert_eq!(files.read(open, 0, 1), Err(Errno::STALE));
 }
 
-/// Files that grow side by side, block by block, as tables do, must not end up in single blocks.
 #[test]
 fn a_file_that_is_replaced_while_it_is_read_by_path_keeps_its_contents() {
     let files = Files::open(Memory::default(), 0, Syncs::All, Ownership::default()).unwrap();
@@ -566,6 +565,7 @@ fn a_file_that_is_replaced_while_it_is_read_by_path_keeps_its_contents() {
     assert_eq!(files.show(file).err(), Some(Errno::STALE), "it is freed afterwards");
 }
 
+/// Files that grow side by side, block by block, as tables do, must not end up in single blocks.
 #[test]
 fn files_that_grow_concurrently_stay_in_few_extents() {
     let pages = Memory::default();
