@@ -1,6 +1,7 @@
 //! Adding and removing regions.
 
 use std::fs;
+use std::process::Command;
 
 use quorate_cluster::database::all_sockets;
 use quorate_cluster::regions::{REGIONS_FILE, RegionList};
@@ -75,7 +76,8 @@ fn lose_disk(region: &Region) {
     let node = region.up.file().nodes.remove(1);
     signal("-STOP", node.pid);
     fs::remove_dir_all(region.home.join(&node.name)).unwrap();
-    signal("-KILL", node.pid);
+    // The supervisor may have killed the node already, if the deletion was slow.
+    Command::new("kill").args(["-KILL", &node.pid.unwrap().to_string()]).output().unwrap();
     wait_for_copy("the node is replaced", || {
         let status = region.up.status();
         let nodes = status["nodes"].as_array().unwrap();
