@@ -43,7 +43,7 @@ const CAUGHT_UP_BYTES: u64 = 1 << 20;
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Starts an import.
-#[derive(Clone, Deserialize, JsonSchema, Serialize)]
+#[derive(Clone, Default, Deserialize, JsonSchema, Serialize)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "ImportStartRequest")]
 pub struct StartRequest {

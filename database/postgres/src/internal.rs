@@ -14,7 +14,6 @@ pub mod text_order;
 pub mod wal_relay;
 
 pub use crate::history::{handled_backtrack, raise_high_water};
-pub use crate::import::logical::cutover::CutoverHost;
 pub use crate::replica::primary_watch::PrimaryReport;
 pub use crate::restore_points::ambiguity::{Ambiguity, ambiguity};
 pub use crate::restore_points::coverage::point_covers;

@@ -62,11 +62,7 @@ pub(super) fn begin(dir: &ClusterDir, request: &OperationRequest, task: &Task) -
         | OperationRequest::PrepareClone(_)
         | OperationRequest::Scrub {} => return Ok(()),
         // The writer has the source on record. Its password stays out of the journal.
-        OperationRequest::StartImport(_) => OperationRequest::StartImport(StartRequest {
-            source: String::new(),
-            password: None,
-            skip_unlogged: false,
-        }),
+        OperationRequest::StartImport(_) => OperationRequest::StartImport(StartRequest::default()),
         other => other.clone(),
     };
 

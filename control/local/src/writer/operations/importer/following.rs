@@ -7,8 +7,9 @@ use std::{io, thread};
 
 use quorate_cluster::poll::{POLL_INTERVAL, poll_until};
 use quorate_cluster::{Result, bail};
-use quorate_postgres::import::{ImportDecision, ImportRecord, SourceState, SourceWatch};
-use quorate_postgres::internal::CutoverHost;
+use quorate_postgres::import::{
+    CutoverHost, ImportDecision, ImportRecord, SourceState, SourceWatch,
+};
 use quorate_postgres::{PostgresError, doing};
 use quorate_runtime::clock::{Clock, Timestamp};
 
