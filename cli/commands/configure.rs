@@ -59,6 +59,7 @@ impl Configure {
             )
         });
         let growth: String = growth.collect();
+        let init = if growth.is_empty() { "`quorate pg init` creates the database.\n" } else { "" };
         Ok(writeln!(
             io::stdout(),
             "{path} describes volume {}:\n\n{}\n\n\
@@ -66,6 +67,7 @@ impl Configure {
              run `quorate serve`.\n\
              {growth}\
              For commands, set QUORATE_CONFIG to the quorate.toml in {operator}.\n\
+             {init}\
              Keep {} private: its key can issue any certificate.",
             config.volume,
             table::render(headings, rows),

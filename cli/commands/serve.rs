@@ -13,7 +13,8 @@ use crate::log::Log;
 ///
 /// That is its storage nodes, its writer with PostgreSQL when it is the primary or the standby, its
 /// read replicas, both client endpoints, the admin API and the console. The first start waits for
-/// all machines that have storage nodes.
+/// all machines that have storage nodes. Machines on blank disks serve no database until `quorate
+/// pg init` creates one.
 ///
 /// SIGTERM hands the primary over to the standby and stops the machine's processes.
 #[derive(Args, Debug)]

@@ -1,4 +1,5 @@
 # Three machines with a read replica, a backup and Prometheus: see docs/operating/containers.md.
+# After the first start, `docker compose exec db1 quorate pg init` creates the database.
 
 x-image: &image
   image: ${QUORATE_IMAGE:-quorate:0.2.0-dev}

@@ -15,6 +15,15 @@ use crate::support::machines::{Family, output_of, start_network};
 use crate::support::postgres::query;
 use crate::support::{PROGRAM, directory, require, text, wait_long_until};
 
+fn assert_init_is_refused(deployment: &Deployment, cause: &str) {
+    deployment.wait_until_founded();
+    let refusal = output_of(&mut deployment.shell("! quorate pg init 2>&1"));
+    assert!(refusal.contains(cause), "{refusal}");
+    wait_long_until("the cluster waits for another `pg init`", || {
+        deployment.json("pg status")["is_stopped"] == true
+    });
+}
+
 #[test]
 #[ignore = "system: needs PostgreSQL, FUSE, root and dnsmasq"]
 fn a_backtrack_without_the_repository_and_a_start_without_disks_are_refused() {
@@ -40,11 +49,7 @@ fn a_backtrack_without_the_repository_and_a_start_without_disks_are_refused() {
         owner.copy("share", machine, "/var/lib/share");
         deployment.restart_service(index);
     }
-    wait_long_until("the status explains the refusal", || {
-        let status = deployment.json("pg status");
-        assert_ne!(status["answers"], true, "{status}");
-        status.to_string().contains("the volume is empty, but")
-    });
+    assert_init_is_refused(&deployment, "the volume is empty, but");
 }
 
 /// Writes a backup with the layers of two copies, and returns an LSN that both have. It lies in an
@@ -95,10 +100,5 @@ fn machines_do_not_restore_an_lsn_that_two_merged_copies_have() {
     configure(&operator, "cluster", &machines, &tables);
     let services = install(&operator, "cluster", &machines);
     let deployment = Deployment { network, machines, services, operator };
-    wait_long_until("the status explains the refusal", || {
-        let status = deployment.shell("quorate pg status --json").output().unwrap().stdout;
-        let status: serde_json::Value = serde_json::from_slice(&status).unwrap_or_default();
-        assert_ne!(status["answers"], true, "{status}");
-        status.to_string().contains("several copies")
-    });
+    assert_init_is_refused(&deployment, "several copies");
 }

@@ -71,8 +71,25 @@ impl Deployment {
         configure(&operator, "cluster", &machines, tables);
         let services = install(&operator, "cluster", &machines);
         let deployment = Self { network, machines, services, operator };
-        deployment.wait_until_healthy();
+        deployment.init();
         deployment
+    }
+
+    /// Waits until the machines have founded a cluster, or found their own.
+    pub(super) fn wait_until_founded(&self) {
+        wait_long_until("the nodes are up", || {
+            let status = self.shell("quorate status --json").output().unwrap().stdout;
+            let status: Value = serde_json::from_slice(&status).unwrap_or_default();
+            let nodes = status["nodes"].as_array();
+            nodes.is_some_and(|nodes| nodes.iter().all(|node| node["up"] == true))
+        });
+    }
+
+    /// Creates the database, and waits until the cluster is healthy.
+    pub(super) fn init(&self) {
+        self.wait_until_founded();
+        self.quorate("pg init");
+        self.wait_until_healthy();
     }
 
     /// Returns a shell command on the operator's machine.

@@ -253,7 +253,10 @@ fn on_three_prepared_machines(name: &str, script: &str, test: impl FnOnce(&mut S
     configure(&operator, "cluster", &machines, "");
     machines.iter().for_each(|machine| operator.copy("cluster/server", machine, "/etc/quorate"));
     let prelude = format!("export QUORATE_CONFIG={BUNDLE}/quorate.toml");
-    test(&mut Site::start(&machines, &operator, "quorate serve", &prelude));
+    let mut site = Site::start(&machines, &operator, "quorate serve", &prelude);
+    wait_long_until("the cluster is founded", || site.overview()["health"] == "down");
+    site.run("quorate pg init");
+    test(&mut site);
 }
 
 #[test]

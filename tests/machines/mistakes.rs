@@ -52,7 +52,15 @@ fn disks_that_are_mounted_under_running_services_keep_their_database() {
         deployment.machines[index].run("mkdir /var/lib/real; mv /var/lib/quorate/* /var/lib/real");
         deployment.restart_service(index);
     }
-    deployment.wait_until_healthy();
+    deployment.wait_until_founded();
+    let status = deployment.json("status");
+    assert!(status["overview"]["advice"].as_str().unwrap().contains("pg init"), "{status}");
+    let client = format!("psql 'host={} user=postgres' -c ''", deployment.machines[0].host());
+    for command in [&client, "quorate pg psql -c ''", "quorate pg start"] {
+        let refusal = output_of(&mut deployment.shell(&format!("! {command} 2>&1")));
+        assert!(refusal.contains("has no database"), "{command}: {refusal}");
+    }
+    assert_eq!(deployment.json("status")["writer"]["up"], false);
 
     // A machine may have lost power before it received its first restore point.
     let sums = "cd /var/lib/real; md5sum metadata.json */vote.json */runs.json $(ls moments.txt)";

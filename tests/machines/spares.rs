@@ -26,7 +26,7 @@ fn a_spare_restores_six_copies_after_the_loss_of_a_machine() {
     operator.copy("cluster/server", &spare, "/etc/quorate");
     let _service = start_service(&spare);
     let mut deployment = Deployment { network, machines, services, operator };
-    deployment.wait_until_healthy();
+    deployment.init();
     let client = deployment.client_of(&[2], 5432);
     client.query("create table t as select generate_series(1, 1000) n");
 

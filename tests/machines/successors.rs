@@ -64,7 +64,7 @@ fn a_spare_follows_a_failed_replacement_node_and_reports_its_full_disk() {
     spare.run("mkdir -p /var/lib/quorate && mount -t tmpfs -o size=500m tmpfs /var/lib/quorate");
     let _service = start_service(&spare);
     let cluster = Deployment { network, machines, services, operator };
-    cluster.wait_until_healthy();
+    cluster.init();
     let _occupant = occupy_port(&cluster.machines[0]);
     cluster.quorate("repair db1.1");
     wait_long_until("the spare has it", || placement(&cluster) == "db1 db2 db2 db3 db3 db4");

@@ -71,6 +71,7 @@ fn no_fault_of_a_container_loses_a_row() {
         });
     };
     project.run("up --detach --no-build");
+    output_of(&mut exec("quorate pg init"));
     settle();
     machine.write("ca.pem", &output_of(&mut exec("cat /etc/quorate/certificates/ca.pem")));
     let password = output_of(&mut exec("cat /etc/quorate/postgres.password"));

@@ -120,7 +120,7 @@ fn roll_out(runner: &mut PodRunner<'_>, cluster: &ControlPlane, count: usize) ->
             && runner.pods.len() == count + 1
             && cluster.list("jobs").iter().all(|job| job["status"]["succeeded"] == 1)
     });
-    let command = documented("kubectl exec");
+    let command = documented("quorate pg status");
     let (_, status) = command.split_once(" -- ").unwrap();
     runner.run_until("the status is healthy", |runner| {
         let output = runner.pods["quorate-database-0"].container.shell(status).output().unwrap();
@@ -135,6 +135,11 @@ fn no_change_of_the_release_loses_a_row() {
     let (_network, cluster) = install("kubernetes-pods");
     let run = |script: &str| cluster.0.run(script);
     let mut runner = PodRunner::new(&cluster);
+    runner.run_until("the pods are ready", |runner| runner.ready() == 9);
+    let command = documented("quorate pg init");
+    let (_, init) = command.split_once(" -- ").unwrap();
+    let output = runner.pods["quorate-database-0"].container.shell(init).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
     roll_out(&mut runner, &cluster, 9);
     run("cp cluster/operator/certificates/ca.pem .");
     let client = SqlClient {

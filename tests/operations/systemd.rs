@@ -157,7 +157,7 @@ fn the_commands_of_install_start_a_cluster_under_systemd() {
         ));
         String::from_utf8(psql.output().unwrap().stdout).unwrap()
     };
-    wait_long_until("the primary accepts connections", || query("db3", "select 1") == "1\n");
+    operator.run("quorate pg init --config cluster/operator/quorate.toml");
     query("db3", "create table kept as select 7 id");
     let primary = || servers.iter().find(|it| !it.run("pgrep -x postgres || true").is_empty());
 

@@ -3,14 +3,19 @@
 use std::io::{self, Write};
 
 use clap::Args;
+use quorate_local::api::OperationRequest;
 
 use crate::Outcome;
 use crate::commands::args::{Cluster, ClusterArgs};
+use crate::commands::operation;
 
-/// Create a cluster with a new database, without leaving it running.
+/// Create a new database.
 ///
-/// This is optional: `quorate pg start` creates the database if there is none. On several
-/// machines `quorate serve` does, and this command waits for that.
+/// On several machines, only this command does. It restores the backup in `[restore]` if there is
+/// that table, leaves an existing database as it is, and waits until PostgreSQL accepts connections.
+///
+/// A local cluster is created without leaving it running. That is optional: `quorate pg start`
+/// creates the database if there is none.
 #[derive(Args, Debug)]
 #[command(after_help = "Example: quorate pg init\nThen: quorate pg start")]
 pub(super) struct PgInit {
@@ -30,7 +35,8 @@ impl PgInit {
             Cluster::Local(dir) => dir,
             Cluster::Machines(config) => {
                 config.wait_until_started()?;
-                return super::start::start(&Cluster::Machines(config), false);
+                operation::run::<()>(&Cluster::Machines(config), &OperationRequest::Init {})?;
+                return Ok(writeln!(io::stdout(), "PostgreSQL accepts connections")?);
             }
         };
         quorate_local::init::create(&dir, self.port, self.readers_port)?;

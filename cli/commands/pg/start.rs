@@ -39,7 +39,7 @@ impl PgStart {
 }
 
 /// Starts PostgreSQL in a cluster of several machines, and waits for it.
-pub(super) fn start(cluster: &Cluster, is_json: bool) -> Outcome {
+fn start(cluster: &Cluster, is_json: bool) -> Outcome {
     operation::run::<()>(cluster, &OperationRequest::Start {})?;
     print_result(is_json, &json!({"event": "ready"}), "PostgreSQL accepts connections")
 }

@@ -133,11 +133,11 @@ impl Overview {
         });
     }
 
-    /// Explains that an operator has stopped PostgreSQL on all machines.
-    pub fn set_stopped(&mut self) {
+    /// Explains why no machine is meant to run PostgreSQL.
+    pub fn set_down(&mut self, reason: &str, advice: &str) {
         self.health = "down".into();
-        self.reason = "PostgreSQL is stopped".into();
-        self.advice = Some("`quorate pg start` starts it".into());
+        self.reason = reason.into();
+        self.advice = Some(advice.into());
     }
 
     /// Keeps the operations of interest among `all`, which are oldest first.

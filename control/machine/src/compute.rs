@@ -40,7 +40,7 @@ pub(crate) struct MachineFleet(pub(crate) Arc<Context>);
 
 impl Fleet for MachineFleet {
     fn is_in_charge(&self) -> bool {
-        let is_running = self.0.metadata().is_ok_and(|metadata| !metadata.is_stopped);
+        let is_running = self.0.metadata().is_ok() && self.0.halt().is_none();
         is_running && self.0.last_writer().is_some_and(|(_, it)| it == self.0.own.name)
     }
 

@@ -23,6 +23,7 @@ use crate::condition::Condition;
 use crate::config::{ClusterConfig, Machine, RepairSettings};
 use crate::directory::Directory;
 use crate::disks::Disks;
+use crate::halt::Halt;
 use crate::history::HistorySocket;
 use crate::lock;
 use crate::metadata::{Metadata, Node};
@@ -154,6 +155,11 @@ impl Context {
     pub(crate) fn metadata(&self) -> Result<Metadata, ApiError> {
         let metadata = self.store.chosen().map(|entry| entry.value.clone());
         metadata.ok_or_else(|| ErrorCode::Unavailable.error(self.waiting_for_machines()))
+    }
+
+    /// Returns why no machine is to run PostgreSQL, if so.
+    pub(crate) fn halt(&self) -> Option<Halt> {
+        self.store.chosen()?.value.halt(&self.config)
     }
 
     /// Explains why a machine without metadata has not started its processes.

@@ -21,6 +21,7 @@ use rustix::process::{Signal, pidfd_send_signal};
 
 use crate::config::digest::SettingsDigest;
 use crate::context::Context;
+use crate::halt::Halt;
 use crate::metadata::Node;
 use crate::operations::Operator;
 use crate::peers::MachineState;
@@ -213,7 +214,12 @@ impl HealthWatch {
         }
 
         let cut_off = self.cut_off(&others, now);
-        self.endpoints.iter().for_each(|endpoint| set_cut_off(endpoint, cut_off.as_deref()));
+        let elsewhere =
+            cut_off.as_ref().map(|why| format!("{why}. Hint: connect through another machine"));
+        // The clients of a stopped database wait for its start.
+        let missing = context.halt().filter(|halt| *halt == Halt::NoDatabase);
+        let refusal = elsewhere.or(missing.map(|halt| halt.to_string()));
+        self.endpoints.iter().for_each(|endpoint| set_cut_off(endpoint, refusal.as_deref()));
         let mut condition = lock(&context.condition);
         condition.has_failed = self.tenure.has_failed();
         condition.last_start_failed &= !(is_active && is_open);

@@ -20,6 +20,7 @@ mod disk_watch;
 mod disks;
 mod endpoints;
 mod growth;
+mod halt;
 mod health;
 mod history;
 mod identity;

@@ -65,6 +65,7 @@ pub(crate) fn share_local_state(context: &Context) -> Result<()> {
         if revision(&regions) > revision(&metadata.regions) {
             metadata.regions.clone_from(&regions);
         }
+        metadata.awaits_init &= metadata.regions.is_none();
         metadata.superseding = metadata.superseding.take().max(superseding.clone());
         metadata.region_founding = metadata.region_founding.take().or(founding.clone());
         metadata.wal_marks = WalHistory::merged(&metadata.wal_marks, &marks);

@@ -16,6 +16,7 @@ use quorate_wire::config::{DEFAULT_GROUP_PAGES, GROUP_PAGES};
 use serde::{Deserialize, Serialize};
 
 use crate::config::{ClusterConfig, Machine};
+use crate::halt::Halt;
 
 /// The number of storage nodes outside a replacement.
 pub(crate) const NODES: usize = 6;
@@ -38,6 +39,9 @@ pub(crate) struct Metadata {
     pub(crate) replicas: Vec<Replica>,
     /// Whether PostgreSQL is stopped on all machines.
     pub(crate) is_stopped: bool,
+    /// Whether the cluster was founded on blank disks, and no command has given it a database yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) awaits_init: bool,
     pub(crate) repairs_paused: bool,
     /// The lines of the pending setting resets, each with the ID of its operation.
     pub(crate) resets: Vec<(String, String)>,
@@ -135,7 +139,8 @@ impl Metadata {
         config: &ClusterConfig,
         disk: impl Fn(&str) -> Option<Voter>,
     ) -> Option<Self> {
-        let mut metadata = Self::with_group_pages(DEFAULT_GROUP_PAGES);
+        let mut metadata =
+            Self { awaits_init: true, ..Self::with_group_pages(DEFAULT_GROUP_PAGES) };
         // The quorum rules expect the nodes of a zone at adjacent positions.
         let mut machines: Vec<&Machine> = config.machines.iter().collect();
         machines.sort_by_key(|machine| &machine.zone);
@@ -151,6 +156,18 @@ impl Metadata {
 
     pub(crate) fn with_group_pages(pages: u64) -> Self {
         Self { group_pages: Some(pages), ..Self::default() }
+    }
+
+    /// Returns why no writer is to run, if so. That of a secondary region creates no database, and
+    /// must run to receive one.
+    pub(crate) const fn halt(&self, config: &ClusterConfig) -> Option<Halt> {
+        if self.awaits_init && !config.database.secondary {
+            Some(Halt::NoDatabase)
+        } else if self.is_stopped {
+            Some(Halt::Stopped)
+        } else {
+            None
+        }
     }
 
     /// Returns the nodes that have yet to move to another machine.

@@ -22,6 +22,7 @@ use quorate_postgres::shutdown::ShutdownWatch;
 use serde_json::Value;
 
 use crate::context::Context;
+use crate::halt::{self, Halt};
 use crate::metadata::Node;
 use crate::{
     backup_access, compatibility, compute, lock, maintenance, repairs, replicas, restore_points,
@@ -48,6 +49,19 @@ pub(crate) fn is_recovery(request: &OperationRequest) -> bool {
     matches!(request, OperationRequest::Repair(options) if !options.lost.is_empty())
 }
 
+/// Returns whether `request` works while no writer runs because of `halt`.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the other operations need a writer")]
+fn is_possible(request: &OperationRequest, halt: Halt) -> bool {
+    match request {
+        OperationRequest::Init {} => halt == Halt::NoDatabase,
+        OperationRequest::Start {} | OperationRequest::Stop {} => halt == Halt::Stopped,
+        OperationRequest::PauseRepairs { .. }
+        | OperationRequest::RemoveReplica { .. }
+        | OperationRequest::Resize(_) => true,
+        _ => is_recovery(request),
+    }
+}
+
 /// Returns the version that this machine would run after `upgrade`, if it has the programs.
 pub(crate) fn available_version(upgrade: &UpgradeRequest) -> Option<u32> {
     Programs::find().ok()?.available_version(upgrade.to, upgrade.bin.as_deref())
@@ -63,7 +77,7 @@ impl Operator {
     pub(crate) fn take_over_orphans(&self) -> Result<()> {
         let context = &*self.context;
         let has_writer = context.last_writer().is_some_and(|(_, name)| name == context.own.name);
-        let is_in_charge = has_writer || context.metadata()?.is_stopped;
+        let is_in_charge = has_writer || context.halt().is_some();
         Ok(self.take_over(|Record { operation, process, .. }| {
             let state = context.state_of(&operation.machine);
             let is_lost = state.is_none_or(|state| state.process != *process);
@@ -87,22 +101,16 @@ impl Controller for Operator {
     }
 
     fn is_stopped(&self) -> Option<bool> {
-        Some(self.context.metadata().is_ok_and(|metadata| metadata.is_stopped))
+        Some(self.context.halt().is_some())
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other operations need no change")]
     fn execute(&self, request: OperationRequest, task: &Task) -> Result<Value> {
         let context = &*self.context;
-        let may_be_stopped = matches!(
-            request,
-            OperationRequest::Start {}
-                | OperationRequest::Stop {}
-                | OperationRequest::PauseRepairs { .. }
-                | OperationRequest::RemoveReplica { .. }
-                | OperationRequest::Resize(_)
-        );
-        if context.metadata()?.is_stopped && !may_be_stopped && !is_recovery(&request) {
-            return Err(crate::remote::STOPPED.into());
+        if let Some(halt) = context.metadata()?.halt(&context.config)
+            && !is_possible(&request, halt)
+        {
+            return Err(halt.fault().into());
         }
         match request {
             OperationRequest::Switchover { to, drain_seconds } => {
@@ -164,6 +172,7 @@ impl Controller for Operator {
                 // The next writer needs the list, whichever machine runs it.
                 maintenance::share_local_state(context).map(|()| result)
             }
+            OperationRequest::Init {} => to_json(halt::init(context, &|step| task.notify(step))?),
             OperationRequest::Stop {} => to_json(self.stop_database(task)?),
             OperationRequest::Start {} => {
                 context.update(&|metadata| metadata.is_stopped = false)?;

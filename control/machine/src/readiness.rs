@@ -42,8 +42,8 @@ impl Readiness {
     /// Fails with what the machine is waiting for.
     pub(crate) fn check(&mut self, context: &Context) -> Result<()> {
         let metadata = context.metadata()?;
-        // Nothing is written, and waiting would block the upgrade of a stopped cluster.
-        if metadata.is_stopped {
+        // Nothing is written, and waiting would block an installation or an upgrade.
+        if metadata.halt(&context.config).is_some() {
             return Ok(());
         }
         let file = context.dir.running()?;

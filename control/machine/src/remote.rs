@@ -12,7 +12,7 @@ use quorate_api::route::Route;
 use quorate_api::{ApiError, ErrorCode};
 use quorate_backup::settings::BackupSettings;
 use quorate_cluster::locate::ClusterDir;
-use quorate_cluster::{Result, bail, fault};
+use quorate_cluster::{Result, fault};
 use quorate_local::api::Session;
 use quorate_local::clone::{self, CloneEvent, CloneSource};
 use quorate_local::internal::{API_PORT_FILE, HistoryLink};
@@ -28,12 +28,10 @@ use serde_json::Value;
 
 use crate::config::{ClusterConfig, Machine};
 use crate::directory::link_secrets;
+use crate::halt::Halt;
 
-/// The error while PostgreSQL is stopped on all machines.
-pub const STOPPED: &str = "PostgreSQL is stopped. Hint: `quorate pg start` starts it";
-
-/// The field of a machine's version response that says whether PostgreSQL is stopped.
-pub(crate) const IS_STOPPED: &str = "is_stopped";
+/// The field of a machine's version response that has its [`Halt`].
+pub(crate) const HALT: &str = "halt";
 
 /// How long machines that have just been started may take to respond.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
@@ -58,13 +56,10 @@ pub struct WithMachines<T> {
     pub machines: Vec<MachineSummary>,
 }
 
-fn check_not_stopped(session: &Session) -> Result<()> {
+fn check_not_halted(session: &Session) -> Result<()> {
     let version: Value = session.query(Route::Version)?;
-    if version.get(IS_STOPPED) == Some(&Value::Bool(true)) {
-        bail!(Stopped, "{STOPPED}")
-    } else {
-        Ok(())
-    }
+    let halt = version.get(HALT).and_then(|halt| Halt::deserialize(halt).ok());
+    halt.map_or(Ok(()), |halt| Err(halt.fault().into()))
 }
 
 impl ClusterConfig {
@@ -93,7 +88,7 @@ impl ClusterConfig {
         Ok(logs.filter(|(name, tails)| tails.is_ok() || is_expected(name)).collect())
     }
 
-    /// Waits until a machine responds. Fails if PostgreSQL has been stopped.
+    /// Waits until a machine responds.
     pub fn wait_until_started(&self) -> Result<()> {
         let clock = Clock::start();
         let is_unavailable = |error: &ApiError| error.code == ErrorCode::Unavailable;
@@ -105,7 +100,7 @@ impl ClusterConfig {
                 {
                     thread::sleep(RETRY_DELAY);
                 }
-                session => return check_not_stopped(&session?),
+                session => return session.map(drop),
             }
         }
     }
@@ -134,7 +129,7 @@ impl ClusterConfig {
     pub fn psql(&self, is_read_only: bool) -> Result<Command> {
         let session = self.session()?;
         // The endpoint would hold the connection for a minute.
-        check_not_stopped(&session)?;
+        check_not_halted(&session)?;
         let path = self.password_file();
         let password = fs::read_to_string(&path).map_err(|error| {
             fault!(Denied, "cannot read the password from {}: {error}", path.display())

@@ -26,12 +26,13 @@ use serde_json::{Value, json};
 use crate::backup_access::BackupAccessRequest;
 use crate::compatibility::CompatibilityRequest;
 use crate::context::Context;
+use crate::halt::Halt;
 use crate::health::HUNG_DISK;
 use crate::metadata::Metadata;
 use crate::mirror::TunnelRequest;
 use crate::operations::{Operator, available_version, is_recovery};
 use crate::peers::{Peer, StateRequest};
-use crate::remote::{IS_STOPPED, STOPPED, WithMachines};
+use crate::remote::{HALT, WithMachines};
 use crate::{history, identity, lock, restore_points};
 
 /// How long another machine may take to respond to a forwarded request. It starts none after that.
@@ -72,7 +73,8 @@ impl Operator {
                 "version": env!("CARGO_PKG_VERSION"),
                 "machine": context.own.name,
                 "is_cut_off": lock(&context.condition).cut_off.is_some(),
-                IS_STOPPED: self.is_stopped(),
+                "is_stopped": self.is_stopped(),
+                HALT: context.halt(),
                 HISTORY: history::place(context).map(|history| history.machine),
             })),
             Route::Description | Route::Regions => self.executor.query(route),
@@ -172,21 +174,22 @@ impl Operator {
         }
         let (metadata, response) = (context.metadata()?, self.executor.query(route)?);
         let machines = context.summaries();
+        let halt = metadata.halt(&context.config);
         match route {
             Route::Status => {
                 let mut status: WithOverview<ClusterStatus> = serde_json::from_value(response)?;
                 status.base.postgres.iter_mut().for_each(|it| publish(context, &mut it.address));
-                if metadata.is_stopped && !status.base.writer.up {
-                    explain_stop(&mut status.base);
-                    status.overview.iter_mut().for_each(Overview::set_stopped);
+                if let Some(halt) = halt.filter(|_| !status.base.writer.up) {
+                    explain_halt(&mut status.base, halt);
+                    summarize_halt(&mut status.overview, halt);
                 }
                 to_json(WithMachines { status, machines })
             }
             Route::Replicas => {
                 let mut list: ReplicaList = serde_json::from_value(response)?;
                 place(context, &mut list, &metadata);
-                for server in list.servers.iter_mut().filter(|_| metadata.is_stopped) {
-                    let (reason, message) = ("primary".into(), STOPPED.into());
+                for (server, halt) in list.servers.iter_mut().zip(halt.iter().cycle()) {
+                    let (reason, message) = ("primary".into(), halt.to_string());
                     server.waiting = Some(WaitReport { reason, pids: Vec::new(), message });
                 }
                 to_json(list)
@@ -199,10 +202,10 @@ impl Operator {
                 if let Some(direct) = &mut status.direct {
                     [direct.read_write, direct.read_only] = direct_strings(context, &metadata);
                 }
-                if metadata.is_stopped {
-                    (status.is_stopped, status.outage) = (true, Some(STOPPED.into()));
+                if let Some(halt) = halt {
+                    (status.is_stopped, status.outage) = (true, Some(halt.to_string()));
                     status.readers = None;
-                    whole.overview.iter_mut().for_each(Overview::set_stopped);
+                    summarize_halt(&mut whole.overview, halt);
                 }
                 to_json(WithMachines { status: whole, machines })
             }
@@ -216,11 +219,15 @@ fn forward<T: DeserializeOwned>(peer: &Peer, route: Route, call: &Call) -> Resul
 }
 
 /// Replaces the errors with which stopped servers refuse connections.
-fn explain_stop(status: &mut ClusterStatus) {
-    status.verdict.message = STOPPED.into();
-    status.writer.problem = Some(STOPPED.into());
+fn explain_halt(status: &mut ClusterStatus, halt: Halt) {
+    status.verdict.message = halt.to_string();
+    status.writer.problem = Some(halt.to_string());
     status.others.clear();
     status.postgres.iter_mut().for_each(|database| database.replicas.clear());
+}
+
+fn summarize_halt(overview: &mut Option<Overview>, halt: Halt) {
+    overview.iter_mut().for_each(|overview| overview.set_down(halt.reason(), halt.advice()));
 }
 
 /// Replaces the address by which this machine reaches its endpoint with the one that clients use.

@@ -334,8 +334,7 @@ impl Startup {
                 }
             }
             if let Some(reason) = router.cut_off() {
-                let why = format!("{reason}. Hint: connect through another machine");
-                return Err(Refusal::new("57P03", &why).into());
+                return Err(Refusal::new("57P03", &reason).into());
             }
             // A pending hold has been waited for already.
             let is_pending = !is_held

@@ -217,7 +217,7 @@ impl Executor {
             }
             OperationRequest::Scrub {} => to_json(scrub::run(&self.target())?),
             OperationRequest::Stop {} => to_json(self.supervisor.stop()?),
-            OperationRequest::Start {} => {
+            OperationRequest::Init {} | OperationRequest::Start {} => {
                 to_json(waiting::until_open(&database::running(dir)?.0, notify)?)
             }
             OperationRequest::Switchover { to: Some(name), .. }

@@ -103,6 +103,9 @@ pub enum OperationRequest {
     },
     /// Verify the data on every node, and repair damaged records.
     Scrub {},
+    /// Create the database of a new cluster of several machines, or restore the one that its
+    /// configuration names, and wait for the primary. An existing database is left as it is.
+    Init {},
     /// Stop a local cluster, or PostgreSQL on all machines of another one.
     Stop {},
     /// Start PostgreSQL again on a cluster of several machines, and wait for the primary.

@@ -155,7 +155,7 @@ fn finish(
             Some(is_stopped) => is_stopped,
             None => return Ok(Some(Value::Null)),
         },
-        Request::Start {} => controller.is_stopped() != Some(true),
+        Request::Init {} | Request::Start {} => controller.is_stopped() != Some(true),
         Request::ApplyPassword {} => await_primary(dir, notify).map(|_| true)?,
         // The primary's start has applied a reset that was on record.
         Request::ResetSetting { name, value } => {

@@ -173,7 +173,7 @@ impl<'a> MachineHost<'a> {
         let is_written = ClusterFile::path(&context.dir.directory).exists();
         let is_outnumbered = identity::is_outnumbered(context);
         let runs_replicas = !is_outnumbered
-            && !metadata.is_stopped
+            && metadata.halt(&context.config).is_none()
             && !orders.leave
             && !compatibility::forbids_replicas(context, &context.own.name);
         let mut slots = self.servers.update(context, &metadata.replicas, agent, runs_replicas);
@@ -246,7 +246,8 @@ impl<'a> MachineHost<'a> {
         let context = self.context;
         let peers = context.peers.iter().filter_map(|it| Some((&it.name, it.state()?.writer)));
         let writers = peers.chain([(&context.own.name, agent.phase(WRITER).into())]);
-        let idle = writers.filter(|(_, it)| *it == WriterState::Idle && !metadata.is_stopped);
+        let is_halted = metadata.halt(&context.config).is_some();
+        let idle = writers.filter(|(_, it)| *it == WriterState::Idle && !is_halted);
         let absent = context.repair.optional.iter().filter(|name| context.is_absent(name));
         let idle: Vec<String> = idle.map(|(name, _)| name).chain(absent).cloned().collect();
         // The maintenance thread writes the files, and may be doing so now.

@@ -74,7 +74,7 @@ pub(super) fn decide(
         is_unfit: condition.fitness() != Fitness::Fit,
         is_barred: condition.has_withdrawn || cannot_start || identity::is_outnumbered(context),
         lacks_quorum: condition.lacks_quorum,
-        is_stopped: metadata.is_stopped,
+        is_stopped: metadata.halt(&context.config).is_some(),
         is_leaving: orders.leave,
         has_other_writer: states.iter().any(|state| state.writer.is_running()),
         must_take_over: orders.take_over,

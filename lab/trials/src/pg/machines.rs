@@ -86,6 +86,12 @@ impl Machines {
             });
             machines.push(Machine { name, process, runtime, endpoint, read_only });
         }
+        let mut init = Command::new(&executable);
+        init.args(["pg", "init", "--config"]).arg(home.join("operator/quorate.toml"));
+        let created = process::output(&mut init);
+        // A machine that has exited is the better explanation.
+        check(&mut machines, &home)?;
+        created?;
         let endpoint = machines.first().ok_or("there is no machine")?.endpoint.clone();
         let sockets = retry(START_TIMEOUT, || {
             let running = children::check_interrupt().and_then(|()| check(&mut machines, &home));

@@ -181,6 +181,7 @@ impl Cluster {
         eventually(HEALTHY_TIMEOUT, || {
             cluster.run("curl -sS -X POST 127.0.0.1:8888/buckets/backups/")
         })?;
+        eventually(HEALTHY_TIMEOUT, || cluster.run("quorate pg init"))?;
         cluster.wait_until_healthy()?;
         cluster.query(SCHEMA)?;
         cluster.query(&format!("alter system set shared_preload_libraries = '{LIBRARY}'"))?;
