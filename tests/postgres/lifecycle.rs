@@ -373,7 +373,7 @@ fn a_backtrack_to_an_abandoned_point_is_refused() {
     let noted = std::fs::read_to_string(home.join("moments.txt")).unwrap();
     let time: u64 = noted.lines().last().unwrap().split(' ').next().unwrap().parse().unwrap();
     let before = std::fs::read(home.join("moments.txt")).unwrap();
-    let printed = succeed(&["pg", "backtrack", "--to", &there, "--dir", text(&home)]);
+    let printed = succeed(&["pg", "backtrack", "--no-undo", "--to", &there, "--dir", text(&home)]);
     let printed = String::from_utf8(printed.stdout).unwrap();
     assert!(
         printed.contains(&there) && printed.contains(" s ago") && printed.contains("Z,"),
@@ -392,7 +392,7 @@ fn a_backtrack_to_an_abandoned_point_is_refused() {
     }
     // Simulate a command that was killed before it updated the restore points.
     std::fs::write(home.join("moments.txt"), before).unwrap();
-    let printed = fail(&["pg", "backtrack", "--to", &left, "--dir", text(&home)]);
+    let printed = fail(&["pg", "backtrack", "--no-undo", "--to", &left, "--dir", text(&home)]);
     assert!(printed.contains("was discarded by an earlier backtrack"), "{printed}");
     assert_eq!(query(&home, "select count(*) from rows where id = 2"), "0");
     up.down();

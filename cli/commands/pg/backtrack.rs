@@ -18,7 +18,7 @@ use crate::ui::{notice, print_result};
 /// and otherwise about a second. PostgreSQL then performs crash recovery and accepts connections.
 ///
 /// The current state is first saved in the backup or the backtrack history, and the command prints
-/// how to return to it. If the cluster has neither, it warns first.
+/// how to return to it. If that is not possible, the command refuses unless you add --no-undo.
 ///
 /// Replication slots are dropped, subscriptions are disabled, and the WAL continues on a new
 /// timeline, so that external consumers fail instead of skipping changes.
@@ -34,7 +34,7 @@ pub(super) struct PgBacktrack {
     cluster: ClusterArgs,
     #[command(flatten)]
     when: RestoreArgs,
-    /// Do not save the current state first, for example because the backup is unavailable
+    /// Do not save the current state first: the later commits are discarded for good
     #[arg(long)]
     no_undo: bool,
     /// Print JSON

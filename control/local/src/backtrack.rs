@@ -302,6 +302,7 @@ fn prepare(
     writable.as_ref().map_err(|text| fault!(Unavailable, "{text}"))?;
     crate::import::check_backtrack(file, matches!(found, Found::OnNodes(_)).then_some(lsn))?;
     let undo = Undo::prepare(dir, file, request.no_undo, is_cancelled, notify)?;
+    superblock.iter().try_for_each(|page| undo.check_complete(&page.bytes))?;
     let undo = undo.check(lsn, is_cancelled, notify)?;
     if let Found::Archived(archived) = &found {
         if database::all_sockets(file).iter().any(|it| is_run_by_first_release(it)) {

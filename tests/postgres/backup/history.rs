@@ -218,7 +218,10 @@ fn a_time_without_restore_points_is_not_taken_for_idle() {
     }
     database.query("insert into t values (4)");
     database.prepare_takeover();
-    database.succeed(&["pg", "backtrack", "--to", &stopped]);
+    let refused = fail(&["pg", "backtrack", "--to", &stopped, "--dir", text(&home)]);
+    assert!(refused.contains("--no-undo") && refused.contains("unchanged"), "{refused}");
+    assert_eq!(database.query("select sum(n) from t"), "10");
+    database.succeed(&["pg", "backtrack", "--no-undo", "--to", &stopped]);
     assert_eq!(database.query("select sum(n) from t"), "6");
     database.up.down();
 }

@@ -1,5 +1,7 @@
-//! Archives the state that a backtrack leaves.
+//! Archives the state that a backtrack leaves. A backtrack that cannot do so is refused, unless its
+//! request waives the undo.
 
+use std::error::Error;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -38,7 +40,7 @@ impl Snapshot for FencedState {
     }
 }
 
-/// The archive that receives the state, if there is a usable one.
+/// The archive that receives the state, unless the undo is waived.
 #[derive(Debug)]
 pub(super) struct Undo(Option<ArchivePolicy>);
 
@@ -55,16 +57,14 @@ impl Undo {
             return Ok(Self(None));
         }
         let Some(policy) = archive::policy(&dir.directory)? else {
-            warn(&"the cluster has neither a backup nor a backtrack history", notify);
-            return Ok(Self(None));
+            bail!(Refused, "the backtrack could not be undone: the cluster has neither a backup \
+                nor a backtrack history"; "add `--no-undo` to discard the later commits for good");
         };
         let is_archiving = archive::status(file)
             .is_some_and(|status| status.progress.is_none_or(|it| it.task != Task::Backtrack));
         match is_archiving.then(|| backup::catch_up(file, is_cancelled, notify)) {
             Some(Err(error)) if is_cancelled() => Err(error),
-            Some(Err(error)) if policy.budget.is_none() => {
-                give_up(&policy, &*error, notify).map(|()| Self(None))
-            }
+            Some(Err(error)) if policy.budget.is_none() => Err(refusal(&policy, &*error)),
             // The failure may be the writer's, or over. `check` and `save` try the history again.
             Some(_) | None => Ok(Self(Some(policy))),
         }
@@ -105,8 +105,20 @@ impl Undo {
                     after it, or add `--no-undo`")
             }
             Err(error @ BackupError::Interrupted) => Err(error.into()),
-            Err(error) => give_up(policy, &error, notify).map(|()| Self(None)),
+            Err(error) => Err(refusal(policy, &error)),
         }
+    }
+
+    /// Fails for a clone or a restore with this `superblock` that has yet to copy pages. It may
+    /// have commits of its own, and cannot be archived.
+    pub(super) fn check_complete(&self, superblock: &[u8]) -> Result<()> {
+        let is_complete =
+            Rewind::pending(superblock).is_some() || layout::is_formatted(superblock) == Ok(true);
+        if self.0.is_some() && !is_complete {
+            bail!(Refused, "the backtrack could not be undone: the database is not fully copied";
+                "wait until `quorate pg status` shows no copy in progress, or add `--no-undo`");
+        }
+        Ok(())
     }
 
     /// Archives `volume`, which this process has opened and serves at `listen`.
@@ -118,9 +130,7 @@ impl Undo {
         notify: Notify<'_>,
     ) -> Result<Option<Point>> {
         let superblock = volume.read(&[SUPERBLOCK])?.concat();
-        // Neither a rewind in progress nor an incomplete clone is a state of its own.
-        let is_whole =
-            Rewind::pending(&superblock).is_none() && layout::is_formatted(&superblock) == Ok(true);
+        self.check_complete(&superblock)?;
         let Some(policy) = self.0 else { return Ok(None) };
         // No client has used such a state, and it would mislead a search by WAL position.
         let has_old_wal = || {
@@ -128,8 +138,8 @@ impl Undo {
             let state = FencedState(Arc::clone(volume));
             last > 0 && handled_backtrack(state, access.volume).is_some_and(|epoch| epoch < last)
         };
-        if !is_whole || has_old_wal() {
-            warn(&"an earlier backtrack or a copy has not finished", notify);
+        if Rewind::pending(&superblock).is_some() || has_old_wal() {
+            notify("there is nothing to save: no client has connected since the last backtrack");
             return Ok(None);
         }
         let (opened, lent) = (*volume.volume().opened(), Arc::clone(volume));
@@ -145,27 +155,17 @@ impl Undo {
         let step = "archiving the current state, so that the backtrack can be undone";
         match notify_if_slow(notify, step, || archiver::flush(policy.clone(), live)) {
             Ok(point) => Ok(Some(point)),
-            Err(error) => give_up(&policy, &error, notify).map(|()| None),
+            Err(error) => Err(refusal(&policy, &error)),
         }
     }
 }
 
-fn warn(cause: &dyn std::fmt::Display, notify: Notify<'_>) {
-    notify(&format!("WARNING: this backtrack cannot be undone: {cause}"));
-}
-
-/// Decides whether a backtrack proceeds although the current state cannot be archived. The history
-/// is on by default, and its failure must not take away the backtrack, as on a full disk.
-fn give_up(
-    policy: &ArchivePolicy,
-    error: &(dyn std::error::Error + 'static),
-    notify: Notify<'_>,
-) -> Result<()> {
-    if policy.budget.is_some() {
-        warn(error, notify);
-        return Ok(());
-    }
-    let step = "cannot back up the current state, so the backtrack could not be undone";
-    let hint = Some("repair the backup, or add `--no-undo`".into());
-    Err(Fault { hint, ..Fault::of(error).context(step) }.into())
+/// Returns the error for a current state that cannot be archived.
+fn refusal(policy: &ArchivePolicy, error: &(dyn Error + 'static)) -> Box<dyn Error> {
+    let archive = if policy.budget.is_some() { "backtrack history" } else { "backup" };
+    let step = format!(
+        "cannot save the current state in the {archive}, so the backtrack could not be undone"
+    );
+    let hint = Some(format!("repair the {archive}, or add `--no-undo`"));
+    Fault { hint, ..Fault::of(error).context(step) }.into()
 }
