@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::net::{IpAddr, SocketAddr};
 use std::os::unix::process::ExitStatusExt;
 
-use clap::Args;
+use clap::{Args, value_parser};
 use quorate_backup::repository::Repository;
 use quorate_backup::units::{Budget, Period};
 use quorate_cluster::archive::{self, RESTORE_FILE};
@@ -65,15 +65,19 @@ pub(crate) struct Up {
     #[arg(long, value_name = "PAGES")]
     #[arg(help_heading = "Storage")]
     group_pages: Option<u64>,
-    /// How far back a backtrack can go: a duration, or LSNs [default: unchanged; 24h and 262144 if
-    /// new]
+    /// How far back the backtrack history of PostgreSQL reaches, such as 72h [default: unchanged;
+    /// 24h if new]
     ///
-    /// A duration sets the backtrack history of PostgreSQL, and `0s` turns it off. With a backup,
-    /// its retention applies instead. A plain number sets how many LSNs the storage nodes keep:
-    /// each page write uses one, and up to 8 KiB on each node's disk. Repeat the flag to set both.
-    #[arg(long, value_name = "DURATION|LSNS", value_parser = Window::parse)]
+    /// With a backup, its retention applies instead.
+    #[arg(long, value_name = "DURATION|off", value_parser = parse_window)]
     #[arg(help_heading = "Storage")]
-    backtrack_window: Vec<Window>,
+    backtrack_window: Option<Period>,
+    /// How many LSNs the storage nodes keep for a backtrack [default: unchanged; 262144 if new]
+    ///
+    /// Each page write uses one, and up to 8 KiB on each node's disk.
+    #[arg(long, value_name = "LSNS", value_parser = value_parser!(u64).range(1..=1_000_000_000))]
+    #[arg(help_heading = "Storage")]
+    backtrack_window_lsns: Option<u64>,
     /// The disk space for the backtrack history, such as 20GB [default: unchanged; auto if new]
     ///
     /// With `auto`, it is a fifth of the file system. A history that needs more is shortened.
@@ -161,23 +165,11 @@ pub(crate) struct Up {
     backup: BackupArgs,
 }
 
-/// A value of `--backtrack-window`.
-#[derive(Clone, Copy, Debug)]
-struct Window {
-    lsns: Option<u64>,
-    period: Option<Period>,
-}
-
-impl Window {
-    fn parse(text: &str) -> Result<Self, String> {
-        match text.trim().parse() {
-            Ok(0) => {
-                Err("the storage nodes keep at least 1 LSN. `0s` turns the history off".into())
-            }
-            Ok(lsns) => Ok(Self { lsns: Some(lsns), period: None }),
-            Err(_) => Ok(Self { lsns: None, period: Some(text.parse()?) }),
-        }
+fn parse_window(text: &str) -> Result<Period, String> {
+    if text.trim().eq_ignore_ascii_case("off") {
+        return Ok(Period(0));
     }
+    text.parse().map_err(|error| format!("{error}. For LSNs, use --backtrack-window-lsns"))
 }
 
 impl Up {
@@ -189,8 +181,8 @@ impl Up {
     pub(crate) fn execute(self) -> Outcome {
         let options = SupervisorOptions {
             group_pages: self.group_pages,
-            backtrack_window: self.backtrack_window.iter().rev().find_map(|it| it.lsns),
-            backtrack_period: self.backtrack_window.iter().rev().find_map(|it| it.period),
+            backtrack_window: self.backtrack_window_lsns,
+            backtrack_period: self.backtrack_window,
             backtrack_budget: self.backtrack_budget,
             backup: self.backup.changes(),
             no_standby: self.no_standby,

@@ -204,7 +204,8 @@ fn a_stalled_or_frozen_replica_is_reported() {
 #[ignore = "long: needs PostgreSQL and FUSE"]
 fn the_backtrack_window_follows_the_oldest_restore_point() {
     require::postgres();
-    let up = Up::start_as(&directory("health-window"), &["--postgres", "--backtrack-window=2000"]);
+    let up =
+        Up::start_as(&directory("health-window"), &["--postgres", "--backtrack-window-lsns=2000"]);
     let (home, page) = (up.directory.clone(), up.page());
     query(&home, "create table rows(padding text)");
     assert_eq!(metric(&page, "quorate_backtrack_window_lsns"), Some(2000.0));

@@ -361,7 +361,7 @@ fn refused_commands_explain_why_and_change_nothing() {
 #[ignore = "long: needs PostgreSQL and FUSE"]
 fn a_backtrack_to_an_abandoned_point_is_refused() {
     require::postgres();
-    let windows = ["--backtrack-window", "400000", "--backtrack-window", "0s"];
+    let windows = ["--backtrack-window-lsns", "400000", "--backtrack-window", "0s"];
     let ports = reserved_ports();
     let options = [&ports.each_ref().map(String::as_str)[..], &windows].concat();
     let up = Up::start_as(&directory("postgres-left"), &options);

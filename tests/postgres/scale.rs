@@ -48,7 +48,7 @@ fn little_wal_that_changes_many_pages_causes_a_checkpoint() {
 #[test]
 #[ignore = "long: is slow, and needs PostgreSQL and FUSE"]
 fn the_space_of_a_dropped_table_returns_and_the_drop_can_be_undone() {
-    let up = start("pg-reclaim", &["--backtrack-window=20000"]);
+    let up = start("pg-reclaim", &["--backtrack-window-lsns=20000"]);
     let home = &up.directory;
     let stored = || -> u64 {
         let files = fs::read_dir(home.join("a1")).unwrap().flatten();

@@ -12,6 +12,11 @@ use crate::support::released::golden;
 /// its current one. The upgrade notes name each.
 const RAISED_DEFAULTS: [(&str, &str, &str); 1] = [("--group-pages", "1048576", "8388608")];
 
+/// The released values that are refused on purpose, because they were misread: the flag, the
+/// value, and the flag that now takes it. The upgrade notes name each.
+const MOVED_VALUES: [(&str, &str, &str); 1] =
+    [("--backtrack-window", "1", "--backtrack-window-lsns")];
+
 /// Probes the argument parser of one command without running the command.
 ///
 /// The parser rejects an unknown flag or an invalid value before it reaches a final `--help`. The
@@ -79,7 +84,13 @@ impl<'a> Parser<'a> {
         match property.split_once('=').unwrap_or((property, "")) {
             ("switch", _) => self.accepts(&[name]),
             ("short", short) => self.accepts(&[short]),
-            ("value", value) if is_flag => self.accepts(&[&format!("{name}={value}")]),
+            ("value", value) if is_flag => {
+                let accepts = |flag: &str| self.accepts(&[&format!("{flag}={value}")]);
+                match MOVED_VALUES.iter().find(|it| (it.0, it.1) == (name, value)) {
+                    Some((_, _, successor)) => !accepts(name) && accepts(successor),
+                    None => accepts(name),
+                }
+            }
             ("value", value) => self.accepts(&[&self.positionals[..], &[value]].concat()),
             ("multiple", _) if is_flag => self.accepts(&[name, sample, sample]),
             ("multiple", _) => self.accepts(&[&self.positionals[..], &[sample, sample]].concat()),

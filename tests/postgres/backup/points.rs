@@ -179,7 +179,7 @@ fn a_hundred_random_points_restore() {
     require::postgres();
     let s3 = S3::start("backup-hundred-s3");
     // With so short a window, the backtracks use both the nodes and the backup.
-    let database = Database::with_backup("hundred", &s3, URL, &["--backtrack-window=40000"]);
+    let database = Database::with_backup("hundred", &s3, URL, &["--backtrack-window-lsns=40000"]);
     let mut random = random();
     let faults = [Event::Failover, Event::KilledUpload, Event::Backtrack];
     let events: Vec<Event> = (1..100)

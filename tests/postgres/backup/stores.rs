@@ -122,7 +122,7 @@ fn a_backtrack_that_loses_its_repository_is_rolled_back() {
     require::postgres();
     let mut s3 = S3::start("backup-rollback-s3");
     let proxy = s3.add_proxy();
-    let database = Database::with_backup("rollback", &s3, URL, &["--backtrack-window=100"]);
+    let database = Database::with_backup("rollback", &s3, URL, &["--backtrack-window-lsns=100"]);
     database.fill(10_000);
     let before = database.query(CHECKSUM);
     database.succeed(&["backup", "snapshot", "good"]);

@@ -157,7 +157,7 @@ fn a_backtrack_that_does_not_fit_on_the_nodes_is_refused_first() {
     let disk = SmallDisk(directory("backup-small-disk"));
     disk.mount("size=4g,mode=755");
     let backup = directory("backup-small-repository");
-    let options = ["--backup", text(&backup), "--backtrack-window=100"];
+    let options = ["--backup", text(&backup), "--backtrack-window-lsns=100"];
     let database = Database::start_in(&disk.0.join("cluster"), &options);
     database.fill(10_000);
     let before = database.query(CHECKSUM);
@@ -222,7 +222,8 @@ fn a_backtrack_ends_although_its_repository_hangs() {
         r#"truncate -s 1G "$0.img"; mkfs.ext4 -q "$0.img"; mkdir "$0"; mount -o loop "$0.img" "$0""#
     ));
     let backup = share.0.join("repository");
-    let database = Database::start("hung", &["--backup", text(&backup), "--backtrack-window=100"]);
+    let database =
+        Database::start("hung", &["--backup", text(&backup), "--backtrack-window-lsns=100"]);
     database.fill(2000);
     let before = database.query(CHECKSUM);
     database.succeed(&["backup", "snapshot", "good"]);

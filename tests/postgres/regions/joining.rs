@@ -87,7 +87,8 @@ fn lose_disk(region: &Region) {
 }
 
 fn join_and_survive(name: &str, scale: u32, group_pages: &str) {
-    let options = ["--group-pages", group_pages, "--backtrack-window=500", "--backtrack-window=0s"];
+    let options =
+        ["--group-pages", group_pages, "--backtrack-window-lsns=500", "--backtrack-window=0s"];
     let east = Region::primary(&format!("{name}-east"), &options);
     let load =
         client(&east.up, "pgbench").args(["-iq", "-I", "dtG", &format!("-s{scale}")]).output();
