@@ -13,8 +13,12 @@ const FILES_MAX: u64 = 1 << 20;
 const RESERVE_MIN: usize = 208;
 const RESERVE_MAX: usize = 4096;
 
-/// The maximum number of local, and of remote, clients in their startup. Each has a thread.
+/// The maximum number of local, and of remote, clients that wait for a server or log in. Each has
+/// a thread.
 const STARTING_MAX: usize = 4096;
+
+/// The maximum number of clients of one listener that have not sent their startup packet.
+const ARRIVING_MAX: usize = 4096;
 
 /// How many sessions the cluster's owner can open when clients have taken all descriptors.
 const OWNER_SESSIONS: usize = 4;
@@ -55,7 +59,10 @@ pub(crate) struct Capacity {
     pub(crate) clients: Arc<Quota>,
     /// Further sessions of the cluster's owner.
     pub(crate) owner: Arc<Quota>,
-    /// Local clients that have not finished their startup.
+    /// How many clients each listener keeps before their startup packet. Idle connections to all
+    /// four TCP ports take at most half of `clients`.
+    pub(crate) arriving_max: usize,
+    /// Local clients that have sent their startup packet, and have not logged in.
     pub(crate) starting_local: Arc<Quota>,
     /// The same for remote clients. A flood of them leaves room for local ones.
     pub(crate) starting_remote: Arc<Quota>,
@@ -80,6 +87,7 @@ impl Capacity {
         Self {
             clients: Quota::new(clients),
             owner: Quota::new(OWNER_SESSIONS),
+            arriving_max: (clients / 8).clamp(1, ARRIVING_MAX),
             starting_local: Quota::new(STARTING_MAX),
             starting_remote: Quota::new(STARTING_MAX.min(clients - clients / 4)),
             refused: Quota::new(reserve / 8),

@@ -12,7 +12,7 @@
 //! A read-only client may set [`AT_LEAST`] to a WAL LSN in its connection `options`. It is then
 //! routed to a server that has replayed the WAL up to that LSN.
 
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -23,10 +23,11 @@ use std::{io, thread};
 use rustix::net::sockopt;
 
 use crate::access::AccessControl;
-use crate::capacity::{Capacity, Permit};
+use crate::capacity::Capacity;
 use crate::catalog::Catalog;
 use crate::certificate::ServerCertificate;
 use crate::forwarder::Forwarder;
+use crate::lobby::{Arrival, Lobby};
 use crate::owner;
 use crate::protocol::{Message, Refusal};
 use crate::routing::Router;
@@ -37,10 +38,13 @@ use crate::stream::Stream;
 pub const AT_LEAST: &str = "quorate.at_least";
 
 /// The listen backlog, which the kernel reduces to `net.core.somaxconn`.
-pub(crate) const BACKLOG: i32 = 65_535;
+const BACKLOG: i32 = 65_535;
 
-/// The pause after a failed accept: the process may be out of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
+/// How long a local client may take to send its startup packet, including the TLS handshake.
+const LOCAL_PACKET_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The same for a remote client.
+const REMOTE_PACKET_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Proxies connections from `listener` to the primary, whose socket is in one of `directories`. If
 /// `readers` is given, prefers the read replicas in that directory. Declines TLS.
@@ -68,9 +72,6 @@ pub struct Endpoint {
     /// The number of the next client.
     next: Arc<AtomicU64>,
 }
-
-/// A client's share of the descriptors and, unless it is the owner, of the startup threads.
-type Admission = Result<(Permit, Option<Permit>), Refusal>;
 
 fn too_many_clients() -> Refusal {
     let why = "too many clients already: the proxy is out of file descriptors. Hint: raise the \
@@ -117,98 +118,68 @@ impl Endpoint {
 
     /// Accepts the cluster's [`owner`] on a background thread.
     pub fn serve_owner(&self, listener: UnixListener, password_file: &Path) -> io::Result<()> {
-        let file = Arc::from(password_file);
-        self.accept_forever(move |endpoint| {
+        listener.set_nonblocking(true)?;
+        let (endpoint, file) = (self.clone(), Arc::from(password_file));
+        Lobby::new(listener, &self.shared.capacity)?.spawn(move |listener| {
             listener.accept().map(|(client, _)| endpoint.admit_owner(client, &file))
         })
     }
 
     fn serve_tcp(&self, listener: TcpListener, is_remote: bool) -> io::Result<()> {
-        rustix::net::listen(&listener, BACKLOG)?;
-        self.accept_forever(move |endpoint| {
-            listener.accept().map(|(client, address)| endpoint.admit(client, address, is_remote))
-        })
-    }
-
-    fn accept_forever(
-        &self,
-        accept: impl Fn(&Self) -> io::Result<()> + Send + 'static,
-    ) -> io::Result<()> {
         let endpoint = self.clone();
-        let run = move || {
-            loop {
-                if accept(&endpoint).is_err() {
-                    thread::sleep(ACCEPT_PAUSE);
-                }
-            }
-        };
-        thread::Builder::new().name("endpoint".into()).spawn(run).map(drop)
+        self.lobby(listener)?.spawn(move |listener| endpoint.accept(listener, is_remote))
     }
 
-    pub(crate) fn admit(&self, client: TcpStream, address: SocketAddr, is_remote: bool) {
+    pub(crate) fn lobby(&self, listener: TcpListener) -> io::Result<Lobby<TcpListener>> {
+        rustix::net::listen(&listener, BACKLOG)?;
+        listener.set_nonblocking(true)?;
+        Lobby::new(listener, &self.shared.capacity)
+    }
+
+    pub(crate) fn accept(&self, listener: &TcpListener, is_remote: bool) -> io::Result<Arrival> {
+        let (client, address) = listener.accept()?;
         let address = SocketAddr::new(address.ip().to_canonical(), address.port());
         // These fail only if the client has already disconnected.
         let _ = client.set_nodelay(true);
         // Without keepalives, the session of a crashed machine would hold its locks forever.
         let _ = sockopt::set_socket_keepalive(&client, true);
         let Shared { capacity, access, .. } = &*self.shared;
-        let (origin, starting) = if is_remote {
-            (Origin::Remote(address), &capacity.starting_remote)
+        let (origin, starting, timeout) = if is_remote {
+            (Origin::Remote(address), &capacity.starting_remote, REMOTE_PACKET_TIMEOUT)
         } else {
-            (Origin::Local(address), &capacity.starting_local)
+            (Origin::Local(address), &capacity.starting_local, LOCAL_PACKET_TIMEOUT)
         };
-        let admission = || {
-            if !access.admits(address.ip()) {
-                let why = format!(
-                    "connections from {} are not allowed. Hint: see `allow` and `deny` in \
-                     database.toml",
-                    address.ip()
-                );
-                return Err(Refusal::new("28000", why));
-            }
-            let permit = capacity.clients.acquire().ok_or_else(too_many_clients)?;
-            let why = "too many clients are connecting at once. Hint: connect again";
-            Ok((permit, Some(starting.acquire().ok_or_else(|| Refusal::new("53300", why))?)))
+        let admission = if access.admits(address.ip()) {
+            capacity.clients.acquire().ok_or_else(too_many_clients)
+        } else {
+            let why = format!(
+                "connections from {} are not allowed. Hint: see `allow` and `deny` in \
+                 database.toml",
+                address.ip()
+            );
+            Err(Refusal::new("28000", why))
         };
-        self.spawn(Stream::new(client), origin, admission());
+        let startup = self.startup(Stream::new(client), origin);
+        Ok(Arrival { startup, admission, starting: Some(Arc::clone(starting)), timeout })
     }
 
-    fn admit_owner(&self, client: UnixStream, password_file: &Arc<Path>) {
+    fn admit_owner(&self, client: UnixStream, password_file: &Arc<Path>) -> Arrival {
         let Capacity { clients, owner: reserve, .. } = &self.shared.capacity;
         let admission = if owner::is_owner(&client) {
-            let permit = clients.acquire().or_else(|| reserve.acquire());
-            permit.map(|permit| (permit, None)).ok_or_else(too_many_clients)
+            clients.acquire().or_else(|| reserve.acquire()).ok_or_else(too_many_clients)
         } else {
             let why = "only the user that runs the cluster may use this socket. Hint: use TCP";
             Err(Refusal::new("28000", why))
         };
-        self.spawn(Stream::new(client), Origin::Owner(Arc::clone(password_file)), admission);
+        let startup = self.startup(Stream::new(client), Origin::Owner(Arc::clone(password_file)));
+        Arrival { startup, admission, starting: None, timeout: LOCAL_PACKET_TIMEOUT }
     }
 
-    /// Runs a client's startup on a new thread. If none can be started, the client is disconnected.
-    fn spawn(&self, client: Stream, origin: Origin, admission: Admission) {
+    fn startup(&self, mut client: Stream, origin: Origin) -> Startup {
+        // A client that does not read must not hold up the lobby's thread.
+        client.may_block = false;
         let number = self.next.fetch_add(1, Ordering::Relaxed);
-        let startup = Startup::new(Arc::clone(&self.shared), number, origin, client);
-        let thread = thread::Builder::new().name("startup".into());
-        let spawned = match admission {
-            Ok((permit, starting)) => thread.spawn(move || {
-                startup.serve(permit);
-                drop(starting);
-            }),
-            Err(refusal) => {
-                let Some(permit) = self.shared.capacity.refused.acquire() else {
-                    // A new socket has room for the message, so this does not block.
-                    return startup.fail(refusal.into());
-                };
-                thread.spawn(move || {
-                    startup.refuse(refusal);
-                    drop(permit);
-                })
-            }
-        };
-        if let Err(error) = spawned {
-            tracing::warn!(%error, "cannot start a thread for a client");
-        }
+        Startup::new(Arc::clone(&self.shared), number, origin, client)
     }
 }
 

@@ -18,6 +18,7 @@ mod forwarder;
 mod holds;
 #[doc(hidden)]
 pub mod internal;
+mod lobby;
 pub mod owner;
 mod protocol;
 pub mod remote;

@@ -6,12 +6,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 use std::{io, thread};
 
-use mio::{Events, Interest, Poll, Token};
 use quorate_postgres::State;
 
 use crate::access::AccessControl;
 use crate::certificate::ServerCertificate;
-use crate::endpoint::{BACKLOG, Endpoint};
+use crate::endpoint::Endpoint;
 
 /// PostgreSQL's `SSLRequest` message. Every server replies with one byte, before authentication.
 pub const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
@@ -34,16 +33,9 @@ fn accept_while(
     address: SocketAddr,
     is_open: impl Fn() -> bool,
 ) -> io::Result<()> {
-    let mut listener = mio::net::TcpListener::bind(address)?;
-    rustix::net::listen(&listener, BACKLOG)?;
-    let (mut poll, mut events) = (Poll::new()?, Events::with_capacity(1));
-    poll.registry().register(&mut listener, Token(0), Interest::READABLE)?;
+    let mut lobby = endpoint.lobby(TcpListener::bind(address)?)?;
     while is_open() {
-        while let Ok((client, address)) = listener.accept() {
-            endpoint.admit(client.into(), address, true);
-        }
-        // A signal may interrupt the wait.
-        let _ = poll.poll(&mut events, Some(POLL_INTERVAL));
+        lobby.turn(Some(POLL_INTERVAL), |listener| endpoint.accept(listener, true));
     }
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
+use std::os::fd::{AsRawFd, RawFd};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,15 +23,6 @@ use crate::protocol::{
 };
 use crate::routing::{Registration, Route, Router};
 use crate::stream::{self, ClientWait, Deadline, Stream};
-
-/// How long a local client may take to send its startup packet, including the TLS handshake.
-const LOCAL_PACKET_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// The same for a remote client.
-const REMOTE_PACKET_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The same for a client that is going to be refused.
-const REFUSED_PACKET_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long a connection waits for a server.
 const SERVER_WAIT: Duration = Duration::from_secs(60);
@@ -104,11 +96,13 @@ pub(crate) struct Startup {
     /// The certificate of the client's TLS connection.
     identity: Option<Arc<Identity>>,
     record: ClientRecord,
+    /// The number of packets that it has sent.
+    packets: usize,
 }
 
 /// Returns whether a connection was just closed, which is not logged: health checks do that, and so
 /// do clients that prompt for a password.
-fn is_disconnect(error: &io::Error) -> bool {
+pub(crate) fn is_disconnect(error: &io::Error) -> bool {
     !matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::TimedOut)
 }
 
@@ -127,22 +121,26 @@ impl Startup {
             Origin::Owner(_) => "[local]".into(),
         };
         let record = ClientRecord { address, endpoint: shared.router.name(), ..Default::default() };
-        Self { shared, number, origin, client, identity: None, record }
+        Self { shared, number, origin, client, identity: None, record, packets: 0 }
     }
 
-    /// Runs the startup, and hands the connection to the forwarder.
-    pub(crate) fn serve(mut self, permit: Permit) {
+    pub(crate) fn socket(&self) -> RawFd {
+        self.client.socket.as_raw_fd()
+    }
+
+    /// Runs the startup from the `packet` on, and hands the connection to the forwarder.
+    pub(crate) fn serve(mut self, packet: &Packet, permit: Permit) {
+        self.client.may_block = true;
         let is_remote = matches!(self.origin, Origin::Remote(_));
-        let timeout = if is_remote { REMOTE_PACKET_TIMEOUT } else { LOCAL_PACKET_TIMEOUT };
-        let connected = match self.negotiate(timeout) {
+        let connected = match packet.code {
             // Clients before PostgreSQL 17 always send this without TLS.
-            Ok(packet) if packet.code == CANCEL_REQUEST => return self.cancel(&packet),
-            Ok(_) if is_remote && self.identity.is_none() => {
+            CANCEL_REQUEST => return self.cancel(packet),
+            _ if is_remote && self.identity.is_none() => {
                 let why = "remote connections require TLS: use sslmode=require or \
                     sslmode=verify-full";
                 Err(Refusal::new("28000", why).into())
             }
-            packet => packet.and_then(|packet| self.connect(&packet)),
+            _ => self.connect(packet),
         };
         match connected {
             Ok((server, registration)) => {
@@ -151,14 +149,6 @@ impl Startup {
                 let _ = self.shared.forwarder.add(self.number, self.client, server, guard);
             }
             Err(error) => self.fail(error),
-        }
-    }
-
-    /// Refuses the client after its startup packet: libpq hides an error that arrives earlier.
-    pub(crate) fn refuse(mut self, refusal: Refusal) {
-        match self.negotiate(REFUSED_PACKET_TIMEOUT) {
-            Err(StartupError::Io(error)) if is_disconnect(&error) => {}
-            Ok(_) | Err(_) => self.fail(refusal.into()),
         }
     }
 
@@ -181,16 +171,22 @@ impl Startup {
         self.client.close();
     }
 
-    /// Answers requests for encryption, and returns the packet that follows them.
-    fn negotiate(&mut self, timeout: Duration) -> Result<Packet, StartupError> {
-        let deadline = Deadline::after(timeout);
+    /// Reads what the client has sent, without waiting for more. Answers requests for encryption,
+    /// and returns the packet that follows them once it is complete.
+    pub(crate) fn negotiate(&mut self) -> Result<Option<Packet>, StartupError> {
         let certificate = self.shared.certificate.clone();
-        let first = self.client.read(deadline, |input| Ok(input.first().copied()))?;
-        if let Some(certificate) = certificate.as_ref().filter(|_| first == TLS_HANDSHAKE) {
+        self.client.fill();
+        let is_first = self.packets == 0 && self.identity.is_none();
+        let is_direct = is_first && self.client.input.first() == Some(&TLS_HANDSHAKE);
+        if let Some(certificate) = certificate.as_ref().filter(|_| is_direct) {
             self.start_tls(certificate)?;
         }
-        for _ in 0..PACKETS_MAX {
-            let packet = self.client.read(deadline, Packet::take)?;
+        while self.packets < PACKETS_MAX {
+            let Some(packet) = Packet::take(&mut self.client.input)? else {
+                self.client.check_open()?;
+                return Ok(None);
+            };
+            self.packets += 1;
             match (packet.code, &certificate) {
                 (SSL_REQUEST, Some(certificate)) if self.identity.is_none() => {
                     if !self.client.input.is_empty() {
@@ -201,11 +197,11 @@ impl Startup {
                     self.start_tls(certificate)?;
                 }
                 (SSL_REQUEST | GSSENC_REQUEST, _) => self.client.send(b"N")?,
-                (CANCEL_REQUEST, _) => return Ok(packet),
+                (CANCEL_REQUEST, _) => return Ok(Some(packet)),
                 _ => {
                     self.record.user = text(packet.user());
                     self.record.database = text(packet.database());
-                    return Ok(packet);
+                    return Ok(Some(packet));
                 }
             }
         }

@@ -121,11 +121,14 @@ pub(crate) struct Stream {
     pub(crate) input: Vec<u8>,
     /// Why nothing follows `input`.
     closed: Option<io::Error>,
+    /// Whether [`Self::send`] waits for room in the socket, or fails.
+    pub(crate) may_block: bool,
 }
 
 impl Stream {
     pub(crate) fn new(socket: impl Into<OwnedFd>) -> Self {
-        Self { socket: Arc::new(socket.into()), tls: None, input: Vec::new(), closed: None }
+        let socket = Arc::new(socket.into());
+        Self { socket, tls: None, input: Vec::new(), closed: None, may_block: true }
     }
 
     /// Connects to the server whose sockets are in `directory`. Fails if its backlog is full.
@@ -180,7 +183,17 @@ impl Stream {
             if rest.is_empty() {
                 return Ok(());
             }
+            if !self.may_block {
+                return Err(ErrorKind::TimedOut.into());
+            }
             poll(&mut [PollFd::new(self.socket.as_fd(), PollFlags::POLLOUT)], deadline.left()?)?;
+        }
+    }
+
+    /// Reads once, without waiting. [`Self::check_open`] reports a failure.
+    pub(crate) fn fill(&mut self) {
+        if let Err(error) = self.receive() {
+            self.closed.get_or_insert(error);
         }
     }
 
@@ -232,9 +245,7 @@ pub(crate) fn wait<const N: usize>(
     poll(&mut sockets, timeout)?;
     let ready = sockets.map(|socket| socket.any().unwrap_or(true));
     for (stream, _) in streams.into_iter().zip(ready).filter(|(_, is_ready)| *is_ready) {
-        if let Err(error) = stream.receive() {
-            stream.closed.get_or_insert(error);
-        }
+        stream.fill();
     }
     Ok(ready.contains(&true))
 }

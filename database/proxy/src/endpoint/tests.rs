@@ -2,11 +2,13 @@
 
 use std::fs;
 use std::io::{Read, Write};
+use std::net::TcpStream;
 
 use quorate_postgres::{SOCKETS, State, socket};
 
 use super::*;
 use crate::access::AddressRules;
+use crate::capacity::Quota;
 use crate::protocol::{CANCEL_REQUEST, GSSENC_REQUEST, Packet, SSL_REQUEST};
 use crate::stream::Deadline;
 
@@ -192,8 +194,27 @@ fn a_waiting_client_holds_its_descriptors_until_it_disconnects() {
     drop(waiting);
     let deadline = Deadline::after(TIMEOUT);
     while stage.capacity.clients.acquire().is_none() {
-        thread::sleep(deadline.left().unwrap().min(ACCEPT_PAUSE));
+        thread::sleep(deadline.left().unwrap().min(crate::lobby::PAUSE));
     }
+}
+
+/// Strangers must not be able to take the threads or the descriptors that real clients need.
+#[test]
+fn idle_connections_take_no_startup_thread_and_yield_to_new_clients() {
+    let stage = Stage::new();
+    stage.answer(std::iter::repeat(WELCOME.to_vec()));
+    let Capacity { clients, starting_local, arriving_max, .. } = &stage.capacity;
+    let free = |quota: &Arc<Quota>| Vec::from_iter(std::iter::from_fn(|| quota.acquire()));
+    let threads = free(starting_local).len();
+    // Only one more than the idle connections fits.
+    let _others = free(clients).split_off(arriving_max + 1);
+    let idle = Vec::from_iter((0..*arriving_max).map(|_| stage.negotiate()));
+    assert_eq!(free(starting_local).len(), threads);
+    let _silent = TcpStream::connect(stage.address).unwrap();
+    assert_eq!(stage.connect(), WELCOME);
+    let mut received = Vec::new();
+    idle.first().unwrap().read_to_end(&mut received).unwrap();
+    assert_eq!(Message::take(&mut received).unwrap().unwrap().sqlstate(), b"53300");
 }
 
 #[test]
