@@ -9,7 +9,7 @@ use clap::Args;
 use quorate_admin::cluster_status::{
     ClusterStatus, Epoch, GroupSummary, NodeStatus, OtherWriter, RepairStatus,
 };
-use quorate_admin::http::{self, MachineSummary};
+use quorate_admin::http::{self, MachineSummary, StatusToken};
 use quorate_admin::internal::{Overview, WithOverview};
 use quorate_admin::monitor::Monitor;
 use quorate_api::route::Route;
@@ -103,6 +103,9 @@ pub(crate) struct StatusArguments {
     #[arg(long)]
     watch: bool,
     /// Serve the web page, /metrics, /health and /status.json at this address, until Ctrl-C
+    ///
+    /// For all but /health, other machines need the token in status.token. That file is next to the
+    /// configuration file, or in the cluster directory.
     #[arg(long, value_name = "ADDRESS", conflicts_with = "watch")]
     serve: Option<SocketAddr>,
     #[command(flatten)]
@@ -123,7 +126,12 @@ impl StatusArguments {
                 );
             }
             let monitor = Monitor::new(&target, &self.options.postgres)?;
-            let address = http::serve(address, monitor, move || target.cluster())?;
+            let beside = target.config.as_ref().and_then(|config| config.parent());
+            let token = StatusToken::in_directories([beside.unwrap_or(&target.dir.directory)]);
+            if !address.ip().is_loopback() {
+                token.provide_or_warn();
+            }
+            let address = http::serve(address, token, monitor, move || target.cluster())?;
             if self.json {
                 print_json(&serde_json::json!({ "event": "ready", "address": address }))?;
             } else {

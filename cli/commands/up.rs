@@ -153,6 +153,8 @@ pub(crate) struct Up {
     #[arg(long)]
     plain: bool,
     /// The address of the status page and metrics [default: a free port on 127.0.0.1]
+    ///
+    /// For all but /health, other machines need the token in the cluster directory's status.token.
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:0", hide_default_value = true)]
     page: SocketAddr,
     /// Shut down when stdin closes, so that the cluster exits with its parent process

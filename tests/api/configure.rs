@@ -14,7 +14,12 @@ fn configure_keeps_the_volume_the_password_and_the_authority() {
     assert!(!into.exists());
     let with_hosts = [&arguments[..], &["db1.example.com", "10.0.2.1", "[fd00::3]"]].concat();
     succeed(&with_hosts);
-    let kept = ["server/quorate.toml", "server/postgres.password", "certificates/ca.key"];
+    let kept = [
+        "server/quorate.toml",
+        "server/postgres.password",
+        "server/status.token",
+        "certificates/ca.key",
+    ];
     let read = || kept.map(|name| fs::read(into.join(name)).unwrap());
     let before = read();
     assert!(fail(&with_hosts).contains("was not changed"));
@@ -24,6 +29,7 @@ fn configure_keeps_the_volume_the_password_and_the_authority() {
     for (name, exists) in [
         ("server/certificates/writer.pem", true),
         ("server/certificates/ca.key", false),
+        ("operator/status.token", true),
         ("operator/certificates/operator.pem", true),
         ("operator/certificates/writer.pem", false),
     ] {

@@ -4,8 +4,11 @@
 use std::collections::BTreeSet;
 use std::os::unix::fs::{MetadataExt, symlink};
 use std::process::Command;
+use std::sync::Arc;
 
-use quorate_admin::http::{MachineSummary, MachineView, serve_machine};
+use quorate_admin::http::{
+    MachineProbes, MachineSummary, MachineView, StatusToken, TOKEN_FILE, serve_supervised,
+};
 use quorate_cluster::replicas::ReplicaSet;
 use quorate_postgres::restore_points::now;
 use serde_json::Value;
@@ -127,7 +130,9 @@ fn render(page: &str) -> String {
     let output = ["chromium", "chromium-browser", "google-chrome"].into_iter().find_map(|name| {
         let mut command = Command::new(name);
         command.args(options.split(' ')).args(is_root.then_some("--no-sandbox"));
-        command.arg("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1");
+        command.arg(
+            "--host-resolver-rules=MAP db1.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
+        );
         command.args([&profile, page]).output().ok()
     });
     let output = output.unwrap_or_else(|| panic!("this test needs Chromium"));
@@ -153,7 +158,14 @@ fn a_browser_renders_the_console_with_names_as_text() {
             replicas: vec![hostile("replica")],
         }],
     };
-    let address = serve_machine(([127, 0, 0, 1], 0).into(), &copy, move || machine.clone());
+    let address = serve_supervised(
+        ([127, 0, 0, 1], 0).into(),
+        StatusToken::in_directories([]),
+        &copy,
+        Some(Arc::new(move || machine.clone())),
+        Vec::new,
+        MachineProbes::default(),
+    );
     let page = format!("http://{}/", address.unwrap());
     let empty = render(&page);
     assert!(empty.contains("Status unknown") && empty.contains("503: no cluster yet"), "{empty}");
@@ -183,7 +195,9 @@ fn a_browser_renders_the_console_with_names_as_text() {
     for expected in names.chain(labels.map(String::from)) {
         assert!(seen.contains(&expected), "no {expected} in {seen}");
     }
-    let seen = render(&up.page());
+    // By another name than a loopback address, the page needs the token.
+    let token = std::fs::read_to_string(up.directory.join(TOKEN_FILE)).unwrap();
+    let seen = render(&up.page().replace("127.0.0.1", &format!("me:{token}@db1.test")));
     for expected in ["Accepting writes, 1 of 6 nodes down", "caught up", "Durable LSN (VDL)"] {
         assert!(seen.contains(expected), "no {expected} in {seen}");
     }

@@ -1,22 +1,23 @@
 //! The HTTP interface: the console, its JSON, `/metrics` and the health checks.
 //!
-//! It is read-only, serves no volume data and has no authentication. The serving process may also
-//! supervise a cluster, so the number of connections, and with it of file descriptors, is bounded.
+//! It is read-only and serves no volume data. Other machines need the [`StatusToken`] for all but
+//! the verdicts of the health checks. The serving process may also supervise a cluster, so the
+//! number of connections, and with it of file descriptors, is bounded.
 
 use std::convert::Infallible;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{future, thread};
 
-use axum::Router;
 use axum::extract::State;
-use axum::http::header::{CONTENT_TYPE, HOST};
+use axum::http::header::CONTENT_TYPE;
 use axum::http::{Request, StatusCode, Uri};
 use axum::response::{Html, IntoResponse, Response};
 use axum::routing::get;
+use axum::{Router, middleware};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
@@ -32,16 +33,17 @@ use tokio::{runtime, time};
 use crate::history::RETENTION;
 use crate::metrics;
 use crate::monitor::Monitor;
+use crate::overview::OperationSummary;
 
-#[doc(hidden)]
-pub mod internal;
+mod access;
 mod machine;
 mod sampler;
+mod token;
 
-use internal::MachineProbes;
 use machine::MachineSource;
-pub use machine::{MachineSummary, MachineView};
+pub use machine::{MachineProbes, MachineSummary, MachineView};
 use sampler::{START_INTERVAL, Sampler};
+pub use token::{StatusToken, TOKEN_FILE};
 
 const PAGE: &str = include_str!("http/page.html");
 const SCRIPT: &str = include_str!("http/console.js");
@@ -82,36 +84,27 @@ const HEADERS: [(&str, &str); 3] = [
 
 type SharedSampler = Arc<Mutex<Sampler>>;
 
-/// Calls [`serve`] for the cluster that this process supervises in `directory`.
+/// Like [`serve`], for the cluster that this process supervises in `directory`. A `machine` of
+/// `quorate serve` adds the routes `/ready` and `/serving`.
 ///
 /// # Errors
 /// See [`serve`].
-pub fn serve_local(address: SocketAddr, directory: &Path) -> Result<SocketAddr> {
-    serve(address, Monitor::local(directory), locate_in(directory))
-}
-
-/// Calls [`serve_local`] on a machine of `quorate serve`, and adds the route `/ready`. `machine`
-/// runs on the server's only thread, so it must not block.
-///
-/// # Errors
-/// See [`serve`].
-pub fn serve_machine(
+pub fn serve_supervised(
     address: SocketAddr,
+    token: StatusToken,
     directory: &Path,
-    machine: impl Fn() -> MachineView + Send + Sync + 'static,
+    machine: Option<MachineSource>,
+    operations: impl Fn() -> Vec<OperationSummary> + Send + 'static,
+    probes: MachineProbes,
 ) -> Result<SocketAddr> {
-    internal::serve_supervised(
-        address,
-        directory,
-        Some(Arc::new(machine)),
-        Vec::new,
-        MachineProbes::default(),
-    )
-}
-
-fn locate_in(directory: &Path) -> impl Fn() -> Result<ClusterFile> + Send + 'static {
+    let monitor = Monitor::local(directory);
     let directory = directory.to_path_buf();
-    move || ClusterFile::load(&directory)?.ok_or_else(|| fault!(Stopped, "no cluster yet").into())
+    let locate = move || {
+        ClusterFile::load(&directory)?.ok_or_else(|| fault!(Stopped, "no cluster yet").into())
+    };
+    let mut sampler = Sampler::new(monitor, locate, machine);
+    sampler.operations = Box::new(operations);
+    listen(address, token, sampler, probes)
 }
 
 /// Serves the status of the cluster that `locate` returns, on a background thread that runs until
@@ -121,14 +114,16 @@ fn locate_in(directory: &Path) -> impl Fn() -> Result<ClusterFile> + Send + 'sta
 /// The address cannot be bound.
 pub fn serve(
     address: SocketAddr,
+    token: StatusToken,
     monitor: Monitor,
     locate: impl Fn() -> Result<ClusterFile> + Send + 'static,
 ) -> Result<SocketAddr> {
-    listen(address, Sampler::new(monitor, locate, None), MachineProbes::default())
+    listen(address, token, Sampler::new(monitor, locate, None), MachineProbes::default())
 }
 
 fn listen(
     address: SocketAddr,
+    token: StatusToken,
     sampler: Sampler,
     MachineProbes { refusal, awaited }: MachineProbes,
 ) -> Result<SocketAddr> {
@@ -175,6 +170,7 @@ fn listen(
         .route("/metrics", get(|sampler| respond(sampler, metrics)))
         .route("/status.json", get(|sampler| respond(sampler, status)))
         .fallback((StatusCode::NOT_FOUND, not_found))
+        .layer(middleware::from_fn_with_state(Arc::new(Mutex::new(token)), access::guard))
         .with_state(sampler);
     thread::Builder::new().name("http".into()).spawn(move || {
         runtime.block_on(accept(listener, router));
@@ -218,22 +214,13 @@ async fn accept(listener: TcpListener, router: Router) {
 
 /// Serves one request.
 async fn connection(stream: TcpStream, router: Router, is_idle: Arc<AtomicBool>) {
-    let is_public = stream.local_addr().is_ok_and(|address| !address.ip().is_loopback());
+    let Ok(peer) = stream.peer_addr() else { return };
     let router = TowerToHyperService::new(router);
-    let service = service_fn(move |request: Request<Incoming>| {
+    let service = service_fn(move |mut request: Request<Incoming>| {
         is_idle.store(false, Ordering::Relaxed);
-        // DNS rebinding: another site's name may resolve to a loopback address.
-        let mut hosts = request.headers().get_all(HOST).iter();
-        let is_allowed = is_public || hosts.all(|host| host.to_str().is_ok_and(is_loopback_host));
-        let routed = is_allowed.then(|| router.call(request));
-        async move {
-            let forbidden = "The Host header must be localhost or a loopback address.\n";
-            let response = match routed {
-                Some(response) => response.await?,
-                None => (StatusCode::FORBIDDEN, forbidden).into_response(),
-            };
-            Ok::<_, Infallible>((HEADERS, response).into_response())
-        }
+        request.extensions_mut().insert(peer.ip());
+        let response = router.call(request);
+        async move { Ok::<_, Infallible>((HEADERS, response.await?).into_response()) }
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -245,15 +232,6 @@ async fn connection(stream: TcpStream, router: Router, is_idle: Arc<AtomicBool>)
         .serve_connection(TokioIo::new(stream), service);
     // A failed connection concerns only its client.
     let _ = time::timeout(CONNECTION_TIMEOUT, connection).await;
-}
-
-fn is_loopback_host(host: &str) -> bool {
-    let name = match host.rsplit_once(':') {
-        Some((name, port)) if port.parse::<u16>().is_ok() => name,
-        _ => host,
-    };
-    let address = name.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();
-    name.eq_ignore_ascii_case("localhost") || address.is_ok_and(|address| address.is_loopback())
 }
 
 /// Renders the current status, or returns 503 if there is none. Polling blocks, so it runs on
@@ -336,7 +314,8 @@ mod tests {
     use super::*;
 
     fn start(locate: impl Fn() -> Result<ClusterFile> + Send + 'static) -> SocketAddr {
-        serve(([127, 0, 0, 1], 0).into(), Monitor::local(Path::new("")), locate).unwrap()
+        let token = StatusToken::in_directories([]);
+        serve(([127, 0, 0, 1], 0).into(), token, Monitor::local(Path::new("")), locate).unwrap()
     }
 
     fn send(address: SocketAddr, request: &str) -> TcpStream {
@@ -358,7 +337,7 @@ mod tests {
         for (request, host, status) in [
             ("GET /", "localhost", 200),
             ("HEAD /?query", "localhost", 200),
-            ("GET /", "other.example", 403),
+            ("GET /", "other.example", 401),
             ("GET /elsewhere", "localhost", 404),
             ("POST /health", "localhost", 405),
             ("GET /health", "localhost", 503),
@@ -374,6 +353,41 @@ mod tests {
             assert!(text.starts_with(&format!("HTTP/1.1 {status} ")), "{request}: {text}");
             assert!(text.contains(POLICY) && text.contains("Connection: close"), "{text}");
         }
+    }
+
+    #[test]
+    fn without_the_token_a_remote_client_gets_only_verdicts() {
+        let home = tempfile::tempdir().unwrap();
+        let token = StatusToken::in_directories([home.path()]);
+        let secret = std::fs::read_to_string(token.provide().unwrap()).unwrap();
+        let machine =
+            || MachineView { name: "db1".into(), problem: Some("db2".into()), machines: vec![] };
+        let (address, probes) = (([127, 0, 0, 1], 0).into(), MachineProbes::default());
+        let machine: Option<MachineSource> = Some(Arc::new(machine));
+        let address =
+            serve_supervised(address, token, home.path(), machine, Vec::new, probes).unwrap();
+        let get = |path: &str, header: &str| {
+            let request = format!("GET {path} HTTP/1.1\r\nHost: db1:7400\r\n{header}\r\n");
+            response(send(address, &request))
+        };
+        let right = format!("Authorization: Bearer {secret}\r\n");
+        for header in ["", "Authorization: Bearer \r\n", &right.replace("\r", "0\r")] {
+            for path in "/ /console.js /console.json /metrics /status.json /health/ /x".split(' ') {
+                let text = get(path, header);
+                assert!(text.starts_with("HTTP/1.1 401 "), "{path}: {text}");
+                assert!(
+                    text.contains("Www-Authenticate: Basic") && text.contains(POLICY),
+                    "{text}"
+                );
+            }
+            for path in ["/health", "/ready?details", "/serving"] {
+                let text = get(path, header);
+                assert!(text.starts_with("HTTP/1.1 503 "), "{path}: {text}");
+                assert!(text.ends_with("\r\n\r\nService Unavailable\n"), "{path}: {text}");
+            }
+        }
+        assert!(get("/", &right).starts_with("HTTP/1.1 200 "));
+        assert!(get("/ready", &right).ends_with("\r\ndb2\n"));
     }
 
     #[test]
@@ -419,22 +433,13 @@ mod tests {
         };
         let (address, monitor) = (([127, 0, 0, 1], 0).into(), Monitor::local(Path::new("")));
         let sampler = Sampler::new(monitor, locate, Some(Arc::new(machine)));
-        let address = listen(address, sampler, MachineProbes::default()).unwrap();
+        let token = StatusToken::in_directories([]);
+        let address = listen(address, token, sampler, MachineProbes::default()).unwrap();
         let get = |path| send(address, &format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n"));
         let _health = get("/health");
         polling.recv().unwrap();
         let text = response(get("/ready"));
         assert!(text.starts_with("HTTP/1.1 503 ") && text.ends_with("\r\nstarting\n"), "{text}");
         assert!(response(get("/ready")).starts_with("HTTP/1.1 200 "));
-    }
-
-    #[test]
-    fn only_loopback_names_pass_the_host_check() {
-        for host in ["127.0.0.1:7400", "localhost:7400", "localhost", "[::1]:7400", "127.0.0.1"] {
-            assert!(is_loopback_host(host), "{host}");
-        }
-        for host in ["evil.example:7400", "127.0.0.1.evil.example", "10.0.0.7:7400", ""] {
-            assert!(!is_loopback_host(host), "{host}");
-        }
     }
 }

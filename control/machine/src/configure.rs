@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use quorate_admin::certificates;
+use quorate_admin::http::{StatusToken, TOKEN_FILE};
 use quorate_cluster::database::{self, PASSWORD_FILE};
 use quorate_cluster::database_settings::DatabaseSettings;
 use quorate_cluster::internal::fault::Fault;
@@ -114,6 +115,7 @@ pub fn run_from(
     let folder = directory.join(FOLDER);
     certificates::issue(&folder, config.volume, &CertifiedRole::ALL, names, VALID_FOR)?;
     database::create_password(directory).map_err(failed)?;
+    StatusToken::in_directories([directory]).provide().map_err(failed)?;
     let server = bundle(directory, "server", SERVER_FILES).map_err(failed)?;
     let operator = bundle(directory, "operator", OPERATOR_FILES).map_err(failed)?;
     Ok(Configured { config, server, operator })
@@ -146,9 +148,12 @@ fn inherit(local: &Path) -> Result<(VolumeId, String)> {
     Ok((file.volume(), format!("\n{tables}")))
 }
 
-/// Keeps the password of the `local` cluster, and the certificate authority that its clients trust.
+/// Keeps the secrets of the `local` cluster, and the certificate authority that its clients trust.
 fn copy_secrets(local: &Path, directory: &Path) -> Result<()> {
     state_file::store_private(&directory.join(PASSWORD_FILE), database::password(local)?)?;
+    if let Some(token) = state_file::load(&local.join(TOKEN_FILE))? {
+        state_file::store_private(&directory.join(TOKEN_FILE), token)?;
+    }
     let authority = ["ca.key", AUTHORITY_FILE].map(|name| Path::new(FOLDER).join(name));
     if authority.iter().all(|file| local.join(file).exists()) {
         DirBuilder::new().recursive(true).mode(0o700).create(directory.join(FOLDER))?;
@@ -199,12 +204,12 @@ fn generate(
     Ok(text)
 }
 
-/// Copies the configuration, the password and the `certificates` into the subdirectory `name`.
+/// Copies the configuration, the secrets and the `certificates` into the subdirectory `name`.
 fn bundle(directory: &Path, name: &str, certificates: &[&str]) -> std::io::Result<PathBuf> {
     let bundle = directory.join(name);
     DirBuilder::new().recursive(true).mode(0o700).create(bundle.join(FOLDER))?;
     let certificates = certificates.iter().map(|name| Path::new(FOLDER).join(name));
-    for file in certificates.chain([FILE.into(), PASSWORD_FILE.into()]) {
+    for file in certificates.chain([FILE, PASSWORD_FILE, TOKEN_FILE].map(PathBuf::from)) {
         state_file::store_private(&bundle.join(&file), &fs::read(directory.join(&file))?)?;
     }
     Ok(bundle)

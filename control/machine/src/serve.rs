@@ -7,8 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-use quorate_admin::http::internal::MachineProbes;
-use quorate_admin::http::{self, MachineView};
+use quorate_admin::http::{self, MachineProbes, MachineView, StatusToken};
 use quorate_cluster::cluster::lock::ClusterLock;
 use quorate_cluster::internal::fault::{Fault, FaultCode};
 use quorate_cluster::internal::{logs, state_files};
@@ -139,8 +138,12 @@ pub fn run(options: &ServeOptions) -> Result<()> {
     let awaited = move || lock(&readiness).check(&shown).err().map(|error| error.to_string());
     let listed = Arc::clone(&service);
     let operations = move || recent_operations(&*listed);
-    http::internal::serve_supervised(
+    // A bundle without a token leaves each machine with one of its own.
+    let token = StatusToken::in_directories(config.path.parent().into_iter().chain([&*directory]));
+    token.provide_or_warn();
+    http::serve_supervised(
         address,
+        token,
         &directory,
         Some(Arc::new(view)),
         operations,

@@ -294,7 +294,9 @@ function setStale(problem) {
 async function load() {
   try {
     const signal = AbortSignal.timeout(TIMEOUT_MS);
-    const request = () => fetch(`console.json?seconds=${windowSeconds}`, { signal });
+    // A relative URL would inherit a token in the page's own URL, which `fetch` refuses.
+    const url = new URL(`console.json?seconds=${windowSeconds}`, location.origin + location.pathname);
+    const request = () => fetch(url, { signal });
     // The server closes a connection whose request is late, so one failure is not yet an outage.
     const response = await request().catch(request);
     if (response.ok) return { data: await response.json() };

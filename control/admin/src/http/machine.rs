@@ -7,9 +7,23 @@ use serde::{Deserialize, Serialize};
 /// Returns the current view without blocking.
 pub(super) type MachineSource = Arc<dyn Fn() -> MachineView + Send + Sync>;
 
+type Probe = Arc<dyn Fn() -> Option<String> + Send + Sync>;
+
+/// What a machine adds to the health checks.
+pub struct MachineProbes {
+    /// Returns why its endpoints refuse clients, for `/health`. It must not block.
+    pub refusal: Probe,
+    /// Returns what its nodes or servers are waiting for, for `/serving`.
+    pub awaited: Probe,
+}
+
+impl Default for MachineProbes {
+    fn default() -> Self {
+        Self { refusal: Arc::new(|| None), awaited: Arc::new(|| None) }
+    }
+}
+
 /// The state of the machine that serves the page, and its view of the cluster's machines.
-///
-/// All of it is served without authentication.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct MachineView {
     /// The name of this machine.

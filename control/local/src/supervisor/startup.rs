@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, OnceLock, mpsc};
 use std::time::Duration;
 use std::{io, thread};
 
-use quorate_admin::http::internal::{MachineProbes, serve_supervised};
+use quorate_admin::http::{MachineProbes, StatusToken, serve_supervised};
 use quorate_backup::repository::Repository;
 use quorate_cluster::cluster::request::Supervisor;
 use quorate_cluster::cluster::{Cluster, StartOptions};
@@ -91,7 +91,9 @@ pub fn supervise(
     let listed = Arc::clone(&service);
     let page = options.page.unwrap_or((Ipv4Addr::LOCALHOST, 0).into());
     let operations = move || recent_operations(&*listed);
-    let page = serve_supervised(page, directory, None, operations, MachineProbes::default())?;
+    let token = StatusToken::in_directories([directory]);
+    let probes = MachineProbes::default();
+    let page = serve_supervised(page, token.clone(), directory, None, operations, probes)?;
     let _lease = Renewal::start(directory).inspect_err(
         |error| tracing::warn!(%error, "a backtrack of its origin may lose the clone"),
     );
@@ -107,6 +109,7 @@ pub fn supervise(
     state_files::record_format(directory);
     logs::keep_in(directory)?;
     logs::record("cluster started");
+    token.provide_or_warn();
     cluster.pause_repairs(options.no_repair)?;
     let file = &load(directory)?;
     endpoints.map(|endpoints| endpoints.serve(file, directory)).transpose()?;
