@@ -24,14 +24,18 @@ x-machine: &machine
   security_opt: ["apparmor=unconfined"]
 
 services:
-  # Creates the password and the certificates, and keeps the key of their authority to itself.
+  # Creates the secrets and the certificates, and keeps the key of their authority to itself.
   configure:
     <<: *image
     build: { context: ../.., dockerfile: operations/Containerfile }
     network_mode: none
     healthcheck: { disable: true }
     entrypoint: [sh, /compose/configure]
-    volumes: [".:/compose:ro", "authority:/var/lib/quorate", "bundle:/etc/quorate"]
+    volumes:
+      - .:/compose:ro
+      - authority:/var/lib/quorate
+      - bundle:/etc/quorate
+      - token:/var/lib/quorate-token
   db1:
     <<: *machine
     hostname: db1
@@ -49,10 +53,13 @@ services:
     volumes: ["db3:/var/lib/quorate", "bundle:/etc/quorate:ro", "backup:/var/backups/quorate"]
   prometheus:
     image: ${PROMETHEUS_IMAGE:-prom/prometheus:v3.5.0}
+    depends_on:
+      configure: { condition: service_completed_successfully }
     restart: unless-stopped
     ports: ["127.0.0.1:9090:9090"]
     volumes:
       - ./prometheus.yaml:/etc/prometheus/prometheus.yml:ro
       - ../prometheus/alerts.yaml:/etc/prometheus/alerts.yaml:ro
+      - token:/etc/quorate:ro
 
-volumes: { authority: {}, bundle: {}, backup: {}, db1: {}, db2: {}, db3: {} }
+volumes: { authority: {}, bundle: {}, token: {}, backup: {}, db1: {}, db2: {}, db3: {} }

@@ -10,15 +10,24 @@
 groups:
   - name: quorate
     rules:
+      # A cluster that has refused every scrape is known only by its port.
       - alert: QuorateUnwatched
         expr: >-
-          absent_over_time(quorate_writer_up[1d])
-          or (group without (instance, pod) (last_over_time(quorate_writer_up[1d]))
+          (absent_over_time(quorate_writer_up[1d]) unless on () up{instance=~".+:7400"})
+          or (group without (instance, pod)
+          (last_over_time(quorate_writer_up[1d]) or up{instance=~".+:7400"})
           unless group without (instance, pod) (quorate_writer_up))
         for: 2m
         labels: { severity: page }
         annotations:
           summary: Prometheus receives no metrics from Quorate
+
+      - alert: QuorateScrapeFails
+        expr: up == 0 and ignoring (instance, pod) quorate_writer_up
+        for: 10m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.instance }} is down, or refuses Prometheus's token"
 
       - alert: QuorateClustersMixed
         expr: count without (volume) (group without (instance, pod) (quorate_volume_info)) > 1

@@ -13,6 +13,22 @@ tests:
           - exp_labels: { severity: page }
             exp_annotations: { summary: Prometheus receives no metrics from Quorate }
 
+  - name: one machine refuses the token, and so does all of a new cluster
+    interval: 1m
+    input_series:
+      - { series: 'up{job="old", instance="db1:7400"}', values: "1x15" }
+      - { series: 'quorate_writer_up{job="old", instance="db1:7400"}', values: "1x15" }
+      - { series: 'up{job="old", instance="db2:7400"}', values: "0x15" }
+      - { series: 'up{job="new", instance="db4:7400"}', values: "0x15" }
+      - { series: 'up{job="new", instance="db5:7400"}', values: "0x15" }
+      - { series: 'up{job="other", instance="db1:9100"}', values: "0x15" }
+    promql_expr_test:
+      - expr: count by (alertname, job, instance) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - { labels: '{alertname="QuorateUnwatched", job="new"}', value: 1 }
+          - { labels: '{alertname="QuorateScrapeFails", job="old", instance="db2:7400"}', value: 1 }
+
   - name: a zone is lost, then another node, then the writer
     interval: 15s
     input_series:

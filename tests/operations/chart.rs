@@ -3,6 +3,7 @@
 use std::fs;
 use std::process::{Command, Output};
 
+use quorate_admin::http::TOKEN_FILE;
 use serde_json::Value;
 
 use super::read;
@@ -97,6 +98,39 @@ fn pods_use_the_version_and_the_user_of_the_image() {
         let (user, group) =
             (&pod["securityContext"]["runAsUser"], &pod["securityContext"]["runAsGroup"]);
         assert!(containerfile.contains(&format!("\nUSER {user}:{group}\n")));
+    }
+}
+
+/// Prometheus and the kubelet are other machines, which need the token for all but the probes.
+#[test]
+#[ignore = "system: needs Helm"]
+fn the_monitor_sends_the_pods_token_and_the_probes_need_none() {
+    require::program("helm");
+    assert!(render("replica.count=1").iter().all(|it| it["kind"] != "PodMonitor"));
+    let objects = render("podMonitor.enabled=true,podMonitor.labels.release=watch,secret=keys");
+    let monitor = objects.iter().find(|it| it["kind"] == "PodMonitor").unwrap();
+    assert_eq!(monitor["metadata"]["labels"]["release"], "watch");
+    let endpoint = &monitor["spec"]["podMetricsEndpoints"][0];
+    let token = &endpoint["authorization"]["credentials"];
+    let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
+    for set in objects.iter().filter(|it| it["kind"] == "StatefulSet") {
+        let pod = &set["spec"]["template"];
+        let selector = monitor["spec"]["selector"]["matchLabels"].as_object().unwrap();
+        assert!(selector.iter().all(|(name, value)| pod["metadata"]["labels"][name] == *value));
+        let container = &pod["spec"]["containers"][0];
+        assert!(list(&container["ports"]).iter().any(|port| port["name"] == endpoint["port"]));
+        let is_token = |item: &Value| item["key"] == token["key"] && item["path"] == TOKEN_FILE;
+        let sources = list(&pod["spec"]["volumes"][0]["projected"]["sources"]);
+        let mut secrets = sources.iter().map(|source| &source["secret"]);
+        assert!(
+            secrets
+                .any(|it| it["name"] == token["name"] && list(&it["items"]).iter().any(is_token))
+        );
+        assert_eq!(container["readinessProbe"]["httpGet"]["path"], "/serving");
+        assert!(
+            list(&container["livenessProbe"]["exec"]["command"])
+                .contains(&"127.0.0.1:7400/".into())
+        );
     }
 }
 

@@ -21,7 +21,8 @@ image:
   # Names of Secrets.
   pullSecrets: []
 
-# The Secret with the certificates and the password. The default is the release's name.
+# The Secret with the certificates, the password and the status token. The default is the release's
+# name.
 secret: ""
 
 # The volume ID, of up to 16 hexadecimal digits. The default is random. Under `helm template`, it
@@ -34,6 +35,12 @@ clusterDomain: cluster.local
 service:
   type: ClusterIP
   annotations: {}
+
+# Has the Prometheus Operator scrape the pods, with the status token.
+podMonitor:
+  enabled: false
+  # Those that the Prometheus resource's `podMonitorSelector` asks for.
+  labels: {}
 
 clients:
   # Names and addresses for the server certificate, in addition to those of the Services.

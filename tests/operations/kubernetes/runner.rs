@@ -36,6 +36,12 @@ impl Pod {
     pub(super) fn passes(&self, probe: &str, cluster: &ControlPlane) -> bool {
         let container = &self.object["spec"]["containers"][0];
         let Some(probe) = container.get(probe) else { return false };
+        if let Some(exec) = probe.get("exec") {
+            let words =
+                Vec::from_iter(items(&exec["command"]).map(|it| format!("'{}'", string(it))));
+            let script = format!("timeout {} {}", probe["timeoutSeconds"], words.join(" "));
+            return self.container.shell(&script).output().unwrap().status.success();
+        }
         let request = &probe["httpGet"];
         let port = items(&container["ports"]).find(|port| port["name"] == request["port"]).unwrap();
         let url = format!("{}:{}{}", self.address, port["containerPort"], string(&request["path"]));

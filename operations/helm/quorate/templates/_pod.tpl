@@ -36,7 +36,9 @@ containers:
       timeoutSeconds: 5
     # Not /health or /serving: they fail during an outage, and a restart would interrupt the recovery.
     livenessProbe:
-      httpGet: { path: /, port: status }
+      # Only a request from the pod itself needs no token.
+      exec:
+        command: [curl, --fail, --silent, --noproxy, "*", --output, /dev/null, "127.0.0.1:7400/"]
       periodSeconds: 20
       timeoutSeconds: 10
       failureThreshold: 6
@@ -78,6 +80,12 @@ volumes:
               {{- range list "ca" "node" "operator" "postgres" "reader" "writer" }}
               - { key: {{ . }}.pem, path: certificates/{{ . }}.pem }
               {{- end }}
+        # Without this key, each pod generates a token of its own.
+        - secret:
+            name: {{ include "quorate.secret" .root | quote }}
+            optional: true
+            items:
+              - { key: status.token, path: status.token }
         {{- if and $postgres .root.Values.backup.secret }}
         - secret:
             name: {{ .root.Values.backup.secret | quote }}

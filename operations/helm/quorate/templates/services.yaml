@@ -37,7 +37,7 @@ spec:
     - { name: postgres, port: {{ $port }}, targetPort: {{ $name }} }
 {{- end }}
 ---
-# The console and the metrics, which have no authentication.
+# The console and the metrics, which need the status token.
 apiVersion: v1
 kind: Service
 metadata:
