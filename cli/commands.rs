@@ -161,7 +161,31 @@ impl Command {
         LevelFilter::INFO
     }
 
+    /// Returns whether this command runs a cluster or one of its processes.
+    const fn stores_data(&self) -> bool {
+        if let Self::Backup(backup) = self {
+            backup.stores_data()
+        } else if let Self::Pg(pg) = self {
+            pg.stores_data()
+        } else {
+            matches!(
+                self,
+                Self::Node(_)
+                    | Self::Reader(_)
+                    | Self::Restore(_)
+                    | Self::Serve(_)
+                    | Self::Up(_)
+                    | Self::Writer(_)
+            )
+        }
+    }
+
     pub(crate) fn execute(self) -> Result<ExitCode, Box<dyn Error>> {
+        // Other commands keep the caller's umask: what root writes for another user's cluster must
+        // stay readable to that user.
+        if self.stores_data() {
+            quorate_cluster::privacy::restrict_umask();
+        }
         #[cfg(feature = "trials")]
         replay::record_if_asked(matches!(self, Self::Simulate(_)))?;
         match self {

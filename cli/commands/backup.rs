@@ -34,6 +34,11 @@ enum BackupCommand {
 }
 
 impl Backup {
+    /// Returns whether this command runs a cluster or a server.
+    pub(crate) const fn stores_data(&self) -> bool {
+        matches!(self.command, BackupCommand::Restore(_) | BackupCommand::Verify(_))
+    }
+
     pub(crate) fn execute(self) -> Outcome {
         match self.command {
             BackupCommand::List(list) => list.execute(),

@@ -69,6 +69,11 @@ impl Pg {
         if let Command::Reader(reader) = &self.command { reader.log() } else { None }
     }
 
+    /// Returns whether this command runs a cluster or one of its processes.
+    pub(crate) const fn stores_data(&self) -> bool {
+        matches!(self.command, Command::Clone(_) | Command::Reader(_) | Command::Start(_))
+    }
+
     pub(crate) fn execute(self) -> Outcome {
         match self.command {
             Command::Backtrack(backtrack) => backtrack.execute(),

@@ -12,6 +12,7 @@ mod major_upgrade;
 mod outages;
 mod own_mount;
 mod pause;
+mod privacy;
 mod regions;
 mod remote_clients;
 mod replicas;

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use quorate_core::lsn::Lsn;
@@ -11,7 +12,7 @@ use quorate_runtime::internal::state_file;
 use quorate_volume::cluster_file::ClusterFile;
 use serde::Serialize;
 
-use crate::Result;
+use crate::{Result, bail};
 
 /// The file in a clone's directory that identifies its source. It is removed after the copy.
 pub const ORIGIN_FILE: &str = "clone.json";
@@ -39,6 +40,12 @@ pub struct IncompleteClone {
 
 /// Records, in both cluster directories, that the cluster in `directory` is a clone of `origin`.
 pub fn register(directory: &Path, origin: &Origin) -> Result<()> {
+    // The origin could read neither file, and so would not know what the clone needs.
+    let owner = fs::metadata(ClusterFile::path(&origin.directory))?.uid();
+    if owner != 0 && owner != rustix::process::geteuid().as_raw() {
+        bail!(Denied, "cannot clone {}: it belongs to user {owner}", origin.directory.display();
+            "run this command as the user that runs the cluster");
+    }
     state_file::store(&directory.join(ORIGIN_FILE), serde_json::to_vec_pretty(origin)?)?;
     let list = origin.directory.join(CLONES_FILE);
     let mut list = fs::OpenOptions::new().create(true).append(true).open(list)?;

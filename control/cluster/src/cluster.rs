@@ -25,6 +25,7 @@ use quorate_wire::wire::Status;
 
 use crate::exit::ExitReason;
 use crate::internal::{logs, process_work, waiting};
+use crate::privacy;
 
 mod address;
 mod configuring;
@@ -181,6 +182,7 @@ impl Cluster {
         let StartOptions { group_pages, mutant, is_plain, has_standby, postgres, .. } = terms;
         std::fs::create_dir_all(directory).map_err(doing("creating the cluster directory"))?;
         let lock = ClusterLock::take(directory)?;
+        privacy::close_or_warn(directory);
         let earlier = ClusterFile::load(directory)?;
         let volume = match &earlier {
             Some(earlier) => earlier.volume(),
@@ -231,6 +233,10 @@ impl Cluster {
             supervised: None,
             _locks: (lock, held),
         };
+        if postgres.is_some() {
+            privacy::claim_runtime(&cluster.file().mounts())
+                .map_err(doing("creating the runtime directory"))?;
+        }
         let started = cluster.start_on(earlier.as_ref(), has_writer);
         if let (Err(_), Some(earlier)) = (&started, earlier) {
             // Restore the previous addresses, so that the next start uses them again.

@@ -17,6 +17,7 @@ pub mod exit;
 pub mod internal;
 pub mod locate;
 pub mod poll;
+pub mod privacy;
 pub mod regions;
 pub mod replicas;
 pub mod restore;

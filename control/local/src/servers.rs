@@ -32,6 +32,7 @@ fn serve_node<R: Rules + Send + 'static>(
     exits_with_parent: bool,
 ) -> Result<()> {
     let config = NodeFile::load(path)?;
+    quorate_cluster::privacy::close(&config.directory)?;
     warn_if_plain(&config.transport);
     priority::raise();
     let environment = RealEnvironment::over(config.transport.clone())?;

@@ -12,7 +12,7 @@ use quorate_cluster::cluster::lock::ClusterLock;
 use quorate_cluster::internal::fault::{Fault, FaultCode};
 use quorate_cluster::internal::{logs, state_files};
 use quorate_cluster::locate::{ClusterDir, HOSTS_FILE};
-use quorate_cluster::{Result, bail, fault};
+use quorate_cluster::{Result, bail, fault, privacy};
 use quorate_local::api::ADDRESS_FILE;
 use quorate_local::autoscaler::Autoscaler;
 use quorate_local::internal::{AutomaticRepair, recent_operations};
@@ -93,6 +93,8 @@ pub fn run(options: &ServeOptions) -> Result<()> {
     let grows = repair.grow_from.as_ref() == Some(&own.name);
     let _lock = claim(&directory, &config, &own, grows)?;
     let _runtime_lock = RuntimeLock::take(&runtime)?;
+    privacy::close_or_warn(&directory);
+    privacy::claim_runtime(&runtime)?;
     let replaced = directory_watch::start(directory.join(OWNER_FILE))?;
     state_files::record_format(&directory);
     logs::keep_in(&directory)?;

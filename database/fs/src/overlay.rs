@@ -2,11 +2,10 @@
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
-use std::fs::{self, File};
+use std::fs::File;
 use std::future::{Ready, ready};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 use std::{fmt, io};
 
@@ -59,13 +58,8 @@ impl<S: Snapshot> Overlay<S> {
     /// # Errors
     /// Fails if the file cannot be created.
     pub fn new(snapshot: S, directory: &Path) -> io::Result<Self> {
-        // A process may create several overlays concurrently.
-        static COUNT: AtomicU64 = AtomicU64::new(0);
-        let number = COUNT.fetch_add(1, Ordering::Relaxed);
-        let path = directory.join(format!("overlay-{}-{number}", std::process::id()));
-        let mut options = fs::OpenOptions::new();
-        let file = options.read(true).write(true).create(true).truncate(true).open(&path)?;
-        fs::remove_file(&path)?;
+        // It has no name, by which another user could open it or create it first.
+        let file = tempfile::tempfile_in(directory)?;
         Ok(Self { snapshot, file, written: RwLock::default() })
     }
 

@@ -159,7 +159,7 @@ impl Tree {
         }
         let times = Times { accessed: now, modified: now, changed: now };
         let Ownership { user, group } = owner;
-        let attributes = Attributes { mode: 0o755, user, group, times, ..Attributes::default() };
+        let attributes = Attributes { mode: 0o700, user, group, times, ..Attributes::default() };
         let root = Inode::new(Kind::Directory, attributes, ROOT);
         let mut tree = Self { inodes: HashMap::from([(ROOT, root)]), space };
         let mut changes = Changes::default();

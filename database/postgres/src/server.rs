@@ -1,5 +1,6 @@
 //! A running postmaster: spawning it, and noticing its exit.
 
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ExitStatus, Stdio};
 use std::sync::{Arc, Weak};
@@ -86,7 +87,10 @@ pub(super) struct Spawn<'a> {
 
 /// Takes over the socket directory `sockets` for a server of `epoch`.
 pub(super) fn claim(programs: &Programs, sockets: &Path, epoch: u64) -> Result<(), PostgresError> {
-    fs::create_dir_all(sockets).map_err(doing("making the socket directory"))?;
+    // Other users of the machine would bypass the endpoints, which refuse `trust` and `peer`.
+    fs::create_dir_all(sockets)
+        .and_then(|()| fs::set_permissions(sockets, PermissionsExt::from_mode(0o700)))
+        .map_err(doing("making the socket directory"))?;
     chown(sockets, programs.owner())?;
     fail_stop::end_earlier(sockets);
     InstanceStatus::withdraw(sockets);

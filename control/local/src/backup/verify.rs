@@ -81,6 +81,8 @@ pub fn verify(
     };
     let layers = check_layers(point, options.all_layers, &mut checked, is_over, notify);
     let outcome = layers.and_then(|verified| {
+        // First, because the name of `home` reveals the ID.
+        files.ancestors().nth(2).map(quorate_cluster::privacy::claim_runtime).transpose()?;
         fs::create_dir(&home)?;
         let server = Sandbox { programs: &programs, id, home: &home, files: &files };
         server.check(point.open()?, is_over, notify)?;
