@@ -92,14 +92,17 @@ fn recorded_machines_open_and_switch_over() {
 /// The other recordings are so small that all their pages are still in the nodes' logs.
 #[test]
 #[ignore = "long: needs root and FUSE"]
-fn recorded_page_stores_are_converted() {
+fn recorded_page_stores_open() {
     for recording in Recording::all("store", "quorate-data") {
         let machine = &recording.machine;
+        let count = |command: &str| machine.run(command).lines().count();
+        let old_stores = count("find quorate-data -name pages.redb");
+        assert!(old_stores == 6 || count("find quorate-data -name 'store.*.pages'") >= 6);
         let up = recording.start("up", "quorate up");
         wait_long_until("it runs", || recording.try_run("read 0").status.success());
         recording.run("scrub");
-        let converted = "grep -l 'converting the page store' quorate-data/*/messages.txt";
-        assert_eq!(machine.run(converted).lines().count(), 6);
+        let converted = "sed -n '/converting the page store/p' quorate-data/*/messages.txt";
+        assert_eq!(count(converted), old_stores);
         let mount = recording.start("mount", "quorate mount files");
         let is_mounted = || machine.shell("mountpoint -q files").status().unwrap().success();
         wait_long_until("it is mounted", is_mounted);
@@ -107,6 +110,27 @@ fn recorded_page_stores_are_converted() {
         assert_eq!(Some(checksum), recording.file("store-checksums.txt"));
         mount.stop();
         up.stop();
+    }
+}
+
+#[test]
+#[ignore = "system: needs root, PostgreSQL and FUSE"]
+fn recorded_clones_finish_their_copy() {
+    for mut recording in Recording::all("clone", ".") {
+        let is_incomplete = recording.machine.path("clone/clone.json");
+        assert!(is_incomplete.exists());
+        recording.write_password("quorate-data");
+        recording.write_password("clone");
+        let origin = recording.start("origin", "quorate up");
+        recording.wait_until_healthy();
+        let clone = recording.start("clone", "quorate up --dir clone");
+        wait_long_until("the clone is fully copied", || !is_incomplete.exists());
+        recording.verify(&recording.file("origin-checksums.txt").unwrap());
+        origin.stop();
+        recording.target = "--dir clone";
+        recording.wait_until_healthy();
+        recording.verify(&recording.file("clone-checksums.txt").unwrap());
+        clone.stop();
     }
 }
 
