@@ -26,9 +26,8 @@ enum Fsync {
 /// single instant. This process becomes the active writer. The cluster's writers become standbys,
 /// and take over when it exits.
 ///
-/// If another writer takes over, all file operations fail. Until this process learns that it is
-/// fenced, a few milliseconds after a pause or a network partition ends, reads may return stale
-/// data. `--strict` prevents that.
+/// If another writer takes over, all file operations fail. A mount that is cut off from the nodes
+/// stops answering within three seconds.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Example: quorate mount /tmp/files
@@ -55,9 +54,8 @@ pub(crate) struct Mount {
     fsync: Fsync,
     /// Confirm with three of six nodes before each read that this mount is not fenced
     ///
-    /// While fewer nodes respond, reads wait, and sixteen waiting reads block all other operations.
-    /// Data that the kernel caches may still be stale: names, attributes, and contents read with
-    /// `mmap`, `sendfile` or `splice`.
+    /// Otherwise each confirmation is valid for three seconds, as it always is for names,
+    /// attributes, and contents read with `mmap`, `sendfile` or `splice`.
     #[arg(long)]
     strict: bool,
 }
@@ -69,7 +67,7 @@ impl Mount {
             cache_mib: self.cache,
             take_over: self.take_over,
             syncs: if self.fsync == Fsync::Log { Syncs::Log } else { Syncs::All },
-            reads: if self.strict { Reads::Strict } else { Reads::Snapshot },
+            reads: if self.strict { Reads::Strict } else { Reads::Leased },
         };
         let was_mounted = mount::run(&self.target.target(), &options, |volume, at| {
             let at = at.display();

@@ -23,6 +23,7 @@ use rustix::io::Errno;
 
 pub use self::gate::Gate;
 pub(crate) use self::interrupts::PendingSyncs;
+pub use self::lease::{LEASE, RENEW_INTERVAL, lease_clock};
 pub use self::page_cache::is_relation_name;
 use crate::cache::{Block, Cache, zeros};
 use crate::journal::Journal;
@@ -33,6 +34,7 @@ use crate::tree::{Changes, InodeStat, LoadError, New, Ownership, Setting, Tree, 
 mod allocation;
 mod gate;
 mod interrupts;
+mod lease;
 mod local;
 mod page_cache;
 mod reading;
@@ -75,11 +77,12 @@ pub enum Syncs {
 /// The consistency of file reads.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub enum Reads {
-    /// Serves cached data without waiting. A fenced writer that has not noticed yet may return
-    /// stale data.
+    /// Serves cached data without waiting. The owner of the mount stops its users when it is fenced.
     #[default]
     Snapshot,
-    /// Waits until a read quorum has confirmed that there is no newer writer.
+    /// Serves it for [`LEASE`] after a read quorum has confirmed that there is no newer writer.
+    Leased,
+    /// Also waits for such a confirmation in each read of a file.
     Strict,
 }
 
@@ -104,6 +107,7 @@ pub struct Files<P: Pages> {
     fetched: Condvar,
     syncs: Syncs,
     reads: Reads,
+    lease: lease::Lease,
     /// Whether a read that times out is retried, instead of failing.
     retries_reads: AtomicBool,
     /// Counts reads and their retries.
@@ -206,6 +210,7 @@ impl<P: Pages> Files<P> {
             fetched: Condvar::new(),
             syncs,
             reads: Reads::default(),
+            lease: lease::Lease::default(),
             retries_reads: AtomicBool::new(false),
             read_count: AtomicU64::new(0),
             fetch_count: AtomicU64::new(0),

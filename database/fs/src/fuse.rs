@@ -25,14 +25,15 @@ use self::writing::WriteRequest;
 use crate::clients;
 use crate::directory::NAME_BYTES_MAX;
 use crate::files::{Files, WRITE_BYTES_MAX};
-use crate::layout::{BLOCK_BYTES, Kind};
+use crate::layout::{BLOCK_BYTES, Kind, ROOT};
 use crate::pages::Pages;
 use crate::tree::{InodeStat, New, Ownership, Setting, Xattrs};
 
 mod attributes;
 mod writing;
 
-/// How long the kernel may cache entries and attributes. No other process changes the files.
+/// How long the kernel may cache entries and attributes without a lease. No other process changes
+/// the files.
 const VALID: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The number of FUSE threads, and so of operations that can wait for the volume at once. Syncs
@@ -99,8 +100,29 @@ impl<P: Pages> Mounted<P> {
         if self.users == Users::Server { Err(rustix::io::Errno::NOSYS) } else { Ok(()) }
     }
 
+    /// Runs `look`, which answers from memory, if the mount has its lease.
+    fn look<T>(
+        &self,
+        look: impl FnOnce() -> Result<T, rustix::io::Errno>,
+    ) -> Result<T, rustix::io::Errno> {
+        self.files.require_lease().and_then(|()| look())
+    }
+
+    /// Returns how long the kernel may cache an entry or attributes.
+    fn valid(&self) -> Duration {
+        self.files.lease_left().min(VALID)
+    }
+
+    fn entry(&self, reply: ReplyEntry, outcome: Result<InodeStat, rustix::io::Errno>) {
+        match outcome {
+            Ok(shown) => reply.entry(&self.valid(), &attributes(&shown), Generation(0)),
+            Err(error) => reply.error(errno(error)),
+        }
+    }
+
     fn xattrs(&self, inode: INodeNo) -> Result<Xattrs, rustix::io::Errno> {
-        self.check_xattrs().and_then(|()| self.files.look(|tree| tree.xattrs(page(inode))))
+        self.check_xattrs()?;
+        self.look(|| self.files.look(|tree| tree.xattrs(page(inode))))
     }
 
     fn set_xattr(
@@ -191,13 +213,6 @@ fn sized(reply: ReplyXattr, size: u32, outcome: Result<Vec<u8>, rustix::io::Errn
     }
 }
 
-fn entry(reply: ReplyEntry, outcome: Result<InodeStat, rustix::io::Errno>) {
-    match outcome {
-        Ok(shown) => reply.entry(&VALID, &attributes(&shown), Generation(0)),
-        Err(error) => reply.error(errno(error)),
-    }
-}
-
 fn empty(reply: ReplyEmpty, outcome: Result<(), rustix::io::Errno>) {
     match outcome {
         Ok(()) => reply.ok(),
@@ -224,7 +239,8 @@ impl<P: Pages> Filesystem for Mounted<P> {
     }
 
     fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        entry(reply, self.files.lookup(page(parent), name.as_bytes()));
+        let found = self.look(|| self.files.lookup(page(parent), name.as_bytes()));
+        self.entry(reply, found);
     }
 
     fn forget(&self, _: &Request, inode: INodeNo, count: u64) {
@@ -232,8 +248,10 @@ impl<P: Pages> Filesystem for Mounted<P> {
     }
 
     fn getattr(&self, _: &Request, inode: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        match self.files.show(page(inode)) {
-            Ok(shown) => reply.attr(&VALID, &attributes(&shown)),
+        let show = || self.files.show(page(inode));
+        // An unmount needs the attributes of the mount point.
+        match if page(inode) == ROOT { show() } else { self.look(show) } {
+            Ok(shown) => reply.attr(&self.valid(), &attributes(&shown)),
             Err(error) => reply.error(errno(error)),
         }
     }
@@ -270,13 +288,13 @@ impl<P: Pages> Filesystem for Mounted<P> {
             if setting == Setting::default() { Ok(()) } else { self.files.set(inode, setting) }
         });
         match self.told(request.pid(), set.and_then(|()| self.files.show(inode))) {
-            Ok(shown) => reply.attr(&VALID, &attributes(&shown)),
+            Ok(shown) => reply.attr(&self.valid(), &attributes(&shown)),
             Err(error) => reply.error(errno(error)),
         }
     }
 
     fn readlink(&self, _: &Request, inode: INodeNo, reply: ReplyData) {
-        match self.files.look(|tree| tree.target(page(inode)).map(<[u8]>::to_vec)) {
+        match self.look(|| self.files.look(|tree| tree.target(page(inode)).map(<[u8]>::to_vec))) {
             Ok(target) => reply.data(&target),
             Err(error) => reply.error(errno(error)),
         }
@@ -307,7 +325,7 @@ impl<P: Pages> Filesystem for Mounted<P> {
         let (mode, owner) = (permissions(mode, umask), ownership(owner));
         let new = New { kind, mode, owner, target: &[] };
         let created = self.files.create(page(parent), name.as_bytes(), new);
-        entry(reply, self.told(request.pid(), created));
+        self.entry(reply, self.told(request.pid(), created));
     }
 
     fn mkdir(
@@ -324,7 +342,7 @@ impl<P: Pages> Filesystem for Mounted<P> {
         let new = New { kind: Kind::Directory, mode, owner, target: &[] };
         let admitted = self.files.admit_name(page(parent), name.as_bytes(), None);
         let created = admitted.and_then(|()| self.files.create(page(parent), name.as_bytes(), new));
-        entry(reply, self.told(request.pid(), created));
+        self.entry(reply, self.told(request.pid(), created));
     }
 
     fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
@@ -355,7 +373,7 @@ impl<P: Pages> Filesystem for Mounted<P> {
         let new = New { kind: Kind::Symlink, mode: 0o777, owner, target };
         let admitted = self.files.admit_name(page(parent), name.as_bytes(), None);
         let created = admitted.and_then(|()| self.files.create(page(parent), name.as_bytes(), new));
-        entry(reply, self.told(request.pid(), created));
+        self.entry(reply, self.told(request.pid(), created));
     }
 
     fn rename(
@@ -397,7 +415,7 @@ impl<P: Pages> Filesystem for Mounted<P> {
                 tree.remember(inode)
             })
         });
-        entry(reply, self.told(request.pid(), linked));
+        self.entry(reply, self.told(request.pid(), linked));
     }
 
     fn open(&self, _: &Request, inode: INodeNo, _: OpenFlags, _: bool, reply: ReplyOpen) {
@@ -500,6 +518,9 @@ impl<P: Pages> Filesystem for Mounted<P> {
     ) {
         /// The number of positions taken by `.` and `..`.
         const DOTS: u64 = 2;
+        if let Err(error) = self.files.require_lease() {
+            return reply.error(errno(error));
+        }
         let id = page(inode);
         let listed = self.files.look(|tree| {
             let dots = [(b".".as_slice(), id), (b"..".as_slice(), tree.parent(id)?)];
@@ -560,7 +581,7 @@ impl<P: Pages> Filesystem for Mounted<P> {
         {
             Ok(shown) => {
                 let (handle, flags) = self.handle(shown.inode);
-                reply.created(&VALID, &attributes(&shown), Generation(0), handle, flags);
+                reply.created(&self.valid(), &attributes(&shown), Generation(0), handle, flags);
             }
             Err(error) => reply.error(errno(error)),
         }

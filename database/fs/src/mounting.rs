@@ -364,6 +364,7 @@ impl<P: Pages> Mounting<P> {
             .and_then(|session| Ok((session.as_fd().try_clone_to_owned()?, session.spawn()?)))
             .map_err(|error| MountError::Kernel { at: at.clone(), error })?;
         files.attach_kernel(session.notifier());
+        files.keep_lease();
         raise_read_ahead(&at);
         Ok(Self { at, files, session: Some(session), device })
     }

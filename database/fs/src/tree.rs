@@ -390,6 +390,12 @@ impl Tree {
         self.show(id)
     }
 
+    /// Returns the files that the kernel has looked up.
+    pub(crate) fn remembered_files(&self) -> Vec<PageId> {
+        let is_known = |inode: &Inode| inode.kind == Kind::File && inode.lookups > 0;
+        self.inodes.iter().filter(|(_, inode)| is_known(inode)).map(|(id, _)| *id).collect()
+    }
+
     /// Subtracts `count` from the kernel's lookup count of an inode. An unlinked inode is freed
     /// when the count reaches zero.
     pub fn forget(&mut self, id: PageId, count: u64) {

@@ -18,26 +18,16 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
+pub use quorate_fs::files::LEASE;
+use quorate_fs::files::{RENEW_INTERVAL, lease_clock};
 use quorate_fs::internal::release_if_stuck;
 use quorate_fs::mounting::Mounting;
 use quorate_fs::pages::Pages;
-use rustix::time::{ClockId, clock_gettime};
 
 use crate::{State, fail_stop, state};
 
-/// How long a server may answer after the start of its last successful confirmation.
-pub const LEASE: Duration = Duration::from_secs(3);
-
-/// How often the lease is renewed.
-const RENEW_INTERVAL: Duration = Duration::from_millis(500);
-
 /// How often a watchdog with a lease looks for a successor of its server.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-/// Returns the time of a clock that all processes share, and that runs while the machine sleeps.
-fn now() -> Duration {
-    Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or_default()
-}
 
 /// A running watchdog. Dropping it ends the watchdog and leaves the server alone.
 #[derive(Debug)]
@@ -101,7 +91,7 @@ impl Watchdog {
         let (process, mut has_expired) = (Arc::downgrade(&self.0), false);
         let renew = move || {
             loop {
-                let asked = now();
+                let asked = lease_clock();
                 if confirm() {
                     deadline = asked.saturating_add(LEASE);
                 }
@@ -111,12 +101,13 @@ impl Watchdog {
                 if let Err(error) = sent {
                     tracing::error!(%error, "cannot renew the lease with the watchdog");
                 }
-                match (std::mem::replace(&mut has_expired, now() >= deadline), has_expired) {
+                match (std::mem::replace(&mut has_expired, lease_clock() >= deadline), has_expired)
+                {
                     (false, true) => tracing::warn!("lease expired; PostgreSQL is suspended"),
                     (true, false) => tracing::info!("lease renewed; PostgreSQL resumes"),
                     (false, false) | (true, true) => {}
                 }
-                thread::sleep(asked.saturating_add(RENEW_INTERVAL).saturating_sub(now()));
+                thread::sleep(asked.saturating_add(RENEW_INTERVAL).saturating_sub(lease_clock()));
             }
         };
         thread::Builder::new().name("lease".into()).spawn(renew).map(drop)
@@ -154,7 +145,7 @@ pub fn run(sockets: &Path, writers: &[PathBuf]) {
     // An earlier watchdog may have suspended the server.
     let mut is_suspended = true;
     while let Some(deadline) = lease {
-        let left = deadline.saturating_sub(now());
+        let left = deadline.saturating_sub(lease_clock());
         if is_superseded(sockets, writers) {
             fail_stop::kill(sockets);
         } else if left.is_zero() {

@@ -137,6 +137,19 @@ impl<P: Pages> Files<P> {
         dropped.try_for_each(|(_, id)| kernel.inval_inode(INodeNo(id.get()), 0, 0))
     }
 
+    /// Drops the kernel's cache of all files, including pages that programs have mapped.
+    pub(super) fn drop_all_contents(&self) {
+        let state = self.lock();
+        let (kernel, files) = (state.page_cache.kernel.clone(), state.tree.remembered_files());
+        // The kernel waits for reads in flight, which need the lock.
+        drop(state);
+        let Some(kernel) = kernel else { return };
+        for id in files {
+            // The kernel may have forgotten it meanwhile.
+            let _ = kernel.inval_inode(INodeNo(id.get()), 0, 0);
+        }
+    }
+
     /// Looks a name up, and increments the kernel's lookup count of its inode.
     pub(crate) fn lookup(&self, parent: PageId, name: &[u8]) -> Result<InodeStat, Errno> {
         let found = self.look(|tree| tree.remember(tree.find(parent, name)?))?;

@@ -141,7 +141,7 @@ impl<P: Pages> Files<P> {
     }
 
     /// Returns the errno for a failed volume read.
-    fn unread(&self, error: VolumeError) -> Errno {
+    pub(super) fn unread(&self, error: VolumeError) -> Errno {
         // These errors are permanent, so later requests fail immediately.
         if matches!(error, VolumeError::Overtaken { .. } | VolumeError::Closed) {
             self.fail(error);
@@ -180,6 +180,7 @@ impl<P: Pages> Files<P> {
         {
             self.pause_before_retry(Some(id), error)?;
         }
+        self.require_lease()?;
         if let Some(path) = self.local(id) {
             return local::read(&path, offset, length);
         }

@@ -40,6 +40,8 @@ struct Log {
     latency: Duration,
     /// A page that cannot be read.
     damaged: Option<PageId>,
+    /// Whether confirmations fail.
+    is_cut_off: bool,
 }
 
 #[derive(Debug)]
@@ -104,6 +106,10 @@ impl Pages for Memory {
         log.advance();
         let number = log.writes.len();
         Ok(MemoryCommit(self.clone(), number))
+    }
+
+    fn confirm(&self) -> Result<(), VolumeError> {
+        if self.log().is_cut_off { Err(VolumeError::TimedOut) } else { Ok(()) }
     }
 
     fn is_new(&self) -> bool {

@@ -1,8 +1,8 @@
 //! A volume in memory behind a real mount.
 
 use std::fs::{self, File};
-use std::io::Write as _;
-use std::os::unix::fs::MetadataExt;
+use std::io::{self, Write as _};
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -26,6 +26,10 @@ struct Mount {
 
 impl Mount {
     fn new(name: &str, users: Users) -> Self {
+        Self::with(name, users, Reads::Snapshot)
+    }
+
+    fn with(name: &str, users: Users, reads: Reads) -> Self {
         mounting::check().unwrap();
         let home = std::env::temp_dir().join(format!("quorate-{name}-{}", std::process::id()));
         let (memory, at) = (Memory::default(), home.join("files"));
@@ -34,7 +38,7 @@ impl Mount {
             at: at.clone(),
             cache_bytes: 1 << 20,
             syncs: Syncs::All,
-            reads: Reads::Snapshot,
+            reads,
             keeping: KernelCache::Nothing,
             owner: mounting::owner(&at),
             users,
@@ -97,6 +101,27 @@ fn a_second_read_does_not_leave_the_kernel() {
     let reads = mount.files().read_count();
     assert_eq!(mount.first_page(), "8192 x 1, ");
     assert_eq!(mount.files().read_count(), reads);
+}
+
+#[test]
+#[ignore = "system: needs FUSE"]
+fn a_mount_without_its_lease_serves_nothing() {
+    let mount = Mount::with("lease", Users::Programs, Reads::Leased);
+    let open = File::open(&mount.file).unwrap();
+    let answers = || {
+        let listed = fs::read_dir(mount.file.parent().unwrap()).and_then(Iterator::collect);
+        let listed: io::Result<Vec<_>> = listed;
+        [open.read_at(&mut [0], 0).is_ok(), fs::metadata(&mount.file).is_ok(), listed.is_ok()]
+    };
+    assert_eq!(answers(), [true; 3]);
+    mount.memory.log().is_cut_off = true;
+    let deadline = lease_clock() + 10 * LEASE;
+    while answers() != [false; 3] {
+        assert!(lease_clock() < deadline, "{:?}", answers());
+        thread::sleep(RENEW_INTERVAL);
+    }
+    mount.memory.log().is_cut_off = false;
+    assert_eq!(answers(), [true; 3]);
 }
 
 #[test]
