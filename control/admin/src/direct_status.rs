@@ -33,19 +33,11 @@ impl DirectStatus {
         } else {
             first.ip().to_string()
         };
-        let string = |offsets: &[u64], wanted: &str| {
-            let addresses = offsets.iter().flat_map(|offset| address(first, *offset));
-            let ports: Vec<String> = addresses.map(|it| it.port().to_string()).collect();
-            format!(
-                "host={} port={} user={USER} target_session_attrs={wanted} connect_timeout=2",
-                vec![&*host; ports.len()].join(","),
-                ports.join(",")
-            )
-        };
+        let server = |offset| Some((host.clone(), address(first, offset).ok()?.port()));
         let names = ReplicaSet::load(directory).map(|set| set.names).unwrap_or_default();
-        let writers: Vec<u64> = file.writers().map(|it| writer_offset(&it.name)).collect();
+        let writers = file.writers().filter_map(|writer| server(writer_offset(&writer.name)));
         let readers = names.iter().filter_map(|name| replica_offsets(name)).flatten();
-        let all: Vec<u64> = readers.chain(writers.iter().copied()).collect();
+        let [read_write, read_only] = connection_strings(writers, readers.filter_map(server));
         let mut problems = BTreeMap::new();
         for writer in file.writers() {
             let found = problem(&database::sockets(file, &writer.name));
@@ -55,7 +47,25 @@ impl DirectStatus {
             let found = replicas::open(file, &name).and_then(|sockets| problem(&sockets));
             problems.extend(found.map(|found| (name, found)));
         }
-        let read_write = string(&writers, "read-write");
-        Some(Self { read_write, read_only: string(&all, "prefer-standby"), problems })
+        Some(Self { read_write, read_only, problems })
     }
+}
+
+/// Returns the connection strings for writes and for reads, from each server's host and port.
+pub fn connection_strings(
+    writers: impl Iterator<Item = (String, u16)>,
+    replicas: impl Iterator<Item = (String, u16)>,
+) -> [String; 2] {
+    let writers = Vec::from_iter(writers);
+    let all = replicas.chain(writers.clone()).collect();
+    // The primary serves the reads while no replica answers.
+    let reading = "prefer-standby options=-cdefault_transaction_read_only=on";
+    [(writers, "read-write"), (all, reading)].map(|(servers, wanted)| {
+        let (hosts, ports): (Vec<_>, Vec<_>) =
+            servers.into_iter().map(|(host, port)| (host, port.to_string())).unzip();
+        let (hosts, ports) = (hosts.join(","), ports.join(","));
+        format!(
+            "host={hosts} port={ports} user={USER} target_session_attrs={wanted} connect_timeout=2"
+        )
+    })
 }

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_admin::cluster_status::ClusterStatus;
+use quorate_admin::direct_status::connection_strings;
 use quorate_admin::internal::{DatabaseStatus, Overview, WithOverview};
 use quorate_admin::postgres_status::{ReplicaList, WaitReport};
 use quorate_api::internal::{HISTORY, LogQuery, LogTail, OperationReport};
@@ -19,12 +20,12 @@ use quorate_cluster::direct::{address, replica_offsets};
 use quorate_local::api::{OperationRequest, to_json, unknown_operation};
 use quorate_local::internal::{Controller, read_logs};
 use quorate_plane::internal::operation::RECORD_TIMEOUT;
-use quorate_postgres::USER;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::backup_access::BackupAccessRequest;
 use crate::compatibility::CompatibilityRequest;
+use crate::config::Machine;
 use crate::context::Context;
 use crate::halt::Halt;
 use crate::health::HUNG_DISK;
@@ -252,22 +253,13 @@ fn place(context: &Context, list: &mut ReplicaList, metadata: &Metadata) {
 /// Returns the connection strings of the direct path: one for the primary, and one for reads.
 fn direct_strings(context: &Context, metadata: &Metadata) -> [String; 2] {
     let config = &context.config;
-    let writers: Vec<_> =
-        config.machines.iter().filter(|it| it.is_writer).map(|it| (it, 0)).collect();
+    let server = |(machine, offset): (&Machine, u64)| {
+        Some((machine.host.to_string(), address(config.database.direct?, offset).ok()?.port()))
+    };
+    let writers = config.machines.iter().filter(|it| it.is_writer).map(|machine| (machine, 0));
     let replicas = metadata.replicas.iter().filter_map(|replica| {
         let machine = config.machine(&replica.machine).ok()?;
         Some(replica_offsets(&replica.name)?.map(|offset| (machine, offset)))
     });
-    let all = replicas.flatten().chain(writers.clone()).collect();
-    [(writers, "read-write"), (all, "prefer-standby")].map(|(servers, wanted)| {
-        let servers = servers.into_iter().filter_map(|(machine, offset)| {
-            let port = address(config.database.direct?, offset).ok()?.port();
-            Some((machine.host.to_string(), port.to_string()))
-        });
-        let (hosts, ports): (Vec<_>, Vec<_>) = servers.unzip();
-        let (hosts, ports) = (hosts.join(","), ports.join(","));
-        format!(
-            "host={hosts} port={ports} user={USER} target_session_attrs={wanted} connect_timeout=2"
-        )
-    })
+    connection_strings(writers.filter_map(server), replicas.flatten().filter_map(server))
 }

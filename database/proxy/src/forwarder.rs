@@ -13,6 +13,7 @@ use mio::event::Event;
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Registry, Token, Waker};
 
+use crate::read_only::WriteGuard;
 use crate::stream::{Stream, Tls, read, write};
 
 /// The maximum number of threads.
@@ -58,6 +59,8 @@ struct Side {
     is_read_closed: bool,
     /// Whether the peer has ended its TLS session, so that there is nothing more to read.
     has_ended: bool,
+    /// Filters what is sent to this socket.
+    write_guard: Option<WriteGuard>,
 }
 
 /// A client and its server.
@@ -105,12 +108,15 @@ impl<G: Send + 'static> Forwarder<G> {
         number: u64,
         client: Stream,
         server: Stream,
+        write_guard: Option<WriteGuard>,
         guard: G,
     ) -> io::Result<()> {
         let [(mut client, from_client), (mut server, from_server)] = [client, server].map(|it| {
             let (Stream { socket, tls, input, .. }, held) = (it, Vec::new());
-            (Side { socket, tls, held, is_read_closed: false, has_ended: false }, input)
+            let (is_read_closed, has_ended) = (false, false);
+            (Side { socket, tls, held, is_read_closed, has_ended, write_guard: None }, input)
         });
+        server.write_guard = write_guard;
         server.send(&from_client, &mut Vec::new())?;
         client.send(&from_server, &mut Vec::new())?;
         let connection = Connection { client, server, token: 0, _guard: guard };
@@ -168,6 +174,8 @@ impl<G: Send + 'static> Lane<G> {
 impl Side {
     /// Sends `plaintext`, and holds what the socket does not accept. Nothing may be held already.
     fn send(&mut self, plaintext: &[u8], encrypted: &mut Vec<u8>) -> io::Result<()> {
+        let filtered = self.write_guard.as_mut().map(|it| it.filter(plaintext)).transpose()?;
+        let plaintext = filtered.as_deref().unwrap_or(plaintext);
         let mut bytes = plaintext;
         if let Some(tls) = &mut self.tls {
             encrypted.clear();
@@ -318,7 +326,7 @@ mod tests {
         let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (near, server) = UnixStream::pair().unwrap();
         let accepted = Stream::new(listener.accept().unwrap().0);
-        relay.add(0, accepted, Stream::new(near), Ending(ended.clone())).unwrap();
+        relay.add(0, accepted, Stream::new(near), None, Ending(ended.clone())).unwrap();
         (client, server)
     }
 

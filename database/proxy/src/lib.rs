@@ -21,6 +21,7 @@ pub mod internal;
 mod lobby;
 pub mod owner;
 mod protocol;
+mod read_only;
 pub mod remote;
 mod routing;
 mod scram;

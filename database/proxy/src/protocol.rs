@@ -201,6 +201,11 @@ impl Packet {
         Self::new(self.code, others.chain(own))
     }
 
+    /// Returns this packet with one more parameter, which overrides an earlier one of its name.
+    pub(crate) fn with_parameter(&self, name: &str, value: &str) -> Self {
+        Self::new(self.code, self.parameters().chain([(name.as_bytes(), value.as_bytes())]))
+    }
+
     /// Returns the minimum LSN that the client requests, if any. A value that is not an LSN is
     /// refused, because ignoring it could return stale data.
     pub(crate) fn at_least(&self) -> Result<Option<u64>, Refusal> {

@@ -121,6 +121,11 @@ impl Router {
         !self.writers.contains(directory)
     }
 
+    /// Returns whether the server of `route` would accept writes that this endpoint must refuse.
+    pub(crate) fn needs_write_guard(&self, route: &Route) -> bool {
+        self.readers.is_some() && !self.is_replica(route)
+    }
+
     /// Registers client `number`, so that [`Self::watch`] can disconnect it.
     pub(crate) fn register(
         self: &Arc<Self>,

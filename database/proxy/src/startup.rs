@@ -21,6 +21,7 @@ use crate::protocol::{
     AUTHENTICATION_OK, CANCEL_REQUEST, GSSENC_REQUEST, MESSAGE_BYTES_MAX, Message, Packet, Refusal,
     SSL_REQUEST, StartupError,
 };
+use crate::read_only::{self, WriteGuard};
 use crate::routing::{Registration, Route, Router};
 use crate::stream::{self, ClientWait, Deadline, Stream};
 
@@ -79,12 +80,21 @@ pub(crate) enum Origin {
 /// A server that has responded to a client's startup message.
 struct Response {
     server: Stream,
+    /// The startup message that it has received.
+    packet: Packet,
     /// The messages before `request`.
     preamble: Vec<u8>,
     /// An authentication request or an error.
     request: Message,
     /// Whether the client is offered channel binding.
     can_bind: bool,
+}
+
+/// A connection to a server that is ready for queries.
+struct Session {
+    server: Stream,
+    registration: Registration,
+    write_guard: Option<WriteGuard>,
 }
 
 /// A client in its startup.
@@ -143,10 +153,10 @@ impl Startup {
             _ => self.connect(packet),
         };
         match connected {
-            Ok((server, registration)) => {
-                let guard = (registration, permit);
+            Ok(Session { server, registration, write_guard }) => {
+                let (forwarder, held) = (&self.shared.forwarder, (registration, permit));
                 // A failure closes the connection.
-                let _ = self.shared.forwarder.add(self.number, self.client, server, guard);
+                let _ = forwarder.add(self.number, self.client, server, write_guard, held);
             }
             Err(error) => self.fail(error),
         }
@@ -233,12 +243,12 @@ impl Startup {
         self.client.close();
     }
 
-    /// Finds a server and logs in. Returns the connection to it, which is ready for queries.
-    fn connect(&mut self, packet: &Packet) -> Result<(Stream, Registration), StartupError> {
+    /// Finds a server and logs in.
+    fn connect(&mut self, packet: &Packet) -> Result<Session, StartupError> {
         packet.check()?;
         // It keeps the primary from pausing until the client is registered.
         let mut hold = None;
-        let (route, Response { server, preamble, request, can_bind }) =
+        let (route, Response { server, packet, preamble, request, can_bind }) =
             self.find_server(packet, &mut hold)?;
         if request.data_of(AUTHENTICATION_OK).is_some() {
             let why = "connections without a password are not allowed through the proxy. Hint: all \
@@ -257,7 +267,7 @@ impl Startup {
             client: &mut self.client,
             server,
             directory: &route.1,
-            packet,
+            packet: &packet,
             catalog,
             binding: self
                 .identity
@@ -281,7 +291,8 @@ impl Startup {
         let flushed = login.flush();
         result?;
         flushed?;
-        Ok((login.server, registration))
+        let write_guard = router.needs_write_guard(&route).then(WriteGuard::default);
+        Ok(Session { server: login.server, registration, write_guard })
     }
 
     /// Waits for a server that responds to `packet`. One that exits or is shutting down is skipped.
@@ -361,6 +372,8 @@ impl Startup {
         let deadline = Deadline::after(timeout);
         let mut wait = ClientWait { client: &mut self.client, deadline, is_superseded };
         let mut server = Stream::connect(directory)?;
+        let is_guarded = router.needs_write_guard(route);
+        let packet = if is_guarded { read_only::restrict(packet) } else { packet.clone() };
         server.send(&packet.encode())?;
         let mut preamble = Vec::new();
         let mut request = wait.message(&mut server)?;
@@ -385,6 +398,6 @@ impl Startup {
                 }
             }
         }
-        Ok(Response { server, preamble, request, can_bind })
+        Ok(Response { server, packet, preamble, request, can_bind })
     }
 }
