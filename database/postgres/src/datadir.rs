@@ -1,7 +1,7 @@
 //! Creates a data directory, and prepares an existing one for a server.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::{fs, io};
 
 use quorate_fs::files::{Files, is_relation_name};
@@ -38,7 +38,7 @@ allow_in_place_tablespaces = on
 
 /// The file with defaults that are safe only on the volume. It is outside the data directory, so
 /// that a base backup restored onto an ordinary disk does not inherit them.
-const DEFAULTS_FILE: &str = "quorate.conf";
+pub(super) const DEFAULTS_FILE: &str = "quorate.conf";
 
 /// The volume writes each page atomically, so recovery needs no full-page images. Before version
 /// 17, `ALTER SYSTEM` accepts only a custom setting that is defined already.
@@ -124,6 +124,15 @@ pub(super) fn read(storage: &dyn Storage, path: &str) -> Result<String, Postgres
 pub(super) fn may_set(storage: &dyn Storage, names: &[&str]) -> bool {
     let files = ["data/postgresql.conf", "data/postgresql.auto.conf", DEFAULTS_FILE];
     files.iter().any(|file| read(storage, file).map_or(true, |text| text_may_set(&text, names)))
+}
+
+/// Returns the value that a server in `data` would have for `setting`. There is none if the
+/// configuration is invalid, which the server reports.
+pub(super) fn configured(programs: &Programs, data: &Path, setting: &str) -> Option<String> {
+    let mut command = programs.command("postgres");
+    command.args(["-C", setting, "-D"]).arg(data).stdin(Stdio::null()).stderr(Stdio::null());
+    let output = command.output().ok()?;
+    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_string())
 }
 
 fn text_may_set(text: &str, names: &[&str]) -> bool {

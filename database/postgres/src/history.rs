@@ -30,7 +30,9 @@ use crate::internal::own_mount;
 use crate::offline::Offline;
 use crate::storage::Storage;
 use crate::wal::{self, WalFile};
-use crate::{PROCESS, PostgresError, doing, put, replication_settings, settings, wal_search};
+use crate::{
+    PROCESS, PostgresError, doing, put, replication_settings, settings, timelines, wal_search,
+};
 
 const HIGH_WATER: &str = "wal-high-water";
 
@@ -85,6 +87,7 @@ pub struct WalHistory {
     home: PathBuf,
     volume: VolumeId,
     backtrack_epoch: u64,
+    has_failed_over: bool,
 }
 
 impl WalHistory {
@@ -128,7 +131,14 @@ impl WalHistory {
     /// writers. `backtrack_epoch` is the epoch of the last backtrack of `volume`, or zero.
     #[must_use]
     pub fn new(home: &Path, volume: VolumeId, backtrack_epoch: u64) -> Self {
-        Self { home: home.to_path_buf(), volume, backtrack_epoch }
+        Self { home: home.to_path_buf(), volume, backtrack_epoch, has_failed_over: false }
+    }
+
+    /// Sets whether the volume's region has become the primary by a failover.
+    #[must_use]
+    pub const fn with_region_failover(mut self, has_failed_over: bool) -> Self {
+        self.has_failed_over = has_failed_over;
+        self
     }
 
     /// Returns whether `files` may still have the WAL to which a backtrack has returned.
@@ -150,12 +160,14 @@ impl WalHistory {
         Ok((marked, is_due.then(|| recorded.unwrap_or_default())))
     }
 
-    /// Restarts the WAL if the volume was backtracked since a server last ran.
+    /// Restarts the WAL if the volume was backtracked since a server last ran, and requires a new
+    /// timeline if that server ran in a region that was lost.
     pub(super) fn prepare(&self, offline: &Offline<'_>) -> Result<(), PostgresError> {
         let (marked, used) = self.inspect(offline.storage)?;
         if let Some(used) = used {
             restart_wal(offline, used.covering(offline.storage))?;
         }
+        timelines::take_over(offline, self.volume, self.has_failed_over && used.is_none())?;
         if marked != Some(self.backtrack_epoch) {
             let path = offline.places.files.join(marker(self.volume));
             // The draft of an earlier release may belong to root.

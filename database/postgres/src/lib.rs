@@ -17,6 +17,7 @@ mod fail_stop;
 #[cfg(test)]
 mod fault_matrix;
 pub mod forwarded;
+mod full_pages;
 mod guard;
 mod history;
 mod host;

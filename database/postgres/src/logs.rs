@@ -8,7 +8,6 @@ use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
 
 use rustix::fs::OFlags;
 
@@ -71,7 +70,7 @@ impl ServerLog {
         if !datadir::may_set(storage, &names) {
             return Ok((log, settings));
         }
-        let [destinations, collector] = names.map(|it| ask(programs, data, it)).map(answer);
+        let [destinations, collector] = names.map(|it| datadir::configured(programs, data, it));
         let is_file = |it: &str| ["stderr", "csvlog", "jsonlog"].iter().any(|to| it.contains(to));
         if let Some(others) = destinations.filter(|it| !is_file(&it.to_lowercase())) {
             // Startup errors cannot be read back from syslog.
@@ -79,7 +78,8 @@ impl ServerLog {
             settings.push(format!("log_destination={others}{separator}stderr"));
         }
         if collector.as_deref() == Some("on") {
-            let configured = answer(ask(programs, data, "log_directory")).map(PathBuf::from);
+            let configured =
+                datadir::configured(programs, data, "log_directory").map(PathBuf::from);
             let kept = configured.filter(|it| role == Role::Primary && it.is_absolute());
             let directory = kept.map_or_else(|| make_directory(programs, path, role), Ok)?;
             // Also if it is kept, so that a reload cannot move the logs onto the volume.
@@ -123,19 +123,6 @@ impl Collector {
         file.metadata().ok().filter(|found| found.uid() == self.user)?;
         read_tail(&file, start).ok()
     }
-}
-
-/// Starts a process that prints the configured value of a setting.
-fn ask(programs: &Programs, data: &Path, setting: &str) -> io::Result<Child> {
-    let mut command = programs.command("postgres");
-    command.args(["-C", setting, "-D"]).arg(data);
-    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()
-}
-
-/// Returns its answer. There is none if the configuration is invalid, which the server reports.
-fn answer(child: io::Result<Child>) -> Option<String> {
-    let output = child.and_then(Child::wait_with_output).ok()?;
-    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_string())
 }
 
 /// Makes the collector's directory, and returns its real path. It is `log` next to the file

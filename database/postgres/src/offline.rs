@@ -28,6 +28,19 @@ impl Offline<'_> {
         self.storage.exists(&format!("{DATA}/{STANDBY}"))
     }
 
+    /// Runs crash recovery if necessary, and shuts down cleanly.
+    pub(super) fn recover(&self) -> Result<(), PostgresError> {
+        match self.execute("") {
+            // Only the session failed, as it does without the database `postgres`.
+            Err(PostgresError::Failed { .. })
+                if ControlFile::read(self.storage)?.is_shut_down() =>
+            {
+                Ok(())
+            }
+            outcome => outcome,
+        }
+    }
+
     /// Runs crash recovery if necessary, then `statement` as a superuser, and shuts down cleanly.
     pub(super) fn execute(&self, statement: &str) -> Result<(), PostgresError> {
         if ControlFile::read(self.storage)?.is_shut_down() {
@@ -49,7 +62,9 @@ impl Offline<'_> {
         let mut command = self.programs.single_user();
         command.arg("-D").arg(self.data);
         let major = self.programs.major();
-        let own = ["exit_on_error=on", "archive_mode=off", "log_destination=stderr"];
+        // Without `archive_mode`, a checkpoint would remove WAL that has not been archived yet.
+        let keep_wal = "wal_keep_size=1TB";
+        let own = ["exit_on_error=on", "archive_mode=off", keep_wal, "log_destination=stderr"];
         let settings = overrides::forced(Role::Primary, major, self.data);
         for setting in settings.into_iter().chain(sql::settings(major)).chain(own.map(Into::into)) {
             command.arg("-c").arg(setting);

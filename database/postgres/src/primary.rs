@@ -9,12 +9,13 @@ use rustix::process::Signal;
 
 use crate::control::ControlFile;
 use crate::direct::DirectListener;
+use crate::full_pages::{self, BaseBackupGate};
 use crate::guard::RecoveryGuard;
 use crate::history::WalHistory;
 use crate::import::{ImportRecord, NoEarlyPromotion};
 use crate::instance::{MemorySettings, SizeRange};
 use crate::internal::sort_versions::SortVersions;
-use crate::internal::{activity, own_mount, text_order};
+use crate::internal::{activity, text_order};
 use crate::memory::MemoryShare;
 use crate::offline::Offline;
 use crate::overrides::Role;
@@ -23,7 +24,7 @@ use crate::storage::Storage;
 use crate::{
     DATA, MountedDatabase, PORT, PostgresError, Programs, READY, SERVER_POLL, STANDBY, Server,
     ServerPaths, datadir, doing, internal_role, orphans, prefetch, put, replication_settings,
-    state,
+    state, timelines,
 };
 
 /// How a primary is started.
@@ -146,6 +147,7 @@ impl Server {
             let writes = files.durable_writes();
             format!("{}, {writes} durable writes, {} MiB of WAL read", reading(), wal.mebibytes())
         };
+        let base_backup_gate = files.install(BaseBackupGate::new(programs, places));
         let run = |launch: &Launch| {
             activity::publish_during(&places.sockets, progress, || {
                 Self::run(programs, places, files, launch, is_over)
@@ -157,6 +159,7 @@ impl Server {
             run(&closed)?.end()?;
         }
         let mut server = run(launch)?;
+        server.base_backup_gate = Some(base_backup_gate);
         server.memory = launch.memory_settings();
         server.open()?;
         Ok(server)
@@ -208,6 +211,7 @@ impl Server {
             server.order_watch = text_order::check(programs, places, storage, &versions);
             server
         };
+        timelines::cancel_recovery(&offline)?;
         if let Some(settings) = standby {
             internal_role::admit(&offline)?;
             return startup.follow(settings).map(checked);
@@ -218,9 +222,11 @@ impl Server {
         // A full disk must not keep the database down; the supervisor retries and reports it.
         let _ = launch.record_history(files);
         datadir::include_defaults(programs, &places.files, storage)?;
+        full_pages::prepare(&offline)?;
         internal_role::admit(&offline)?;
-        crate::timelines::prune(&offline);
+        timelines::prune(&offline);
         let server = startup.recover()?;
+        timelines::finish(&offline)?;
         // One that did not stop the server was a prefetch's.
         files.take_fault();
         let _ = launch.record_history(files);
@@ -244,25 +250,28 @@ struct Startup<'a, P: Pages> {
 impl<P: Pages> Startup<'_, P> {
     fn recover(&self) -> Result<Server, PostgresError> {
         let Offline { programs, data, storage, begin_recovery, is_over, .. } = self.offline;
-        if ControlFile::read(*storage)?.is_shut_down() {
-            // Interrupting this start would be a crash, which empties unlogged tables. It is short,
-            // and the caller then shuts the server down cleanly.
-            return self.run(&|| storage.failure().is_some()).map_err(|(error, _)| error);
-        }
-        let _guard = begin_recovery()?;
-        // A promoted standby accepts writes before its first checkpoint; crash recovery does not.
-        put(programs, &data.join(STANDBY), "")?;
-        match self.run(is_over) {
-            // A standby cannot replay WAL written with `wal_level = minimal`, or WAL that refers to
-            // pages dropped between an earlier promotion and its first checkpoint.
-            Err((PostgresError::Failed { .. }, Cause::Server)) if !is_over() => {
-                let _ = own_mount::remove(&data.join(STANDBY));
-                drop_kernel_cache(self.files)?;
-                self.run(is_over)
+        if !ControlFile::read(*storage)?.is_shut_down() {
+            let _guard = begin_recovery()?;
+            // A promoted standby accepts writes before its first checkpoint; crash recovery does
+            // not. Without hot standby, its limits may be lower than those of the last primary.
+            put(programs, &data.join(STANDBY), "")?;
+            match self.run(vec!["hot_standby=off".into()], is_over) {
+                // A standby cannot replay WAL written with `wal_level = minimal`. Between an
+                // earlier promotion and its first checkpoint, it also fails on dropped pages, and
+                // since version 16 on a logical slot.
+                Err((PostgresError::Failed { .. }, Cause::Server)) if !is_over() => {}
+                outcome => return outcome.map_err(|(error, _)| error),
             }
-            outcome => outcome,
+            drop_kernel_cache(self.files)?;
+            timelines::require_new(self.offline)?;
         }
-        .map_err(|(error, _)| error)
+        let mut settings = Vec::new();
+        if timelines::is_new_required(self.offline) {
+            settings = timelines::prepare_new(self.offline)?;
+        }
+        // Interrupting this start would be a crash, which empties unlogged tables. It is short, and
+        // the caller then shuts the server down cleanly.
+        self.run(settings, &|| storage.failure().is_some()).map_err(|(error, _)| error)
     }
 
     /// Starts the standby of an import with `settings`, and waits until it accepts reads.
@@ -287,13 +296,14 @@ impl<P: Pages> Startup<'_, P> {
         Ok(server)
     }
 
-    /// Starts the server, and waits until it accepts writes.
-    fn run(&self, is_over: &dyn Fn() -> bool) -> Result<Server, (PostgresError, Cause)> {
+    /// Starts the server with `settings`, and waits until it accepts writes.
+    fn run(
+        &self,
+        settings: Vec<String>,
+        is_over: &dyn Fn() -> bool,
+    ) -> Result<Server, (PostgresError, Cause)> {
         let Offline { programs, places, .. } = self.offline;
         let Launch { epoch, port, .. } = *self.launch;
-        // Without hot standby, its limits may be lower than those of the last primary.
-        let is_standby = self.offline.is_standby();
-        let settings = is_standby.then(|| "hot_standby=off".to_string()).into_iter().collect();
         let direct = self.launch.direct.as_ref();
         let has_size = self.launch.size.is_some();
         let spawn = Spawn { role: Role::Primary, epoch, port, direct, settings, has_size };

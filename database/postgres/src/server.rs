@@ -14,6 +14,7 @@ use rustix::process::{Pid, Signal};
 
 use crate::direct::{self, DirectListener};
 use crate::fail_stop::StopOnFailedWriteback;
+use crate::full_pages::BaseBackupGate;
 use crate::import::NoEarlyPromotion;
 use crate::instance::{Cgroup, InstanceStatus, MemorySettings, Scaler, Scaling};
 use crate::internal::server_notice::ServerNotice;
@@ -58,6 +59,8 @@ pub struct Server {
     last_login: Clock,
     /// Held by the standby of an import.
     pub(super) no_early_promotion: Option<Arc<NoEarlyPromotion>>,
+    /// Held by a primary.
+    pub(super) base_backup_gate: Option<Arc<BaseBackupGate>>,
     /// What its memory settings were derived from, unless they are PostgreSQL's.
     pub(super) memory: Option<MemorySettings>,
     scaler: Option<Scaler>,
@@ -68,10 +71,6 @@ pub struct Server {
     pub(super) budget: Option<Arc<()>>,
     _gate: Arc<StopOnFailedWriteback>,
 }
-
-// `dyn Storage` would remove these auto traits from the public API. Its state is behind mutexes.
-impl std::panic::UnwindSafe for Server {}
-impl std::panic::RefUnwindSafe for Server {}
 
 /// What distinguishes one server process from another.
 pub(super) struct Spawn<'a> {
@@ -142,6 +141,7 @@ impl Server {
             access: String::new(),
             last_login: Clock::start(),
             no_early_promotion: None,
+            base_backup_gate: None,
             order_watch: None,
             budget: None,
             memory: None,

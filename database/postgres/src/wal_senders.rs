@@ -1,14 +1,13 @@
-//! Finds the processes of a primary that send WAL to read replicas, which may be on other machines.
+//! Finds the processes of a primary that send WAL, to read replicas or out of the cluster.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fs;
 
 use quorate_fs::clients::command_line;
 use rustix::process::Pid;
 
 use crate::Server;
-use crate::orphans::WAL_SENDER;
-use crate::sql::ROLE;
+use crate::orphans::{OWN_WAL_SENDER, WAL_SENDER};
 
 /// How many polls examine a new process. It has its title only once it has read the startup packet.
 const POLLS_MAX: u32 = 4;
@@ -18,6 +17,8 @@ const POLLS_MAX: u32 = 4;
 pub struct WalSenders {
     /// How often each child has been examined.
     polls: HashMap<u32, u32>,
+    /// The WAL senders of other roles than Quorate's.
+    external: HashSet<u32>,
 }
 
 impl WalSenders {
@@ -25,19 +26,30 @@ impl WalSenders {
     pub fn poll(&mut self, server: &Server) -> Vec<Pid> {
         let postmaster = server.pid();
         let children = fs::read_to_string(format!("/proc/{postmaster}/task/{postmaster}/children"));
-        let title = [WAL_SENDER, ROLE.as_bytes(), b" "].concat();
         let (known, mut found) = (std::mem::take(&mut self.polls), Vec::new());
         for child in children.unwrap_or_default().split(' ').flat_map(str::parse::<u32>) {
             let mut polls = known.get(&child).copied().unwrap_or(0);
             if polls < POLLS_MAX {
                 polls += 1;
-                if command_line(child).windows(title.len()).any(|part| part == title) {
+                let line = command_line(child);
+                let has = |title: &[u8]| line.windows(title.len()).any(|part| part == title);
+                if has(OWN_WAL_SENDER) {
                     found.extend(Pid::from_raw(child.cast_signed()));
+                    polls = POLLS_MAX;
+                } else if has(WAL_SENDER) {
+                    self.external.insert(child);
                     polls = POLLS_MAX;
                 }
             }
             self.polls.insert(child, polls);
         }
+        self.external.retain(|child| self.polls.contains_key(child));
         found
+    }
+
+    /// Returns whether the last poll found a WAL sender for something outside the cluster.
+    #[must_use]
+    pub fn has_external(&self) -> bool {
+        !self.external.is_empty()
     }
 }

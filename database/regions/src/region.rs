@@ -112,6 +112,13 @@ impl LocalRegion {
         *lock(&self.status)
     }
 
+    /// Returns whether it is the primary because of a failover, and not of a switchover.
+    #[must_use]
+    pub fn has_failed_over(&self) -> bool {
+        let current = lock(&self.current);
+        matches!(current.machine.state().role, Role::Primary { .. }) && current.time.is_some()
+    }
+
     /// Starts a switchover, which the next or current session with the region `to` completes. The
     /// caller must have stopped all other writes to the volume, for good.
     ///

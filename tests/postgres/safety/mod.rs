@@ -5,6 +5,8 @@ mod backtrack;
 mod copies;
 mod environment;
 mod freshness;
+mod outgoing_wal;
+mod reader_endpoint;
 mod shutdown;
 mod storage;
 

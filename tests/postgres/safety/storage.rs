@@ -84,19 +84,3 @@ fn a_client_of_a_killed_writer_only_loses_its_connection() {
     assert_eq!(db.query("select count(*) > 0 from rows"), "t");
     db.up.down();
 }
-
-/// An external standby on an ordinary disk needs full-page images to survive a torn page.
-#[test]
-#[ignore = "long: needs PostgreSQL and FUSE"]
-fn full_page_writes_can_be_enabled() {
-    require::postgres();
-    let db = Database::start("full-pages");
-    assert_eq!(db.query("show full_page_writes"), "off");
-    let in_backups = "select count(*) from pg_file_settings where name = 'full_page_writes' and \
-                      sourcefile ~ '/data/[^/]*$'";
-    assert_eq!(db.query(in_backups), "0", "a base backup would inherit it");
-    db.query("alter system set full_page_writes = on");
-    db.succeed(&["pg", "switch"]);
-    assert_eq!(db.query("show full_page_writes"), "on");
-    db.up.down();
-}

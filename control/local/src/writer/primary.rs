@@ -276,13 +276,18 @@ impl<'a> Primary<'a> {
         Ok(())
     }
 
-    /// Reports stuck consumers, and restarts a server that admits no session.
+    /// Looks after the consumers of the WAL, and restarts a server that admits no session.
     fn check_server(&mut self) {
         if self.clock.now() < self.lockout_due {
             return;
         }
         self.lockout_due = self.clock.now().after(LOCKOUT_INTERVAL);
         self.server.iter().for_each(|(server, _)| delivery::check_consumers(server));
+        if let Some((server, _)) = self.server.as_ref().filter(|_| self.senders.has_external())
+            && let Err(error) = server.protect_standbys(self.programs)
+        {
+            tracing::warn!(%error, "cannot check for external standbys");
+        }
         if let Some(cause) =
             self.server.as_ref().and_then(|(server, _)| postmaster::lockout(server))
             && let Some((server, _)) = self.server.take()

@@ -219,6 +219,10 @@ impl Regions {
         self.shared.is_primary
     }
 
+    pub(super) fn has_failed_over(&self) -> bool {
+        self.shared.region.get().is_some_and(LocalRegion::has_failed_over)
+    }
+
     pub(super) fn gate(&self) -> Arc<LagGate> {
         Arc::clone(&self.shared.gate)
     }

@@ -37,16 +37,20 @@ pub fn publish_during<T>(
     progress: impl Fn() -> String + Send,
     work: impl FnOnce() -> T,
 ) -> T {
-    let publish = |progress: &str| {
+    let report = |progress: &str| {
         tracing::info!(progress, "still working");
-        let new = sockets.with_file_name(NEW_FILE);
-        // A full disk must not keep the database down.
-        let _ =
-            fs::write(&new, progress).and_then(|()| fs::rename(new, sockets.with_file_name(FILE)));
+        publish(sockets, progress);
     };
-    let outcome = report_during(move || Some(progress()), publish, work);
+    let outcome = report_during(move || Some(progress()), report, work);
     withdraw(sockets);
     outcome
+}
+
+/// Publishes `progress` until it is withdrawn.
+pub fn publish(sockets: &Path, progress: &str) {
+    let new = sockets.with_file_name(NEW_FILE);
+    // A full disk must not keep the database down.
+    let _ = fs::write(&new, progress).and_then(|()| fs::rename(new, sockets.with_file_name(FILE)));
 }
 
 /// Returns the progress of a `phase` that begins now, as the number of pages that it has read.
@@ -76,6 +80,7 @@ impl<P: Pages> Gate<P> for WalProgress {
     }
 }
 
-pub(crate) fn withdraw(sockets: &Path) {
+/// Removes the published progress.
+pub fn withdraw(sockets: &Path) {
     let _ = fs::remove_file(sockets.with_file_name(FILE));
 }
