@@ -8,7 +8,11 @@ use quorate_cluster::{clones, database};
 
 use crate::support::cluster::Up;
 use crate::support::postgres::{kill_primary, query, reserved_ports, status};
-use crate::support::{Process, directory, fail, require, signal, succeed, text};
+use crate::support::{Process, directory, fail, require, signal, succeed, text, wait_for_copy};
+
+/// Long incompressible rows, so that copying takes a while.
+const MANY_ROWS: &str = "create table rows as select n, (select string_agg(md5(random()::text), '') \
+    from generate_series(1, 60) where n > 0) from generate_series(1, 40000) n";
 
 fn sum(home: &Path) -> String {
     query(home, "select count(*), sum(hashtext(rows::text)::bigint) from rows")
@@ -20,11 +24,7 @@ fn a_clone_is_an_independent_snapshot() {
     require::postgres();
     let first = Up::start_as(&directory("cloned"), &["--postgres"]);
     let (home, into) = (first.directory.clone(), directory("clone"));
-    // Long incompressible rows, so that copying takes a while.
-    let words =
-        "(select string_agg(md5(random()::text), '') from generate_series(1, 60) where n > 0)";
-    let rows = format!("create table rows as select n, {words} from generate_series(1, 40000) n");
-    query(&home, &rows);
+    query(&home, MANY_ROWS);
     let expected = sum(&home);
     let arguments = ["pg", "clone", text(&into), "--json", "--dir", text(&home)];
     let clone = Up::run(&into, &arguments);
@@ -71,4 +71,46 @@ fn a_clone_is_an_independent_snapshot() {
     let printed = fail(&["pg", "clone", text(&into), "--dir", text(&home)]);
     assert!(printed.contains("is not running"), "{printed}");
     again.down();
+}
+
+#[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
+fn a_stopped_clone_starts_again_with_its_commits() {
+    require::postgres();
+    let origin = Up::start_as(&directory("cloned-stopped"), &["--postgres"]);
+    let (home, into) = (origin.directory.clone(), directory("clone-stopped"));
+    query(&home, MANY_ROWS);
+    let expected = sum(&home);
+    let clone = Up::run(&into, &["pg", "clone", text(&into), "--json", "--dir", text(&home)]);
+    assert_eq!(clone.next_event()["event"], "open");
+    query(&into, "create table own as select 42");
+    succeed(&["down", "--now", "--dir", text(&into)]);
+    drop(clone);
+    assert!(clones::origin(&into).unwrap().is_some(), "the copy finished too early");
+    query(&home, "truncate rows");
+    // No node has the clone's pages any more.
+    origin.down();
+    let clone = Up::start_as(&into, &reserved_ports().each_ref().map(String::as_str));
+    assert_eq!((query(&into, "table own").as_str(), sum(&into)), ("42", expected));
+    wait_for_copy("the clone is complete", || clones::origin(&into).unwrap().is_none());
+    clone.down();
+    let history = home.join("history");
+    let listed = succeed(&["backup", "list", "--json", "--from", text(&history)]).stdout;
+    assert!(!String::from_utf8(listed).unwrap().contains("copy-"), "its snapshot is left");
+}
+
+#[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
+fn a_clone_without_a_snapshot_is_copied_before_it_commits() {
+    require::postgres();
+    let flags = ["--postgres", "--backtrack-window", "off"];
+    let origin = Up::start_as(&directory("cloned-unarchived"), &flags);
+    let (home, into) = (origin.directory.clone(), directory("clone-unarchived"));
+    query(&home, MANY_ROWS);
+    let clone = Up::run(&into, &["pg", "clone", text(&into), "--json", "--dir", text(&home)]);
+    assert_eq!(clone.next_event()["event"], "open");
+    assert!(clones::origin(&into).unwrap().is_none(), "it opened before it was copied");
+    assert_eq!(sum(&into), sum(&home));
+    clone.down();
+    origin.down();
 }

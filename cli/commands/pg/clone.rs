@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use quorate_cluster::archive;
 use quorate_cluster::locate::ClusterDir;
 use quorate_local::api::OperationRequest;
 use quorate_local::clone::{self, CloneSource, REMOTE_ORIGIN};
@@ -16,9 +17,11 @@ use crate::commands::operation;
 
 /// Clone the database into a new cluster, and run that in the foreground.
 ///
-/// The clone is usable immediately, whatever the size of the database. It copies pages in the
-/// background and reads the rest from the origin cluster, which must keep running until the copy
-/// has finished. Neither database sees the other's writes. After a stop, `quorate up` restarts the
+/// The clone copies pages in the background, and reads the rest from the origin cluster. If the
+/// origin's backup or backtrack history has the cloned state, a snapshot keeps that meanwhile, and
+/// the clone is usable at once. Otherwise it accepts connections when it is fully copied.
+///
+/// Neither database sees the other's writes. After a stop, `quorate up` restarts the
 /// clone like any other cluster. With --config, the origin is on other machines, and the clone
 /// runs on this one. An earlier state that the storage nodes no longer have is read from the backup
 /// or the backtrack history.
@@ -52,7 +55,8 @@ impl PgClone {
         let (observe, lsn) = (self.copy.observer(CopyKind::Clone, clock), source.lsn);
         let group_pages = match (cluster, &source.archive) {
             (Cluster::Local(dir), None) => {
-                clone::create(&dir.directory, &into, lsn, observe).map(Some)
+                let archive = archive::policy(&dir.directory)?.map(|policy| policy.settings);
+                clone::create(&dir.directory, archive.as_ref(), &into, lsn, observe).map(Some)
             }
             (Cluster::Machines(config), None) => {
                 config.create_clone(&into, source, observe).map(Some)

@@ -8,7 +8,7 @@ use std::{fs, thread};
 use quorate_backup::internal::Outline;
 use quorate_backup::repository::Repository;
 use quorate_backup::settings::BackupSettings;
-use quorate_cluster::archive::RESTORE_FILE;
+use quorate_cluster::archive::{self, RESTORE_FILE};
 use quorate_cluster::clones::{self, COMPLETE, ORIGIN_FILE};
 use quorate_cluster::database::{self, PASSWORD_FILE};
 use quorate_cluster::locate::ClusterDir;
@@ -25,15 +25,20 @@ use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_volume::cluster_file::{ClusterFile, Member};
 use serde::{Deserialize, Serialize};
 
+use self::safeguard::{ARCHIVE_FILE, Safeguard};
 use crate::progress::Percentage;
 use crate::target::{self, ArchivedPoint, Found};
 use crate::writer::archive::Restore;
 
 pub(crate) mod history;
 pub(crate) mod lease;
+pub(crate) mod safeguard;
 
 /// The timeout of requests to the source's writer.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a clone of the current state waits for the source's archive to have that.
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How often a writer publishes the progress of the copy.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
@@ -99,6 +104,12 @@ pub(crate) fn prepare(
                 "wait until it has finished");
         }
         database::prepare_copy(&sockets, &|| false)?;
+        // Only a restore point of the archive can become the clone's snapshot.
+        if archive::policy(&source.directory)?.is_some() {
+            let clock = Clock::start();
+            let is_late = || clock.now() > Timestamp::new(ARCHIVE_TIMEOUT);
+            lsn = crate::backup::catch_up(&file, &is_late, notify).ok();
+        }
     }
     Ok(CloneSource { lsn: lsn.map(Lsn::get), archive, writers: file.all_writers(), cluster: file })
 }
@@ -122,19 +133,26 @@ pub fn abandon(into: &ClusterDir) {
     let directory = &into.directory;
     if !ClusterFile::path(directory).exists() {
         let _ = fs::remove_file(directory.join(PASSWORD_FILE));
-        let _ = fs::remove_file(directory.join(ORIGIN_FILE));
-        let _ = fs::remove_file(directory.join(RESTORE_FILE));
+        forget_source(directory);
         let _ = fs::remove_dir_all(directory.join(REMOTE_ORIGIN));
     }
 }
 
+/// Removes the files that name the source of the cluster in `directory`.
+fn forget_source(directory: &Path) {
+    for file in [ORIGIN_FILE, ARCHIVE_FILE, RESTORE_FILE] {
+        let _ = fs::remove_file(directory.join(file));
+    }
+}
+
 /// Sets up `into` as a clone of the cluster that the directory `source` describes, at the `lsn` of
-/// its [`CloneSource`].
+/// its [`CloneSource`]. `archive` is that cluster's backup or backtrack history.
 ///
 /// The caller then runs the new cluster, with the number of pages per group that this returns. A
 /// background thread passes the clone's milestones to `observe`.
 pub fn create(
     source: &Path,
+    archive: Option<&BackupSettings>,
     into: &ClusterDir,
     lsn: Option<u64>,
     observe: impl Fn(CloneEvent<'_>, &ClusterFile) + Send + Sync + 'static,
@@ -152,6 +170,7 @@ pub fn create(
     fs::create_dir_all(&directory)?;
     // The clone has the same roles and passwords.
     fs::copy(source.join(PASSWORD_FILE), directory.join(PASSWORD_FILE))?;
+    archive.map(|archive| Safeguard::plan(&directory, archive)).transpose()?;
     clones::register(&directory, &origin)?;
     watch(into, pinned, observe);
     Ok(file.group_pages)
@@ -203,8 +222,8 @@ pub fn watch(
                 held = None;
                 observe(CloneEvent::Open, &file);
             }
-            match copied.filter(|_| held.is_none()) {
-                Some(COMPLETE) => return observe(CloneEvent::Copied, &file),
+            match copied {
+                Some(COMPLETE) if held.is_none() => return observe(CloneEvent::Copied, &file),
                 copied => copied.into_iter().filter(|it| *it > 0).for_each(|it| shown.show(it)),
             }
             let found =
@@ -218,6 +237,14 @@ pub fn watch(
     });
 }
 
+/// What the writer of a clone or a restore holds of its source.
+#[derive(Debug, Default)]
+pub(crate) struct CopySource {
+    /// The archive that is being copied, unless the pages come from a running origin.
+    pub(crate) restore: Option<Restore>,
+    pub(crate) safeguard: Option<Safeguard>,
+}
+
 /// Publishes the progress and the problems of a clone's copy, in the clone's active writer.
 #[derive(Debug)]
 pub(crate) struct CopyMonitor<'a> {
@@ -229,8 +256,7 @@ pub(crate) struct CopyMonitor<'a> {
     due: Timestamp,
     /// The problem that was last published.
     problem: Option<String>,
-    /// The backup that is being copied, if the source is one.
-    restore: Option<Restore>,
+    source: CopySource,
 }
 
 impl<'a> CopyMonitor<'a> {
@@ -238,9 +264,9 @@ impl<'a> CopyMonitor<'a> {
         cluster: &'a Path,
         sockets: &Path,
         is_clone: bool,
-        restore: Option<Restore>,
+        source: CopySource,
     ) -> Self {
-        if let Some(restore) = &restore {
+        if let Some(restore) = &source.restore {
             // In a thread of its own, because a start that waits for the backup blocks the writer.
             let (snapshot, sockets) = (Arc::downgrade(&restore.snapshot), sockets.to_path_buf());
             let outline = restore.outline.clone();
@@ -261,7 +287,12 @@ impl<'a> CopyMonitor<'a> {
             });
         }
         let (clock, due) = (Clock::start(), Timestamp::default());
-        Self { cluster, is_clone, clock, due, problem: None, restore }
+        Self { cluster, is_clone, clock, due, problem: None, source }
+    }
+
+    /// Returns whether a commit would survive any interruption of the copy.
+    pub(crate) const fn may_commit(&self) -> bool {
+        !self.is_clone || self.source.safeguard.is_some()
     }
 
     /// Returns whether the volume has all its pages. Fails if the copy can never finish.
@@ -270,11 +301,13 @@ impl<'a> CopyMonitor<'a> {
         let (Some(source), Some((copied, all))) = (pages.source(), pages.progress()) else {
             if std::mem::take(&mut self.is_clone) {
                 tracing::info!("the clone is fully copied");
-                clones::publish_progress(sockets, COMPLETE)?;
-                let _ = fs::remove_file(self.cluster.join(ORIGIN_FILE));
-                let _ = fs::remove_file(self.cluster.join(RESTORE_FILE));
+                let CopySource { restore, safeguard } = std::mem::take(&mut self.source);
                 // The repository may be slow to respond.
-                self.restore.take().map(|restore| thread::spawn(|| restore.lease.release()));
+                restore.map(|restore| thread::spawn(|| restore.lease.release()));
+                safeguard.into_iter().for_each(Safeguard::release);
+                activity::withdraw(sockets);
+                clones::publish_progress(sockets, COMPLETE)?;
+                forget_source(self.cluster);
             }
             return Ok(true);
         };
@@ -283,11 +316,17 @@ impl<'a> CopyMonitor<'a> {
             return Ok(false);
         }
         self.due = self.clock.now().after(PROGRESS_INTERVAL);
-        self.restore.iter_mut().for_each(|restore| restore.lease.renew());
+        self.source.restore.iter_mut().for_each(|restore| restore.lease.renew());
         let percent = copied.saturating_mul(COMPLETE) / all.max(1);
         clones::publish_progress(sockets, percent.min(COMPLETE - 1))?;
         // One percent of a large volume takes longer than a shutdown waits for progress.
         let _ = fs::write(sockets.with_file_name(activity::COPIED_PAGES_FILE), copied.to_string());
+        if !self.may_commit() {
+            activity::publish(
+                sockets,
+                &format!("copying before the start: {copied} of {all} pages"),
+            );
+        }
         let problem = source.problem();
         if let Some(problem) = problem.as_ref().filter(|problem| problem.is_final()) {
             explain(sockets, Some(&problem.to_string()));

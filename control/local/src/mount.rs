@@ -127,7 +127,8 @@ fn serve(
         bail!(Refused, "{SECONDARY}");
     }
     let mounting = priority::raised(|| Mounting::new(opened, None, &options))?;
-    Reclaimer { files: Arc::downgrade(mounting.files()), window, archived: |_| None }.start();
+    let files = Arc::downgrade(mounting.files());
+    Reclaimer { files, window, retention: Duration::ZERO, archived: || None }.start();
     on_mounted(volume, mounting.at())?;
     let mut failure = None;
     while !stop.is_over() && !mounting.is_unmounted()? {

@@ -141,7 +141,7 @@ fn wait_until_copied(file: &ClusterFile, directory: &Path, notify: Notify<'_>) -
     let problem = sockets().and_then(|sockets| explanation(sockets));
     if let Some(problem) = problem.filter(|_| database::primary(file).is_none()) {
         bail!(Unavailable, "the clone in {} is not fully copied, and was not stopped: {problem}",
-            directory.display(); "`--now` stops it anyway, which may lose it");
+            directory.display(); "`--now` stops it anyway");
     }
     let copied = || clones::copied(sockets()?);
     let first = copied().unwrap_or_default();
@@ -160,7 +160,6 @@ fn wait_until_copied(file: &ClusterFile, directory: &Path, notify: Notify<'_>) -
     };
     let waited = waiting::while_progressing(COPY_TIMEOUT, notify, progress, || !is_incomplete());
     let Err(stalled) = waited else { return Ok(()) };
-    bail!(Timeout, "the clone in {} was not stopped: {stalled}. A stopped clone is lost once its \
-        source discards the missing pages", directory.display();
+    bail!(Timeout, "the clone in {} was not stopped: {stalled}", directory.display();
         "start the source cluster, or stop the clone anyway with `--now`")
 }

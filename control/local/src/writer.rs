@@ -25,6 +25,7 @@ use crate::{priority, signals, warn_if_plain};
 pub(crate) mod archive;
 mod archiving;
 mod closing;
+mod coverage;
 mod heap;
 mod mounted;
 mod opening;

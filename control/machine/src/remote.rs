@@ -178,6 +178,8 @@ impl ClusterConfig {
         state_file::store(&directory.join(API_PORT_FILE), self.ports.api.to_string())?;
         let writers = WritersFile { idle: Vec::new(), writers: source.writers };
         config_file::write(&directory.join(WRITERS_FILE), "The origin's writers.", &writers)?;
-        clone::create(&directory, clone, source.lsn, observe)
+        // The clone's writer reports that it has none.
+        let archive = self.archive(&directory).ok().map(|(settings, _)| settings);
+        clone::create(&directory, archive.as_ref(), clone, source.lsn, observe)
     }
 }

@@ -78,8 +78,8 @@ pub enum PlaneBug {
     OnlyLastPointPinned,
     /// A clone reads at the target of any backtrack.
     PinsBeforeClone,
-    /// Once the state before a `DROP` has left the window, the later ones need no archive.
-    OnlyFirstStateKept,
+    /// Freed pages are emptied although the archive lacks older states of the window.
+    EarlierGapIgnored,
     /// States count as archived before they are uploaded.
     ArchiveLagIgnored,
     /// The window is shortened past the point of a clone.

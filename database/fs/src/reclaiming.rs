@@ -1,9 +1,9 @@
 //! Returns the space of freed pages to the storage nodes, by writing an empty version of each.
 //!
 //! Those writes push older states out of the nodes' backtrack window, and the state before a `DROP`
-//! is the likeliest target of a backtrack. They therefore wait until that state is *expendable*: it
-//! has left the window anyway, or is archived, or is a day old. They come in portions, and wait
-//! again before each, because a later mistake needs the window too.
+//! is the likeliest target of a backtrack. They therefore wait until every state in the window is
+//! *expendable*: it is archived, or older than the archive's retention. They come in portions, and
+//! wait again before each, because a later mistake needs the window too.
 
 use std::ops::RangeInclusive;
 use std::sync::Weak;
@@ -17,7 +17,7 @@ use quorate_plane::internal::SOUND;
 use quorate_plane::internal::reclaiming::{are_expendable, spares_pins};
 use quorate_runtime::clock::{Clock, Timestamp};
 
-use crate::files::{self, Files};
+use crate::files::Files;
 use crate::mounting::WritableVolume;
 use crate::pages::Sparse;
 use crate::source::sliding::SLIDE_LSNS;
@@ -26,7 +26,7 @@ use crate::space::Extent;
 /// How long a page stays free first. The WAL reuses many of its own pages sooner.
 const FREE_FOR: Duration = Duration::from_secs(20);
 
-/// The age at which a state is expendable without an archive.
+/// The least age at which a state is expendable that is not archived.
 const EXPENDABLE_AFTER: Duration = Duration::from_secs(24 * 3600);
 
 /// Fewer freed pages than these 16 MiB wait for more, or for their reuse.
@@ -52,18 +52,13 @@ pub struct Reclaimer<A> {
     pub files: Weak<Files<WritableVolume>>,
     /// The nodes' backtrack window, in LSNs.
     pub window: u64,
-    /// Returns the restore points of the archive, without those before a gap that has ended after
-    /// the given Unix time in milliseconds.
+    /// How far back the archive is to reach, or zero without one.
+    pub retention: Duration,
+    /// Returns the LSNs between which the archive has every state that it is to keep.
     pub archived: A,
 }
 
-/// Freed pages, and the last LSN and time at which they were still few.
-struct Freed {
-    pages: PageSet,
-    since: (Lsn, i64),
-}
-
-impl<A: Fn(i64) -> Option<RangeInclusive<Lsn>> + Send + 'static> Reclaimer<A> {
+impl<A: Fn() -> Option<RangeInclusive<Lsn>> + Send + 'static> Reclaimer<A> {
     /// Starts the task. A failure only leaves space in use.
     pub fn start(self) {
         self.with(Files::take_freed);
@@ -71,19 +66,18 @@ impl<A: Fn(i64) -> Option<RangeInclusive<Lsn>> + Send + 'static> Reclaimer<A> {
     }
 
     fn run(&self) -> Option<()> {
-        let new = || Some(Freed { pages: PageSet::default(), since: self.now()? });
-        let mut freed = new()?;
+        let mut freed = PageSet::default();
         self.wait_for(&mut freed, |files| files.pages().source().is_none())?;
-        freed.pages.extend(self.find_leftovers()?.iter());
+        freed.extend(self.find_leftovers()?.iter());
         loop {
-            while freed.pages.count() < PAGES_MIN {
+            while freed.count() < PAGES_MIN {
                 self.pause(&mut freed)?;
             }
-            let due = std::mem::replace(&mut freed, new()?);
+            let due = std::mem::take(&mut freed);
             let count = self.empty(&due, &mut freed)?;
             if count >= SHORTENING_PAGES {
                 tracing::info!(pages = count, "freed pages returned to the storage nodes");
-                let end = self.wait_until_expendable(&due, Duration::ZERO, &mut freed)?;
+                let end = self.wait_until_expendable(Duration::ZERO, &mut freed)?;
                 self.wait_for(&mut freed, |files| spares_pins(SOUND, oldest_pin(files), end))?;
                 self.with(|files| files.pages().own().volume().handle().start_window_at(end))?;
             }
@@ -91,18 +85,18 @@ impl<A: Fn(i64) -> Option<RangeInclusive<Lsn>> + Send + 'static> Reclaimer<A> {
     }
 
     /// Empties the `due` pages that are still free, and returns their number.
-    fn empty(&self, due: &Freed, freed: &mut Freed) -> Option<u64> {
-        let (mut pages, mut count, mut least) = (due.pages.iter().peekable(), 0, FREE_FOR);
+    fn empty(&self, due: &PageSet, freed: &mut PageSet) -> Option<u64> {
+        let (mut pages, mut count, mut least) = (due.iter().peekable(), 0, FREE_FOR);
         while pages.peek().is_some() {
-            self.wait_until_expendable(due, std::mem::take(&mut least), freed)?;
+            self.wait_until_expendable(std::mem::take(&mut least), freed)?;
             let end = count + (self.window / 4).max(PAGES_MIN);
             while count < end && pages.peek().is_some() {
-                let (vdl, _) = self.now()?;
+                let vdl = self.vdl()?;
                 if self.with(oldest_pin)?.is_some_and(|pin| vdl.since(pin) > PIN_AGE_MAX) {
                     break;
                 }
                 // A page that was freed again waits for the next round.
-                let batch = pages.by_ref().filter(|page| !freed.pages.contains(*page));
+                let batch = pages.by_ref().filter(|page| !freed.contains(*page));
                 let batch: Vec<PageId> = batch.take(BATCH_PAGES).collect();
                 count += self.with(|files| files.discard(&batch))?.ok()?;
                 thread::sleep(BATCH_PAUSE);
@@ -115,26 +109,22 @@ impl<A: Fn(i64) -> Option<RangeInclusive<Lsn>> + Send + 'static> Reclaimer<A> {
         self.files.upgrade().filter(|files| files.failed().is_none()).map(|files| job(&files))
     }
 
-    /// Returns the VDL and the time.
-    fn now(&self) -> Option<(Lsn, i64)> {
-        self.with(|files| (files.pages().own().volume().vdl(), files::now().milliseconds()))
+    fn vdl(&self) -> Option<Lsn> {
+        self.with(|files| files.pages().own().volume().vdl())
     }
 
     /// Waits a moment, and adds to the `freed` pages. Returns the VDL.
-    fn pause(&self, freed: &mut Freed) -> Option<Lsn> {
+    fn pause(&self, freed: &mut PageSet) -> Option<Lsn> {
         thread::sleep(POLL);
-        let now = self.now()?;
-        freed.pages.extend(self.with(Files::take_freed)?.into_iter().flat_map(Extent::pages));
-        if freed.pages.count() < PAGES_MIN {
-            freed.since = now;
-        }
-        Some(now.0)
+        let vdl = self.vdl()?;
+        freed.extend(self.with(Files::take_freed)?.into_iter().flat_map(Extent::pages));
+        Some(vdl)
     }
 
     /// Waits until a condition `holds` throughout [`FREE_FOR`].
     fn wait_for(
         &self,
-        freed: &mut Freed,
+        freed: &mut PageSet,
         holds: impl Fn(&Files<WritableVolume>) -> bool,
     ) -> Option<()> {
         let mut clock = Clock::start();
@@ -147,20 +137,15 @@ impl<A: Fn(i64) -> Option<RangeInclusive<Lsn>> + Send + 'static> Reclaimer<A> {
         Some(())
     }
 
-    /// Waits until the states from before the `due` pages were freed up to the current one are
-    /// expendable, and at `least` so long. Returns the LSN of that.
-    fn wait_until_expendable(
-        &self,
-        due: &Freed,
-        least: Duration,
-        freed: &mut Freed,
-    ) -> Option<Lsn> {
-        let (clock, last, (first, time)) = (Clock::start(), self.pause(freed)?, due.since);
+    /// Waits until the states up to the current one are expendable, and at `least` so long. Returns
+    /// the LSN of that.
+    fn wait_until_expendable(&self, least: Duration, freed: &mut PageSet) -> Option<Lsn> {
+        let last = self.pause(freed)?;
+        let clock = Clock::start();
         loop {
-            let (vdl, archived) = (self.pause(freed)?, (self.archived)(time));
-            let window_start = Lsn::new(vdl.get().saturating_sub(self.window));
-            let is_expendable = are_expendable(SOUND, first..=last, window_start, archived);
-            let needed = if is_expendable { least } else { EXPENDABLE_AFTER };
+            let window_start = Lsn::new(self.pause(freed)?.get().saturating_sub(self.window));
+            let is_expendable = are_expendable(SOUND, window_start, last, (self.archived)());
+            let needed = if is_expendable { least } else { self.retention.max(EXPENDABLE_AFTER) };
             if clock.now() >= Timestamp::new(needed) {
                 return Some(last);
             }

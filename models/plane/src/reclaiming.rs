@@ -9,7 +9,7 @@ use stateright::{Model, Property};
 
 use crate::report::PlaneReport;
 
-/// The last state before pages were freed.
+/// The first state.
 const FIRST: u64 = 1;
 const WINDOW: u64 = 3;
 const LSN_MAX: u64 = 7;
@@ -79,8 +79,9 @@ impl Model for Reclaiming {
             (Action::Reclaim, None) => world.plan = Some((world.vdl, false)),
             (Action::Reclaim, Some((last, false))) => {
                 let range = |(start, end)| Lsn::new(start)..=Lsn::new(end);
-                let (states, start) = (range((FIRST, last)), Lsn::new(world.full_window_start()));
-                let is_expendable = are_expendable(self.0, states, start, world.chain.map(range));
+                let (start, archived) =
+                    (Lsn::new(world.full_window_start()), world.chain.map(range));
+                let is_expendable = are_expendable(self.0, start, Lsn::new(last), archived);
                 world.plan = Some((last, is_expendable));
             }
             (Action::Reclaim, Some((last, true))) => {
@@ -108,7 +109,7 @@ impl Model for Reclaiming {
 
 pub(crate) fn check(report: &mut PlaneReport) {
     report.verify(Reclaiming(SOUND), 73_187);
-    report.detect(Reclaiming, PlaneBug::OnlyFirstStateKept, RESTORABLE);
+    report.detect(Reclaiming, PlaneBug::EarlierGapIgnored, RESTORABLE);
     report.detect(Reclaiming, PlaneBug::ArchiveLagIgnored, RESTORABLE);
     report.detect(Reclaiming, PlaneBug::WindowPassesPin, PINNED);
 }

@@ -33,6 +33,8 @@ use quorate_wire::consistency::Consistency;
 
 use super::rollback::Rollback;
 use crate::backup;
+use crate::clone::CopySource;
+use crate::clone::safeguard::Safeguard;
 use crate::target::ArchivedPoint;
 
 /// The `directory` of an [`Origin`] that is a backup. That of a cluster is an absolute path.
@@ -47,7 +49,7 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The outcome of [`Unmounted::settle`].
 pub(super) enum Settled {
     /// The volume can be mounted.
-    Ready(Option<Restore>),
+    Ready(Box<CopySource>),
     /// A rewind has been rolled back, which has ended the epoch.
     RolledBack,
 }
@@ -59,6 +61,16 @@ pub(crate) struct Restore {
     pub(crate) snapshot: Arc<BackupSnapshot>,
     pub(crate) lease: Lease,
     pub(crate) outline: Box<Outline>,
+}
+
+impl Restore {
+    /// Opens `point` as the source `origin` of the cluster in `directory`.
+    pub(super) fn open(mut point: ArchivedPoint, origin: Origin, directory: &Path) -> Result<Self> {
+        let lease = point.protect(Some(backup::lease_holder(&ClusterDir::new(directory))))?;
+        let snapshot = Arc::new(point.open()?);
+        tracing::info!(point = %point.restore_point(), from = %point.settings.url, "restoring");
+        Ok(Self { origin, snapshot, lease, outline: Box::new(point.outline) })
+    }
 }
 
 /// A volume that is open, and not mounted yet.
@@ -92,9 +104,9 @@ impl Unmounted<'_> {
                 None => match activity::publish_during(self.sockets, progress, || {
                     self.restore(&superblock)
                 }) {
-                    Ok(restore) => {
+                    Ok(source) => {
                         reported.inspect(|_| explain(self.sockets, None));
-                        return Ok(Settled::Ready(restore));
+                        return Ok(Settled::Ready(Box::new(source)));
                     }
                     Err(error) => Some(error.to_string()),
                 },
@@ -131,13 +143,13 @@ impl Unmounted<'_> {
         Err(VolumeError::Closed)
     }
 
-    fn restore(&self, superblock: &[u8]) -> Result<Option<Restore>> {
+    fn restore(&self, superblock: &[u8]) -> Result<CopySource> {
         let origin = match layout::is_formatted(superblock) {
             Err(LayoutError::Incomplete(origin)) if origin.directory == Path::new(BACKUP) => {
                 Some(origin)
             }
             Ok(false) if self.volume.is_new() => self.check_no_backup().map(|()| None)?,
-            Ok(_) | Err(_) => return Ok(None),
+            Ok(_) | Err(_) => return Ok(CopySource::default()),
         };
         let restore = self.open_restore(origin);
         restore.map_err(|error| Fault::of(&*error).context("cannot restore from the backup").into())
@@ -247,14 +259,14 @@ impl Unmounted<'_> {
     }
 
     /// Opens the backup that `origin` names, or the one that a new volume is to be restored from.
-    fn open_restore(&self, origin: Option<Origin>) -> Result<Option<Restore>> {
+    fn open_restore(&self, origin: Option<Origin>) -> Result<CopySource> {
         let Some(source) = RestoreSource::load(self.cluster)? else {
             let missing = "the restore is not complete, but its source is no longer configured";
-            return origin.map_or(Ok(None), |_| Err(missing.into()));
+            return origin.map_or(Ok(CopySource::default()), |_| Err(missing.into()));
         };
         let repository = Arc::new(Repository::open(&source.from)?);
         let volume = repository.volume();
-        let mut point = match (&origin, source.target()?) {
+        let point = match (&origin, source.target()?) {
             (Some(origin), _) if origin.volume != volume => {
                 let url = &source.from.url;
                 bail!(Invalid, "{url} is not the backup of volume {}", origin.volume);
@@ -268,10 +280,8 @@ impl Unmounted<'_> {
                 ArchivedPoint::select(&source.from, Outline::load(repository)?, target.as_ref())?
             }
         };
-        let lease = point.protect(Some(backup::lease_holder(&ClusterDir::new(self.cluster))))?;
-        let snapshot = Arc::new(point.open()?);
-        tracing::info!(point = %point.restore_point(), from = %source.from.url, "restoring");
         let origin = Origin { directory: BACKUP.into(), volume, at: point.point.point.lsn };
-        Ok(Some(Restore { origin, snapshot, lease, outline: Box::new(point.outline) }))
+        let restore = Some(Restore::open(point.clone(), origin, self.cluster)?);
+        Ok(CopySource { restore, safeguard: Safeguard::of_restore(&point, self.id) })
     }
 }

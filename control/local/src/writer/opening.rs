@@ -26,6 +26,8 @@ use super::WriterOptions;
 use super::archive::{Restore, Settled, Unmounted};
 use super::mounted::Ending;
 use super::regions::{self, RegionSetup, Regions};
+use crate::clone::CopySource;
+use crate::clone::safeguard::Safeguard;
 use crate::signals::StopSignal;
 use crate::{mount, priority};
 
@@ -113,8 +115,8 @@ impl<'a> Epoch<'a> {
             sockets,
             is_over,
         };
-        let restore = match unmounted.settle() {
-            Ok(Settled::Ready(restore)) => restore,
+        let mut source = match unmounted.settle() {
+            Ok(Settled::Ready(source)) => *source,
             Ok(Settled::RolledBack) => return Ok(Ending::Reopen),
             Err(_) if stop.is_over() => return Ok(Ending::Stopped),
             Err(lost) => return Ok(Ending::Lost(lost)),
@@ -146,7 +148,10 @@ impl<'a> Epoch<'a> {
         let volume = volume.with_gate(regions.gate());
         let is_rewound = volume.changes().oldest().is_some();
         let options = mount_options(config.volume, mount, programs);
-        let open = || mount_volume(volume, origin.as_ref(), restore.as_ref(), &options);
+        if let Some(origin) = origin {
+            source.safeguard = Safeguard::of_clone(cluster, origin, config.volume);
+        }
+        let open = || mount_volume(volume, (cluster, origin.as_ref()), &mut source, &options);
         let progress = activity::reading("mounting the volume");
         let mounting = match activity::publish_during(sockets, progress, || priority::raised(open))
         {
@@ -154,7 +159,7 @@ impl<'a> Epoch<'a> {
             Err(error) if let Some(lost) = lost_volume(&error) => return Ok(Ending::Lost(lost)),
             mounted => mounted.inspect_err(|error| explain(sockets, Some(&error.to_string())))?,
         };
-        self.serve_mounted(mounting, &regions, restore, is_rewound)
+        self.serve_mounted(mounting, &regions, source, is_rewound)
     }
 }
 
@@ -185,19 +190,34 @@ fn mount_options(volume: VolumeId, mount: &MountFile, programs: Option<&Programs
     }
 }
 
-/// Mounts a volume. Pages that it lacks come from the backup of `restore`, or else from `origin`.
+/// Mounts the volume of the cluster in `directory`. Pages that it lacks come from the backup of a
+/// restore, or from the origin of a clone. If that cannot serve them, its archive does.
 fn mount_volume(
     volume: MountedVolume,
-    origin: Option<&Origin>,
-    restore: Option<&Restore>,
+    (directory, origin): (&Path, Option<&Origin>),
+    source: &mut CopySource,
     options: &MountOptions,
 ) -> std::result::Result<Mounting, MountError> {
-    let first = restore.map(|restore| &restore.origin).or(origin);
-    let pages = Copying::open(volume, first, |origin| match restore {
-        Some(Restore { snapshot, .. }) => {
-            Ok((Source::archived(origin.clone(), Arc::clone(snapshot) as _), snapshot.end()))
-        }
-        None => Source::resume(origin, first),
+    let first = source.restore.as_ref().map(|restore| &restore.origin).or(origin).cloned();
+    let pages = Copying::open(volume, first.as_ref(), |origin| {
+        let restore = match source.restore.take() {
+            Some(restore) => restore,
+            None => {
+                let error = match Source::resume(origin, first.as_ref()) {
+                    Err(error) => error,
+                    live @ Ok(_) => return live,
+                };
+                let Some(Safeguard { point, .. }) = &source.safeguard else { return Err(error) };
+                tracing::info!(%error, "reading the origin's archive");
+                let archived = Restore::open(point.clone(), origin.clone(), directory);
+                archived.map_err(|unopened| {
+                    tracing::error!(error = %unopened, "cannot open the origin's archive");
+                    error
+                })?
+            }
+        };
+        let Restore { snapshot, .. } = source.restore.insert(restore);
+        Ok((Source::archived(origin.clone(), Arc::clone(snapshot) as _), snapshot.end()))
     })?;
     Mounting::copying(pages, options)
 }

@@ -1,11 +1,10 @@
 //! Runs the primary, the archiver and the copy of a clone on a mounted volume.
 
-use std::cell::Cell;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread;
+use std::time::Duration;
 
-use quorate_backup::status::ArchiveStatus;
 use quorate_cluster::database::{self, PASSWORD_FILE};
 use quorate_cluster::database_settings::DatabaseSettings;
 use quorate_cluster::internal::logs;
@@ -30,15 +29,15 @@ use quorate_volume::cluster_file::ClusterFile;
 use quorate_volume::config_file::images_max;
 use quorate_wire::consistency::Consistency;
 
-use super::archive::Restore;
 use super::archiving::Archiving;
+use super::coverage::ArchiveCoverage;
 use super::mounted::Ending;
 use super::opening::Epoch;
 use super::operations::Operations;
 use super::primary::Primary;
 use super::regions::Regions;
 use crate::caches::MountCaches;
-use crate::clone::CopyMonitor;
+use crate::clone::{CopyMonitor, CopySource};
 use crate::direct::DirectServer;
 use crate::{mount, priority};
 
@@ -48,7 +47,7 @@ impl Epoch<'_> {
         &self,
         mounting: Mounting,
         regions: &Regions,
-        restore: Option<Restore>,
+        source: CopySource,
         is_rewound: bool,
     ) -> Result<Ending> {
         let Self { config, listen, programs, stop, opened, opened_at, .. } = *self;
@@ -67,8 +66,8 @@ impl Epoch<'_> {
         };
         let is_over =
             || stop.is_over() || mounting.failed().is_some() || regions.change().is_some();
-        let is_copy = origin.is_some() || restore.is_some();
-        let mut copy = CopyMonitor::new(cluster, &places.sockets, is_copy, restore);
+        let is_copy = origin.is_some() || source.restore.is_some();
+        let mut copy = CopyMonitor::new(cluster, &places.sockets, is_copy, source);
         let isolate =
             if is_copy { replication_settings::cut } else { replication_settings::upgrade };
         if let Some(programs) = programs
@@ -96,7 +95,7 @@ impl Epoch<'_> {
             left.iter().any(|range| range.above == lsn && (time..=opened_at).contains(&range.until))
         };
         let start = start.filter(|_| !has_old_wal || reached.is_some_and(is_recorded));
-        let mut primary = self.primary(&mounting, &places, file, watchdog.as_ref())?;
+        let mut primary = self.primary(&mounting, regions, &places, file, watchdog.as_ref())?;
         copy.poll(&mounting, &places.sockets)?;
         let mut awake = None;
         let mut has_points = false;
@@ -106,7 +105,7 @@ impl Epoch<'_> {
         while !is_over() {
             // The replicas of other regions cannot resume a paused primary.
             awake = regions.has_others().then(|| awake.or_else(|| hold(&places.sockets))).flatten();
-            if let Some(primary) = &mut primary
+            if let Some(primary) = primary.as_mut().filter(|_| copy.may_commit())
                 && let Err(error) = primary.poll(mounting.files(), &is_over)
             {
                 // A lost volume or a stop request is not a failure of PostgreSQL.
@@ -153,25 +152,22 @@ impl Epoch<'_> {
 
     /// Empties freed pages once the archive has the states that need them.
     fn start_reclaimer(&self, mounting: &Mounting) {
-        let published = self.sockets.clone();
-        // The end of the last gap, and the first restore point that was seen after it.
-        let resumed = Cell::new(None);
-        let archived = move |since| {
-            let status = ArchiveStatus::load(&published).filter(|it| it.problem.is_none())?;
-            let (oldest, newest) = (status.oldest?.1, status.newest?.1);
-            let end = status.gap.map(|(_, end)| end).filter(|end| *end >= since);
-            let known = resumed.get().filter(|(known, _)| Some(*known) == end);
-            resumed.set(known.or(end.map(|end| (end, newest))));
-            Some(resumed.get().map_or(oldest, |(_, first)| oldest.max(first))..=newest)
-        };
-        let files = Arc::downgrade(mounting.files());
-        Reclaimer { files, window: self.config.backtrack_window, archived }.start();
+        let coverage = ArchiveCoverage::new(&self.sockets, self.cluster.join(RESTORE_POINTS_FILE));
+        let seconds = self.policy.as_ref().map_or(0, |policy| policy.retention.0);
+        Reclaimer {
+            files: Arc::downgrade(mounting.files()),
+            window: self.config.backtrack_window,
+            retention: Duration::from_secs(seconds.into()),
+            archived: move || coverage.range(),
+        }
+        .start();
     }
 
     /// Prepares the primary, if the volume has a database.
     fn primary<'a>(
         &'a self,
         mounting: &Mounting,
+        regions: &Regions,
         places: &'a ServerPaths,
         file: Option<ClusterFile>,
         watchdog: Option<&Watchdog>,
@@ -186,7 +182,7 @@ impl Epoch<'_> {
         let direct = self.set_up_direct(mounting, watchdog, needs_lease)?;
         let launch = Launch::new(opened.epoch.counter())
             .with_port(port)
-            .with_history(self.wal_history())
+            .with_history(self.wal_history().with_region_failover(regions.has_failed_over()))
             .with_direct(direct);
         let launch = launch.with_memory(database_settings::memory_share(settings, id));
         let database = MountedDatabase::new(programs, places, mounting.files());

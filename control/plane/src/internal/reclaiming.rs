@@ -6,19 +6,18 @@ use quorate_core::lsn::Lsn;
 
 use super::{PlaneBug, Seeded};
 
-/// Returns whether each of `states` is `archived`, or is not after `window_start` anyway.
+/// Returns whether each state after `window_start`, up to `last`, is `archived`. The pages may have
+/// been freed long before `last`, and an earlier mistake needs the window too.
 #[must_use]
 pub fn are_expendable(
     bug: Seeded,
-    states: RangeInclusive<Lsn>,
     window_start: Lsn,
+    last: Lsn,
     archived: Option<RangeInclusive<Lsn>>,
 ) -> bool {
-    let (first, last) = states.into_inner();
     let is_archived = archived.is_some_and(|points| {
-        let has_start = *points.start() <= first.max(window_start)
-            || (bug == Some(PlaneBug::OnlyFirstStateKept) && first <= window_start);
-        has_start && (last <= *points.end() || bug == Some(PlaneBug::ArchiveLagIgnored))
+        (*points.start() <= window_start || bug == Some(PlaneBug::EarlierGapIgnored))
+            && (last <= *points.end() || bug == Some(PlaneBug::ArchiveLagIgnored))
     });
     last <= window_start || is_archived
 }
