@@ -6,11 +6,13 @@ use std::path::Path;
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use aws_lc_rs::hkdf::{HKDF_SHA256, Prk, Salt};
 
-use crate::credentials::{BYTE_ORDER_MARK, decoded, read_secret};
+use crate::credentials::read_secret;
 use crate::{BackupError, Result};
 
 /// The key is not stretched, so it must not be a short password.
 const KEY_BYTES_MIN: usize = 32;
+
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// The key of a repository.
 pub(crate) struct MasterKey(Prk);
@@ -45,6 +47,8 @@ impl MasterKey {
             forms.push([quote, &secret[..], quote].concat());
         }
         forms.push(decoded(&contents).trim_ascii().to_vec());
+        // Existing keys may stem from UTF-16 with a stray last byte, which was ignored.
+        forms.push(normalized(contents.as_chunks::<2>().0.as_flattened()));
         forms.extend(forms.clone().iter().map(|form| [BYTE_ORDER_MARK, form].concat()));
         for form in forms.iter().map(Vec::as_slice).chain([contents.trim_ascii()]) {
             let key = Self::derive(form, salt);
@@ -86,6 +90,15 @@ impl LayerKey {
 
     pub(crate) fn open<'a>(&self, number: u64, bytes: &'a mut [u8]) -> Option<&'a [u8]> {
         self.0.open_in_place(nonce(number), Aad::empty(), bytes).ok().map(|plain| &*plain)
+    }
+}
+
+/// Returns the characters of a key file, or its bytes if the key is binary. The keys of existing
+/// repositories depend on the result.
+fn decoded(contents: &[u8]) -> Vec<u8> {
+    match encoding_rs::UTF_8.decode(contents) {
+        (text, _, false) if text.is_ascii() => text.as_bytes().into(),
+        _ => contents.strip_prefix(BYTE_ORDER_MARK).unwrap_or(contents).into(),
     }
 }
 

@@ -1,7 +1,9 @@
 //! Finds the access key of a bucket.
 
 use std::path::Path;
-use std::{env, fs, io};
+use std::{env, io};
+
+use quorate_runtime::user_file::{self, SECRET_BYTES_MAX};
 
 use crate::settings::BackupSettings;
 use crate::{BackupError, Result};
@@ -10,10 +12,8 @@ const KEY_ID: &str = "AWS_ACCESS_KEY_ID";
 const SECRET: &str = "AWS_SECRET_ACCESS_KEY";
 const TOKEN: &str = "AWS_SESSION_TOKEN";
 
-pub(crate) const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
-
-/// The largest file with a secret.
-const FILE_BYTES_MAX: u64 = 16 << 10;
+/// The columns of the CSV file that AWS's console downloads, and the names that they stand for.
+const COLUMNS: [(&str, &str); 2] = [("Access key ID", KEY_ID), ("Secret access key", SECRET)];
 
 /// An access key. It has no `Debug`, so that it cannot be logged.
 #[derive(Clone, PartialEq)]
@@ -28,12 +28,14 @@ impl AccessKey {
     /// if the metadata service may be used.
     pub(crate) fn find(settings: &BackupSettings) -> Result<Option<Self>> {
         if let Some(path) = &settings.credentials_file {
-            let text = String::from_utf8_lossy(&decoded(&read_secret(path)?)).into_owned();
+            let text =
+                user_file::decode(&read_secret(path)?).map_err(|it| unreadable(path, &it))?;
             return Self::parse(&text)
                 .map(Some)
                 .map_err(|problem| BackupError::Settings(format!("{} {problem}", path.display())));
         }
-        let key = Self::collect(|name| env::var(name).ok());
+        let key = Self::collect(|name| env::var(name).ok())
+            .map_err(|problem| BackupError::Settings(format!("the environment {problem}")))?;
         if key.is_none() && !settings.instance_credentials {
             return Err(BackupError::Settings(format!(
                 "there are no credentials for {}. Hint: set {KEY_ID} and {SECRET}, name a \
@@ -44,55 +46,64 @@ impl AccessKey {
         Ok(key)
     }
 
-    /// Parses `NAME=VALUE` lines, as in an environment file or in AWS's `credentials`.
+    /// Parses an environment file, AWS's `credentials`, or the CSV file of AWS's console.
     fn parse(text: &str) -> std::result::Result<Self, String> {
-        let pairs = text.trim_start_matches('\u{feff}').lines().filter_map(|line| {
-            let (name, value) = line.trim().trim_start_matches("export ").split_once('=')?;
-            Some((name.trim().to_ascii_uppercase(), value.trim().trim_matches(['"', '\''])))
-        });
-        let pairs: Vec<_> = pairs.collect();
+        let pairs = Vec::from_iter(text.lines().filter_map(assignment).chain(cells(text)));
         if pairs.iter().filter(|(name, _)| name == KEY_ID).count() > 1 {
             return Err("has several access keys. Hint: keep only the one for the backup".into());
         }
         let value = |wanted: &str| {
-            pairs.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.to_string())
+            pairs.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.clone())
         };
-        Self::collect(value).ok_or_else(|| format!("must have the lines {KEY_ID}= and {SECRET}="))
+        Self::collect(value)?.ok_or_else(|| {
+            format!("must set {KEY_ID} and {SECRET}, or be the CSV file of AWS's console")
+        })
     }
 
-    fn collect(value: impl Fn(&str) -> Option<String>) -> Option<Self> {
-        // Other characters cannot be sent in a header.
-        let is_usable = |it: &String| !it.is_empty() && it.bytes().all(|it| it.is_ascii_graphic());
-        let value = |name| value(name).map(|it| it.trim().to_string()).filter(is_usable);
-        Some(Self { id: value(KEY_ID)?, secret: value(SECRET)?, token: value(TOKEN) })
+    /// Returns the key, or `None` if its ID or its secret is not set.
+    fn collect(
+        value: impl Fn(&str) -> Option<String>,
+    ) -> std::result::Result<Option<Self>, String> {
+        let value = |name| match value(name).as_deref().map(str::trim) {
+            None | Some("") => Ok(None),
+            Some(text) if text.bytes().all(|it| it.is_ascii_graphic()) => Ok(Some(text.into())),
+            // It cannot be sent in a header.
+            Some(_) => Err(format!("has a space or a character outside ASCII in {name}")),
+        };
+        let token = value(TOKEN)?;
+        Ok(value(KEY_ID)?.zip(value(SECRET)?).map(|(id, secret)| Self { id, secret, token }))
     }
 }
 
-/// Returns the contents of a file without a byte order mark, and UTF-16 with one as UTF-8.
-pub(crate) fn decoded(contents: &[u8]) -> Vec<u8> {
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = bytes.as_chunks().0.iter().copied().map(unit).collect();
-        // Random bytes may start like UTF-16.
-        String::from_utf16(&units).ok().filter(|text| text.is_ascii()).map(String::into_bytes)
+/// Parses `NAME=VALUE`. A value is literal, and a comment follows it only after whitespace.
+fn assignment(line: &str) -> Option<(String, String)> {
+    let (name, value) = line.trim().trim_start_matches("export ").split_once('=')?;
+    let value = match value.trim().split_once(char::is_whitespace) {
+        Some((value, rest)) if rest.trim_start().starts_with(['#', ';']) => value,
+        _ => value.trim(),
     };
-    let text = match contents {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        _ => contents.strip_prefix(BYTE_ORDER_MARK).map(Vec::from),
-    };
-    text.unwrap_or_else(|| contents.into())
+    Some((name.trim().to_ascii_uppercase(), value.trim_matches(['"', '\'']).into()))
 }
 
-/// Reads a small file.
+/// Returns the values in the [`COLUMNS`] of CSV text.
+fn cells(text: &str) -> Vec<(String, String)> {
+    let mut reader = csv::Reader::from_reader(text.as_bytes());
+    let headers = reader.headers().cloned().unwrap_or_default();
+    let named = |(header, value): (&str, &str)| {
+        let (_, name) = COLUMNS.iter().find(|it| it.0.eq_ignore_ascii_case(header.trim()))?;
+        (!value.is_empty()).then(|| (name.to_string(), value.to_string()))
+    };
+    let rows = reader.into_records().flatten();
+    rows.flat_map(|row| Vec::from_iter(headers.iter().zip(&row).filter_map(named))).collect()
+}
+
+/// Reads a file with a key.
 pub(crate) fn read_secret(path: &Path) -> Result<Vec<u8>> {
-    let read = || {
-        let metadata = fs::metadata(path)?;
-        if !metadata.is_file() || metadata.len() > FILE_BYTES_MAX {
-            return Err(io::Error::other("it is not a regular file of at most 16 KiB"));
-        }
-        fs::read(path)
-    };
-    read().map_err(|it| BackupError::Settings(format!("cannot read {}: {it}", path.display())))
+    user_file::read_bytes(path, SECRET_BYTES_MAX).map_err(|error| unreadable(path, &error))
+}
+
+fn unreadable(path: &Path, error: &io::Error) -> BackupError {
+    BackupError::Settings(format!("cannot read {}: {error}", path.display()))
 }
 
 #[cfg(test)]
@@ -102,16 +113,24 @@ mod tests {
     #[test]
     fn a_key_is_read_from_the_usual_formats() {
         for text in [
-            "AWS_ACCESS_KEY_ID=id\nAWS_SECRET_ACCESS_KEY=a/b=\n",
-            "\u{feff}export AWS_ACCESS_KEY_ID=\"id\"\r\nexport AWS_SECRET_ACCESS_KEY='a/b='\r\n",
-            "[default]\n# a = b\naws_access_key_id = id\naws_secret_access_key = a/b=",
+            "AWS_ACCESS_KEY_ID=id\nAWS_SECRET_ACCESS_KEY=a/#b=\n",
+            "export AWS_ACCESS_KEY_ID=\"id\" # a\r\nexport AWS_SECRET_ACCESS_KEY='a/#b='\r\n",
+            "[default]\n# a = b\naws_access_key_id = id\t; a\naws_secret_access_key = a/#b= #b c",
+            "Access key ID,Secret access key\r\nid,a/#b=\r\n,\r\n",
+            "User name,Password,Access key ID,Secret access key\nme,\"x,y\",id,\"a/#b=\"",
         ] {
             let key = AccessKey::parse(text).map(|key| (key.id, key.secret));
-            assert_eq!(key, Ok(("id".into(), "a/b=".into())), "{text}");
+            assert_eq!(key, Ok(("id".into(), "a/#b=".into())), "{text}");
         }
-        let two = "aws_access_key_id=a\naws_secret_access_key=b\n".repeat(2);
-        for text in ["", "AWS_ACCESS_KEY_ID=id\nAWS_SECRET_ACCESS_KEY=\n", &two] {
-            assert!(AccessKey::parse(text).is_err(), "{text}");
+        let one = "aws_access_key_id=a\naws_secret_access_key=b\n";
+        for (text, cause) in [
+            ("", "must set"),
+            ("AWS_ACCESS_KEY_ID=id\nAWS_SECRET_ACCESS_KEY=\n", "must set"),
+            (&one.repeat(2), "several"),
+            ("Access key ID,Secret access key\na,b\nc,d", "several"),
+            (&format!("{one}aws_session_token=c d"), "space"),
+        ] {
+            assert!(AccessKey::parse(text).is_err_and(|it| it.contains(cause)), "{text}");
         }
     }
 }

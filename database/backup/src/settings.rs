@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
+use url::Url;
 
 use crate::units::{Budget, Period};
 
@@ -27,6 +28,21 @@ pub enum Location {
         /// The prefix, without a slash at either end.
         prefix: String,
     },
+}
+
+impl Location {
+    /// Fails for a path that could as well name a bucket or another machine, such as `shop/backup`
+    /// or `nas:/export`, unless it is a directory already. Relative paths start at `base`.
+    pub fn check_unambiguous(&self, base: &Path) -> Result<(), String> {
+        let Self::Directory(path) = self else { return Ok(()) };
+        let text = path.to_string_lossy();
+        if (text.starts_with(['/', '.']) && !text.starts_with("//")) || base.join(path).is_dir() {
+            return Ok(());
+        }
+        Err("the location is neither s3://BUCKET/PREFIX nor a directory that exists. The path \
+             of a new directory begins with `/` or `./`. Another machine's must be mounted here"
+            .into())
+    }
 }
 
 impl FromStr for Location {
@@ -104,10 +120,16 @@ impl FromStr for Endpoint {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let text = text.trim().trim_end_matches('/');
-        let rest = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://"));
+        let text = match text.split_once("://") {
+            Some((scheme, rest)) => format!("{}://{rest}", scheme.to_ascii_lowercase()),
+            // A single word is more likely a provider, or `off`, than a host.
+            None if text.contains(['.', ':']) && !text.contains('/') => format!("https://{text}"),
+            None => String::new(),
+        };
         let is_plain = |it: char| it.is_ascii_alphanumeric() || "._-:[]/".contains(it);
-        if text.len() <= URL_BYTES_MAX && rest.is_some_and(|it| it.chars().all(is_plain)) {
-            return Ok(Self(text.into()));
+        let is_http = Url::parse(&text).is_ok_and(|url| ["https", "http"].contains(&url.scheme()));
+        if is_http && text.len() <= URL_BYTES_MAX && text.chars().all(is_plain) {
+            return Ok(Self(text));
         }
         Err("the endpoint must be https://HOST[:PORT] or http://HOST[:PORT]".into())
     }
@@ -202,5 +224,32 @@ mod tests {
             "https://key:SECRET@host".parse::<Endpoint>().err(),
         ];
         assert!(errors.iter().all(|it| it.as_ref().is_some_and(|it| !it.contains("SECRET"))));
+    }
+
+    #[test]
+    fn a_path_that_could_be_remote_must_exist() -> std::io::Result<()> {
+        let base = tempfile::tempdir()?;
+        let check = |text: &str| text.parse::<Location>()?.check_unambiguous(base.path());
+        for text in ["/mnt/new", "./new", "../new", "./nas:/x", "file:///new", "s3://b/p"] {
+            assert_eq!(check(text), Ok(()), "{text}");
+        }
+        let remote = ["nas:/x", "me@nas:/x", "arn:aws:s3:::b", "b.s3.amazonaws.com/p", "s3//b/p"];
+        for text in remote.into_iter().chain(["b/p", "//nas/share", r"\\nas\share", r"D:\x"]) {
+            assert!(check(text).is_err(), "{text}");
+        }
+        std::fs::create_dir_all(base.path().join("nas:/x"))?;
+        assert_eq!(check("nas:/x"), Ok(()));
+        Ok(())
+    }
+
+    #[test]
+    fn an_endpoint_without_a_scheme_uses_tls() {
+        let parse = |text: &str| text.parse::<Endpoint>().map(|endpoint| endpoint.0);
+        assert_eq!(parse("s3.example.com/").as_deref(), Ok("https://s3.example.com"));
+        assert_eq!(parse("minio:9000").as_deref(), Ok("https://minio:9000"));
+        assert_eq!(parse("HTTP://[::1]:9000").as_deref(), Ok("http://[::1]:9000"));
+        for text in ["", "off", "https://", "http:/minio", "minio:port", "s3://b", "k:s@minio"] {
+            assert!(parse(text).is_err(), "{text}");
+        }
     }
 }

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use jiff::{Span, SpanRelativeTo, Timestamp};
+use jiff::{SignedDuration, Span, SpanRelativeTo, Timestamp, Unit};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -24,6 +24,18 @@ impl Period {
         Self(days * DAY)
     }
 
+    /// Parses the value of an option whose unit is the second: a number, or a duration. Months
+    /// and years are refused, because their length varies.
+    pub fn parse_seconds(text: &str) -> Result<Self, String> {
+        if let Ok(seconds) = text.trim().parse() {
+            return Ok(Self(seconds));
+        }
+        match span(text)? {
+            (span, _) if span.get_years() == 0 && span.get_months() == 0 => text.parse(),
+            _ => Err(format!("{text:?} has no fixed length: write it in days")),
+        }
+    }
+
     /// Returns the length in milliseconds.
     #[must_use]
     pub fn milliseconds(self) -> i64 {
@@ -34,16 +46,48 @@ impl Period {
 impl FromStr for Period {
     type Err = String;
 
+    /// Parses a duration with a unit. A month is 30 days, and a year 365.
     fn from_str(text: &str) -> Result<Self, String> {
-        let seconds = || {
-            let span: Span = text.trim().parse().ok()?;
-            let duration = span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?;
-            u32::try_from(duration.as_secs()).ok().filter(|_| duration.subsec_nanos() == 0)
-        };
-        seconds().filter(|seconds| *seconds <= PERIOD_MAX).map(Self).ok_or_else(|| {
-            format!("{text:?} is not a duration of at most 3650 days, such as 90m, 24h or 7d")
-        })
+        let (span, factor) = span(text)?;
+        let days = i64::from(span.get_years()) * 365 + i64::from(span.get_months()) * 30;
+        let rest = span.years(0).months(0).to_duration(SpanRelativeTo::days_are_24_hours());
+        let duration = rest.ok().map(|rest| rest + SignedDuration::from_hours(days * 24));
+        let scaled = duration.and_then(|duration| {
+            // The product of a decimal fraction is not exact.
+            let scaled = SignedDuration::try_from_secs_f64(duration.as_secs_f64() * factor).ok()?;
+            scaled.round(Unit::Microsecond).ok().filter(|it| it.subsec_nanos() == 0)
+        });
+        let seconds = scaled.and_then(|duration| u32::try_from(duration.as_secs()).ok());
+        seconds.filter(|seconds| *seconds <= PERIOD_MAX).map(Self).ok_or_else(|| malformed(text))
     }
+}
+
+/// Parses a duration into a span and a factor for it, because a span has no fractions of days.
+fn span(text: &str) -> Result<(Span, f64), String> {
+    let text = text.trim();
+    let is_iso = text.starts_with(['P', 'p']);
+    if !is_iso && text.split(|it: char| !it.is_alphabetic()).any(|unit| unit == "M") {
+        return Err(format!("the M in {text:?} could mean minutes or months: write min or month"));
+    }
+    let digits = |part: &str| part.bytes().take_while(u8::is_ascii_digit).count();
+    if text.split(',').skip(1).any(|part| digits(part) == 3) {
+        return Err(format!("the comma in {text:?} could separate thousands or decimals"));
+    }
+    let lower = text.to_ascii_lowercase();
+    let unit = lower.trim_start_matches(|it: char| it.is_ascii_digit() || it == '.');
+    let is_single = unit.trim().bytes().all(|byte| byte.is_ascii_alphabetic());
+    let parsed = match lower.strip_suffix(unit).and_then(|number| number.parse().ok()) {
+        Some(factor) if is_single => format!("1{unit}").parse().map(|span| (span, factor)),
+        _ => lower.parse().map(|span| (span, 1.0)),
+    };
+    parsed.map_err(|_| malformed(text))
+}
+
+fn malformed(text: &str) -> String {
+    format!(
+        "{text:?} is not a duration with a unit, in whole seconds up to 3650 days, such as 90m, \
+         24h or 7d"
+    )
 }
 
 impl fmt::Display for Period {
@@ -90,10 +134,8 @@ impl FromStr for Budget {
         if text.eq_ignore_ascii_case("auto") {
             return Ok(Self::Auto);
         }
-        // A bare number could mean bytes or megabytes.
-        let has_unit = text.ends_with(|letter: char| letter.is_ascii_alphabetic());
-        let bytes = parse_size::Config::new().with_binary().parse_size(text).ok();
-        bytes.filter(|bytes| has_unit && *bytes >= 1 << 20).map(Self::Bytes).ok_or_else(|| {
+        let bytes = quorate_runtime::size::parse(text);
+        bytes.filter(|bytes| *bytes >= 1 << 20).map(Self::Bytes).ok_or_else(|| {
             format!("{text:?} is not `auto` or a size of at least 1MB, such as 500MB or 20GB")
         })
     }
@@ -141,13 +183,32 @@ mod tests {
 
     #[test]
     fn periods_and_budgets_survive_a_round_trip() {
-        for (text, shown) in
-            [("24h", "24h"), ("1 week", "7d"), ("1h30m", "90m"), (" 72 hours", "3d"), ("0s", "0s")]
-        {
-            assert_eq!(text.parse::<Period>().map(String::from).as_deref(), Ok(shown));
+        for (texts, shown) in [
+            (&["24h", "24H", "1 Day", "PT24H", "24:00:00"][..], "24h"),
+            (&["1 week", "7D", "7 Days", " 168 hours"], "7d"),
+            (&["1h30m", "1.5h", "1 hour, 30 Min"], "90m"),
+            (&["1.5d", "1d 12h"], "36h"),
+            (&["0.1d"], "144m"),
+            (&["1 month", "1mo", "P1M"], "30d"),
+            (&["1y", "1 Year"], "365d"),
+            (&["0s"], "0s"),
+        ] {
+            for text in texts {
+                assert_eq!(
+                    text.parse::<Period>().map(String::from).as_deref(),
+                    Ok(shown),
+                    "{text}"
+                );
+            }
         }
-        for text in ["", "7", "-1d", "1y", "500ms", "4000d"] {
-            assert!(text.parse::<Period>().is_err(), "{text}");
+        for (texts, cause) in [
+            (&["", "d", "7", "1.5", "-1d", "1d ago", "500ms", "4000d", "11y"][..], "with a unit"),
+            (&["1M", "1Y 6M"], "minutes or months"),
+            (&["1,000h"], "thousands"),
+        ] {
+            for text in texts {
+                assert!(text.parse::<Period>().is_err_and(|it| it.contains(cause)), "{text}");
+            }
         }
         for (text, shown) in [("Auto", "auto"), ("20 GiB", "20GB"), ("1.5GB", "1536MB")] {
             assert_eq!(text.parse::<Budget>().map(String::from).as_deref(), Ok(shown));

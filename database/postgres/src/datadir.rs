@@ -219,7 +219,7 @@ fn create(programs: &Programs, places: &ServerPaths, data: &Path) -> Result<(), 
     own_mount::remove(&new).map_err(doing("removing a partial database"))?;
     // The server's user reads the password once, from a private copy.
     let password = places.sockets.with_file_name("password");
-    fs::read_to_string(&places.password)
+    quorate_runtime::user_file::read_password(&places.password)
         .and_then(|text| crate::host::replace(&password, &text, 0o600))
         .map_err(doing("reading the password"))?;
     chown(&password, programs.owner())?;

@@ -12,7 +12,7 @@
 //!
 //! The copy of a [logical] import is a subscriber, and not a standby.
 
-use std::{fs, io};
+use std::io;
 
 use quorate_core::id::PageId;
 use quorate_fs::files::{Files, Gate};
@@ -313,9 +313,10 @@ impl ImportRecord {
         // An existing password stays, because applications may use it.
         let lacks = format!("select rolpassword is null from pg_authid where rolname = '{USER}'");
         if session.ask(&lacks, is_over)? == "t"
-            && let Ok(password) = fs::read_to_string(&database.places.password)
+            && let Ok(password) =
+                quorate_runtime::user_file::read_password(&database.places.password)
         {
-            crate::internal_role::set_password(sockets, password.trim())?;
+            crate::internal_role::set_password(sockets, &password)?;
         }
         state::save_database(sockets, database.programs()?.major(), self.system, None);
         configuration::dismiss(database)?;

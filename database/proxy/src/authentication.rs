@@ -1,9 +1,9 @@
 //! Relays a client's login to its server, up to the first `ReadyForQuery`.
 
 use std::io::{self, ErrorKind};
+use std::mem;
 use std::path::Path;
 use std::time::Duration;
-use std::{fs, mem};
 
 use quorate_postgres::USER;
 use quorate_postgres::internal_role::ROLE;
@@ -65,8 +65,9 @@ impl Login<'_> {
             {
                 // The user ID is not enough: every process of that user could connect here,
                 // including one in a container that shares the network but not the files.
-                let password = fs::read_to_string(file).unwrap_or_default();
-                let verifier = proof.verifier_of(password.trim()).filter(|it| proof.matches(it));
+                let password = quorate_runtime::user_file::read_password(file).ok();
+                let verifier =
+                    password.and_then(|it| proof.verifier_of(&it)).filter(|it| proof.matches(it));
                 self.queue(&proof.server_final(&verifier.ok_or(StartupError::Rejected(error))?))?;
                 self.admit_owner()?
             }

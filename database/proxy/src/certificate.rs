@@ -8,7 +8,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_runtime::tls::pem_problem;
 use quorate_runtime::tls::{self, VALID_FOR};
+use quorate_runtime::user_file;
 use quorate_wire::config::VolumeId;
 use rcgen::{
     Certificate, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, Issuer,
@@ -98,8 +100,15 @@ impl ServerCertificate {
 fn read(folder: &Path) -> Result<Identity, Box<dyn Error>> {
     let path = folder.join(CERTIFICATE_FILE);
     let read = || -> Result<_, Box<dyn Error>> {
-        let chain: Result<Vec<_>, _> = CertificateDer::pem_file_iter(&path)?.collect();
-        Ok(identity(chain?, PrivateKeyDer::from_pem_file(&path)?)?)
+        let text = user_file::read(&path)?;
+        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
+        let chain = chain.map_err(|error| pem_problem(&error))?;
+        if chain.is_empty() {
+            return Err("it contains no certificate".into());
+        }
+        let key = PrivateKeyDer::from_pem_slice(text.as_bytes())
+            .map_err(|error| format!("it contains no private key ({})", pem_problem(&error)))?;
+        Ok(identity(chain, key)?)
     };
     read().map_err(|error| {
         format!(
@@ -139,8 +148,7 @@ fn generate(
     let (name, file) = AUTHORITY;
     let mut authority = CertificateParams::default();
     authority.distinguished_name = named(name);
-    let issuer =
-        Issuer::new(authority, KeyPair::from_pem(&fs::read_to_string(folder.join(file))?)?);
+    let issuer = Issuer::new(authority, KeyPair::from_pem(&user_file::read(&folder.join(file))?)?);
     let mut params = CertificateParams::new(names)?;
     params.distinguished_name = named("PostgreSQL");
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];

@@ -12,9 +12,10 @@ use quorate_wire::placement::{Place, SegmentAddress};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::hosts;
 use crate::internal::state_file;
+use crate::redaction::redact;
 use crate::tls::{Credentials, FOLDER, Transport};
+use crate::{hosts, user_file};
 
 /// Why a configuration file is unusable. The message names the file, the key and the remedy.
 #[derive(Debug, thiserror::Error)]
@@ -39,14 +40,17 @@ pub enum ConfigFileError {
     },
     /// The file is not valid TOML, or a key is missing, unknown or of the wrong type.
     #[error(
-        "{}: {error}Add, remove or correct that key; see the configuration reference",
+        "{}, line {line}: {cause}. Hint: correct this line; docs/reference/configuration.md lists \
+         the keys",
         .path.display()
     )]
     Toml {
         /// The file.
         path: PathBuf,
-        /// The parse error, with its location.
-        error: Box<toml::de::Error>,
+        /// The number of the line, from 1. Its text may have a secret, and is not quoted.
+        line: usize,
+        /// What is wrong, with the key.
+        cause: String,
     },
     /// The file can't be written.
     #[error("cannot write {}: {error}. Check the disk and the permissions", .path.display())]
@@ -70,12 +74,31 @@ fn read_hint(error: &io::Error) -> &'static str {
 
 /// Reads and parses a TOML file.
 pub fn read<T: DeserializeOwned>(path: &Path) -> Result<T, ConfigFileError> {
-    let text = std::fs::read_to_string(path)
-        .map_err(|error| ConfigFileError::Read { path: path.to_path_buf(), error })?;
-    toml::from_str(&text).map_err(|error| {
-        let error = Box::new(error);
-        ConfigFileError::Toml { path: path.to_path_buf(), error }
+    parse(path, &read_text(path)?)
+}
+
+/// Reads the text of a configuration file.
+pub fn read_text(path: &Path) -> Result<String, ConfigFileError> {
+    user_file::read(path).map_err(|error| ConfigFileError::Read { path: path.into(), error })
+}
+
+/// Parses `text` as the contents of the TOML file at `path`.
+pub fn parse<T: DeserializeOwned>(path: &Path, text: &str) -> Result<T, ConfigFileError> {
+    toml::from_str(text).map_err(|mut error: toml::de::Error| {
+        // Without its input, the error names the key instead of quoting the line.
+        error.set_input(None);
+        let cause = redact(error.to_string().trim_end()).replace('\n', ", ");
+        let cause = cause.replace("expected i64", "expected a number");
+        let cause = cause.replace("expected a string", "expected a string in double quotes");
+        let line = line_at(text, error.span().unwrap_or_default().start);
+        ConfigFileError::Toml { path: path.into(), line, cause }
     })
+}
+
+/// Returns the number of the line that has the byte at `offset`, from 1.
+#[must_use]
+pub fn line_at(text: &str, offset: usize) -> usize {
+    text.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1
 }
 
 /// Reads a TOML file that [`write()`] has written, if it exists. That is never empty.

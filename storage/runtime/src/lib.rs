@@ -24,8 +24,11 @@ pub mod internal;
 pub mod link;
 pub mod mailbox;
 pub mod recording;
+pub mod redaction;
+pub mod size;
 mod sync;
 #[cfg(any(test, feature = "testing"))]
 #[doc(hidden)]
 pub mod testing;
 pub mod tls;
+pub mod user_file;

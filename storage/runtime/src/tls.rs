@@ -19,7 +19,7 @@ use quorate_wire::identity::{CertifiedRole, Identity};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
 use rustls::crypto::{CryptoProvider, aws_lc_rs, verify_tls13_signature};
-use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier};
 use rustls::{
@@ -156,9 +156,7 @@ impl Settings {
 pub enum CredentialsError {
     /// A file is missing, unreadable or invalid.
     #[error(
-        "cannot load certificates from {}: {problem}. Issue them with `quorate certify`. To \
-         run without TLS, on a network that only trusted processes can reach, set `plain = \
-         true`",
+        "cannot load certificates from {}: {problem}. Hint: issue them with `quorate certify`",
         .path.display()
     )]
     File {
@@ -278,8 +276,9 @@ impl Credentials {
         }
         let roots = Arc::new(roots);
         let chain = certificates(own)?;
-        let key = PrivateKeyDer::from_pem_file(own)
-            .map_err(|error| wrong(own, format!("it contains no private key ({error})")))?;
+        let key = PrivateKeyDer::from_pem_slice(read_pem(own)?.as_bytes()).map_err(|error| {
+            wrong(own, format!("it contains no private key ({})", pem_problem(&error)))
+        })?;
 
         let verifier = Verifier { provider: Arc::clone(&provider), roots: Arc::clone(&roots) };
         let (leaf, rest) = chain.split_first().ok_or_else(|| wrong(own, "it is empty".into()))?;
@@ -348,11 +347,26 @@ fn stamp(path: &Path) -> Stamp {
     Some([file.ino().cast_signed(), file.size().cast_signed(), file.mtime(), file.mtime_nsec()])
 }
 
+fn read_pem(path: &Path) -> Result<String, CredentialsError> {
+    let wrong = |problem| CredentialsError::File { path: path.to_path_buf(), problem };
+    crate::user_file::read(path).map_err(|error| wrong(error.to_string()))
+}
+
+/// Describes a PEM error. Its own message may quote a line, which may be a whole private key.
+#[must_use]
+pub const fn pem_problem(error: &pem::Error) -> &'static str {
+    match matches!(error, pem::Error::NoItemsFound) {
+        true => "no such PEM section was found",
+        false => "a PEM section is malformed, or its line breaks are missing",
+    }
+}
+
 /// Reads the certificates in a file, which must hold at least one.
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
     let wrong = |problem| CredentialsError::File { path: path.to_path_buf(), problem };
-    let read = CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
-    let read: Vec<CertificateDer<'static>> = read.map_err(|error| wrong(error.to_string()))?;
+    let text = read_pem(path)?;
+    let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
+    let read = read.map_err(|error| wrong(pem_problem(&error).into()))?;
     if read.is_empty() {
         return Err(wrong("it contains no certificate".into()));
     }

@@ -23,6 +23,9 @@ const RECOVERY_TIMEOUT_SECONDS: u64 = 60;
 /// The maximum recovery timeout: one hour.
 const RECOVERY_TIMEOUT_SECONDS_MAX: u64 = 3_600;
 
+/// The largest backtrack window, in LSNs. It takes a terabyte of memory on each node.
+pub const WINDOW_LSNS_MAX: u64 = 1_000_000_000;
+
 /// The maximum number of writer addresses in a reader's configuration.
 const WRITERS_MAX: usize = 16;
 
@@ -141,6 +144,10 @@ impl WriterFile {
         if file.patience_seconds == 0 || file.patience_seconds > RECOVERY_TIMEOUT_SECONDS_MAX {
             let problem = format!("has to be between 1 and {RECOVERY_TIMEOUT_SECONDS_MAX}");
             return Err(wrong("patience_seconds", problem));
+        }
+        if file.backtrack_window_lsns > WINDOW_LSNS_MAX {
+            let problem = format!("has to be at most {WINDOW_LSNS_MAX}");
+            return Err(wrong("backtrack_window_lsns", problem));
         }
         let patience = Duration::from_secs(file.patience_seconds);
         let joined = file.members.iter();
@@ -306,6 +313,7 @@ mod tests {
             ("127.0.0.1:7", "127.0.0.1:6", "`listen` is 127.0.0.1:6, which `segments`"),
             ("\"127.0.0.1:1\", ", "", "`segments` lists a group of 5"),
             ("listen", "patience_seconds = 0\nlisten", "`patience_seconds` has to be"),
+            ("listen", "backtrack_window_lsns = 1000000001\nlisten", "has to be at most"),
         ] {
             let path = file(&WRITER.replacen(from, to, 1));
             let said = WriterFile::load(&path).unwrap_err().to_string();

@@ -32,16 +32,14 @@ const DELAY: Duration = Duration::from_secs(60);
 const DAMAGE_DELAY: Duration = Duration::from_secs(3600);
 
 pub(super) fn run(shared: &Shared) -> Result<()> {
-    let text = env::var(RATE_VARIABLE).unwrap_or_else(|_| RATE.to_string());
-    let rate =
-        parse_size::Config::new().with_binary().parse_size(text.trim()).unwrap_or_else(|_| {
-            tracing::warn!(
-                variable = RATE_VARIABLE,
-                text,
-                "not a size such as 4MB; using the default"
-            );
+    let rate = env::var(RATE_VARIABLE).map_or(RATE, |text| {
+        let rate = if text.trim() == "0" { Some(0) } else { quorate_runtime::size::parse(&text) };
+        rate.unwrap_or_else(|| {
+            let variable = RATE_VARIABLE;
+            tracing::warn!(variable, text, "not a size such as 4MB; using the default");
             RATE
-        });
+        })
+    });
     if rate == 0 {
         return Ok(());
     }

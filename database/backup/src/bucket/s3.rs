@@ -45,7 +45,8 @@ pub(super) fn client(
     }
     let is_plain = endpoint.as_ref().is_some_and(|it| it.0.starts_with("http://"));
     if let Some(endpoint) = endpoint {
-        builder = builder.with_endpoint(endpoint.0);
+        // Unlike the general endpoint, this one also overrides AWS_ENDPOINT_URL_S3.
+        builder = builder.with_config(object_store::aws::AmazonS3ConfigKey::S3Endpoint, endpoint.0);
     }
     if sends_checksums {
         builder = builder.with_checksum_algorithm(Checksum::SHA256);

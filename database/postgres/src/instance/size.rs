@@ -53,13 +53,22 @@ fn millicpus(text: &str) -> Option<u64> {
     digits.parse().ok().filter(|_| is_decimal)
 }
 
+/// Parses thousandths of a CPU as Kubernetes writes them, such as `500m`. That could also be
+/// megabytes, so the `memory` beside it must look different.
+fn kubernetes_millicpus(text: &str, memory: &str) -> Option<u64> {
+    text.trim().strip_suffix('m')?.parse().ok().filter(|_| !memory.trim().ends_with('m'))
+}
+
 impl FromStr for Capacity {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         let text = text.trim();
         let parts = text.split_once([',', '/']).and_then(|(first, second)| {
-            millicpus(first).zip(Some(second)).or_else(|| millicpus(second).zip(Some(first)))
+            let orders = [(first, second), (second, first)];
+            let named = orders.iter().find_map(|&(cpus, memory)| Some((millicpus(cpus)?, memory)));
+            let short = |&(cpus, memory)| Some((kubernetes_millicpus(cpus, memory)?, memory));
+            named.or_else(|| orders.iter().find_map(short))
         });
         let (millicpus, memory) = parts.filter(|(_, it)| !it.contains([',', '/'])).ok_or_else(|| {
             format!(
@@ -163,6 +172,9 @@ mod tests {
         for text in ["2cpu,4GB", " 2 CPUs, 4 GiB ", "4096MB/2.0vCPU", "2cpu,4GB..2cpu,4GB"] {
             assert_eq!(shown(text).as_deref(), Ok("2cpu,4GB"), "{text}");
         }
+        for text in ["500m,1Gi", "1Gi, 500m", "1024m,0.5cpu"] {
+            assert_eq!(shown(text).as_deref(), Ok("0.5cpu,1GB"), "{text}");
+        }
         assert_eq!(shown(".25cpu,1G .. 1cpu,1.5G").as_deref(), Ok("0.25cpu,1GB..1cpu,1536MB"));
         for (texts, cause) in [
             (
@@ -170,6 +182,7 @@ mod tests {
                     [..],
                 "not a size",
             ),
+            (&["500m,512m", "500M,1Gi"], "not a size"),
             (&["0cpu,4GB", "cpu,4GB", "5000cpu,4GB"], "from 0.1 to 4096"),
             (&["2cpu,4", "2cpu,100MB", "2cpu,2cpu"], "256MB"),
             (&["2cpu,1GB..1cpu,2GB", "1cpu,2GB..2cpu,1GB"], "above the maximum"),

@@ -32,12 +32,10 @@ impl FromStr for MemorySize {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let text = text.trim();
-        // A bare number could mean bytes or megabytes.
-        let has_unit = text.ends_with(|letter: char| letter.is_ascii_alphabetic());
-        let bytes = parse_size::Config::new().with_binary().parse_size(text).ok();
-        bytes.filter(|it| has_unit && BYTES.contains(it)).map(|it| Self(it / MIB * MIB)).ok_or_else(
-            || format!("{text:?} is not a memory size from 256MB to 1024TB, such as 512MB or 4GB"),
-        )
+        let bytes = quorate_runtime::size::parse(text);
+        bytes.filter(|it| BYTES.contains(it)).map(|it| Self(it / MIB * MIB)).ok_or_else(|| {
+            format!("{text:?} is not a memory size from 256MB to 1024TB, such as 512MB or 4GB")
+        })
     }
 }
 

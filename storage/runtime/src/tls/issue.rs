@@ -18,6 +18,7 @@ use rustls::pki_types::pem::PemObject;
 use x509_parser::parse_x509_certificate;
 
 use super::AUTHORITY_FILE;
+use crate::user_file;
 
 /// The name of the authority's key file. It is needed only to issue certificates.
 const KEY_FILE: &str = "ca.key";
@@ -103,7 +104,7 @@ pub fn issue(
     if !key.exists() {
         return Err(IssueError::NoKey { folder: folder.to_path_buf() });
     }
-    let read = |path: &Path| fs::read_to_string(path).map_err(at);
+    let read = |path: &Path| user_file::read(path).map_err(at);
     let wrong = |path: &Path, error| IssueError::Authority { path: path.to_path_buf(), error };
     let own_key = KeyPair::from_pem(&read(&key)?).map_err(|error| wrong(&key, error))?;
     if !is_trusted(&own_key, &read(&certificate)?) {
@@ -145,8 +146,8 @@ pub fn renew_authority(folder: &Path, valid_for: Duration) -> Result<Option<Path
         return Ok(None);
     }
     let wrong = |error| IssueError::Authority { path: key_path.clone(), error };
-    let key = KeyPair::from_pem(&fs::read_to_string(&key_path).map_err(at)?).map_err(wrong)?;
-    let before = fs::read_to_string(&path).map_err(at)?;
+    let key = KeyPair::from_pem(&user_file::read(&key_path).map_err(at)?).map_err(wrong)?;
+    let before = user_file::read(&path).map_err(at)?;
     let mut after = String::new();
     for block in before.split_inclusive(PEM_END) {
         match renewal(block, &key, valid_for) {

@@ -1,7 +1,6 @@
 //! Builds the data directory of a logical import, on a server that no client reaches.
 
 use std::cell::Cell;
-use std::fs;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -133,8 +132,8 @@ impl Loader<'_> {
             update pg_authid set rolvaliduntil = null where rolname = '{USER}';\n"
         );
         script.extend(record.source.password().map(|own| set_password(&record.role, own)));
-        let password = fs::read_to_string(&database.places.password);
-        script += &set_password(USER, password.map_err(doing("reading the password"))?.trim());
+        let password = quorate_runtime::user_file::read_password(&database.places.password);
+        script += &set_password(USER, &password.map_err(doing("reading the password"))?);
         let file = schema::file("own-roles");
         database.write(&file, &script)?;
         let mut psql = source.programs.job("psql");
