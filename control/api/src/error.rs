@@ -1,5 +1,6 @@
 //! The error that every route returns.
 
+use quorate_runtime::redaction::redact;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -44,9 +45,9 @@ impl ErrorCode {
         }
     }
 
-    /// Returns an error of this kind.
+    /// Returns an error of this kind, without the secrets that `message` may quote.
     pub fn error(self, message: impl ToString) -> ApiError {
-        ApiError { code: self, error: message.to_string() }
+        ApiError { code: self, error: redact(&message.to_string()) }
     }
 }
 

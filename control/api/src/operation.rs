@@ -34,6 +34,10 @@ const STEP_NUMBERS: u64 = 1_000_000_000;
 /// How many steps of an operation are kept.
 const STEPS_MAX: usize = 256;
 
+/// How much of an error, and of its hint, a journal keeps. Errors may quote a request or another
+/// server, and the journal of several machines must fit into one message between them.
+const ERROR_BYTES_MAX: usize = 4096;
+
 /// How long a request waits for progress.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
@@ -109,6 +113,16 @@ impl Record {
     #[must_use]
     pub const fn is_adopted(&self) -> bool {
         self.details.takeovers > 0
+    }
+
+    /// Cuts its error and its hint to [`ERROR_BYTES_MAX`].
+    fn abridge(&mut self) {
+        let State::Failed { error } = &mut self.operation.state else { return };
+        for text in self.details.hint.iter_mut().chain([error]) {
+            if text.len() > ERROR_BYTES_MAX {
+                text.replace_range(text.floor_char_boundary(ERROR_BYTES_MAX - 3).., "...");
+            }
+        }
     }
 
     fn entry(&self) -> Entry {

@@ -112,8 +112,9 @@ struct Certificates {
 
 impl Certificates {
     fn load_by_host(&self) -> Option<Arc<CertifiedKey>> {
-        let chain = CertificateDer::pem_file_iter(&self.by_host).ok()?.flatten().collect();
-        let key = PrivateKeyDer::from_pem_file(&self.by_host).ok()?;
+        let text = quorate_runtime::user_file::read(&self.by_host).ok()?;
+        let chain = CertificateDer::pem_slice_iter(text.as_bytes()).flatten().collect();
+        let key = PrivateKeyDer::from_pem_slice(text.as_bytes()).ok()?;
         CertifiedKey::from_der(chain, key, &aws_lc_rs::default_provider()).ok().map(Arc::new)
     }
 }

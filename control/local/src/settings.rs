@@ -31,8 +31,12 @@ pub fn parse_name(text: &str) -> Result<String, String> {
 
 /// Validates the value of a setting.
 pub fn parse_value(text: &str) -> Result<String, String> {
-    if text.contains(['\n', '\r']) {
-        return Err("the value of a setting must be a single line".into());
+    // On several machines, the metadata holds it until the next start.
+    const BYTES_MAX: usize = 4096;
+    if text.contains(['\n', '\r']) || text.len() > BYTES_MAX {
+        return Err(format!(
+            "the value of a setting must be one line of at most {BYTES_MAX} bytes"
+        ));
     }
     Ok(text.to_string())
 }

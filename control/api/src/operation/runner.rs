@@ -253,6 +253,7 @@ fn conclude(task: &Task, state: State) {
         record.operation.state = state.clone();
         record.details.clone_from(&details);
         record.facts = Value::Null;
+        record.abridge();
     });
     if let Err(error) = &recorded {
         tracing::warn!(id = task.id(), %error, "cannot record the result of an operation");
@@ -398,6 +399,21 @@ mod tests {
             scope.spawn(|| hang_in(Phase::Checking));
             hang_in(Phase::Applying);
         });
+    }
+
+    #[test]
+    fn the_journal_keeps_no_secret_and_only_the_start_of_a_long_error() {
+        let (journal, operations) = (Arc::new(Mutex::new(Vec::new())), Operations::new("", 1));
+        let work = |task: &Task| {
+            let name = "é".repeat(30_000);
+            task.explain(None, Some(name.clone()));
+            Err(ErrorCode::Failed.error(format!("postgres://me:hunter2@db has no {name}")))
+        };
+        operations.start(journal.clone(), "x", &Value::Null, work).unwrap();
+        finish(&operations, "x");
+        let stored = serde_json::to_string(&journal.records()).unwrap();
+        assert!(stored.contains("postgres://me:***@db has no é"), "{stored}");
+        assert!(stored.len() < 9000, "{}", stored.len());
     }
 
     #[test]

@@ -15,6 +15,10 @@ use crate::upgrade::UpgradeRequest;
 /// The longest timeout of a repair: a week.
 const REPAIR_SECONDS_MAX: u64 = 604_800;
 
+/// The longest name of a machine, node, replica or setting. Errors and results quote names, and the
+/// journal keeps those.
+const NAME_BYTES_MAX: usize = 128;
+
 /// What an operation does.
 #[derive(Clone, Debug, Deserialize, JsonSchema, Serialize)]
 #[serde(deny_unknown_fields, rename_all = "snake_case", tag = "kind")]
@@ -253,8 +257,26 @@ impl OperationRequest {
         )
     }
 
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other names have rules of their own")]
+    fn names(&self) -> Vec<&String> {
+        match self {
+            Self::Switchover { to: name, .. } | Self::AddReplica { machine: name } => {
+                name.iter().collect()
+            }
+            Self::RemoveReplica { name } | Self::ResetSetting { name, .. } => vec![name],
+            Self::Resize(request) => request.replica_sizes.keys().collect(),
+            Self::Repair(options) => options.member.iter().chain(&options.lost).collect(),
+            _ => Vec::new(),
+        }
+    }
+
     #[expect(clippy::wildcard_enum_match_arm, reason = "the types constrain the other requests")]
     fn check(&self) -> Result<(), String> {
+        if let Some(bytes) = self.names().into_iter().map(String::len).max()
+            && bytes > NAME_BYTES_MAX
+        {
+            return Err(format!("a name has {bytes} bytes, and may have {NAME_BYTES_MAX}"));
+        }
         match self {
             Self::Backtrack(options) => options.request().map(drop),
             Self::PrepareClone(options) => options.target().map(drop),
@@ -279,5 +301,33 @@ impl OperationRequest {
             }
             _ => Ok(()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_long_name_is_refused_without_being_quoted() -> serde_json::Result<()> {
+        for bytes in [NAME_BYTES_MAX, NAME_BYTES_MAX + 1] {
+            let name = "x".repeat(bytes);
+            for body in [
+                json!({"kind": "switchover", "to": name}),
+                json!({"kind": "add_replica", "machine": name}),
+                json!({"kind": "remove_replica", "name": name}),
+                json!({"kind": "reset_setting", "name": name}),
+                json!({"kind": "resize", "replica_sizes": {&name: "auto"}}),
+                json!({"kind": "repair", "member": name}),
+                json!({"kind": "repair", "lost": ["a1", name]}),
+            ] {
+                let refusal = OperationRequest::deserialize(&body)?.check().err();
+                let expected = "a name has 129 bytes, and may have 128";
+                assert_eq!(refusal.as_deref(), (bytes > NAME_BYTES_MAX).then_some(expected));
+            }
+        }
+        Ok(())
     }
 }
