@@ -18,6 +18,7 @@ use quorate_runtime::internal::stall::StallTimer;
 use quorate_runtime::tls::Access;
 use quorate_volume::backoff;
 use quorate_volume::cluster_file::{self, CLUSTER_FILE, ClusterFile, Member, NAMES};
+use quorate_volume::config_file::WINDOW_LSNS_MAX;
 use quorate_volume::status::{self, StatusError};
 use quorate_volume::volume::BACKTRACK_WINDOW_LSNS;
 use quorate_wire::config::{ConfigError, DEFAULT_GROUP_PAGES, VolumeId};
@@ -197,7 +198,7 @@ impl Cluster {
             (Some(earlier), _) => earlier.group_pages,
         };
         let window = earlier.as_ref().map_or(BACKTRACK_WINDOW_LSNS, |it| it.backtrack_window_lsns);
-        let backtrack_window = terms.backtrack_window.unwrap_or(window);
+        let backtrack_window = terms.backtrack_window.unwrap_or(window.min(WINDOW_LSNS_MAX));
         let transport = cluster_file::transport(directory, volume, is_plain);
         if !is_plain {
             configuring::certify(directory, volume, earlier.is_none())?;

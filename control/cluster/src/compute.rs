@@ -83,7 +83,7 @@ impl FromStr for CountRange {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (min, max) = text.split_once("..").unwrap_or((text, text));
+        let (min, max) = text.split_once("..").or(text.split_once('-')).unwrap_or((text, text));
         let count = |it: &str| it.trim().parse().ok().filter(|it| (1..=REPLICAS_MAX).contains(it));
         let (min, max) = count(min).zip(count(max)).ok_or_else(|| {
             format!(

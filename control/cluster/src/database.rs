@@ -13,6 +13,7 @@ use quorate_postgres::{Programs, SOCKETS, State, explanation, internal_role, rep
 use quorate_runtime::env::real::random;
 use quorate_runtime::internal::stall::StallTimer;
 use quorate_runtime::internal::state_file;
+use quorate_runtime::user_file;
 use quorate_volume::client::{Client, ClientError};
 use quorate_volume::cluster_file::{ClusterFile, Member};
 use quorate_wire::wire::HelloRefusal;
@@ -53,20 +54,30 @@ pub fn running(dir: &ClusterDir) -> Result<(ClusterFile, SocketAddr)> {
 /// Reads the superuser password of the cluster in `directory`.
 pub fn password(directory: &Path) -> Result<String> {
     let path = directory.join(PASSWORD_FILE);
-    let hint = "remove it if it is damaged. `quorate pg password` then generates a new one";
-    let text = state_file::load(&path).map_err(|error| fault!(Denied, "{error}"; "{hint}"))?;
-    let text = text.ok_or_else(|| {
-        fault!(Denied, "cannot read the password from {}: it does not exist", path.display();
-            "`quorate pg password` generates a new one")
-    })?;
-    Ok(text.trim().to_string())
+    user_file::read_password(&path).map_err(|error| {
+        let hint = match error.kind() == io::ErrorKind::NotFound {
+            true => "`quorate pg password` generates a new one",
+            false => "correct or remove the file. `quorate pg password` then sets the password",
+        };
+        let path = path.display();
+        fault!(Denied, "cannot read the password from {path}: {error}"; "{hint}").into()
+    })
 }
 
 /// Generates the password file of the cluster in `directory`, unless it exists.
 pub fn create_password(directory: &Path) -> io::Result<()> {
     let path = directory.join(PASSWORD_FILE);
-    if state_file::load(&path)?.is_some() {
-        return Ok(());
+    let unusable = |error: io::Error| {
+        io::Error::new(error.kind(), format!("cannot read {}: {error}", path.display()))
+    };
+    match user_file::read(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        Err(error) => return Err(unusable(error)),
+        Ok(text) if text.trim().is_empty() => {
+            return Err(unusable(io::Error::other("it is empty")));
+        }
+        // An existing database starts even if the text is no valid password.
+        Ok(_) => return Ok(()),
     }
     state_file::store_private(&path, format!("{:016x}{:016x}", random()?, random()?))
 }
@@ -75,9 +86,9 @@ pub fn create_password(directory: &Path) -> io::Result<()> {
 /// the two differ.
 pub fn share_password(from: &Path, to: &Path, may_replace: bool) -> Result<()> {
     let password =
-        fs::read_to_string(from).map_err(|it| fault!(Denied, "cannot read them: {it}"))?;
-    match fs::read_to_string(to) {
-        Ok(other) if other.trim() == password.trim() => Ok(()),
+        user_file::read_password(from).map_err(|it| fault!(Denied, "cannot read them: {it}"))?;
+    match user_file::read_password(to) {
+        Ok(other) if other == password => Ok(()),
         // This keeps the file's permissions.
         Ok(_) if may_replace => Ok(fs::write(to, password)?),
         Ok(_) | Err(_) => bail!(Refused, "the secondary cluster's password file differs"),

@@ -1,6 +1,6 @@
 //! `database.toml`: the saved settings of a cluster's PostgreSQL servers and endpoints.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -15,6 +15,7 @@ use quorate_wire::config::VolumeId;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::compute::ComputeSettings;
+use crate::listen;
 
 /// The name of the file in a cluster directory.
 pub const FILE: &str = "database.toml";
@@ -39,6 +40,7 @@ pub struct DatabaseSettings {
     #[serde(deserialize_with = "deny", serialize_with = "strings")]
     pub deny: Vec<AddressRange>,
     /// How far back the backtrack history reaches, while there is no backup.
+    #[serde(deserialize_with = "backtrack_window")]
     pub backtrack_window: Option<Period>,
     /// The disk space for that history.
     pub backtrack_budget: Option<Budget>,
@@ -59,8 +61,24 @@ impl DatabaseSettings {
     /// Reads the settings of the cluster in `directory`. Without a file, returns the defaults.
     pub fn load(directory: &Path) -> Result<Self, ConfigFileError> {
         let mut own: Self = config_file::read_generated(&directory.join(FILE))?.unwrap_or_default();
-        own.backup.iter_mut().for_each(|backup| backup.anchor(directory));
+        if let Some(backup) = &mut own.backup {
+            let verdict = backup.url.check_unambiguous(directory);
+            backup.anchor(directory);
+            if let Err(cause) = verdict
+                && !Self::has_started_with(directory, &backup.url)
+            {
+                let problem = format!("is invalid: {cause}");
+                return Err(config_file::key_error(&directory.join(FILE), "url", problem));
+            }
+        }
         Ok(own)
+    }
+
+    /// Returns whether the cluster in `directory` last started with its backup at `url`. Such a
+    /// path keeps its meaning while its file system is missing.
+    #[must_use]
+    pub fn has_started_with(directory: &Path, url: &Location) -> bool {
+        Self::active_backup(directory).is_some_and(|active| active.url == *url)
     }
 
     /// Writes the settings of the cluster in `directory`.
@@ -241,8 +259,7 @@ pub fn parse_direct(text: &str) -> Result<Option<SocketAddr>, String> {
     if text.eq_ignore_ascii_case("off") {
         return Ok(None);
     }
-    let on_loopback = text.parse::<u16>().map(|port| (Ipv4Addr::LOCALHOST, port).into());
-    let address: Option<SocketAddr> = on_loopback.or_else(|_| text.parse()).ok();
+    let address = listen::parse_address(text).ok();
     let address = address.filter(|address| !address.ip().is_multicast()).ok_or_else(|| {
         format!(
             "{text:?} is not a port from 1 to 65534 with an optional IP address of this machine, \
@@ -250,6 +267,11 @@ pub fn parse_direct(text: &str) -> Result<Option<SocketAddr>, String> {
         )
     })?;
     direct_ports(address, 0).map(|_| Some(address))
+}
+
+/// Parses the duration of the backtrack history, or `off`.
+pub fn parse_backtrack_window(text: &str) -> Result<Period, String> {
+    if text.trim().eq_ignore_ascii_case("off") { Ok(Period(0)) } else { text.parse() }
 }
 
 /// Parses an idle time, or `off`.
@@ -290,6 +312,11 @@ fn direct<'de, D: Deserializer<'de>>(value: D) -> Result<Option<SocketAddr>, D::
     parse_direct(&text(value)?).map_err(de::Error::custom)
 }
 
+/// Deserializes the key `backtrack_window`.
+pub fn backtrack_window<'de, D: Deserializer<'de>>(value: D) -> Result<Option<Period>, D::Error> {
+    parse_backtrack_window(&text(value)?).map(Some).map_err(de::Error::custom)
+}
+
 fn pause_after<'de, D: Deserializer<'de>>(value: D) -> Result<Option<Period>, D::Error> {
     parse_pause_after(&text(value)?).map_err(de::Error::custom)
 }
@@ -320,6 +347,8 @@ fn strings<S: Serializer>(ranges: &[AddressRange], out: S) -> Result<S::Ok, S::E
 mod tests {
     #![allow(clippy::unwrap_used)]
 
+    use std::net::Ipv4Addr;
+
     use super::*;
 
     #[test]
@@ -337,6 +366,23 @@ mod tests {
     }
 
     #[test]
+    fn an_ambiguous_backup_path_is_refused_unless_the_cluster_has_used_it() {
+        let temporary = tempfile::tempdir().unwrap();
+        let home = temporary.path();
+        let write = |url| {
+            let text = format!("backtrack_window = 'off'\n[backup]\nurl = '{url}'");
+            std::fs::write(home.join(FILE), text).unwrap();
+            DatabaseSettings::load(home)
+        };
+        assert!(write("nas:/shop").unwrap_err().to_string().contains("`url`"));
+        let settings = write("./nas:/shop").unwrap();
+        assert_eq!(settings.backtrack_window, Some(Period(0)));
+        settings.activate(home).unwrap();
+        assert_eq!(write("nas:/shop").unwrap(), settings);
+        assert!(write("nas:/other").is_err());
+    }
+
+    #[test]
     fn a_new_prefix_keeps_the_key() {
         let at = |url: &str| BackupSettings {
             key_file: Some("/key".into()),
@@ -348,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_file_is_refused_with_the_key_the_value_and_the_range() {
+    fn an_invalid_file_is_refused_with_the_line_the_key_and_the_range() {
         let temporary = tempfile::tempdir().unwrap();
         let home = temporary.path();
         for (line, range) in [
@@ -366,7 +412,8 @@ mod tests {
         ] {
             std::fs::write(home.join(FILE), line).unwrap();
             let error = DatabaseSettings::load(home).unwrap_err().to_string();
-            assert!(error.contains(line) && error.contains(range), "{error}");
+            let key = format!("in `{}`", line.split(' ').next().unwrap());
+            assert!(["line 1:", &key, range].iter().all(|part| error.contains(part)), "{error}");
         }
         std::fs::write(home.join(FILE), "memory = \"256MB\"\ndirect = 6432\ndeny = [\"::1\"]")
             .unwrap();

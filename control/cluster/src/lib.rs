@@ -15,6 +15,7 @@ pub mod direct;
 pub mod exit;
 #[doc(hidden)]
 pub mod internal;
+pub mod listen;
 pub mod locate;
 pub mod poll;
 pub mod privacy;

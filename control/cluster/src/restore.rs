@@ -3,8 +3,9 @@
 use std::fmt;
 use std::str::FromStr;
 
-use jiff::{Span, SpanRelativeTo, Timestamp};
+use jiff::Timestamp;
 use quorate_backup::markers::SnapshotName;
+use quorate_backup::units::Period;
 use quorate_core::lsn::Lsn;
 use quorate_postgres::restore_points::now;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
@@ -18,9 +19,15 @@ pub const RESTORE_POINTS_FILE: &str = "moments.txt";
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct WallTime(pub i64);
 
+impl WallTime {
+    fn timestamp(self) -> Timestamp {
+        Timestamp::from_millisecond(self.0).unwrap_or(Timestamp::MAX)
+    }
+}
+
 impl fmt::Display for WallTime {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{:.3}", Timestamp::from_millisecond(self.0).unwrap_or(Timestamp::MAX))
+        write!(out, "{:.3}", self.timestamp())
     }
 }
 
@@ -75,15 +82,7 @@ impl RestoreTarget {
     pub fn parse_age(text: &str) -> Result<Self, String> {
         let text = text.trim();
         let text = text.strip_suffix(" ago").unwrap_or(text);
-        let duration = || {
-            let span: Span = text.parse().ok()?;
-            let duration = span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?;
-            u32::try_from(duration.as_secs()).ok().filter(|_| duration.subsec_nanos() == 0)
-        };
-        let seconds = text.parse().ok().or_else(duration);
-        seconds.map(Self::Ago).ok_or_else(|| {
-            "expected whole seconds, or a duration such as 90s, 5m, 1h30m or 1d".into()
-        })
+        Period::parse_seconds(text).map(|age| Self::Ago(age.0))
     }
 }
 
@@ -103,7 +102,7 @@ impl FromStr for RestoreTarget {
         if let Some((high, low)) = text.split_once('/').and_then(|(a, b)| half(a).zip(half(b))) {
             return Ok(Self::Wal(u64::from(high) << 32 | u64::from(low)));
         }
-        Ok(Self::Time(WallTime(time::parse(text)?.as_millisecond())))
+        Ok(Self::Time(WallTime(time::parse(text, WallTime(now()).timestamp())?.as_millisecond())))
     }
 }
 

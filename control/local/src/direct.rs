@@ -59,7 +59,7 @@ impl DirectServer<'_> {
         if folder.join(CERTIFICATE_FILE).exists() {
             // PostgreSQL would not start with an invalid one.
             ServerCertificate::load(folder.to_path_buf())?;
-            return Ok(fs::read_to_string(folder.join(CERTIFICATE_FILE))?);
+            return Ok(quorate_runtime::user_file::read(&folder.join(CERTIFICATE_FILE))?);
         }
         self.issue(address).map_err(|error| {
             fault!(Denied, "cannot issue a server certificate: {error}";

@@ -1,6 +1,5 @@
 //! Operations on the regions of a global database. The active writer carries them out.
 
-use std::fs;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::time::Duration;
 
@@ -147,7 +146,7 @@ impl std::str::FromStr for MaxLoss {
 
     fn from_str(text: &str) -> Result<Self, String> {
         match text.trim() {
-            "off" => Ok(Self(None)),
+            off if off.eq_ignore_ascii_case("off") => Ok(Self(None)),
             "0" => Ok(Self(Some(Period(0)))),
             text => text.parse().map(|it| Self(Some(it))).map_err(|_| {
                 format!(
@@ -232,7 +231,7 @@ pub(crate) fn describe(dir: &ClusterDir, name: String, port: Option<u16>) -> Res
         name: earlier.map_or(name, |earlier| earlier.name.clone()),
         volume: file.volume.clone(),
         addresses,
-        authority: fs::read_to_string(folder.join(AUTHORITY_FILE))?,
+        authority: quorate_runtime::user_file::read(&folder.join(AUTHORITY_FILE))?,
         max_loss_seconds: earlier.and_then(|earlier| earlier.max_loss_seconds),
         is_catching_up: false,
     };

@@ -102,7 +102,7 @@ pub fn run(
     let (_, to) = next().ok_or_else(|| match problem() {
         Some((writer, why)) => fault!(Failed, "PostgreSQL does not start on `{writer}`: {why}"),
         None if dir.is_stopped() => {
-            fault!(Stopped, "the cluster was stopped: `quorate up` starts it")
+            fault!(Stopped, "the cluster was stopped: `{}` starts it", dir.command("up"))
         }
         None => fault!(Timeout, "no new primary has started yet: see `quorate status`"),
     })?;

@@ -2,7 +2,6 @@
 //! primary.
 
 use std::error::Error;
-use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -61,7 +60,7 @@ impl WriterOptions {
 
     /// Returns the directory of the writer's own certificate.
     fn certificates(&self) -> Result<PathBuf> {
-        let file: WriterFile = toml::from_str(&fs::read_to_string(&self.config)?)?;
+        let file: WriterFile = quorate_runtime::config_file::read(&self.config)?;
         let (own, shared) = (self.home().join(FOLDER), self.home().join("..").join(FOLDER));
         Ok(match file.certificates {
             Some(folder) => self.home().join(folder),

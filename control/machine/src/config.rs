@@ -11,6 +11,7 @@ use quorate_cluster::database_settings::DatabaseSettings;
 use quorate_cluster::fault;
 use quorate_cluster::internal::fault::Fault;
 use quorate_plane::internal::healing::Grace;
+use quorate_runtime::config_file;
 use quorate_runtime::hosts::{self, Host};
 use quorate_runtime::tls::{AUTHORITY_FILE, Credentials};
 use quorate_volume::volume::BACKTRACK_WINDOW_LSNS;
@@ -30,7 +31,7 @@ pub const FILE: &str = "quorate.toml";
 pub const REPLICAS_MAX: usize = quorate_cluster::compute::REPLICAS_MAX;
 
 /// Why a file cannot be used. The message has the line, the cause and a remedy.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct ConfigError(String);
 
@@ -55,6 +56,8 @@ pub struct ClusterConfig {
     pub restore: Option<RestoreSource>,
     /// The machines, in the order of the file.
     pub machines: Vec<Machine>,
+    /// The refusal of a backup path that could mean something else than a directory.
+    ambiguous_backup: Option<ConfigError>,
 }
 
 /// The ports of each machine.
@@ -126,11 +129,19 @@ impl ClusterConfig {
     }
 
     pub(crate) fn load_whole(path: &Path) -> Result<(Self, RepairSettings), ConfigError> {
-        let text = fs::read_to_string(path).map_err(|error| {
-            let hint = "`quorate configure` creates this file";
-            ConfigError(format!("cannot read {}: {error}. Hint: {hint}", path.display()))
-        })?;
+        let text = config_file::read_text(path).map_err(|error| ConfigError(error.to_string()))?;
         parse::config(path, &text)
+    }
+
+    /// Fails if the backup's path could mean something else than a directory, unless the machine
+    /// with this data `directory` has already started with it. Loading does not check this, because
+    /// operators must reach such a cluster from machines that lack the path.
+    pub fn check_backup_path(&self, directory: Option<&Path>) -> Result<(), ConfigError> {
+        let is_in_use =
+            directory.zip(self.database.backup.as_ref()).is_some_and(|(directory, backup)| {
+                DatabaseSettings::has_started_with(directory, &backup.url)
+            });
+        self.ambiguous_backup.clone().filter(|_| !is_in_use).map_or(Ok(()), Err)
     }
 
     /// Validates `text` as the contents of the file at `path`.
@@ -141,7 +152,7 @@ impl ClusterConfig {
     /// Returns whether the file at `path` is meant to be of this kind, and not a writer's.
     #[must_use]
     pub fn is_at(path: &Path) -> bool {
-        let text = fs::read_to_string(path).unwrap_or_default();
+        let text = config_file::read_text(path).unwrap_or_default();
         let has = |key: &str| {
             text.lines().any(|line| line.trim_start_matches(['[', ' ', '\t']).starts_with(key))
         };

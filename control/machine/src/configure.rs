@@ -104,6 +104,7 @@ pub fn run_from(
         state_file::store_private(&path, text.as_bytes()).map_err(failed)?;
     }
     let config = ClusterConfig::load(&path)?;
+    config.check_backup_path(None)?;
     if let Some(name) = client_names.iter().find(|it| !config.client_names.contains(it)) {
         bail!(Invalid, "{} does not list {name}", path.display();
             "add it to `client_names` there, so that renewed certificates have it too");

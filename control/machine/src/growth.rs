@@ -80,10 +80,10 @@ pub(crate) fn take_over(
 ) -> Result<()> {
     let shown = directory.display();
     let hint = format!("generate the configuration with `quorate configure --from {shown}`");
-    let password = fs::read_to_string(config.password_file())?;
+    let password = quorate_runtime::user_file::read_password(&config.password_file())?;
     if file.volume() != config.volume {
         bail!(Invalid, "{shown} holds volume {}, not {}", file.volume, config.volume; "{hint}");
-    } else if database::password(directory)? != password.trim() {
+    } else if database::password(directory)? != password {
         bail!(Invalid, "the cluster in {shown} has another password"; "{hint}");
     } else if let Some(keys) = differences(&DatabaseSettings::load(directory)?, file, config) {
         bail!(Invalid, "the cluster in {shown} and the configuration differ in {keys}";

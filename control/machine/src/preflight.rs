@@ -1,6 +1,5 @@
 //! Checks that a machine can run its share of a cluster, without changing any file.
 
-use std::fs;
 use std::net::TcpListener;
 use std::path::Path;
 use std::thread;
@@ -91,6 +90,7 @@ pub fn check_local(directory: &Path) -> Vec<Finding> {
 pub fn check_machine(file: &Path, machine: Option<&str>, directory: &Path) -> Result<Vec<Finding>> {
     let (config, repair) = &ClusterConfig::load_whole(file)?;
     let own = config.select(machine)?;
+    config.check_backup_path(Some(directory))?;
     let mut findings = storage_needs(config, own, directory);
     let grows = repair.grow_from.as_ref() == Some(&own.name);
     let unclaimed = if growth::has_local_file(directory) {
@@ -116,6 +116,7 @@ pub(crate) fn enforce(
     own: &Machine,
     directory: &Path,
 ) -> Result<Option<String>> {
+    config.check_backup_path(Some(directory))?;
     let mut findings = storage_needs(config, own, directory);
     let servers = server_needs(config, own);
     let problem = servers.iter().find_map(Finding::failure).map(ToString::to_string);
@@ -180,11 +181,11 @@ fn settings(config: &ClusterConfig, own: &Machine) -> Result<CheckVerdict> {
     sizes.map_err(|error| fault!(Invalid, "invalid `compute`: {error}"))?;
     let path = config.password_file();
     let hint = "copy the whole `server` directory that `quorate configure` created";
-    let password = fs::read(&path)
-        .map_err(|error| fault!(Denied, "cannot read {}: {error}", path.display(); "{hint}"))?;
-    // An existing database runs despite these.
-    if password.trim_ascii().is_empty() {
-        return Ok(CheckVerdict::Warning(fault!(Denied, "{} is empty", path.display(); "{hint}")));
+    if let Err(error) = quorate_runtime::user_file::read_password(&path) {
+        let fault = fault!(Denied, "cannot read {}: {error}", path.display(); "{hint}");
+        // An existing database runs despite this and the next warning.
+        let is_readable = path.is_file() && error.kind() == std::io::ErrorKind::InvalidData;
+        return if is_readable { Ok(CheckVerdict::Warning(fault)) } else { Err(fault.into()) };
     }
     if let Some(Err(error)) = config.database.backup.as_ref().map(Repository::check_secrets) {
         let mut fault = Fault::of(&error).context("the backup cannot run here");

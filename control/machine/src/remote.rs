@@ -131,12 +131,12 @@ impl ClusterConfig {
         // The endpoint would hold the connection for a minute.
         check_not_halted(&session)?;
         let path = self.password_file();
-        let password = fs::read_to_string(&path).map_err(|error| {
+        let password = quorate_runtime::user_file::read_password(&path).map_err(|error| {
             fault!(Denied, "cannot read the password from {}: {error}", path.display())
         })?;
         let host = self.machines.get(session.machine()).ok_or("no machine")?.host.to_string();
         let port = if is_read_only { self.ports.read_only } else { self.ports.postgres };
-        let mut psql = psql::command(&host, port, password.trim(), is_read_only);
+        let mut psql = psql::command(&host, port, &password, is_read_only);
         // The machines' certificate may have been replaced by one of another authority.
         let authority = std::env::var_os("PGSSLROOTCERT");
         let authority = authority.unwrap_or_else(|| self.certificates.join(AUTHORITY_FILE).into());

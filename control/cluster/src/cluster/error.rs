@@ -13,6 +13,7 @@ use quorate_volume::status::StatusError;
 use quorate_wire::config::VolumeId;
 
 use super::{Absent, CLUSTER_FILE, ConfigError, ConfigFileError};
+use crate::locate::ClusterDir;
 
 /// An error in starting or supervising a local cluster.
 #[derive(Debug, thiserror::Error)]
@@ -33,7 +34,7 @@ pub enum ClusterError {
     #[error(
         "cannot start the cluster: a copy of it with the same volume {volume} is running from \
          another directory on this machine, and their nodes would join each other. Hint: run \
-         `quorate down` on the copy's directory first"
+         `quorate down --dir COPY` first"
     )]
     Copy {
         /// The volume.
@@ -87,9 +88,10 @@ pub enum ClusterError {
     },
     /// Another process already runs the cluster.
     #[error(
-        "a cluster is already running in {0}. Hint: use it, stop it by running `quorate down` \
-         on {0}, or choose another directory",
-        .directory.display()
+        "a cluster is already running in {}. Hint: use it, stop it with `{}`, or choose another \
+         directory",
+        .directory.display(),
+        ClusterDir::new(.directory).command("down")
     )]
     Live {
         /// The cluster directory.
@@ -141,8 +143,9 @@ pub enum ClusterError {
     /// The cluster's supervisor is not running or does not respond.
     #[error(
         "the supervisor of the cluster in {} is not running or does not respond. Hint: start \
-         the cluster with `quorate up`",
-        .directory.display()
+         the cluster with `{}`",
+        .directory.display(),
+        ClusterDir::new(.directory).command("up")
     )]
     NotRunning {
         /// The cluster directory.

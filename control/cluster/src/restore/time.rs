@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use jiff::Timestamp;
-use jiff::civil::DateTime;
+use jiff::civil::{DateTime, Time};
+use jiff::fmt::strtime::BrokenDownTime;
 use jiff::tz::{self, AmbiguousOffset, Offset, TimeZone};
 
 /// The longest text that is parsed.
@@ -15,13 +16,65 @@ const MINUTE_BYTES: usize = 16;
 /// The length of `2026-12-18T12:08:36.123456789`. RFC 3339 allows more decimals than jiff does.
 const NANOSECOND_BYTES: usize = 29;
 
+/// The layouts that `date` prints in English locales, that of `date -R`, and that of ISO 8601.
+/// `TIME` stands for one of [`CLOCKS`]. A layout with a numeric day and month is left out, because
+/// their order depends on the country.
+const LAYOUTS: [&str; 5] = [
+    "%a %b %d TIME %Y",
+    "%a %d %b TIME %Y",
+    "%a %d %b %Y TIME",
+    "%a, %d %b %Y TIME",
+    "%Y-%m-%d TIME",
+];
+
+const CLOCKS: [&str; 4] = ["%H:%M:%S%.f", "%H:%M", "%I:%M:%S%.f %p", "%I:%M %p"];
+
 const EXPECTED: &str = "expected an LSN, or a time with its zone such as 2026-12-18T12:08:36Z, \
     2026-12-18 12:08:36 UTC or 2026-12-18 13:08:36+01";
 
 /// Parses a date, a time of day, and a UTC offset or the name or abbreviation of a zone. Nothing is
-/// guessed, because a wrong hour would discard an hour of commits.
-pub(super) fn parse(text: &str) -> Result<Timestamp, String> {
+/// guessed, because a wrong hour would discard an hour of commits. Without a date, it is the day
+/// that the zone has `now`.
+pub(super) fn parse(text: &str, now: Timestamp) -> Result<Timestamp, String> {
+    if text.len() > BYTES_MAX {
+        return Err(EXPECTED.into());
+    }
+    let (rest, zone) = take_zone(text);
+    if let Some(local) = date_and_time(&rest) {
+        return resolve(&local.to_string(), zone);
+    }
+    if let Some(time) = CLOCKS.iter().find_map(|clock| Time::strptime(clock, &rest).ok()) {
+        let utc = Offset::UTC.to_datetime(now);
+        let behind = now.duration_since(resolve(&utc.to_string(), zone)?);
+        let today = utc.checked_add(behind).map_err(|_| EXPECTED)?.date();
+        return resolve(&today.to_datetime(time).to_string(), zone);
+    }
     let (local, zone) = split(text).ok_or(EXPECTED)?;
+    resolve(&local, zone)
+}
+
+/// Returns `text` without the word that is its zone, and that word.
+fn take_zone(text: &str) -> (String, &str) {
+    let mut words: Vec<&str> = text.split_whitespace().collect();
+    // `date` prints the year after the zone.
+    let last = words.iter().rposition(|word| !word.starts_with(|it: char| it.is_ascii_digit()));
+    let is_meridiem = |word: &&str| ["AM", "PM"].contains(&&*word.to_ascii_uppercase());
+    let zone = last.filter(|index| !words.get(*index).is_some_and(is_meridiem));
+    let zone = zone.map_or("", |index| words.remove(index));
+    (words.join(" "), zone)
+}
+
+/// Parses one of the [`LAYOUTS`]. A weekday must match the date.
+fn date_and_time(text: &str) -> Option<DateTime> {
+    let formats = LAYOUTS.iter().flat_map(|it| CLOCKS.map(|clock| it.replace("TIME", clock)));
+    let mut parsed =
+        formats.filter_map(|it| BrokenDownTime::parse(it, text).ok()?.to_datetime().ok());
+    // jiff also reads a year of two digits, which could be a day.
+    parsed.find(|local| local.year() >= 1970)
+}
+
+/// Returns the instant at which `zone` has the ISO 8601 time `local`.
+fn resolve(local: &str, zone: &str) -> Result<Timestamp, String> {
     let malformed = |error: jiff::Error| format!("{EXPECTED}: {error}");
     // An offset may be followed by the zone's abbreviation, which adds nothing.
     let first = zone.split_whitespace().next().unwrap_or_default();
@@ -50,7 +103,7 @@ pub(super) fn parse(text: &str) -> Result<Timestamp, String> {
 
 /// Returns the date and the time of day in ISO 8601 format, and the text after them.
 fn split(text: &str) -> Option<(String, &str)> {
-    let (date, rest) = text.split_at_checked(10).filter(|_| text.len() <= BYTES_MAX)?;
+    let (date, rest) = text.split_at_checked(10)?;
     let rest = rest.get(1..)?;
     let is_time = |it: char| it.is_ascii_digit() || [':', '.', ','].contains(&it);
     let (time, zone) = rest.split_at(rest.find(|it| !is_time(it)).unwrap_or(rest.len()));
@@ -110,6 +163,10 @@ mod tests {
 
     use super::*;
 
+    fn parse(text: &str) -> Result<Timestamp, String> {
+        super::parse(text, "2026-02-08T22:00:00Z".parse().unwrap())
+    }
+
     fn assert_parsed(utc: &str, texts: &[&str]) {
         for text in texts {
             assert_eq!(parse(text), Ok(utc.parse().unwrap()), "{text}");
@@ -138,6 +195,33 @@ mod tests {
         ];
         assert_parsed("2026-02-08T12:08:06.25Z", &texts);
         assert_parsed("2026-02-08T12:08:00Z", &["2026-02-08 12:08 UTC", "2026-02-08 11:08 -01"]);
+    }
+
+    #[test]
+    fn the_output_of_date_and_clock_times_are_accepted() {
+        let texts = [
+            "Sun Feb  8 14:45:00 UTC 2026",
+            "Sun Feb  8 02:45:00 PM UTC 2026",
+            "Sun Feb  8 11:45:00 -03 2026",
+            "Sun  8 Feb 14:45:00 GMT 2026",
+            "Sun 08 Feb 2026 02:45:00 PM UTC",
+            "Sun, 08 Feb 2026 15:45:00 +0100",
+            "2026-02-08 2:45 pm UTC",
+            "02:45 PM UTC",
+            "14:45:00 UTC",
+        ];
+        assert_parsed("2026-02-08T14:45:00Z", &texts);
+        assert_parsed("2026-02-08T02:45:00Z", &["2026-02-08 2:45 UTC", "2:45 UTC"]);
+        assert_parsed("2026-02-08T00:10:00Z", &["12:10 AM UTC"]);
+        // There, it is the next day already.
+        assert_parsed("2026-02-08T21:00:00Z", &["6:00 +09"]);
+        assert_refused(&[
+            ("2:45", "no zone"),
+            ("2026-02-08 02:45 PM", "no zone"),
+            ("Mon Feb  8 14:45:00 UTC 2026", "expected"),
+            ("08-02-26 14:45 UTC", "expected"),
+            ("02/08/2026 14:45 UTC", "expected"),
+        ]);
     }
 
     #[test]

@@ -1,7 +1,6 @@
 //! Parses `quorate.toml`, and finds contradictions in it.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::ops::{Range, RangeInclusive};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -11,14 +10,17 @@ use quorate_backup::units::{Budget, Period};
 use quorate_cluster::archive::RestoreSource;
 use quorate_cluster::compute::ComputeSettings;
 use quorate_cluster::database_settings::{
-    DatabaseSettings, direct_ports, parse_direct, parse_pause_after,
+    DatabaseSettings, backtrack_window, direct_ports, parse_direct, parse_pause_after,
 };
+use quorate_cluster::listen::parse_ip;
 use quorate_core::id::SEGMENTS_MAX;
 use quorate_plane::internal::healing::{Grace, REPLACE_AFTER};
 use quorate_proxy::certificate::parse_name;
-use quorate_runtime::config_file::beside;
+use quorate_runtime::config_file::{self, beside};
 use quorate_runtime::hosts::Host;
+use quorate_runtime::redaction::redact;
 use quorate_runtime::tls::FOLDER;
+use quorate_volume::config_file::WINDOW_LSNS_MAX;
 use quorate_wire::memory::LIMIT_MIB_MIN;
 use serde::Deserialize;
 use toml::Spanned;
@@ -56,7 +58,7 @@ struct FileText {
     #[serde(default)]
     database: DatabaseText,
     compute: Option<Spanned<ComputeSettings>>,
-    backup: Option<BackupSettings>,
+    backup: Option<Spanned<BackupSettings>>,
     restore: Option<Spanned<RestoreSource>>,
     #[serde(default)]
     machine: Vec<Spanned<MachineText>>,
@@ -87,6 +89,7 @@ struct DatabaseText {
     memory: Option<Spanned<String>>,
     direct: Option<Spanned<String>>,
     pause_after: Option<Spanned<String>>,
+    #[serde(deserialize_with = "backtrack_window")]
     backtrack_window: Option<Period>,
     backtrack_budget: Option<Budget>,
     secondary: bool,
@@ -108,10 +111,10 @@ struct MachineText {
     writer: Option<bool>,
     priority: Number,
     replicas: Number,
-    listen: Option<Spanned<IpAddr>>,
+    listen: Option<Spanned<String>>,
 }
 
-/// The text of a file, for errors that quote it.
+/// The text of a file, for errors that name a line. They do not quote it: it may have a secret.
 struct Source<'a> {
     path: &'a Path,
     text: &'a str,
@@ -120,20 +123,19 @@ struct Source<'a> {
 type Result<T> = std::result::Result<T, ConfigError>;
 
 pub(super) fn config(path: &Path, text: &str) -> Result<(ClusterConfig, RepairSettings)> {
-    let text = text.trim_start_matches('\u{feff}');
     let source = Source { path, text };
-    let file: FileText = toml::from_str(text).map_err(|error| {
-        let hint = "correct this line; docs/reference/configuration.md lists the keys";
-        let cause = error.message().trim_end().replace("expected i64", "expected a number");
-        let cause = cause.replace("expected a string", "expected a string in double quotes");
-        source.error(error.span().unwrap_or_default(), &cause, hint)
-    })?;
+    let file: FileText =
+        config_file::parse(path, text).map_err(|error| ConfigError(error.to_string()))?;
     let hint = "use the ID that `quorate configure` generated, the same on all machines";
     let volume = source.value(&file.volume, "volume", str::parse, hint)?;
     let names = file.client_names.iter();
     let names = names.map(|it| source.value(it, "client_names", parse_name, "correct it"));
     let (mut database, base) = (source.database(&file.database)?, path.with_file_name("."));
-    database.backup = file.backup;
+    let ambiguous_backup = file.backup.as_ref().and_then(|table| {
+        let cause = table.get_ref().url.check_unambiguous(&base).err()?;
+        Some(source.error(table.span(), &cause, "correct `url`"))
+    });
+    database.backup = file.backup.map(Spanned::into_inner);
     if let Some(table) = &file.compute {
         database.compute = table.get_ref().clone();
         database.compute.check().map_err(|it| source.error(table.span(), &it, "correct it"))?;
@@ -159,6 +161,12 @@ pub(super) fn config(path: &Path, text: &str) -> Result<(ClusterConfig, RepairSe
         let hint = format!("set at least {LIMIT_MIB_MIN}");
         return Err(source.error(table.span(), &format!("`memory_mib` is {limit}"), &hint));
     }
+    if let Some(table) = &file.storage
+        && let Some(window) = storage.backtrack_window_lsns.filter(|it| it.get() > WINDOW_LSNS_MAX)
+    {
+        let cause = format!("`backtrack_window_lsns` is {window}");
+        return Err(source.error(table.span(), &cause, &format!("set at most {WINDOW_LSNS_MAX}")));
+    }
     let config = ClusterConfig {
         path: path.into(),
         volume,
@@ -169,6 +177,7 @@ pub(super) fn config(path: &Path, text: &str) -> Result<(ClusterConfig, RepairSe
         database,
         restore,
         machines: source.machines(&file.machine)?,
+        ambiguous_backup,
     };
     let mut repair = source.repair(&file.repair, &file.machine, &config.machines)?;
     if let Some(first) = &file.grow_from {
@@ -201,11 +210,8 @@ pub(crate) fn name(text: &str) -> std::result::Result<String, String> {
 
 impl Source<'_> {
     fn error(&self, span: Range<usize>, cause: &str, hint: &str) -> ConfigError {
-        let index = self.text.get(..span.start).unwrap_or_default().matches('\n').count();
-        let line = self.text.lines().nth(index).unwrap_or_default().trim();
-        let line: String = line.chars().filter(|it| !it.is_control()).take(100).collect();
-        let (path, number) = (self.path.display(), index + 1);
-        ConfigError(format!("{path}, line {number} (`{line}`): {cause}. Hint: {hint}"))
+        let (path, line) = (self.path.display(), config_file::line_at(self.text, span.start));
+        ConfigError(format!("{path}, line {line}: {}. Hint: {hint}", redact(cause)))
     }
 
     fn value<T, E: ToString>(
@@ -234,7 +240,9 @@ impl Source<'_> {
     }
 
     fn database(&self, text: &DatabaseText) -> Result<DatabaseSettings> {
-        let memory = |it: &str| if it == "auto" { Ok(None) } else { it.parse().map(Some) };
+        let memory = |it: &str| {
+            if it.trim().eq_ignore_ascii_case("auto") { Ok(None) } else { it.parse().map(Some) }
+        };
         let memory =
             |it| self.value(it, "memory", memory, "write a size such as \"4GB\", or \"auto\"");
         let direct = |text: &str| match parse_direct(text)? {
@@ -332,6 +340,7 @@ impl Source<'_> {
         };
         let hint =
             "write the name or IP address by which the other machines reach it, without a port";
+        let listen = |text| self.value(text, "listen", parse_ip, "correct it");
         Ok(Machine {
             name: self.value(&text.name, "name", name, "choose another name")?,
             host: self.value(&text.host, "host", host, hint)?,
@@ -340,7 +349,7 @@ impl Source<'_> {
             is_writer,
             priority: self.number(&text.priority, "priority", 0..=15)?.unwrap_or(1),
             replicas: self.number(&text.replicas, "replicas", 0..=REPLICAS_MAX)?.unwrap_or(0),
-            listen: text.listen.as_ref().map(|it| *it.get_ref()),
+            listen: text.listen.as_ref().map(listen).transpose()?,
         })
     }
 
@@ -373,7 +382,7 @@ impl Source<'_> {
         }
         for (text, own) in texts.iter().zip(&machines) {
             let Some(listen) = &text.get_ref().listen else { continue };
-            let has_address = |it: &&Machine| it.host.address(0).ip() == *listen.get_ref();
+            let has_address = |it: &&Machine| Some(it.host.address(0).ip()) == own.listen;
             if let Some(other) = machines.iter().find(has_address).filter(|it| *it != own) {
                 let cause = format!("this is the address of machine `{}`", other.name);
                 return Err(self.error(listen.span(), &cause, "use an address of this machine"));

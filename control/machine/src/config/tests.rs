@@ -30,7 +30,7 @@ fn nodes_are_spread_over_the_first_machines_of_each_zone() {
     let nodes =
         |text: &str| Vec::from_iter(parse(text).unwrap().machines.iter().map(|it| it.nodes));
     assert_eq!(nodes(THREE), [2, 2, 2]);
-    assert_eq!(nodes(&format!("\u{feff}{}", THREE.replace('\n', "\r\n"))), [2, 2, 2]);
+    assert_eq!(nodes(&THREE.replace('\n', "\r\n")), [2, 2, 2]);
     let more = [THREE, &machine("x", "a"), &machine("y", "a"), &machine("z", "d"), "nodes = 0"];
     assert_eq!(nodes(&more.concat()), [1, 2, 2, 1, 0, 0]);
     assert_eq!(nodes(&[THREE, &machine("x", "a"), "nodes = 2"].concat()), [0, 2, 2, 2]);
@@ -69,10 +69,49 @@ fn mistakes_are_refused_with_line_cause_and_remedy() {
         (add("[database]\nmemory = \"lots\""), 15, "invalid `memory`"),
         (add("[database]\nallow = [\n\"10.0.0.0/33\"]"), 16, "invalid `allow`"),
         (add("[storage]\nmemory_mib = 1"), 14, "at least"),
+        (add("[storage]\nbacktrack_window_lsns = 9000000000000000000"), 14, "at most"),
+        (add("[database]\nbacktrack_window = 259200"), 15, "with a unit"),
     ] {
         let error = parse(&text).unwrap_err().to_string();
-        for part in [&format!("quorate.toml, line {line} "), cause, "Hint: "] {
+        for part in [&format!("quorate.toml, line {line}: "), cause, "Hint: "] {
             assert!(error.contains(part), "no {part:?} in: {error}");
         }
     }
+}
+
+#[test]
+fn no_error_quotes_a_secret() {
+    for lines in [
+        "[backup]\nurl = 's3://key:hunter2@bucket'",
+        "[backup]\nurl = s3://key:hunter2@bucket",
+        "[backup]\nurl = 's3://bucket'\nsecret_access_key = 'hunter2'",
+        "[restore]\nfrom = 's3://key:hunter2@bucket'",
+        "[restore]\nfrom = { url = 's3://b', endpoint = 'https://key:hunter2@host' }",
+        "[database]\nmemory = 'postgres://me:hunter2@host'",
+        "priority = 16 # hunter2",
+        "hunter2",
+    ] {
+        let error = parse(&format!("{THREE}{lines}")).unwrap_err().to_string();
+        assert!(!error.contains("hunter2"), "{error}");
+    }
+}
+
+#[test]
+fn an_ambiguous_backup_path_is_refused_unless_the_machine_has_used_it() {
+    let config = parse(&format!("{THREE}[backup]\nurl = 'nas:/shop'")).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let error = config.check_backup_path(Some(directory.path())).unwrap_err();
+    assert!(error.to_string().contains("line 14"), "{error}");
+    config.database.activate(directory.path()).unwrap();
+    config.check_backup_path(Some(directory.path())).unwrap();
+    config.check_backup_path(None).unwrap_err();
+}
+
+#[test]
+fn a_file_in_utf16_is_read() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let text = format!("\u{feff}{THREE}");
+    fs::write(&file, Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes))).unwrap();
+    assert!(ClusterConfig::is_at(file.path()));
+    assert_eq!(ClusterConfig::load(file.path()).unwrap().machines, parse(THREE).unwrap().machines);
 }
