@@ -44,6 +44,7 @@ mod repair;
 mod replay;
 mod rules;
 mod scrub;
+pub(crate) mod selection;
 mod serve;
 mod shell;
 #[cfg(feature = "trials")]
@@ -54,6 +55,7 @@ mod top;
 #[cfg(feature = "trials")]
 mod torture;
 mod up;
+mod values;
 mod write;
 mod writer;
 

@@ -11,7 +11,10 @@ use quorate_cluster::cluster::ClusterError;
 use quorate_fs::layout::LayoutError;
 use quorate_local::internal::fault_of;
 use quorate_runtime::recording::RecordingError;
+use quorate_runtime::redaction::redact;
 use serde_json::{Map, Value, json};
+
+use crate::ui::hints;
 
 /// An error with additional fields for its JSON object.
 #[derive(Debug)]
@@ -55,6 +58,16 @@ pub(crate) fn report(error: &(dyn Error + 'static), is_json: bool) {
     eprintln!("quorate: {}", message(error));
 }
 
+/// Prints the help or a usage error, and exits. clap quotes the argument that it refuses.
+pub(crate) fn exit_with_usage(error: &clap::Error) -> ! {
+    let text = error.render().to_string();
+    let redacted = redact(&text);
+    if !error.use_stderr() || redacted == text {
+        error.exit();
+    }
+    clap::Error::raw(error.kind(), redacted.trim_start_matches("error: ")).exit()
+}
+
 /// Returns the message of an error. Library errors do not name flags, so this adds the flag that
 /// their hint refers to.
 pub(crate) fn message(error: &(dyn Error + 'static)) -> String {
@@ -73,9 +86,14 @@ pub(crate) fn message(error: &(dyn Error + 'static)) -> String {
         {
             "--record and --trace"
         }
-        _ => return error.to_string(),
+        _ => return for_user(&error.to_string()),
     };
-    format!("{error} (see {flag})")
+    for_user(&format!("{error} (see {flag})"))
+}
+
+/// Returns `text` without secrets, and with the cluster in the commands that it suggests.
+fn for_user(text: &str) -> String {
+    hints::complete(&redact(text))
 }
 
 /// Returns the JSON object of an error: `error`, `code`, any `hint` and any additional fields.
@@ -84,7 +102,7 @@ fn object(error: &(dyn Error + 'static)) -> Value {
     let mut object = failure.map(|failure| failure.about.clone()).unwrap_or_default();
     let fault = fault_of(failure.map_or(error, |failure| &*failure.error));
     object.insert("code".into(), json!(fault.code));
-    object.extend(fault.hint.map(|hint| ("hint".into(), hint.into())));
+    object.extend(fault.hint.map(|hint| ("hint".into(), for_user(&hint).into())));
     object.insert("error".to_owned(), message(error).into());
     Value::Object(object)
 }

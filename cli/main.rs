@@ -6,7 +6,8 @@ use std::process::ExitCode;
 
 use clap::FromArgMatches;
 
-use crate::commands::Quorate;
+use crate::commands::{Quorate, selection};
+use crate::error::exit_with_usage;
 
 mod commands;
 mod error;
@@ -17,11 +18,15 @@ mod ui;
 type Outcome = Result<(), Box<dyn Error>>;
 
 fn main() -> ExitCode {
-    let matches = commands::definition().get_matches();
-    let Quorate { command } = Quorate::from_arg_matches(&matches).unwrap_or_else(|it| it.exit());
+    let mut definition = commands::definition();
+    let matches = definition.try_get_matches_from_mut(std::env::args_os());
+    let matches = matches.unwrap_or_else(|error| exit_with_usage(&error));
+    let Quorate { command } =
+        Quorate::from_arg_matches(&matches).unwrap_or_else(|error| exit_with_usage(&error));
     let log = command.log();
     log::init(log, command.interactive_level());
-    let code = command.execute().unwrap_or_else(|error| {
+    let outcome = selection::prepare(&definition, &matches).and_then(|()| command.execute());
+    let code = outcome.unwrap_or_else(|error| {
         match log {
             // A server's stderr may be parsed, so its last message is a log line too.
             Some(_) => tracing::error!("{}", error::message(&*error)),

@@ -12,12 +12,13 @@ use signal_hook::iterator::Signals;
 
 use crate::Outcome;
 
+pub(crate) mod hints;
 pub(crate) mod progress;
 pub(crate) mod table;
 
 /// Prints a progress message or a warning to stderr.
 pub(crate) fn notice(message: &str) {
-    let _ = writeln!(io::stderr(), "{message}");
+    let _ = writeln!(io::stderr(), "{}", hints::complete(message));
 }
 
 /// Like [`notice`], but gives up after a second, so that a blocked stderr cannot prevent an exit.

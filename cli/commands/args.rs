@@ -2,8 +2,9 @@
 
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
-use clap::builder::{PathBufValueParser, TypedValueParser};
+use clap::builder::TypedValueParser;
 use clap::{Args, ValueHint};
 use quorate_cluster::Result;
 use quorate_cluster::database::PASSWORD_FILE;
@@ -11,8 +12,12 @@ use quorate_cluster::locate::{ClusterDir, DEFAULT_DIRECTORY, Target};
 use quorate_local::api::Session;
 use quorate_machine::config::ClusterConfig;
 
+use super::values;
+
 /// The environment variable that selects a cluster of several machines.
 pub(crate) const CONFIG_VARIABLE: &str = "QUORATE_CONFIG";
+
+static DEFAULT: LazyLock<ClusterDir> = LazyLock::new(|| ClusterDir::new(DEFAULT_DIRECTORY));
 
 /// A cluster that has an admin API.
 #[derive(Debug)]
@@ -22,20 +27,18 @@ pub(crate) enum Cluster {
 }
 
 impl Cluster {
-    /// Selects the cluster of `config`, or else of `dir`. The variable only replaces the default
-    /// directory.
-    pub(crate) fn select(dir: &ClusterDir, config: Option<&Path>) -> Result<Self> {
-        let variable = std::env::var_os(CONFIG_VARIABLE).filter(|it| !it.is_empty());
-        Ok(match config.or(variable.as_deref().filter(|_| dir.is_default()).map(Path::new)) {
+    /// Returns the cluster of `target`, whose configuration must be a `quorate.toml`.
+    pub(crate) fn load(target: &Target) -> Result<Self> {
+        Ok(match &target.config {
             Some(path) => Self::Machines(Box::new(ClusterConfig::load(path)?)),
-            None => Self::Local(dir.clone()),
+            None => Self::Local(target.dir.clone()),
         })
     }
 
-    /// Like [`Self::select`], but returns `None` if `config` is a writer's configuration.
+    /// Like [`Self::load`], but returns `None` if the configuration is a writer's.
     pub(crate) fn of_target(target: &Target) -> Result<Option<Self>> {
         let is_writer = target.config.as_ref().is_some_and(|path| !ClusterConfig::is_at(path));
-        (!is_writer).then(|| Self::select(&target.dir, target.config.as_deref())).transpose()
+        (!is_writer).then(|| Self::load(target)).transpose()
     }
 
     pub(crate) fn session(&self) -> Result<Session> {
@@ -61,9 +64,7 @@ impl Cluster {
         match self {
             Self::Local(dir) => dir.command(words),
             Self::Machines(config) => {
-                let is_set = std::env::var_os(CONFIG_VARIABLE).is_some_and(|it| it == config.path);
-                let path = Some(config.path.clone()).filter(|_| !is_set);
-                Target::new(ClusterDir::new(DEFAULT_DIRECTORY), path).command(words)
+                Target::new(DEFAULT.clone(), Some(config.path.clone())).command(words)
             }
         }
     }
@@ -81,25 +82,35 @@ pub(crate) struct ClusterArgs {
 
 impl ClusterArgs {
     pub(crate) fn select(&self) -> Result<Cluster> {
-        Cluster::select(&self.dir, self.config.as_deref())
+        Cluster::load(&self.dir.target(self.config.as_deref()))
     }
 }
 
 /// Selects a local cluster.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct DirArgs {
-    /// The cluster directory
-    #[arg(id = "directory", long = "dir", value_name = "DIR", default_value = DEFAULT_DIRECTORY)]
-    #[arg(value_parser = PathBufValueParser::new().map(ClusterDir::new))]
+    /// The cluster directory [default: ./quorate-data]
+    #[arg(id = "directory", long = "dir", value_name = "DIR")]
+    #[arg(value_parser = values::directory().map(ClusterDir::new))]
     #[arg(value_hint = ValueHint::AnyPath)]
-    pub(crate) dir: ClusterDir,
+    given: Option<ClusterDir>,
+}
+
+impl DirArgs {
+    /// Returns what the command acts on: the cluster of `--dir` or of `config`, which exclude each
+    /// other, or else that of [`CONFIG_VARIABLE`], or else the default directory.
+    pub(crate) fn target(&self, config: Option<&Path>) -> Target {
+        let variable = std::env::var_os(CONFIG_VARIABLE);
+        let variable = variable.filter(|value| self.given.is_none() && !value.is_empty());
+        Target::new((**self).clone(), config.map(Into::into).or(variable.map(Into::into)))
+    }
 }
 
 impl Deref for DirArgs {
     type Target = ClusterDir;
 
     fn deref(&self) -> &ClusterDir {
-        &self.dir
+        self.given.as_ref().unwrap_or(&DEFAULT)
     }
 }
 
@@ -116,6 +127,6 @@ pub(crate) struct TargetArgs {
 
 impl TargetArgs {
     pub(crate) fn target(&self) -> Target {
-        Target::new(self.dir.dir.clone(), self.config.clone())
+        self.dir.target(self.config.as_deref())
     }
 }

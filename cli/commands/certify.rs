@@ -43,6 +43,7 @@ pub(crate) struct Certify {
     volume: Option<VolumeId>,
     /// With --volume: the output directory
     #[arg(long, value_name = "DIR", default_value = FOLDER, requires = "volume")]
+    #[arg(value_parser = super::values::directory())]
     into: PathBuf,
     /// The validity period
     #[arg(long, value_name = "DAYS", default_value_t = 3650)]

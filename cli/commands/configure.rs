@@ -27,6 +27,7 @@ pub(crate) struct Configure {
     machines: Vec<NewMachine>,
     /// The directory for the files. It holds the key of the certificate authority
     #[arg(long, value_name = "DIR", default_value = "quorate-cluster")]
+    #[arg(value_parser = super::values::directory())]
     into: PathBuf,
     /// Grow this local cluster, which runs on the first HOST. Its data, settings and password are
     /// kept

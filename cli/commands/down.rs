@@ -3,11 +3,10 @@
 use std::io::{self, Write};
 
 use clap::Args;
-use quorate_cluster::bail;
 use quorate_cluster::locate::ClusterDir;
 use quorate_local::shutdown;
 
-use super::args::{Cluster, DirArgs};
+use super::args::DirArgs;
 use crate::Outcome;
 use crate::ui::{notice, print_json};
 
@@ -43,13 +42,6 @@ pub(super) struct StopOptions {
 
 impl Down {
     pub(crate) fn execute(self) -> Outcome {
-        if !self.dir.directory.exists()
-            && matches!(Cluster::select(&self.dir, None), Ok(Cluster::Machines(_)))
-        {
-            bail!(Invalid,
-                "QUORATE_CONFIG names a cluster on several machines, and nothing was stopped";
-                "run `quorate pg stop`, or stop the service on each machine");
-        }
         self.options.stop(&self.dir)
     }
 }

@@ -45,6 +45,7 @@ pub(crate) struct Mount {
     target: TargetArgs,
     /// The size of the page cache, in MiB
     #[arg(long, value_name = "MIB", default_value_t = CACHE_MIB)]
+    #[arg(value_parser = super::values::mebibytes::<usize>)]
     cache: usize,
     /// Take the volume over from another mount, whose users then get errors
     #[arg(long)]

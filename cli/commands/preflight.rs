@@ -48,7 +48,9 @@ impl Preflight {
         let directory = |default: &str| self.directory.clone().unwrap_or_else(|| default.into());
         let findings = match &self.config {
             None => check_local(&directory(DEFAULT_DIRECTORY)),
-            Some(config) if self.config_only => ClusterConfig::load(config).map(|_| Vec::new())?,
+            Some(config) if self.config_only => {
+                ClusterConfig::load(config)?.check_backup_path(None).map(|()| Vec::new())?
+            }
             Some(config) => {
                 check_machine(config, self.machine.as_deref(), &directory("/var/lib/quorate"))?
             }

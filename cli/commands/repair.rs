@@ -60,14 +60,14 @@ pub(crate) struct Repair {
     #[arg(long, value_name = "ADDRESS", value_parser = hosts::parse, requires = "config")]
     by: Vec<SocketAddr>,
     /// Use this quorate.toml, or this writer's configuration file, instead of a local cluster
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", conflicts_with = "directory")]
     config: Option<PathBuf>,
     /// With --config: the protection group, if the volume was created with several
     #[arg(long, value_name = "GROUP", default_value_t = 0, requires = "config")]
     group: u32,
     /// How long the repair may make no progress
     #[arg(long, alias = "patience", value_name = "SECONDS", default_value_t = 3600)]
-    #[arg(value_parser = clap::value_parser!(u64).range(1..=604_800))]
+    #[arg(value_parser = super::values::seconds_in(1..=604_800))]
     timeout: u64,
     /// Exit when stdin closes, so that the repair stops with its parent process
     #[arg(long, hide = true)]
@@ -79,7 +79,7 @@ pub(crate) struct Repair {
 
 impl Repair {
     pub(crate) fn execute(self) -> Outcome {
-        let target = Target { dir: (*self.dir).clone(), config: self.config.clone() };
+        let target = self.dir.target(self.config.as_deref());
         let cluster = Cluster::of_target(&target)?;
         if self.pause || self.resume {
             let cluster = cluster.ok_or("a writer's configuration has no automatic repair")?;

@@ -29,6 +29,7 @@ pub(crate) struct Serve {
     machine: Option<String>,
     /// The data directory
     #[arg(long = "dir", value_name = "DIR", default_value = "/var/lib/quorate")]
+    #[arg(value_parser = super::values::directory())]
     directory: PathBuf,
     /// Run the primary here at once, and fence any other. This may use the last entries of the
     /// volume's history

@@ -21,8 +21,8 @@ use quorate_wire::memory::Memory;
 
 use super::args::{Cluster, TargetArgs};
 use crate::Outcome;
-use crate::ui::print_json;
 use crate::ui::table::{self, cell};
+use crate::ui::{hints, print_json};
 
 /// How often `--watch` polls.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -106,7 +106,8 @@ pub(crate) struct StatusArguments {
     ///
     /// For all but /health, other machines need the token in status.token. That file is next to the
     /// configuration file, or in the cluster directory.
-    #[arg(long, value_name = "ADDRESS", conflicts_with = "watch")]
+    #[arg(long, value_name = "[ADDRESS:]PORT", conflicts_with = "watch")]
+    #[arg(value_parser = quorate_cluster::listen::parse_address)]
     serve: Option<SocketAddr>,
     #[command(flatten)]
     options: MonitorArgs,
@@ -153,11 +154,11 @@ impl StatusArguments {
                 print_json(&status)?;
             } else if is_redrawn {
                 // Overwrites the previous output line by line: clearing the screen would flicker.
-                let text = render(&status).replace('\n', "\x1b[K\n");
+                let text = hints::complete(&render(&status)).replace('\n', "\x1b[K\n");
                 write!(io::stdout(), "\x1b[H{text}\x1b[K\n\x1b[J")?;
                 io::stdout().flush()?;
             } else {
-                writeln!(io::stdout(), "{}", render(&status))?;
+                writeln!(io::stdout(), "{}", hints::complete(&render(&status)))?;
             }
             if !self.watch {
                 return Ok(());

@@ -35,7 +35,7 @@ pub(crate) struct Steward {
     provide: PathBuf,
     /// How long a node must be unreachable before it is replaced. Allow for a reboot
     #[arg(long, value_name = "SECONDS", default_value_t = 600)]
-    #[arg(value_parser = clap::value_parser!(u64).range(2..=604_800))]
+    #[arg(value_parser = super::values::seconds_in(2..=604_800))]
     after: u64,
     #[command(flatten)]
     pub(crate) log: Log,

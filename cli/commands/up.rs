@@ -12,9 +12,10 @@ use quorate_cluster::clones;
 use quorate_cluster::cluster::{Absent, Answered, Ended, Moved};
 use quorate_cluster::compute::Optional;
 use quorate_cluster::database_settings::{
-    DatabaseSettings, parse_direct, parse_memory, parse_pause_after,
+    DatabaseSettings, parse_backtrack_window, parse_direct, parse_memory, parse_pause_after,
 };
 use quorate_cluster::exit::ExitReason;
+use quorate_cluster::listen::{parse_address, parse_ip};
 use quorate_cluster::locate::{ClusterDir, program};
 use quorate_cluster::replicas::ReplicaSet;
 use quorate_core::quorum::QuorumSet;
@@ -25,6 +26,7 @@ use quorate_postgres::instance::SizeRange;
 use quorate_postgres::memory::MemorySize;
 use quorate_proxy::certificate::CERTIFICATE_FILE;
 use quorate_runtime::tls::{AUTHORITY_FILE, FOLDER};
+use quorate_volume::config_file::WINDOW_LSNS_MAX;
 use serde::Serialize;
 use serde_json::{Value, json};
 use signal_hook::consts::SIGKILL;
@@ -75,7 +77,7 @@ pub(crate) struct Up {
     /// How many LSNs the storage nodes keep for a backtrack [default: unchanged; 262144 if new]
     ///
     /// Each page write uses one, and up to 8 KiB on each node's disk.
-    #[arg(long, value_name = "LSNS", value_parser = value_parser!(u64).range(1..=1_000_000_000))]
+    #[arg(long, value_name = "LSNS", value_parser = value_parser!(u64).range(1..=WINDOW_LSNS_MAX))]
     #[arg(help_heading = "Storage")]
     backtrack_window_lsns: Option<u64>,
     /// The disk space for the backtrack history, such as 20GB [default: unchanged; auto if new]
@@ -112,7 +114,7 @@ pub(crate) struct Up {
     ///
     /// With 0.0.0.0, that is every address, and local TCP clients need TLS too. This setting is not
     /// saved for later starts.
-    #[arg(long, value_name = "ADDRESS")]
+    #[arg(long, value_name = "ADDRESS", value_parser = parse_ip)]
     #[arg(help_heading = "Connections")]
     listen: Option<IpAddr>,
     #[command(flatten)]
@@ -155,7 +157,9 @@ pub(crate) struct Up {
     /// The address of the status page and metrics [default: a free port on 127.0.0.1]
     ///
     /// For all but /health, other machines need the token in the cluster directory's status.token.
-    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:0", hide_default_value = true)]
+    /// A port alone, such as 7400 or :7400, is on 127.0.0.1.
+    #[arg(long, value_name = "[ADDRESS:]PORT", value_parser = parse_address)]
+    #[arg(default_value = "127.0.0.1:0", hide_default_value = true)]
     page: SocketAddr,
     /// Shut down when stdin closes, so that the cluster exits with its parent process
     #[arg(long)]
@@ -168,10 +172,8 @@ pub(crate) struct Up {
 }
 
 fn parse_window(text: &str) -> Result<Period, String> {
-    if text.trim().eq_ignore_ascii_case("off") {
-        return Ok(Period(0));
-    }
-    text.parse().map_err(|error| format!("{error}. For LSNs, use --backtrack-window-lsns"))
+    parse_backtrack_window(text)
+        .map_err(|error| format!("{error}. For LSNs, use --backtrack-window-lsns"))
 }
 
 impl Up {
@@ -379,7 +381,7 @@ fn print_startup(
     if let Some(primary) = file.postgres {
         writeln!(out, "\nPostgreSQL: {primary} (connections wait until the primary has started)")?;
         if options.secondary && is_new {
-            let add = format!("quorate region add NAME {}", directory.display());
+            let add = format!("quorate region add NAME {} --dir PRIMARY", directory.display());
             writeln!(out, "            empty until you run `{add}` in the primary region")?;
         }
         if let Ok(Some(idle)) = DatabaseSettings::active(directory).map(|it| it.pause_after) {

@@ -53,7 +53,7 @@ pub(crate) struct WriterArguments {
     /// The server certificate is `postgres.pem` in the directory of the certificates. Address rules
     /// are read from `database.toml`, one directory above the configuration file. `--allow` and
     /// `--deny` override them, and are not saved.
-    #[arg(long, value_name = "ADDRESS")]
+    #[arg(long, value_name = "ADDRESS", value_parser = quorate_cluster::listen::parse_address)]
     postgres: Option<SocketAddr>,
     #[command(flatten)]
     addresses: RuleArgs,

@@ -575,6 +575,7 @@ fn an_interrupted_write_reports_an_unknown_outcome() {
     nodes.iter().for_each(|node| signal("-STOP", *node));
     let mut write = Process::start(&["write", "7", "mine", "--dir", home]);
     let mut printed = BufReader::new(write.0.stderr.take().unwrap()).lines().map(Result::unwrap);
+    assert_eq!(printed.next().unwrap(), format!("cluster {} in {home}", up.file().volume));
     assert!(printed.next().unwrap().contains("waiting for four of six nodes"));
     signal("-INT", Some(write.0.id()));
     let last = printed.next().unwrap();

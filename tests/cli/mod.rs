@@ -4,4 +4,5 @@ mod commands;
 mod compat;
 mod messages;
 mod reference;
+mod selection;
 mod top;

@@ -278,7 +278,7 @@ fn a_lost_password_can_be_reset() {
     let secret = home.join("postgres.password");
     std::fs::remove_file(&secret).unwrap();
     let printed = fail(&["pg", "psql", "--dir", text(&home), "-c", "select 1"]);
-    assert!(printed.contains("`quorate pg password`"), "{printed}");
+    assert!(printed.contains("`quorate pg password --dir "), "{printed}");
     succeed(&["pg", "password", "--dir", text(&home)]);
     assert_eq!(query(&home, "select 7"), "7");
     std::fs::write(&secret, "it's mine\n").unwrap();

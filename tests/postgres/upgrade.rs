@@ -224,7 +224,7 @@ fn recorded_backups_restore() {
         }
 
         // These settings add fields and metrics that no other recording has.
-        let options = "--backup next --size 1cpu,1GB --pause-after 1h --page 127.0.0.1:7400";
+        let options = "--backup ./next --size 1cpu,1GB --pause-after 1h --page 127.0.0.1:7400";
         let up = recording.start("up", &format!("quorate up {options}"));
         recording.wait_until_healthy();
         recording.write();

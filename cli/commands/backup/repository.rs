@@ -10,7 +10,7 @@ use clap::{Arg, Args, Command};
 use quorate_backup::settings::{BackupSettings, Endpoint, Location};
 use quorate_backup::units::Period;
 use quorate_cluster::database_settings::BackupChanges;
-use quorate_cluster::{Result, archive};
+use quorate_cluster::{Result, archive, fault};
 use quorate_local::api::Session;
 
 use crate::commands::args::{Cluster, ClusterArgs};
@@ -78,7 +78,11 @@ impl RepositoryArgs {
         work: impl FnOnce(&BackupSettings) -> Result<T>,
     ) -> Result<T> {
         let (mut settings, _link) = match self.from {
-            Some(url) => (BackupSettings::new(url), None),
+            Some(url) => {
+                let invalid = |cause| fault!(Invalid, "invalid `--from`: {cause}");
+                url.check_unambiguous(Path::new(".")).map_err(invalid)?;
+                (BackupSettings::new(url), None)
+            }
             None => match self.cluster.select()? {
                 Cluster::Local(dir) => {
                     let hint = |error| format!("{error}. Hint: name a repository with `--from`");
@@ -107,7 +111,8 @@ impl RepositoryArgs {
 pub(crate) struct BackupArgs {
     /// Back up continuously to s3://BUCKET/PREFIX or a directory [default: unchanged; off if new]
     ///
-    /// Another URL keeps the other backup settings, and `off` resets them.
+    /// The path of a new directory begins with `/` or `./`. Another URL keeps the other backup
+    /// settings, and `off` resets them.
     #[arg(long, value_name = "URL|off", value_parser = Unquoted(parse_url))]
     backup: Option<crate::commands::up::Resettable<Location>>,
     /// For how long every second stays restorable [default: unchanged; 7d if new]
@@ -131,7 +136,11 @@ pub(crate) struct BackupArgs {
 }
 
 fn parse_url(text: &str) -> std::result::Result<Option<Location>, String> {
-    if text.trim().eq_ignore_ascii_case("off") { Ok(None) } else { text.parse().map(Some) }
+    if text.trim().eq_ignore_ascii_case("off") {
+        return Ok(None);
+    }
+    let location: Location = text.parse()?;
+    location.check_unambiguous(Path::new(".")).map(|()| Some(location))
 }
 
 impl BackupArgs {

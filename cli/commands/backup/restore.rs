@@ -31,7 +31,7 @@ An earlier state: quorate backup restore ./restored --to '2026-12-18 12:08:36 UT
 Then, in another terminal: quorate pg psql --dir ./restored")]
 pub(crate) struct Restore {
     /// The directory of the new cluster
-    #[arg(value_name = "NEW")]
+    #[arg(value_name = "NEW", value_parser = crate::commands::values::directory())]
     into: PathBuf,
     #[command(flatten)]
     repository: RepositoryArgs,

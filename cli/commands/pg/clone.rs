@@ -35,7 +35,7 @@ As of a minute ago: quorate pg clone ./clone-data --ago 60
 Then, in another terminal: quorate pg psql --dir ./clone-data")]
 pub(super) struct PgClone {
     /// The directory of the new cluster
-    #[arg(value_name = "NEW")]
+    #[arg(value_name = "NEW", value_parser = crate::commands::values::directory())]
     into: PathBuf,
     #[command(flatten)]
     cluster: ClusterArgs,

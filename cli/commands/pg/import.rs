@@ -55,6 +55,7 @@ enum Command {
     Finish {
         /// How long to wait for the source to stop
         #[arg(long, value_name = "SECONDS", default_value_t = FinishRequest::TIMEOUT_SECONDS)]
+        #[arg(value_parser = crate::commands::values::seconds)]
         timeout: u32,
         /// The latest checkpoint location that `pg_controldata` prints for the stopped source
         ///

@@ -4,10 +4,10 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use clap::Args;
-use quorate_cluster::Result;
 use quorate_cluster::database::{self, PASSWORD_FILE};
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::replicas::ReplicaSet;
+use quorate_cluster::{Result, bail};
 use quorate_local::api::OperationRequest;
 use quorate_postgres::{USER, psql};
 use quorate_proxy::owner;
@@ -48,6 +48,11 @@ impl Psql {
     }
 
     fn local(&self, dir: &ClusterDir) -> Result<Command> {
+        // A clone has its origin's password. On several machines, TLS rules out another cluster.
+        if psql::chooses_server(&self.arguments) {
+            bail!(Invalid, "the arguments for psql name a server, which may be another cluster's";
+                "select the cluster with `--dir` alone, or run psql itself");
+        }
         let (file, address) = database::running(dir)?;
         if database::primary(&file).is_none() && !self.read_only {
             for (writer, problem) in database::problems(&file) {

@@ -75,6 +75,7 @@ enum Command {
         leashed: bool,
         /// The size of the local changes, in MiB, at which the replica takes a new snapshot
         #[arg(long, value_name = "MIB", default_value_t = 8192)]
+        #[arg(value_parser = crate::commands::values::mebibytes::<u64>)]
         overlay: u64,
         /// The age of its snapshot, in LSNs, at which the replica takes a new one
         #[arg(long, value_name = "LSNS", default_value_t = replica::SNAPSHOT_AGE_MAX)]
@@ -82,6 +83,7 @@ enum Command {
         snapshot_age: u64,
         /// How long a replaced server keeps its idle sessions
         #[arg(long, value_name = "SECONDS", default_value_t = 60)]
+        #[arg(value_parser = crate::commands::values::seconds)]
         drain_grace: u32,
         #[command(flatten)]
         log: Log,

@@ -38,6 +38,7 @@ pub(super) struct PgResize {
     no_restart: bool,
     /// How long a switchover waits for open transactions
     #[arg(long, value_name = "SECONDS", default_value_t = 10)]
+    #[arg(value_parser = crate::commands::values::seconds)]
     drain: u32,
     #[command(flatten)]
     cluster: ClusterArgs,

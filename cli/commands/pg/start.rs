@@ -31,7 +31,7 @@ fn local_options() -> Vec<Id> {
 
 impl PgStart {
     pub(super) fn execute(self) -> Outcome {
-        match Cluster::select(&self.up.dir, self.config.as_deref())? {
+        match Cluster::load(&self.up.dir.target(self.config.as_deref()))? {
             Cluster::Local(_) => self.up.with_postgres().execute(),
             cluster @ Cluster::Machines(_) => start(&cluster, self.up.json),
         }

@@ -44,7 +44,9 @@ impl PgStatus {
             .iter_mut()
             .for_each(|overview| complete(overview, &cluster, &session));
         if !self.json {
-            Self::print(&cluster, &status)?;
+            let mut text = Vec::new();
+            Self::print(&cluster, &status, &mut text)?;
+            write!(io::stdout(), "{}", crate::ui::hints::complete(&String::from_utf8(text)?))?;
         }
         match &status.status.base.outage {
             None if self.json => print_json(&status),
@@ -56,9 +58,9 @@ impl PgStatus {
     fn print(
         cluster: &Cluster,
         WithMachines { status: whole, machines }: &WithMachines<DatabaseStatus>,
+        mut out: impl Write,
     ) -> io::Result<()> {
         let status = &whole.base;
-        let mut out = io::stdout().lock();
         whole.overview.iter().try_for_each(|overview| writeln!(out, "{overview}"))?;
         let is_secondary = status.region.as_ref().is_some_and(|it| it.role != RegionRole::Primary);
         let state = match &status.server {

@@ -23,6 +23,7 @@ pub(super) struct Switch {
     cluster: ClusterArgs,
     /// How long to wait for open transactions
     #[arg(long, value_name = "SECONDS", default_value_t = 10)]
+    #[arg(value_parser = crate::commands::values::seconds)]
     drain: u32,
     /// The machine that is to run the primary [default: that of the standby writer]
     #[arg(long, value_name = "MACHINE")]

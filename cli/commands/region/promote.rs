@@ -27,6 +27,7 @@ pub(super) struct Switchover {
     cluster: ClusterArgs,
     /// How long to wait for open transactions
     #[arg(long, value_name = "SECONDS", default_value_t = 10)]
+    #[arg(value_parser = crate::commands::values::seconds)]
     drain: u32,
     /// Print JSON
     #[arg(long)]

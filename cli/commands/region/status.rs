@@ -87,5 +87,12 @@ pub(in crate::commands) fn warnings(report: &RegionReport) -> Vec<String> {
         format!("{outage}. Hint: `quorate region set {name} --max-loss off` releases them")
     });
     let peers = report.regions.iter().filter_map(of_peer);
-    report.problem.clone().into_iter().chain(outage).chain(peers).collect()
+    report
+        .problem
+        .clone()
+        .into_iter()
+        .chain(outage)
+        .chain(peers)
+        .map(|it| crate::ui::hints::complete(&it))
+        .collect()
 }

@@ -16,6 +16,7 @@ use ratatui::text::{Line, Span};
 use ratatui::widgets::{Block, Borders, Paragraph, Row, Sparkline, Table, Wrap};
 
 use crate::commands::status::{FullStatus, endpoint};
+use crate::ui::hints;
 
 /// How many rates are kept: as many as the widest terminal shows.
 const RATES_MAX: usize = 512;
@@ -170,7 +171,7 @@ impl View {
             None => (
                 color(status.verdict.severity),
                 self.overview.headline(),
-                self.overview.advice.as_ref(),
+                self.overview.advice.as_deref().map(hints::complete),
             ),
         };
         let mut lines: Vec<String> = Vec::new();
@@ -363,7 +364,7 @@ fn remarks(status: &ClusterStatus) -> Vec<Line<'static>> {
     let mut lines: Vec<Line<'static>> = status.repairs.iter().map(repair).collect();
     if status.repairs_paused {
         let text = " Automatic repair is paused: `quorate repair --resume` resumes it";
-        lines.push(Line::from(text).yellow());
+        lines.push(Line::from(hints::complete(text)).yellow());
     }
     // The node table shows the first group.
     for group in status.writer.groups.iter().skip(1).filter(|group| group.up < group.segments) {

@@ -48,22 +48,25 @@ pub fn program() -> String {
     std::env::args().next().unwrap_or_else(|| "quorate".into())
 }
 
-/// Quotes a path for a shell.
-fn quoted(path: &Path) -> String {
-    let path = path.display().to_string();
+/// Returns `option` with `path` for a shell. The path is absolute, because the result may be pasted
+/// into a terminal with another working directory.
+fn path_option(option: &str, path: &Path) -> String {
+    let path = std::path::absolute(path).unwrap_or_else(|_| path.into()).display().to_string();
     let is_plain = |it: char| it.is_alphanumeric() || "/._-+=:@%,".contains(it);
-    if path.chars().all(is_plain) { path } else { format!("'{}'", path.replace('\'', r"'\''")) }
+    match path.chars().all(is_plain) {
+        true => format!("{option} {path}"),
+        false => format!("{option} '{}'", path.replace('\'', r"'\''")),
+    }
 }
 
-/// Returns the command line of the subcommand `words`, with an `option` that takes a path.
-fn with_option(words: &str, option: &str, path: &Path) -> String {
+/// Returns the command line of the subcommand `words`, with an `option`.
+fn with_option(words: &str, option: &str) -> String {
     // The option follows the subcommand, which may belong to one of these families.
-    let family =
-        ["pg import ", "pg ", "region "].into_iter().find(|family| words.starts_with(family));
-    let length = family.map_or(0, str::len);
+    let families = ["pg import ", "pg reader ", "pg ", "region ", "backup "];
+    let length = families.into_iter().find(|family| words.starts_with(family)).map_or(0, str::len);
     let end = words.get(length..).and_then(|rest| rest.find(' '));
     let (command, rest) = words.split_at(end.map_or(words.len(), |end| end + length));
-    format!("{} {command} {option} {}{rest}", program(), quoted(path))
+    format!("{} {command} {option}{rest}", program())
 }
 
 /// Explains a failed connection to the writer. `hint` says how to start the one at an address.
@@ -90,12 +93,6 @@ impl ClusterDir {
         Self { directory: directory.into() }
     }
 
-    /// Returns whether this is the default cluster directory.
-    #[must_use]
-    pub fn is_default(&self) -> bool {
-        self.directory.as_os_str() == DEFAULT_DIRECTORY
-    }
-
     /// Returns whether the directory belongs to a cluster of several machines.
     #[must_use]
     pub fn is_machine(&self) -> bool {
@@ -106,13 +103,10 @@ impl ClusterDir {
     #[must_use]
     pub fn command(&self, words: &str) -> String {
         if self.is_machine() {
-            // The operator may be on another machine.
+            // The operator may be on another machine, where the client adds its own selector.
             return format!("quorate {words}");
         }
-        if self.is_default() {
-            return format!("{} {words}", program());
-        }
-        with_option(words, "--dir", &self.directory)
+        with_option(words, &path_option("--dir", &self.directory))
     }
 
     /// Returns the cluster file. Fails if there is none, or if the cluster is not running.
@@ -198,8 +192,19 @@ impl Target {
     /// Returns the command line that runs the subcommand `words` on this target, for hints.
     #[must_use]
     pub fn command(&self, words: &str) -> String {
-        let Some(config) = &self.config else { return self.dir.command(words) };
-        with_option(words, "--config", config)
+        match self.config {
+            Some(_) => with_option(words, &self.selector()),
+            None => self.dir.command(words),
+        }
+    }
+
+    /// Returns the option that selects this target, whatever the environment.
+    #[must_use]
+    pub fn selector(&self) -> String {
+        match &self.config {
+            Some(config) => path_option("--config", config),
+            None => path_option("--dir", &self.dir.directory),
+        }
     }
 
     /// Returns the processes of the running local cluster, or those that the configuration lists.
