@@ -1,6 +1,8 @@
 //! Backtracking a volume to an earlier commit, and undoing it.
 #![allow(clippy::unwrap_used, clippy::panic, missing_docs)]
 
+use std::time::Duration;
+
 use quorate_cluster::cluster::Cluster;
 use quorate_core::id::{PageId, Position};
 use quorate_core::lsn::Lsn;
@@ -10,7 +12,8 @@ use quorate_volume::volume::PageImage;
 use quorate_wire::consistency::Consistency;
 use quorate_wire::wire::client::ClientRefusal;
 
-use crate::support::{PROGRAM, TIMEOUT, unused_path};
+use crate::support::cluster::Up;
+use crate::support::{PROGRAM, TIMEOUT, signal, unused_path};
 
 fn write(client: &mut Client, page: u64, text: &str) -> Lsn {
     let image = PageImage { page: PageId::new(page), bytes: text.into() };
@@ -62,4 +65,26 @@ fn a_backtrack_can_be_undone_until_the_next_write() {
     }
     cluster.wait_level(other, TIMEOUT).unwrap();
     assert_eq!((read(&mut client, 1).as_str(), read(&mut client, 2).as_str()), ("one", "other"));
+}
+
+#[test]
+#[ignore = "system: waits for a timeout"]
+fn a_stalled_writer_drops_the_backtrack_of_a_client_that_has_left() {
+    let up = Up::start(&unused_path("backtrack-abandoned"));
+    let file = up.file();
+    let mut client = up.client();
+    let first = write(&mut client, 1, "one");
+    write(&mut client, 1, "two");
+    let mut impatient = file.connect(Duration::from_secs(2)).unwrap();
+    signal("-STOP", file.writer.pid);
+    impatient.backtrack_now(first).unwrap_err();
+    drop(impatient);
+    signal("-CONT", file.writer.pid);
+
+    // The point is located within the round trips of these writes.
+    write(&mut client, 2, "later");
+    write(&mut client, 3, "last");
+    assert_eq!(read(&mut client, 1), "two");
+    assert_eq!(client.backtrack_now(first).unwrap().1.lsn(), first);
+    up.down();
 }

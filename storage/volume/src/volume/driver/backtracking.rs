@@ -220,6 +220,12 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
             }
             return;
         }
+        // The request may have waited while this process or the nodes stalled.
+        if let Purpose::Go(Reply::Caller { token, .. }) = going.purpose
+            && !self.callers.is_connected(token)
+        {
+            return self.refuse_target(VolumeError::Closed);
+        }
         going.located = Some(backtrack);
         let epoch = writer.epoch();
         let (opening, _) = answer();
