@@ -1,13 +1,11 @@
 //! Runs an operation through a cluster's admin API.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::{io, thread};
 
-use quorate_api::internal::{ATTENDED, CONFIRMING};
 use quorate_api::operation::Step;
 use quorate_cluster::Result;
 use quorate_local::api::{OperationRequest, Session};
-use quorate_local::internal::{confirm_step, interrupt};
 use serde::de::DeserializeOwned;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -39,18 +37,7 @@ pub(super) fn run_with<T: DeserializeOwned>(
     interruption: Interruption,
     observe: &dyn Fn(&Step),
 ) -> Result<T> {
-    let prefix = if matches!(request, OperationRequest::Backtrack(_)) { ATTENDED } else { "" };
-    let (session, id) = (Arc::new(session), format!("{prefix}{}", Session::new_id()?));
-    // Held from a signal on, so that no further step is confirmed.
-    let interrupted = Arc::new(Mutex::new(()));
-    let gate = Arc::clone(&interrupted);
-    let observe = &|step: &Step| {
-        if step.message != CONFIRMING {
-            return observe(step);
-        }
-        drop(gate.lock());
-        confirm_step(&session, &id, step);
-    };
+    let (session, id) = (Arc::new(session), Session::new_id()?);
     let mut signals = Signals::new([SIGINT, SIGTERM])?;
     if interruption.is_leashed {
         thread::spawn(|| {
@@ -59,11 +46,11 @@ pub(super) fn run_with<T: DeserializeOwned>(
         });
     }
     let (handle, shared, cancelled) = (signals.handle(), Arc::clone(&session), id.clone());
+    let interrupted = request.clone();
     let handler = thread::spawn(move || {
         let Some(signal) = signals.forever().next() else { return };
-        let _interrupted = interrupted.lock();
         let Interruption { advice, is_leashed } = interruption;
-        let outcome = interrupt(&shared, &cancelled, &advice);
+        let outcome = shared.interrupt(&cancelled, &interrupted, &advice);
         if !is_leashed {
             last_notice(format!("interrupted by a signal. {outcome}"));
         }

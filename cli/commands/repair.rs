@@ -121,7 +121,8 @@ impl Repair {
                 timeout,
             };
             let control = RepairControl::signalled(&self.dir.directory);
-            manual_repair::run(&target, &request, &control, &mut |it| {
+            // This repair ends with its command.
+            manual_repair::run(&target, &request, &control, &|| Ok(()), &mut |it| {
                 show(&repair_step(&request, it))
             })?
         };

@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use quorate_wire::identity::CertifiedRole;
 use serde_json::{Value, json};
 
-use super::Api;
+use super::{Api, request};
 use crate::support::assert_generated;
 use crate::support::{succeed, text, wait_until};
 
@@ -40,6 +40,26 @@ fn an_operation_runs_once_and_reports_its_progress() {
     let description = api.call("GET /v1/openapi.json", "").1;
     assert_generated("docs/reference/openapi.json", &format!("{description:#}\n"));
     api.up.down();
+}
+
+#[test]
+#[ignore = "system: waits for the timeout of a client"]
+fn a_stop_takes_effect_only_while_its_client_attends() {
+    let mut api = Api::start("api-attendance");
+    let stop = r#"{"kind": "stop"}"#;
+    assert_eq!(api.call("PUT /v1/operations/left", stop).0, 200);
+    // The list attends no operation.
+    let left = || api.call("GET /v1/operations", "").1[0].clone();
+    wait_until("the stop is given up", || left()["state"] != "running");
+    assert_eq!(left()["code"], "cancelled");
+    assert!(api.up.process.0.try_wait().unwrap().is_none());
+
+    api.call("PUT /v1/operations/attended", stop);
+    let config = api.config(CertifiedRole::Operator);
+    let attach = request("POST /v1/operations/attended/attach", "");
+    // The supervisor may exit before it has answered.
+    while api.exchange(&config, &attach).is_ok_and(|(status, _)| status == 307) {}
+    wait_until("the cluster has stopped", || api.up.process.0.try_wait().unwrap().is_some());
 }
 
 #[test]

@@ -427,6 +427,40 @@ fn a_backtrack_reports_what_it_has_changed() {
     });
 }
 
+#[test]
+#[ignore = "long: needs PostgreSQL, FUSE, root, dnsmasq and Python"]
+fn a_frozen_supervisor_does_not_finish_a_stop_that_was_rolled_back() {
+    on_three_machines("interrupted-frozen", |site| {
+        site.settle();
+        site.on_all(&format!("echo wait applying >{CRASH_FILE}"));
+        site.run("quorate pg stop >output 2>&1 &");
+        let waiting = || site.machines.iter().find(|machine| !machine.path(CRASH_FILE).exists());
+        wait_long_until("the stop is recorded", || waiting().is_some());
+        let machine = waiting().unwrap();
+        let signal = |name| machine.run(&format!("kill -{name} $(pgrep -xf 'quorate serve')"));
+        signal("STOP");
+        let stop = || site.overview()["operations"][0].clone();
+        wait_long_until("it is rolled back", || stop()["code"] == "rolled_back");
+        machine.write(CRASH_FILE, "");
+        signal("CONT");
+
+        let has_ended = "grep -q 'finished.*kind=stop' /var/lib/quorate/messages.txt || echo no";
+        wait_long_until("its first supervisor has ended it", || machine.run(has_ended).is_empty());
+        site.settle();
+        site.run("sql 'select 1'");
+    });
+}
+
+#[test]
+#[ignore = "long: needs PostgreSQL, FUSE, root, dnsmasq and Python"]
+fn a_snapshot_that_is_taken_over_does_not_report_an_earlier_one_of_its_name() {
+    let snapshot = "quorate backup snapshot s$n";
+    on_one_machine("interrupted-snapshot", |site| {
+        let repeated = case("create_snapshot", snapshot, snapshot, "false");
+        site.interrupt(Case { points: &["applying"], ..repeated })
+    });
+}
+
 /// The replica is on record, although its machine is lost.
 #[test]
 #[ignore = "system: needs PostgreSQL, FUSE, root, dnsmasq and Python"]

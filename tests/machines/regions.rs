@@ -43,7 +43,7 @@ fn a_region_of_several_machines_survives_a_lost_machine_and_takes_over() {
     workload.end_phase("switchover");
     assert!(east.client().query(HOST_NAME).starts_with("west"));
     wait_long_until("the bound holds", || status(&east)["regions"][0]["state"] == "streaming");
-    east.quorate("region failover");
+    east.quorate("region failover --allow-data-loss");
     workload.end_phase("failover");
     wait_long_until("it has rejoined", || status(&east)["is_connected"] == true);
     assert!(status(&east)["lost_commits"]["snapshot"].is_string());

@@ -44,15 +44,20 @@ impl Switchover {
 
 /// Make this region the primary, even if the current one is unreachable.
 ///
-/// Run this in the secondary region that is to take over. Commits that it has not received are
-/// lost to it, and the command prints the time up to which it has all. The old primary accepts
-/// writes until the two can reach each other. It then saves its state in a snapshot, and rejoins
-/// as a secondary region.
+/// Run this in the secondary region that is to take over. If the current primary answers, it hands
+/// over as in a switchover, and no commit is lost.
+///
+/// Otherwise, commits that this region has not received are lost to it, and the command prints the
+/// time up to which it has all. The old primary accepts writes until the two can reach each other.
+/// It then saves its state in a snapshot, and rejoins as a secondary region.
 #[derive(Args, Debug)]
 #[command(after_help = "Example: quorate region failover --dir ./west")]
 pub(super) struct Failover {
     #[command(flatten)]
     cluster: ClusterArgs,
+    /// Do not ask a primary that answers to hand over, and give up the commits that this region lacks
+    #[arg(long)]
+    allow_data_loss: bool,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -60,7 +65,7 @@ pub(super) struct Failover {
 
 impl Failover {
     pub(super) fn execute(self) -> Outcome {
-        let request = OperationRequest::RegionFailover {};
+        let request = OperationRequest::RegionFailover { allow_data_loss: self.allow_data_loss };
         print(&operation::run(&self.cluster.select()?, &request)?, self.json)
     }
 }
@@ -69,12 +74,15 @@ fn print(promotion: &Promotion, json: bool) -> Outcome {
     if json {
         return print_json(promotion);
     }
-    let (Promotion { primary, was_primary, last_commit, seconds }, mut out) =
+    let (Promotion { primary, was_primary, was_switchover, last_commit, seconds }, mut out) =
         (promotion, io::stdout().lock());
     match primary {
         Some(name) if *was_primary => writeln!(out, "`{name}` is already the primary region")?,
         Some(name) => writeln!(out, "`{name}` is the primary region, after {seconds:.2} s")?,
         None => writeln!(out, "this cluster is a database of its own, after {seconds:.2} s")?,
+    }
+    if *was_switchover && !was_primary {
+        writeln!(out, "this was a switchover: no commit is lost")?;
     }
     if let Some(time) = last_commit {
         writeln!(out, "it has all commits up to {time}")?;

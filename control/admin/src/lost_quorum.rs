@@ -41,6 +41,7 @@ pub(crate) fn open_without(
     target: &Target,
     named: &[String],
     replacements: &[SocketAddr],
+    confirm: &dyn Fn() -> Result<()>,
 ) -> Result<bool> {
     let mut file = target.cluster()?;
     if target.config.is_some() {
@@ -145,6 +146,7 @@ pub(crate) fn open_without(
         is_mounted: false,
         ..config
     };
+    confirm()?;
     let was_forced = sources.rebuild(config)?;
     if !was_forced
         && !is_short(&newest)

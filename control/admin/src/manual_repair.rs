@@ -145,7 +145,8 @@ pub struct RepairReport {
 }
 
 /// Carries out `request`, and returns a report for each group involved. An interrupted repair
-/// resumes when the same request is run again.
+/// resumes when the same request is run again. Lost nodes are discarded only directly after
+/// `confirm` has succeeded.
 ///
 /// # Errors
 /// The cluster is unreachable, the request does not fit its membership, or the timeout expires.
@@ -153,6 +154,7 @@ pub fn run(
     target: &Target,
     request: &RepairRequest,
     control: &RepairControl,
+    confirm: &dyn Fn() -> Result<()>,
     notify: &mut dyn FnMut(RepairEvent),
 ) -> Result<Vec<RepairReport>> {
     let group = request.group;
@@ -170,7 +172,8 @@ pub fn run(
         };
     let named = request.member.as_ref().map(|it| parse_position(it, file.as_ref())).transpose()?;
     if !request.lost.is_empty() {
-        let is_reopened = lost_quorum::open_without(target, &request.lost, &request.replacements)?;
+        let is_reopened =
+            lost_quorum::open_without(target, &request.lost, &request.replacements, confirm)?;
         notify(if is_reopened { RepairEvent::Reopened } else { RepairEvent::AlreadyReopened });
         control.supervisor.resume_after_loss()?;
     }

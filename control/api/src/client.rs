@@ -13,7 +13,7 @@ use hyper::header::{CONNECTION, CONTENT_TYPE, HOST, UPGRADE};
 use hyper::upgrade::Upgraded;
 use hyper::{Method, Request, Response};
 use hyper_util::rt::TokioIo;
-use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_runtime::clock::{Clock, Timestamp, since_boot};
 use quorate_runtime::hosts;
 use quorate_runtime::internal::lock;
 use quorate_runtime::tls::{Credentials, TlsError};
@@ -196,7 +196,12 @@ impl Connection {
             .header(HOST, "quorate")
             .header(CONTENT_TYPE, "application/json");
         if call.is_forwarded {
-            request = request.header(transport::FORWARDED, "1");
+            let age = call.sent_after.map(|time| since_boot().since(time).as_millis() + 1);
+            let age = age.map(|age| age.to_string()).unwrap_or_default();
+            request = request.header(transport::FORWARDED, age);
+        }
+        if let Some(client) = &call.client {
+            request = request.header(transport::CLIENT, client);
         }
         if [Route::PeerTunnel.path(), HISTORY_PATH].contains(&route) {
             request = request.header(CONNECTION, "upgrade").header(UPGRADE, tunnel::PROTOCOL);

@@ -6,7 +6,6 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::operation::Operation;
-pub use crate::operation::confirmation::confirm;
 
 /// The route that takes a [`LogQuery`], by `POST`.
 pub(crate) const LOGS_PATH: &str = "/v1/logs";
@@ -16,15 +15,6 @@ pub(crate) const HISTORY_PATH: &str = "/v1/history";
 
 /// The `id` of the call that stands for that route in a tunnel.
 pub const HISTORY: &str = "history";
-
-/// The start of the ID of an operation that acts only after its client has confirmed it.
-pub const ATTENDED: &str = "attended-";
-
-/// The message of the step that such a client confirms.
-pub const CONFIRMING: &str = "waiting for the command to confirm";
-
-/// It adds this to the step's number, and sends the sum as `after`, which no mere reader does.
-pub const CONFIRMED: u64 = 1 << 60;
 
 /// The most lines of one log in a response.
 pub const LOG_LINES_MAX: u16 = 5000;
@@ -83,6 +73,9 @@ pub struct OperationReport {
     /// The others.
     #[serde(flatten)]
     pub details: Details,
+    /// Whether it waits for another request of this client before a destructive action.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub awaits_client: bool,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {

@@ -29,7 +29,7 @@ pub fn document<Request: JsonSchema>() -> Value {
             json!({"type": if route == Route::Members { "array" } else { "object" }})
         };
         let error = schemas.subschema_for::<ApiError>().into();
-        let parameters = [(has_id, id()), (route == Route::Operation, after())];
+        let parameters = [(has_id, id()), (route == Route::Operation, after()), (has_id, client())];
         let parameters = parameters.into_iter().filter(|(applies, _)| *applies).map(|(_, it)| it);
         let mut entry = json!({
             "operationId": format!("{route:?}"),
@@ -80,6 +80,15 @@ fn id() -> Value {
         "required": true,
         "description": "Chosen by the client, and unique to one attempt",
         "schema": {"type": "string", "pattern": "^[A-Za-z0-9_-]{1,64}$"},
+    })
+}
+
+fn client() -> Value {
+    json!({
+        "name": "Quorate-Client",
+        "in": "header",
+        "description": "If an operation is started with it, only requests with the same attend it",
+        "schema": {"type": "string"},
     })
 }
 

@@ -2,15 +2,16 @@
 //!
 //! The client chooses an operation's ID. The operation is entered in a [`Journal`] before it
 //! starts, so a request that is repeated after a lost response starts nothing new. It records each
-//! phase there before it acts, so that the next controller can finish it or roll it back.
+//! phase there before it acts, so that the next controller can finish it or roll it back. A
+//! destructive one also has to [confirm](Task::confirm) its action.
 
 use std::fmt;
-use std::panic::AssertUnwindSafe;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 use quorate_plane::internal::SOUND;
+use quorate_plane::internal::attendance::Attendance;
 use quorate_plane::internal::operation::{Entry, Phase, RECORD_TIMEOUT, is_timely, may_advance};
 use quorate_runtime::clock::{Timestamp, since_boot};
 use quorate_runtime::internal::lock;
@@ -18,11 +19,12 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+pub use self::attendance::{Claim, Unconfirmed, now};
 pub use self::runner::Operations;
-use crate::internal::{CONFIRMED, Details};
+use crate::internal::Details;
 use crate::{ApiError, ErrorCode};
 
-pub(crate) mod confirmation;
+mod attendance;
 mod runner;
 
 /// The kinds of operation that may restart the primary.
@@ -156,17 +158,22 @@ impl Journal for Mutex<Vec<Record>> {
     }
 }
 
+/// What the requests that follow an operation wait for.
+struct Progress {
+    record: Record,
+    attendance: Attendance,
+}
+
 /// A running operation, as its implementation sees it.
 pub struct Task {
-    record: Mutex<Record>,
+    progress: Mutex<Progress>,
     changed: Condvar,
     is_cancelled: Arc<AtomicBool>,
-    /// The last step that its client has confirmed.
-    acknowledged: AtomicU64,
+    /// The name that its client has given itself.
+    client: Option<String>,
     /// Set at its end if another supervisor has taken it over.
     is_deposed: AtomicBool,
-    /// Unwind safety is part of this type's released API.
-    journal: AssertUnwindSafe<Arc<dyn Journal>>,
+    journal: Arc<dyn Journal>,
 }
 
 impl fmt::Debug for Task {
@@ -179,7 +186,7 @@ impl fmt::Debug for Task {
 impl Task {
     /// Returns the operation's ID.
     pub fn id(&self) -> String {
-        lock(&self.record).operation.id.clone()
+        lock(&self.progress).record.operation.id.clone()
     }
 
     /// Returns the flag that is set when a client cancels the operation.
@@ -190,7 +197,7 @@ impl Task {
     /// Records the code and the hint of the error with which the operation is about to end.
     #[doc(hidden)]
     pub fn explain(&self, code: Option<String>, hint: Option<String>) {
-        let details = &mut lock(&self.record).details;
+        let details = &mut lock(&self.progress).record.details;
         details.code = code;
         details.hint = hint;
     }
@@ -226,19 +233,19 @@ impl Task {
             );
         }
         check_timely(started)?;
-        change(&mut lock(&self.record));
+        change(&mut lock(&self.progress).record);
         Ok(())
     }
 
     /// Returns its kind, and what [`Self::advance`] has last recorded.
     #[doc(hidden)]
     pub fn recorded(&self) -> (String, Phase, Value) {
-        let record = lock(&self.record);
+        let record = &lock(&self.progress).record;
         (record.operation.kind.clone(), record.details.phase, record.facts.clone())
     }
 
     fn process(&self) -> u64 {
-        lock(&self.record).process
+        lock(&self.progress).record.process
     }
 
     /// Changes its record, unless another supervisor has that now. Returns what the journal has.
@@ -258,7 +265,8 @@ impl Task {
 
     /// Numbers `step` and reports it.
     pub fn report(&self, step: Step) {
-        let Record { operation: Operation { steps, .. }, details, .. } = &mut *lock(&self.record);
+        let Record { operation: Operation { steps, .. }, details, .. } =
+            &mut lock(&self.progress).record;
         let before = u64::from(details.takeovers) * STEP_NUMBERS;
         let number = steps.last().map_or(before, |last| last.number) + 1;
         steps.pop_if(|last| last.is_transient && step.is_transient);
@@ -269,22 +277,26 @@ impl Task {
 
     /// Returns the operation. With `after`, briefly waits for a later step, and omits the others.
     fn watch(&self, after: Option<u64>) -> Operation {
-        let confirmed = after.and_then(|after| after.checked_sub(CONFIRMED));
-        let confirmed = confirmed.filter(|step| *step < STEP_NUMBERS);
-        self.acknowledged.fetch_max(confirmed.unwrap_or(0), Ordering::Relaxed);
-        let after = after.filter(|_| confirmed.is_none());
-        let is_unchanged = |Record { operation, .. }: &mut Record| {
+        self.watch_as(false, after)
+    }
+
+    /// The same, but the operation's client does not wait while another request of it is needed.
+    fn watch_as(&self, is_client: bool, after: Option<u64>) -> Operation {
+        let is_unchanged = |progress: &mut Progress| {
+            let operation = &progress.record.operation;
             let last = operation.steps.last().map_or(0, |step| step.number);
-            operation.state == State::Running && after >= Some(last)
+            let is_awaited = is_client && progress.awaits_client();
+            operation.state == State::Running && after >= Some(last) && !is_awaited
         };
-        let waited = self.changed.wait_timeout_while(lock(&self.record), WAIT_MAX, is_unchanged);
-        let mut operation = waited.unwrap_or_else(PoisonError::into_inner).0.operation.clone();
+        let waited = self.changed.wait_timeout_while(lock(&self.progress), WAIT_MAX, is_unchanged);
+        let mut operation =
+            waited.unwrap_or_else(PoisonError::into_inner).0.record.operation.clone();
         operation.steps.retain(|step| Some(step.number) > after);
         operation
     }
 
     fn is_running(&self) -> bool {
-        lock(&self.record).operation.state == State::Running
+        lock(&self.progress).record.operation.state == State::Running
     }
 }
 

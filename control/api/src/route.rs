@@ -1,6 +1,7 @@
 //! The routes. The server, the client and the OpenAPI description all derive from this table.
 
 use hyper::Method;
+use quorate_runtime::clock::Timestamp;
 use quorate_wire::identity::CertifiedRole;
 
 /// The largest request body of an operator.
@@ -68,9 +69,9 @@ routes! {
     Operations: Operator GET "/v1/operations",
     /// Start an operation. Repeating the request with the same ID starts nothing new.
     StartOperation: Operator PUT "/v1/operations/{id}",
-    /// The progress and the result of an operation.
+    /// The progress and the result of an operation. A destructive one needs these requests.
     Operation: Operator GET "/v1/operations/{id}",
-    /// Stop a repair, or a backtrack, switchover or cut-over that has not taken effect yet.
+    /// Stop a repair, or a switchover or destructive operation that has not taken effect yet.
     CancelOperation: Operator DELETE "/v1/operations/{id}",
     /// Wait for an operation to finish, and cancel it if this connection closes first.
     AttachOperation: Operator POST "/v1/operations/{id}/attach",
@@ -105,6 +106,12 @@ pub struct Call {
     pub after: Option<u64>,
     /// Whether another machine has forwarded the request, which is then not forwarded again.
     pub is_forwarded: bool,
+    /// The header `Quorate-Client`. Only requests with the same one attend the operation that
+    /// this one starts.
+    pub client: Option<String>,
+    /// A time of [`quorate_runtime::clock::since_boot`] before which the client cannot have sent
+    /// the request. Without one, the request attends no operation.
+    pub sent_after: Option<Timestamp>,
     /// The body.
     pub body: Vec<u8>,
 }

@@ -3,12 +3,12 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::{FromRequestParts, RawPathParams, Request};
-use axum::http::header::{CONNECTION, CONTENT_TYPE, UPGRADE};
+use axum::http::header::{CONNECTION, CONTENT_TYPE, LOCATION, UPGRADE};
 use axum::http::{StatusCode, request};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, on, post};
@@ -20,6 +20,8 @@ use hyper::service::{Service as _, service_fn};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use quorate_runtime::clock::{Timestamp, since_boot};
+use quorate_runtime::internal::lock;
 use quorate_runtime::tls::Credentials;
 use quorate_wire::config::VolumeId;
 use quorate_wire::identity::Identity;
@@ -124,12 +126,17 @@ async fn authenticate(stream: TcpStream, own: Credentials, router: Router) -> io
     transport::configure(&stream)?;
     let path: Path =
         (stream.local_addr()?.ip().to_canonical(), stream.peer_addr()?.ip().to_canonical());
+    // A request follows the client's part of the handshake, or the previous response. It may have
+    // waited in this process for any time since.
+    let turn = Arc::new(Mutex::new(since_boot()));
     let acceptor = TlsAcceptor::from(transport::server_config(&own)?);
     let stream = timeout(RECEIVE_TIMEOUT, acceptor.accept(stream)).await??;
     let (peer, router) = (transport::peer(stream.get_ref().1), TowerToHyperService::new(router));
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert((peer, path));
-        router.call(request)
+        request.extensions_mut().insert::<Timestamp>(*lock(&turn));
+        let (response, turn) = (router.call(request), Arc::clone(&turn));
+        async move { response.await.inspect(|_| *lock(&turn) = since_boot()) }
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -166,10 +173,12 @@ async fn handle(
         id: id(&mut parts).await?,
         after: after(&parts)?,
         is_forwarded: parts.headers.contains_key(transport::FORWARDED),
+        client: header(&parts, transport::CLIENT)?.map(Into::into),
+        sent_after: sent_after(&parts)?,
         body: read(body, route.body_bytes_max()).await?,
     };
     if route == Route::AttachOperation {
-        return Ok(json(StatusCode::OK, &attach(service, call).await?));
+        return attach(service, call).await;
     }
     if route != Route::PeerTunnel {
         return Ok(json(StatusCode::OK, &dispatch(service, route, call).await?));
@@ -208,16 +217,38 @@ impl Drop for Attachment {
 }
 
 /// Waits for an operation. hyper drops this future when the client disconnects.
-async fn attach(service: Arc<dyn Service>, call: Call) -> Result<Value, ApiError> {
+///
+/// The connection of a suspended client stays open too. So a client shows that it attends by
+/// following a redirection to the same route.
+async fn attach(service: Arc<dyn Service>, call: Call) -> Result<Response, ApiError> {
     let call = Call { after: Some(u64::MAX), ..call };
     let mut attachment = Attachment(Some((Arc::clone(&service), call.clone())));
-    loop {
-        let response = dispatch(Arc::clone(&service), Route::Operation, call.clone()).await;
-        if !response.as_ref().is_ok_and(|it| it.get("state").is_some_and(|it| it == "running")) {
-            attachment.0 = None;
-            return response;
+    let response = loop {
+        match dispatch(Arc::clone(&service), Route::Operation, call.clone()).await {
+            Ok(report) if report.get("awaits_client").is_some() => {
+                let location = Route::AttachOperation.path().replace("{id}", &call.id);
+                let redirection = json(StatusCode::TEMPORARY_REDIRECT, &report);
+                break Ok(([(LOCATION, location)], redirection).into_response());
+            }
+            Ok(report) if report.get("state").is_some_and(|state| state == "running") => {}
+            ended => break ended.map(|report| json(StatusCode::OK, &report)),
         }
-    }
+    };
+    attachment.0 = None;
+    response
+}
+
+fn header<'a>(parts: &'a request::Parts, name: &str) -> Result<Option<&'a str>, ApiError> {
+    let value = parts.headers.get(name).map(|value| value.to_str()).transpose();
+    value.map_err(|_| ErrorCode::Invalid.error(format!("invalid header {name}: it must be ASCII")))
+}
+
+/// Returns a time before which the operator's client cannot have sent the request.
+fn sent_after(parts: &request::Parts) -> Result<Option<Timestamp>, ApiError> {
+    let age = header(parts, transport::FORWARDED)?.map_or(Some(0), |age| age.parse().ok());
+    let age = age.map(|age| Timestamp::new(Duration::from_millis(age)));
+    let turn = parts.extensions.get::<Timestamp>();
+    Ok(turn.zip(age).map(|(turn, age)| Timestamp::new(turn.since(age))))
 }
 
 async fn id(parts: &mut request::Parts) -> Result<String, ApiError> {

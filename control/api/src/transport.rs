@@ -25,8 +25,12 @@ const OWN_PROTOCOL: &[u8] = b"quorate";
 /// The certificate with the machines' host names, for clients that verify those.
 const HOST_CERTIFICATE: &str = "postgres.pem";
 
-/// The header that marks a request from another machine on an operator's behalf.
+/// The header that marks a request from another machine on an operator's behalf. Its value is the
+/// most milliseconds since the operator has sent it, or empty.
 pub(crate) const FORWARDED: &str = "quorate-forwarded";
+
+/// The header with which a client names itself.
+pub(crate) const CLIENT: &str = "quorate-client";
 
 /// The most threads that carry connections.
 const THREADS_MAX: usize = 4;

@@ -122,19 +122,10 @@ impl Shared {
     }
 }
 
-/// Backtracks the database, and waits until the primary accepts connections again.
-pub fn run(
-    dir: &ClusterDir,
-    request: &BacktrackRequest,
-    is_cancelled: &dyn Fn() -> bool,
-    notify: Notify<'_>,
-) -> Result<Backtracked> {
-    run_checked(dir, request, &Shared::default(), &|| Ok(()), &|_, _| Ok(()), is_cancelled, notify)
-}
-
-/// The same, where `check_writers` fails unless the other machines can read the archive too,
-/// and `record` makes each phase durable.
-pub(crate) fn run_checked(
+/// Backtracks the database, and waits until the primary accepts connections again. `check_writers`
+/// fails unless the other machines can read the archive too. `record` makes each phase durable, and
+/// fails unless the backtrack is still wanted.
+pub(crate) fn run(
     dir: &ClusterDir,
     request: &BacktrackRequest,
     shared: &Shared,

@@ -96,9 +96,11 @@ pub fn list(settings: &BackupSettings) -> Result<Listing> {
 }
 
 /// Gives the current state of the cluster in `dir` a name, which keeps it beyond the retention.
+/// `record` gets the LSN of the snapshot before that exists.
 pub fn create_snapshot(
     dir: &ClusterDir,
     name: SnapshotName,
+    record: &dyn Fn(Lsn) -> Result<()>,
     is_cancelled: &dyn Fn() -> bool,
     notify: Notify<'_>,
 ) -> Result<SnapshotReport> {
@@ -112,6 +114,7 @@ pub fn create_snapshot(
     let lsn = catch_up(&file, is_cancelled, notify)?;
     let mut outline = Outline::load(repository)?;
     let point = outline.at_lsn(lsn)?;
+    record(point.point.lsn)?;
     Ok(outline.create_snapshot(name, point)?.into())
 }
 

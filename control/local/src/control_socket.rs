@@ -1,6 +1,7 @@
 //! The protocol of the active writer's control sockets, their listener and their client.
 //!
-//! A connection carries one request and then [`Reply`] values, each as a line of JSON.
+//! A connection carries one request and then [`Reply`] values, each as a line of JSON. A request
+//! may have waited for any time, so the writer asks for a [`Permit`] before a destructive action.
 
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -8,10 +9,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 use std::{fs, thread};
 
+use quorate_api::operation::now;
 use quorate_cluster::internal::fault::Fault;
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::{Notify, POLL_INTERVAL, retry};
-use quorate_cluster::{Result, database, fault};
+use quorate_cluster::{Result, bail, database, fault};
+use quorate_plane::internal::SOUND;
+use quorate_plane::internal::attendance::{Permit, SILENCE_MAX};
 use quorate_postgres::pause::Hold;
 use quorate_postgres::{CONTROL_SOCKET, State};
 use quorate_volume::cluster_file::ClusterFile;
@@ -35,6 +39,15 @@ const REQUEST_BYTES_MAX: u64 = 64 << 10;
 /// How long a client may take to send its request, or to accept a reply.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long the writer waits for a permit: for the operation's client, and then for its journal.
+const PERMIT_TIMEOUT: Duration = SILENCE_MAX.saturating_mul(2);
+
+/// How many permits may expire on their way to the writer.
+const PERMITS_MAX: usize = 3;
+
+/// Returns the permit for a destructive action, which must follow at once.
+pub(crate) type Confirm<'a> = &'a dyn Fn() -> Result<Permit>;
+
 /// What the active writer is asked to do.
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) enum Request {
@@ -57,6 +70,8 @@ pub(crate) enum Request {
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) enum Reply<T> {
     Progress(String),
+    /// The client answers with a [`Permit`], or closes the connection.
+    Confirm,
     Done(T),
     Failed(String),
 }
@@ -78,8 +93,32 @@ pub(crate) fn receive<T: DeserializeOwned>(stream: &UnixStream) -> io::Result<T>
     if !user.is_root() && user != rustix::process::geteuid() {
         return Err(io::Error::other("run this command as the user that runs the cluster"));
     }
-    stream.set_read_timeout(Some(CLIENT_TIMEOUT))?;
     stream.set_write_timeout(Some(CLIENT_TIMEOUT))?;
+    read(stream, CLIENT_TIMEOUT)
+}
+
+/// Asks the client of a request whether its destructive action is still wanted. The permit is valid
+/// on return.
+pub(crate) fn confirm(stream: &UnixStream) -> Result<Permit> {
+    for _ in 0..PERMITS_MAX {
+        let answer =
+            send(stream, &Reply::<()>::Confirm).and_then(|()| read(stream, PERMIT_TIMEOUT));
+        let Ok::<Permit, _>(permit) = answer else { break };
+        if permit.is_valid(SOUND, now()) {
+            return Ok(permit);
+        }
+    }
+    bail!(Cancelled, "the operation was cancelled, because it was not confirmed in time";
+        "repeat it, if it is still wanted")
+}
+
+/// The [`Confirm`] of a request that destroys nothing.
+pub(crate) fn unconfirmed() -> Result<Permit> {
+    bail!(Refused, "the request permits no destructive action")
+}
+
+fn read<T: DeserializeOwned>(stream: &UnixStream, timeout: Duration) -> io::Result<T> {
+    stream.set_read_timeout(Some(timeout))?;
     let mut line = String::new();
     BufReader::new(stream.take(REQUEST_BYTES_MAX)).read_line(&mut line)?;
     // The parser's message may quote a password.
@@ -137,21 +176,32 @@ pub(crate) fn call<T: DeserializeOwned>(
     request: &Request,
     notify: Notify<'_>,
 ) -> Result<Option<T>> {
+    call_attended(dir, request, &unconfirmed, notify)
+}
+
+/// Like [`call`], for a request whose action the writer has to `confirm`.
+pub(crate) fn call_attended<T: DeserializeOwned>(
+    dir: &ClusterDir,
+    request: &Request,
+    confirm: Confirm<'_>,
+    notify: Notify<'_>,
+) -> Result<Option<T>> {
     // Once the operation runs, it keeps the primary from pausing itself.
     let hold = |file: &ClusterFile| {
         let is_start = matches!(request, Request::StartImport(_) | Request::Upgrade(_));
         let primary = database::primary(file).filter(|_| is_start);
         primary.map_or(Ok(None), |writer| database::hold(&database::sockets(file, &writer)))
     };
-    call_at(dir, CONTROL_SOCKET, request, &hold, notify)
+    call_at(dir, CONTROL_SOCKET, request, &hold, confirm, notify)
 }
 
-/// Like [`call`], at any `socket` of the active writer. `hold` may resume a paused primary.
+/// The same at any `socket` of the active writer. `hold` may resume a paused primary.
 pub(crate) fn call_at<T: DeserializeOwned>(
     dir: &ClusterDir,
     socket: &str,
     request: &impl Serialize,
     hold: &dyn Fn(&ClusterFile) -> Result<Option<Hold>>,
+    confirm: Confirm<'_>,
     notify: Notify<'_>,
 ) -> Result<Option<T>> {
     let (file, _) = database::running(dir)?;
@@ -176,6 +226,8 @@ pub(crate) fn call_at<T: DeserializeOwned>(
         }
         match serde_json::from_slice(&std::mem::take(&mut line))? {
             Reply::Progress(message) => notify(&message),
+            // The next read notices a writer that has exited.
+            Reply::Confirm => drop(send(replies.get_ref(), &confirm()?)),
             Reply::Done(outcome) => return Ok(Some(outcome)),
             Reply::Failed(message) => {
                 let _ = replies.read_until(b'\n', &mut line);
@@ -183,5 +235,35 @@ pub(crate) fn call_at<T: DeserializeOwned>(
                 return Err(Fault::parse(code, &message).into());
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use quorate_plane::internal::attendance::PERMIT_TERM;
+
+    use super::*;
+
+    /// Returns whether the writer acts if its client answers with permits of these ages, and exits.
+    fn acts(ages: &[Duration]) -> bool {
+        let (writer, client) = UnixStream::pair().unwrap();
+        thread::scope(|scope| {
+            scope.spawn(move || {
+                for age in ages {
+                    let question: Reply<()> = read(&client, PERMIT_TIMEOUT).unwrap();
+                    assert!(matches!(question, Reply::Confirm));
+                    send(&client, &Permit::at(now() - *age)).unwrap();
+                }
+            });
+            confirm(&writer).is_ok()
+        })
+    }
+
+    #[test]
+    fn a_request_that_has_waited_needs_a_current_permit() {
+        assert!(acts(&[Duration::ZERO]) && acts(&[PERMIT_TERM, Duration::ZERO]));
+        assert!(!acts(&[]) && !acts(&[PERMIT_TERM]) && !acts(&[PERMIT_TERM; PERMITS_MAX]));
     }
 }

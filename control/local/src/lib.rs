@@ -48,8 +48,8 @@ pub mod internal {
     pub use crate::api::executor::close_volume;
     pub use crate::api::failure::fault_of;
     pub use crate::api::logs::read_logs;
+    pub use crate::api::phases::confirm;
     pub use crate::api::service::recent_operations;
-    pub use crate::api::session::{confirm_step, interrupt};
     pub use crate::clone::history::HistoryLink;
     pub use crate::clone::lease::{API_PORT_FILE, LeaseRequest};
     pub use crate::driver::child::Launch;

@@ -13,6 +13,7 @@ use quorate_cluster::poll::{Notify, notify_if_slow, poll_until};
 use quorate_cluster::regions::{PeerState, RegionList, RegionMember, RegionReport, RegionRole};
 use quorate_cluster::restore::WallTime;
 use quorate_cluster::{Result, bail, database, direct, fault};
+use quorate_plane::internal::region_failover::{Failover, LAG_MAX};
 use quorate_postgres::REGION_SOCKET;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::env::real::random;
@@ -24,9 +25,12 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::adding::{AddOptions, add, wait_until_seeded};
-use crate::{control_socket, switchover};
+pub(crate) use self::failover::{FailoverAttempt, FailoverOperator, fail_over, resume_failover};
+use crate::control_socket::{self, Confirm, unconfirmed};
+use crate::switchover;
 
 mod adding;
+mod failover;
 
 /// The port for other regions in a cluster of several machines.
 const MACHINE_PORT: u16 = 7444;
@@ -43,9 +47,6 @@ const ROLE_CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long the other region may come no closer before a switchover fails.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The most lag with which a switchover starts. Writes pause for as long as it takes to catch up.
-const LAG_MS_MAX: u64 = 1000;
-
 /// What the active writer is asked to do.
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) enum RegionRequest {
@@ -56,7 +57,10 @@ pub(crate) enum RegionRequest {
     Set(SetRegion),
     Remove(String),
     HandOver(String),
-    Promote,
+    /// One attempt of a failover.
+    Promote(Failover),
+    /// Asks the primary region of this name to hand over.
+    TakeOver(String),
 }
 
 /// The active writer's answer.
@@ -72,8 +76,8 @@ pub(crate) enum RegionReply {
 pub(crate) struct RegionFacts {
     pub(crate) database: String,
     pub(crate) generation: u64,
-    /// After a promotion: the time of the last commit.
-    pub(crate) last_commit: Option<WallTime>,
+    /// The outcome of [`RegionRequest::Promote`].
+    pub(crate) failover: Option<FailoverAttempt>,
     #[serde(default)]
     pub(crate) founding: Option<RegionFounding>,
 }
@@ -172,13 +176,16 @@ impl From<MaxLoss> for String {
 }
 
 /// A completed switchover or failover.
-#[derive(Debug, Deserialize, Serialize)]
+#[derive(Debug, Default, Deserialize, Serialize)]
 pub struct Promotion {
     /// The new primary region, unless it is the only one.
     pub primary: Option<String>,
     /// Whether it already was, so that nothing has changed.
     pub was_primary: bool,
-    /// After a failover: it has all commits up to this time, by the old primary's clock.
+    /// Whether the old primary has handed over, so that no commit is lost.
+    #[serde(default)]
+    pub was_switchover: bool,
+    /// Otherwise: it has all commits up to this time, by the old primary's clock.
     pub last_commit: Option<WallTime>,
     /// The time from the request until PostgreSQL accepted connections through this region.
     pub seconds: f64,
@@ -237,7 +244,7 @@ pub(crate) fn describe(dir: &ClusterDir, name: String, port: Option<u16>) -> Res
     };
     let is_primary = report.as_ref().is_none_or(|report| report.role == RegionRole::Primary);
     let RegionFacts { database, generation, founding, .. } =
-        request(dir, &RegionRequest::Describe)?;
+        request(dir, &RegionRequest::Describe, &unconfirmed)?;
     let regions = list.regions;
     let description = RegionDescription { region, port, database, generation, is_primary, regions };
     Ok(FoundedRegion { description, founding })
@@ -268,10 +275,15 @@ fn free_ports() -> Result<u16> {
 }
 
 /// Has the active writer carry out `request`.
-pub(crate) fn request(dir: &ClusterDir, request: &RegionRequest) -> Result<RegionFacts> {
+pub(crate) fn request(
+    dir: &ClusterDir,
+    request: &RegionRequest,
+    confirm: Confirm<'_>,
+) -> Result<RegionFacts> {
     let mut reply = Ok(None);
     poll_until(ROLE_CHANGE_TIMEOUT, || {
-        reply = control_socket::call_at(dir, REGION_SOCKET, request, &|_| Ok(None), &|_| ());
+        reply =
+            control_socket::call_at(dir, REGION_SOCKET, request, &|_| Ok(None), confirm, &|_| ());
         !matches!(reply, Ok(Some(RegionReply::ChangingRole)))
     });
     let cause = match reply? {
@@ -305,7 +317,7 @@ pub(crate) fn switch_over(
     }
     let clock = Clock::start();
     if !is_started {
-        request(dir, &RegionRequest::HandOver(to.into()))?;
+        request(dir, &RegionRequest::HandOver(to.into()), &unconfirmed)?;
     }
     let has_ended = |it: &RegionReport| it.epoch > before.epoch || is_started;
     let step = format!("waiting for `{to}` to take over");
@@ -324,6 +336,7 @@ pub(crate) fn switch_over(
     Ok(Promotion {
         primary: Some(primary),
         was_primary,
+        was_switchover: true,
         last_commit: None,
         seconds: seconds(clock),
     })
@@ -338,7 +351,8 @@ fn wait_for_catch_up(
     let peer = || RegionReport::load(file)?.peer(name).cloned();
     let is_close = || {
         peer().is_some_and(|it| {
-            it.state == Some(PeerState::Streaming) && it.lag_ms.is_some_and(|it| it <= LAG_MS_MAX)
+            it.state == Some(PeerState::Streaming)
+                && it.lag_ms.is_some_and(|lag| Duration::from_millis(lag) <= LAG_MAX)
         })
     };
     let mut pages = Remaining::default();
@@ -364,47 +378,6 @@ fn wait_for_catch_up(
         (Err(stalled), None) => fault!(Timeout, "region `{name}` has not caught up: {stalled}"),
     };
     Err(Fault::parse(cause.code, &format!("{cause}. The primary is unchanged")).into())
-}
-
-/// Promotes the cluster's region, and waits until its PostgreSQL accepts connections.
-pub(crate) fn fail_over(dir: &ClusterDir, notify: Notify<'_>) -> Result<Promotion> {
-    let (clock, (file, _)) = (Clock::start(), database::running(dir)?);
-    let before =
-        status(dir)?.ok_or_else(|| fault!(Refused, "this cluster is not a secondary region"))?;
-    let promote = || request(dir, &RegionRequest::Promote);
-    let last_commit = notify_if_slow(notify, "promoting this region", promote)?.last_commit;
-    let is_open = || {
-        let is_new = |(epoch, _)| epoch > before.epoch || before.role == RegionRole::Primary;
-        database::primary_with_epoch(&file).is_some_and(is_new)
-    };
-    let was_primary = before.role == RegionRole::Primary;
-    if was_primary {
-        notify("this was already the primary region. To promote another, run the command there");
-    } else if let Some(problem) = &before.problem {
-        notify(&format!("warning: {problem}"));
-    }
-    // A primary that was not contested has kept its bounds.
-    if let Some(peer) = before.awaited().filter(|_| was_primary && before.problem.is_none()) {
-        let release = dir.command(&format!("region set {} --max-loss off", peer.name));
-        notify(&format!(
-            "commits wait for region `{}`. Hint: `{release}` releases them",
-            peer.name
-        ));
-    }
-    let problem = || database::problems(&file).into_values().next();
-    let is_over = || is_open() || problem().is_some() || dir.is_stopped();
-    let waited = notify_if_slow(notify, "waiting for PostgreSQL to recover", || {
-        waiting::for_primary(&file, notify, is_over)
-    });
-    if is_open() {
-        let (primary, seconds) = (before.name, seconds(clock));
-        return Ok(Promotion { primary, was_primary: false, last_commit, seconds });
-    }
-    let kept = last_commit.map(|it| format!(", with all commits up to {it}")).unwrap_or_default();
-    let cause = problem()
-        .or(waited.err().map(|stalled| stalled.to_string()))
-        .map_or_else(|| "has not started yet".into(), |it| format!("does not start: {it}"));
-    bail!(Failed, "this is the primary region now{kept}, but PostgreSQL {cause}")
 }
 
 /// Waits until PostgreSQL is open through this region with a status that `is_final`.

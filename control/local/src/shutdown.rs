@@ -5,6 +5,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
+use procfs::process::{ProcState, Process};
 use quorate_cluster::archive::RESTORE_FILE;
 use quorate_cluster::clones::{self, IncompleteClone};
 use quorate_cluster::cluster::{self, Stopped};
@@ -12,8 +13,9 @@ use quorate_cluster::database_settings::DatabaseSettings;
 use quorate_cluster::internal::fault::Fault;
 use quorate_cluster::internal::{process_work, waiting};
 use quorate_cluster::locate::ClusterDir;
-use quorate_cluster::poll::{IDLE_INTERVAL, Notify, poll_until};
+use quorate_cluster::poll::{IDLE_INTERVAL, Notify, notify_if_slow, poll_until};
 use quorate_cluster::{Result, bail, database, fault};
+use quorate_plane::internal::attendance::SILENCE_MAX;
 use quorate_postgres::internal::activity;
 use quorate_postgres::shutdown::ShutdownWatch;
 use quorate_postgres::{State, explanation};
@@ -22,6 +24,7 @@ use quorate_volume::cluster_file::ClusterFile;
 use rustix::process::{Pid, test_kill_process};
 use serde::Serialize;
 
+use crate::api::failure::fault_of;
 use crate::api::{OperationRequest, Session};
 use crate::mount;
 
@@ -62,7 +65,12 @@ pub fn stop(directory: &Path, now: bool, notify: Notify<'_>) -> Result<StoppedCl
     let supervisor = cluster::running(directory).ok().flatten();
     shutdown.iter().for_each(|watch| watch.set_brief(now));
     let step = format!("cannot stop the cluster in {}", directory.display());
-    let mut requested = supervisor.filter(|_| request_stop(&ClusterDir::new(directory)));
+    let request = |pid| Ok(request_stop(&ClusterDir::new(directory), pid, notify)?.then_some(pid));
+    let requested: Result<_> = supervisor.map_or(Ok(None), request);
+    let mut requested = requested.map_err(|error| {
+        shutdown.iter().for_each(|watch| watch.set_brief(false));
+        fault_of(&*error).context(&step)
+    })?;
     let mut timer = StallTimer::new(STOP_TIMEOUT);
     let pid = loop {
         let stopped = match requested {
@@ -123,11 +131,36 @@ fn stop_progress(file: &ClusterFile) -> Option<String> {
     })
 }
 
-/// Asks the supervisor to stop, through the admin API. Returns whether that worked. On one machine
-/// of several, the API would stop the database instead.
-fn request_stop(dir: &ClusterDir) -> bool {
-    let stop = |session: Session| session.start(&Session::new_id()?, &OperationRequest::Stop {});
-    !dir.is_machine() && Session::with_supervisor(dir).is_some_and(|it| stop(it).is_ok())
+/// Has the supervisor `pid` begin to stop, through the admin API. Returns false if it is to get a
+/// signal instead. On one machine of several, the API would stop the database.
+fn request_stop(dir: &ClusterDir, pid: i32, notify: Notify<'_>) -> Result<bool> {
+    let stop = |session: Session| {
+        let id = Session::new_id()?;
+        session.start(&id, &OperationRequest::Stop {})?;
+        session.follow::<()>(&id, &|_| ())
+    };
+    await_running(pid, notify)?;
+    let session = (!dir.is_machine()).then(|| Session::with_supervisor(dir)).flatten();
+    // The supervisor may exit before it has answered.
+    if session.is_some_and(|session| stop(session).is_ok()) || dir.is_stopped() {
+        return Ok(true);
+    }
+    await_running(pid, notify).map(|()| false)
+}
+
+/// Fails if the process `pid` stays suspended. A signal cannot be withdrawn, and would stop the
+/// cluster whenever that process resumes.
+fn await_running(pid: i32, notify: Notify<'_>) -> Result<()> {
+    let is_running = || {
+        let state = Process::new(pid).and_then(|process| process.stat()?.state());
+        !matches!(state, Ok(ProcState::Stopped))
+    };
+    let step = "waiting for the supervisor, which is suspended";
+    if !notify_if_slow(notify, step, || poll_until(SILENCE_MAX, is_running)) {
+        bail!(Unavailable, "its supervisor, process {pid}, is suspended. Nothing has changed";
+            "resume it with `kill -CONT {pid}`, and repeat the command");
+    }
+    Ok(())
 }
 
 /// Waits until the cluster, if it is a running clone, has copied all pages.

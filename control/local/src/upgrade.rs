@@ -1,6 +1,6 @@
 //! Upgrades the database to a new major version of PostgreSQL.
 //!
-//! The active writer does the work, so [`run`] must be called on its machine.
+//! The active writer does the work, so the operation must run on its machine.
 
 use std::path::PathBuf;
 
@@ -13,7 +13,7 @@ use quorate_volume::cluster_file::ClusterFile;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::control_socket::{self, Request};
+use crate::control_socket::{self, Confirm, Request};
 
 /// Upgrades the database, or checks whether it can be upgraded.
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema, Serialize)]
@@ -45,15 +45,17 @@ pub struct UpgradeOutcome {
 
 /// Upgrades the database, and returns when the new version accepts connections. After a failure,
 /// the old version runs again.
-pub fn run(
+pub(crate) fn run(
     dir: &ClusterDir,
     request: &UpgradeRequest,
+    confirm: Confirm<'_>,
     notify: Notify<'_>,
 ) -> Result<UpgradeOutcome> {
     let (file, _) = database::running(dir)?;
     database::require_primary(&file)?;
     let (epoch, from) = running_version(&file).unwrap_or_default();
-    if let Some(outcome) = control_socket::call(dir, &Request::Upgrade(request.clone()), notify)? {
+    let request = Request::Upgrade(request.clone());
+    if let Some(outcome) = control_socket::call_attended(dir, &request, confirm, notify)? {
         return Ok(outcome);
     }
     notify("the active writer was lost; waiting for the next one");

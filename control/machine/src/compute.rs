@@ -9,13 +9,15 @@ use quorate_postgres::instance::Capacity;
 
 use crate::context::Context;
 use crate::metadata::Resize;
+use crate::ownership::Owner;
 use crate::replicas;
 
 /// Stands for the operation that has added a replica for its load.
 pub(crate) const AUTOSCALER: &str = "autoscaler";
 
 /// Checks the settings against every machine that may run a server, and stores them.
-pub(crate) fn store(context: &Context, compute: &ComputeSettings) -> Result<()> {
+pub(crate) fn store(owner: &Owner, compute: &ComputeSettings) -> Result<()> {
+    let context = &*owner.context;
     compute.check()?;
     let replicas = context.metadata()?.replicas;
     for machine in &context.config.machines {
@@ -31,7 +33,7 @@ pub(crate) fn store(context: &Context, compute: &ComputeSettings) -> Result<()> 
         }
     }
     let resize = Resize { from: context.config.database.compute.clone(), to: compute.clone() };
-    context.update(&|metadata| metadata.resize = Some(resize.clone()))?;
+    owner.update(&|metadata| metadata.resize = Some(resize.clone()))?;
     Ok(())
 }
 

@@ -2,13 +2,13 @@
 
 use std::fmt;
 
+use quorate_api::operation::Task;
 use quorate_cluster::internal::fault::{Fault, FaultCode};
 use quorate_cluster::internal::waiting;
-use quorate_cluster::poll::Notify;
 use quorate_cluster::{Result, bail, database};
 use serde::{Deserialize, Serialize};
 
-use crate::context::Context;
+use crate::ownership::Owner;
 
 /// A state in which no writer and no server is meant to run.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -52,13 +52,17 @@ impl fmt::Display for Halt {
 }
 
 /// Lets the writers create or restore the database unless there is one, and waits for the primary.
-pub(crate) fn init(context: &Context, notify: Notify<'_>) -> Result<()> {
+pub(crate) fn init(owner: &Owner, task: &Task) -> Result<()> {
+    let context = &*owner.context;
+    let notify = &|step: &str| task.notify(step);
     let file = context.dir.running()?;
     if context.halt() != Some(Halt::NoDatabase) {
         return waiting::until_open(&file, notify);
     }
     let earlier = database::problems(&file);
-    context.update(&|metadata| metadata.awaits_init = false)?;
+    owner.update_attended(task, |metadata| !metadata.awaits_init, &|metadata| {
+        metadata.awaits_init = false;
+    })?;
     let is_open = || database::primary(&file).is_some();
     let is_over = || is_open() || database::new_problem(&file, &earlier).is_some();
     let waited = waiting::for_primary(&file, notify, is_over);
@@ -68,6 +72,6 @@ pub(crate) fn init(context: &Context, notify: Notify<'_>) -> Result<()> {
     let problem = database::problems(&file).pop_first().map(|(_, problem)| problem);
     let cause = problem.or(waited.err().map(|stalled| stalled.to_string()));
     // The writers would keep trying, and could succeed long after this failure was reported.
-    context.update(&|metadata| metadata.awaits_init = true)?;
+    owner.update(&|metadata| metadata.awaits_init = true)?;
     bail!(Failed, "cannot create the database: {}", cause.as_deref().unwrap_or("it did not start"))
 }

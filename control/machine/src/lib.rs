@@ -29,6 +29,7 @@ mod metadata;
 mod mirror;
 mod nodes;
 mod operations;
+mod ownership;
 mod peers;
 mod preflight;
 mod readiness;

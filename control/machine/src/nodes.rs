@@ -13,12 +13,13 @@ use crate::config::Machine;
 use crate::context::Context;
 use crate::lock;
 use crate::metadata::{Metadata, NODES, Node};
+use crate::ownership::Owner;
 use crate::store::Update;
 
 /// How long a machine may take to create a node's directory.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(10);
 
-impl Supervisor for Context {
+impl Supervisor for Owner {
     fn request(&self, request: &Request) -> Result<Answer, ClusterError> {
         carry_out(self, request).map_err(|error| match error.downcast() {
             Ok(own) => *own,
@@ -27,25 +28,25 @@ impl Supervisor for Context {
     }
 
     fn stop_writer(&self, name: &str) -> Result<()> {
-        if name != self.own.name {
+        if name != self.context.own.name {
             bail!(Refused, "it runs on another machine");
         }
-        self.order(|orders| orders.hand_over = true);
+        self.context.order(|orders| orders.hand_over = true);
         Ok(())
     }
 
     fn resume_after_loss(&self) -> Result<()> {
-        let lost = lock(&self.lost).clone();
+        let lost = lock(&self.context.lost).clone();
         let change = &|metadata: &mut Metadata| {
             metadata.nodes.iter_mut().for_each(|node| node.is_voter &= !lost.contains(&node.disk));
             metadata.is_stopped = false;
         };
-        self.apply(&Update { change, initial: None, lost: lost.clone() })?;
+        self.context.apply(&Update { change, initial: None, lost: lost.clone() })?;
         Ok(())
     }
 
     fn stop(&self) -> Result<()> {
-        self.order(|orders| orders.leave = true);
+        self.context.order(|orders| orders.leave = true);
         Ok(())
     }
 }
@@ -54,26 +55,27 @@ fn is_disk(node: &Node, disk: Disk) -> bool {
     (node.position, node.incarnation) == (disk.position, disk.incarnation)
 }
 
-fn carry_out(context: &Context, request: &Request) -> Result<Answer> {
+fn carry_out(owner: &Owner, request: &Request) -> Result<Answer> {
     let mut answer = Answer { name: request.name.clone(), ..Answer::default() };
     if let Some(is_paused) = request.pause {
-        context.update(&|metadata| metadata.repairs_paused = is_paused)?;
+        owner.update(&|metadata| metadata.repairs_paused = is_paused)?;
     } else if let Some(keep) = &request.keep {
-        context.update(&|metadata| {
+        owner.update(&|metadata| {
             metadata.nodes.retain(|node| keep.iter().any(|disk| is_disk(node, *disk)));
             if metadata.nodes.len() <= NODES {
                 metadata.nodes.iter_mut().for_each(|node| node.is_voter = true);
             }
         })?;
     } else if let Some((old, new)) = request.old.zip(request.new) {
-        let node = provide(context, old, new)?;
+        let node = provide(owner, old, new)?;
         (answer.address, answer.revision) = (Some(node.address()), node.revision);
     }
     Ok(answer)
 }
 
 /// Returns the node with the disk `new`, which is added in the zone of position `old` if necessary.
-fn provide(context: &Context, old: usize, new: Disk) -> Result<Node> {
+fn provide(owner: &Owner, old: usize, new: Disk) -> Result<Node> {
+    let context = &*owner.context;
     let find = |it: &Metadata| it.nodes.iter().find(|node| is_disk(node, new)).cloned();
     let is_unused = |it: &Metadata| it.incarnations.get(new.position) < Some(&new.incarnation);
     let metadata = context.metadata()?;
@@ -101,7 +103,7 @@ fn provide(context: &Context, old: usize, new: Disk) -> Result<Node> {
         Some(peer) => peer.client.call(Route::PeerDisk, &Call::with(&name), CREATE_TIMEOUT)?,
         None => context.disks.create(&name)?,
     };
-    let metadata = context.update(&|metadata| {
+    let metadata = owner.update(&|metadata| {
         if is_unused(metadata) && metadata.next_node_name(&machine.name) == name {
             metadata.add_node(&context.config, machine, (new.position, new.incarnation), disk);
         }

@@ -24,6 +24,7 @@ use serde_json::Value;
 use crate::context::Context;
 use crate::halt::{self, Halt};
 use crate::metadata::Node;
+use crate::ownership::Owner;
 use crate::{
     backup_access, compatibility, compute, lock, maintenance, repairs, replicas, restore_points,
 };
@@ -69,7 +70,8 @@ pub(crate) fn available_version(upgrade: &UpgradeRequest) -> Option<u32> {
 
 impl Operator {
     pub(crate) fn new(context: &Arc<Context>) -> Self {
-        let executor = Arc::new(Executor::new(context.dir.clone(), Arc::clone(context) as _));
+        let executor =
+            Arc::new(Executor::new(context.dir.clone(), Arc::new(Owner::unrecorded(context))));
         Self { context: Arc::clone(context), executor }
     }
 
@@ -112,6 +114,12 @@ impl Controller for Operator {
         {
             return Err(halt.fault().into());
         }
+        let owner = &match is_recovery(&request) {
+            true => Owner::unrecorded(&self.context),
+            false => Owner::of(&self.context, task),
+        };
+        // Its requests to the supervisor change the metadata.
+        let executor = || Executor::new(context.dir.clone(), Arc::new(owner.clone()));
         match request {
             OperationRequest::Switchover { to, drain_seconds } => {
                 let request = OperationRequest::Switchover { to: None, drain_seconds };
@@ -128,16 +136,16 @@ impl Controller for Operator {
                 self.executor.execute(request, task)
             }
             OperationRequest::AddReplica { machine } => {
-                to_json(replicas::add(&self.context, machine.as_deref(), task)?)
+                to_json(replicas::add(owner, machine.as_deref(), task)?)
             }
-            OperationRequest::RemoveReplica { name } => to_json(replicas::remove(context, &name)?),
+            OperationRequest::RemoveReplica { name } => to_json(replicas::remove(owner, &name)?),
             OperationRequest::Resize(request) => {
-                self.executor.resize(&request, &|settings| compute::store(context, settings), task)
+                self.executor.resize(&request, &|settings| compute::store(owner, settings), task)
             }
             OperationRequest::ResetSetting { name, value } => {
                 let submit = |line: &str| {
                     let reset = (task.id(), line.to_string());
-                    context.update(&|metadata| {
+                    owner.update(&|metadata| {
                         metadata.resets.retain(|other| *other != reset);
                         metadata.resets.push(reset.clone());
                     })?;
@@ -155,10 +163,11 @@ impl Controller for Operator {
                 // Those machines may have brought newer metadata.
                 repairs::check_survivors(&context.metadata()?.nodes, &lost)?;
                 *lock(&context.lost) = lost;
-                let result = self.executor.execute(request, task);
+                let result = executor().execute(request, task);
                 lock(&context.lost).clear();
                 result
             }
+            OperationRequest::PauseRepairs { .. } => executor().execute(request, task),
             OperationRequest::Upgrade(ref upgrade) => {
                 self.check_installed(upgrade)?;
                 self.executor.execute(request, task)
@@ -167,15 +176,15 @@ impl Controller for Operator {
             | OperationRequest::AddRegion(_)
             | OperationRequest::SetRegion(_)
             | OperationRequest::RemoveRegion { .. }
-            | OperationRequest::RegionFailover {} => {
+            | OperationRequest::RegionFailover { .. } => {
                 let result = self.executor.execute(request, task)?;
                 // The next writer needs the list, whichever machine runs it.
                 maintenance::share_local_state(context).map(|()| result)
             }
-            OperationRequest::Init {} => to_json(halt::init(context, &|step| task.notify(step))?),
-            OperationRequest::Stop {} => to_json(self.stop_database(task)?),
+            OperationRequest::Init {} => to_json(halt::init(owner, task)?),
+            OperationRequest::Stop {} => to_json(self.stop_database(owner, task)?),
             OperationRequest::Start {} => {
-                context.update(&|metadata| metadata.is_stopped = false)?;
+                owner.update(&|metadata| metadata.is_stopped = false)?;
                 self.executor.execute(request, task)
             }
             _ => self.executor.execute(request, task),
@@ -208,7 +217,7 @@ impl Operator {
         Ok(())
     }
 
-    fn stop_database(&self, task: &Task) -> Result<()> {
+    fn stop_database(&self, owner: &Owner, task: &Task) -> Result<()> {
         let context = &*self.context;
         let file = context.dir.running()?;
         if let Some(refresh) = compatibility::refresh(&self.context) {
@@ -218,10 +227,9 @@ impl Operator {
         let is_secondary =
             RegionReport::load(&file).is_some_and(|report| report.role != RegionRole::Primary);
         let has_backup = context.config.backup().is_ok() && !is_secondary;
-        context.update(&|metadata| {
-            if !std::mem::replace(&mut metadata.is_stopped, true) {
-                metadata.unarchived = has_backup.then(|| UNCONFIRMED.into());
-            }
+        owner.update_attended(task, |metadata| metadata.is_stopped, &|metadata| {
+            metadata.is_stopped = true;
+            metadata.unarchived = has_backup.then(|| UNCONFIRMED.into());
         })?;
         let is_stopped = || {
             let mut states =
@@ -247,7 +255,7 @@ impl Operator {
             context.metadata()?.unarchived
         };
         if context.metadata()?.unarchived != unarchived {
-            context.update(&|metadata| metadata.unarchived.clone_from(&unarchived))?;
+            owner.update(&|metadata| metadata.unarchived.clone_from(&unarchived))?;
         }
         unarchived.map_or(Ok(()), |reason| Err(reason.into()))
     }

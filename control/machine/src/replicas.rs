@@ -1,7 +1,5 @@
 //! Places read replicas on machines.
 
-use std::sync::Arc;
-
 use quorate_api::operation::Task;
 use quorate_cluster::internal::fault::{Fault, FaultCode};
 use quorate_cluster::poll::poll_until;
@@ -14,17 +12,15 @@ use crate::compute::AUTOSCALER;
 use crate::config::{Machine, REPLICAS_MAX};
 use crate::context::Context;
 use crate::metadata::{Metadata, Replica};
+use crate::ownership::Owner;
 use crate::{compatibility, lock};
 
 /// The directory of all replicas' slots within the runtime directory.
 pub(crate) const HOME: &str = "readers";
 
 /// Adds a replica on the machine `named`, or on the best one, and waits until it is open.
-pub(crate) fn add(
-    context: &Arc<Context>,
-    named: Option<&str>,
-    task: &Task,
-) -> Result<AddedReplica> {
+pub(crate) fn add(owner: &Owner, named: Option<&str>, task: &Task) -> Result<AddedReplica> {
+    let context = &owner.context;
     // The database may have begun to use a collation since the last check.
     if let Some(refresh) = compatibility::refresh(context) {
         poll_until(compatibility::REFRESH_TIMEOUT, || refresh.is_finished());
@@ -34,7 +30,7 @@ pub(crate) fn add(
     if find(&context.metadata()?).is_none() {
         replica::check_room(&context.dir)?;
     }
-    let metadata = context.update(&|metadata| {
+    let metadata = owner.update(&|metadata| {
         if find(metadata).is_none() {
             push(context, metadata, machine, operation.clone());
         }
@@ -48,7 +44,8 @@ pub(crate) fn add(
     Ok(AddedReplica { name, address })
 }
 
-pub(crate) fn remove(context: &Context, name: &str) -> Result<()> {
+pub(crate) fn remove(owner: &Owner, name: &str) -> Result<()> {
+    let context = &*owner.context;
     let found = context.metadata()?.replicas.into_iter().find(|replica| replica.name == name);
     let found = found
         .ok_or_else(|| Fault::parse(FaultCode::NotFound, &replica::unknown(&context.dir, name)))?;
@@ -58,7 +55,7 @@ pub(crate) fn remove(context: &Context, name: &str) -> Result<()> {
         bail!(Refused, "{name} is required by the configuration";
             "lower `replicas` of machine `{}` there, and restart it", found.machine);
     }
-    context.update(&|metadata| metadata.replicas.retain(|replica| *replica != found))?;
+    owner.update(&|metadata| metadata.replicas.retain(|replica| *replica != found))?;
     replica::wait_until_stopped(&context.dir, name)
 }
 

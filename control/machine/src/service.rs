@@ -100,8 +100,8 @@ impl Operator {
                     None => {
                         let unshared =
                             is_recovery(&request).then(|| Arc::new(Mutex::new(Vec::new())) as _);
-                        self.start(unshared.unwrap_or_else(|| self.journal()), &call.id, request)?;
-                        to_json(context.operations.report(&call.id, None, &context.records()))
+                        self.start(unshared.unwrap_or_else(|| self.journal()), call, request)?;
+                        to_json(context.operations.report(&call.id, &context.records()))
                     }
                 }
             }
@@ -147,10 +147,10 @@ impl Operator {
         if route == Route::CancelOperation {
             context.operations.cancel(id);
         }
-        if let Some(own) = context.operations.report(id, call.after, &[]) {
+        if let Some(own) = context.operations.follow(call, &[]) {
             return Ok(own);
         }
-        let find = |records: &[Record]| context.operations.report(id, None, records);
+        let find = |records: &[Record]| context.operations.report(id, records);
         let recorded = match find(&context.records()) {
             Some(recorded) => recorded,
             // This machine may not have learned of it yet.

@@ -1,6 +1,7 @@
 //! Items that only Quorate's own crates share. They may change in any release.
 
 pub mod agent;
+pub mod attendance;
 pub mod cleanup;
 pub mod clock_steps;
 pub mod custody;
@@ -13,6 +14,7 @@ pub mod offers;
 pub mod operation;
 pub mod point_coverage;
 pub mod reclaiming;
+pub mod region_failover;
 pub mod register;
 pub mod replacement;
 pub mod sliding;
@@ -144,8 +146,22 @@ pub enum PlaneBug {
     ForgottenContinues,
     /// A supervisor that has stalled runs a request whose client has given up.
     ActsLate,
-    /// A backtrack relies on a confirmation from before it has fenced the primary.
+    /// An action relies on a request from before its client was asked for.
     ConfirmedEarlier,
+    /// A request that has waited in a stalled process counts as a sign of life.
+    ArrivalAttends,
+    /// A client that returns after a long silence still attends.
+    AbsenceForgotten,
+    /// A process that has stalled acts on an old permit.
+    PermitNeverExpires,
+    /// The next supervisor reports a rollback while a permit is valid.
+    JudgedUnderPermit,
+    /// A region failover does not ask the primary.
+    PrimaryPresumedLost,
+    /// It takes a primary that has answered for lost at its first silence.
+    AnswerForgotten,
+    /// It replaces a primary that cannot write, although that has further commits.
+    HaltedPrimaryIgnored,
     /// Two operations restart the primary at once.
     OperationsOverlap,
     /// A backtrack's outcome is decided before its supervisor is fenced.

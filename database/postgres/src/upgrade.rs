@@ -267,7 +267,7 @@ impl<'a> Upgrade<'a> {
         if self.old.major() < KEPT_SINCE { Delivery::Confirmed } else { Delivery::Complete }
     }
 
-    /// Upgrades the database, whose server must have been shut down, and commits the result.
+    /// Builds the upgraded data directory. The server must have been shut down.
     ///
     /// # Errors
     /// When a step fails. The next start then rolls the upgrade back.
@@ -291,6 +291,14 @@ impl<'a> Upgrade<'a> {
         let record = datadir::programs_record(&self.new.major().to_string());
         self.database.write(&record, &self.new.directory().to_string_lossy())?;
         self.committed = Some(ControlFile::read_in(&*self.database.storage, NEW)?.redo);
+        Ok(())
+    }
+
+    /// Replaces the data directory with the one that [`Self::run`] has built.
+    ///
+    /// # Errors
+    /// When it cannot be renamed.
+    pub fn commit(&self) -> Result<(), PostgresError> {
         self.database.commit(NEW)
     }
 

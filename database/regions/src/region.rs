@@ -139,14 +139,28 @@ impl LocalRegion {
     /// # Errors
     /// If the region has no consistent state, or the volume fails.
     pub fn promote(&self, heard: u64) -> Result<RegionStatus> {
+        self.promote_if(heard, || Ok(()))
+    }
+
+    /// Like [`Self::promote`], but calls `confirm` directly before the write that changes the role.
+    ///
+    /// # Errors
+    /// Also if `confirm` fails. The region then keeps its role.
+    pub fn promote_if<E: From<RegionError>>(
+        &self,
+        heard: u64,
+        confirm: impl FnOnce() -> Result<(), E>,
+    ) -> Result<RegionStatus, E> {
         let mut current = lock(&self.current);
-        let restore = current.machine.begin_promotion(heard)?;
+        let restore = current.machine.begin_promotion(heard).map_err(RegionError::from)?;
         current.session += 1;
-        if let Err(error) = restore.map_or(Ok(()), |lsn| self.roll_back(&mut current, lsn)) {
+        let restored = restore.map_or(Ok(()), |lsn| self.roll_back(&mut current, lsn));
+        if let Err(error) = restored.map_err(E::from).and_then(|()| confirm()) {
             current.machine.abandon_promotion();
             return Err(error);
         }
-        let (state, time) = (current.machine.promote(true)?, current.time);
+        let (state, time) =
+            (current.machine.promote(true).map_err(RegionError::from)?, current.time);
         self.store(&mut current, Vec::new(), state, time.or(Some(UNKNOWN_TIME)))?;
         Ok(current.status())
     }

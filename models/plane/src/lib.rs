@@ -3,6 +3,7 @@
 #![forbid(unsafe_code)]
 #![allow(clippy::indexing_slicing, clippy::unwrap_used, reason = "a panic fails the check")]
 
+mod attendance;
 mod census;
 mod cleanup;
 mod custody;
@@ -14,6 +15,7 @@ mod offers;
 mod operation;
 mod point_coverage;
 mod reclaiming;
+mod region_failover;
 mod register;
 mod replacement;
 mod report;
@@ -34,13 +36,15 @@ pub mod internal {
     pub type Check = fn(&mut PlaneReport);
 
     /// All models, by name.
-    pub const MODELS: [(&str, Check); 20] = [
+    pub const MODELS: [(&str, Check); 22] = [
         ("register", crate::register::check),
         ("supervision", crate::supervision::check),
         ("standby", crate::standby::check),
         ("healing", crate::healing::check),
         ("replacement", crate::replacement::check),
         ("operation", crate::operation::check),
+        ("attendance", crate::attendance::check),
+        ("region-failover", crate::region_failover::check),
         ("custody", crate::custody::check),
         ("takeover", crate::takeover::check),
         ("tenure", crate::tenure::check),

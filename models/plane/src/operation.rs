@@ -1,12 +1,13 @@
 //! Two backtracks on two machines. At any time their supervisors stop or only seem to, the next
 //! controller takes an operation over, and a standby opens the volume. A client gives up on a
-//! request that is not recorded, and the journal forgets an operation that has ended. The first
-//! backtrack has a command, which may also give up later.
+//! request that is not recorded, and the journal forgets an operation that has ended. The client
+//! of the first backtrack may also give up later.
 
 use std::time::Duration;
 
+use quorate_plane::internal::attendance::{Attendance, Presence};
 use quorate_plane::internal::operation::{
-    Entry, Phase, RECORD_TIMEOUT, Verdict, VolumeMark, is_confirmed, is_timely, judge, may_advance,
+    Entry, Phase, RECORD_TIMEOUT, Verdict, VolumeMark, is_timely, judge, may_advance,
 };
 use quorate_plane::internal::{PlaneBug, SOUND, Seeded};
 use stateright::{Model, Property};
@@ -37,7 +38,7 @@ struct Backtrack {
     next: Next,
     /// How long its request has waited to be entered. It is zero until its client gives up.
     waited: Duration,
-    /// The last step that its command has acknowledged, if it has one.
+    /// The number of the last confirmation that its client has given, if that may leave.
     acknowledged: Option<u64>,
     /// The volume as its first supervisor has last seen it.
     seen: VolumeMark,
@@ -75,7 +76,13 @@ impl Backtrack {
         if self.waited.is_zero() {
             *acknowledged = asked;
         }
-        is_confirmed(bug, asked, *acknowledged)
+        // Each answer follows its question.
+        let time = Duration::from_millis;
+        let now = time(2 * asked + 1);
+        let mut attendance = Attendance::begin(Duration::ZERO);
+        attendance.ask(time(2 * asked));
+        attendance.hear(bug, time(2 * *acknowledged + 1), now);
+        matches!(attendance.presence(bug, now), Some(Presence::Shown(_)))
     }
 
     fn conclude(&mut self, bug: Seeded, process: u64, is_applied: bool) {

@@ -1,6 +1,7 @@
 //! The global database, on local clusters.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing)]
 
+mod failovers;
 mod joining;
 mod mistakes;
 mod promotions;

@@ -47,8 +47,8 @@ fn three_regions_follow_a_backtrack_a_switchover_and_a_failover() {
     west.wait_for_peer("east", |peer| peer["state"] == "disconnected");
     west.query("insert into t values (98)");
     north.wait_for_replica("1 2 3 98");
-    let promotion: Value =
-        serde_json::from_str(&east.run(&["region", "failover", "--json"])).unwrap();
+    let failover = ["region", "failover", "--allow-data-loss", "--json"];
+    let promotion: Value = serde_json::from_str(&east.run(&failover)).unwrap();
     assert!(promotion["last_commit"].is_string(), "{promotion}");
     east.query("insert into t values (4)");
     north.wait_for_replica("1 2 3 4");

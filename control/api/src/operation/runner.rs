@@ -2,20 +2,22 @@
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread;
 use std::time::UNIX_EPOCH;
 
 use quorate_plane::internal::SOUND;
+use quorate_plane::internal::attendance::Attendance;
 use quorate_plane::internal::operation::Phase;
 use quorate_runtime::clock::since_boot;
 use quorate_runtime::internal::lock;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-use super::{Journal, Operation, REPEAT, Record, State, Task, check_timely};
+use super::{Journal, Operation, Progress, REPEAT, Record, State, Task, check_timely, now};
 use crate::internal::{Details, OperationReport};
+use crate::route::Call;
 use crate::{ApiError, ErrorCode};
 
 /// How many finished operations are remembered.
@@ -42,14 +44,15 @@ impl Operations {
         Self { machine: machine.into(), process, tasks: Mutex::default(), starting: Mutex::new(()) }
     }
 
-    /// Runs `work` on a new thread, unless `journal` has an operation with this `id`.
+    /// Runs `work` on a new thread, unless `journal` has an operation with the ID of `call`.
     pub fn start(
         &self,
         journal: Arc<dyn Journal>,
-        id: &str,
+        call: &Call,
         request: &Value,
         work: impl FnOnce(&Task) -> Result<Value, ApiError> + Send + 'static,
     ) -> Result<Operation, ApiError> {
+        let id = call.id.as_str();
         let received = since_boot();
         let _starting = lock(&self.starting);
         let digest = format!("{:x}", Sha256::digest(request.to_string()));
@@ -58,7 +61,8 @@ impl Operations {
             if record.digest == digest { Ok(()) } else { Err(ErrorCode::Conflict.error(problem)) }
         };
         if let Some(task) = self.task(id) {
-            check(&lock(&task.record))?;
+            check(&lock(&task.progress).record)?;
+            task.hear(call);
             return Ok(task.watch(None));
         }
         // Without a record, a client that is still waiting can repeat its request.
@@ -89,7 +93,8 @@ impl Operations {
         if record.process != self.process || record.operation.state != State::Running {
             return Ok(self.of_record(record));
         }
-        self.spawn(journal, record, move |task| {
+        let progress = Progress { record, attendance: Attendance::begin(now()) };
+        self.spawn(journal, progress, call.client.clone(), move |task| {
             let explain = |_: &_| task.explain(Some("rolled_back".into()), Some(REPEAT.into()));
             check_timely(received).inspect_err(explain)?;
             work(task)
@@ -120,7 +125,10 @@ impl Operations {
         })?;
         let mut found = records.into_iter().filter(|record| record.operation.id == *id);
         let own = found.find(|record| record.entry().is_run_by(SOUND, self.process));
-        own.map_or(Ok(()), |record| self.spawn(journal, record, work).map(drop))
+        let Some(record) = own else { return Ok(()) };
+        // It may finish what has begun, but begins no destructive action.
+        let progress = Progress { record, attendance: Attendance::default() };
+        self.spawn(journal, progress, None, work).map(drop)
     }
 
     /// Records the result of the operation `id`, if this process has one and has failed to.
@@ -134,17 +142,18 @@ impl Operations {
     fn spawn(
         &self,
         journal: Arc<dyn Journal>,
-        record: Record,
+        progress: Progress,
+        client: Option<String>,
         work: impl FnOnce(&Task) -> Result<Value, ApiError> + Send + 'static,
     ) -> Result<Operation, ApiError> {
-        let operation = record.operation.clone();
+        let operation = progress.record.operation.clone();
         let task = Arc::new(Task {
-            record: Mutex::new(record),
+            progress: Mutex::new(progress),
             changed: Condvar::new(),
             is_cancelled: Arc::default(),
-            acknowledged: AtomicU64::new(0),
+            client,
             is_deposed: AtomicBool::new(false),
-            journal: AssertUnwindSafe(journal),
+            journal,
         });
         let own = Arc::clone(&task);
         let thread = thread::Builder::new().name("operation".into());
@@ -174,7 +183,7 @@ impl Operations {
 
     /// Returns the IDs of the operations of this `kind` that this process is running.
     pub fn running(&self, kind: &str) -> Vec<String> {
-        let is_kind = |task: &Task| lock(&task.record).operation.kind == kind;
+        let is_kind = |task: &Task| lock(&task.progress).record.operation.kind == kind;
         let tasks = self.tasks();
         tasks.iter().filter(|it| it.is_running() && is_kind(it)).map(|it| it.id()).collect()
     }
@@ -192,23 +201,24 @@ impl Operations {
         }
     }
 
-    /// Like [`Self::watch`], with the details. Any other operation is reported from the `records`.
-    #[doc(hidden)]
-    pub fn report(
-        &self,
-        id: &str,
-        after: Option<u64>,
-        records: &[Record],
-    ) -> Option<OperationReport> {
-        if let Some(task) = self.task(id) {
-            let operation = task.watch(after);
-            return Some(OperationReport {
-                operation,
-                details: lock(&task.record).details.clone(),
-            });
-        }
-        let Record { operation, details, .. } = records.iter().find(|it| it.operation.id == id)?;
-        Some(OperationReport { operation: operation.clone(), details: details.clone() })
+    /// Like [`Self::watch`], with the details, for a `call` that may attend the operation. Any
+    /// other operation is reported from the `records`.
+    pub fn follow(&self, call: &Call, records: &[Record]) -> Option<OperationReport> {
+        let Some(task) = self.task(&call.id) else { return self.report(&call.id, records) };
+        let is_client = task.hear(call);
+        let operation = task.watch_as(is_client, call.after);
+        let progress = lock(&task.progress);
+        let details = progress.record.details.clone();
+        let awaits_client = is_client && progress.awaits_client();
+        Some(OperationReport { operation, details, awaits_client })
+    }
+
+    /// Returns the operation `id` with its details, from the `records` unless this process runs it.
+    pub fn report(&self, id: &str, records: &[Record]) -> Option<OperationReport> {
+        let own = self.task(id).map(|task| lock(&task.progress).record.clone());
+        let recorded = || records.iter().find(|record| record.operation.id == id).cloned();
+        let Record { operation, details, .. } = own.or_else(recorded)?;
+        Some(OperationReport { operation, details, awaits_client: false })
     }
 
     fn tasks(&self) -> MutexGuard<'_, VecDeque<Arc<Task>>> {
@@ -242,13 +252,13 @@ fn run(task: &Task, work: impl FnOnce(&Task) -> Result<Value, ApiError>) {
         Err(_) => State::Failed { error: "the operation panicked: see the server's log".into() },
     };
     if matches!(state, State::Failed { .. }) {
-        lock(&task.record).details.code.get_or_insert_with(|| "failed".into());
+        lock(&task.progress).record.details.code.get_or_insert_with(|| "failed".into());
     }
     conclude(task, state);
 }
 
 fn conclude(task: &Task, state: State) {
-    let details = lock(&task.record).details.clone();
+    let details = lock(&task.progress).record.details.clone();
     let recorded = task.amend(&|record| {
         record.operation.state = state.clone();
         record.details.clone_from(&details);
@@ -263,7 +273,7 @@ fn conclude(task: &Task, state: State) {
         Ok(Some(entry)) if entry.process != task.process() => {
             task.is_deposed.store(true, Ordering::Relaxed);
         }
-        Ok(_) | Err(_) => lock(&task.record).operation.state = state,
+        Ok(_) | Err(_) => lock(&task.progress).record.operation.state = state,
     }
     task.changed.notify_all();
 }
@@ -280,6 +290,10 @@ mod tests {
     use super::*;
     use crate::operation::{STEP_NUMBERS, STEPS_MAX, Step};
 
+    fn call(id: &str) -> Call {
+        Call { id: id.into(), ..Call::default() }
+    }
+
     fn finish(operations: &Operations, id: &str) -> State {
         let mut states = std::iter::repeat_with(|| operations.watch(id, Some(u64::MAX)).unwrap());
         states.find(|it| it.state != State::Running).unwrap().state
@@ -290,12 +304,12 @@ mod tests {
         let journal: Arc<dyn Journal> = Arc::new(Mutex::new(Vec::new()));
         let request = json!({"kind": "backtrack"});
         let start = |operations: &Operations, request: &Value| {
-            operations.start(Arc::clone(&journal), "x", request, |_| panic!("ran twice"))
+            operations.start(Arc::clone(&journal), &call("x"), request, |_| panic!("ran twice"))
         };
         let (first, other) = (Operations::new("a", 1), Operations::new("b", 2));
         let (release, released) = mpsc::channel();
         let work = move |_: &Task| Ok(released.recv().unwrap());
-        first.start(Arc::clone(&journal), "x", &request, work).unwrap();
+        first.start(Arc::clone(&journal), &call("x"), &request, work).unwrap();
         assert_eq!(start(&first, &request).unwrap().state, State::Running);
         assert_eq!(start(&other, &request).unwrap().machine, "a");
         let restarted = start(&Operations::new("a", 3), &request).unwrap();
@@ -322,10 +336,10 @@ mod tests {
             report.send(task.advance(Phase::Applying, &Value::Null)).unwrap();
             Ok(json!("first"))
         };
-        first.start(Arc::clone(&journal), "x", &json!({"kind": "backtrack"}), work).unwrap();
+        first.start(Arc::clone(&journal), &call("x"), &json!({"kind": "backtrack"}), work).unwrap();
         reports.recv().unwrap().unwrap();
         let turn = |task: &Task| task.take_turn().map(|()| Value::Null);
-        late.start(Arc::clone(&journal), "y", &json!({"kind": "switchover"}), turn).unwrap();
+        late.start(Arc::clone(&journal), &call("y"), &json!({"kind": "switchover"}), turn).unwrap();
         assert!(matches!(finish(&late, "y"), State::Failed { .. }));
 
         let seen = journal.records().remove(0);
@@ -354,12 +368,12 @@ mod tests {
             released.recv().unwrap();
             task.advance(Phase::Applying, &Value::Null).map(|()| Value::Null)
         };
-        operations.start(journal.clone(), "x", &Value::Null, work).unwrap();
+        operations.start(journal.clone(), &call("x"), &Value::Null, work).unwrap();
         let next = Operations::new("b", 2);
         next.adopt(journal.clone(), &journal.records()[0], |_| Ok(Value::Null)).unwrap();
         finish(&next, "x");
         for id in (0..FINISHED_MAX).map(|id| id.to_string()) {
-            next.start(journal.clone(), &id, &Value::Null, |_| Ok(Value::Null)).unwrap();
+            next.start(journal.clone(), &call(&id), &Value::Null, |_| Ok(Value::Null)).unwrap();
             finish(&next, &id);
         }
         release.send(()).unwrap();
@@ -389,7 +403,7 @@ mod tests {
             let (journal, operations) = (Hanging(Mutex::default(), phase), Operations::new("", 1));
             let work =
                 |task: &Task| task.advance(Phase::Applying, &Value::Null).map(|()| Value::Null);
-            operations.start(Arc::new(journal), "x", &Value::Null, work).unwrap();
+            operations.start(Arc::new(journal), &call("x"), &Value::Null, work).unwrap();
             let state = finish(&operations, "x");
             let is_given_up =
                 matches!(&state, State::Failed { error } if error.contains("stalled"));
@@ -425,7 +439,7 @@ mod tests {
             Ok(Value::Null)
         };
         for id in (0..=FINISHED_MAX).map(|id| id.to_string()) {
-            operations.start(journal.clone(), &id, &Value::Null, work).unwrap();
+            operations.start(journal.clone(), &call(&id), &Value::Null, work).unwrap();
             finish(&operations, &id);
         }
         assert_eq!((journal.records().len(), operations.watch("0", None)), (FINISHED_MAX, None));

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use quorate_api::ApiError;
 use quorate_api::internal::OperationReport;
 use quorate_api::operation::{Journal, Operations, Record, State, Task};
+use quorate_api::route::Call;
 use quorate_cluster::Result;
 use quorate_cluster::internal::logs;
 use quorate_cluster::locate::ClusterDir;
@@ -37,11 +38,11 @@ pub trait Controller: Clone + Send + Sync + 'static {
     /// Returns whether PostgreSQL is stopped, or `None` if a stop ends the supervisor too.
     fn is_stopped(&self) -> Option<bool>;
 
-    /// Starts the operation `id`, unless `journal` has it.
+    /// Starts the operation of `call`, unless `journal` has it.
     fn start(
         &self,
         journal: Arc<dyn Journal>,
-        id: &str,
+        call: &Call,
         request: OperationRequest,
     ) -> Result<(), ApiError> {
         let own = self.clone();
@@ -56,14 +57,13 @@ pub trait Controller: Clone + Send + Sync + 'static {
                 own.execute(request, task).inspect(|_| crash_point("done"))
             })
         };
-        self.operations().start(journal, id, &body, work).map(drop)
+        self.operations().start(journal, call, &body, work).map(drop)
     }
 
     /// Returns the recorded operations, oldest first.
     fn reports(&self) -> Vec<OperationReport> {
         let records = self.journal().records();
-        let report =
-            |record: &Record| self.operations().report(&record.operation.id, None, &records);
+        let report = |record: &Record| self.operations().report(&record.operation.id, &records);
         records.iter().filter_map(report).collect()
     }
 

@@ -11,7 +11,6 @@ use quorate_admin::monitor::Monitor;
 use quorate_admin::postgres_status::ReplicaList;
 use quorate_admin::repair::{Progress, RepairControl};
 use quorate_admin::{members, scrub};
-use quorate_api::internal::confirm;
 use quorate_api::operation::{Step, Task};
 use quorate_api::route::Route;
 use quorate_api::{ErrorCode, openapi};
@@ -27,10 +26,10 @@ use quorate_wire::config::FIRST;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::phases;
+use super::phases::{self, confirm};
 use super::request::{AddedReplica, BacktrackOptions, OperationRequest, RepairOptions};
 use crate::clone::lease::LeaseRequest;
-use crate::regions::{self, RegionRequest};
+use crate::regions::{self, FailoverOperator, RegionRequest};
 use crate::resize::{self, ResizeRequest};
 use crate::{backtrack, backup, clone, import, replica, settings, switchover, upgrade};
 
@@ -119,20 +118,11 @@ impl Executor {
         let (Self { dir, shared, .. }, request) = (self, &options.request()?);
         // The primary is fenced before `Applying`, so no commit can follow that confirmation.
         let record = &|phase, attempt: Option<&_>| {
-            if phase != Phase::Rewinding && !confirm(task) {
-                bail!(Cancelled, "the backtrack was cancelled, or its command does not respond");
-            }
-            phases::advance(task, phase, &attempt)
+            phases::advance(task, phase, &attempt)?;
+            if phase == Phase::Rewinding { Ok(()) } else { confirm(task).map(drop) }
         };
-        let outcome = backtrack::run_checked(
-            dir,
-            request,
-            shared,
-            check_writers,
-            record,
-            is_cancelled,
-            notify,
-        );
+        let outcome =
+            backtrack::run(dir, request, shared, check_writers, record, is_cancelled, notify);
         if let Err(error) = &outcome
             && let Some(VolumeError::Closed) = error.downcast_ref()
         {
@@ -154,7 +144,8 @@ impl Executor {
     pub fn execute(&self, request: OperationRequest, task: &Task) -> Result<Value> {
         let (dir, notify) = (&self.dir, &|message: &str| task.notify(message));
         let is_cancelled = &|| task.cancellation().load(Ordering::Relaxed);
-        let change_regions = |request| to_json(regions::request(dir, &request).map(drop)?);
+        let confirm = &|| confirm(task);
+        let change_regions = |request| to_json(regions::request(dir, &request, confirm).map(drop)?);
         if request.needs_primary_region() {
             regions::require_primary(dir)?;
         }
@@ -169,7 +160,8 @@ impl Executor {
                 to_json(clone::prepare(dir, options.target()?.as_ref(), notify)?)
             }
             OperationRequest::CreateSnapshot { name } => {
-                to_json(backup::create_snapshot(dir, name, is_cancelled, notify)?)
+                let record = &|lsn| phases::amend(task, |facts| facts.snapshot = Some(lsn));
+                to_json(backup::create_snapshot(dir, name, record, is_cancelled, notify)?)
             }
             OperationRequest::AddReplica { machine: None } => {
                 let (name, address) = replica::add(dir, notify)?;
@@ -195,7 +187,7 @@ impl Executor {
             }
             OperationRequest::Upgrade(request) => {
                 task.take_turn()?;
-                to_json(upgrade::run(dir, &request, notify)?)
+                to_json(upgrade::run(dir, &request, confirm, notify)?)
             }
             OperationRequest::DescribeRegion { name, port } => {
                 to_json(regions::describe(dir, name, port)?)
@@ -209,14 +201,18 @@ impl Executor {
                 let drain = Duration::from_secs(drain_seconds.into());
                 to_json(regions::switch_over(dir, &to, drain, is_cancelled, notify)?)
             }
-            OperationRequest::RegionFailover {} => to_json(regions::fail_over(dir, notify)?),
+            OperationRequest::RegionFailover { allow_data_loss } => {
+                let record = &|| phases::amend(task, |facts| facts.is_switchover = true);
+                let operator = FailoverOperator { confirm, record, is_cancelled, notify };
+                to_json(regions::fail_over(dir, allow_data_loss, &operator)?)
+            }
             OperationRequest::Repair(options) => self.repair(options, task),
             OperationRequest::PauseRepairs { paused } => {
                 dir.running()?;
                 to_json(self.supervisor.pause_repairs(paused)?)
             }
             OperationRequest::Scrub {} => to_json(scrub::run(&self.target())?),
-            OperationRequest::Stop {} => to_json(self.supervisor.stop()?),
+            OperationRequest::Stop {} => to_json(confirm().and_then(|_| self.supervisor.stop())?),
             OperationRequest::Init {} | OperationRequest::Start {} => {
                 to_json(waiting::until_open(&database::running(dir)?.0, notify)?)
             }
@@ -258,7 +254,8 @@ impl Executor {
                 phases::crash_point("copying");
             }
         };
-        to_json(manual_repair::run(&self.target(), &request, &control, report)?)
+        let confirm = &|| confirm(task).map(drop);
+        to_json(manual_repair::run(&self.target(), &request, &control, confirm, report)?)
     }
 
     fn target(&self) -> Target {

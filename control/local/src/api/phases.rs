@@ -1,17 +1,20 @@
-//! Records an operation's phases, with the facts by which the next controller judges it.
+//! Records an operation's phases, with the facts by which the next controller judges it, and
+//! confirms its destructive action.
 
 use quorate_admin::internal::segments;
-use quorate_api::operation::Task;
+use quorate_api::operation::{Task, Unconfirmed};
+use quorate_cluster::internal::fault::Fault;
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::regions::RegionReport;
 use quorate_cluster::replicas::ReplicaSet;
-use quorate_cluster::{Result, archive, database};
+use quorate_cluster::{Result, database, fault};
 use quorate_core::lsn::Lsn;
+use quorate_plane::internal::attendance::{Permit, SILENCE_MAX};
 use quorate_plane::internal::operation::Phase;
 use quorate_postgres::state::major_version;
 use quorate_volume::cluster_file::ClusterFile;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::OperationRequest;
 use crate::import::StartRequest;
@@ -27,9 +30,12 @@ pub(super) struct Observation {
     /// The nodes' segments, or that of the member to replace. A name may be used again.
     pub(super) segments: Vec<String>,
     pub(super) replicas: Vec<String>,
-    pub(super) archived: Option<Lsn>,
+    /// The restore point that a snapshot is about to name. Its name was unused until then.
+    pub(super) snapshot: Option<Lsn>,
     /// The number of promotions of regions.
     pub(super) generation: Option<u64>,
+    /// Whether a region failover may have asked the primary to hand over.
+    pub(super) is_switchover: bool,
 }
 
 impl Observation {
@@ -47,8 +53,8 @@ impl Observation {
             primary,
             segments: segments(&file, member),
             replicas: ReplicaSet::load(&dir.directory).map(|list| list.names).unwrap_or_default(),
-            archived: archive::status(&file).and_then(|status| Some(status.newest?.1)),
             generation: RegionReport::load(&file).map(|report| report.generation),
+            ..Self::default()
         }
     }
 }
@@ -67,6 +73,38 @@ pub(super) fn begin(dir: &ClusterDir, request: &OperationRequest, task: &Task) -
     };
 
     advance(task, Phase::Applying, &(recorded, Observation::of(dir, request)))
+}
+
+/// Changes the facts that [`begin`] has recorded. After an error, the operation must not act.
+pub(super) fn amend(task: &Task, change: impl FnOnce(&mut Observation)) -> Result<()> {
+    let (_, phase, facts) = task.recorded();
+    let (request, mut observation): (Value, Observation) = serde_json::from_value(facts)?;
+    change(&mut observation);
+    Ok(task.advance(phase, &serde_json::to_value((request, observation))?)?)
+}
+
+/// Returns the permit for the destructive action of `task`, which must follow at once.
+pub fn confirm(task: &Task) -> Result<Permit> {
+    let fault = match task.confirm() {
+        Ok(permit) => return Ok(permit),
+        Err(Unconfirmed::Unrecorded(error)) => return Err(error.into()),
+        Err(Unconfirmed::Cancelled) => fault!(Cancelled, "the operation was cancelled"),
+        Err(Unconfirmed::Abandoned) => fault!(Cancelled,
+            "the operation was cancelled, because its client has not followed it for {} s",
+            SILENCE_MAX.as_secs();
+            "repeat it, and keep the command running, or keep reading the operation in the API"),
+        Err(Unconfirmed::Adopted) => rolled_back(&task.recorded().0),
+        Err(Unconfirmed::Deposed) => {
+            fault!(Conflict, "another supervisor has taken the operation over")
+        }
+    };
+    Err(fault.into())
+}
+
+/// Returns the error of an operation of this `kind` that was taken over before it took effect.
+pub(super) fn rolled_back(kind: &str) -> Fault {
+    fault!(RolledBack, "the operation `{kind}` was rolled back, because its supervisor was lost \
+        before it took effect"; "repeat it")
 }
 
 /// Records `phase`. After an error, the operation must not act.

@@ -96,8 +96,13 @@ pub enum OperationRequest {
         #[serde(default = "default_drain")]
         drain_seconds: u32,
     },
-    /// Make this region the primary, with the commits that it has.
-    RegionFailover {},
+    /// Make this region the primary: by a switchover if the current one answers, and otherwise
+    /// with the commits that it has.
+    RegionFailover {
+        /// Do not ask the current primary to hand over, and give up its later commits.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        allow_data_loss: bool,
+    },
     /// Replace a storage node.
     Repair(RepairOptions),
     /// Pause or resume automatic repairs.
@@ -142,7 +147,7 @@ pub struct BacktrackOptions {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
     pub snapshot: Option<SnapshotName>,
-    /// Do not archive the current state first, so that the backtrack cannot be undone exactly.
+    /// Do not archive the current state first, so that the backtrack cannot be undone.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub no_undo: bool,
 }
@@ -232,6 +237,22 @@ impl OperationRequest {
         let request: Self = call.parse()?;
         let invalid = |it| quorate_api::ErrorCode::Invalid.error(format!("invalid request: {it}"));
         request.check().map_err(invalid).map(|()| request)
+    }
+
+    /// Returns whether it takes effect only while its client attends.
+    pub(super) const fn is_attended(&self) -> bool {
+        matches!(
+            self,
+            Self::AddRegion(_)
+                | Self::Backtrack(_)
+                | Self::FinishImport(_)
+                | Self::Init {}
+                | Self::JoinRegions(_)
+                | Self::RegionFailover { .. }
+                | Self::RemoveRegion { .. }
+                | Self::Stop {}
+                | Self::Upgrade(UpgradeRequest { check: false, .. })
+        ) || matches!(self, Self::Repair(options) if !options.lost.is_empty())
     }
 
     /// Returns whether a running repair that has no client must make way for it.

@@ -15,14 +15,15 @@ use quorate_cluster::internal::fault::{Fault, FaultCode};
 use quorate_cluster::internal::waiting;
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::{IDLE_INTERVAL, Notify};
-use quorate_cluster::regions::RegionRole;
 use quorate_cluster::{Result, bail, database, fault};
+use quorate_plane::internal::SOUND;
+use quorate_plane::internal::attendance::takeover_delay;
 use quorate_plane::internal::operation::Phase;
 use serde_json::Value;
 
 use super::controller::{AUTOMATIC, Controller};
 use super::failure::fault_of;
-use super::phases::Observation;
+use super::phases::{Observation, rolled_back};
 use super::{AddedReplica, OperationRequest as Request, RepairOptions, to_json};
 use crate::regions::Promotion;
 use crate::switchover::Switchover;
@@ -55,11 +56,7 @@ pub(super) fn run(controller: &impl Controller, task: &Task) -> Result<Value> {
             finish(controller, request, &before, task).map_err(|error| undecided(&*error))?
         }
     };
-    result.ok_or_else(|| {
-        fault!(RolledBack, "the operation `{kind}` was rolled back, because its supervisor was \
-            lost before it took effect"; "repeat it")
-        .into()
-    })
+    result.ok_or_else(|| rolled_back(&kind).into())
 }
 
 /// An error of the takeover does not show what the lost supervisor has achieved.
@@ -83,6 +80,9 @@ fn finish(
     let dir = controller.dir();
     let notify = &|message: &str| task.notify(message);
     let seconds = || (quorate_backup::now() - before.time).max(0) as f64 / 1000.0;
+    if request.is_attended() {
+        thread::sleep(takeover_delay(SOUND));
+    }
     if !matches!(request, Request::Stop {} | Request::Start {} | Request::PauseRepairs { .. })
         && controller.is_stopped() != Some(true)
     {
@@ -104,8 +104,8 @@ fn finish(
             return upgrade::await_outcome(dir, 0, from, notify)?.map(to_json).transpose();
         }
         Request::CreateSnapshot { name } => {
-            let found = backup::find_snapshot(dir, name)?;
-            let own = found.filter(|snapshot| Some(snapshot.lsn) >= before.archived);
+            let Some(lsn) = before.snapshot else { return Ok(None) };
+            let own = backup::find_snapshot(dir, name)?.filter(|snapshot| snapshot.lsn == lsn);
             return own.map(|own| to_json(backup::SnapshotReport::from(own))).transpose();
         }
         Request::AddReplica { .. } => {
@@ -138,16 +138,11 @@ fn finish(
             regions::status(dir)?.is_some_and(|report| report.primary.as_ref() == Some(to))
         }
         // A second promotion could overthrow the primary of a later one.
-        Request::RegionFailover {} => {
-            let promoted = regions::status(dir)?.filter(|report| {
-                report.role == RegionRole::Primary && Some(report.generation) > before.generation
-            });
-            let Some(report) = promoted else { return Ok(None) };
-            waiting::until_open(&dir.running()?, notify)?;
-            let primary = report.name;
-            let done =
-                Promotion { primary, was_primary: false, last_commit: None, seconds: seconds() };
-            return to_json(done).map(Some);
+        Request::RegionFailover { .. } => {
+            let promoted =
+                regions::resume_failover(dir, before.generation, before.is_switchover, notify)?;
+            let done = |promotion| to_json(Promotion { seconds: seconds(), ..promotion });
+            return promoted.map(done).transpose();
         }
         Request::Repair(options) => return finish_repair(controller, options, before, task),
         Request::PauseRepairs { paused } => dir.running()?.repairs_paused == *paused,
@@ -165,6 +160,7 @@ fn finish(
             }
             true
         }
+        // A repetition that would still add or remove a region gets no permit.
         Request::AddRegion(_)
         | Request::JoinRegions(_)
         | Request::RemoveRegion { .. }

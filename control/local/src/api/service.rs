@@ -135,13 +135,15 @@ impl Service for LocalService {
     fn call(&self, route: Route, call: &Call) -> Result<Value, ApiError> {
         let id = &call.id;
         match route {
-            Route::StartOperation => self.start(self.journal(), id, OperationRequest::of(call)?)?,
+            Route::StartOperation => {
+                self.start(self.journal(), call, OperationRequest::of(call)?)?
+            }
             Route::CancelOperation => drop(self.operations.cancel(id)),
             Route::Operation => {}
             Route::Operations => return Ok(to_json(self.reports())?),
             _ => return Ok(self.executor.query(route)?),
         }
-        let report = self.operations.report(id, call.after, &self.journal.records());
+        let report = self.operations.follow(call, &self.journal.records());
         Ok(to_json(report.ok_or_else(|| unknown_operation(id))?)?)
     }
 }

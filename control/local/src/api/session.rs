@@ -1,12 +1,12 @@
 //! How a command reaches a cluster's admin API, and follows an operation.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 use std::{fs, thread};
 
 use quorate_api::client::Client;
-use quorate_api::internal::{CONFIRMED, OperationReport};
+use quorate_api::internal::OperationReport;
 use quorate_api::operation::{Operation, State, Step};
 use quorate_api::route::{Call, Route};
 use quorate_api::server::Service;
@@ -15,10 +15,12 @@ use quorate_cluster::Result;
 use quorate_cluster::cluster::request::Signalled;
 use quorate_cluster::internal::fault::Fault;
 use quorate_cluster::locate::ClusterDir;
-use quorate_cluster::poll::POLL_INTERVAL;
-use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_cluster::poll::{POLL_INTERVAL, poll_until};
+use quorate_plane::internal::attendance::PERMIT_TERM;
+use quorate_runtime::clock::{Clock, Timestamp, since_boot};
 use quorate_runtime::env::real::random;
 use quorate_runtime::hosts;
+use quorate_runtime::internal::lock;
 use quorate_runtime::tls::Transport;
 use quorate_volume::cluster_file::ClusterFile;
 use serde::de::DeserializeOwned;
@@ -43,11 +45,18 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 /// The pause before it is repeated.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
+/// The name of a command as a client. No command follows the operation of another.
+const CLIENT: &str = "command";
+
 const UNKNOWN_OUTCOME: &str = ". The operation may have started, and `quorate status` shows it";
 
 /// A command's access to a cluster.
 #[derive(Debug)]
-pub struct Session(Servers);
+pub struct Session {
+    servers: Servers,
+    /// The operation that it has interrupted, and so attends no more.
+    abandoned: Mutex<Option<String>>,
+}
 
 #[derive(Debug)]
 enum Servers {
@@ -60,12 +69,16 @@ enum Servers {
 }
 
 impl Session {
+    fn new(servers: Servers) -> Self {
+        Self { servers, abandoned: Mutex::default() }
+    }
+
     /// Returns a session with the cluster in `dir`, which need not be running.
     #[must_use]
     pub fn local(dir: &ClusterDir) -> Self {
         Self::with_supervisor(dir).unwrap_or_else(|| {
             let supervisor = Arc::new(Signalled(dir.directory.clone()));
-            Self(Servers::InProcess(LocalService::new(dir.clone(), supervisor)))
+            Self::new(Servers::InProcess(LocalService::new(dir.clone(), supervisor)))
         })
     }
 
@@ -75,20 +88,20 @@ impl Session {
             return None;
         };
         let client = Client::new(hosts::parse(&address).ok()?, credentials);
-        probe(&client).ok().map(|()| Self(Servers::Supervisor(client, dir.clone())))
+        probe(&client).ok().map(|()| Self::new(Servers::Supervisor(client, dir.clone())))
     }
 
     /// Returns a session with the first of a cluster's machines that responds.
     pub fn machines(clients: Vec<Client>) -> Result<Self> {
         let clients: Vec<_> = clients.into_iter().map(Arc::new).collect();
         let first = first_to_respond(&clients)?;
-        Ok(Self(Servers::Machines(clients, first.into())))
+        Ok(Self::new(Servers::Machines(clients, first.into())))
     }
 
     /// Returns the index of the machine in use.
     #[must_use]
     pub fn machine(&self) -> usize {
-        match &self.0 {
+        match &self.servers {
             Servers::Machines(_, current) => current.load(Ordering::Relaxed),
             Servers::Supervisor(..) | Servers::InProcess(_) => 0,
         }
@@ -97,7 +110,7 @@ impl Session {
     /// Reads the cluster's state.
     pub fn query<T: DeserializeOwned>(&self, route: Route) -> Result<T> {
         // In this process, an error keeps its own code.
-        if let Servers::InProcess(service) = &self.0
+        if let Servers::InProcess(service) = &self.servers
             && route != Route::Operations
         {
             return Ok(serde_json::from_value(service.executor.query(route)?)?);
@@ -122,7 +135,7 @@ impl Session {
     /// Blocks until the operation `id` has finished. If this process dies meanwhile, the operation
     /// is cancelled.
     pub fn attach(&self, id: &str) {
-        let client = match &self.0 {
+        let client = match &self.servers {
             Servers::Supervisor(client, _) => Some(client),
             Servers::Machines(clients, _) => clients.get(self.machine()).map(|it| &**it),
             Servers::InProcess(_) => None,
@@ -132,17 +145,23 @@ impl Session {
         let _ = client.map(|it| it.call::<Value>(Route::AttachOperation, &call, Duration::MAX));
     }
 
-    /// Passes the progress of the operation `id` to `observe`, and returns its result.
+    /// Passes the progress of the operation `id` to `observe`, and returns its result. A
+    /// destructive operation acts only during this call.
     pub fn follow<T: DeserializeOwned>(&self, id: &str, observe: &dyn Fn(&Step)) -> Result<T> {
         let mut call = Call { id: id.into(), after: Some(0), ..Call::default() };
         loop {
-            let OperationReport { operation: Operation { state, steps, .. }, details } =
-                self.persist(Route::Operation, &call)?;
+            let OperationReport {
+                operation: Operation { state, steps, .. },
+                details,
+                awaits_client,
+            } = self.persist(Route::Operation, &call)?;
             steps.iter().for_each(observe);
             call.after = steps.last().map(|step| step.number).or(call.after);
             match state {
                 // A record without a supervisor is returned at once.
-                State::Running if steps.is_empty() => thread::sleep(POLL_INTERVAL),
+                State::Running if steps.is_empty() && !awaits_client => {
+                    thread::sleep(POLL_INTERVAL)
+                }
                 State::Running => {}
                 State::Succeeded { result } => return Ok(serde_json::from_value(result)?),
                 State::Failed { error } => {
@@ -152,11 +171,32 @@ impl Session {
         }
     }
 
-    /// Asks the operation `id` to stop. Returns whether it has.
-    pub fn cancel(&self, id: &str) -> bool {
-        // An operation in this process ends with it.
-        matches!(self.request_cancellation(id), State::Failed { .. })
-            || matches!(self.0, Servers::InProcess(_))
+    /// Cancels the operation `id` for a command that is about to exit, and describes its outcome.
+    /// `advice` applies to an operation that has stopped early.
+    pub fn interrupt(&self, id: &str, request: &OperationRequest, advice: &str) -> String {
+        *lock(&self.abandoned) = Some(id.into());
+        let is_here = matches!(self.servers, Servers::InProcess(_));
+        // No destructive action begins after the command has ended.
+        let timeout = if request.is_attended() { PERMIT_TERM } else { Duration::ZERO };
+        let mut state = State::Running;
+        poll_until(timeout, || {
+            state = self.request_cancellation(id);
+            state != State::Running
+        });
+        let outcome = match state {
+            State::Succeeded { .. } => "The operation had already succeeded".into(),
+            // It may have failed after taking effect.
+            State::Failed { error } => format!("The operation has ended: {error}\n{advice}"),
+            State::Running if is_here => {
+                format!(
+                    "The operation ends with this command, and may have taken effect.\n{advice}"
+                )
+            }
+            State::Running => {
+                "The operation stops if it still can, and otherwise continues in the cluster".into()
+            }
+        };
+        outcome.trim_end().into()
     }
 
     /// Returns the state of the operation afterwards. Without a response, it may still be running.
@@ -187,7 +227,14 @@ impl Session {
     }
 
     fn send(&self, route: Route, call: &Call, limit: Duration) -> Result<Value, ApiError> {
-        match &self.0 {
+        // Another client that watches the operation must not stand in for this one.
+        let is_attending = lock(&self.abandoned).as_ref() != Some(&call.id);
+        if !is_attending && route == Route::StartOperation {
+            return Err(ErrorCode::Failed.error("the command was interrupted"));
+        }
+        let client = is_attending.then(|| CLIENT.into());
+        let call = &Call { client, sent_after: Some(since_boot()), ..call.clone() };
+        match &self.servers {
             Servers::InProcess(service) => service.call(route, call),
             Servers::Supervisor(client, dir) => client.call(route, call, limit).map_err(|error| {
                 let up = dir.command("up");
@@ -207,29 +254,6 @@ impl Session {
             }
         }
     }
-}
-
-/// Confirms this `step` of the operation `id`. After a failure, the operation cancels itself.
-pub fn confirm_step(session: &Session, id: &str, step: &Step) {
-    let after = Some(CONFIRMED.saturating_add(step.number));
-    let _ = session.persist(Route::Operation, &Call { id: id.into(), after, ..Call::default() });
-}
-
-/// Cancels the operation `id` for a command that is about to exit, and describes its outcome.
-/// `advice` applies to an operation that has stopped early.
-pub fn interrupt(session: &Session, id: &str, advice: &str) -> String {
-    let outcome = match session.request_cancellation(id) {
-        State::Succeeded { .. } => "The operation had already succeeded".into(),
-        // It may have failed after taking effect.
-        State::Failed { error } => format!("The operation has ended: {error}\n{advice}"),
-        State::Running if matches!(session.0, Servers::InProcess(_)) => {
-            format!("The operation ends with this command, and may have taken effect.\n{advice}")
-        }
-        State::Running => {
-            "The operation stops if it still can, and otherwise continues in the cluster".into()
-        }
-    };
-    outcome.trim_end().into()
 }
 
 fn may_retry(error: &ApiError) -> bool {

@@ -16,7 +16,7 @@ use serde::Serialize;
 
 use self::importer::Importer;
 use super::server_control::ServerControl;
-use crate::control_socket::{ControlListener, Reply, Request, conclude, receive, send};
+use crate::control_socket::{ControlListener, Reply, Request, conclude, confirm, receive, send};
 
 mod importer;
 mod upgrader;
@@ -130,7 +130,7 @@ impl Context {
             Request::CancelImport => answer(importer.cancel(self)),
             Request::Upgrade(request) => match self.take_turn() {
                 Ok(_turn) => {
-                    let outcome = upgrader::run(self, &request, &notify);
+                    let outcome = upgrader::run(self, &request, &|| confirm(stream), &notify);
                     self.sweep();
                     self.reply(stream, outcome);
                 }

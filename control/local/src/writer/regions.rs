@@ -40,6 +40,7 @@ use self::succession::Promotions;
 use crate::control_socket::ControlListener;
 
 mod compatibility;
+mod failover;
 mod founding;
 mod inbound;
 mod monitor;

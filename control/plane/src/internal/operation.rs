@@ -1,8 +1,8 @@
 //! Decides which supervisor may act for an operation, and how the next one ends it.
 //!
 //! An operation records each phase before it acts, and only while its record names its process. The
-//! next controller first replaces that name. An earlier one that is still running can then only
-//! finish its recorded phase.
+//! next controller first replaces that name. An earlier one that is still running can then record
+//! nothing, and gets no [permit](super::attendance) for a destructive action.
 
 use core::time::Duration;
 
@@ -25,13 +25,6 @@ pub fn is_timely(bug: Seeded, waited: Duration) -> bool {
 #[must_use]
 pub fn may_advance(bug: Seeded, entry: Option<Entry>, process: u64) -> bool {
     entry.map_or(bug == Some(PlaneBug::ForgottenContinues), |entry| entry.is_run_by(bug, process))
-}
-
-/// Returns whether a backtrack's command has `acknowledged` the step in which it was `asked` to. A
-/// cancellation may be lost, so only this shows that the command has not failed before that step.
-#[must_use]
-pub fn is_confirmed(bug: Seeded, asked: u64, acknowledged: u64) -> bool {
-    acknowledged >= asked || (acknowledged > 0 && bug == Some(PlaneBug::ConfirmedEarlier))
 }
 
 /// What an operation is about to do.

@@ -6,11 +6,13 @@ use quorate_postgres::upgrade::Upgrade;
 use quorate_runtime::clock::{Clock, Timestamp};
 
 use super::Context;
+use crate::control_socket::Confirm;
 use crate::upgrade::{UpgradeOutcome, UpgradeRequest};
 
 pub(super) fn run(
     context: &Context,
     request: &UpgradeRequest,
+    confirm: Confirm<'_>,
     notify: &dyn Fn(&str),
 ) -> Result<UpgradeOutcome> {
     let (Context { database, server, .. }, is_over) = (context, &|| context.is_over());
@@ -32,11 +34,17 @@ pub(super) fn run(
         return Ok(UpgradeOutcome { notes: upgrade.notes(), ..unchanged });
     }
     upgrade.ready().map_err(refused)?;
+    confirm()?;
 
     notify(&format!("stopping PostgreSQL {from}"));
     let clock = Clock::start();
     let (hold, stopped) = server.stop(upgrade.delivery(), is_over)?;
-    let committed = stopped.and_then(|()| upgrade.run().map_err(|error| error.to_string()));
+    let mut replace = || -> Result<()> {
+        upgrade.run()?;
+        confirm()?;
+        Ok(upgrade.commit()?)
+    };
+    let committed = stopped.and_then(|()| replace().map_err(|error| error.to_string()));
     drop(hold);
     let cause = match committed {
         Err(cause) => cause,

@@ -110,7 +110,7 @@ impl Shared {
         self.store_needs(
             &needs.clone().completed_by(Requirements::stored(&self.setup.directory).as_ref()),
         );
-        let question = Question { requirements: Some(needs), primary: None };
+        let question = Question { requirements: Some(needs), ..Question::default() };
         let mut is_delivered = true;
         for region in regions {
             let standing = self.ask(region, &question).ok().filter(Standing::is_answer);

@@ -7,17 +7,21 @@ use quorate_cluster::regions::{PeerState, RegionList, RegionMember};
 use quorate_cluster::restore::WallTime;
 use quorate_cluster::{Result, bail, fault};
 use quorate_core::global::{Point, Role};
+use quorate_plane::internal::region_failover::Failover;
 use quorate_postgres::internal::requirements::Requirements;
 use quorate_regions::RegionStatus;
 use quorate_wire::config::VolumeId;
 
 use super::survey::{Question, Standing};
 use super::{Change, Shared, lock};
-use crate::control_socket::{conclude, receive};
-use crate::regions::{AddRegion, RegionFacts, RegionReply, RegionRequest, SetRegion};
+use crate::control_socket::{Confirm, conclude, confirm, receive};
+use crate::regions::{
+    AddRegion, FailoverAttempt, RegionFacts, RegionReply, RegionRequest, SetRegion,
+};
 
 pub(super) fn serve(shared: &Arc<Shared>, stream: &UnixStream) {
-    let outcome = receive(stream).map_err(Into::into).and_then(|it| shared.handle(it));
+    let handle = |request| shared.handle(request, &|| confirm(stream));
+    let outcome = receive(stream).map_err(Into::into).and_then(handle);
     // A client that gets no answer turns to the next writer.
     if outcome.is_ok() || !shared.is_closed() {
         let _ = conclude(stream, outcome);
@@ -29,17 +33,23 @@ struct Handler<'a> {
     shared: &'a Arc<Shared>,
     changing: MutexGuard<'a, ()>,
     status: RegionStatus,
+    confirm: Confirm<'a>,
 }
 
 impl Shared {
-    fn handle(self: &Arc<Self>, request: RegionRequest) -> Result<RegionReply> {
+    fn handle(
+        self: &Arc<Self>,
+        request: RegionRequest,
+        confirm: Confirm<'_>,
+    ) -> Result<RegionReply> {
         let changing = lock(&self.changing);
-        let handler = Handler { status: self.open_region()?.status(), shared: self, changing };
+        let handler =
+            Handler { status: self.open_region()?.status(), shared: self, changing, confirm };
         if self.is_closed() || self.state().change.is_some() {
             return Ok(RegionReply::ChangingRole);
         }
         let RegionStatus { database, generation, .. } = handler.status;
-        let (database, mut last_commit) = (VolumeId::new(database.get()).to_string(), None);
+        let (database, mut failover) = (VolumeId::new(database.get()).to_string(), None);
         match request {
             RegionRequest::Describe => Ok(()),
             RegionRequest::Join(request) => handler.join(request),
@@ -47,16 +57,24 @@ impl Shared {
             RegionRequest::Set(request) => handler.set(request),
             RegionRequest::Remove(name) => handler.remove(&name),
             RegionRequest::HandOver(name) => handler.hand_over(&name),
-            RegionRequest::Promote => handler.promote().map(|time| last_commit = time),
+            RegionRequest::Promote(state) => {
+                handler.promote(state).map(|attempt| failover = Some(attempt))
+            }
+            RegionRequest::TakeOver(name) => self.request_handover(&handler.named(&name)?, confirm),
         }?;
         let founding = self.founding();
-        Ok(RegionReply::Done(RegionFacts { database, generation, last_commit, founding }))
+        Ok(RegionReply::Done(RegionFacts { database, generation, failover, founding }))
     }
 }
 
 impl Handler<'_> {
     fn update(&self, change: impl FnOnce(&mut RegionList) -> Result<()>) -> Result<()> {
         self.shared.update(&self.changing, change)
+    }
+
+    fn named(&self, name: &str) -> Result<RegionMember> {
+        let mut state = self.shared.state();
+        Ok(state.list.named(name).map_err(|text| fault!(NotFound, "{text}"))?.clone())
     }
 
     fn require_primary(&self) -> Result<()> {
@@ -117,12 +135,12 @@ impl Handler<'_> {
         }
         self.shared.trusting(std::slice::from_ref(&other))?;
         self.update(|list| {
+            let before = settings(list);
             list.port = port;
             list.regions.retain(|_| !is_new);
-            Ok(list
-                .insert(own)
-                .and_then(|()| list.insert(other))
-                .map_err(|text| fault!(Refused, "{text}"))?)
+            let inserted = list.insert(own).and_then(|()| list.insert(other));
+            inserted.map_err(|text| fault!(Refused, "{text}"))?;
+            if settings(list) == before { Ok(()) } else { (self.confirm)().map(drop) }
         })
     }
 
@@ -159,23 +177,18 @@ impl Handler<'_> {
             if id == self.shared.id || list.regions.len() == 1 {
                 list.regions.clear();
             }
-            Ok(())
+            (self.confirm)().map(drop)
         })
     }
 
     fn hand_over(&self, name: &str) -> Result<()> {
         self.require_primary()?;
-        let region = self
-            .shared
-            .state()
-            .list
-            .named(name)
-            .map_err(|text| fault!(NotFound, "{text}"))?
-            .clone();
+        let region = self.named(name)?;
         let found = Requirements::gather(&self.shared.setup.sockets)?;
         found.require_complete()?;
         let requirements = Some(found.check().0);
-        let standing = self.shared.ask(&region, &Question { requirements, primary: None })?;
+        let standing =
+            self.shared.ask(&region, &Question { requirements, ..Question::default() })?;
         if let Some(lack) = standing.incompatibility {
             bail!(Refused, "cannot switch over to `{name}`: {lack}. Nothing has changed");
         }
@@ -188,7 +201,7 @@ impl Handler<'_> {
         Ok(())
     }
 
-    fn promote(&self) -> Result<Option<WallTime>> {
+    fn promote(&self, failover: Failover) -> Result<FailoverAttempt> {
         let (shared, RegionStatus { role, position, .. }) = (self.shared, self.status);
         let is_contested = shared.is_contested();
         // A region that is out of reach may have been promoted, and would replace this one.
@@ -214,14 +227,20 @@ impl Handler<'_> {
             | Role::HandingOver { .. }
             | Role::Secondary { .. } => {}
         }
-        let others = self.consult_others()?;
+        shared.check_storage()?;
+        let others = self.consult_others(failover);
+        if let Some(attempt) = shared.spare_primary(failover, &others) {
+            return Ok(attempt);
+        }
+        self.check_bounded(&others)?;
         let mut heard = shared.promotions();
-        others.iter().for_each(|other| heard.merge(&other.promotions));
+        others.iter().for_each(|(_, other)| heard.merge(&other.promotions));
         let succession = shared.state().superseding.succession().after_failover(&heard);
         // A region of version 0.1.0 gives only its generation.
-        let generations = others.iter().map(|other| other.generation);
+        let generations = others.iter().map(|(_, other)| other.generation);
         let highest = generations.fold(succession.earlier().highest(), u64::max);
-        let status = shared.open_region()?.promote(highest)?;
+        let is_wanted = || shared.check_storage().and_then(|()| (self.confirm)().map(drop));
+        let status = shared.open_region()?.promote_if(highest, is_wanted)?;
         shared.state().superseding.update_succession(status.generation, |own| *own = succession);
         if let Err(error) = shared.store_superseding() {
             tracing::warn!(%error, "cannot record which primaries the failover replaces");
@@ -230,19 +249,19 @@ impl Handler<'_> {
         shared.apply_bounds(&shared.state());
         if matches!(role, Role::Primary { .. }) && !is_contested {
             // The command may have been meant for another region, which relies on its bound.
-            return Ok(None);
+            return Ok(FailoverAttempt::Promoted(None));
         }
         // The other regions may be lost, and must not keep this one from committing.
         self.update(|list| {
             list.regions.iter_mut().for_each(|it| it.is_catching_up = it.id() != shared.id);
             Ok(())
         })?;
-        Ok(status.time.filter(|_| matches!(role, Role::Secondary { .. })).map(WallTime))
+        let last_commit = status.time.filter(|_| matches!(role, Role::Secondary { .. }));
+        Ok(FailoverAttempt::Promoted(last_commit.map(WallTime)))
     }
 
-    /// Returns the standing of the other regions that respond. Fails if a failover would lose
-    /// commits that one of them keeps under a bound.
-    fn consult_others(&self) -> Result<Vec<Standing>> {
+    /// Returns the standing of the other regions that respond.
+    fn consult_others(&self, failover: Failover) -> Vec<(RegionMember, Standing)> {
         let shared = self.shared;
         let mut awaited = shared.others();
         let presumed_lost = match self.status.role {
@@ -253,10 +272,18 @@ impl Handler<'_> {
                 awaited.first().filter(|_| awaited.len() == 1).map(RegionMember::id)
             }
         };
-        awaited.retain(|region| {
-            region.max_loss_seconds.is_some() && Some(region.id()) != presumed_lost
+        // A primary that is still connected may only be slow.
+        let is_connected = shared.state().following.is_some() && !failover.is_loss_allowed;
+        awaited.retain(|region| match Some(region.id()) == presumed_lost {
+            true => is_connected,
+            false => region.max_loss_seconds.is_some(),
         });
-        let others = shared.survey(awaited);
+        shared.survey(Some(shared.id), awaited)
+    }
+
+    /// Fails if a promotion would lose commits that one of the `others` keeps under a bound.
+    fn check_bounded(&self, others: &[(RegionMember, Standing)]) -> Result<()> {
+        let shared = self.shared;
         // Read last: while the old primary runs, all positions advance.
         let own = shared.open_region()?.status().position.map(|(point, _)| point);
         let is_missing = |point: Point| {
@@ -275,6 +302,13 @@ impl Handler<'_> {
                 "fail over there, and then switch over to this region. To give up those commits \
                 instead, stop `{name}` first");
         }
-        Ok(others.into_iter().map(|(_, standing)| standing).collect())
+        Ok(())
     }
+}
+
+/// Returns `list` without what changes by itself.
+fn settings(list: &RegionList) -> RegionList {
+    let mut list = list.clone();
+    list.regions.iter_mut().for_each(|region| region.is_catching_up = false);
+    list
 }

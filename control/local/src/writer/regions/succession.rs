@@ -34,7 +34,8 @@ impl Shared {
     /// Shows `region` which promotions this primary replaces, and returns its standing. Fails if it
     /// belongs to another founding.
     pub(super) fn introduce(&self, region: &RegionMember) -> Result<Standing> {
-        let question = Question { primary: Some((self.id, self.promotions())), requirements: None };
+        let question =
+            Question { primary: Some((self.id, self.promotions())), ..Question::default() };
         let standing = self.ask(region, &question)?;
         self.require_same_founding(region, &standing)?;
         Ok(standing)

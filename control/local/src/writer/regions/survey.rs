@@ -1,6 +1,7 @@
 //! The questions that regions ask each other outside a session.
 
 use std::io::ErrorKind;
+use std::os::unix::net::UnixStream;
 use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
@@ -12,6 +13,7 @@ use quorate_cluster::regions::RegionMember;
 use quorate_core::global::{Point, Role};
 use quorate_core::id::RegionId;
 use quorate_fs::internal::capacity_pages;
+use quorate_plane::internal::region_failover::PrimaryAnswer;
 use quorate_postgres::internal::requirements::Requirements;
 use quorate_regions::RegionError;
 use quorate_regions::internal::ask;
@@ -22,7 +24,8 @@ use super::{Promotions, Shared, lock};
 /// How long a survey waits for the next region. A failover waits so long for a lost one.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The same while a region that may have promised commits has not responded.
+/// The same while a region that may have promised commits, or a primary that is still
+/// connected, has not responded.
 const AWAITED_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How often a secondary region without a session asks the others for a newer primary.
@@ -35,6 +38,10 @@ pub(super) struct Question {
     pub(super) primary: Option<(RegionId, Promotions)>,
     /// What the database needs.
     pub(super) requirements: Option<Requirements>,
+    /// The asking region, if an operator wants it to be the primary.
+    pub(super) successor: Option<RegionId>,
+    /// Whether the primary is to hand over to it.
+    pub(super) wants_handover: bool,
 }
 
 /// A region's answer. Of one that runs version 0.1.0, only the generation is known.
@@ -53,6 +60,10 @@ pub(super) struct Standing {
     /// The number of pages to which its volume can grow.
     pub(super) capacity: Option<u64>,
     pub(super) founding: Option<RegionFounding>,
+    /// A primary's answer to its successor.
+    pub(super) primary: Option<PrimaryAnswer>,
+    /// Whether it has begun the handover that was asked for.
+    pub(super) is_handing_over: bool,
     regions: Vec<RegionMember>,
 }
 
@@ -60,6 +71,20 @@ impl Standing {
     /// Returns false if this stands for a connection that was closed without an answer.
     pub(super) fn is_answer(&self) -> bool {
         !self.regions.is_empty()
+    }
+}
+
+/// Asks `question` on a new connection to a region of this generation.
+pub(super) fn ask_on(
+    (generation, stream): (u64, UnixStream),
+    question: &Question,
+) -> Result<Standing> {
+    match ask(stream, serde_json::to_string(question)?) {
+        // Version 0.1.0 closes the connection.
+        Err(RegionError::Link(error)) if error.kind() != ErrorKind::WouldBlock => {
+            Ok(Standing { generation, ..Standing::default() })
+        }
+        answer => Ok(serde_json::from_str(&answer?)?),
     }
 }
 
@@ -74,6 +99,9 @@ impl Shared {
         if let Some((region, promotions)) = &question.primary {
             self.note_introduction(*region, promotions);
         }
+        let primary = question.successor.and_then(|region| self.answer_successor(region));
+        let successor = question.successor.filter(|_| question.wants_handover);
+        let is_handing_over = successor.is_some_and(|region| self.grant_handover(region, primary));
         let founding = self.founding();
         let promotions = self.promotions();
         let state = self.state();
@@ -89,24 +117,20 @@ impl Shared {
             incompatibility: state.compatibility.lack.clone(),
             capacity: Some(capacity_pages(&self.setup.opened.geometry)),
             founding,
+            primary,
+            is_handing_over,
             regions: state.list.regions.clone(),
         }
     }
 
     pub(super) fn ask(&self, region: &RegionMember, question: &Question) -> Result<Standing> {
-        let (generation, stream) = self.connect(region)?;
-        match ask(stream, serde_json::to_string(question)?) {
-            // Version 0.1.0 closes the connection.
-            Err(RegionError::Link(error)) if error.kind() != ErrorKind::WouldBlock => {
-                Ok(Standing { generation, ..Standing::default() })
-            }
-            answer => Ok(serde_json::from_str(&answer?)?),
-        }
+        ask_on(self.connect(region)?, question)
     }
 
     /// Returns the standing of each other region that responds in time. The `awaited` have longer.
     pub(super) fn survey(
         self: &Arc<Self>,
+        successor: Option<RegionId>,
         mut awaited: Vec<RegionMember>,
     ) -> Vec<(RegionMember, Standing)> {
         let (sender, answers) = mpsc::channel();
@@ -115,7 +139,7 @@ impl Shared {
             let own = Arc::clone(self);
             let is_awaited = awaited.contains(&region);
             thread::spawn(move || {
-                let ask = || own.ask(&region, &Question::default());
+                let ask = || own.ask(&region, &Question { successor, ..Question::default() });
                 let standing = retry(AWAITED_TIMEOUT, |_| is_awaited, ask);
                 sender.send((region, standing.ok())).is_ok()
             });
@@ -142,7 +166,7 @@ impl Shared {
             if self.state().following.is_some() {
                 continue;
             }
-            let answers = self.survey(Vec::new()).into_iter().map(|(_, standing)| standing);
+            let answers = self.survey(None, Vec::new()).into_iter().map(|(_, standing)| standing);
             let lists_this =
                 |other: &Standing| other.regions.iter().any(|region| region.id() == self.id);
             let Some(newest) = answers.filter(lists_this).max_by_key(|other| other.generation)

@@ -191,7 +191,7 @@ impl Round<'_> {
             Operation::Restore => restore_command(&format!("start-{number}"), ""),
             Operation::RegionSwitchover => format!("quorate region switchover {region}"),
             Operation::RegionFailover => format!(
-                "quorate region failover --json --config {}
+                "quorate region failover --allow-data-loss --json --config {}
                  until psql -qAtXw '{}' -c 'create table if not exists promoted{number} ()'
                  do sleep 1; done",
                 regions::config(region),

@@ -111,7 +111,8 @@ pub(super) fn fail_over(pair: &mut Pair, trials: u32, is_synchronous: bool) -> R
         let (inserts, _load) = (thread::spawn(|| insert_until_lost(session)), pair.load()?);
         let (vdl, bytes) =
             (new.file.connect(WRITER_TIMEOUT)?.status()?.vdl.lsn(), pair.link.bytes());
-        let (time, printed) = timed(|| new.run_region(&["failover", "--json"]))?;
+        let (time, printed) =
+            timed(|| new.run_region(&["failover", "--allow-data-loss", "--json"]))?;
         seconds.push(time.as_secs_f64());
         pair.regions.reverse();
         pair.wait_until_streaming()?;

@@ -1,0 +1,175 @@
+//! Makes the cluster's region the primary: by a switchover if the current one answers, and
+//! otherwise by a promotion.
+
+use std::thread;
+
+use quorate_cluster::internal::waiting;
+use quorate_cluster::locate::ClusterDir;
+use quorate_cluster::poll::{IDLE_INTERVAL, Notify, notify_if_slow};
+use quorate_cluster::regions::{RegionReport, RegionRole};
+use quorate_cluster::restore::WallTime;
+use quorate_cluster::{Result, bail, database, fault};
+use quorate_plane::internal::region_failover::Failover;
+use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_volume::cluster_file::ClusterFile;
+use serde::{Deserialize, Serialize};
+
+use super::{CATCH_UP_TIMEOUT, Promotion, RegionRequest, request, seconds, status};
+use crate::control_socket::{Confirm, unconfirmed};
+
+/// The operation that runs a failover.
+pub(crate) struct FailoverOperator<'a> {
+    pub(crate) confirm: Confirm<'a>,
+    /// Records that the primary is about to be asked to hand over.
+    pub(crate) record: &'a dyn Fn() -> Result<()>,
+    pub(crate) is_cancelled: &'a dyn Fn() -> bool,
+    pub(crate) notify: Notify<'a>,
+}
+
+/// What the active writer has made of one attempt.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) enum FailoverAttempt {
+    /// This is the primary region, with all commits up to this time.
+    Promoted(Option<WallTime>),
+    /// The primary region of this name can hand over. Nothing has changed.
+    Ready(String),
+    /// It cannot yet, for this cause. Nothing has changed.
+    Waiting(Failover, String),
+}
+
+/// Makes the cluster's region the primary, and waits until its PostgreSQL accepts connections.
+pub(crate) fn fail_over(
+    dir: &ClusterDir,
+    is_loss_allowed: bool,
+    operator: &FailoverOperator<'_>,
+) -> Result<Promotion> {
+    let (clock, (file, _)) = (Clock::start(), database::running(dir)?);
+    let notify = operator.notify;
+    let before =
+        status(dir)?.ok_or_else(|| fault!(Refused, "this cluster is not a secondary region"))?;
+    let failover = Failover { is_loss_allowed, has_answered: false };
+    let take_over = || take_over(dir, &file, &before, failover, operator);
+    let outcome = notify_if_slow(notify, "making this region the primary", take_over)?;
+    let last_commit = outcome.last_commit;
+    let is_open = || {
+        let is_new = |(epoch, _)| epoch > before.epoch || before.role == RegionRole::Primary;
+        database::primary_with_epoch(&file).is_some_and(is_new)
+    };
+    let was_primary = before.role == RegionRole::Primary && !outcome.was_switchover;
+    if was_primary {
+        notify("this was already the primary region. To promote another, run the command there");
+    } else if let Some(problem) = &before.problem {
+        notify(&format!("warning: {problem}"));
+    }
+    // A primary that was not contested has kept its bounds.
+    if let Some(peer) = before.awaited().filter(|_| was_primary && before.problem.is_none()) {
+        let release = dir.command(&format!("region set {} --max-loss off", peer.name));
+        notify(&format!(
+            "commits wait for region `{}`. Hint: `{release}` releases them",
+            peer.name
+        ));
+    }
+    let problem = || database::problems(&file).into_values().next();
+    let is_over = || is_open() || problem().is_some() || dir.is_stopped();
+    let waited = notify_if_slow(notify, "waiting for PostgreSQL to start", || {
+        waiting::for_primary(&file, notify, is_over)
+    });
+    if is_open() {
+        return Ok(Promotion { primary: before.name, seconds: seconds(clock), ..outcome });
+    }
+    let kept = last_commit.map(|it| format!(", with all commits up to {it}")).unwrap_or_default();
+    let cause = problem()
+        .or(waited.err().map(|stalled| stalled.to_string()))
+        .map_or_else(|| "has not started yet".into(), |it| format!("does not start: {it}"));
+    bail!(Failed, "this is the primary region now{kept}, but PostgreSQL {cause}")
+}
+
+/// Ends a failover from `generation` whose supervisor was lost. Returns `None` if it had no effect.
+pub(crate) fn resume_failover(
+    dir: &ClusterDir,
+    generation: Option<u64>,
+    is_switchover: bool,
+    notify: Notify<'_>,
+) -> Result<Option<Promotion>> {
+    let file = dir.running()?;
+    if is_switchover {
+        await_handover(dir, &file, generation, notify)?;
+    }
+    // The writer answers after a promotion that is in progress.
+    let now = request(dir, &RegionRequest::Describe, &unconfirmed)?.generation;
+    let report = status(dir)?;
+    let is_primary = report.as_ref().is_none_or(|report| report.role == RegionRole::Primary);
+    if !is_primary || Some(now) <= generation || generation.is_none() {
+        return Ok(None);
+    }
+    waiting::until_open(&file, notify)?;
+    let primary = report.and_then(|report| report.name);
+    Ok(Some(Promotion { primary, was_switchover: is_switchover, ..Promotion::default() }))
+}
+
+/// Changes the region's role, and returns how.
+fn take_over(
+    dir: &ClusterDir,
+    file: &ClusterFile,
+    before: &RegionReport,
+    mut failover: Failover,
+    operator: &FailoverOperator<'_>,
+) -> Result<Promotion> {
+    let &FailoverOperator { confirm, record, is_cancelled, notify } = operator;
+    let (clock, generation) = (Clock::start(), Some(before.generation));
+    let mut shown = None;
+    // An interrupted switchover may complete meanwhile.
+    while !is_promoted(file, generation) {
+        let attempt = request(dir, &RegionRequest::Promote(failover), confirm)?.failover;
+        let cause = match attempt.ok_or("the writer has not attempted the failover")? {
+            FailoverAttempt::Promoted(last_commit) => {
+                return Ok(Promotion { last_commit, ..Promotion::default() });
+            }
+            FailoverAttempt::Ready(primary) => {
+                record()?;
+                request(dir, &RegionRequest::TakeOver(primary.clone()), confirm)?;
+                notify(&format!("the primary region `{primary}` answers, and is handing over"));
+                await_handover(dir, file, generation, notify)?;
+                break;
+            }
+            FailoverAttempt::Waiting(next, cause) => {
+                failover = next;
+                cause
+            }
+        };
+        if is_cancelled() {
+            bail!(Cancelled, "the failover was cancelled. Nothing has changed");
+        }
+        if clock.now() > Timestamp::new(CATCH_UP_TIMEOUT) {
+            bail!(Refused, "a failover would lose commits: {cause}. Nothing has changed";
+                "see `quorate region status` in the primary region, and repeat the command. To \
+                give up the commits that this region lacks, add `--allow-data-loss`");
+        }
+        if shown.replace(cause.clone()).as_ref() != Some(&cause) {
+            notify(&format!("waiting for a switchover: {cause}"));
+        }
+        thread::sleep(IDLE_INTERVAL);
+    }
+    Ok(Promotion { was_switchover: true, ..Promotion::default() })
+}
+
+/// Returns whether the region has become the primary since it had this `generation`.
+fn is_promoted(file: &ClusterFile, generation: Option<u64>) -> bool {
+    RegionReport::load(file).is_some_and(|report| {
+        report.role == RegionRole::Primary && Some(report.generation) > generation
+    })
+}
+
+fn await_handover(
+    dir: &ClusterDir,
+    file: &ClusterFile,
+    generation: Option<u64>,
+    notify: Notify<'_>,
+) -> Result<()> {
+    let is_over = || is_promoted(file, generation) || dir.is_stopped();
+    if waiting::for_primary(file, notify, is_over).is_ok() && !dir.is_stopped() {
+        return Ok(());
+    }
+    bail!(Timeout, "the primary region has not handed over yet, and may still do so. No commit is \
+        lost"; "see `{}`, and repeat the command", dir.command("region status"))
+}
