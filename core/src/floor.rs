@@ -12,7 +12,7 @@ use crate::truncation::History;
 /// log was damaged, derived from the data that is still readable.
 ///
 /// The segment counts in no read quorum until it has regained everything up to this mark that the
-/// current history retains.
+/// current history retains, or that a backtrack has set aside and a recovery may still restore.
 #[derive(
     Clone, Copy, Debug, Default, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize,
 )]
@@ -33,8 +33,10 @@ impl Floor {
     /// already damaged, it includes the earlier mark.
     #[must_use]
     pub fn of(image: &SegmentImage) -> Self {
+        // A backtrack lowers the SCL, but a later history may restore what was acknowledged.
+        let aside = image.aside().and_then(|aside| aside.records.last());
         let own = Self {
-            scl: image.scl().lsn(),
+            scl: image.scl().lsn().max(aside.map_or(Lsn::ZERO, |record| record.lsn)),
             promised: image.promised(),
             history: image.history().epoch(),
             membership: image.membership().epoch(),

@@ -276,13 +276,13 @@ impl SegmentImage {
     /// Discards the set-aside branch once a later write is known to be durable. Every recovery
     /// finds that write, so the backtrack can no longer be undone (pitfall 57).
     fn forget_aside(&mut self) {
-        if self.aside.is_some() && self.vdl.lsn() > self.history.through() {
+        if self.is_branch_final_at(self.vdl) {
             self.aside = None;
         }
     }
 
     /// Clears the high-water mark in the same write that completes the repair: when the segment has
-    /// everything that it may have acknowledged and that the current history retains.
+    /// everything that it may have acknowledged and that a recovery may still need.
     fn repair<R: Rules>(&mut self, rules: R) {
         let Some(floor) = &self.floor else { return };
         if rules.has(Bug::ImpairedForEver) {
@@ -294,9 +294,32 @@ impl SegmentImage {
         let is_current = self.history.epoch() >= floor.history && has_membership;
         if (is_current || rules.has(Bug::RepairedUnderOldHistory))
             && (is_whole || rules.has(Bug::RepairedTooEarly))
+            && (!self.lacks_branch() || rules.has_extra(ExtraBug::RepairedWithoutBranch))
         {
             self.floor = None;
         }
+    }
+
+    /// Returns whether a backtrack is not yet final, and the segment may lack a part of its branch.
+    /// A recovery that misses or undoes the backtrack needs that part, and gossip does not copy it.
+    pub(crate) fn lacks_branch(&self) -> bool {
+        self.aside.as_ref().is_some_and(|aside| {
+            let end = self.linked_aside().last().map_or(self.end, |record| record.lsn);
+            aside.tip.is_none_or(|tip| end < tip)
+        })
+    }
+
+    /// Returns the set-aside records that continue the retained log without a gap.
+    pub(crate) fn linked_aside(&self) -> &[Record] {
+        let records = self.aside.as_ref().map_or(&[][..], |aside| &aside.records);
+        let previous = core::iter::once(self.end).chain(records.iter().map(|record| record.lsn));
+        let gap = records.iter().zip(previous).position(|(record, end)| record.prev_group != end);
+        gap.and_then(|gap| records.get(..gap)).unwrap_or(records)
+    }
+
+    /// Returns whether `vdl` shows that the backtrack whose branch is set aside is final.
+    pub(crate) fn is_branch_final_at(&self, vdl: Vdl) -> bool {
+        self.aside.is_some() && vdl.lsn() > self.history.through()
     }
 
     /// Replays a log after a crash, in submission order, up to the first gap.

@@ -85,7 +85,9 @@ pub struct Locate {
     pub ticket: Ticket,
     /// The point to locate.
     pub target: Lsn,
-    /// The group's last LSN at or below the VDL. The segment's SCL must have reached it.
+    /// The group's last LSN at or below the VDL. The segment's SCL must have reached it. For a
+    /// point on a set-aside branch, it is the last LSN at that point once the writer knows it, and
+    /// the set-aside records must reach it.
     pub needed: Lsn,
 }
 

@@ -1,6 +1,7 @@
 //! Tests of the protocol through its public interface. They share one binary, so that the state
 //! machines are compiled once.
 
+mod backtrack;
 mod checkpoint;
 mod damage;
 mod global;

@@ -2,15 +2,16 @@
 
 use quorate_core::effect::{Report, SegmentInput, WriterEffect, WriterInput};
 use quorate_core::epoch::VolumeEpoch;
-use quorate_core::id::{PgId, Ticket};
+use quorate_core::id::Ticket;
 use quorate_core::lsn::Lsn;
-use quorate_core::message::{Peer, SealAnswer, ToSegment, ToWriter};
+use quorate_core::message::{Peer, SealAnswer, ToWriter};
 use quorate_core::recovery::Backtrack;
 use quorate_core::rules::Rules;
 use quorate_core::segment::Segment;
 use quorate_core::truncation::History;
 use quorate_core::writer::Writer;
 
+use crate::machine::stored_records;
 use crate::step::{Action, position_of};
 use crate::volume_spec::{Event, Flaw, Taken};
 use crate::world::{State, World, WriterOutcome};
@@ -40,9 +41,8 @@ impl<R: Rules> World<R> {
         let mut report = segment.report();
         if self.configuration.backtracks > 0 {
             report.records = segment.durable().records().to_vec();
-            if let (Some(told), Some(aside)) = (&mut report.aside, segment.durable().aside()) {
-                told.records = report.records.iter().chain(&aside.records).copied().collect();
-                told.records.sort_unstable_by_key(|record| record.lsn);
+            if let Some(aside) = &mut report.aside {
+                aside.records = stored_records(segment.durable());
             }
         }
         report
@@ -138,14 +138,11 @@ impl<R: Rules> World<R> {
     ) -> Result<Option<Backtrack>, Flaw> {
         let mut effects = Vec::new();
         writer.step(WriterInput::Locate { ticket: Ticket::new(0), target }, &mut effects);
-        let questions: Vec<(PgId, ToSegment)> = effects
-            .drain(..)
-            .filter_map(|effect| match effect {
-                WriterEffect::Send { group, message, .. } => Some((group, message)),
-                WriterEffect::Report(_) | WriterEffect::SendReader { .. } => None,
-            })
-            .collect();
-        for (group, question) in questions {
+        let is_question = |effect: &WriterEffect| matches!(effect, WriterEffect::Send { .. });
+        while let Some(next) = effects.iter().position(is_question) {
+            let WriterEffect::Send { group, message: question, .. } = effects.remove(next) else {
+                continue;
+            };
             let from = Peer::Writer(writer.epoch());
             let mut first = None;
             for position in 0..self.members() {

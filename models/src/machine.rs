@@ -409,8 +409,8 @@ impl<R: Rules> World<R> {
     }
 
     /// Damages a segment's log, leaving either its history, membership and first `kept` records, or
-    /// nothing. Both are prefixes of a log that led to this state. The segment restarts with its
-    /// high-water mark.
+    /// nothing. Both are prefixes of a log that led to this state. Set-aside records count among the
+    /// records, so they may be lost or kept. The segment restarts with its high-water mark.
     pub(crate) fn damage(&self, slot: u32, kept: Option<u8>) -> SlotOutcome {
         let name = kept.map_or(u64::from(u8::MAX), u64::from);
         let key = u64::from(slot) << 32 | name << 8 | 7;
@@ -429,13 +429,26 @@ impl<R: Rules> World<R> {
                 // Collected versions are gone. The base survives only if all records below it do.
                 let rests_on = image.records().count_up_to(image.base());
                 let has_base = image.base() > Lsn::ZERO && kept >= rests_on;
+                let mut records = stored_records(image);
+                records.truncate(kept);
+                if let Some(branch) = image.history().branch() {
+                    // A record is set aside only if it arrived before the backtrack.
+                    let before = SegmentWrite {
+                        promised: branch.base_epoch(),
+                        history: Some(branch.base()),
+                        records: records.extract_if(.., |record| branch.contains(record)).collect(),
+                        ..SegmentWrite::default()
+                    };
+                    let _ = rest.apply_under(self.rules, &before);
+                }
                 let write = SegmentWrite {
                     promised: image.history().epoch(),
                     history: Some(image.history().clone()),
                     membership: Some(*image.membership()),
                     end: image.end(),
+                    tip: image.aside().and_then(|aside| aside.tip),
                     vdl: if has_base { image.vdl() } else { Vdl::ZERO },
-                    records: image.records().iter().take(kept).copied().collect(),
+                    records,
                     base: if has_base { image.base() } else { Lsn::ZERO },
                     ..SegmentWrite::default()
                 };
@@ -481,6 +494,14 @@ impl<R: Rules> World<R> {
             self.step_slot(slot, from_segment(answer))
         })
     }
+}
+
+/// Returns the records of `image`, including those set aside, in ascending LSN order.
+pub(crate) fn stored_records(image: &SegmentImage) -> Vec<Record> {
+    let aside = image.aside().into_iter().flat_map(|aside| &aside.records);
+    let mut records: Vec<Record> = image.records().iter().chain(aside).copied().collect();
+    records.sort_unstable_by_key(|record| record.lsn);
+    records
 }
 
 pub(crate) fn writer_message(message: &ToSegment) -> SegmentInput {

@@ -18,7 +18,7 @@ pub use crate::action::{Action, RegionStep};
 pub use crate::clones::CloneStep;
 use crate::configuration::Granularity;
 use crate::invariant;
-use crate::machine::writer_message;
+use crate::machine::{stored_records, writer_message};
 pub use crate::reader::ReaderStep;
 use crate::refinement::{OtherProperties, ProofState};
 use crate::volume_spec::{EpochLog, Event, Volume};
@@ -463,7 +463,7 @@ impl<R: Rules> World<R> {
                 self.push_pulls(&keys, group, position, slot, actions);
             }
             if state.budget.damages > 0 {
-                let kept = (0..=as_u8(slot.segment.durable().records().len())).map(Some);
+                let kept = (0..=as_u8(stored_records(slot.segment.durable()).len())).map(Some);
                 let damage = |kept| Action::Damage { group, position, kept };
                 actions.extend(kept.chain([None]).map(damage));
             }

@@ -54,12 +54,16 @@ extra_bugs! {
     GossipAnyMembership,
     /// A recovery completes an interrupted forced rebuild without starting a new era.
     RebuildResumedInEra,
+    /// A damaged segment votes again without the records that a backtrack had set aside.
+    RepairedWithoutBranch,
     /// Disks that were declared lost can seal a group if they return.
     RetiredDisksVote,
     /// A segment from before a cut keeps its records when it adopts the shortened history.
     StaleRecordsKept,
     /// A recovery counts the records of a segment from before the cut.
     StaleVoterCounted,
+    /// A backtrack is undone although less than a write quorum has the set-aside records.
+    UndoFromOneCopy,
     /// The VDL that an undo restored is trusted although the next recovery keeps the backtrack.
     UndoneVdlTrusted,
     /// A writer reports a lagging segment's SCL as the VDL.

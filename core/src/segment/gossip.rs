@@ -103,7 +103,9 @@ impl<R: Rules> Segment<R> {
             .yields_to(self.rules, &pulled.membership)
             .then_some(pulled.membership);
         let is_base_new = base > Lsn::ZERO;
-        if records.is_empty() && !is_newer && membership.is_none() && !is_base_new {
+        // Only a write clears a high-water mark, and an idle group has no other.
+        let repairs = self.durable.floor.is_some() && self.durable.is_branch_final_at(pulled.vdl);
+        if records.is_empty() && !is_newer && membership.is_none() && !is_base_new && !repairs {
             self.durable.vdl = vdl;
             self.hydration = hydration;
             return Ok(());

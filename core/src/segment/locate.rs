@@ -21,7 +21,10 @@ impl<R: Rules> Segment<R> {
         }
         self.check_epoch(locate.epoch)?;
         let scl = self.durable.scl();
-        if scl.lsn() < locate.needed {
+        let history = &self.durable.history;
+        let reaches = |tip| history.after() < locate.target && locate.target <= tip;
+        let is_on_branch = history.branch().is_some_and(|branch| reaches(branch.tip()));
+        if scl.lsn() < if is_on_branch { self.durable.end } else { locate.needed } {
             return Err(Refusal::Incomplete { scl });
         }
         // The versions at the point are gone.
@@ -29,10 +32,8 @@ impl<R: Rules> Segment<R> {
         if base > locate.target {
             return Err(Refusal::Collected { base });
         }
-        let history = &self.durable.history;
-        let reaches = |tip| history.after() < locate.target && locate.target <= tip;
-        let place = if history.branch().is_some_and(|branch| reaches(branch.tip())) {
-            self.place_on_branch(locate.target).ok_or(Refusal::Incomplete { scl })?
+        let place = if is_on_branch {
+            self.place_on_branch(locate).ok_or(Refusal::Incomplete { scl })?
         } else {
             let records = self.durable.records().up_to(locate.target);
             let tip = self.durable.aside.as_ref().and_then(|aside| aside.tip);
@@ -45,25 +46,16 @@ impl<R: Rules> Segment<R> {
         Ok(())
     }
 
-    /// Returns the end of the log at `target` on the set-aside branch, if the segment has all the
-    /// group's records on that branch.
-    fn place_on_branch(&self, target: Lsn) -> Option<Place> {
-        let aside = self.durable.aside.as_ref()?;
-        let tip = aside.tip?;
+    /// Returns the end of the log at the target on the set-aside branch. The segment knows it if it
+    /// has the whole branch, or all records up to the end that another segment has reported.
+    fn place_on_branch(&self, Locate { target, needed, .. }: Locate) -> Option<Place> {
+        let tip = self.durable.aside.as_ref()?.tip;
+        let linked = self.durable.linked_aside();
+        let (beyond, _) = linked.split_at(linked.partition_point(|record| record.lsn <= target));
+        let has_needed = beyond.last().is_some_and(|record| record.lsn == needed);
         let kept = self.durable.records().up_to(self.durable.history.after());
-        let mut end = kept.clone().next_back().map_or(Lsn::ZERO, |record| record.lsn);
-        for record in &aside.records {
-            if record.prev_group != end {
-                break;
-            }
-            end = record.lsn;
-        }
-        if end < tip {
-            return None;
-        }
-        let reached = aside.records.partition_point(|record| record.lsn <= target);
-        let beyond = aside.records.get(..reached).unwrap_or(&[]);
-        Some(Place { tip: Some(tip), ..place(kept.chain(beyond)) })
+        (has_needed || !self.durable.lacks_branch())
+            .then(|| Place { tip, ..place(kept.chain(beyond)) })
     }
 }
 

@@ -3,13 +3,14 @@
 use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
 
-use super::open::GroupProgress;
+use super::open::{GroupProgress, Open};
 use super::{Phase, Writer, refused};
 use crate::effect::{CommandRefusal, Report, WriterEffect};
 use crate::id::{Permutation, PgId, Position, SegmentSet, Ticket};
 use crate::lsn::Lsn;
 use crate::message::{Locate, Place, ToSegment};
 use crate::recovery::Backtrack;
+use crate::rules::internal::ExtraBug;
 use crate::rules::{Bug, Rules};
 
 /// An in-flight request for each group's last record at a point.
@@ -53,6 +54,19 @@ impl Locating {
     }
 }
 
+impl Open {
+    /// Returns whether `target` is neither in the log nor on a branch that can be restored. A branch
+    /// can be restored only if nothing, durable or not, has been written since.
+    fn is_ahead(&self, target: Lsn) -> bool {
+        let history = self.history();
+        let after = history.after();
+        let is_left = after < target && target <= history.through();
+        let tip = history.branch().map(|branch| branch.tip());
+        let reaches = |tip| self.tail() == after && target <= tip;
+        (is_left || target > self.vdl().lsn()) && !tip.is_some_and(reaches)
+    }
+}
+
 impl<R: Rules> Writer<R> {
     pub(super) fn locate(&mut self, ticket: Ticket, target: Lsn, effects: &mut Vec<WriterEffect>) {
         let not_open = self.not_open();
@@ -60,13 +74,7 @@ impl<R: Rules> Writer<R> {
             effects.push(refused(not_open));
             return;
         };
-        // An abandoned branch is reachable only if nothing, durable or not, has been written since.
-        let history = open.history();
-        let after = history.after();
-        let is_left = after < target && target <= history.through();
-        let tip = history.branch().map(|branch| branch.tip());
-        let reaches = |tip| open.tail() == after && target <= tip;
-        if (is_left || target > open.vdl().lsn()) && !tip.is_some_and(reaches) {
+        if open.is_ahead(target) {
             effects.push(refused(CommandRefusal::TargetAhead));
             return;
         }
@@ -117,23 +125,38 @@ impl<R: Rules> Writer<R> {
             return;
         }
         let Some(known) = locating.places.get_mut(group.get() as usize) else { return };
+        let is_first = known.by.is_empty();
         known.by.insert(from);
         known.place = Place { tip: place.tip.or(known.place.tip), ..place };
-        // To backtrack, a write quorum of each group must still have all versions at the target, or
-        // no recovery could complete. To move forward, one copy of the set-aside records is enough.
-        let goes_forward = locating.target > vdl;
+        // A write quorum of each group must have all versions at the target. Otherwise no recovery
+        // could complete a backtrack, and one that finds an interrupted undo could miss records. An
+        // undo that restores none of the group's records needs only the response that shows it.
+        let target = locating.target;
+        let is_one_enough = |located: &Located| {
+            target > vdl
+                && (located.place.end <= vdl || self.rules.has_extra(ExtraBug::UndoFromOneCopy))
+        };
         let has_answered = |(located, progress): (&Located, &GroupProgress)| {
             let GroupProgress { membership, .. } = progress;
             let has_quorum = membership.quorums().writes(located.by, 0)
                 && membership.before().writes(located.by, 0);
-            has_quorum || (goes_forward && !located.by.is_empty())
+            has_quorum || (is_one_enough(located) && !located.by.is_empty())
         };
         if !locating.places.iter().zip(&open.groups).all(has_answered) {
+            if is_first && place.end > vdl {
+                // A segment with a part of the branch can now tell whether that part is enough.
+                let locate = Locate { epoch: self.epoch, group, ticket, target, needed: place.end };
+                self.send_all(group, ToSegment::Locate(locate), effects);
+            }
             return;
         }
         let places: Vec<Place> = locating.places.iter().map(|located| located.place).collect();
-        let target = locating.target;
         open.locating = None;
+        // A recovery that finds a write made meanwhile discards the branch on the segments.
+        if open.is_ahead(target) {
+            effects.push(refused(CommandRefusal::TargetAhead));
+            return;
+        }
         let nearest = places.iter().map(|place| place.cpl).max().unwrap_or(Lsn::ZERO);
         let is_anywhere =
             self.rules.has(Bug::BacktrackAnywhere) || self.rules.has(Bug::CloneAnywhere);

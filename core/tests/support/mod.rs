@@ -17,6 +17,7 @@ use quorate_core::effect::{
     CommandRefusal, Report, SegmentEffect, SegmentInput, SegmentWrite, WriterEffect, WriterInput,
 };
 use quorate_core::epoch::VolumeEpoch;
+use quorate_core::floor::Floor;
 use quorate_core::geometry::{Limits, VolumeGeometry};
 use quorate_core::id::{InstanceId, PageId, PgId, Position, Ticket, WriteId};
 use quorate_core::image::{CorruptImage, SegmentImage, Survivor};
@@ -251,7 +252,30 @@ impl<R: Rules> Cluster<R> {
     pub(crate) fn recover(&mut self) -> Outcome {
         let mut effects = Vec::new();
         let epoch = epoch(self.writers.len());
-        self.writers.push(Writer::open_under(self.rules, epoch, self.geometry, &mut effects));
+        let writer = Writer::open_under(self.rules, epoch, self.geometry, &mut effects);
+        self.start(writer, effects)
+    }
+
+    /// Lets the last writer locate `target`. If it succeeds, starts the next recovery at the target
+    /// and returns true.
+    pub(crate) fn backtrack(&mut self, target: Lsn) -> Result<bool, Finding> {
+        let (next, ticket) = (self.writers.len(), self.ticket());
+        self.command(next - 1, WriterInput::Locate { ticket, target })?;
+        self.settle()?;
+        let located = self.reports().into_iter().find_map(|(_, report)| {
+            if let Report::Located { backtrack, .. } = report { Some(backtrack) } else { None }
+        });
+        let Some(backtrack) = located else { return Ok(false) };
+        let event = Event::Backtracking(target);
+        self.volume = self.volume.step(next, &event).map_err(Finding::Volume)?;
+        let mut effects = Vec::new();
+        let writer =
+            Writer::open_at(self.rules, epoch(next), self.geometry, &[], backtrack, &mut effects);
+        self.start(writer, effects).map(|()| true)
+    }
+
+    fn start(&mut self, writer: Writer<R>, effects: Vec<WriterEffect>) -> Outcome {
+        self.writers.push(writer);
         self.told.push((Vec::new(), Lsn::ZERO, Lsn::ZERO));
         let index = self.writers.len() - 1;
         self.take_effects(index, effects)
@@ -326,7 +350,14 @@ impl<R: Rules> Cluster<R> {
                 Event::Confirmed(*ticket, read_point.lsn())
             }
             Report::Durable { vdl } => Event::Durable(vdl.lsn()),
-            Report::Opened { vdl, .. } => Event::Opened(vdl.lsn(), Vec::new()),
+            Report::Opened { vdl, .. } => {
+                let ranges = self.writers[index].history().unwrap().ranges().iter();
+                let backtracks = ranges.filter(|range| range.is_backtrack()).map(|range| {
+                    let by = (0..=index).find(|writer| epoch(*writer) == range.epoch());
+                    (by.unwrap(), range.after())
+                });
+                Event::Opened(vdl.lsn(), backtracks.collect())
+            }
             Report::Read { page, read_point, version, .. } => {
                 let expected = self.volume.version(index, *page, read_point.lsn());
                 let told = self.volume.epochs.get(index).map(|epoch| epoch.told);
@@ -518,6 +549,16 @@ impl<R: Rules> Cluster<R> {
         }
         *machine = Segment::recover_under(rules, disk.clone());
         if self.rules.is_strict() { self.check_node(node) } else { Ok(()) }
+    }
+
+    /// Damages the log of an idle segment. It restarts with its high-water mark and `intact`, an
+    /// earlier state of it.
+    pub(crate) fn damage(&mut self, node: usize, intact: SegmentImage) {
+        let Node { disk, machine, .. } = &mut self.nodes[node];
+        let mark = SegmentWrite { floor: Some(Floor::of(disk)), ..SegmentWrite::default() };
+        *disk = intact;
+        disk.apply_under(self.rules, &mark).unwrap();
+        *machine = Segment::recover_under(self.rules, restored(disk).unwrap());
     }
 
     /// Lets the segment `into` ask the one at `from` of its group for what it lacks.

@@ -1,6 +1,7 @@
 //! Configurations with backtracks.
 
 use super::list::{SINGLE, SMALL, SMALLEST};
+use super::scripts::{FINISH, install, replace};
 use super::{Configuration, Scripted, Tier};
 
 pub(super) const BACKTRACK_SMALL: Configuration = Configuration {
@@ -110,6 +111,60 @@ pub(super) const BACKTRACK_BASE: Configuration = Configuration {
         Scripted::Append { writer: 0, to: 0b001 },
         Scripted::Recover,
         Scripted::Seal { writer: 1, to: 0b110 },
+    ],
+    ..Configuration::EMPTY
+};
+
+pub(super) const BACKTRACK_DAMAGE: Configuration = Configuration {
+    name: "backtrack-damage",
+    purpose: "a log is damaged around a backtrack that fails or is undone, on three segments \
+        (W=2, R=2)",
+    quorums: SMALLEST,
+    epochs: 3,
+    writes: 1,
+    backtracks: 2,
+    damages: 1,
+    seals_stop: true,
+    ..Configuration::EMPTY
+};
+
+pub(super) const BACKTRACK_DAMAGES: Configuration = Configuration {
+    name: "backtrack-damages",
+    purpose: "logs are damaged twice around a backtrack that fails or is undone, on three segments \
+        (W=2, R=2)",
+    tier: Tier::Full,
+    damages: 2,
+    ..BACKTRACK_DAMAGE
+};
+
+/// The first commit is on A, B and C, and the second on B and C. A backtrack sets both aside, and
+/// then D replaces C.
+pub(super) const UNDO_REPLACED: Configuration = Configuration {
+    name: "undo-replaced",
+    purpose: "a backtrack is undone after a replacement, whose new member has set nothing aside",
+    quorums: SMALLEST,
+    joining: 1,
+    epochs: 4,
+    writes: 2,
+    backtracks: 2,
+    seals_stop: true,
+    steps: &[replace(2, 3), FINISH],
+    steps_max: 2,
+    roles: &[0, 0, 1, 2],
+    script: &[
+        Scripted::Write { writer: 0, mtr: 0 },
+        Scripted::Append { writer: 0, to: 0b111 },
+        Scripted::Write { writer: 0, mtr: 0 },
+        Scripted::Append { writer: 0, to: 0b110 },
+        Scripted::Recover,
+        Scripted::Seal { writer: 1, to: 0b011 },
+        install(1, 0b111),
+        Scripted::Step { writer: 1, step: 0 },
+        install(1, 0b1111),
+        install(1, 0b1111),
+        Scripted::Step { writer: 1, step: 1 },
+        install(1, 0b1111),
+        install(1, 0b1111),
     ],
     ..Configuration::EMPTY
 };

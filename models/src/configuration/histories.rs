@@ -26,7 +26,7 @@ impl Configuration {
     /// Returns the target, if the script starts this writer for a backtrack.
     pub(crate) fn scripted_target(&self, writer: u8) -> Option<u8> {
         match (base_name(self.name), writer) {
-            ("cut-backtrack" | "undo-abandoned", 1) => Some(0),
+            ("cut-backtrack" | "undo-abandoned" | "undo-replaced", 1) => Some(0),
             ("undo-abandoned", 2) => Some(FIRST),
             _ => None,
         }

@@ -34,6 +34,8 @@ const FIRST_INSTANCE: u64 = 1 << 20;
 const ATTEMPTS_MAX: u64 = 4;
 /// A placeholder writer index. Runs do not consult the abstract volume, which uses the index.
 const NOBODY: u8 = u8::MAX;
+/// The memoization key of the command to publish the VDL.
+const PUBLISH: u64 = 1;
 
 /// A description of what a stuck run was waiting for.
 pub(super) type Waiting = &'static str;
@@ -212,6 +214,9 @@ impl<'w, R: Rules> Fair<'w, R> {
             }
         }
         self.try_again();
+        if self.is_open() && self.awaits_vdl() {
+            self.tell(PUBLISH, WriterInput::Publish);
+        }
         for (group, into) in self.served() {
             for (_, from) in self.served().into_iter().filter(|(of, _)| *of == group) {
                 if from != into {
@@ -219,6 +224,13 @@ impl<'w, R: Rules> Fair<'w, R> {
                 }
             }
         }
+    }
+
+    /// Returns whether a damaged segment may be waiting to learn that a backtrack is final. A
+    /// driver always publishes the VDL after its last write, but no other goal depends on that.
+    fn awaits_vdl(&self) -> bool {
+        let mut segments = (0..self.groups()).flat_map(|group| self.segments(group));
+        segments.any(|(_, segment)| !segment.has_vote() && segment.durable().aside().is_some())
     }
 
     /// Restarts a fenced writer above the epoch that fenced it, as a driver would.

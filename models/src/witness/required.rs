@@ -93,7 +93,13 @@ const REQUIRED: &[(&[&str], &[Witness], &[Milestone])] = &[
         &[WentBack, WentForward],
         &[],
     ),
+    (
+        &["backtrack-damage", "backtrack-damages"],
+        &[WentBack, WentForward, Repaired, RefusedImpaired],
+        &[],
+    ),
     (&["undo-abandoned"], &[WentForward, Durable], &[]),
+    (&["undo-replaced"], &[WentForward, GossipRecord], &[]),
     (&["cut-sleeper", "cut-competing"], &[Opened, GossipRecord], &[StaleSegmentReturned]),
     (&["cut-damage"], &[Repaired, BaseTaken], &[StaleSegmentReturned]),
     (&["cut-backtrack"], &[WentBack], &[StaleSegmentReturned]),

@@ -147,8 +147,8 @@ pub enum VolumeError {
     /// Too few segments responded in time to locate a point.
     #[error(
         "timed out locating that LSN: too few segments responded. The volume is unchanged. \
-         Backtracking needs four segments of every group; undoing a backtrack needs one that \
-         was up during it. Start the stopped nodes and retry"
+         Backtracking needs four segments of every group; undoing a backtrack needs four that \
+         held the undone writes. Start the stopped nodes and retry"
     )]
     NotLocated,
     /// The target LSN is not a consistency point.

@@ -6,6 +6,7 @@
 )]
 
 use quorate_core::image::SegmentImage;
+use quorate_core::truncation::TruncationRange;
 use quorate_store::store::{Table, Tables};
 use quorate_store::testing::identity;
 use quorate_wire::config::{self, VolumeId};
@@ -464,6 +465,32 @@ fn the_high_water_mark_covers_records_above_a_hole() {
     let mut bytes = file.contents();
     bytes[damaged + 90] ^= 1;
     assert_eq!(damage(open(bytes)).floor.scl, Lsn::new(13));
+}
+
+/// A backtrack lowers the SCL, and a recovery may void it. A later marker alone must therefore cover
+/// the records that were set aside.
+#[test]
+fn the_high_water_mark_covers_set_aside_records() {
+    let file = empty_log();
+    let first = file.contents().len();
+    let records = [record(11, 0, 1, b""), record(12, 11, 1, b"")];
+    let (image, _) = written(&file, &[install(1, 0, 10), append(1, &records)]);
+    let next = install(2, 11, 40);
+    let range = TruncationRange::backtrack(next.promised, Lsn::new(11), Lsn::new(12), Lsn::new(40));
+    let history = Some(image.history().with(range.unwrap()));
+    let (end, tip) = (Lsn::new(11), Some(Lsn::new(12)));
+    let backtrack = SegmentWrite { history, end, tip, ..next };
+    written(&file, std::slice::from_ref(&backtrack));
+    let last = file.contents().len();
+    written(&file, &[promise(3)]);
+
+    let mut bytes = file.contents();
+    bytes[first..last].fill(0);
+    let (started, file) = start_with(bytes, &[]);
+    assert_eq!(started.unwrap().1.floor().map(|floor| floor.scl), Some(Lsn::new(12)));
+    let (image, _) = written(&file, &[backtrack, append(1, &records[..1])]);
+    assert_eq!(image.scl().lsn(), end);
+    assert!(image.floor().is_some());
 }
 
 /// An intact but inconsistent frame is not disk damage. Replacing the log by the frames before it

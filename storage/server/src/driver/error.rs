@@ -254,13 +254,17 @@ pub(super) fn roomy(directory: &Path) -> String {
     format!("disk space is available again in {}: writes resumed", directory.display())
 }
 
+/// When a segment with a damaged log votes again.
+const UNTIL_REPAIRED: &str = "It has no vote until its peers have repaired it. After a backtrack, \
+    that may need a new write to the volume";
+
 /// Returns the warning that a damaged log was replaced by its intact prefix.
 pub(super) fn replaced(directory: &Path, replaced: &Replaced, has_vote: bool) -> String {
     let Replaced { damage, aside } = replaced;
     let consequence = if has_vote {
         "It still holds everything that it acknowledged, and keeps its vote"
     } else {
-        "It has no vote until its peers have repaired it"
+        UNTIL_REPAIRED
     };
     format!(
         "the log in {} was damaged at byte {} ({}). Its files were renamed to {aside}.*, and \
@@ -276,7 +280,7 @@ pub(super) fn replaced(directory: &Path, replaced: &Replaced, has_vote: bool) ->
 pub(super) fn impaired(directory: &Path) -> String {
     format!(
         "the segment in {} lacks data that it may have acknowledged before its log was \
-         damaged. It has no vote until its peers have repaired it",
+         damaged. {UNTIL_REPAIRED}",
         directory.display()
     )
 }
