@@ -65,7 +65,7 @@ impl Psql {
         let password = database::password(&dir.directory)?;
         let (ip, port) = (address.ip().to_string(), address.port());
         let host = owner::host(port, &dir.directory.join(PASSWORD_FILE)).unwrap_or(&ip);
-        Ok(psql::command(host, port, &password, self.read_only))
+        Ok(psql::command(host, port, &password))
     }
 }
 

@@ -136,7 +136,7 @@ impl ClusterConfig {
         })?;
         let host = self.machines.get(session.machine()).ok_or("no machine")?.host.to_string();
         let port = if is_read_only { self.ports.read_only } else { self.ports.postgres };
-        let mut psql = psql::command(&host, port, &password, is_read_only);
+        let mut psql = psql::command(&host, port, &password);
         // The machines' certificate may have been replaced by one of another authority.
         let authority = std::env::var_os("PGSSLROOTCERT");
         let authority = authority.unwrap_or_else(|| self.certificates.join(AUTHORITY_FILE).into());

@@ -38,7 +38,7 @@ const OPTIONS: [(char, &str); 14] = [
 
 /// Returns a `psql` command that connects to the endpoint at `host` and `port` as the superuser.
 #[must_use]
-pub fn command(host: &str, port: u16, password: &str, is_read_only: bool) -> Command {
+pub fn command(host: &str, port: u16, password: &str) -> Command {
     let mut psql = Command::new("psql");
     // Others, such as PGSERVICE and PGHOSTADDR, take precedence over the address set here.
     for (name, _) in std::env::vars_os() {
@@ -49,11 +49,6 @@ pub fn command(host: &str, port: u16, password: &str, is_read_only: bool) -> Com
     }
     psql.env("PGHOST", host).env("PGPORT", port.to_string());
     psql.env("PGUSER", USER).env("PGPASSWORD", password);
-    if is_read_only {
-        // Without a replica, the read-only endpoint routes to the primary.
-        let own = std::env::var("PGOPTIONS").unwrap_or_default();
-        psql.env("PGOPTIONS", format!("-c default_transaction_read_only=on {own}"));
-    }
     psql
 }
 
