@@ -39,21 +39,29 @@ enum Command {
     Start {
         /// A connection string or URI of the source, for a role that may replicate
         source: String,
+        /// The rest of an unquoted string. An error about unexpected arguments would show the password.
+        #[arg(hide = true)]
+        rest: Vec<String>,
         /// Import although the contents of unlogged tables are lost
         #[arg(long)]
         skip_unlogged: bool,
+        /// Leave this database on the source, in a logical import. Can be repeated
+        #[arg(long, value_name = "NAME")]
+        skip_database: Vec<String>,
         #[command(flatten)]
         common: CommonArgs,
     },
     /// Wait for the source to stop, and make the copy accept writes.
     ///
     /// Run this first, and stop the source with a fast shutdown when it asks you to. The copy is
-    /// promoted only after it has replayed the source's last WAL record.
+    /// promoted only after it has replayed the source's last WAL record. From then on, the source
+    /// starts only as a read-only standby.
     ///
-    /// A logical import disconnects the source's clients itself, and leaves the source closed.
+    /// A logical import compares the rows of all tables first. It then disconnects the source's
+    /// clients itself, and leaves the source closed.
     #[command(after_help = "Example: quorate pg import finish")]
     Finish {
-        /// How long to wait for the source to stop
+        /// How long to wait for the source to stop, or for a logical copy to catch up
         #[arg(long, value_name = "SECONDS", default_value_t = FinishRequest::TIMEOUT_SECONDS)]
         #[arg(value_parser = crate::commands::values::seconds)]
         timeout: u32,
@@ -86,12 +94,15 @@ struct CommonArgs {
 impl PgImport {
     pub(super) fn execute(self) -> Outcome {
         let (request, CommonArgs { cluster, json }) = match self.command {
-            Command::Start { source, skip_unlogged, common } => {
+            Command::Start { source, rest, skip_unlogged, skip_database, common } => {
                 let password = match env::var("PGPASSWORD") {
                     Err(VarError::NotUnicode(_)) => return Err("PGPASSWORD is not UTF-8".into()),
                     found => found.ok(),
                 };
-                (Some(StartImport(StartRequest { source, password, skip_unlogged })), common)
+                let source = [vec![source], rest].concat().join(" ");
+                let request =
+                    StartRequest { source, password, skip_unlogged, skip_databases: skip_database };
+                (Some(StartImport(request)), common)
             }
             Command::Finish { timeout, last_checkpoint, common } => {
                 let request = FinishRequest { timeout_seconds: timeout, last_checkpoint };

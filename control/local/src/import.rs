@@ -56,6 +56,9 @@ pub struct StartRequest {
     /// Import although the contents of unlogged tables are lost.
     #[serde(default)]
     pub skip_unlogged: bool,
+    /// Databases that a logical import leaves on the source.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub skip_databases: Vec<String>,
 }
 
 impl fmt::Debug for StartRequest {
@@ -70,7 +73,8 @@ impl fmt::Debug for StartRequest {
 #[serde(default, deny_unknown_fields)]
 #[schemars(rename = "ImportFinishRequest")]
 pub struct FinishRequest {
-    /// How long to wait for the source to stop.
+    /// How long to wait for the source to stop, or for a logical copy to catch up. The comparison
+    /// of its rows does not count.
     pub timeout_seconds: u32,
     /// The "Latest checkpoint location" that `pg_controldata` prints for the stopped source. It is
     /// needed only if Quorate did not observe the shutdown.
@@ -160,6 +164,12 @@ pub struct ImportStatus {
     pub lag_bytes: Option<u64>,
     /// The position of the last record, if it is a shutdown checkpoint.
     pub last_checkpoint: Option<String>,
+    /// The database or table whose rows the cut-over of a logical import is comparing.
+    #[serde(default)]
+    pub comparing: Option<String>,
+    /// Whether the next start of a physical import's source is as a standby, so it can be stopped.
+    #[serde(default)]
+    pub is_source_fenced: bool,
     /// Why the import makes no progress, or why the last one failed.
     pub problem: Option<String>,
     /// What does not carry over from the source, and what is left to do.
@@ -186,6 +196,9 @@ impl fmt::Display for ImportStatus {
 
 impl ImportStatus {
     fn following(&self) -> String {
+        if let Some(table) = &self.comparing {
+            return format!("comparing the rows of {table}");
+        }
         let Some(status) = self.source_status else {
             let state = if self.problem.is_some() { "is stalled" } else { "is starting" };
             return format!("the copy {state}");
@@ -198,10 +211,11 @@ impl ImportStatus {
             SourceStatus::Rejecting => "it is shutting down or starting".into(),
             SourceStatus::Unreachable => "it does not answer, and may still be running".into(),
             SourceStatus::Down => "it is down, and its shutdown checkpoint has not been replayed. \
-                Hint: if this lasts, start it, and stop it with `pg_ctl stop -m fast`"
+                Hint: if this lasts, start it, and stop it with `pg_ctl stop -m fast` when the \
+                cut-over asks for that"
                 .into(),
             SourceStatus::Unconfirmed => format!(
-                "it was shut down at {}, but may have run since. Hint: start and stop it again, \
+                "it was shut down at {}, but may have run since. Hint: start it and finish again, \
                  or finish with the latest checkpoint location that pg_controldata prints for it",
                 self.last_checkpoint.as_deref().unwrap_or_default()
             ),
@@ -315,8 +329,9 @@ fn await_copy(
     }
 }
 
-/// Waits until the user has stopped the source and its last WAL record is replayed. Then promotes
-/// the copy, and returns when it accepts writes. A logical import closes the source itself.
+/// Makes the source's next start read-only, and waits until the user has stopped it and its last WAL
+/// record is replayed. Then promotes the copy, and returns when it accepts writes. A logical import
+/// compares all rows instead, and closes the source itself.
 pub fn finish(
     dir: &ClusterDir,
     request: &FinishRequest,
@@ -327,19 +342,27 @@ pub fn finish(
     if let Some(given) = last_checkpoint.as_ref().filter(|it| !ReplayReport::is_position(it)) {
         bail!(Invalid, "`{given}` is not a WAL position, such as 0/3000028");
     }
-    let (clock, mut notices) = (Clock::start(), Notices::new(notify));
+    let mut clock = Clock::start();
+    let mut notices = Notices::new(notify);
     let deadline = Timestamp::new(Duration::from_secs(timeout_seconds.into()));
     let (mut has_checkpointed, mut has_prompted) = (false, false);
     let needs_stop: bool = ask(dir, &Request::PrepareFinish, notify)?;
     let mut request = Request::FinishImport { last_checkpoint };
     loop {
-        let is_late = clock.now() > deadline || is_cancelled();
+        let is_late =
+            matches!(request, Request::HoldImport) || clock.now() > deadline || is_cancelled();
         if is_late {
             // This withdraws the permission, so the answer is final.
             request = Request::HoldImport;
         }
         let status = call(dir, &request, notify)?;
         let is_streaming = needs_stop && status.source_status == Some(SourceStatus::Streaming);
+        let may_stop = is_streaming && status.is_source_fenced;
+        // A source that was only restarted is opened, and then fenced again.
+        has_prompted &= status.is_source_fenced;
+        if status.comparing.is_some() {
+            clock = Clock::start();
+        }
         match status.phase {
             ImportPhase::Finished => return Ok(status),
             ImportPhase::Idle | ImportPhase::Cancelling => {
@@ -363,8 +386,8 @@ pub fn finish(
                 notify("writing a checkpoint on the source, so that its shutdown is short");
                 call(dir, &Request::CheckpointSource, notify)?;
             }
-            ImportPhase::Following if is_streaming && has_prompted => {}
-            ImportPhase::Following if is_streaming && status.lag_bytes < Some(CAUGHT_UP_BYTES) => {
+            ImportPhase::Following if may_stop && has_prompted => {}
+            ImportPhase::Following if may_stop && status.lag_bytes < Some(CAUGHT_UP_BYTES) => {
                 has_prompted = true;
                 notify("the copy has caught up. Stop the source now: `pg_ctl stop -m fast`");
             }

@@ -188,8 +188,10 @@ pub enum PlaneBug {
     StaleConfirmation,
     /// A cleanup leaves this check out.
     CleanupSkips(cleanup::CleanupCheck),
-    /// The cut-over of a logical import leaves this step out.
+    /// The cut-over of an import leaves this step out.
     CutoverSkips(cutover::CutoverStep),
+    /// That of a physical import ignores this condition.
+    CutoverIgnores(cutover::FenceCheck),
 }
 
 /// The seeded bug of a model.

@@ -9,8 +9,8 @@ use crate::internal::{
     activity, replica_refusal, requirements, server_notice, sort_versions, text_order,
 };
 use crate::{
-    CONTROL_SOCKET, REGION_FILE, REGION_SOCKET, datadir, direct, fail_stop, instance, pause,
-    replica, shutdown, state, temporary,
+    CONTROL_SOCKET, REGION_FILE, REGION_SOCKET, datadir, direct, fail_stop, import, instance,
+    pause, replica, shutdown, state, temporary,
 };
 
 /// Removes the runtime files next to the mount point `files` after the server's process has exited.
@@ -31,7 +31,7 @@ pub fn tidy(files: &Path) {
         let progress = ["copying", "copying.new", "kept", "lag", "lag.new", "leader", "leader.new"];
         let others = ["password", "problem", "state", "state.new", datadir::MEMORY_FILE];
         let newer = [shutdown::HEARTBEAT, state::VERSION, replica::WAITING_FILE, "waiting.new"];
-        let writer = [state::PROGRAMS, "version.new", CONTROL_SOCKET];
+        let writer = [state::PROGRAMS, "version.new", CONTROL_SOCKET, import::password::FILE];
         let backup = ["archive", "archive.new", "copy-problem", shutdown::FINAL, shutdown::BRIEF];
         let names = progress.into_iter().chain(others).chain(newer).chain(writer).chain(backup);
         let names = names.chain([activity::FILE, activity::NEW_FILE, activity::COPIED_PAGES_FILE]);

@@ -20,13 +20,15 @@ use quorate_fs::overlay::Snapshot;
 use quorate_fs::pages::PAGES_MAX;
 use quorate_fs::pages::Pages;
 use quorate_fs::tree::Tree;
+use quorate_plane::internal::cutover::Fence;
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
 use self::configuration::{ClusterSettings, Setting};
 pub use self::conninfo::ConnectionString;
+pub use self::cutover::CutoverHost;
 use self::logical::LogicalImport;
-pub use self::logical::cutover::CutoverHost;
+use self::password::SealedPassword;
 use self::source::Source;
 pub use self::source::SourceState;
 pub use self::watch::{ReplayReport, SourceWatch};
@@ -40,18 +42,21 @@ mod access;
 mod comparison;
 mod configuration;
 mod conninfo;
+mod cutover;
 mod findings;
 mod logical;
+pub(super) mod password;
 mod physical;
 mod session;
 mod source;
+mod standby_signal;
 mod target;
 mod watch;
 
-/// The record of the import in progress. It holds the source's password.
+/// The record of the import in progress.
 pub(super) const RECORD: &str = "import.json";
 
-/// The record of the last finished import, without the password.
+/// The record of the last finished import.
 const FINISHED: &str = "imported.json";
 
 /// The directory of an import's other files.
@@ -60,8 +65,12 @@ pub(super) const WORK: &str = "import";
 /// Where the source is copied to.
 const COPY: &str = "import/data";
 
-/// The password file of the WAL receiver, whose command line every user can read.
-const PASSWORDS: &str = "import/pgpass";
+/// The format of the records. Version 1, which has no such field, holds the source's password as
+/// plain text, and its logical copy lacks the triggers that a comparison needs.
+const VERSION: u32 = 2;
+
+/// The database of the sessions that must work while the source's other databases are closed.
+const CONTROL_DATABASE: &str = "template1";
 
 const REFUSED: &str = "cannot import";
 
@@ -81,6 +90,15 @@ pub enum ImportDecision {
     Cancel,
 }
 
+/// What the user allows an import to leave behind.
+#[derive(Clone, Debug, Default)]
+pub struct Omissions {
+    /// The contents of unlogged tables.
+    pub unlogged: bool,
+    /// The databases with these names, in a logical import.
+    pub databases: Vec<String>,
+}
+
 /// The durable state of an import.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct ImportRecord {
@@ -97,8 +115,12 @@ pub struct ImportRecord {
     /// The role that `source` logs in as.
     role: String,
     settings: Vec<Setting>,
-    /// Only earlier releases read this.
-    has_md5_passwords: bool,
+    #[serde(default)]
+    version: u32,
+    /// The password of `source`, which is stored without it.
+    password: Option<SealedPassword>,
+    #[serde(default)]
+    fence: Fence,
     #[serde(default)]
     cluster_settings: ClusterSettings,
     /// The source's rules for `pg_hba.conf`.
@@ -173,14 +195,23 @@ impl ImportRecord {
     pub fn begin(&self, database: &MountedDatabase) -> Result<(), PostgresError> {
         database.remove(FINISHED)?;
         database.create_directory(WORK)?;
-        let password = self.source.password().unwrap_or_default();
-        let password = password.replace('\\', "\\\\").replace(':', "\\:");
-        database.write(PASSWORDS, &format!("*:*:*:*:{password}\n"))?;
+        password::provide(database, self.connection(database)?.password())?;
         self.save(database, RECORD)
     }
 
+    /// Returns [`Self::source`] with its password.
+    fn connection(&self, database: &MountedDatabase) -> Result<ConnectionString, PostgresError> {
+        match (self.source.password(), &self.password) {
+            (None, Some(sealed)) => Ok(self.source.with_password(Some(sealed.reveal(database)?))),
+            (Some(_), _) | (None, None) => Ok(self.source.clone()),
+        }
+    }
+
     fn save(&self, database: &MountedDatabase, path: &str) -> Result<(), PostgresError> {
-        let text = serde_json::to_string(self).map_err(io::Error::from);
+        let new = self.source.password().map(|plain| SealedPassword::new(database, plain));
+        let password = new.transpose()?.or_else(|| self.password.clone());
+        let text =
+            serde_json::to_string(&Self { password, ..self.clone() }).map_err(io::Error::from);
         database.write(path, &text.map_err(doing("recording the state of an import"))?)?;
         database.sync()
     }
@@ -220,7 +251,8 @@ impl ImportRecord {
         // A client may have written between the first check and the shutdown.
         target::require_empty(database, is_over)?;
         let programs = database.programs()?;
-        let source = Source { programs: &programs, connection: &self.source, is_over };
+        let source =
+            Source { programs: &programs, connection: &self.connection(database)?, is_over };
         database.remove(COPY)?;
         if self.is_logical() {
             logical::copy::run(self, database, &source, on_progress)?;
@@ -243,22 +275,8 @@ impl ImportRecord {
         is_over: &dyn Fn() -> bool,
     ) -> Result<(), PostgresError> {
         let programs = &database.programs()?;
-        Source { programs, connection: &self.source, is_over }.run(None, &["checkpoint"]).map(drop)
-    }
-
-    /// Returns whether a server responds at the source's address.
-    ///
-    /// # Errors
-    /// When the programs of the database's version are missing.
-    #[doc(hidden)]
-    pub fn is_source_up(
-        &self,
-        database: &MountedDatabase,
-        is_over: &dyn Fn() -> bool,
-    ) -> Result<bool, PostgresError> {
-        let programs = &database.programs()?;
-        let state = Source { programs, connection: &self.source, is_over }.probe();
-        Ok(matches!(state, SourceState::Running | SourceState::Rejecting))
+        let connection = &self.connection(database)?;
+        Source { programs, connection, is_over }.run(None, &["checkpoint"]).map(drop)
     }
 
     /// Prepares the data directory for a server. Returns the role of Quorate's sessions with it,
@@ -268,6 +286,11 @@ impl ImportRecord {
         database: &MountedDatabase,
     ) -> Result<(Option<&str>, Option<Vec<String>>), PostgresError> {
         let mut settings = vec!["hot_standby=on".to_string()];
+        // The server must start even so. The status shows why it cannot reach the source.
+        let connection = self.connection(database);
+        if let Err(error) = connection.and_then(|own| password::provide(database, own.password())) {
+            tracing::warn!(%error, "the server lacks the source's password");
+        }
         if self.decision == Some(ImportDecision::Cancel) {
             return Ok((None, None));
         }
@@ -278,8 +301,7 @@ impl ImportRecord {
             return Ok((Some(ROLE), None));
         }
         configuration::admit(database, &self.role)?;
-        let passwords = database.path(PASSWORDS);
-        let connection = self.source.with(&[("passfile", &passwords.to_string_lossy())]);
+        let connection = self.source.with(&[("passfile", password::FROM_DATA)]);
         settings.extend([
             format!("primary_conninfo={connection}"),
             format!("primary_slot_name={}", self.slot),
@@ -322,8 +344,8 @@ impl ImportRecord {
         configuration::dismiss(database)?;
         session.ask("select pg_reload_conf()", is_over)?;
         let notes = [self.notes.clone(), self.final_notes(database, is_over)?].concat();
-        Self { source: self.source.without_password(), notes, ..self.clone() }
-            .save(database, FINISHED)?;
+        let source = self.source.with_password(None);
+        Self { source, password: None, notes, ..self.clone() }.save(database, FINISHED)?;
         self.forget(database)
     }
 
@@ -333,16 +355,19 @@ impl ImportRecord {
         database: &MountedDatabase,
         is_over: &dyn Fn() -> bool,
     ) -> Result<Vec<String>, PostgresError> {
-        let mut notes = Vec::new();
-        if let Some(reopening) = self.reopening() {
-            notes.push(format!(
-                "the source admits only superusers. To undo that, run in template1: {reopening}"
-            ));
-            let source =
-                Source { programs: &database.programs()?, connection: &self.source, is_over };
-            notes
-                .extend(self.drop_logical_slots(&source).err().map(|error| self.slot_note(&error)));
+        let state =
+            if self.is_logical() { "admits no clients" } else { "starts only as a standby" };
+        let reopening =
+            self.reopening().map(|how| format!("the source {state}. To undo that, {how}"));
+        let mut notes = Vec::from_iter(reopening);
+        if self.is_logical() {
+            let programs = &database.programs()?;
+            let dropped = self.connection(database).and_then(|connection| {
+                self.drop_logical_slots(&Source { programs, connection: &connection, is_over })
+            });
+            notes.extend(dropped.err().map(|error| self.slot_note(&error)));
         } else {
+            notes.push(format!("if you use the source again, drop its slot {}", self.slot));
             let unchecked = |error| [format!("the last check has failed: {error}")].into();
             notes.extend(physical::late_obstacles(database, is_over).unwrap_or_else(unchecked));
         }
@@ -376,12 +401,12 @@ impl ImportRecord {
     #[must_use]
     pub fn leftovers(&self, error: &PostgresError) -> String {
         let mut note = self.slot_note(error);
-        note.extend(self.reopening().map(|statement| format!(", and `{statement}` in template1")));
         note.extend(
             self.is_logical()
                 .then(|| format!(", and `DROP PUBLICATION {}` in each database", self.slot)),
         );
-        note
+        let first = self.reopening().map(|how| format!("the source may be closed: {how}. Also, "));
+        first.unwrap_or_default() + &note
     }
 
     /// Drops the replication slot on the source, and whatever else the import has changed there.
@@ -394,7 +419,10 @@ impl ImportRecord {
         is_over: &dyn Fn() -> bool,
     ) -> Result<(), PostgresError> {
         let programs = &database.programs()?;
-        let source = Source { programs, connection: &self.source, is_over };
+        let source = Source { programs, connection: &self.connection(database)?, is_over };
+        if self.fence != Fence::Open {
+            self.reopen(&mut cutover::connect(&source, CONTROL_DATABASE)?, is_over)?;
+        }
         if self.is_logical() {
             self.restore_source(&source)
         } else {
@@ -407,9 +435,9 @@ impl ImportRecord {
     /// # Errors
     /// When they cannot be removed.
     pub fn forget(&self, database: &MountedDatabase) -> Result<(), PostgresError> {
-        database.remove(PASSWORDS)?;
         database.remove(RECORD)?;
-        database.sync()
+        database.sync()?;
+        password::withdraw(database)
     }
 }
 
@@ -442,6 +470,20 @@ mod tests {
             "settings": [{"name": "work_mem", "value": "7MB", "is_altered": false}]}"#,
         )?;
         assert_eq!((record.is_logical(), record.obstacles(), record.system), (false, None, 7));
+        Ok(())
+    }
+
+    #[test]
+    fn a_record_of_a7c1fdff_opens_and_its_password_is_not_serialized() -> serde_json::Result<()> {
+        let record: ImportRecord = serde_json::from_str(
+            r#"{"source": {"parameters": {"host": "old"}, "password": "s3cret"}, "slot": "s",
+            "notes": [], "decision": null, "system": 7, "role": "master", "settings": [],
+            "has_md5_passwords": false, "cluster_settings": {"work_mem": false}, "access": [],
+            "obstacles": [], "unlogged": [], "skips_unlogged": false,
+            "logical": {"databases": {"app": 16384}, "limits": null}}"#,
+        )?;
+        assert_eq!((record.is_logical(), record.source.password()), (true, Some("s3cret")));
+        assert!(!serde_json::to_string(&record)?.contains("s3cret"));
         Ok(())
     }
 }

@@ -79,6 +79,7 @@ impl MountedDatabase {
         if self.exists(NEXT) || self.exists(import::RECORD) {
             return Ok(());
         }
+        import::password::withdraw(self)?;
         let leftovers = [OLD, import::WORK, upgrade::NEW, upgrade::WORK];
         leftovers.into_iter().try_for_each(|path| self.remove(path))
     }

@@ -1,11 +1,15 @@
 //! Compares the source with this cluster: before an import, and again until its cut-over.
 
+use quorate_plane::internal::cutover::Fence;
 use quorate_wire::config::VolumeId;
 
 use super::configuration::{self, ClusterSettings};
 use super::findings::{Findings, list};
 use super::source::Source;
-use super::{ConnectionString, ImportRecord, RECORD, REFUSED, logical, physical, target};
+use super::{
+    CONTROL_DATABASE, ConnectionString, ImportRecord, Omissions, RECORD, REFUSED, VERSION, logical,
+    physical, target,
+};
 use crate::mounted::refusal;
 use crate::sql::Session;
 use crate::{MountedDatabase, PostgresError};
@@ -51,16 +55,24 @@ impl ImportRecord {
         database: &MountedDatabase,
         volume: VolumeId,
         source: ConnectionString,
-        skips_unlogged: bool,
+        omissions: &Omissions,
         is_over: &dyn Fn() -> bool,
     ) -> Result<Self, PostgresError> {
         target::require_empty(database, is_over)?;
         let server = Source { programs: &database.programs()?, connection: &source, is_over };
         let (role, is_superuser) = check_login(&server)?;
+        if is_superuser && !omissions.databases.is_empty() {
+            let cause = "a physical import cannot skip databases. Hint: drop them afterwards";
+            return Err(refusal(REFUSED, cause));
+        }
+        let plan = || logical::checks::plan(&server, &omissions.databases);
         let system: i64 = if is_superuser { server.query(None, &[SYSTEM])? } else { 0 };
         let session = Session::connect(&database.places.sockets, is_over)?;
         let mut record = Self {
-            logical: (!is_superuser).then(|| logical::checks::plan(&server)).transpose()?,
+            version: VERSION,
+            logical: (!is_superuser).then(plan).transpose()?,
+            password: None,
+            fence: Fence::Open,
             source,
             slot: format!("quorate_import_{volume}"),
             notes: Vec::new(),
@@ -68,12 +80,11 @@ impl ImportRecord {
             system: system.cast_unsigned(),
             role,
             settings: Vec::new(),
-            has_md5_passwords: false,
             cluster_settings: session.json(ClusterSettings::QUERY, is_over)?,
             access: Vec::new(),
             obstacles: Vec::new(),
             unlogged: Vec::new(),
-            skips_unlogged,
+            skips_unlogged: omissions.unlogged,
         };
         record.accept(record.examine(database, false, is_over)?);
         match record.obstacles() {
@@ -92,7 +103,8 @@ impl ImportRecord {
         is_copied: bool,
         is_over: &dyn Fn() -> bool,
     ) -> Result<Findings, PostgresError> {
-        let source = Source { programs: &database.programs()?, connection: &self.source, is_over };
+        let connection = &self.connection(database)?;
+        let source = Source { programs: &database.programs()?, connection, is_over };
         let examine = if self.is_logical() { logical::checks::examine } else { physical::examine };
         let mut findings = examine(self, database, &source, is_copied)?;
         let unlogged = findings.unlogged.clone();
@@ -101,6 +113,9 @@ impl ImportRecord {
     }
 
     fn accept(&mut self, findings: Findings) {
+        if matches!(self.fence, Fence::Set(_)) && !findings.is_fenced {
+            self.fence = Fence::Unknown;
+        }
         self.obstacles = Vec::from_iter(findings.obstacles);
         self.settings = findings.settings;
         self.access = findings.access;
@@ -128,20 +143,25 @@ impl ImportRecord {
         Ok(())
     }
 
-    /// Applies a repeated start, which may have a new password, or skip unlogged tables.
+    /// Applies a repeated start, which may bring a new password, or further `omissions`.
     #[doc(hidden)]
     pub fn amend(
         &mut self,
         database: &MountedDatabase,
         source: ConnectionString,
-        skips_unlogged: bool,
+        omissions: &Omissions,
         is_over: &dyn Fn() -> bool,
     ) -> Result<(), PostgresError> {
-        if source.password().is_some() && source.password() != self.source.password() {
-            check_login(&Source { programs: &database.programs()?, connection: &source, is_over })?;
+        let is_known =
+            self.connection(database).is_ok_and(|own| own.password() == source.password());
+        if source.password().is_some() && !is_known {
+            // The source may be closed, or have started as a standby.
+            Source { programs: &database.programs()?, connection: &source, is_over }
+                .run(Some(CONTROL_DATABASE), &["select"])?;
             self.source = source;
         }
-        self.skips_unlogged |= skips_unlogged;
+        self.skips_unlogged |= omissions.unlogged;
+        self.logical.iter_mut().for_each(|logical| logical.skip(&omissions.databases));
         self.begin(database)
     }
 

@@ -38,6 +38,8 @@ const DEFAULTS: [(&str, &str); 5] = [
 #[derive(Clone, Deserialize, Serialize)]
 pub struct ConnectionString {
     parameters: BTreeMap<String, String>,
+    /// It is never stored with the rest. Only a record of version 1 has it.
+    #[serde(default, skip_serializing)]
     password: Option<String>,
 }
 
@@ -90,14 +92,15 @@ impl ConnectionString {
         self.password.as_deref()
     }
 
-    pub(super) fn without_password(&self) -> Self {
-        Self { parameters: self.parameters.clone(), password: None }
+    pub(super) fn with_password(&self, password: Option<String>) -> Self {
+        Self { parameters: self.parameters.clone(), password }
     }
 
     /// Returns the string for libpq, without the password. `overrides` take precedence.
     pub(super) fn with(&self, overrides: &[(&str, &str)]) -> String {
         let own = self.parameters.iter().map(|(key, value)| (key.as_str(), value.as_str()));
-        let all = own.chain([("application_name", "quorate import")]);
+        // A firewall may drop a connection that is silent during a long query.
+        let all = own.chain([("application_name", "quorate import"), ("keepalives_idle", "60")]);
         join(all.chain(overrides.iter().copied()))
     }
 }

@@ -21,6 +21,8 @@ pub(super) struct Findings {
     /// The differences that remain, each with its remedy.
     pub(super) notes: Vec<String>,
     pub(super) obstacles: BTreeSet<String>,
+    /// Whether the source of a physical import is a primary whose next start is as a standby.
+    pub(super) is_fenced: bool,
 }
 
 /// What a database has that neither kind of import carries over as it is.

@@ -11,20 +11,23 @@ use serde::{Deserialize, Serialize};
 
 use super::session::SourceSession;
 use super::source::Source;
-use super::{ImportRecord, ReplayReport, SourceState};
+use super::{CONTROL_DATABASE, ImportRecord, ReplayReport, SourceState};
 use crate::mounted::refusal;
 use crate::sql::{ROLE, Session, after};
 use crate::{MountedDatabase, PostgresError};
 
 pub(super) mod checks;
+mod clients;
 pub(super) mod copy;
-pub(crate) mod cutover;
+pub(super) mod cutover;
 mod link;
+mod progress;
+mod rows;
 mod schema;
+mod search_path;
+mod slot;
+mod snapshot;
 mod write_guard;
-
-/// The database of the sessions that must work while the imported ones are closed.
-const CONTROL_DATABASE: &str = "template1";
 
 /// The settings of the copy until the cut-over.
 const TEMPORARY_SETTINGS: &str = "import/settings.conf";
@@ -37,16 +40,20 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(15);
 pub(super) struct LogicalImport {
     /// The imported databases, with their OIDs on the source.
     databases: BTreeMap<String, u32>,
-    /// Their connection limits, while they may be closed.
-    pub(super) limits: Option<BTreeMap<String, i32>>,
+    /// The databases that the user leaves on the source.
+    #[serde(default)]
+    skipped: Vec<String>,
 }
 
-/// Returns the statement that sets the connection limits of databases.
-fn set_limits<'a>(limits: impl IntoIterator<Item = (&'a String, &'a i32)>) -> String {
-    let statements = limits.into_iter().map(|(name, limit)| {
-        format!("ALTER DATABASE {} CONNECTION LIMIT {limit}", escape_identifier(name))
-    });
-    Vec::from_iter(statements).join("; ")
+impl LogicalImport {
+    /// Leaves further databases on the source, unless they are being imported.
+    pub(super) fn skip(&mut self, names: &[String]) {
+        for name in names {
+            if !self.databases.contains_key(name) && !self.skipped.contains(name) {
+                self.skipped.push(name.clone());
+            }
+        }
+    }
 }
 
 impl ImportRecord {
@@ -57,21 +64,21 @@ impl ImportRecord {
         databases.map(|(name, oid)| (name, format!("{}_{oid}", self.slot)))
     }
 
-    /// Returns the statement that reopens the source, if that may be closed.
-    pub(super) fn reopening(&self) -> Option<String> {
-        self.logical.as_ref()?.limits.as_ref().map(set_limits)
+    /// Returns the statements that open or close the source's databases, to superusers too.
+    pub(super) fn allow_connections(&self, is_allowed: bool) -> String {
+        let statements = self.subscriptions().map(|(name, _)| {
+            format!("ALTER DATABASE {} ALLOW_CONNECTIONS {is_allowed}", escape_identifier(name))
+        });
+        Vec::from_iter(statements).join("; ")
     }
 
-    /// Leaves the source as it was before the import. No failure prevents the other steps.
+    /// Drops the slots and the publications. No failure prevents the other steps.
     pub(super) fn restore_source(&self, source: &Source<'_>) -> Result<(), PostgresError> {
-        let reopened =
-            self.reopening().map(|statement| source.run(Some(CONTROL_DATABASE), &[&statement]));
         let released = self.drop_logical_slots(source);
         let unpublish = format!("drop publication if exists {}", self.slot);
         let unpublished =
-            self.subscriptions().map(|(name, _)| source.run(Some(name), &[&unpublish]));
-        let outcomes = Vec::from_iter(reopened.into_iter().chain(unpublished));
-        released.and(outcomes.into_iter().try_for_each(|outcome| outcome.map(drop)))
+            self.subscriptions().map(|(name, _)| source.run(Some(name), &[&unpublish]).map(drop));
+        unpublished.fold(released, Result::and)
     }
 
     pub(super) fn drop_logical_slots(&self, source: &Source<'_>) -> Result<(), PostgresError> {

@@ -9,7 +9,7 @@ use super::configuration::{self, Setting};
 use super::findings::{Attachments, Findings};
 use super::source::Source;
 use super::target::{Collation, Target};
-use super::{COPY, ImportRecord, REFUSED};
+use super::{COPY, ImportRecord, REFUSED, standby_signal};
 use crate::control::ControlFile;
 use crate::internal::requirements::databases;
 use crate::mounted::refusal;
@@ -29,6 +29,7 @@ const SERVER: &str = "
 select json_build_object(
   'system', (select system_identifier from pg_control_system()),
   'format', (FORMAT),
+  'is_fenced', IS_PRESENT and not pg_is_in_recovery(),
   'databases', array(select datname from pg_database where datallowconn and datconnlimit <> -2),
   'tablespaces', array(select spcname from pg_tablespace where oid >= 16384),
   'slots', array(select slot_name from pg_replication_slots where slot_name !~ '^quorate_import_'),
@@ -84,6 +85,7 @@ const LINKS: [&str; 3] = [
 #[derive(Debug, Deserialize)]
 struct ServerFacts {
     system: i64,
+    is_fenced: bool,
     settings: Vec<Setting>,
     /// The values of the settings that are not configured.
     defaults: BTreeMap<String, String>,
@@ -128,7 +130,8 @@ pub(super) fn examine(
     source: &Source<'_>,
     is_copied: bool,
 ) -> Result<Findings, PostgresError> {
-    let mut facts: ServerFacts = source.query(None, &[&SERVER.replace("FORMAT", FORMAT)])?;
+    let query = SERVER.replace("FORMAT", FORMAT).replace("IS_PRESENT", standby_signal::IS_PRESENT);
+    let mut facts: ServerFacts = source.query(None, &[&query])?;
     if facts.system.cast_unsigned() != record.system {
         return Err(replaced());
     }
@@ -148,7 +151,8 @@ pub(super) fn examine(
         source.query::<DatabaseFacts>(Some(name), &[DATABASE])?.check(&mut target)?;
         target.findings.add(name, source.query(Some(name), &[Attachments::QUERY])?);
     }
-    let mut findings = target.findings;
+    let mut findings = Findings { is_fenced: facts.is_fenced, ..target.findings };
+    standby_signal::check(&facts.settings, &mut findings);
     access::translate(&facts.rules, facts.has_password, &mut findings);
     findings.notes.extend(facts.has_password.then(|| {
         "`postgres` keeps the password that it has on the source. Write it to postgres.password, \
@@ -163,7 +167,7 @@ pub(super) fn examine(
     findings.note(
         "subscriptions continue here after the cut-over",
         &facts.subscriptions,
-        "Every machine must reach their publishers, and the source must not start again",
+        "Every machine must reach their publishers",
     );
     findings.settings = configuration::carry(
         facts.settings,
@@ -210,6 +214,13 @@ fn check_start(
         record.role.starts_with('/') || record.role.contains(|it: char| it == '"' || it < ' '),
         "the role's name has special characters. Hint: connect as another superuser",
     );
+    if let Err(error) = source.run(None, &[&standby_signal::shell("sync PG_VERSION")]) {
+        findings.refuse(
+            "the cut-over could not make the source read-only, which takes COPY TO PROGRAM",
+            &[error.to_string()],
+            "connect as a role that is no superuser, for a logical import",
+        );
+    }
     // If the source cannot run `find`, the copy fails on the first link instead.
     findings.refuse(
         "the source's data directory has symbolic links, which the copy would skip",

@@ -3,7 +3,6 @@
 use std::io::{self, BufRead, BufReader, Write};
 use std::process::{Child, Stdio};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
-use std::sync::{Mutex, PoisonError};
 use std::thread;
 
 use serde::de::DeserializeOwned;
@@ -23,8 +22,7 @@ const NO_TIMEOUTS: &str = "select set_config(name, '0', false) from pg_settings 
 #[derive(Debug)]
 pub(super) struct SourceSession {
     psql: Child,
-    /// The mutex keeps the public `SourceWatch` shareable between threads.
-    lines: Mutex<Receiver<String>>,
+    lines: Receiver<String>,
 }
 
 impl SourceSession {
@@ -36,7 +34,6 @@ impl SourceSession {
         let mut command = source.psql(parameters);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let (sender, lines) = mpsc::channel();
-        let lines = Mutex::new(lines);
         let mut session = Self { psql: command.spawn().map_err(doing("starting psql"))?, lines };
         let output = BufReader::new(session.psql.stdout.take().ok_or(PostgresError::Ended)?);
         let read = move || output.lines().map_while(Result::ok).try_for_each(|it| sender.send(it));
@@ -51,12 +48,21 @@ impl SourceSession {
         statement: &str,
         is_over: &dyn Fn() -> bool,
     ) -> Result<String, PostgresError> {
+        self.send(statement);
+        self.receive(is_over)
+    }
+
+    /// Starts `statement`, without waiting for its result.
+    pub(super) fn send(&mut self, statement: &str) {
         // If it has exited, its output says why.
         let _ = self.psql.stdin.as_mut().map(|input| writeln!(input, "{statement};\n\\echo {END}"));
-        let lines = self.lines.get_mut().unwrap_or_else(PoisonError::into_inner);
+    }
+
+    /// Returns the result of the statement that was [sent](Self::send).
+    pub(super) fn receive(&mut self, is_over: &dyn Fn() -> bool) -> Result<String, PostgresError> {
         let mut rows = Vec::new();
         while !is_over() {
-            match lines.recv_timeout(SERVER_POLL) {
+            match self.lines.recv_timeout(SERVER_POLL) {
                 Ok(line) if line == END => return Ok(rows.join("\n")),
                 Ok(line) => rows.push(line),
                 Err(RecvTimeoutError::Timeout) => {}

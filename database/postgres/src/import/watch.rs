@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use quorate_plane::internal::cutover::PhysicalSource;
 use quorate_runtime::clock::{Clock, Timestamp};
 
 use super::session::SourceSession;
@@ -43,15 +44,20 @@ pub struct ReplayReport {
 }
 
 impl ReplayReport {
-    /// Returns whether the copy has all of the source's WAL. `last_checkpoint` is the position that
+    /// Returns what it shows of a physical import's source. `last_checkpoint` is the position that
     /// the user has read from the control file of the stopped source.
     #[must_use]
-    pub fn is_complete(&self, last_checkpoint: Option<&str>) -> bool {
-        let Some(own) = &self.shutdown_checkpoint else { return false };
-        last_checkpoint.map_or(self.is_confirmed, |given| {
-            Position::parse(given) == Position::parse(own)
-                && matches!(self.source, SourceState::Stopped | SourceState::Unreachable)
-        })
+    pub fn physical_source(&self, last_checkpoint: Option<&str>) -> PhysicalSource {
+        if matches!(self.source, SourceState::Streaming | SourceState::Running) {
+            return PhysicalSource::Running;
+        }
+        let is_last = |own: &Position| {
+            last_checkpoint.map_or(self.is_confirmed, |given| {
+                Position::parse(given) == Some(*own) && self.source != SourceState::Rejecting
+            })
+        };
+        let own = self.shutdown_checkpoint.as_deref().and_then(Position::parse).filter(is_last);
+        own.map_or(PhysicalSource::Silent, |own| PhysicalSource::ShutDown(own.0))
     }
 
     /// Returns whether `text` is a WAL position, such as `0/3000028`.
@@ -143,9 +149,12 @@ impl<'a> SourceWatch<'a> {
         let sockets = &self.database.places.sockets;
         let session = self.session.take().map_or_else(|| Session::connect(sockets, is_over), Ok)?;
         if self.record.is_logical() {
-            // A repeated start may have changed the password.
+            // A repeated start may have changed the password, which only a new session needs.
             let record = ImportRecord::load(self.database)?.ok_or(PostgresError::Ended)?;
-            let source = Source { programs: &self.programs, connection: &record.source, is_over };
+            let is_connected = self.source_session.is_some();
+            let connection =
+                &if is_connected { record.source } else { record.connection(self.database)? };
+            let source = Source { programs: &self.programs, connection, is_over };
             let report = logical::poll(self.record, &source, &mut self.source_session, &session)?;
             self.session = Some(session).filter(|_| report.source == SourceState::Streaming);
             return Ok(report);

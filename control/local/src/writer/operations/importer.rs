@@ -6,9 +6,10 @@ use std::thread;
 use std::time::Duration;
 
 use quorate_cluster::{Result, fault};
+use quorate_plane::internal::cutover::Fence;
 use quorate_postgres::PostgresError;
 use quorate_postgres::import::{
-    ConnectionString, ImportDecision, ImportRecord, ReplayReport, SourceState,
+    ConnectionString, ImportDecision, ImportRecord, Omissions, ReplayReport, SourceState,
 };
 use quorate_postgres::internal::delivery::Delivery;
 use quorate_runtime::clock::Clock;
@@ -26,9 +27,6 @@ const IDLE_POLL: Duration = Duration::from_millis(200);
 const PAUSED: &str = "replay is paused, by a client or because the source has raised a limit such \
     as max_connections. Hint: call pg_wal_replay_resume(), after `quorate pg reset NAME --to \
     VALUE` for a limit";
-
-const RESTARTED: &str = "a server runs at the source's address again. If that is the source, its \
-    commits since the cut-over are not in this cluster. Hint: stop it, and compare the two";
 
 /// What clients have asked of the import, and what it has done in this epoch.
 #[derive(Debug, Default)]
@@ -49,6 +47,8 @@ struct Progress {
     /// The bytes copied, and their expected total.
     copied: Option<(u64, u64)>,
     replay: Option<ReplayReport>,
+    /// What the cut-over is comparing.
+    comparing: Option<String>,
     /// Why the last step failed.
     problem: Option<String>,
     /// Why the last comparison with the source failed.
@@ -90,17 +90,21 @@ impl Importer {
             .map_err(|cause| {
                 fault!(Invalid, "the source's connection string is invalid: {cause}")
             })?;
+        let omissions = &Omissions {
+            unlogged: request.skip_unlogged,
+            databases: request.skip_databases.clone(),
+        };
         let is_same = |it: &ImportRecord| it.source.to_string() == source.to_string();
         if ImportRecord::load(database)?.is_some_and(|it| it.decision.is_none() && is_same(&it)) {
             let _record = lock(&self.record);
             if let Some(mut record) = undecided(context)? {
-                record.amend(database, source, request.skip_unlogged, is_over)?;
+                record.amend(database, source, omissions, is_over)?;
             }
             return Ok(None);
         }
         let turn = context.take_turn()?;
         notify(&format!("checking {source}"));
-        let record = ImportRecord::plan(database, *volume, source, request.skip_unlogged, is_over)?;
+        let record = ImportRecord::plan(database, *volume, source, omissions, is_over)?;
         let (_hold, stopped) = server.stop(Delivery::Brief, is_over)?;
         stopped?;
         self.is_cancelled.store(false, Ordering::SeqCst);
@@ -120,7 +124,7 @@ impl Importer {
     pub(super) fn status(&self, context: &Context) -> Result<ImportStatus> {
         let database = &context.database;
         let record = ImportRecord::load(database)?;
-        let Progress { copied, replay, problem, unchecked, failure, leftover, .. } =
+        let Progress { copied, replay, comparing, problem, unchecked, failure, leftover, .. } =
             lock(&self.progress).clone();
         let describe = |phase, record: ImportRecord| ImportStatus {
             phase,
@@ -130,21 +134,11 @@ impl Importer {
             ..ImportStatus::default()
         };
         let Some(record) = record else {
-            let Some(mut record) = ImportRecord::finished(database)? else {
+            let Some(record) = ImportRecord::finished(database)? else {
                 let notes = leftover.into_iter().collect();
                 return Ok(ImportStatus { problem: failure, notes, ..ImportStatus::default() });
             };
-            let slot = &record.slot;
-            if !record.is_logical() {
-                record.notes.push(format!("if you start the source again, drop its slot {slot}"));
-            }
-            // A restart of the source looks like a shutdown. Later writers do not check for one,
-            // since the address may have been reused.
-            let is_restarted = !record.is_logical()
-                && replay.is_some()
-                && record.is_source_up(database, &|| context.is_over())?;
-            let problem = is_restarted.then(|| RESTARTED.into());
-            return Ok(ImportStatus { problem, ..describe(ImportPhase::Finished, record) });
+            return Ok(describe(ImportPhase::Finished, record));
         };
         let phase = match record.decision {
             Some(ImportDecision::Finish) => ImportPhase::Finishing,
@@ -159,6 +153,15 @@ impl Importer {
         let obstacles = record.obstacles().filter(|_| phase == ImportPhase::Following);
         let paused = replay.filter(|report| report.is_paused).map(|_| PAUSED.into());
         let is_running = self.is_source_running();
+        let is_left = record.decision.is_none() && !self.is_awaited();
+        let closed = record.reopening().filter(|_| is_left && (is_running || record.is_logical()));
+        let problem = match (problem, closed) {
+            (problem, None) => problem,
+            (problem, Some(how)) => Some(format!(
+                "{}an interrupted cut-over may have closed the source. If this lasts, {how}",
+                problem.map(|problem| problem + "\n").unwrap_or_default()
+            )),
+        };
         Ok(ImportStatus {
             copied_bytes,
             total_bytes,
@@ -166,6 +169,8 @@ impl Importer {
             replayed_lsn: replay.map(|it| it.replayed.clone()),
             lag_bytes: replay.map(|it| it.lag_bytes),
             last_checkpoint: replay.and_then(|it| it.shutdown_checkpoint.clone()),
+            comparing,
+            is_source_fenced: matches!(record.fence(), Fence::Set(_)),
             problem: obstacles.or(problem).or(paused).or(unchecked.filter(|_| is_running)),
             ..describe(phase, record)
         })
@@ -202,8 +207,8 @@ impl Importer {
             None if self.is_cancelled.load(Ordering::SeqCst) => {
                 return self.decide_to_cancel(context);
             }
-            None if record.may_have_closed_source() => {
-                return Ok(self.cut_over(context, is_interrupted)?);
+            None if following::is_closed(&record) => {
+                return Ok(self.reopen(context, is_interrupted)?);
             }
             None => {}
         }

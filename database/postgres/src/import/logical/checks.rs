@@ -2,20 +2,21 @@
 
 use std::collections::BTreeMap;
 
+use postgres_protocol::escape::escape_literal;
 use serde::Deserialize;
 
 use super::schema::{self, RELATIONS};
-use super::{CONTROL_DATABASE, LogicalImport};
+use super::{LogicalImport, search_path};
 use crate::defaults::Defaults;
-use crate::import::ImportRecord;
 use crate::import::configuration::{self, Setting};
 use crate::import::findings::{Attachments, Findings};
 use crate::import::session::SourceSession;
 use crate::import::source::{self, Source};
 use crate::import::target::Target;
+use crate::import::{CONTROL_DATABASE, ImportRecord, VERSION};
 use crate::{MountedDatabase, PostgresError};
 
-/// Selects the databases that are imported.
+/// Selects the databases that are imported, unless the user skips them.
 const OWNED: &str = "from pg_database where datallowconn and datconnlimit <> -2 \
     and datname <> 'template1' and pg_has_role(datdba, 'usage')";
 
@@ -23,10 +24,9 @@ const OWNED: &str = "from pg_database where datallowconn and datconnlimit <> -2 
 const SERVER: &str = "
 select json_build_object(
   'databases', array(select datname OWNED),
-  'others', array(select datname from pg_database where datname !~ '^(template[01]|rdsadmin)$'
+  'others', array(select datname from pg_database where datconnlimit <> -2
+      and datname !~ '^(template0|rdsadmin|cloudsqladmin|azure_(maintenance|sys))$'
     except select datname OWNED order by 1),
-  'is_named_foreign', current_database() not in (select datname OWNED)
-    and (current_database() <> 'postgres' or exists(select from pg_stat_user_tables)),
   'locales', array(select datctype OWNED union select datcollate OWNED),
   'has_any_standby', current_setting('synchronous_standby_names') like '%*%',
   'role_managers', array(select rolname from pg_roles where rolcreaterole and not rolsuper
@@ -51,7 +51,11 @@ const DATABASE: &str = "
 , own as (select * from relations where not is_of_extension)
 select json_build_object(
   'extensions', array(select json_build_array(extname, extversion) from pg_extension order by oid),
-  'inaccessible', array(select name from own where not is_readable or is_table and not is_owned),
+  'inaccessible', array(select name from relations
+    where not is_readable or is_table and not is_owned and not is_of_extension order by 1),
+  'rehashed', array(select partrelid::regclass::text from pg_partitioned_table
+    where partstrat = 'h' and exists(select from pg_opclass o join pg_type t on t.oid = opcintype
+      where o.oid = any(partclass::oid[]) and typtype = 'p') order by 1),
   'unidentified', array(select name from own where is_table and not has_identity),
   'incomparable', array(
     with recursive types (name, id) as (
@@ -62,8 +66,6 @@ select json_build_object(
         || array(select atttypid from pg_attribute where attrelid = typrelid))) part)
     select distinct name from types join pg_type on oid = id
     where oid < 16384 and (typcategory = 'G' or typname in ('json', 'jsonpath', 'xml'))),
-  'generated', array(select name || '.' || attname from own join pg_attribute on attrelid = oid
-    where attgenerated = 's' order by 1),
   'triggers', array(select tgname || ' on ' || name from pg_trigger
     join own on own.oid = tgrelid where tgenabled in ('A', 'R')
     union all select evtname from pg_event_trigger where evtenabled in ('A', 'R')),
@@ -77,12 +79,15 @@ select json_build_object(
     select prrelid from pg_publication_rel join pg_publication p on p.oid = prpubid
     where pubname = 'PUBLICATION')),
   'unfollowed', array(select name from relations
-    where is_of_extension and is_table and not is_publishable order by 1),
+    where is_of_extension and is_table and is_dumped and not is_publishable order by 1),
   'views', array(select oid::regclass::text from pg_class where relkind = 'm' order by 1),
   'mappings', array(select usename || ' for ' || srvname from pg_user_mappings
     where umoptions is null order by 1))";
 
 const LOST_SLOTS: &str = "the source has lost replication slots";
+
+const HAS_DATA: &str = "select to_json(exists(select from pg_largeobject_metadata) or exists(
+  select from pg_class where oid >= 16384 and relkind = 'r' and relpersistence <> 't'))";
 
 const WITHOUT_PASSWORD: &str = "select to_json(array(select rolname from pg_authid \
     where rolcanlogin and rolpassword is null and not rolsuper and rolname !~ '^rds' order by 1))";
@@ -108,10 +113,8 @@ const LIMITS: [(&str, usize, usize); 3] = [
 #[derive(Debug, Deserialize)]
 struct ServerFacts {
     databases: Vec<String>,
-    /// The databases of other roles.
+    /// The databases that are not imported, apart from a provider's own.
     others: Vec<String>,
-    /// Whether the connection string names one of those.
-    is_named_foreign: bool,
     locales: Vec<String>,
     has_any_standby: bool,
     /// The roles that manage others as before version 16.
@@ -133,9 +136,11 @@ struct ServerFacts {
 struct DatabaseFacts {
     extensions: Vec<(String, String)>,
     inaccessible: Vec<String>,
+    /// The tables that are partitioned by the hash of an enum, which is that of its OID, or of a
+    /// type that can contain one.
+    rehashed: Vec<String>,
     unidentified: Vec<String>,
     incomparable: Vec<String>,
-    generated: Vec<String>,
     triggers: Vec<String>,
     event_triggers: Vec<String>,
     definers: Vec<String>,
@@ -156,10 +161,23 @@ struct SourceSetting {
     source: String,
 }
 
+/// Returns [`OWNED`] without the `skipped` databases.
+fn imported(skipped: &[String]) -> String {
+    let names = skipped.iter().map(|name| format!(" and datname <> {}", escape_literal(name)));
+    OWNED.to_string() + &String::from_iter(names)
+}
+
 /// Chooses the databases.
-pub(in crate::import) fn plan(source: &Source<'_>) -> Result<LogicalImport, PostgresError> {
-    let query = format!("select coalesce(json_object_agg(datname, oid::int8), '{{}}') {OWNED}");
-    Ok(LogicalImport { databases: source.query(Some(CONTROL_DATABASE), &[&query])?, limits: None })
+pub(in crate::import) fn plan(
+    source: &Source<'_>,
+    skipped: &[String],
+) -> Result<LogicalImport, PostgresError> {
+    let query = format!(
+        "select coalesce(json_object_agg(datname, oid::int8), '{{}}') {}",
+        imported(skipped)
+    );
+    let databases = source.query(Some(CONTROL_DATABASE), &[&query])?;
+    Ok(LogicalImport { databases, skipped: skipped.to_vec() })
 }
 
 /// Compares `source` with the running `database`.
@@ -169,14 +187,21 @@ pub(in crate::import) fn examine(
     source: &Source<'_>,
     is_copied: bool,
 ) -> Result<Findings, PostgresError> {
-    let facts: ServerFacts = source.query(None, &[&SERVER.replace("OWNED", OWNED)])?;
+    let skipped = record.logical.as_ref().map_or(&[][..], |logical| &logical.skipped);
+    let facts: ServerFacts = source.query(None, &[&SERVER.replace("OWNED", &imported(skipped))])?;
     let mut target = Target::connect(database, source.is_over)?;
+    check_others(&facts.others, skipped, source, &mut target.findings)?;
     note_server(&facts, &mut target.findings);
     if source.programs.major() >= 16 {
         let subject = "CREATEROLE no longer lets these roles alter others";
         target.findings.note(subject, &facts.role_managers, "Grant those WITH ADMIN OPTION");
     }
     if is_copied {
+        target.findings.refuse_if(
+            record.version < VERSION,
+            "an earlier release has made this copy, so its rows cannot be compared. Hint: cancel \
+             the import, and start it again",
+        );
         let names = Vec::from_iter(record.subscriptions().map(|(name, _)| name));
         let added = facts.databases.iter().filter(|name| !names.contains(name));
         let removed = names.iter().copied().filter(|name| !facts.databases.contains(name));
@@ -203,10 +228,38 @@ pub(in crate::import) fn examine(
         let mut found: DatabaseFacts = source.query(Some(name), &[&query])?;
         found.unpublished.retain(|_| is_copied);
         check_database(name, &found, &mut target)?;
+        if !is_copied {
+            search_path::check(source, name, &mut target.findings)?;
+        }
         target.findings.add(name, source.query(Some(name), &[Attachments::QUERY])?);
     }
     carry_settings(record, source, &mut target)?;
     Ok(target.findings)
+}
+
+/// Refuses to leave the data of the `others` behind, unless the user has `skipped` them.
+fn check_others(
+    others: &[String],
+    skipped: &[String],
+    source: &Source<'_>,
+    findings: &mut Findings,
+) -> Result<(), PostgresError> {
+    let mut with_data = Vec::new();
+    for name in others.iter().filter(|name| !skipped.contains(name)) {
+        match source.query(Some(name), &[HAS_DATA]) {
+            Ok(false) => {}
+            Err(PostgresError::Ended) => return Err(PostgresError::Ended),
+            Ok(true) | Err(_) => with_data.push(name.clone()),
+        }
+    }
+    findings.refuse(
+        "these databases cannot be imported, and have tables or refuse the role",
+        &with_data,
+        "grant it their owners' roles, or start with the option skip-database for each",
+    );
+    let left = Vec::from_iter(others.iter().filter(|name| *name != CONTROL_DATABASE).cloned());
+    findings.note("these databases are not imported", &left, "They remain open on the source");
+    Ok(())
 }
 
 fn check_server(
@@ -218,7 +271,7 @@ fn check_server(
     target.check_own_role(facts.has_own_role);
     let findings = &mut target.findings;
     findings.refuse_if(
-        facts.databases.is_empty() || facts.is_named_foreign,
+        facts.databases.is_empty(),
         "the role must own the databases to import. Hint: grant it their owners' roles, or run \
          ALTER DATABASE ... OWNER TO",
     );
@@ -228,9 +281,9 @@ fn check_server(
          rds.logical_replication = 1, and reboot",
     );
     findings.refuse_if(
-        facts.free_slots < facts.databases.len(),
-        "each database needs a free replication slot and WAL sender on the source. Hint: raise \
-         max_replication_slots and max_wal_senders",
+        facts.free_slots <= facts.databases.len(),
+        "each database needs a free replication slot and WAL sender on the source, and the \
+         cut-over one more. Hint: raise max_replication_slots and max_wal_senders",
     );
     findings.refuse("the source has old prepared transactions", &facts.prepared, "finish them");
     findings.refuse(
@@ -258,11 +311,6 @@ fn note_server(facts: &ServerFacts, findings: &mut Findings) {
          cluster's. Add the source's restrictions again",
     ];
     findings.notes.extend(general.map(String::from));
-    findings.note(
-        "databases that the role does not own are not imported",
-        &facts.others,
-        "They stay on the source, and remain open",
-    );
     findings.note_slots(&facts.slots);
     findings.note(
         "subscriptions are not copied",
@@ -295,12 +343,19 @@ fn check_database(
         (
             "tables or sequences that the role does not own or cannot read completely",
             &facts.inaccessible,
-            "grant it their owners' roles, and BYPASSRLS if row security is forced",
+            "grant it their owners' roles, and BYPASSRLS if row security applies. Or drop their \
+             extension",
         ),
         (
             "tables without a replica identity, or with a generated column in it",
             &facts.unidentified,
             "add a primary key, or run ALTER TABLE ... REPLICA IDENTITY FULL",
+        ),
+        (
+            "tables whose rows may belong to other hash partitions here, because the key has an \
+             enum, array, range or composite type",
+            &facts.rehashed,
+            "partition them by list or by another column",
         ),
         ("tables whose rows cannot be compared", &facts.incomparable, "add a primary key"),
         (
@@ -315,9 +370,8 @@ fn check_database(
         target.findings.refuse(&format!("database {name} has {subject}"), names, hint);
     }
     for (subject, names, remedy) in [
-        ("tables of extensions are not replicated", &facts.unfollowed, "Copy your rows again"),
-        ("materialized views are not replicated", &facts.views, "Refresh them after the cut-over"),
-        ("generated columns are computed again", &facts.generated, "Check their old values"),
+        ("tables of extensions are not replicated", &facts.unfollowed, "A change stops the import"),
+        ("materialized views are not replicated", &facts.views, "The cut-over refreshes them"),
         ("functions now run as a superuser", &facts.definers, "Give them another owner"),
         ("user mappings have no readable options", &facts.mappings, "Run ALTER USER MAPPING"),
     ] {

@@ -2,7 +2,6 @@
 
 use std::cell::Cell;
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use postgres_protocol::escape::{escape_identifier, escape_literal};
@@ -10,14 +9,16 @@ use postgres_protocol::password::scram_sha_256;
 use quorate_runtime::clock::{Clock, Timestamp};
 
 use super::schema::{self, RELATIONS};
-use super::{CONTROL_DATABASE, TEMPORARY_SETTINGS, write_guard};
+use super::slot::NewSlot;
+use super::{TEMPORARY_SETTINGS, rows, write_guard};
+use crate::import::findings::list;
 use crate::import::session::SourceSession;
 use crate::import::source::Source;
-use crate::import::{COPY, ImportRecord, PASSWORDS, WORK, configuration};
+use crate::import::{CONTROL_DATABASE, COPY, ImportRecord, REFUSED, WORK, configuration, password};
 use crate::mounted::refusal;
 use crate::side_server::{SMALL, SideServer};
 use crate::sql::{self, MAKE, ROLE};
-use crate::{MountedDatabase, PostgresError, USER, datadir, doing, job, put};
+use crate::{MountedDatabase, PostgresError, USER, datadir, job, put};
 
 /// The options of that server. The volume writes each page atomically.
 const LOADING: &str = "-c hba_file=import/hba.conf -c full_page_writes=off -c wal_level=replica \
@@ -25,9 +26,6 @@ const LOADING: &str = "-c hba_file=import/hba.conf -c full_page_writes=off -c wa
 
 /// How often the size of the copy is measured.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
-
-/// How long a new slot may wait for the transactions in progress.
-const SLOT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Runs `pg_dump` with all further arguments, and restores its output. `sh` has no `pipefail`.
 const TRANSFER: &str = r#"target=$1; shift; { "$0/pg_dump" "$@" || kill 0; } |
@@ -78,6 +76,7 @@ pub(in crate::import) fn run(
     let loader =
         Loader { record, database, source: &Source { is_over, ..*source }, server: &server };
     loader.copy_roles(&owner)?;
+    record.subscriptions().try_for_each(|(name, _)| loader.rehearse(name))?;
     for (name, slot) in record.subscriptions() {
         loader.copy_database(name, &slot)?;
         loader.subscribe(name, &slot)?;
@@ -101,6 +100,19 @@ fn set_password(role: &str, password: &str) -> String {
     format!("alter role {} password '{verifier}';\n", escape_identifier(role))
 }
 
+/// Shortens what a failed restore has `printed` to the error, and the start of its statement.
+fn restore_error(printed: &[String]) -> String {
+    let mut parts = Vec::new();
+    for line in printed {
+        if let Some(statement) = line.strip_prefix("Command was:") {
+            parts.push(format!("in {}", schema::excerpt(statement)));
+            break;
+        }
+        parts.extend(line.split_once("ERROR:").map(|(_, message)| message.trim().to_string()));
+    }
+    if parts.is_empty() { printed.join("; ") } else { parts.join(", ") }
+}
+
 impl Loader<'_> {
     /// Returns the connection string of the copy.
     fn target(&self, role: &str) -> String {
@@ -111,10 +123,6 @@ impl Loader<'_> {
         let pairs =
             [("host", &*sockets), ("user", role), ("dbname", "template1"), ("options", &options)];
         crate::import::conninfo::join(pairs)
-    }
-
-    fn run(&self, program: &'static str, command: Command) -> Result<(), PostgresError> {
-        job::run(program, command, self.source.is_over, &mut |_| {}).map(drop)
     }
 
     fn copy_roles(&self, owner: &str) -> Result<(), PostgresError> {
@@ -131,19 +139,78 @@ impl Loader<'_> {
             alter role {USER} superuser login;
             update pg_authid set rolvaliduntil = null where rolname = '{USER}';\n"
         );
-        script.extend(record.source.password().map(|own| set_password(&record.role, own)));
-        let password = quorate_runtime::user_file::read_password(&database.places.password);
-        script += &set_password(USER, &password.map_err(doing("reading the password"))?);
+        script.extend(source.connection.password().map(|own| set_password(&record.role, own)));
+        script += &set_password(USER, &password::of_cluster(database)?);
         let file = schema::file("own-roles");
         database.write(&file, &script)?;
         let mut psql = source.programs.job("psql");
         psql.args(["-qX", "--set=ON_ERROR_STOP=1", "--dbname", &self.target(owner), "--file"]);
         psql.arg(database.path(&file));
-        self.run("psql", psql)
+        job::run("psql", psql, source.is_over, &mut |_| {}).map(drop)
+    }
+
+    /// Replaces the database `name` by a dump with these further `options`.
+    fn transfer(
+        &self,
+        name: &str,
+        options: &[&str],
+        on_line: &mut dyn FnMut(&str),
+    ) -> Result<(), PostgresError> {
+        let Self { source, server, .. } = self;
+        let remove = format!("drop database if exists {} (force)", escape_identifier(name));
+        let session = server.connect(CONTROL_DATABASE)?;
+        // A template cannot be dropped.
+        let literal = escape_literal(name);
+        let unmark =
+            format!("update pg_database set datistemplate = false where datname = {literal}");
+        [unmark, remove].iter().try_for_each(|own| session.ask(own, source.is_over).map(drop))?;
+        let mut command = source.programs.job_at(Path::new("sh"));
+        command.args(["-c", TRANSFER]).arg(source.programs.directory()).arg(self.target(USER));
+        source.connect(&mut command, &[("dbname", name)]);
+        command.env_remove("PGCLIENTENCODING");
+        command.args(["--format=custom", "--compress=0", "--no-tablespaces", "--no-subscriptions"]);
+        command.args(options);
+        job::run("pg_dump | pg_restore", command, source.is_over, on_line).map(drop)
+    }
+
+    /// Restores the whole schema without rows, so that what would fail does so before the copy.
+    fn rehearse(&self, name: &str) -> Result<(), PostgresError> {
+        let Self { source, server, .. } = self;
+        let mut printed = Vec::new();
+        let restored =
+            self.transfer(name, &["--schema-only"], &mut |line| printed.push(line.into()));
+        if let Err(PostgresError::Failed { .. }) = restored {
+            let cause = format!(
+                "the schema of database {name} cannot be created here, so no rows were copied: {}. \
+                 Hint: change or drop that object, or its extension, on the source. Or import into \
+                 the source's version, and upgrade afterwards",
+                restore_error(&printed)
+            );
+            return Err(refusal(REFUSED, cause));
+        }
+        restored?;
+        let mut session = SourceSession::open(source, &[("dbname", name)])?;
+        let copy = server.connect(name)?;
+        rows::prepare(&mut session, &copy, source.is_over)?;
+        let mut differing = Vec::new();
+        for table in rows::tables(&mut session, source.is_over)? {
+            if !table.is_dumped && table.differs(&mut session, &copy, source.is_over)? {
+                differing.push(table.name);
+            }
+        }
+        if differing.is_empty() {
+            return Ok(());
+        }
+        let cause = format!(
+            "in database {name}, tables of extensions have other rows than in a new installation, \
+             and a dump leaves those out: {}. Hint: update or drop the extensions",
+            list(&differing)
+        );
+        Err(refusal(REFUSED, cause))
     }
 
     fn copy_database(&self, name: &str, slot: &str) -> Result<(), PostgresError> {
-        let Self { record, database, source, server } = self;
+        let Self { record, database, source, .. } = self;
         // A publication of all tables would make updates fail on a new one without a key.
         let publish = format!(
             "do $$ begin execute ({RELATIONS} select concat('create publication {}', \
@@ -151,45 +218,21 @@ impl Loader<'_> {
              where is_publishable); end $$",
             record.slot
         );
-        let unreadable = format!(
-            "{RELATIONS} select to_json(array(select name from relations \
-            where is_of_extension and not is_readable))"
-        );
-        let unreadable: Vec<String> = source.query(Some(name), &[&publish, &unreadable])?;
+        source.run(Some(name), &[&publish])?;
         // Before the snapshot, so that no later change is missed.
         database.write(&schema::file(slot), &schema::describe(record, source, name)?)?;
-        let mut holder =
-            SourceSession::open(source, &[("dbname", name), ("replication", "database")])?;
-        let create = format!("CREATE_REPLICATION_SLOT {slot} LOGICAL pgoutput EXPORT_SNAPSHOT");
-        let is_late = sql::after(SLOT_TIMEOUT);
-        let row = holder.ask(&create, &|| is_late() || (source.is_over)()).map_err(|error| {
-            let cause = format!(
-                "a write transaction on the source has been open for {SLOT_TIMEOUT:?}. Hint: end it"
-            );
-            if is_late() { refusal("creating a slot", cause) } else { error }
-        })?;
-        let snapshot = row.split('|').nth(2).ok_or_else(|| refusal("creating a slot", &row))?;
-        let remove = format!("drop database if exists {} (force)", escape_identifier(name));
-        server.connect(CONTROL_DATABASE)?.ask(&remove, source.is_over)?;
-        let mut command = source.programs.job_at(Path::new("sh"));
-        command.args(["-c", TRANSFER]).arg(source.programs.directory()).arg(self.target(USER));
-        source.connect(&mut command, &[("dbname", name)]);
-        command.env_remove("PGCLIENTENCODING").args([
-            "--format=custom",
-            "--compress=0",
-            "--no-tablespaces",
-        ]);
-        command.args(["--no-subscriptions", "--no-unlogged-table-data", "--snapshot", snapshot]);
-        command.args(unreadable.iter().flat_map(|table| ["--exclude-table-data", table]));
-        self.run("pg_dump | pg_restore", command)
+        let slot = NewSlot::create(source, name, slot)?;
+        self.transfer(
+            name,
+            &["--no-unlogged-table-data", "--snapshot", &slot.snapshot],
+            &mut |_| {},
+        )
     }
 
     fn subscribe(&self, name: &str, slot: &str) -> Result<(), PostgresError> {
         let publication = &self.record.slot;
-        // The path starts at the data directory, because each writer has its own mount point.
-        let connection = |root: &str| {
-            let passwords = format!("{root}/{PASSWORDS}");
-            escape_literal(&self.record.source.with(&[("dbname", name), ("passfile", &passwords)]))
+        let connection = |passfile: &str| {
+            escape_literal(&self.record.source.with(&[("dbname", name), ("passfile", passfile)]))
         };
         // The owner of a table may be subject to its row security.
         let as_owner = if self.source.programs.major() >= 16 { ", run_as_owner" } else { "" };
@@ -198,11 +241,11 @@ impl Loader<'_> {
             create subscription {slot} connection {} publication {publication}
               with (create_slot = false, copy_data = false, streaming = off{as_owner});
             alter subscription {slot} connection {}",
-            connection("../.."),
-            connection("..")
+            connection(&password::path(self.database).to_string_lossy()),
+            connection(password::FROM_DATA)
         );
         let session = self.server.connect(name)?;
-        let mut all = [&*statements, "analyze"].into_iter().chain(write_guard::INSTALL);
-        all.try_for_each(|statement| session.ask(statement, self.source.is_over).map(drop))
+        let mut all = [statements, "analyze".into()].into_iter().chain(write_guard::install());
+        all.try_for_each(|statement| session.ask(&statement, self.source.is_over).map(drop))
     }
 }

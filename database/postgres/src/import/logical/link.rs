@@ -1,22 +1,16 @@
 //! One database during a cut-over: the sessions on both sides, and what they compare and copy.
 
-use std::time::Duration;
-
 use postgres_protocol::escape::escape_literal;
-use quorate_runtime::clock::{Clock, Timestamp};
 
+use super::rows::{self, Table};
 use super::schema::RELATIONS;
 use super::write_guard;
-use crate::PostgresError;
+use crate::import::cutover::{connect, failure};
+use crate::import::findings::list;
 use crate::import::session::SourceSession;
+use crate::import::source::Source;
 use crate::sql::Session;
-
-/// For how long a cut-over compares the rows of small tables.
-pub(super) const COMPARISON_TIME: Duration = Duration::from_millis(500);
-
-/// Makes both servers print a value alike.
-const FORMATS: &str = "set datestyle = iso; set intervalstyle = postgres; set timezone = utc; \
-    set extra_float_digits = 3; set bytea_output = hex; set lc_monetary = 'C'";
+use crate::{MountedDatabase, PostgresError};
 
 /// Changes with the schema, but not with temporary objects. A closed source admits no `pg_dump`.
 const CATALOG: &str = "
@@ -37,86 +31,209 @@ select md5(string_agg(part, ' ' order by part)) from (
   union all select (datname, datdba, datacl)::text from pg_database
   union all select r::text from pg_roles r OTHERS) parts (part)";
 
-/// The rest of that query, for all other catalogs.
+/// The rest of that query, for all other catalogs. A provider may deny `pg_authid` despite a grant.
 const OTHER_CATALOGS: &str = "
 select string_agg('union all select xmin::text from ' || relname, ' ') from pg_class
 where relnamespace = 'pg_catalog'::regnamespace and relkind = 'r'
   and has_table_privilege(oid, 'select')
   and relname !~ ('^pg_(class|namespace|attribute|attrdef|rewrite|trigger|sequence|inherits|index|'
-    'constraint|proc|type|database|(sh)?depend|partitioned_table|statistic(_ext_data)?)$')";
+    'constraint|proc|type|database|authid|(sh)?depend|partitioned_table|statistic(_ext_data)?)$')";
 
 /// For each sequence, a query whose result is the statement that sets its position, as JSON.
 const SEQUENCES: &str = "
 select to_json(array(select format('select to_json(format(%L, %L, last_value, is_called)) from %s',
-  'select setval(%L, %s, %L)', name, name) from relations where relkind = 'S' and is_readable))";
+  'select setval(%L, %s, %L)', name, name) from relations where relkind = 'S'))";
 
 /// How many sequences are read in one round trip.
 const SEQUENCES_AT_ONCE: usize = 200;
 
-/// The tables to compare, smallest first: a name, the query for its checksum, and whether it is
-/// among the `REQUIRED` ones. The versions may have other keywords, and `xml` is printed inexactly.
-const TABLES: &str = r#"
-select to_json(array(
-  select json_build_array(name, format(
-    'select count(*), sum(hashtextextended(row(%s)::text collate "C", 0)) from only %s',
-    (select string_agg('"' || replace(attname, '"', '""') || '"', ',') from pg_attribute
-      where attrelid = oid and attnum > 0 and not attisdropped and attgenerated = ''
-        and atttypid not in ('xml'::regtype, 'xml[]'::regtype)), name),
-    is_required)
-  from relations, pg_table_size(oid) bytes,
-    lateral (select oid = any(REQUIRED::regclass[])) _ (is_required)
-  where is_publishable and not is_of_extension and (is_required or bytes < 8000000)
-  order by bytes))"#;
+/// The copy's materialized views, in the order in which the dump has created them.
+const VIEWS: &str = "select to_json(array(select oid::regclass::text from pg_class \
+    where relkind = 'm' and relispopulated order by oid))";
 
 pub(super) struct Link {
+    pub(super) name: String,
+    /// The name of its slot and its subscription.
+    pub(super) slot: String,
     pub(super) source: SourceSession,
-    copy: Session,
-    /// The query for the source's schema, and its first result.
-    catalog: (String, String),
+    /// The process of that session.
+    pub(super) pid: u32,
+    pub(super) copy: Session,
+    /// For the source and the copy: the query for its schema, and the first result.
+    catalogs: [(String, String); 2],
+    /// The processes at both ends of the replication connection.
+    stream: [String; 2],
+    /// The tables that were truncated or rewritten before their snapshots had been read.
+    rewritten: Vec<String>,
+}
+
+/// Returns the query for the schema of the server that answers `ask`, and its result.
+fn catalog(
+    mut ask: impl FnMut(&str) -> Result<String, PostgresError>,
+) -> Result<(String, String), PostgresError> {
+    let query = CATALOG.replace("OTHERS", &ask(OTHER_CATALOGS)?);
+    let first = ask(&query)?;
+    Ok((query, first))
 }
 
 impl Link {
-    pub(super) fn new(
-        mut source: SourceSession,
-        copy: Session,
-        is_over: &dyn Fn() -> bool,
+    /// Connects to both servers, and notes what must not change until the decision.
+    pub(super) fn open(
+        database: &MountedDatabase,
+        server: &Source<'_>,
+        name: &str,
+        slot: String,
     ) -> Result<Self, PostgresError> {
-        source.ask(FORMATS, is_over)?;
-        copy.ask(FORMATS, is_over)?;
-        let query = CATALOG.replace("OTHERS", &source.ask(OTHER_CATALOGS, is_over)?);
-        let first = source.ask(&query, is_over)?;
-        Ok(Self { source, copy, catalog: (query, first) })
+        let is_over = server.is_over;
+        let mut source = connect(server, name)?;
+        let copy = Session::connect_to(&database.places.sockets, name, is_over)?;
+        rows::prepare(&mut source, &copy, is_over)?;
+        // A scan ends with an interrupted cut-over, and no event trigger fires.
+        copy.ask(
+            "set client_connection_check_interval = '1s'; set session_replication_role = replica",
+            is_over,
+        )?;
+        let mut link = Self {
+            name: name.into(),
+            slot,
+            pid: source.json("select pg_backend_pid()", is_over)?,
+            catalogs: [
+                catalog(|query| source.ask(query, is_over))?,
+                catalog(|query| copy.ask(query, is_over))?,
+            ],
+            source,
+            copy,
+            stream: Default::default(),
+            rewritten: Vec::new(),
+        };
+        link.stream = link.processes(is_over)?;
+        Ok(link)
     }
 
-    /// Returns whether the source's schema has changed since [`Self::new`].
-    pub(super) fn has_new_schema(
-        &mut self,
-        is_over: &dyn Fn() -> bool,
-    ) -> Result<bool, PostgresError> {
-        let (query, first) = &self.catalog;
-        Ok(self.source.ask(query, is_over)? != *first)
+    fn processes(&mut self, is_over: &dyn Fn() -> bool) -> Result<[String; 2], PostgresError> {
+        let slot = &self.slot;
+        let sender =
+            format!("select active_pid from pg_replication_slots where slot_name = '{slot}'");
+        let worker = format!("select pid from pg_stat_subscription where subname = '{slot}'");
+        Ok([self.source.ask(&sender, is_over)?, self.copy.ask(&worker, is_over)?])
     }
 
-    /// Returns a table whose rows differ. Once no time is `left`, it compares only required ones.
-    pub(super) fn differing_table(
-        &mut self,
-        left: &mut Duration,
-        is_over: &dyn Fn() -> bool,
-    ) -> Result<Option<String>, PostgresError> {
-        let required = escape_literal(&self.copy.ask(write_guard::CHANGED, is_over)?);
-        let tables: Vec<(String, String, bool)> = self
-            .source
-            .json(&(RELATIONS.to_string() + &TABLES.replace("REQUIRED", &required)), is_over)?;
-        for (name, checksum, is_required) in tables {
-            let clock = Clock::start();
-            if (is_required || !left.is_zero())
-                && self.source.ask(&checksum, is_over)? != self.copy.ask(&checksum, is_over)?
-            {
-                return Ok(Some(name));
-            }
-            *left = left.saturating_sub(clock.now().since(Timestamp::default()));
+    /// Fails unless replication still uses the same connection. While it does, neither the slot
+    /// nor the subscription's origin can be advanced past a change.
+    pub(super) fn check_stream(&mut self, is_over: &dyn Fn() -> bool) -> Result<(), PostgresError> {
+        let processes = self.processes(is_over)?;
+        if processes != self.stream || processes.iter().any(String::is_empty) {
+            return Err(failure(format!(
+                "the replication of database {} was interrupted, so its rows must be compared \
+                 again. Hint: try again",
+                self.name
+            )));
         }
-        Ok(None)
+        Ok(())
+    }
+
+    /// Fails if DDL has run. In the copy, that includes a skipped transaction or a disabled guard.
+    pub(super) fn check_schemas(
+        &mut self,
+        is_over: &dyn Fn() -> bool,
+    ) -> Result<(), PostgresError> {
+        let [(of_source, source_first), (of_copy, copy_first)] = &self.catalogs;
+        self.source.send(of_source);
+        let copy = self.copy.ask(of_copy, is_over)?;
+        let place = if self.source.receive(is_over)? != *source_first {
+            "on the source"
+        } else if copy != *copy_first {
+            "in the copy"
+        } else {
+            return Ok(());
+        };
+        Err(failure(format!(
+            "DDL has just run {place}, in database {}. Hint: try again",
+            self.name
+        )))
+    }
+
+    fn require_equal(&self, differing: &[String]) -> Result<(), PostgresError> {
+        if differing.is_empty() {
+            return Ok(());
+        }
+        Err(failure(format!(
+            "in database {}, these tables have other rows in the copy than on the source: {}. \
+             That happens if its replication slot is advanced, or a change is skipped. Hint: cancel the import, and start it again",
+            self.name,
+            list(differing)
+        )))
+    }
+
+    /// Compares all tables at the [shared snapshot](super::snapshot), and ends its transactions.
+    pub(super) fn compare_snapshots(
+        &mut self,
+        report: &dyn Fn(&str),
+        is_over: &dyn Fn() -> bool,
+    ) -> Result<(), PostgresError> {
+        let Self { source, copy, rewritten, .. } = self;
+        let on_both = |source: &mut SourceSession, statement| {
+            source.ask(statement, is_over).and_then(|_| copy.ask(statement, is_over))
+        };
+        let mut unequal = Vec::new();
+        on_both(source, "savepoint unlocked")?;
+        for table in rows::tables(source, is_over)? {
+            report(&table.name);
+            if table.differs(source, copy, is_over)? {
+                unequal.push(table);
+            }
+            // There may be more tables than locks, and a lock delays a `TRUNCATE`.
+            on_both(source, "rollback to unlocked")?;
+        }
+        on_both(source, "commit")?;
+        let mut differing = Vec::new();
+        for Table { name, file, .. } in unequal {
+            // A `TRUNCATE` empties a table for earlier snapshots too.
+            let query = format!("select pg_relation_filenode({})", escape_literal(&name));
+            let is_rewritten = source.ask(&query, is_over)? != file.to_string();
+            if is_rewritten { rewritten.push(name) } else { differing.push(name) }
+        }
+        self.require_equal(&differing)
+    }
+
+    /// Replication does not carry the source's refreshes.
+    pub(super) fn refresh_views(
+        &self,
+        report: &dyn Fn(&str),
+        is_over: &dyn Fn() -> bool,
+    ) -> Result<(), PostgresError> {
+        self.copy.json::<Vec<String>>(VIEWS, is_over)?.iter().try_for_each(|view| {
+            report(view);
+            self.copy.ask(&format!("refresh materialized view {view}"), is_over).map(drop)
+        })
+    }
+
+    /// Returns the tables that may differ although their snapshots did not, and the subscription
+    /// has applied every change since.
+    pub(super) fn unproven_tables(
+        &mut self,
+        is_over: &dyn Fn() -> bool,
+    ) -> Result<Vec<Table>, PostgresError> {
+        let changed: Vec<String> = self.copy.json(write_guard::CHANGED, is_over)?;
+        let mut tables = rows::tables(&mut self.source, is_over)?;
+        tables.retain(|table| {
+            !table.is_replicated
+                || changed.contains(&table.quoted)
+                || self.rewritten.contains(&table.name)
+        });
+        Ok(tables)
+    }
+
+    /// Compares the schemas and the unproven tables, once neither server changes any more.
+    pub(super) fn compare_rest(&mut self, is_over: &dyn Fn() -> bool) -> Result<(), PostgresError> {
+        self.check_schemas(is_over)?;
+        let mut differing = Vec::new();
+        for table in self.unproven_tables(is_over)? {
+            if table.differs(&mut self.source, &self.copy, is_over)? {
+                differing.push(table.name);
+            }
+        }
+        self.require_equal(&differing)
     }
 
     pub(super) fn copy_sequences(

@@ -1,43 +1,70 @@
-//! Keeps clients from changing the rows of the copy. They can override its read-only default.
+//! The triggers of the copy. They keep clients from changing its rows, since those can override its
+//! read-only default, and let a comparison [hold](super::snapshot) the subscription.
 //!
-//! Only replica triggers fire for a subscription. Each table has its own transaction, because there
-//! may be more tables than locks.
+//! For a subscription, only row triggers and those of `TRUNCATE` fire. Each table has its own
+//! transaction, because there may be more tables than locks.
 
 /// The replication role keeps the user's event triggers from firing.
 const SESSION: &str = "set session_replication_role = replica; set synchronous_commit = off";
 
-/// Lists the tables without a key whose rows the subscription has changed. It may have taken a row
-/// that is only equal to the right one, as `1.0` is to `1.00`.
-pub(super) const CHANGED: &str = "select array(select id::regclass from quorate_import.changed)";
+/// The key of the advisory lock that each transaction of the subscription shares first.
+pub(super) const BETWEEN_TRANSACTIONS: &str = "1903521650, 1635018016";
 
-pub(super) const INSTALL: [&str; 3] = [
-    SESSION,
-    "create schema quorate_import;
-    create table quorate_import.changed (id oid primary key);
-    create function quorate_import.record() returns trigger language plpgsql as $$ begin
-      insert into quorate_import.changed values (tg_relid) on conflict do nothing;
-      return null;
-    end $$;
-    create function quorate_import.refuse() returns trigger language plpgsql as $$ begin
-      raise read_only_sql_transaction using message = 'cannot write during an import';
-    end $$",
-    "do $$ declare name regclass; lacks_key bool; begin
-      for name, lacks_key in select oid, relkind = 'r' and relreplident = 'f' and not exists(
+/// Lists the tables without a key whose rows the subscription has changed, by their quoted names.
+/// It may have taken a row that is only equal to the right one, as `1.0` is to `1.00`.
+pub(super) const CHANGED: &str = r#"
+select to_json(array(select format('"%s"."%s"', replace(schema, '"', '""'),
+  replace(name, '"', '""')) from quorate_import.changed))"#;
+
+/// Empties that list.
+pub(super) const FORGET_CHANGED: &str = "delete from quorate_import.changed";
+
+/// Returns the key of the lock that a transaction shares next, if the one before it has ended at
+/// the source's `position`. It is negative, unlike the keys that applications tend to use.
+pub(super) fn after_position(position: &str) -> String {
+    format!("-1 - ({position} - '0/0')::int8")
+}
+
+pub(super) fn install() -> [String; 3] {
+    // This fails in any session but the subscription's.
+    let applied = "coalesce(pg_replication_origin_session_progress(false), '0/0')";
+    let functions = format!(
+        "create schema quorate_import;
+        create table quorate_import.changed (schema name, name name, primary key (schema, name));
+        create function quorate_import.guard() returns trigger language plpgsql as $$ begin
+          if current_setting('session_replication_role') <> 'replica' then
+            raise read_only_sql_transaction using message = 'cannot write during an import';
+          end if;
+          perform pg_advisory_xact_lock_shared({BETWEEN_TRANSACTIONS});
+          perform pg_advisory_xact_lock_shared({});
+          if tg_nargs > 0 and tg_op <> 'INSERT' then
+            insert into quorate_import.changed values (tg_table_schema, tg_table_name)
+              on conflict do nothing;
+          end if;
+          return null;
+        end $$",
+        after_position(applied)
+    );
+    let triggers = "do $$ declare name regclass; has_rows bool; lacks_key bool; begin
+      for name, has_rows, lacks_key in select oid, relkind = 'r', relreplident = 'f' and not exists(
           select from pg_index where indrelid = oid and indisprimary and indimmediate)
         from pg_class where oid >= 16384 and relkind in ('r', 'p') and relpersistence = 'p'
           and relnamespace <> 'quorate_import'::regnamespace
       loop
         execute format('create trigger quorate_import before insert or update or delete '
-          'or truncate on %s execute function quorate_import.refuse()', name);
-        if lacks_key then
-          execute format('create trigger quorate_import_row after update or delete on %1$s '
-            'for each row execute function quorate_import.record(); '
-            'alter table %1$s enable replica trigger quorate_import_row', name);
+          'or truncate on %1$s execute function quorate_import.guard(); '
+          'alter table only %1$s enable always trigger quorate_import', name);
+        if has_rows then
+          execute format('create trigger quorate_import_row after insert or update or delete '
+            'on %1$s for each row execute function quorate_import.guard(%2$s); '
+            'alter table %1$s enable replica trigger quorate_import_row',
+            name, case when lacks_key then 'lacks_key' end);
         end if;
         commit;
       end loop;
-    end $$",
-];
+    end $$";
+    [SESSION.into(), functions, triggers.into()]
+}
 
 /// A client's query must not delay the cut-over.
 pub(super) const REMOVE: [&str; 3] = [

@@ -7,6 +7,8 @@ use std::{io, thread};
 
 use quorate_cluster::poll::{POLL_INTERVAL, poll_until};
 use quorate_cluster::{Result, bail};
+use quorate_plane::internal::SOUND;
+use quorate_plane::internal::cutover::{Cutover, Fence, PhysicalAction, PhysicalSource};
 use quorate_postgres::import::{
     CutoverHost, ImportDecision, ImportRecord, SourceState, SourceWatch,
 };
@@ -18,6 +20,9 @@ use super::{Context, IDLE_POLL, Importer, Permission, lock, undecided};
 /// How long one request allows the cut-over. No cut-over happens long after its client has gone.
 const FINISH_LEASE: Duration = Duration::from_secs(2);
 
+/// How long after that request its preparations continue, so that a stall does not discard them.
+const ABSENCE_MAX: Duration = Duration::from_secs(10);
+
 /// While no client waits for the cut-over, comparisons take this fraction of the time.
 const IDLE_CHECK_DIVISOR: u32 = 20;
 
@@ -27,10 +32,19 @@ const IDLE_CHECK_MAX: Duration = Duration::from_secs(300);
 /// How long a comparison may take. The source may have vanished in the middle of it.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(600);
 
+const UNFENCED: &str = "the source was stopped too early, and would accept writes after its next \
+    start. Hint: start it, finish again, and stop it only when you are asked to";
+
 type Outcome = std::result::Result<(), PostgresError>;
 
-fn valid(permission: &Option<Permission>) -> Option<&Permission> {
-    permission.as_ref().filter(|(since, _)| since.now() < Timestamp::new(FINISH_LEASE))
+/// Returns the `permission` if it was renewed less than `age` ago.
+fn renewed(permission: &Option<Permission>, age: Duration) -> Option<&Permission> {
+    permission.as_ref().filter(|(since, _)| since.now() < Timestamp::new(age))
+}
+
+/// Returns whether the source of a logical import may refuse connections.
+pub(super) fn is_closed(record: &ImportRecord) -> bool {
+    record.is_logical() && record.fence() != Fence::Open
 }
 
 fn refuse(obstacles: Option<String>) -> Outcome {
@@ -69,7 +83,7 @@ impl Locked<'_> {
     fn compare(&self) -> std::result::Result<Option<String>, PostgresError> {
         let database = &self.context.database;
         let Some(mut record) = undecided(self.context)? else { return Ok(None) };
-        if record.is_copied(database)? && !record.may_have_closed_source() {
+        if record.is_copied(database)? && !is_closed(&record) {
             let clock = Clock::start();
             let is_late = || clock.now() > Timestamp::new(CHECK_TIMEOUT);
             let timeout = || doing("comparing the source")(io::ErrorKind::TimedOut.into());
@@ -82,6 +96,26 @@ impl Locked<'_> {
         }
         Ok(record.obstacles())
     }
+
+    fn perform(&self, record: &ImportRecord, steps: Cutover) -> Outcome {
+        record.perform(steps, &self.context.database, self, self.is_over)
+    }
+
+    /// Acts on what is known of the `source` of a physical import. Returns whether it has decided.
+    fn advance(&self, source: PhysicalSource) -> std::result::Result<bool, PostgresError> {
+        let record = undecided(self.context)?.ok_or(PostgresError::Ended)?;
+        match PhysicalAction::next(SOUND, record.fence(), source, self.importer.is_awaited()) {
+            PhysicalAction::Wait => {}
+            PhysicalAction::Perform(steps) => self.perform(&record, steps)?,
+            PhysicalAction::Refuse => refuse(Some(UNFENCED.into()))?,
+            PhysicalAction::Decide => {
+                let obstacles = record.final_obstacles(&self.context.database);
+                refuse(obstacles.map(|obstacles| obstacles + "\nStart the source again"))?;
+                return self.decide().map(|()| true);
+            }
+        }
+        Ok(false)
+    }
 }
 
 impl CutoverHost for Locked<'_> {
@@ -89,9 +123,19 @@ impl CutoverHost for Locked<'_> {
         refuse(self.compare()?)
     }
 
+    fn report(&self, table: Option<String>) {
+        lock(&self.importer.progress).comparing = table;
+    }
+
+    fn confirm(&self) -> Outcome {
+        poll_until(ABSENCE_MAX, || self.importer.is_allowed() || (self.is_over)());
+        self.importer.is_allowed().then_some(()).ok_or(PostgresError::Ended)
+    }
+
     fn decide(&self) -> Outcome {
         let permission = lock(&self.importer.finish);
-        let record = undecided(self.context)?.filter(|_| valid(&permission).is_some());
+        let is_allowed = || renewed(&permission, FINISH_LEASE).is_some();
+        let record = undecided(self.context)?.filter(|_| is_allowed());
         record.ok_or(PostgresError::Ended)?.decide(&self.context.database, ImportDecision::Finish)
     }
 }
@@ -115,7 +159,7 @@ impl Importer {
             Err(error) => notify(&format!("the previous comparison stands: {error}")),
         }
         if record.is_logical() {
-            notify("the source's clients are disconnected as soon as the copy has caught up");
+            notify("the source's clients are disconnected as soon as all rows are compared");
         }
         Ok(!record.is_logical())
     }
@@ -143,13 +187,17 @@ impl Importer {
     }
 
     fn is_allowed(&self) -> bool {
-        valid(&lock(&self.finish)).is_some()
+        renewed(&lock(&self.finish), FINISH_LEASE).is_some()
+    }
+
+    pub(super) fn is_awaited(&self) -> bool {
+        renewed(&lock(&self.finish), ABSENCE_MAX).is_some()
     }
 
     /// Makes the waiting client fail.
     fn report_refusal(&self, cause: String) {
         let mut permission = lock(&self.finish);
-        if valid(&permission.take()).is_some() {
+        if renewed(&permission.take(), ABSENCE_MAX).is_some() {
             lock(&self.progress).refusal = Some(cause);
         }
     }
@@ -167,39 +215,34 @@ impl Importer {
             let _ = Locked { importer: self, context, is_over: is_interrupted }.compare();
         }
         let mut watch = SourceWatch::new(&context.database, record)?;
-        while self.observe(context, record, &mut watch, is_interrupted) {
+        while let Some(source) = self.observe(context, record, &mut watch, is_interrupted) {
             if record.is_logical() {
+                // Its session on the source would count as a client.
                 drop(watch);
-                let is_wanted = || !is_interrupted() && self.is_allowed();
-                if let Err(error) = attempt(is_wanted, |is_over| self.cut_over(context, is_over)) {
-                    tracing::warn!(%error, "the cut-over has failed");
-                    self.report_refusal(error.to_string());
-                }
-                return Ok(());
+                return Ok(self.cut_over(context, is_interrupted)?);
             }
             // A comparison that a client has begun may take so long that the source runs again.
             let Ok(_record) = self.record.try_lock() else { continue };
-            let Some(current) = undecided(context)? else { break };
-            if let Err(error) = refuse(current.final_obstacles(&context.database)) {
-                self.report_refusal(format!("{error}\nStart the source again"));
-                continue;
-            }
-            match (Locked { importer: self, context, is_over: is_interrupted }).decide() {
-                Err(PostgresError::Ended) => {}
-                decided => return Ok(decided?),
+            match (Locked { importer: self, context, is_over: is_interrupted }).advance(source) {
+                Ok(true) => break,
+                Ok(false) | Err(PostgresError::Ended) => {}
+                Err(error) => {
+                    self.report_refusal(error.to_string());
+                    thread::sleep(IDLE_POLL);
+                }
             }
         }
         Ok(())
     }
 
-    /// Returns true once the cut-over is allowed, and a physical copy is complete.
+    /// Returns the state of the source once there is something to do, or `None` if interrupted.
     fn observe(
         &self,
         context: &Context,
         record: &ImportRecord,
         watch: &mut SourceWatch<'_>,
         is_interrupted: &(dyn Fn() -> bool + Sync),
-    ) -> bool {
+    ) -> Option<PhysicalSource> {
         let is_due = AtomicBool::new(false);
         let is_over = &|| is_interrupted() || is_due.load(Ordering::SeqCst);
         thread::scope(|scope| {
@@ -210,17 +253,33 @@ impl Importer {
                 progress.problem = polled.as_ref().err().map(ToString::to_string);
                 progress.replay = polled.as_ref().ok().cloned();
                 drop(progress);
-                let allowed = valid(&lock(&self.finish)).cloned();
-                if let Some((_, given)) = &allowed
-                    && (record.is_logical()
-                        || polled.is_ok_and(|report| report.is_complete(given.as_deref())))
-                {
+                let awaited = renewed(&lock(&self.finish), ABSENCE_MAX).cloned();
+                let given = awaited.as_ref().and_then(|(_, given)| given.as_deref());
+                let source =
+                    polled.map_or(PhysicalSource::Silent, |report| report.physical_source(given));
+                let has_work = if record.is_logical() {
+                    self.is_allowed()
+                } else {
+                    undecided(context).ok().flatten().is_some_and(|current| {
+                        match PhysicalAction::next(
+                            SOUND,
+                            current.fence(),
+                            source,
+                            awaited.is_some(),
+                        ) {
+                            PhysicalAction::Wait => false,
+                            PhysicalAction::Decide => self.is_allowed(),
+                            PhysicalAction::Perform(_) | PhysicalAction::Refuse => true,
+                        }
+                    })
+                };
+                if has_work {
                     is_due.store(true, Ordering::SeqCst);
-                    return true;
+                    return Some(source);
                 }
-                thread::sleep(if allowed.is_some() { POLL_INTERVAL } else { IDLE_POLL });
+                thread::sleep(if awaited.is_some() { POLL_INTERVAL } else { IDLE_POLL });
             }
-            false
+            None
         })
     }
 
@@ -240,12 +299,30 @@ impl Importer {
         }
     }
 
-    /// Cuts a logical import over, or reopens its source after an attempt that has failed.
-    pub(super) fn cut_over(&self, context: &Context, is_over: &dyn Fn() -> bool) -> Outcome {
+    /// Makes one attempt to cut a logical import over.
+    fn cut_over(&self, context: &Context, is_interrupted: &dyn Fn() -> bool) -> Outcome {
+        let is_wanted = || !is_interrupted() && self.is_awaited();
+        let outcome = attempt(is_wanted, |is_over| {
+            let _record = lock(&self.record);
+            let record = undecided(context)?.ok_or(PostgresError::Ended)?;
+            let steps = Cutover::logical(SOUND, record.fence());
+            Locked { importer: self, context, is_over }.perform(&record, steps)
+        });
+        // The client should find the source open when it learns of a failure.
+        let reopened = self.reopen(context, is_interrupted);
+        if let Err(error) = outcome {
+            tracing::warn!(%error, "the cut-over has failed");
+            self.report_refusal(error.to_string());
+        }
+        reopened
+    }
+
+    /// Opens the source of an undecided logical import, if a cut-over may have closed it.
+    pub(super) fn reopen(&self, context: &Context, is_over: &dyn Fn() -> bool) -> Outcome {
         let _record = lock(&self.record);
-        let Some(record) = undecided(context)? else { return Ok(()) };
-        let host = Locked { importer: self, context, is_over };
-        record.cut_over(&context.database, &host, is_over)
+        let Some(record) = undecided(context)?.filter(is_closed) else { return Ok(()) };
+        let steps = Cutover::logical(SOUND, record.fence());
+        Locked { importer: self, context, is_over }.perform(&record, steps)
     }
 }
 
