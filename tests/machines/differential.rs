@@ -92,6 +92,7 @@ impl Site {
         self.control(STOCK, "stop", "");
         assert!(finish.0.wait().unwrap().success());
         self.control(STOCK, "start", "-c max_logical_replication_workers=0");
+        self.query(STOCK, "select pg_promote()");
         self.query(
             STOCK,
             "alter subscription inbound disable; alter subscription inbound set (slot_name = none);

@@ -85,6 +85,11 @@ impl Source {
         self.run("psql", &["-qAtX", "-c", sql])
     }
 
+    /// Makes a source that a cut-over has fenced a primary again.
+    fn unfence(&self) {
+        assert_eq!(self.query("select pg_promote()"), "t");
+    }
+
     fn last_checkpoint(&self) -> String {
         let control = self.run("pg_controldata", &["data"]);
         let mut lines = control.lines();
@@ -152,12 +157,21 @@ fn sql_as(up: &Up, user: &str, password: &str, sql: &str) -> Option<String> {
     output.status.success().then(|| stdout(output))
 }
 
-/// Starts `finish`, and returns when it asks for the source to be stopped.
-fn start_finish(up: &Up) -> Process {
-    let mut finish = Process(import(up, &["finish"]).spawn().unwrap());
+/// Starts `finish` with these `options`, and returns when it asks for the source to be stopped.
+fn start_finish(up: &Up, options: &[&str]) -> Process {
+    let mut finish = Process(import(up, &[&["finish"], options].concat()).spawn().unwrap());
+    await_prompt(&mut finish);
+    finish
+}
+
+fn await_prompt(finish: &mut Process) {
     let mut lines = BufReader::new(finish.0.stderr.as_mut().unwrap()).lines();
     assert!(lines.any(|line| line.unwrap().contains("Stop the source now")));
-    finish
+}
+
+fn interrupt(mut finish: Process) {
+    signal("-INT", Some(finish.0.id()));
+    assert!(!finish.0.wait().unwrap().success());
 }
 
 /// Returns the hash of what a `pg_dump` prints, without the data of the table `probes` and the
@@ -178,6 +192,10 @@ fn dump(mut command: Command) -> Vec<u8> {
 
 fn assert_equal_dumps(source: &Source, up: &Up) {
     source.start();
+    let mut write = source.command("psql");
+    write.args(["-X", "-c", "begin read write; create table late (); commit"]);
+    assert_refusal(write, "during recovery");
+    source.unfence();
     assert_eq!(dump(source.command("pg_dump")), dump(login(up, "pg_dump", "admin", PASSWORD)));
     // The WAL records a sequence up to 32 values ahead.
     let position = "select last_value from rows_n_seq";
@@ -198,15 +216,17 @@ fn fail_over(up: &Up) {
     signal("-KILL", up.writer()["pid"].as_u64().map(|pid| pid.try_into().unwrap()));
 }
 
-/// Checks that the password is in no log of the cluster in `home`, and in no command line.
+/// Checks that the password is in no file of the cluster in `home`, which has its storage nodes
+/// and its history, and in no command line.
 fn assert_password_is_hidden(home: &Path) {
+    let found = Command::new("grep").args(["-rlF", "s3:cr", text(home)]).output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&found.stdout), "");
     let processes = fs::read_dir("/proc").unwrap().flatten().map(|it| it.path().join("cmdline"));
-    let writers = ["writer", "standby"].map(|writer| home.join(writer));
-    let logs = writers.iter().flat_map(|it| [it.join("messages.txt"), it.join("postgres.log")]);
-    for path in processes.chain(logs) {
+    for path in processes {
         let text = String::from_utf8_lossy(&fs::read(&path).unwrap_or_default()).into_owned();
-        // Other tests set the password of their own source.
-        assert!(!text.contains("s3:cr") || text.contains("alter role"), "{}", path.display());
+        // Other tests set the password of their own source, and search for it.
+        let is_of_test = text.contains("alter role") || text.starts_with("grep");
+        assert!(!text.contains("s3:cr") || is_of_test, "{}", path.display());
     }
 }
 
@@ -240,6 +260,9 @@ fn an_import_is_checked_first_and_can_be_cancelled() {
     let mut wrong = source.import(&up);
     wrong.env("PGPASSWORD", "");
     assert_refusal(wrong, &source.port);
+    let port = format!("port={}", source.port);
+    let printed = refusal(import(&up, &["start", "host=127.0.0.1", &port, "password=unquoted"]));
+    assert!(printed.contains(&source.port) && !printed.contains("unquoted"), "{printed}");
 
     let link = source.home.join("data/linked.crt");
     std::os::unix::fs::symlink("/etc/hostname", &link).unwrap();
@@ -268,7 +291,22 @@ fn an_import_is_checked_first_and_can_be_cancelled() {
     let (own, slots) = (query(home, identifier), "select count(*) from pg_replication_slots");
     assert_eq!(answer(source.import(&up))["phase"], "following");
     assert_eq!(source.query(slots), "1");
+    let finish = start_finish(&up, &[]);
+    assert!(source.home.join("data/standby.signal").exists());
+    interrupt(finish);
+    wait_until("the fence is removed", || !source.home.join("data/standby.signal").exists());
+
+    // This `finish` never sees the checkpoint that it expects.
+    let mut finish = start_finish(&up, &["--last-checkpoint", "0/1"]);
+    source.stop("fast");
+    source.start();
+    await_prompt(&mut finish);
+    source.query("insert into rows default values");
+    source.stop("fast");
+    interrupt(finish);
+    source.start();
     assert_eq!(answer(import(&up, &["cancel"]))["phase"], "idle");
+    assert_eq!(source.query("select pg_is_in_recovery()"), "f");
     assert_eq!((source.query(slots), query(home, identifier)), ("0".into(), own));
     query(home, "create table mine ()");
     refusal(import(&up, &["finish"]));
@@ -307,7 +345,17 @@ fn an_import_cuts_over_only_after_a_clean_shutdown() {
     source.query("create unlogged table queue ()");
     assert_refusal(import(&up, &["finish"]), "public.queue");
     source.query("alter table queue set logged");
-    let mut finish = start_finish(&up);
+    wait_until("nothing is in the way", || answer(import(&up, &["status"]))["problem"].is_null());
+    wait_for_source(&up, "streaming");
+    source.stop("fast");
+    wait_for_source(&up, "stopped");
+    assert_refusal(import(&up, &["finish"]), "would accept writes");
+    source.start();
+    let mut finish = start_finish(&up, &[]);
+    // A restart after a crash is as a standby, which the waiting cut-over undoes.
+    source.stop("immediate");
+    source.start();
+    await_prompt(&mut finish);
     source.query(insert);
     source.stop("fast");
     assert!(finish.0.wait().unwrap().success());
@@ -315,8 +363,6 @@ fn an_import_cuts_over_only_after_a_clean_shutdown() {
     assert!(finished["phase"] == "finished" && finished["problem"].is_null(), "{finished}");
     refusal(import(&up, &["cancel"]));
     assert_equal_dumps(&source, &up);
-    let restarted = answer(import(&up, &["finish"]));
-    assert!(restarted["problem"].to_string().contains("runs at the source"), "{restarted}");
 
     query(home, insert);
     let settings = "select current_setting('work_mem'), current_setting('statement_timeout')";
@@ -368,7 +414,10 @@ fn an_import_survives_a_failover_in_every_phase() {
 
     source.start();
     wait_for_source(&up, "streaming");
+    // This `finish` fences the source, and never sees the checkpoint that it expects.
+    let finish = start_finish(&up, &["--last-checkpoint", "0/1"]);
     source.stop("fast");
+    interrupt(finish);
     fail_over(&up);
     wait_for_source(&up, "unconfirmed");
     wait_until("there is a standby", || has_standby(&up));
@@ -403,7 +452,7 @@ fn a_large_import_under_load_loses_nothing() {
     answer(source.import(&up));
     let copied = clock.now().since(Default::default());
 
-    let mut finish = start_finish(&up);
+    let mut finish = start_finish(&up, &[]);
     let mut session = Psql::spawn(source.command("psql"));
     let insert = "insert into rows default values returning n";
     let mut acknowledged = (session.query(insert).unwrap(), clock.now());

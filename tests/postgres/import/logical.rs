@@ -7,20 +7,21 @@ use std::{env, thread};
 use quorate_runtime::clock::Clock;
 
 use super::{
-    Source, answer, assert_refusal, cluster, fail_over, import, refusal, stdout, wait_for_source,
+    Source, answer, assert_password_is_hidden, assert_refusal, cluster, fail_over, import, refusal,
+    stdout, wait_for_source,
 };
 use crate::support::cluster::Up;
 use crate::support::postgres::{Psql, query};
 use crate::support::{Process, require, signal, wait_long_until, wait_until};
 
-const LIMIT: &str = "select datconnlimit from pg_database where datname = 'postgres'";
+const IS_OPEN: &str = "select datallowconn from pg_database where datname = 'postgres'";
 
 impl Source {
     fn managed(name: &str) -> Self {
         let source = Self::create(name);
         source.query("alter system set wal_level = logical");
         source.query(
-            "create role postgres login replication password 'master'; \
+            "create role postgres login replication; alter role postgres password 's3:cr-master'; \
              alter database postgres owner to postgres; alter table rows owner to postgres",
         );
         source.stop("fast");
@@ -35,8 +36,30 @@ impl Source {
     }
 
     fn import_logically(&self, up: &Up) -> Command {
-        import(up, &["start", &format!("host=127.0.0.1 port={} password=master", self.port)])
+        let mut command = import(up, &["start", &format!("host=127.0.0.1 port={}", self.port)]);
+        command.env("PGPASSWORD", "s3:cr-master");
+        command
     }
+
+    /// Returns a session that a cut-over leaves alone.
+    fn observer(&self) -> Psql {
+        let mut command = self.command("psql");
+        command.env("PGDATABASE", "template1");
+        Psql::spawn(command)
+    }
+
+    fn reopen(&self) {
+        self.observer().query("alter database postgres allow_connections true; select 1").unwrap();
+    }
+}
+
+/// Changes the copy of `table` with `sql`, as only a superuser can.
+fn tamper(up: &Up, table: &str, sql: &str) {
+    let statements = format!(
+        "begin read write; alter table {table} disable trigger quorate_import; {sql};
+         alter table {table} enable always trigger quorate_import; commit"
+    );
+    query(&up.directory, &statements);
 }
 
 #[test]
@@ -45,27 +68,34 @@ fn a_logical_import_refuses_what_it_cannot_carry_and_reopens_its_source() {
     require::postgres();
     let source = Source::managed("import-logical");
     let up = cluster("import-logical");
-    source.query("select lo_create(4242); create table foreign_owned (id int primary key)");
+    source.query("create database others");
+    source.run("psql", &["--dbname=others", "-c", "create table theirs ()"]);
+    source.query(
+        "select lo_create(4242); create table foreign_owned (id int primary key);
+         create type kind as enum ('a');
+         create table by_enum (kind kind) partition by hash (kind);
+         create function inner_one(int) returns int immutable language sql as 'select $1';
+         create function outer_one(int) returns int immutable language sql as 'select inner_one($1)';
+         create table indexed (id int primary key); insert into indexed values (1);
+         create index by_path on indexed (outer_one(id)); alter table indexed owner to postgres",
+    );
     let printed = refusal(source.import_logically(&up));
-    for name in ["public.rows", "4242", "foreign_owned"] {
+    for name in ["public.rows", "4242", "foreign_owned", "others", "by_enum", "by_path"] {
         assert!(printed.contains(name), "{name}: {printed}");
     }
     source.query(
-        "select lo_unlink(4242); drop table foreign_owned; alter table rows add primary key (n)",
+        "select lo_unlink(4242); drop table foreign_owned, by_enum, indexed;
+         alter table rows add primary key (n)",
     );
-    assert_eq!(answer(source.import_logically(&up))["source_status"], "streaming");
+    let mut start = source.import_logically(&up);
+    start.args(["--skip-database", "others"]);
+    assert_eq!(answer(start)["source_status"], "streaming");
+    assert_password_is_hidden(&up.directory);
     let write = "begin read write; delete from rows; select 1";
     assert_eq!(Psql::connect(&up.directory).query(write), None);
-    let unguarded = |sql| {
-        query(
-            &up.directory,
-            &format!("begin read write; set session_replication_role = replica; {sql}; commit"),
-        )
-    };
-    unguarded("insert into rows values (9)");
+    tamper(&up, "rows", "insert into rows values (9)");
     assert_refusal(import(&up, &["finish"]), "public.rows");
-    unguarded("delete from rows");
-    wait_until("the source is open", || source.query(LIMIT) == "-1");
+    tamper(&up, "rows", "delete from rows");
 
     source.query("create view added as select");
     assert_refusal(import(&up, &["finish"]), "public.added");
@@ -75,27 +105,131 @@ fn a_logical_import_refuses_what_it_cannot_carry_and_reopens_its_source() {
     let mut client = Psql::spawn(source.as_master("psql"));
     let insert = "insert into rows default values returning";
     let pid = client.query(&format!("{insert} pg_backend_pid()")).unwrap().parse().ok();
-    let mut observer = source.command("psql");
-    observer.env("PGDATABASE", "template1");
-    let mut observer = Psql::spawn(observer);
+    let mut observer = source.observer();
     signal("-STOP", pid);
-    let finish = import(&up, &["finish", "--timeout=600"]).spawn().map(Process).unwrap();
-    wait_until("the source is closed", || observer.query(LIMIT).unwrap() == "0");
-    // A superuser could still write, so the next attempt is refused.
-    let mut superuser = Psql::spawn(source.command("psql"));
-    superuser.query("select 1").unwrap();
+    let finish = import(&up, &["finish"]).spawn().map(Process).unwrap();
+    wait_until("the source is closed", || observer.query(IS_OPEN).unwrap() == "f");
+    // This change of a role makes the next attempt fail.
+    observer.query("alter role app superuser; select 1").unwrap();
     fail_over(&up);
-    wait_until("the source is open again", || observer.query(LIMIT).unwrap() == "-1");
+    wait_until("the source is open again", || observer.query(IS_OPEN).unwrap() == "t");
     signal("-CONT", pid);
     assert!(!{ finish }.0.wait().unwrap().success());
-    drop(superuser);
+    observer.query("alter role app nosuperuser; select 1").unwrap();
 
     wait_for_source(&up, "streaming");
     source.query(&format!("{insert} n"));
     assert_eq!(answer(import(&up, &["finish"]))["phase"], "finished");
     assert_eq!(query(&up.directory, &format!("{insert} n, (select count(*) from rows)")), "3|2");
-    assert_eq!(Psql::spawn(source.as_master("psql")).query("select 1"), None);
+    source.stop("fast");
+    source.start();
+    assert_eq!(Psql::spawn(source.command("psql")).query("select 1"), None);
     up.down();
+}
+
+#[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
+fn a_cut_over_is_refused_after_the_slot_was_advanced() {
+    require::postgres();
+    let source = Source::managed("import-advanced");
+    let up = cluster("import-advanced");
+    source.query(
+        "alter table rows add primary key (n), add filler text;
+         insert into rows (filler) select repeat('x', 1000) from generate_series(1, 10000)",
+    );
+    answer(source.import_logically(&up));
+    let home = up.directory.clone();
+    up.down();
+    source.query("update rows set filler = 'skipped' where n = 5000");
+    let slots = "from pg_replication_slots where not active";
+    wait_until("the slot is free", || source.query(&format!("select count(*) {slots}")) == "1");
+    source.query(&format!(
+        "select pg_replication_slot_advance(slot_name, pg_current_wal_lsn()) {slots}"
+    ));
+    let up = Up::start_as(&home, &["--postgres=0", "--readers-port=0"]);
+    wait_for_source(&up, "streaming");
+    assert_refusal(import(&up, &["finish"]), "public.rows");
+    assert_eq!(source.query(IS_OPEN), "t");
+    up.down();
+}
+
+#[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
+fn a_schema_that_cannot_be_restored_is_refused_before_the_copy() {
+    require::postgres();
+    let source = Source::managed("import-rehearsal");
+    let up = cluster("import-rehearsal");
+    // A dump has the grant, but not the function, which the extension's script does not create.
+    source.query(
+        "alter table rows add primary key (n); create extension seg;
+         create function added() returns int language sql as 'select 1';
+         alter extension seg add function added(); grant execute on function added() to app",
+    );
+    let printed = refusal(source.import_logically(&up));
+    assert!(printed.contains("no rows were copied") && printed.contains("added()"), "{printed}");
+    up.down();
+}
+
+#[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
+fn a_cut_over_under_load_carries_every_kind_of_table_and_ends_every_session() {
+    require::postgres();
+    let source = Source::managed("import-kinds");
+    let up = cluster("import-kinds");
+    source.query(
+        r#"alter table rows add primary key (n); grant pg_signal_backend to postgres;
+        grant create on schema public to postgres; grant all on rows, rows_n_seq to app;
+        create role expiring login in role app; alter role expiring set role = 'app';
+        set role postgres;
+        create table hashed (id int primary key, total int) partition by hash (id);
+        create table hashed_0 partition of hashed for values with (modulus 2, remainder 0);
+        create table hashed_1 partition of hashed for values with (modulus 2, remainder 1);
+        insert into hashed select generate_series(1, 1000), 0;
+        create table keyless (amount numeric); alter table keyless replica identity full;
+        insert into keyless values (1.0);
+        create table emptied (id serial primary key);
+        create table "odd ""name" (id int primary key, at timestamptz, share float8, data json,
+          twice int generated always as (id * 2) stored);
+        insert into "odd ""name" values (1, now(), 0.1, '{"a":  1}');
+        create materialized view counted as select count(*) from "odd ""name";"#,
+    );
+    let mut orphan = source.command("psql");
+    orphan.env("PGUSER", "expiring");
+    let mut orphan = Psql::spawn(orphan);
+    let insert = "insert into rows default values returning n";
+    orphan.query(insert).unwrap();
+    source.query("drop role expiring");
+    answer(source.import_logically(&up));
+    source.query(r#"insert into "odd ""name" values (2)"#);
+
+    let mut session = Psql::spawn(source.command("psql"));
+    let pid = session.query("select pg_backend_pid()").unwrap();
+    assert_refusal(import(&up, &["finish"]), &format!("pid {pid}"));
+    drop(session);
+
+    let mut client = Psql::spawn(source.as_master("psql"));
+    let changes = "update hashed set total = total + 1 where id % 100 = 0; \
+        update keyless set amount = amount + 1; truncate emptied; \
+        insert into emptied default values; select pg_sleep(0.01) is null";
+    client.query(changes).unwrap();
+    thread::scope(|scope| {
+        let command = import(&up, &["finish"]);
+        let finish = scope.spawn(|| answer(command));
+        while !finish.is_finished() && client.query(changes).is_some() {}
+    });
+    assert_eq!(orphan.query(insert), None);
+    source.reopen();
+    assert_equal_tables(&source, &up);
+    assert_eq!(query(&up.directory, "select * from counted"), "2");
+    up.down();
+}
+
+fn assert_equal_tables(source: &Source, up: &Up) {
+    let tables = "select oid::regclass from pg_class where oid >= 16384 and relkind = 'r'";
+    for table in source.query(tables).lines() {
+        let contents = format!("select count(*), sum(hashtextextended(t::text, 0)) from {table} t");
+        assert_eq!(query(&up.directory, &contents), source.query(&contents), "{table}");
+    }
 }
 
 #[test]
@@ -168,10 +302,8 @@ fn a_large_logical_import_under_load_loses_nothing() {
     });
     let kept = format!("select count(*) from rows where n <= {}", acknowledged.0);
     assert_eq!(query(&up.directory, &kept), acknowledged.0);
-    for table in source.query("select relname from pg_stat_user_tables").lines() {
-        let contents = format!("select count(*), sum(hashtextextended(t::text, 0)) from {table} t");
-        assert_eq!(query(&up.directory, &contents), source.query(&contents), "{table}");
-    }
+    source.reopen();
+    assert_equal_tables(&source, &up);
     let transactions = source.query("select count(*) from pgbench_history");
     writeln!(
         io::stderr(),
