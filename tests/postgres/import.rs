@@ -435,6 +435,25 @@ fn an_import_survives_a_failover_in_every_phase() {
     up.down();
 }
 
+#[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
+fn a_cut_over_does_not_happen_while_its_command_is_suspended() {
+    require::postgres();
+    let (source, up) = (Source::create("import-suspended"), cluster("import-suspended"));
+    answer(source.import(&up));
+    let mut finish = start_finish(&up, &[]);
+    signal("-STOP", Some(finish.0.id()));
+    source.stop("fast");
+    let last = || up.status()["overview"]["operations"][0].clone();
+    wait_until("the cut-over is given up", || last()["state"] != "running");
+    assert_eq!(last()["code"], "cancelled");
+    signal("-CONT", Some(finish.0.id()));
+    assert!(!finish.0.wait().unwrap().success());
+    assert_eq!(answer(import(&up, &["status"]))["phase"], "following");
+    assert_eq!(answer(import(&up, &["finish"]))["phase"], "finished");
+    up.down();
+}
+
 /// `QUORATE_TEST_IMPORT_SCALE` is pgbench's scale. The default makes a database of 2 GB.
 #[test]
 #[ignore = "long: is slow, and needs PostgreSQL and FUSE"]

@@ -56,11 +56,11 @@ pub(crate) enum Request {
     /// Repeats the checks. The answer says whether the user has to stop the source.
     PrepareFinish,
     CheckpointSource,
-    /// Allows the cut-over for a moment. The client repeats this for as long as it waits.
+    /// Asks for the cut-over. The client repeats this for as long as it waits.
     FinishImport {
         last_checkpoint: Option<String>,
     },
-    /// Withdraws that permission.
+    /// Withdraws that, with any permit.
     HoldImport,
     CancelImport,
     Upgrade(UpgradeRequest),
@@ -172,15 +172,6 @@ fn connect(file: &ClusterFile, socket: &str) -> io::Result<(u64, UnixStream)> {
 /// Sends `request` to the active writer. Returns `None` if that exits or is fenced before it has
 /// answered.
 pub(crate) fn call<T: DeserializeOwned>(
-    dir: &ClusterDir,
-    request: &Request,
-    notify: Notify<'_>,
-) -> Result<Option<T>> {
-    call_attended(dir, request, &unconfirmed, notify)
-}
-
-/// Like [`call`], for a request whose action the writer has to `confirm`.
-pub(crate) fn call_attended<T: DeserializeOwned>(
     dir: &ClusterDir,
     request: &Request,
     confirm: Confirm<'_>,

@@ -22,7 +22,7 @@ use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::control_socket::{self, Request};
+use crate::control_socket::{self, Confirm, Request, unconfirmed};
 
 /// How often a request is repeated because its writer was lost.
 const ATTEMPTS_MAX: u32 = 5;
@@ -249,12 +249,17 @@ impl<'a> Notices<'a> {
 }
 
 fn call(dir: &ClusterDir, request: &Request, notify: Notify<'_>) -> Result<ImportStatus> {
-    ask(dir, request, notify)
+    ask(dir, request, &unconfirmed, notify)
 }
 
-fn ask<T: DeserializeOwned>(dir: &ClusterDir, request: &Request, notify: Notify<'_>) -> Result<T> {
+fn ask<T: DeserializeOwned>(
+    dir: &ClusterDir,
+    request: &Request,
+    confirm: Confirm<'_>,
+    notify: Notify<'_>,
+) -> Result<T> {
     for _ in 0..ATTEMPTS_MAX {
-        if let Some(status) = control_socket::call(dir, request, notify)? {
+        if let Some(status) = control_socket::call(dir, request, confirm, notify)? {
             return Ok(status);
         }
         thread::sleep(COPY_POLL);
@@ -332,9 +337,10 @@ fn await_copy(
 /// Makes the source's next start read-only, and waits until the user has stopped it and its last WAL
 /// record is replayed. Then promotes the copy, and returns when it accepts writes. A logical import
 /// compares all rows instead, and closes the source itself.
-pub fn finish(
+pub(crate) fn finish(
     dir: &ClusterDir,
     request: &FinishRequest,
+    confirm: Confirm<'_>,
     is_cancelled: &dyn Fn() -> bool,
     notify: Notify<'_>,
 ) -> Result<ImportStatus> {
@@ -346,16 +352,16 @@ pub fn finish(
     let mut notices = Notices::new(notify);
     let deadline = Timestamp::new(Duration::from_secs(timeout_seconds.into()));
     let (mut has_checkpointed, mut has_prompted) = (false, false);
-    let needs_stop: bool = ask(dir, &Request::PrepareFinish, notify)?;
+    let needs_stop: bool = ask(dir, &Request::PrepareFinish, &unconfirmed, notify)?;
     let mut request = Request::FinishImport { last_checkpoint };
     loop {
         let is_late =
             matches!(request, Request::HoldImport) || clock.now() > deadline || is_cancelled();
         if is_late {
-            // This withdraws the permission, so the answer is final.
+            // This withdraws any permit, so the answer is final.
             request = Request::HoldImport;
         }
-        let status = call(dir, &request, notify)?;
+        let status: ImportStatus = ask(dir, &request, confirm, notify)?;
         let is_streaming = needs_stop && status.source_status == Some(SourceStatus::Streaming);
         let may_stop = is_streaming && status.is_source_fenced;
         // A source that was only restarted is opened, and then fenced again.
@@ -371,6 +377,13 @@ pub fn finish(
             ImportPhase::Finishing if is_late && status.problem.is_some() => {
                 let problem = status.problem.unwrap_or_default();
                 bail!(Failed, "the cut-over fails, and is being retried: {problem}");
+            }
+            ImportPhase::Copying | ImportPhase::Following if is_late && is_cancelled() => {
+                bail!(
+                    Cancelled,
+                    "the cut-over was cancelled, or its client has left. The import \
+                    continues, {status}"
+                );
             }
             ImportPhase::Copying | ImportPhase::Following if is_late => {
                 let cause = if needs_stop {
@@ -400,10 +413,15 @@ pub fn finish(
 }
 
 /// Restores the previous database, and drops the replication slot on the source.
-pub fn cancel(dir: &ClusterDir, _: &CancelRequest, notify: Notify<'_>) -> Result<ImportStatus> {
+pub(crate) fn cancel(
+    dir: &ClusterDir,
+    _: &CancelRequest,
+    confirm: Confirm<'_>,
+    notify: Notify<'_>,
+) -> Result<ImportStatus> {
     let (mut notices, mut was_in_progress) = (Notices::new(notify), false);
     loop {
-        let status = call(dir, &Request::CancelImport, notify)?;
+        let status: ImportStatus = ask(dir, &Request::CancelImport, confirm, notify)?;
         match status.phase {
             ImportPhase::Idle => {
                 waiting::until_open(&database::running(dir)?.0, notify)?;

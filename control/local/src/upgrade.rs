@@ -55,7 +55,7 @@ pub(crate) fn run(
     database::require_primary(&file)?;
     let (epoch, from) = running_version(&file).unwrap_or_default();
     let request = Request::Upgrade(request.clone());
-    if let Some(outcome) = control_socket::call_attended(dir, &request, confirm, notify)? {
+    if let Some(outcome) = control_socket::call(dir, &request, confirm, notify)? {
         return Ok(outcome);
     }
     notify("the active writer was lost; waiting for the next one");

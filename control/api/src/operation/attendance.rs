@@ -67,6 +67,12 @@ impl Task {
         permit
     }
 
+    /// Returns whether the client has left, so that preparations are in vain.
+    pub fn is_abandoned(&self) -> bool {
+        let progress = lock(&self.progress);
+        !progress.record.is_adopted() && progress.attendance.is_gone(now())
+    }
+
     /// Returns this supervisor's claim to the operation.
     pub fn claim(&self) -> Claim {
         Claim { id: self.id(), process: self.process() }

@@ -180,10 +180,11 @@ impl Executor {
                 to_json(import::start(dir, &request, notify)?)
             }
             OperationRequest::FinishImport(request) => {
-                to_json(import::finish(dir, &request, is_cancelled, notify)?)
+                let is_cancelled = &|| is_cancelled() || task.is_abandoned();
+                to_json(import::finish(dir, &request, confirm, is_cancelled, notify)?)
             }
             OperationRequest::CancelImport(request) => {
-                to_json(import::cancel(dir, &request, notify)?)
+                to_json(import::cancel(dir, &request, confirm, notify)?)
             }
             OperationRequest::Upgrade(request) => {
                 task.take_turn()?;

@@ -245,6 +245,7 @@ impl OperationRequest {
             self,
             Self::AddRegion(_)
                 | Self::Backtrack(_)
+                | Self::CancelImport(_)
                 | Self::FinishImport(_)
                 | Self::Init {}
                 | Self::JoinRegions(_)

@@ -105,6 +105,7 @@ impl Context {
             // The operation continues without its client.
             let _ = send(stream, &Reply::<()>::Progress(message.into()));
         };
+        let confirm = &|| confirm(stream);
         let importer = &self.importer;
         let answer =
             |done: Result<()>| self.reply(stream, done.and_then(|()| importer.status(self)));
@@ -121,16 +122,16 @@ impl Context {
             Request::CheckpointSource => answer(importer::checkpoint_source(self)),
             Request::PrepareFinish => self.reply(stream, importer.prepare_finish(self, &notify)),
             Request::FinishImport { last_checkpoint } => {
-                answer(importer.allow_finish(last_checkpoint))
+                answer(importer.await_finish(last_checkpoint, confirm))
             }
             Request::HoldImport => {
                 importer.forbid_finish();
                 answer(Ok(()));
             }
-            Request::CancelImport => answer(importer.cancel(self)),
+            Request::CancelImport => answer(importer.cancel(self, confirm)),
             Request::Upgrade(request) => match self.take_turn() {
                 Ok(_turn) => {
-                    let outcome = upgrader::run(self, &request, &|| confirm(stream), &notify);
+                    let outcome = upgrader::run(self, &request, confirm, &notify);
                     self.sweep();
                     self.reply(stream, outcome);
                 }

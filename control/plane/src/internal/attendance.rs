@@ -73,7 +73,8 @@ impl Attendance {
     }
 
     /// Returns whether the client has left.
-    fn is_gone(&self, now: Duration) -> bool {
+    #[must_use]
+    pub fn is_gone(&self, now: Duration) -> bool {
         self.heard.is_none_or(|heard| now.saturating_sub(heard) >= SILENCE_MAX)
     }
 

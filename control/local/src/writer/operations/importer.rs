@@ -6,6 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use quorate_cluster::{Result, fault};
+use quorate_plane::internal::attendance::Permit;
 use quorate_plane::internal::cutover::Fence;
 use quorate_postgres::PostgresError;
 use quorate_postgres::import::{
@@ -16,6 +17,7 @@ use quorate_runtime::clock::Clock;
 use quorate_runtime::internal::lock;
 
 use super::Context;
+use crate::control_socket::Confirm;
 use crate::import::{ImportPhase, ImportStatus, SourceStatus, StartRequest};
 
 mod following;
@@ -33,14 +35,23 @@ const PAUSED: &str = "replay is paused, by a client or because the source has ra
 pub(super) struct Importer {
     is_cancelled: AtomicBool,
     /// It is locked until a decision to finish is durable.
-    finish: Mutex<Option<Permission>>,
+    finish: Mutex<Option<FinishClient>>,
     /// Held while the record is read, changed and written. It is locked before `finish`.
     record: Mutex<()>,
     progress: Mutex<Progress>,
 }
 
-/// Since when the cut-over is allowed, and the last checkpoint that the user has supplied.
-type Permission = (Clock, Option<String>);
+/// A client that waits for the cut-over.
+#[derive(Clone, Debug)]
+struct FinishClient {
+    /// Runs since its supervisor's last request. That allows only steps that can be undone.
+    heard: Clock,
+    /// The last checkpoint that the user has supplied.
+    last_checkpoint: Option<String>,
+    /// Whether the next request has to bring a permit.
+    is_asked: bool,
+    permit: Option<Permit>,
+}
 
 #[derive(Clone, Debug, Default)]
 struct Progress {
@@ -114,8 +125,9 @@ impl Importer {
         Ok(Some(turn))
     }
 
-    pub(super) fn cancel(&self, context: &Context) -> Result<()> {
-        if ImportRecord::load(&context.database)?.is_some() {
+    pub(super) fn cancel(&self, context: &Context, confirm: Confirm<'_>) -> Result<()> {
+        if undecided(context)?.is_some() && !self.is_cancelled.load(Ordering::SeqCst) {
+            confirm()?;
             self.is_cancelled.store(true, Ordering::SeqCst);
         }
         Ok(())

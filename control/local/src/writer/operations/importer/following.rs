@@ -5,9 +5,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{io, thread};
 
+use quorate_api::operation::now;
 use quorate_cluster::poll::{POLL_INTERVAL, poll_until};
 use quorate_cluster::{Result, bail};
 use quorate_plane::internal::SOUND;
+use quorate_plane::internal::attendance::SILENCE_MAX;
 use quorate_plane::internal::cutover::{Cutover, Fence, PhysicalAction, PhysicalSource};
 use quorate_postgres::import::{
     CutoverHost, ImportDecision, ImportRecord, SourceState, SourceWatch,
@@ -15,13 +17,8 @@ use quorate_postgres::import::{
 use quorate_postgres::{PostgresError, doing};
 use quorate_runtime::clock::{Clock, Timestamp};
 
-use super::{Context, IDLE_POLL, Importer, Permission, lock, undecided};
-
-/// How long one request allows the cut-over. No cut-over happens long after its client has gone.
-const FINISH_LEASE: Duration = Duration::from_secs(2);
-
-/// How long after that request its preparations continue, so that a stall does not discard them.
-const ABSENCE_MAX: Duration = Duration::from_secs(10);
+use super::{Context, FinishClient, IDLE_POLL, Importer, lock, undecided};
+use crate::control_socket::Confirm;
 
 /// While no client waits for the cut-over, comparisons take this fraction of the time.
 const IDLE_CHECK_DIVISOR: u32 = 20;
@@ -37,9 +34,14 @@ const UNFENCED: &str = "the source was stopped too early, and would accept write
 
 type Outcome = std::result::Result<(), PostgresError>;
 
-/// Returns the `permission` if it was renewed less than `age` ago.
-fn renewed(permission: &Option<Permission>, age: Duration) -> Option<&Permission> {
-    permission.as_ref().filter(|(since, _)| since.now() < Timestamp::new(age))
+impl FinishClient {
+    fn is_waiting(&self) -> bool {
+        self.heard.now() < Timestamp::new(SILENCE_MAX)
+    }
+
+    fn has_permit(&self) -> bool {
+        self.permit.is_some_and(|permit| permit.is_valid(SOUND, now()))
+    }
 }
 
 /// Returns whether the source of a logical import may refuse connections.
@@ -52,7 +54,7 @@ fn refuse(obstacles: Option<String>) -> Outcome {
 }
 
 /// Runs `work` until it is first not wanted. That interruption is no failure: a client that was
-/// only slow renews its permission, and gets another attempt.
+/// only slow asks again, and gets another attempt.
 fn attempt(
     is_wanted: impl Fn() -> bool,
     work: impl FnOnce(&dyn Fn() -> bool) -> Outcome,
@@ -128,14 +130,21 @@ impl CutoverHost for Locked<'_> {
     }
 
     fn confirm(&self) -> Outcome {
-        poll_until(ABSENCE_MAX, || self.importer.is_allowed() || (self.is_over)());
-        self.importer.is_allowed().then_some(()).ok_or(PostgresError::Ended)
+        // An earlier permit does not show that the client has outlasted the steps since.
+        lock(&self.importer.finish).iter_mut().for_each(|client| client.permit = None);
+        while !self.importer.ask_for_permit() {
+            if !self.importer.is_awaited() || (self.is_over)() {
+                return Err(PostgresError::Ended);
+            }
+            thread::sleep(POLL_INTERVAL);
+        }
+        Ok(())
     }
 
     fn decide(&self) -> Outcome {
-        let permission = lock(&self.importer.finish);
-        let is_allowed = || renewed(&permission, FINISH_LEASE).is_some();
-        let record = undecided(self.context)?.filter(|_| is_allowed());
+        let client = lock(&self.importer.finish);
+        let has_permit = || client.as_ref().is_some_and(FinishClient::has_permit);
+        let record = undecided(self.context)?.filter(|_| has_permit());
         record.ok_or(PostgresError::Ended)?.decide(&self.context.database, ImportDecision::Finish)
     }
 }
@@ -164,16 +173,29 @@ impl Importer {
         Ok(!record.is_logical())
     }
 
-    /// Allows the cut-over for a moment, unless it has failed since [`Self::prepare_finish`].
-    pub(in crate::writer::operations) fn allow_finish(
+    /// Notes that a client waits for the cut-over, and gets a permit if the next step needs one.
+    /// Fails if the cut-over has failed since [`Self::prepare_finish`].
+    pub(in crate::writer::operations) fn await_finish(
         &self,
         last_checkpoint: Option<String>,
+        confirm: Confirm<'_>,
     ) -> Result<()> {
-        let mut permission = lock(&self.finish);
+        let mut client = lock(&self.finish);
         if let Some(refusal) = &lock(&self.progress).refusal {
             bail!(Refused, "{refusal}\nThe import continues");
         }
-        *permission = Some((Clock::start(), last_checkpoint));
+        let earlier = client.take().filter(FinishClient::is_waiting);
+        let is_asked = earlier.as_ref().is_some_and(|earlier| earlier.is_asked);
+        let permit = earlier.and_then(|earlier| earlier.permit);
+        *client = Some(FinishClient { heard: Clock::start(), last_checkpoint, is_asked, permit });
+        drop(client);
+        if is_asked {
+            let permit = confirm().inspect_err(|_| self.forbid_finish())?;
+            if let Some(client) = &mut *lock(&self.finish) {
+                client.is_asked = false;
+                client.permit = Some(permit);
+            }
+        }
         Ok(())
     }
 
@@ -186,18 +208,22 @@ impl Importer {
         matches!(state, Some(SourceState::Streaming | SourceState::Running))
     }
 
-    fn is_allowed(&self) -> bool {
-        renewed(&lock(&self.finish), FINISH_LEASE).is_some()
+    /// Returns whether there is a valid permit. If not, the client's next request brings one.
+    fn ask_for_permit(&self) -> bool {
+        lock(&self.finish).as_mut().is_some_and(|client| {
+            client.is_asked = !client.has_permit();
+            !client.is_asked
+        })
     }
 
     pub(super) fn is_awaited(&self) -> bool {
-        renewed(&lock(&self.finish), ABSENCE_MAX).is_some()
+        lock(&self.finish).as_ref().is_some_and(FinishClient::is_waiting)
     }
 
     /// Makes the waiting client fail.
     fn report_refusal(&self, cause: String) {
-        let mut permission = lock(&self.finish);
-        if renewed(&permission.take(), ABSENCE_MAX).is_some() {
+        let mut client = lock(&self.finish);
+        if client.take().is_some_and(|client| client.is_waiting()) {
             lock(&self.progress).refusal = Some(cause);
         }
     }
@@ -253,12 +279,12 @@ impl Importer {
                 progress.problem = polled.as_ref().err().map(ToString::to_string);
                 progress.replay = polled.as_ref().ok().cloned();
                 drop(progress);
-                let awaited = renewed(&lock(&self.finish), ABSENCE_MAX).cloned();
-                let given = awaited.as_ref().and_then(|(_, given)| given.as_deref());
+                let awaited = lock(&self.finish).clone().filter(FinishClient::is_waiting);
+                let given = awaited.as_ref().and_then(|client| client.last_checkpoint.as_deref());
                 let source =
                     polled.map_or(PhysicalSource::Silent, |report| report.physical_source(given));
                 let has_work = if record.is_logical() {
-                    self.is_allowed()
+                    self.is_awaited()
                 } else {
                     undecided(context).ok().flatten().is_some_and(|current| {
                         match PhysicalAction::next(
@@ -268,7 +294,7 @@ impl Importer {
                             awaited.is_some(),
                         ) {
                             PhysicalAction::Wait => false,
-                            PhysicalAction::Decide => self.is_allowed(),
+                            PhysicalAction::Decide => self.ask_for_permit(),
                             PhysicalAction::Perform(_) | PhysicalAction::Refuse => true,
                         }
                     })
@@ -295,7 +321,7 @@ impl Importer {
             drop(record);
             let pause = clock.now().since(Timestamp::default()) * IDLE_CHECK_DIVISOR;
             poll_until(IDLE_POLL, is_over);
-            poll_until(pause.min(IDLE_CHECK_MAX), || is_over() || self.is_allowed());
+            poll_until(pause.min(IDLE_CHECK_MAX), || is_over() || self.is_awaited());
         }
     }
 
@@ -331,12 +357,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_permission_that_is_renewed_late_does_not_make_the_cut_over_fail() {
+    fn a_request_that_is_repeated_late_does_not_make_the_cut_over_fail() {
         let is_allowed = Cell::new(true);
         let is_wanted = || is_allowed.get();
         let failure = || refuse(Some("an obstacle".into()));
         assert!(attempt(is_wanted, |_| failure()).is_err());
-        // The decision checks the permission itself.
+        // The decision checks the permit itself.
         assert!(attempt(is_wanted, |_| Err(PostgresError::Ended)).is_ok());
         let interrupted = attempt(is_wanted, |is_over| {
             is_allowed.set(false);
