@@ -423,7 +423,7 @@ mod tests {
             task.explain(None, Some(name.clone()));
             Err(ErrorCode::Failed.error(format!("postgres://me:hunter2@db has no {name}")))
         };
-        operations.start(journal.clone(), "x", &Value::Null, work).unwrap();
+        operations.start(journal.clone(), &call("x"), &Value::Null, work).unwrap();
         finish(&operations, "x");
         let stored = serde_json::to_string(&journal.records()).unwrap();
         assert!(stored.contains("postgres://me:***@db has no é"), "{stored}");
