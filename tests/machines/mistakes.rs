@@ -78,6 +78,39 @@ fn disks_that_are_mounted_under_running_services_keep_their_database() {
 }
 
 #[test]
+#[ignore = "long: needs PostgreSQL, FUSE, root and dnsmasq"]
+fn old_node_files_under_a_running_service_are_never_used_again() {
+    let deployment = Deployment::start("machines-live-revert", Family::V4);
+    deployment.quorate("repair --pause");
+    let machine = &deployment.machines[(deployment.primary() + 1) % 3];
+    let run = |script: &str| {
+        machine.run(&format!("cd /var/lib/quorate; node={}; {script}", machine.name))
+    };
+    let holds =
+        |condition: &str| run(&format!("if {condition}; then echo yes; fi")).contains("yes");
+    wait_long_until("there is a history", || holds("test -e $node.2/runs.json"));
+    // The nodes delete files meanwhile.
+    run("mkdir ../old; cp -a --sparse=always $node.? ../old || true");
+    deployment.client().query("create table kept as select 7");
+    wait_long_until("the histories have advanced", || {
+        holds("! cmp -s $node.1/runs.json ../old/$node.1/runs.json")
+            && holds("! cmp -s $node.2/runs.json ../old/$node.2/runs.json")
+    });
+
+    // The files of one node are replaced, and the whole directory of the other.
+    run("cp -a --sparse=always --remove-destination ../old/$node.1 . || true");
+    run("mv $node.2 ../new; cp -a --sparse=always ../old/$node.2 .");
+    let are_marked = || holds("test -e $node.1/reverted -a -e $node.2/reverted");
+    wait_long_until("both are given up", are_marked);
+    run("rm $node.1/reverted");
+    wait_long_until("the mark is written again", are_marked);
+    wait_long_until("the status warns", || {
+        deployment.json("status").to_string().contains("went back in time")
+    });
+    assert_eq!(deployment.client().query("table kept"), "7");
+}
+
+#[test]
 #[ignore = "system: needs PostgreSQL, FUSE, root and dnsmasq"]
 fn a_backtrack_is_refused_until_a_clone_on_another_machine_is_complete() {
     let deployment = Deployment::start("machines-clone-lease", Family::V4);

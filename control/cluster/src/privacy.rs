@@ -32,7 +32,7 @@ const MARKERS: &str = "messages.txt node.toml postgres.log repository.json write
 const HARMLESS: &str = "addresses-*.book answer.toml api.txt clone.json clones.txt cluster.lock \
     cluster.toml database.*toml disk-lost format.json founding.toml hosts lock machine.toml \
     moments.* node.toml* origin other.writers readers.txt regions.toml request.* \
-    requirements.json restore.toml reverted rollback.json runs.json scrub-cursor segments.list \
+    requirements.json restore.toml reverted rollback.json runs.* scrub-cursor segments.list \
     steward.lock superseding.* usage.json vote.json witnessed.json writers.toml";
 
 /// Makes whatever this process and its children create private, whatever umask it has inherited.

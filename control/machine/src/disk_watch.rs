@@ -1,7 +1,7 @@
 //! Advances the histories of this machine's disks, and remembers those of the others. That detects
 //! a disk that has gone back in time, and the same writes show whether a disk hangs or fails.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,12 +18,15 @@ use rustix::io::Errno;
 use serde::de::DeserializeOwned;
 
 use crate::context::Context;
-use crate::disks::REVERTED_FILE;
+use crate::disks::{REVERTED_FILE, has_disk};
 use crate::peers::{MachineState, UNREACHABLE_AFTER};
 use crate::{identity, lock};
 
 /// The file in a node's directory.
 const HISTORY_FILE: &str = "runs.json";
+
+/// Its next version, while that is made durable.
+const NEXT_HISTORY_FILE: &str = "runs.next";
 
 /// The file in the machine's directory.
 const WITNESSED_FILE: &str = "witnessed.json";
@@ -35,7 +38,13 @@ const TICK_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(crate) struct DiskWatch {
     context: Arc<Context>,
-    histories: BTreeMap<Voter, DiskHistory>,
+    /// What it has last read from or written to each node's directory, by node name. It keeps those
+    /// of lost directories, because a file restore may empty one before it fills it.
+    histories: BTreeMap<String, (Voter, DiskHistory)>,
+    /// The nodes whose history was missing or damaged at the last tick, as it is amid a copy.
+    unreadable: BTreeSet<String>,
+    /// The nodes that it has given up.
+    reverted: BTreeSet<String>,
     witnessed: BTreeMap<Voter, Mark>,
 }
 
@@ -49,6 +58,21 @@ fn load<T: DeserializeOwned + Default>(path: PathBuf) -> io::Result<T> {
     }
 }
 
+/// Replaces the `last` history in the directory `home` by the `next`, unless the stored one lacks
+/// its last mark. Returns that mark then.
+fn replace(home: &Path, last: &DiskHistory, next: &DiskHistory) -> io::Result<Option<Mark>> {
+    let path = home.join(HISTORY_FILE);
+    let staged = home.join(NEXT_HISTORY_FILE);
+    // A sync can take seconds during a restore, so none comes between the check and the rename.
+    state_file::store_versioned(&staged, next)?;
+    let missed = last.missing_from(SOUND, &load(path.clone())?);
+    if missed.is_none() {
+        fs::rename(staged, &path)?;
+        state_file::sync_parent(&path)?;
+    }
+    Ok(missed)
+}
+
 impl DiskWatch {
     /// Loads the files. The machine's first published state must have what it has witnessed.
     pub(crate) fn open(context: &Arc<Context>) -> io::Result<Self> {
@@ -57,9 +81,16 @@ impl DiskWatch {
         lock(&context.condition).witnessed = witnessed.clone();
         let mut histories = BTreeMap::new();
         for (name, disk) in context.disks.states() {
-            histories.insert(disk.id, load(directory.join(name).join(HISTORY_FILE))?);
+            let history = load(directory.join(&name).join(HISTORY_FILE))?;
+            histories.insert(name, (disk.id, history));
         }
-        Ok(Self { context: Arc::clone(context), histories, witnessed })
+        Ok(Self {
+            context: Arc::clone(context),
+            histories,
+            unreadable: BTreeSet::new(),
+            reverted: BTreeSet::new(),
+            witnessed,
+        })
     }
 
     pub(crate) fn run(mut self) {
@@ -108,7 +139,9 @@ impl DiskWatch {
     }
 
     fn excerpts(&self, others: &[Arc<MachineState>]) -> BTreeMap<Voter, DiskHistory> {
-        let excerpts = self.histories.iter().map(|(disk, history)| {
+        let disks = self.context.disks.states();
+        let used = self.histories.iter().filter(|(name, _)| disks.contains_key(*name));
+        let excerpts = used.map(|(_, (disk, history))| {
             let seen = others.iter().filter_map(|state| state.condition.witnessed.get(disk));
             (*disk, history.excerpt(&Vec::from_iter(seen.copied())))
         });
@@ -116,17 +149,24 @@ impl DiskWatch {
     }
 
     fn tick(&mut self) {
-        let disks = self.context.disks.states();
-        self.histories.retain(|id, _| disks.values().any(|disk| disk.id == *id));
-        for (name, disk) in disks {
-            let history = self.histories.entry(disk.id).or_default();
+        let unreadable = std::mem::take(&mut self.unreadable);
+        for (name, disk) in self.context.disks.states() {
+            let known = self.histories.get(&name).filter(|(id, _)| *id == disk.id);
+            let history = known.map(|(_, history)| history.clone()).unwrap_or_default();
             let next = history.advanced(self.context.process);
             let home = self.context.disks.home(&name);
-            if home
-                .and_then(|home| state_file::store_versioned(&home.join(HISTORY_FILE), &next))
-                .is_ok()
-            {
-                *history = next;
+            match home.and_then(|home| replace(&home, &history, &next)) {
+                Ok(None) => drop(self.histories.insert(name, (disk.id, next))),
+                Ok(Some(missed)) if unreadable.contains(&name) => self.give_up(&name, missed),
+                Ok(Some(_)) => drop(self.unreadable.insert(name)),
+                Err(_) => {}
+            }
+        }
+        // A restore that is still running may delete the file, and the first write may have failed.
+        let Ok(root) = self.context.disks.root() else { return };
+        for home in self.reverted.iter().map(|name| root.join(name)) {
+            if home.join(HISTORY_FILE).exists() && !home.join(REVERTED_FILE).exists() {
+                let _ = state_file::store_private(&home.join(REVERTED_FILE), []);
             }
         }
     }
@@ -145,32 +185,44 @@ impl DiskWatch {
         self.witnessed != before
     }
 
-    /// Gives up each disk of which one of the `others` remembers a later state. Returns whether
-    /// there was any.
-    fn find_reverts(&self, others: &[Arc<MachineState>]) -> bool {
+    /// Gives up each disk of which this process or one of the `others` remembers a later state.
+    /// Returns whether there was any.
+    fn find_reverts(&mut self, others: &[Arc<MachineState>]) -> bool {
+        let Ok(root) = self.context.disks.root() else { return false };
+        let disks = self.context.disks.states();
         // A copy of a running machine is not that machine's past.
-        if identity::is_disputed(&self.context, others) {
-            return false;
-        }
-        let mut has_found = false;
-        for (name, disk) in self.context.disks.states() {
-            let Some(history) = self.histories.get(&disk.id) else { continue };
-            let mut marks =
-                others.iter().filter_map(|state| state.condition.witnessed.get(&disk.id));
-            let Some(missed) = marks.find(|mark| history.lacks(SOUND, **mark)) else { continue };
-            tracing::error!(node = name, "the node's directory was replaced by an older copy");
-            let Ok(home) = self.context.disks.home(&name) else { continue };
-            self.context.disks.forget(&name);
-            has_found = true;
-            // If this fails, the next start finds the same evidence.
-            let _ = state_file::store_private(&home.join(REVERTED_FILE), []).and_then(|()| {
-                state_file::store_versioned(
-                    &home.join(HISTORY_FILE),
-                    &DiskHistory::after_revert(*missed),
-                )
-            });
-        }
-        has_found
+        let witnesses = if identity::is_disputed(&self.context, others) { &[] } else { others };
+        let reverts = self.histories.iter().filter_map(|(name, (disk, history))| {
+            let home = root.join(name);
+            let stored = state_file::load_versioned(&home.join(HISTORY_FILE)).ok().flatten();
+            let own = stored.and_then(|stored| history.missing_from(SOUND, &stored));
+            if disks.get(name).is_none_or(|used| used.id != *disk) {
+                return Some((name.clone(), own.filter(|_| has_disk(&home, *disk))?));
+            }
+            let marks = witnesses.iter().filter_map(|state| state.condition.witnessed.get(disk));
+            let witnessed = || marks.copied().find(|mark| history.lacks(SOUND, *mark));
+            Some((name.clone(), own.or_else(witnessed)?))
+        });
+        let reverts = Vec::from_iter(reverts);
+        reverts.iter().for_each(|(name, missed)| self.give_up(name, *missed));
+        !reverts.is_empty()
+    }
+
+    /// Stops using the directory of the node `name`, whose history lacks the mark `missed`.
+    fn give_up(&mut self, name: &str, missed: Mark) {
+        tracing::error!(node = name, "the node's directory was replaced by an older copy");
+        // If this fails, the next start finds the same evidence.
+        let _ = self.context.disks.root().and_then(|root| {
+            let home = root.join(name);
+            state_file::store_private(&home.join(REVERTED_FILE), [])?;
+            state_file::store_versioned(
+                &home.join(HISTORY_FILE),
+                &DiskHistory::after_revert(missed),
+            )
+        });
+        self.context.disks.forget(name);
+        self.histories.remove(name);
+        self.reverted.insert(name.into());
     }
 
     fn warnings(&self) -> Vec<String> {

@@ -188,6 +188,11 @@ impl Disks {
     }
 }
 
+/// Returns whether the directory `home` has the vote of the disk `id`.
+pub(crate) fn has_disk(home: &Path, id: Voter) -> bool {
+    matches!(state_file::load_versioned::<Disk>(&home.join(FILE)), Ok(Some(disk)) if disk.id == id)
+}
+
 fn summary(disks: &BTreeMap<String, Disk>) -> BTreeMap<String, DiskState> {
     let state = |disk: &Disk| DiskState { id: disk.id, accepted: disk.acceptor.version() };
     disks.iter().map(|(name, disk)| (name.clone(), state(disk))).collect()

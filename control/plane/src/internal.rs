@@ -56,6 +56,8 @@ pub enum PlaneBug {
     RunsByNumber,
     /// A revert within a run is not noticed.
     TicksIgnored,
+    /// A tick overwrites the history of a copy that was restored under the running supervisor.
+    StoredHistoryIgnored,
     /// A secondary region follows a new primary without saving what that lacks.
     SecondaryNotSaved,
     /// A higher generation always replaces a primary region.

@@ -79,6 +79,14 @@ impl DiskHistory {
         !is_forgotten && !self.0.iter().any(has_passed)
     }
 
+    /// Returns the last mark of this history, which a supervisor has written, if the history that
+    /// is `stored` now lacks it. The next tick would erase that evidence.
+    #[must_use]
+    pub fn missing_from(&self, bug: Seeded, stored: &Self) -> Option<Mark> {
+        let last = self.0.last().filter(|_| bug != Some(PlaneBug::StoredHistoryIgnored))?;
+        stored.lacks(bug, *last).then_some(*last)
+    }
+
     /// Returns what another machine remembers of this history, if it had remembered `seen`. It
     /// keeps the evidence of a revert.
     #[must_use]
