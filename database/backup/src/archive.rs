@@ -110,6 +110,12 @@ impl Archive {
         Err(self.give_up())
     }
 
+    /// Returns whether `error` means that objects are lost, and not that the whole repository is
+    /// away, as a share that was unmounted.
+    pub(crate) fn has_lost(&self, error: &BackupError) -> bool {
+        error.is_loss() && self.check_owned().is_ok()
+    }
+
     fn is_owned(&self) -> Result<bool> {
         let repository = &self.repository;
         let has_claim = || {

@@ -204,7 +204,7 @@ impl Bucket {
 
     pub(crate) fn head(&self, name: &str) -> Result<Listed> {
         let path = Path::from(name);
-        self.request(name, async |store| Ok(within(STALL_TIMEOUT, store.head(&path)).await?.into()))
+        self.request(name, async |store| Ok(head(store, &path).await?.into()))
     }
 
     pub(crate) fn put(&self, name: &str, payload: impl Into<PutPayload>) -> Result<()> {
@@ -222,9 +222,11 @@ impl Bucket {
             match upload(store, name, &payload, PutMode::Create).await {
                 Err(failure) if failure.cause == Cause::Exists => Ok(()),
                 Err(failure) if failure.cause == Cause::Refused => {
-                    match within(STALL_TIMEOUT, store.head(&Path::from(name))).await {
-                        Ok(_) => Ok(()),
-                        Err(_) => upload(store, name, &payload, PutMode::Overwrite).await,
+                    match head(store, &Path::from(name)).await {
+                        Err(failure) if failure.cause == Cause::NotFound => {
+                            upload(store, name, &payload, PutMode::Overwrite).await
+                        }
+                        found => found.map(drop),
                     }
                 }
                 outcome => outcome,
@@ -371,8 +373,8 @@ impl Bucket {
                     continue;
                 }
                 Cause::Busy => OUTAGE_TIMEOUT,
-                Cause::Unreachable if is_known => OUTAGE_TIMEOUT,
-                Cause::Unreachable => MISTAKE_TIMEOUT,
+                Cause::Unreachable | Cause::Unrouted if is_known => OUTAGE_TIMEOUT,
+                Cause::Unreachable | Cause::Unrouted => MISTAKE_TIMEOUT,
                 Cause::Stalled
                 | Cause::Denied
                 | Cause::Refused
@@ -449,6 +451,17 @@ async fn within<T>(
     Ok(tokio::time::timeout(timeout, response).await.map_err(|_| Failure::stalled(timeout))??)
 }
 
+/// The response to a HEAD has no body, so only a GET shows whether its 404 is the bucket's own.
+async fn head(store: &dyn ObjectStore, path: &Path) -> Attempt<ObjectMeta> {
+    match within(STALL_TIMEOUT, store.head(path)).await {
+        Err(failure) if failure.cause == Cause::Unrouted => {
+            // The body is not read.
+            Ok(within(STALL_TIMEOUT, store.get(path)).await?.meta)
+        }
+        outcome => outcome,
+    }
+}
+
 async fn upload(
     store: &dyn ObjectStore,
     name: &str,
@@ -496,10 +509,56 @@ pub(crate) fn concurrently<I: Sync, T: Send>(
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use std::io::{BufRead, BufReader, Write};
+    use std::net::TcpListener;
+
+    use object_store::aws::AmazonS3Builder;
     use object_store::memory::InMemory;
     use object_store::throttle::{ThrottleConfig, ThrottledStore};
 
     use super::*;
+
+    /// Returns a bucket whose server answers every request with 404 and `body`.
+    fn not_found(body: &'static str) -> Bucket {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let endpoint = format!("http://{}", listener.local_addr().unwrap());
+        thread::spawn(move || {
+            for mut stream in listener.incoming().flatten() {
+                let lines = BufReader::new(&stream).lines().map_while(io::Result::ok);
+                let request = Vec::from_iter(lines.take_while(|line| !line.is_empty()));
+                let is_head = request.first().is_some_and(|line| line.starts_with("HEAD"));
+                let body = if is_head { "" } else { body };
+                let headers = format!("Connection: close\r\nContent-Length: {}", body.len());
+                let _ = write!(stream, "HTTP/1.1 404 Not Found\r\n{headers}\r\n\r\n{body}");
+            }
+        });
+        let builder = AmazonS3Builder::new().with_endpoint(endpoint).with_allow_http(true);
+        let builder = builder.with_access_key_id("test-id").with_secret_access_key("test-secret");
+        let builder = builder.with_bucket_name("test").with_disable_bulk_delete(true);
+        Bucket::over(Arc::new(builder.build().unwrap()))
+    }
+
+    #[test]
+    fn only_the_buckets_own_answer_means_that_an_object_is_lost() {
+        for (body, is_lost) in [
+            ("<Error><Code>NoSuchKey</Code></Error>", true),
+            ("<Error><Code>NotFound</Code></Error>", false),
+            ("404 page not found", false),
+            ("", false),
+        ] {
+            let bucket = not_found(body);
+            let errors = [
+                bucket.get("object").unwrap_err(),
+                bucket.get_range("object", 0..1).unwrap_err(),
+                bucket.head("object").unwrap_err(),
+            ];
+            assert_eq!(errors.each_ref().map(BackupError::is_loss), [is_lost; 3], "{errors:?}");
+            assert_eq!(bucket.find("object").is_ok(), is_lost, "{body}");
+            assert_eq!(bucket.delete("object").is_ok(), is_lost, "{body}");
+        }
+    }
 
     #[test]
     fn a_stalled_request_is_repeated_once_if_the_server_answers() {

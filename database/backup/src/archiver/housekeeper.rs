@@ -141,7 +141,7 @@ impl Housekeeper<'_> {
             }
             shared.update(|status| status.retention_problem = problem);
             if let Some(loss) =
-                failure.as_ref().filter(|error| error.is_loss() && replaced != failure)
+                failure.as_ref().filter(|error| replaced != failure && self.archive.has_lost(error))
             {
                 shared.replace_chain(self.archive, loss);
                 self.audit_started = Timer::default();

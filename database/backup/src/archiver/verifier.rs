@@ -61,7 +61,7 @@ pub(super) fn run(shared: &Shared) -> Result<()> {
                 shared.warn(Warning::Verification, Some(damage.to_string()));
                 shared.pause(DAMAGE_DELAY)?;
             }
-            Err(error) if error.is_loss() && shared.proceed_with(&archive).is_ok() => {
+            Err(error) if shared.proceed_with(&archive).is_ok() && archive.has_lost(&error) => {
                 shared.replace_chain(&archive, &error);
             }
             Err(BackupError::NoPoint(_) | BackupError::Interrupted) => {}

@@ -23,6 +23,8 @@ pub(super) enum Cause {
     Refused,
     Exists,
     NotFound,
+    /// A 404 without S3's `NoSuchKey`, as from a proxy whose backend is down.
+    Unrouted,
     NoBucket,
 }
 
@@ -47,6 +49,9 @@ impl From<object_store::Error> for Failure {
             (PermissionDenied { .. } | Unauthenticated { .. }, ..)
             | (_, Some("AccessDenied" | "InvalidAccessKeyId" | "ExpiredToken"), _) => Cause::Denied,
             (_, Some("NoSuchBucket"), _) => Cause::NoBucket,
+            (NotFound { .. }, Some("NoSuchKey"), _) => Cause::NotFound,
+            (.., Some(404)) => Cause::Unrouted,
+            // A directory has no status.
             (NotFound { .. }, ..) => Cause::NotFound,
             (AlreadyExists { .. }, ..) => Cause::Exists,
             (_, Some("RequestTimeout"), _) | (.., Some(408 | 429 | 500 | 502..=504)) => Cause::Busy,
@@ -93,9 +98,12 @@ impl Failure {
                 BackupError::Settings(format!("the bucket of {location} does not exist"))
             }
             Cause::NotFound => BackupError::Missing(format!("object {name}")),
-            Cause::Busy | Cause::Unreachable | Cause::Stalled | Cause::Refused | Cause::Exists => {
-                BackupError::Unavailable { location, cause }
-            }
+            Cause::Busy
+            | Cause::Unreachable
+            | Cause::Unrouted
+            | Cause::Stalled
+            | Cause::Refused
+            | Cause::Exists => BackupError::Unavailable { location, cause },
         }
     }
 }
