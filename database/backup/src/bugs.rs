@@ -28,6 +28,14 @@ pub(crate) enum Bug {
     LateLayerUsed,
     /// A lease keeps only the chain that is the best one now.
     LeaseKeepsBestChain,
+    /// All points of an ancestor count as this volume's, also those after a copy has parted from it.
+    EndsIgnored,
+    /// A writer records only the openings since the cut of its history.
+    AncestryNotInherited,
+    /// It omits the openings after the cut that have written nothing, as its history does.
+    IdleWritersForgotten,
+    /// A backtrack's predecessor is taken to have ended at the target.
+    BacktrackEndsAtTarget,
     /// A rewind waits for its repository for ever.
     RewindNeverRolledBack,
     /// The nodes discard old page versions during a rewind.

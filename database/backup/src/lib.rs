@@ -11,6 +11,7 @@
 #![forbid(unsafe_code)]
 
 mod ages;
+mod ancestry;
 mod archive;
 pub mod archiver;
 mod bucket;

@@ -61,45 +61,22 @@ impl Outline {
     /// Fails if the restore points are from several copies of the volume, unless exactly one is at
     /// `lsn`.
     pub fn check_one_branch(&mut self, lsn: Option<Lsn>) -> Result<()> {
-        let is_needed = |span: &Layer| lsn.is_some_and(|lsn| span.surrounds(lsn));
-        self.unfold(is_needed)?;
-        if self.depth == Depth::Recent && self.may_hide_branch(lsn)? {
+        // After the listing, so that they account for all its layers.
+        let mut records = self.repository.ancestries()?;
+        let is_merged = records.len() > 1;
+        // The stored catalog may be that of one copy, and lack the hours of another.
+        if is_merged && self.depth == Depth::Recent {
             *self = self.reload(Depth::Folded)?;
-            self.unfold(is_needed)?;
+            records = self.repository.ancestries()?;
         }
-        // One copy's catalog may list the layers that both share as expired.
-        if lsn.is_none() && self.has_strays() && !self.survey.exclusions.expired.is_empty() {
-            self.reload(Depth::WithExpired)?.check_listed_branches(None)?;
+        self.unfold(|span| lsn.is_some_and(|lsn| span.surrounds(lsn)))?;
+        self.catalog().check_one_branch(lsn, &records)?;
+        // It may also list the layers that both share as expired.
+        if is_merged && lsn.is_none() && !self.survey.exclusions.expired.is_empty() {
+            let widest = Self::at_depth(Arc::clone(&self.repository), Depth::WithExpired)?;
+            widest.catalog().check_one_branch(None, &self.repository.ancestries()?)?;
         }
-        self.check_listed_branches(lsn)
-    }
-
-    /// Returns whether the stored catalog may be that of one copy, and lack the hours of another.
-    fn may_hide_branch(&self, lsn: Option<Lsn>) -> Result<bool> {
-        let is_unknown = |lsn| self.catalog().exact().all(|layer| layer.to.lsn != lsn);
-        Ok(self.has_strays() || lsn.is_some_and(is_unknown) || self.has_several_catalogs()?)
-    }
-
-    /// A writer deletes its older versions, so a second one may be another copy's.
-    fn has_several_catalogs(&self) -> Result<bool> {
-        Ok(self.repository.summary_versions()?.len() > 1)
-    }
-
-    /// Returns whether any restore point lacks a chain.
-    fn has_strays(&self) -> bool {
-        self.catalog().points().len() < self.catalog().exact().count()
-    }
-
-    /// Reads the snapshots only if they can change the result.
-    fn check_listed_branches(&self, lsn: Option<Lsn>) -> Result<()> {
-        self.catalog().check_one_branch(lsn, &[]).or_else(|error| {
-            if self.has_several_catalogs()? {
-                return Err(error);
-            }
-            let snapshots = self.repository.snapshots()?;
-            let pinned = Vec::from_iter(snapshots.iter().map(|snapshot| snapshot.lsn));
-            self.catalog().check_one_branch(lsn, &pinned)
-        })
+        Ok(())
     }
 
     /// Returns the newest restore point.
@@ -306,8 +283,8 @@ impl Outline {
     /// Lists every object, and checks that each period and snapshot of this outline has all that it
     /// needs. Returns the complete catalog.
     pub fn audit(&self) -> Result<Catalog> {
-        let complete = self.reload(Depth::Complete)?;
-        complete.check_listed_branches(None)?;
+        let mut complete = self.reload(Depth::Complete)?;
+        complete.check_one_branch(None)?;
         complete.catalog().check_complete()?;
         complete.check_snapshots(&self.repository.snapshots()?)?;
         let Survey { catalog, exclusions, .. } = complete.survey;

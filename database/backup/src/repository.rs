@@ -19,6 +19,7 @@ use crate::layer::Layer;
 use crate::settings::{BackupSettings, Location};
 use crate::{BackupError, Result};
 
+mod ancestries;
 mod claims;
 pub(crate) mod heartbeat;
 mod manifest;

@@ -194,7 +194,7 @@ impl World {
 }
 
 /// Returns a history in which each of the `writers` has opened at ten times its number.
-fn opened_by(writers: Range<u64>) -> History {
+pub(crate) fn opened_by(writers: Range<u64>) -> History {
     writers.fold(History::new(), |history, writer| {
         let epoch = VolumeEpoch::new(writer, InstanceId::new(writer));
         let after = Lsn::new(writer * 10);

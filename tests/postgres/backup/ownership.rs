@@ -290,7 +290,8 @@ fn a_restore_does_not_choose_between_merged_branches() {
     up.down();
     output_of(Command::new("cp").arg("-a").args([&home, &copy]));
     output_of(Command::new("cp").arg("-a").args([&backup, &other]));
-    let branches = [(&copy, &other, "copy", 2000), (&home, &backup, "original", 1)];
+    // The copy runs later and writes more, so its layers look like those after a failover.
+    let branches = [(&home, &backup, "original", 1), (&copy, &other, "copy", 2000)];
     let ends = branches.map(|(home, path, origin, rows)| {
         let database = Database::start_in(home, &["--backup", text(path)]);
         database.query(&format!("update orders set origin = '{origin}'"));

@@ -131,6 +131,7 @@ fn try_attach(
         let possible = &ancestors | &possible_writers(&history, survey.catalog.layers());
         let strangers = ownership::strangers(SOUND, &survey.catalog, &possible);
         hide(&mut survey, &strangers);
+        repository.record_ancestry(claim, &history)?;
     }
     let Survey { catalog, exclusions, upkeep, .. } = survey;
     if is_reverted && !rejects {

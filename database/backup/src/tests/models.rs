@@ -5,6 +5,7 @@ use std::hash::Hash;
 
 use stateright::{Checker, Model};
 
+mod copies;
 mod repository;
 mod rewind;
 

@@ -66,6 +66,7 @@ proptest! {
             }
         }
         world.beat();
+        record(&world, 1, Lsn::ZERO);
         let outline = world.outline();
         prop_assert_eq!(outline.clone().check_one_branch(None), Ok(()));
         let complete = outline.audit().unwrap();
@@ -106,6 +107,56 @@ fn a_search_finds_a_point_inside_a_span() {
     }
 }
 
+/// Records the ancestry of `writer`, whose volume has left the first writer at LSN `found`. With
+/// the same claim number for all, no record replaces an earlier one of a higher `writer`.
+fn record(world: &World, writer: u64, found: Lsn) {
+    let opening = |counter, writer, after: Lsn| {
+        let epoch = VolumeEpoch::new(counter, InstanceId::new(writer));
+        TruncationRange::new(epoch, after, after.plus(1).unwrap()).unwrap()
+    };
+    let first = History::new().with(opening(1, 1, Lsn::ZERO));
+    let history = if writer == 1 { first } else { first.with(opening(2, writer, found)) };
+    world
+        .repository
+        .record_ancestry(Claim { number: 1, writer, established: 0 }, &history)
+        .unwrap();
+}
+
+/// Leaves the records of the first writer, and of a copy that has parted from it at `shared`.
+fn merge_records(world: &World, shared: &Layer) {
+    record(world, 2, shared.to.lsn);
+    record(world, 1, Lsn::ZERO);
+}
+
+/// Adds a layer of the second writer.
+fn plant(world: &World, from: Point, lsn: u64, time: i64) -> Layer {
+    let timing = Timing { previous: from.lsn, first: time, last: time };
+    let layer = Layer::new(from, Point { lsn: Lsn::new(lsn), writer: 2 }, timing);
+    Upload::new(&world.repository, layer, &|_| false).unwrap().finish(Kind::Exact).unwrap()
+}
+
+fn is_refused(world: &World, lsn: Option<Lsn>) -> bool {
+    matches!(world.outline().check_one_branch(lsn), Err(BackupError::NoPoint(_)))
+}
+
+#[test]
+fn the_same_layers_are_a_failover_or_a_copy_as_the_successor_has_recorded() {
+    let mut world = World::in_memory();
+    let shared = world.write([1], 8);
+    let late = world.write([2], 8);
+    plant(&world, shared.to, 50, START + 9000);
+    record(&world, 1, Lsn::ZERO);
+    for (found, is_copy) in [(shared.to.lsn, true), (late.to.lsn, false)] {
+        let repository = &world.repository;
+        repository.bucket().delete("ancestry/000000000001_2").unwrap();
+        record(&world, 2, found);
+        assert_eq!(
+            (is_refused(&world, None), repository.ancestries().unwrap().len()),
+            (is_copy, 1)
+        );
+    }
+}
+
 #[test]
 fn a_stored_catalog_does_not_hide_another_copy() {
     let mut world = World::in_memory();
@@ -114,17 +165,14 @@ fn a_stored_catalog_does_not_hide_another_copy() {
     world.now += 3_600_000;
     world.write([3], 8);
     world.archive.seal().unwrap();
-    let timing = Timing { previous: shared.to.lsn, first: START + 5000, last: START + 5000 };
-    let layer = Layer::new(shared.to, Point { lsn: Lsn::new(50), writer: 2 }, timing);
-    Upload::new(&world.repository, layer, &|_| false).unwrap().finish(Kind::Exact).unwrap();
+    let layer = plant(&world, shared.to, 50, START + 5000);
+    merge_records(&world, &shared);
+    assert!(is_refused(&world, None));
     assert!(matches!(world.outline().audit(), Err(BackupError::NoPoint(_))));
 
     let mut outline = world.outline();
     outline.check_one_branch(Some(layer.to.lsn)).unwrap();
     assert_eq!(outline.at_lsn(layer.to.lsn), Ok((&layer).into()));
-
-    world.repository.write_summary((0, 1), &Summary::default()).unwrap();
-    assert!(matches!(world.outline().check_one_branch(None), Err(BackupError::NoPoint(_))));
 }
 
 #[test]
@@ -132,50 +180,38 @@ fn the_retention_of_one_copy_does_not_hide_another() {
     let mut world = World::in_memory();
     let shared = world.write([1], 8);
     world.write([2], 8);
-    world.now += 3000;
-    world.write([3], 8);
-    let timing = Timing { previous: Lsn::new(49), first: START + 2000, last: START + 2000 };
-    let base = Layer::new(Point::EMPTY, Point { lsn: Lsn::new(50), writer: 2 }, timing);
-    Upload::new(&world.repository, base, &|_| false).unwrap().finish(Kind::Exact).unwrap();
+    plant(&world, Point::EMPTY, 50, START + 9000);
+    merge_records(&world, &shared);
     let mut summary = Summary::default();
     summary.exclusions.expired.push(shared);
     world.repository.write_summary((9, 1), &summary).unwrap();
-    assert!(matches!(world.outline().check_one_branch(None), Err(BackupError::NoPoint(_))));
+    assert!(is_refused(&world, None));
 }
 
 #[test]
-fn a_snapshot_from_before_a_clock_step_is_no_branch_unless_another_catalog_exists() {
+fn a_snapshot_from_before_a_clock_step_is_no_branch() {
     let mut world = World::in_memory();
     let kept = world.write([1], 8);
-    let timing = Timing { previous: Lsn::new(49), first: START - 60_000, last: START - 60_000 };
-    let base = Layer::new(Point::EMPTY, Point { lsn: Lsn::new(50), writer: 2 }, timing);
-    Upload::new(&world.repository, base, &|_| false).unwrap().finish(Kind::Exact).unwrap();
+    plant(&world, Point::EMPTY, 50, START - 60_000);
     world.outline().create_snapshot("kept".parse().unwrap(), (&kept).into()).unwrap();
+    // A mirror that deletes nothing keeps the record of every writer.
+    merge_records(&world, &kept);
     assert_eq!(world.outline().check_one_branch(None), Ok(()));
     world.outline().audit().unwrap();
-
-    for version in [(0, 1), (9, 1)] {
-        world.repository.write_summary(version, &Summary::default()).unwrap();
-    }
-    assert!(matches!(world.outline().check_one_branch(None), Err(BackupError::NoPoint(_))));
 }
 
 #[test]
-fn a_full_listing_finds_an_lsn_that_two_copies_have() {
+fn an_lsn_chooses_a_copy_if_only_that_has_a_point_there() {
     let mut world = World::in_memory();
     let shared = world.write([1], 8);
     let own = world.write([2], 8);
-    world.write([3], 8);
+    let last = world.write([3], 8);
     world.now += 3_600_000;
     world.write([4], 8);
     world.archive.seal().unwrap();
-    let mut from = shared.to;
-    for (lsn, time) in [(own.to.lsn, START + 9000), (Lsn::new(50), START + 10_000)] {
-        let timing = Timing { previous: from.lsn, first: time, last: time };
-        let layer = Layer::new(from, Point { lsn, writer: 2 }, timing);
-        Upload::new(&world.repository, layer, &|_| false).unwrap().finish(Kind::Exact).unwrap();
-        from = layer.to;
-    }
-    let outcome = Outline::list(world.repository).unwrap().check_one_branch(Some(own.to.lsn));
-    assert!(matches!(outcome, Err(BackupError::NoPoint(_))), "{outcome:?}");
+    let twin = plant(&world, shared.to, own.to.lsn.get(), START + 9000);
+    let end = plant(&world, twin.to, 50, START + 10_000);
+    merge_records(&world, &shared);
+    let targets = [shared.to.lsn, own.to.lsn, last.to.lsn, Lsn::new(49), end.to.lsn];
+    assert_eq!(targets.map(|lsn| is_refused(&world, Some(lsn))), [false, true, false, true, false]);
 }
