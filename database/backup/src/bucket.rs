@@ -130,6 +130,21 @@ impl Bucket {
         Self::open(settings)
     }
 
+    /// Like [`Self::create`] for a backup, which must not land in an empty mount point.
+    pub(crate) fn create_mounted(settings: &BackupSettings) -> Result<Self> {
+        if let Location::Directory(path) = &settings.url
+            && let Some(point) = on_disk(&settings.url, path, directory::missing_mount)?
+        {
+            return Err(BackupError::Settings(format!(
+                "cannot back up to {}: /etc/fstab has a file system for {}, which is not mounted. \
+                 Hint: mount it, or choose another directory",
+                settings.url,
+                point.display()
+            )));
+        }
+        Self::create(settings)
+    }
+
     /// Returns a bucket over `store`.
     #[cfg(test)]
     pub(crate) fn over(store: Arc<dyn ObjectStore>) -> Self {

@@ -62,7 +62,7 @@ impl Repository {
 
     /// Opens the repository of `volume`, and creates it if the location has none.
     pub fn create(settings: &BackupSettings, volume: VolumeId) -> Result<Self> {
-        Self::create_in(Bucket::create(settings)?, settings, volume)
+        Self::create_in(Bucket::create_mounted(settings)?, settings, volume)
     }
 
     /// Like [`Self::create`], for an unencrypted location that no other volume can have used. A
@@ -110,7 +110,7 @@ impl Repository {
     /// Checks that [`Self::create`] would succeed, and that objects can be written. A `volume` that
     /// does not exist yet needs an unused location.
     pub fn check(settings: &BackupSettings, volume: Option<VolumeId>) -> Result<()> {
-        let bucket = Bucket::create(settings)?;
+        let bucket = Bucket::create_mounted(settings)?;
         match Manifest::read(&bucket) {
             Err(BackupError::NoRepository(_)) => Self::check_secrets(settings)?,
             found => {

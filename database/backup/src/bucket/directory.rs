@@ -1,7 +1,7 @@
 //! What only a repository in a directory needs.
 
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
@@ -47,6 +47,31 @@ pub(super) fn create(directory: &Path) -> io::Result<()> {
     missing.into_iter().rev().try_for_each(create_one)
 }
 
+/// Returns the mount point that `/etc/fstab` has for `directory`, if nothing is mounted there.
+pub(super) fn missing_mount(directory: &Path) -> Option<PathBuf> {
+    let [planned, mounted] = ["/etc/fstab", "/proc/self/mounts"].map(fs::read_to_string);
+    unmounted(directory, &planned.ok()?, &mounted.ok()?)
+}
+
+fn unmounted(directory: &Path, planned: &str, mounted: &str) -> Option<PathBuf> {
+    let points = |table: &str| {
+        let entries = table.lines().filter(|line| !line.trim_start().starts_with('#'));
+        let points = entries.filter_map(|entry| entry.split_whitespace().nth(1));
+        Vec::from_iter(points.map(|point| PathBuf::from(point.replace("\\040", " "))))
+    };
+    let directory = std::path::absolute(directory).ok()?;
+    let real = directory.ancestors().find_map(|existing| existing.canonicalize().ok())?;
+    let depth = |point: &PathBuf| real.starts_with(point).then(|| point.components().count());
+    // Only the links of the points above the directory are followed: another share may hang.
+    let planned = points(planned).into_iter();
+    let planned = planned.filter(|point| directory.starts_with(point) || real.starts_with(point));
+    let nearest = planned.max_by_key(|point| point.components().count())?;
+    let Ok(nearest) = nearest.canonicalize() else { return Some(nearest) };
+    // A chroot does not list its root.
+    let reached = points(mounted).iter().filter_map(depth).max().unwrap_or(1);
+    (depth(&nearest)? > reached).then_some(nearest)
+}
+
 /// Prepares for writing the object `name`. Its file gets the default mode, so its directory must
 /// keep other users out. A missing `root` is not created, because it may be an unmounted share.
 pub(super) fn prepare(root: &Path, name: &str) -> io::Result<()> {
@@ -84,5 +109,33 @@ pub(super) fn remove_stale_uploads(root: &Path, now: i64) {
                 let _ = fs::remove_file(file.path());
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_on_an_unmounted_file_system_is_recognized() -> io::Result<()> {
+        let home = tempfile::tempdir()?;
+        let share = home.path().canonicalize()?.join("my share");
+        let entry = format!("nas:/export {} nfs defaults 0 0", share.display());
+        let entry = entry.replace("my share", "my\\040share");
+        let root = "/dev/vda / ext4 defaults 0 0\n/swap none swap sw 0 0";
+        let both = format!("{root}\n{entry}");
+        let backup = share.join("backups/shop");
+        assert_eq!(unmounted(&backup, &both, root).as_ref(), Some(&share));
+
+        fs::create_dir(&share)?;
+        let link = home.path().join("link");
+        std::os::unix::fs::symlink(&share, &link)?;
+        for path in [&backup, &link.join("shop")] {
+            assert_eq!(unmounted(path, &both, root).as_ref(), Some(&share));
+            assert_eq!(unmounted(path, &both, &both), None);
+            assert_eq!(unmounted(path, &format!("{root}\n#{entry}"), root), None);
+        }
+        assert_eq!(unmounted(&home.path().join("shop"), &both, root), None);
+        Ok(())
     }
 }
