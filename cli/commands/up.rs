@@ -82,7 +82,8 @@ pub(crate) struct Up {
     backtrack_window_lsns: Option<u64>,
     /// The disk space for the backtrack history, such as 20GB [default: unchanged; auto if new]
     ///
-    /// With `auto`, it is a fifth of the file system. A history that needs more is shortened.
+    /// With `auto`, it is a fifth of the file system, or three times the compressed database if
+    /// that is more. A history that needs more is shortened.
     #[arg(long, value_name = "SIZE|auto")]
     #[arg(help_heading = "Storage")]
     backtrack_budget: Option<Budget>,

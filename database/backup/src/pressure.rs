@@ -12,6 +12,12 @@ const TRIM_DELAY: Duration = Duration::from_secs(10);
 /// The same for all restore points.
 const CLEAR_DELAY: Duration = Duration::from_secs(60);
 
+/// Returns the budget of a history with a `base` of this size if none is configured. It grows with a
+/// large database, whose history would otherwise be deleted although the disk has room.
+pub(crate) fn default_budget(disk: DiskSpace, base: u64) -> u64 {
+    (disk.total / 5).max(3 * base)
+}
+
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Relief {
     None,
@@ -66,6 +72,12 @@ impl Usage {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_default_budget_has_room_for_any_database() {
+        let disk = DiskSpace { total: 1000, available: 500, deficit: 0 };
+        assert_eq!([0, 60, 101].map(|base| default_budget(disk, base)), [200, 200, 303]);
+    }
 
     #[test]
     fn only_a_lasting_shortage_costs_history_and_only_if_that_helps() {

@@ -202,6 +202,13 @@ pub struct ArchivePolicy {
     pub budget: Option<Budget>,
 }
 
+impl ArchivePolicy {
+    /// Returns whether it is a backup for which no operator has chosen a retention.
+    pub(crate) const fn has_default_retention(&self) -> bool {
+        self.budget.is_none() && self.settings.retention.is_none()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

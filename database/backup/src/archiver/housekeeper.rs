@@ -12,7 +12,7 @@ use crate::archive::Archive;
 use crate::bugs::SOUND;
 use crate::layer::Layer;
 use crate::maintenance::Maintenance;
-use crate::pressure::{Relief, Usage};
+use crate::pressure::{self, Relief, Usage};
 use crate::retention::{self, Goal, Limits};
 use crate::status::Task;
 use crate::units::{self, Budget};
@@ -177,9 +177,11 @@ impl Housekeeper<'_> {
     fn retention(&self) -> i64 {
         let policy = &self.shared.policy;
         let claim = self.archive.claim();
+        let is_established = claim.established >= claim.number;
         // No copy shares a backtrack history.
-        let is_established = policy.budget.is_some() || claim.established >= claim.number;
-        lock(&self.shared.upkeep).retention(policy.retention.milliseconds(), is_established)
+        let may_shorten =
+            policy.budget.is_some() || (is_established && !policy.has_default_retention());
+        lock(&self.shared.upkeep).retention(policy.retention.milliseconds(), may_shorten)
     }
 
     fn probe(&mut self) -> Result<()> {
@@ -299,7 +301,7 @@ impl Housekeeper<'_> {
         drop(state);
         let disk = self.archive.repository.bucket().disk_space();
         let configured = shared.policy.budget.and_then(|budget| match budget {
-            Budget::Auto => Some(disk?.total / 5),
+            Budget::Auto => Some(pressure::default_budget(disk?, base)),
             Budget::Bytes(bytes) => Some(bytes),
         });
         let room = disk.map_or(u64::MAX, |disk| (bytes + disk.available).saturating_sub(base));
@@ -332,6 +334,10 @@ impl Housekeeper<'_> {
             self.archive.establish()?;
         }
         let retention = self.retention();
+        if shared.policy.has_default_retention() {
+            let seconds = (retention / 1000).try_into().unwrap_or(u32::MAX);
+            shared.update(|status| status.retention_seconds = seconds);
+        }
         let limits = Limits { now: crate::now(), retention, budget, pinned: Vec::new() };
         let ages = lock(&shared.upkeep).ages.clone();
         let goal = Goal::new(SOUND, &self.archive.view(), &limits, &ages);

@@ -26,10 +26,10 @@ pub(crate) struct Upkeep {
 }
 
 impl Upkeep {
-    /// Returns the retention in force for a writer with this `configured` one. Until its claim is
-    /// established it may be a copy's, whose settings must not shorten the original's backup.
-    pub(crate) fn retention(&mut self, configured: i64, is_established: bool) -> i64 {
-        self.retention = if is_established { configured } else { self.retention.max(configured) };
+    /// Returns the retention in force for a writer with this `configured` one. Neither a default
+    /// `may_shorten` it, nor a writer whose claim is not established, and may be a copy's.
+    pub(crate) fn retention(&mut self, configured: i64, may_shorten: bool) -> i64 {
+        self.retention = if may_shorten { configured } else { self.retention.max(configured) };
         self.retention
     }
 }
