@@ -14,7 +14,7 @@ mod verify;
 ///
 /// A cluster backs up continuously once it has a repository: see `quorate up --backup`, or
 /// `[backup]` in quorate.toml. Without one, these commands use the backtrack history, which is on
-/// one of the cluster's own disks.
+/// the cluster's own disks.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Example: quorate backup list

@@ -1,17 +1,17 @@
 //! The backtrack history of several machines without a backup.
 
-use std::thread;
-use std::time::Duration;
-
 use super::deployment::Deployment;
 use crate::support::machines::Family;
 use crate::support::wait_long_until;
 
 /// A switchover then leaves every earlier state to the history.
-const TABLES: &str =
-    "\n[storage]\nbacktrack_window_lsns = 1000\n[repair]\nreplace_after = \"10s\"\n";
+const TABLES: &str = "\n[storage]\nbacktrack_window_lsns = 1000\n";
 
 const ROWS: &str = "select string_agg(n::text, ' ' order by n) from t";
+
+const ALL_COPIES: &str = "on `db1`, `db2`, `db3`";
+
+const LIST_OWN_COPY: &str = "quorate backup list --from /var/lib/quorate/history";
 
 /// Runs `sql`, and returns a time at which the history has its result.
 fn archive(cluster: &Deployment, sql: &str) -> String {
@@ -32,15 +32,27 @@ fn visit(cluster: &Deployment, time: &str, expected: &str) {
     assert_eq!(cluster.client().query(ROWS), before);
 }
 
+fn wait_for_copies(cluster: &Deployment, expected: &str) {
+    wait_long_until(&format!("the history is {expected}"), || {
+        let line = cluster.json("status")["overview"]["history"].clone();
+        line.as_str().is_some_and(|line| line.ends_with(expected))
+    });
+}
+
 #[test]
 #[ignore = "system: needs PostgreSQL, FUSE, root and dnsmasq"]
-fn the_history_outlasts_a_switchover_and_starts_again_without_its_machine() {
+fn the_history_outlasts_a_switchover_and_the_loss_of_its_keeper() {
     let mut cluster = Deployment::start_with("machines-history", Family::V4, TABLES);
     let first = archive(&cluster, "create table t as select 1 n");
-    cluster.quorate("pg switch");
+    cluster.quorate("pg switch --to db2");
     archive(&cluster, "insert into t values (2)");
-    let history = |cluster: &Deployment| cluster.json("status")["overview"]["history"].to_string();
-    assert!(history(&cluster).ends_with("on `db3`\""), "{}", history(&cluster));
+    wait_for_copies(&cluster, ALL_COPIES);
+    cluster.quorate("backup snapshot before");
+
+    cluster.machines[2].power_off();
+    wait_for_copies(&cluster, "on `db1`, `db2`; not on `db3`");
+    archive(&cluster, "insert into t values (3)");
+    cluster.quorate("backup snapshot without-db3");
     visit(&cluster, &first, "1");
 
     let clone = format!(
@@ -50,57 +62,65 @@ fn the_history_outlasts_a_switchover_and_starts_again_without_its_machine() {
     wait_long_until("the clone is fully copied", || clone.log().contains("fully copied"));
     assert_eq!(cluster.operator.run(&format!("quorate pg psql --dir copy -qAtXc \"{ROWS}\"")), "1");
     clone.stop();
-    assert!(cluster.json("backup list")["periods"][0].is_object());
 
-    cluster.machines[2].power_off();
-    wait_long_until("another machine keeps it", || history(&cluster).contains("shortened"));
-    let second = archive(&cluster, "insert into t values (3)");
-    assert_eq!(cluster.json(&format!("pg backtrack --to '{first}'"))["code"], "out_of_range");
-    archive(&cluster, "insert into t values (4)");
-    visit(&cluster, &second, "1 2 3");
+    cluster.machines[2].power_on();
+    cluster.machines[2].run("find /var/lib/quorate -mindepth 1 -delete");
+    cluster.restart_service(2);
+    wait_for_copies(&cluster, ALL_COPIES);
+    let copy = cluster.machines[2].run(LIST_OWN_COPY);
+    assert!(copy.contains("before") && copy.contains("without-db3"), "{copy}");
 }
 
-/// The old primary's writer still reaches the history, and does not know that it has a successor.
+/// The old primary's writer does not know that it has a successor, and its machine has a copy.
 #[test]
-#[ignore = "system: needs PostgreSQL, FUSE, root and dnsmasq"]
-fn commits_while_the_history_is_cut_off_leave_a_gap_in_it() {
-    let cluster = Deployment::start_with("machines-history-gap", Family::V4, TABLES);
+#[ignore = "long: needs PostgreSQL, FUSE, root and dnsmasq"]
+fn the_history_has_the_commits_made_while_its_keeper_was_cut_off() {
+    let cluster = Deployment::start_with("machines-history-cut", Family::V4, TABLES);
     cluster.quorate("pg switch --to db3");
     let first = archive(&cluster, "create table t as select 1 n");
-    cluster.quorate("repair --pause");
     cluster.machines[2].disconnect();
     let client = cluster.client_of(&[0, 1], 5432);
-    let insert = || client.try_query("insert into t values (2)").is_some();
-    wait_long_until("another primary commits", insert);
-    thread::sleep(Duration::from_secs(3));
-    let during = client.query("select now()");
-    // This also outlasts `replace_after`, which the pause suspends.
-    thread::sleep(Duration::from_secs(12));
-    wait_long_until("a later writer has opened the volume", || {
-        cluster.json("pg switch")["to"].is_string()
+    wait_long_until("another primary commits", || {
+        client.try_query("insert into t select 2 except select n from t").is_some()
     });
-    cluster.machines[2].reconnect();
-    cluster.quorate("repair --resume");
-    cluster.wait_until_healthy();
+    let during = archive(&cluster, "select");
     archive(&cluster, "insert into t values (3)");
-
-    // A backtrack would also ask the nodes, which may still have that state.
-    let refusal = cluster.json(&format!("backup verify --to '{during}'"));
-    assert!(refusal["error"].to_string().contains("is in a gap"), "{refusal}");
+    cluster.machines[2].reconnect();
+    cluster.wait_until_healthy();
+    wait_for_copies(&cluster, ALL_COPIES);
+    cluster.quorate("pg switch");
+    visit(&cluster, &during, "1 2");
     visit(&cluster, &first, "1");
 }
 
 #[test]
-#[ignore = "system: needs PostgreSQL, FUSE, root and dnsmasq"]
-fn a_machine_that_was_cut_off_does_not_take_the_history() {
-    let cluster = Deployment::start_with("machines-history-kept", Family::V4, TABLES);
+#[ignore = "long: needs PostgreSQL, FUSE, root and dnsmasq"]
+fn a_snapshot_needs_two_copies_and_an_older_one_replaces_neither() {
+    let mut cluster = Deployment::start_with("machines-history-older", Family::V4, TABLES);
     archive(&cluster, "create table t as select 1 n");
-    cluster.machines[1].disconnect();
-    thread::sleep(Duration::from_secs(20));
-    // It creates the directory before it proposes the move, which only a race would let win.
-    assert!(!cluster.machines[1].path("/var/lib/quorate/history").exists());
-    cluster.machines[1].reconnect();
+    wait_for_copies(&cluster, ALL_COPIES);
+    let keeper = &cluster.machines[2];
+    keeper
+        .run("until cp -a /var/lib/quorate/history /var/lib/older; do rm -r /var/lib/older; done");
+    cluster.quorate("backup snapshot kept");
+
+    let block = "cd /var/lib/quorate; mv history blocked; touch history";
+    cluster.machines[..2].iter().for_each(|machine| drop(machine.run(block)));
+    wait_long_until("the status warns", || {
+        let overview = &cluster.json("status")["overview"];
+        overview["health"] == "degraded" && overview["history"].to_string().contains("only on")
+    });
+    assert!(cluster.json("backup snapshot refused")["error"].is_string());
+
+    cluster.machines.iter_mut().for_each(|machine| machine.power_off());
+    let unblock = "cd /var/lib/quorate; rm history; mv blocked history";
+    let revert = "cd /var/lib/quorate; rm -r history; mv ../older history";
+    for (index, script) in [unblock, unblock, revert].into_iter().enumerate() {
+        cluster.machines[index].power_on();
+        cluster.machines[index].run(script);
+        cluster.restart_service(index);
+    }
     cluster.wait_until_healthy();
-    let history = cluster.json("status")["overview"]["history"].to_string();
-    assert!(history.ends_with("on `db3`\""), "{history}");
+    wait_for_copies(&cluster, ALL_COPIES);
+    assert!(cluster.machines.iter().all(|machine| machine.run(LIST_OWN_COPY).contains("kept")));
 }

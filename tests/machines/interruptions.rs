@@ -93,13 +93,7 @@ const CASES: [Case; 11] = [
             "primary | cmp -s before - && exit 1; :",
         )
     },
-    case(
-        "create_snapshot",
-        // The outcome stays unknown while db3, which keeps the history, is lost.
-        "primary | grep -qv db3 || quorate pg switch",
-        "quorate backup snapshot s$n",
-        "quorate backup list | grep -w s$n",
-    ),
+    case("create_snapshot", "", "quorate backup snapshot s$n", "quorate backup list | grep -w s$n"),
     case(
         "add_replica",
         "replicas >before",

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_backup::internal::HistoryReport;
 use quorate_plane::internal::disk_history::{DiskHistory, Mark};
 use quorate_plane::internal::register::Voter;
 use quorate_plane::internal::tenure::Fitness;
@@ -41,8 +42,10 @@ pub(crate) struct Condition {
     pub(crate) witnessed: BTreeMap<Voter, Mark>,
     /// Why it does not use some of its node directories.
     pub(crate) disk_warnings: Vec<String>,
-    /// Whether its version can keep the backtrack history.
-    pub(crate) can_keep_history: bool,
+    /// Whether its version and its configuration let it have a copy of the backtrack history.
+    pub(crate) can_copy_history: bool,
+    /// The state of that history, if it is the keeper.
+    pub(crate) history: Option<HistoryReport>,
     /// The free bytes of each of its nodes.
     pub(crate) free_space: Vec<u64>,
     /// What it has read from `quorate.toml`.

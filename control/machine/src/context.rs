@@ -24,7 +24,7 @@ use crate::config::{ClusterConfig, Machine, RepairSettings};
 use crate::directory::Directory;
 use crate::disks::Disks;
 use crate::halt::Halt;
-use crate::history::HistorySocket;
+use crate::history::HistorySockets;
 use crate::lock;
 use crate::metadata::{Metadata, Node};
 use crate::peers::{MachineState, Peer, Published};
@@ -68,7 +68,7 @@ pub(crate) struct Context {
     pub(crate) published: Published,
     pub(crate) operations: Operations,
     pub(crate) directory: Mutex<Directory>,
-    pub(crate) history: HistorySocket,
+    pub(crate) history: HistorySockets,
     pub(crate) orders: Mutex<Orders>,
     /// The disks that a running `repair --lost` has named.
     pub(crate) lost: Mutex<Voters>,
@@ -130,16 +130,12 @@ impl Context {
             published: Published::default(),
             operations: Operations::new(&own.name, process),
             directory: Mutex::new(Directory::create(directory, &config, &own)?),
-            history: HistorySocket::default(),
+            history: HistorySockets::default(),
             orders: Mutex::default(),
             lost: Mutex::default(),
             failed_placement: Mutex::default(),
             abandoned: Mutex::default(),
-            condition: Mutex::new(Condition {
-                can_keep_history: true,
-                settings: config.digest(),
-                ..Condition::default()
-            }),
+            condition: Mutex::new(Condition { settings: config.digest(), ..Condition::default() }),
             is_admitted: AtomicBool::new(false),
             disk_polled: Mutex::new(since_boot()),
             writer_process: Mutex::default(),
@@ -202,7 +198,6 @@ impl Context {
         let mut directory = lock(&self.directory);
         let Some(entry) = self.store.chosen().filter(|_| self.disks.root().is_ok()) else { return };
         let written = directory.update(&entry.value, &self.usable_nodes(&entry.value));
-        let written = written.and(self.history.update(self));
         if let (false, Err(error)) =
             (self.is_stale.swap(written.is_err(), Ordering::Relaxed), written)
         {

@@ -17,6 +17,7 @@ use quorate_cluster::replicas::ReplicaSet;
 use quorate_cluster::{Result, bail, clones, fault};
 use quorate_local::settings::PENDING_FILE;
 use quorate_local::shutdown;
+use quorate_plane::internal::custody::Roster;
 use quorate_postgres::WalHistory;
 use quorate_runtime::hosts;
 use quorate_runtime::tls::FOLDER;
@@ -27,7 +28,7 @@ use crate::config::{ClusterConfig, Machine, REPLICAS_MAX};
 use crate::context::Context;
 use crate::directory::is_generated;
 use crate::endpoints;
-use crate::metadata::{History, Metadata, NODES, Node, Replica, node_port};
+use crate::metadata::{Metadata, NODES, Node, Replica, node_port};
 
 /// Stands for the operation that has added a replica of the local cluster.
 const GROWTH: &str = "growth";
@@ -188,8 +189,9 @@ pub(crate) fn metadata(context: &Context) -> Result<Option<Metadata>> {
     }));
     let [writer, standby] = [WRITER, STANDBY].map(|name| WalHistory::marks(&directory.join(name)));
     metadata.wal_marks = WalHistory::merged(&writer, &standby);
-    let history = History { machine: own.name.clone(), lost: None };
-    metadata.history = directory.join(HISTORY).exists().then_some(history);
+    if directory.join(HISTORY).exists() {
+        metadata.set_roster(Roster::inherited(own.name.clone()));
+    }
     metadata.name_founding();
     Ok(Some(metadata))
 }

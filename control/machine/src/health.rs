@@ -25,7 +25,7 @@ use crate::halt::Halt;
 use crate::metadata::Node;
 use crate::operations::Operator;
 use crate::peers::MachineState;
-use crate::{compatibility, identity, lock};
+use crate::{compatibility, history, identity, lock};
 
 const INTERVAL: Duration = Duration::from_millis(100);
 
@@ -111,6 +111,7 @@ pub(crate) fn warnings(context: &Context) -> Vec<String> {
     let mut warnings: Vec<String> =
         context.expected_peers().filter_map(|peer| peer.warning()).collect();
     warnings.extend(lock(&context.condition).drift.clone());
+    warnings.extend(history::status(context).and_then(|status| status.warning));
     let misplaced = context.store.chosen().map_or(0, |entry| entry.value.misplaced().count());
     if misplaced > 0 {
         warnings.push(format!("{misplaced} of the copies have yet to move to other machines"));

@@ -1,33 +1,51 @@
-//! The backtrack history of a cluster without a backup. One machine keeps it, and each supervisor
-//! has a socket that leads there.
+//! The backtrack history of a cluster without a backup. Each storage machine has a copy, and each
+//! supervisor has a socket that leads to all of them.
 
-use std::any::Any;
-use std::fs::{self, DirBuilder};
-use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use std::{fs, io, thread};
 
 use quorate_api::internal::HISTORY as HISTORY_CALL;
 use quorate_api::route::Call;
-use quorate_api::tunnel::Destination;
+use quorate_api::tunnel::{Destination, Listener};
 use quorate_api::{ApiError, ErrorCode};
-use quorate_backup::internal::{HISTORY_SOCKET, HistoryServer};
+use quorate_backup::internal::{HISTORY_SOCKET, HistoryServer, HistoryService, with_short_path};
 use quorate_backup::units::Period;
-use quorate_cluster::Result;
-use quorate_cluster::archive::{BACKTRACK_WINDOW, HISTORY};
-use quorate_cluster::restore::WallTime;
-use quorate_plane::internal::SOUND;
-use quorate_plane::internal::custody::{Custody, CustodyView, Holder};
-use quorate_runtime::internal::state_file;
+use quorate_cluster::archive::BACKTRACK_WINDOW;
+use quorate_plane::internal::custody::Roster;
 
 use crate::context::Context;
 use crate::lock;
-use crate::metadata::{History, Metadata};
 
-/// The machine that this one's socket leads to, and the listener.
+mod machines;
+mod status;
+
+use machines::Machines;
+pub(crate) use status::status;
+
+/// How often the keeper checks its copies, and the other machines check the keeper.
+const INTERVAL: Duration = Duration::from_millis(500);
+
+/// This machine's socket, and its tunnels to those of the others.
 #[derive(Debug, Default)]
-pub(crate) struct HistorySocket(Mutex<Option<(String, Box<dyn Any + Send>)>>);
+pub(crate) struct HistorySockets(Mutex<SocketState>);
+
+#[derive(Debug, Default)]
+enum SocketState {
+    #[default]
+    Unopened,
+    Open(Listeners),
+    Closed,
+}
+
+#[derive(Debug)]
+struct Listeners {
+    service: Arc<HistoryService>,
+    paths: Vec<PathBuf>,
+    _server: HistoryServer,
+    _tunnels: Vec<Listener>,
+}
 
 /// Returns how far back the history is meant to reach, if the cluster has one.
 fn window(context: &Context) -> Option<Period> {
@@ -36,124 +54,93 @@ fn window(context: &Context) -> Option<Period> {
     Some(window).filter(|window| database.backup.is_none() && window.0 > 0)
 }
 
-/// Returns the place of the history, if the cluster has one.
-pub(crate) fn place(context: &Context) -> Option<History> {
-    window(context).and(context.store.chosen()?.value.history.clone())
+/// Returns the roster of the history, if the cluster has one.
+pub(crate) fn roster(context: &Context) -> Option<Roster<String>> {
+    window(context).and(context.store.chosen()?.value.roster())
 }
 
-fn socket(context: &Context) -> PathBuf {
-    context.runtime.join(HISTORY_SOCKET)
+/// Returns the socket that leads to the service of `machine`. No machine has a dot in its name.
+fn socket(context: &Context, machine: &str) -> PathBuf {
+    if machine == context.own.name {
+        context.runtime.join(HISTORY_SOCKET)
+    } else {
+        context.runtime.join(format!("history.{machine}.sock"))
+    }
 }
 
-/// Returns where a tunnel to the history ends. It is not forwarded, so that none runs in a circle.
+/// Returns where another machine's or a command's tunnel to the history ends.
 pub(crate) fn destination(context: &Context) -> Result<Destination, ApiError> {
-    if !context.history.leads_to(&context.own.name) {
-        return Err(ErrorCode::NotFound.error("this machine does not keep the backtrack history"));
+    if window(context).is_none() {
+        return Err(ErrorCode::NotFound.error("this machine has no backtrack history"));
     }
-    Ok(Destination { socket: socket(context), origin: None })
+    Ok(Destination { socket: socket(context, &context.own.name), origin: None })
 }
 
-impl HistorySocket {
-    fn leads_to(&self, name: &str) -> bool {
-        lock(&self.0).as_ref().is_some_and(|(machine, _)| machine == name)
-    }
-
-    /// Makes the socket lead to the machine that the metadata names.
-    pub(crate) fn update(&self, context: &Context) -> Result<()> {
-        let Some(History { machine, .. }) = place(context) else { return Ok(()) };
-        let socket = socket(context);
-        if self.leads_to(&machine) && socket.exists() {
-            return Ok(());
-        }
-        self.close(context);
-        fs::create_dir_all(&context.runtime)?;
-        let call = Call { id: HISTORY_CALL.into(), ..Call::default() };
-        let listener: Box<dyn Any + Send> = match context.peer(&machine) {
-            Some(peer) => Box::new(peer.tunnels.listen(&socket, call, 0)?),
-            None if machine == context.own.name => {
-                Box::new(HistoryServer::listen(&socket, &context.dir.directory.join(HISTORY))?)
-            }
-            None => return Ok(()),
-        };
-        *lock(&self.0) = Some((machine, listener));
-        Ok(())
-    }
-
-    pub(crate) fn close(&self, context: &Context) {
-        lock(&self.0).take();
-        let _ = fs::remove_file(socket(context));
-    }
-}
-
-/// Starts a history here if the cluster has none, or if the one that it had is lost.
-pub(crate) fn keep(
-    context: &Context,
-    custody: &mut Custody<String>,
-    elapsed: Duration,
-) -> Result<()> {
+/// Starts this machine's part in the history, if the cluster has one.
+pub(crate) fn start(context: &Arc<Context>) -> io::Result<()> {
     if window(context).is_none() {
         return Ok(());
     }
-    let own = &context.own.name;
-    let Metadata { history: known, repairs_paused, nodes, .. } = context.metadata()?;
-    let voters = nodes.iter().filter(|node| node.is_voter && context.is_reachable(&node.machine));
-    let holder = known.as_ref().map(|History { machine, .. }| Holder {
-        name: machine.clone(),
-        is_reachable: context.is_reachable(machine),
-        is_reached_by_others: context.others().iter().any(|it| it.processes.contains_key(machine)),
-    });
-    let directory = context.disks.root()?.join(HISTORY);
-    let is_own = holder.as_ref().is_some_and(|holder| holder.name == *own);
-    let view = CustodyView { holder, voters: voters.count(), is_paused: repairs_paused };
-    let is_vacant = custody.is_vacant(SOUND, elapsed, context.repair.grace.unreachable, view);
-    let is_emptied = is_own && !directory.try_exists()?;
-    let is_chosen = is_vacant && preferred(context) == Some(own);
-    if !is_emptied && !is_chosen {
-        return Ok(());
-    }
-    let create = || DirBuilder::new().recursive(true).mode(0o700).create(&directory);
-    // A crash must neither hide a loss, nor make a new history look like a lost one.
-    if !is_emptied {
-        create()?;
-        state_file::sync_parent(&directory)?;
-    }
-    let lost = known.as_ref().map(|earlier| (quorate_backup::now(), earlier.machine.clone()));
-    let history = Some(History { machine: own.clone(), lost });
-    context.update(&|metadata| {
-        let is_held = metadata.repairs_paused && known.is_some() && !is_emptied;
-        if metadata.history == known && !is_held {
-            metadata.history.clone_from(&history);
-        }
-    })?;
-    tracing::info!("starting a backtrack history");
-    Ok(create()?)
+    let context = Arc::clone(context);
+    let service = Arc::new(HistoryService::new(Arc::new(Machines(Arc::clone(&context)))));
+    thread::Builder::new().name("history".into()).spawn(move || run(&context, &service)).map(drop)
 }
 
-/// Returns the storage machine that is the last to become the primary's. One loss then takes the
-/// primary or the history, but not both.
-fn preferred(context: &Context) -> Option<&String> {
-    let nodes = context.metadata().ok()?.nodes;
-    let able = context.config.machines.iter().filter(|machine| {
-        let state = context.state_of(&machine.name);
-        // A writer's directory has the name of its machine.
-        machine.name != HISTORY
-            && nodes.iter().any(|node| node.machine == machine.name)
-            && state.is_some_and(|state| state.condition.can_keep_history && !state.is_leaving)
-    });
-    able.max_by_key(|it| (!it.is_writer, it.priority, &it.name)).map(|machine| &machine.name)
+fn run(context: &Context, service: &Arc<HistoryService>) {
+    let mut has_failed = false;
+    loop {
+        let opened = context.history.open(context, service);
+        if let (Err(error), false) = (&opened, has_failed) {
+            tracing::warn!(%error, "cannot open the sockets of the backtrack history");
+        }
+        has_failed = opened.is_err();
+        let is_open = opened.unwrap_or(false);
+        lock(&context.condition).can_copy_history = is_open;
+        let report = is_open.then(|| service.tend()).flatten();
+        lock(&context.condition).history = report;
+        thread::sleep(INTERVAL);
+    }
 }
 
-/// Says where the history is, and whether the loss of a machine has shortened it.
-pub(crate) fn describe(context: &Context) -> Option<String> {
-    let History { machine, lost } = place(context)?;
-    if !context.is_reachable(&machine) {
-        return Some(format!("unavailable: it is on `{machine}`, which is unreachable"));
-    }
-    let start = quorate_backup::now() - i64::from(window(context)?.0) * 1000;
-    Some(match lost.filter(|(time, _)| *time > start) {
-        Some((time, earlier)) => {
-            format!("on `{machine}`; shortened: that on `{earlier}` was lost at {}", WallTime(time))
+impl HistorySockets {
+    /// Creates the sockets unless they exist. Returns `false` once they are closed.
+    fn open(&self, context: &Context, service: &Arc<HistoryService>) -> io::Result<bool> {
+        let mut state = lock(&self.0);
+        match &*state {
+            SocketState::Closed => return Ok(false),
+            SocketState::Open(open) if open.paths.iter().all(|path| path.exists()) => {}
+            SocketState::Open(_) | SocketState::Unopened => {
+                *state = SocketState::Unopened;
+                *state = SocketState::Open(Listeners::new(context, service)?);
+            }
         }
-        None => format!("on `{machine}`"),
-    })
+        Ok(true)
+    }
+
+    /// Ends this machine's part in the history.
+    pub(crate) fn close(&self) {
+        let state = std::mem::replace(&mut *lock(&self.0), SocketState::Closed);
+        if let SocketState::Open(open) = state {
+            open.service.resign();
+            open.paths.iter().for_each(|path| drop(fs::remove_file(path)));
+        }
+    }
+}
+
+impl Listeners {
+    fn new(context: &Context, service: &Arc<HistoryService>) -> io::Result<Self> {
+        fs::create_dir_all(&context.runtime)?;
+        let tunnels = context.peers.iter().map(|peer| {
+            let call = Call { id: HISTORY_CALL.into(), ..Call::default() };
+            let path = socket(context, &peer.name);
+            with_short_path(&path, |short| peer.tunnels.listen(short, call, 0))
+        });
+        let machines = context.config.machines.iter();
+        Ok(Self {
+            _tunnels: tunnels.collect::<io::Result<_>>()?,
+            _server: service.listen()?,
+            service: Arc::clone(service),
+            paths: machines.map(|machine| socket(context, &machine.name)).collect(),
+        })
+    }
 }

@@ -11,7 +11,6 @@ use quorate_cluster::internal::superseding::SupersedingRegions;
 use quorate_cluster::poll::POLL_INTERVAL;
 use quorate_cluster::regions::RegionList;
 use quorate_plane::internal::SOUND;
-use quorate_plane::internal::custody::Custody;
 use quorate_plane::internal::register::Voters;
 use quorate_plane::internal::unattended::{PeerView, UnattendedWatch};
 use quorate_postgres::WalHistory;
@@ -25,7 +24,7 @@ use crate::operations::Operator;
 use crate::peers::{MachineState, UNREACHABLE_AFTER};
 use crate::restore_points::{self, Cursor};
 use crate::store::Update;
-use crate::{growth, history, lock, replicas};
+use crate::{growth, lock, replicas};
 
 const INTERVAL: Duration = Duration::from_millis(500);
 
@@ -47,7 +46,6 @@ pub(crate) struct Maintenance {
     /// The restore point file's inode and the epoch at the last search for discarded ranges.
     searched: Option<(u64, u64)>,
     unattended: UnattendedWatch,
-    custody: Custody<String>,
 }
 
 /// Adds what only this machine knows to the metadata, if there is any.
@@ -104,7 +102,6 @@ impl Maintenance {
             followed,
             searched: None,
             unattended: UnattendedWatch::default(),
-            custody: Custody::default(),
         }
     }
 
@@ -126,8 +123,6 @@ impl Maintenance {
                 results.push(self.take_over(context));
                 results.push(share_local_state(context));
                 results.push(operator.take_over_orphans());
-                // Time in which this thread was blocked does not count.
-                results.push(history::keep(context, &mut self.custody, INTERVAL));
                 results.push(self.share_restore_points(context));
             }
             let problems: Vec<_> =

@@ -9,6 +9,7 @@ use quorate_cluster::internal::region_founding::RegionFounding;
 use quorate_cluster::internal::superseding::SupersedingRegions;
 use quorate_cluster::regions::RegionList;
 use quorate_core::id::SEGMENTS_MAX;
+use quorate_plane::internal::custody::{Replication, Roster};
 use quorate_plane::internal::founding::Founding;
 use quorate_plane::internal::register::{self, Voter, Voters};
 use quorate_runtime::hosts::Host;
@@ -65,9 +66,12 @@ pub(crate) struct Metadata {
     /// What the backup lacked at the last stop, which a repeated one reports again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) unarchived: Option<String>,
-    /// Where the backtrack history is, while there is no backup.
+    /// The keeper of the backtrack history, while there is no backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) history: Option<History>,
+    history: Option<History>,
+    /// Its copies. Every version keeps an unknown field here, but none within `history`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    history_copies: Option<Replication<String>>,
     /// The nodes of a local cluster that have yet to leave its machine.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) misplaced: Vec<String>,
@@ -111,12 +115,11 @@ pub(crate) struct Replica {
     pub(crate) is_draining: bool,
 }
 
-/// The place of the backtrack history.
+/// The other fields of a [`Roster`].
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
-pub(crate) struct History {
-    pub(crate) machine: String,
-    /// When an earlier history was given up, in Unix milliseconds, and the machine that kept it.
-    pub(crate) lost: Option<(i64, String)>,
+struct History {
+    machine: String,
+    lost: Option<(i64, String)>,
 }
 
 /// The result of `quorate pg resize`. It replaces `[compute]` until that table is edited.
@@ -199,6 +202,17 @@ impl Metadata {
 
     pub(crate) fn founding(&self) -> Founding {
         Founding { id: self.founding, disks: self.nodes.iter().map(|node| node.disk).collect() }
+    }
+
+    /// Returns the roster of the backtrack history, unless that has yet to start.
+    pub(crate) fn roster(&self) -> Option<Roster<String>> {
+        let History { machine, lost } = self.history.clone()?;
+        Some(Roster { keeper: machine, lost, replication: self.history_copies.clone() })
+    }
+
+    pub(crate) fn set_roster(&mut self, roster: Roster<String>) {
+        self.history = Some(History { machine: roster.keeper, lost: roster.lost });
+        self.history_copies = roster.replication;
     }
 
     pub(crate) fn next_node_name(&self, machine: &str) -> String {

@@ -155,11 +155,13 @@ impl ClusterConfig {
 "add `[backup]` to {}", self.path.display())
         };
         let version: Value = self.session()?.query(Route::Version)?;
-        let keeper =
-            self.machine(version.get(HISTORY).and_then(Value::as_str).ok_or_else(missing)?)?;
+        let keeper = version.get(HISTORY).and_then(Value::as_str).ok_or_else(missing)?;
+        let others = self.machines.iter().filter(|it| it.nodes > 0 && it.name != keeper);
+        let api = |machine: &Machine| machine.host.address(self.ports.api);
+        let first = api(self.machine(keeper)?);
         fs::create_dir_all(directory)?;
         link_secrets(directory, self)?;
-        HistoryLink::describe(directory, self.volume, keeper.host.address(self.ports.api))?;
+        HistoryLink::describe(directory, self.volume, first, others.map(api).collect())?;
         let link = HistoryLink::open(directory)?.ok_or_else(missing)?;
         Ok((link.settings.clone(), Some(link)))
     }

@@ -31,7 +31,7 @@ use crate::health::HealthWatch;
 use crate::maintenance::Maintenance;
 use crate::operations::Operator;
 use crate::readiness::Readiness;
-use crate::{compatibility, endpoints, growth, lock, preflight, replicas};
+use crate::{compatibility, endpoints, growth, history, lock, preflight, replicas};
 
 mod directory_watch;
 mod host;
@@ -161,6 +161,7 @@ pub fn run(options: &ServeOptions) -> Result<()> {
     thread::Builder::new()
         .name("compatibility".into())
         .spawn(move || compatibility::watch(&checked))?;
+    history::start(&context)?;
     let maintained = Arc::clone(&service);
     thread::Builder::new()
         .name("maintenance".into())

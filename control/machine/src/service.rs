@@ -76,7 +76,7 @@ impl Operator {
                 "is_cut_off": lock(&context.condition).cut_off.is_some(),
                 "is_stopped": self.is_stopped(),
                 HALT: context.halt(),
-                HISTORY: history::place(context).map(|history| history.machine),
+                HISTORY: history::roster(context).map(|roster| roster.keeper),
             })),
             Route::Description | Route::Regions => self.executor.query(route),
             Route::Status | Route::Members | Route::Postgres | Route::Replicas => self.query(route),

@@ -217,6 +217,11 @@ mod tests {
         round_trip::<DiskHistory>("runs", include_str!("../golden/1/runs.json")).unwrap();
         let witnessed = include_str!("../golden/1/witnessed.json");
         round_trip::<BTreeMap<u64, Mark>>("witnessed", witnessed).unwrap();
+        let fields = include_str!("../golden/1/history.txt").trim_end();
+        let with_history = text.replace("\"is_stopped\"", &format!("{fields},\"is_stopped\""));
+        let entry = round_trip::<Entry<Metadata>>("history", &with_history).unwrap();
+        let roster = entry.value.roster().unwrap();
+        assert_eq!((roster.generation(), roster.copies().len()), (3, 2));
         let extended = text.replace("\"is_stopped\"", "\"of_a_later_version\":[1],\"is_stopped\"");
         round_trip::<Entry<Metadata>>("extended", &extended).unwrap();
         let later =

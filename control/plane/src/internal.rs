@@ -172,14 +172,26 @@ pub enum PlaneBug {
     AnnulledIsRewound,
     /// The same once it has recorded its last phase.
     RecordedIsRewound,
-    /// One broken link moves the backtrack history.
-    HistoryMovedByOneLink,
-    /// Short outages of the history's machine add up.
-    HistoryOutagesAccumulate,
-    /// A machine counts its own isolation as an outage of the history's machine.
-    HistoryTimedWhileCutOff,
-    /// The history stays on a lost machine.
-    HistoryNeverMoved,
+    /// A write to the backtrack history is acknowledged with one copy.
+    OneCopySuffices,
+    /// A keeper of the history responds before the metadata lists its members.
+    MembersNotListed,
+    /// A copy of the history that has missed a write stays a member.
+    FailedCopyKept,
+    /// A copy that has been left behind counts as current.
+    UnlistedCopyTrusted,
+    /// A single copy counts as current after a restart.
+    RestartedCopyTrusted,
+    /// A copy that is replaced while its machine runs stays a member.
+    ReplacedCopyTrusted,
+    /// A generation starts from a copy with a lower stamp.
+    OldestCopyChosen,
+    /// A copy accepts the requests of an earlier session.
+    SessionIgnored,
+    /// A superseded keeper can seal a copy.
+    OldKeeperSeals,
+    /// A superseded keeper can list its members.
+    OldKeeperLists,
     /// A time without restore points counts as one without commits.
     SilenceIsIdleness,
     /// So does the time until a backtrack has returned to a point.

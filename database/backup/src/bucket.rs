@@ -335,7 +335,7 @@ impl Bucket {
     pub(crate) fn disk_space(&self) -> Option<DiskSpace> {
         let Location::Directory(path) = self.location() else { return None };
         if is_remote(self.location()) {
-            return Remote::new(path).call(&Request::Space, &PutPayload::new()).ok()?.0.space;
+            return Remote::new(path).call(&Request::Space, &PutPayload::new()).ok()?.space;
         }
         on_disk(self.location(), path, directory::space).ok()?
     }

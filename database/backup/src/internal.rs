@@ -9,7 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::BackupError;
 pub use crate::bucket::is_remote;
-pub use crate::bucket::remote::server::Server as HistoryServer;
+pub use crate::bucket::remote::machines::{HistoryMachines, HistoryView};
+pub use crate::bucket::remote::server::HistoryServer;
+pub use crate::bucket::remote::service::{HistoryReport, HistoryService};
 pub use crate::bucket::remote::{SOCKET as HISTORY_SOCKET, with_short_path};
 use crate::bugs::SOUND;
 pub use crate::outline::Outline;

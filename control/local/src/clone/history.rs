@@ -8,7 +8,7 @@ use quorate_api::client::Client;
 use quorate_api::internal::HISTORY;
 use quorate_api::route::Call;
 use quorate_api::tunnel::{Listener, Tunnels};
-use quorate_backup::internal::{HISTORY_SOCKET, with_short_path};
+use quorate_backup::internal::{HISTORY_SOCKET, HistoryServer, with_short_path};
 use quorate_backup::settings::{BackupSettings, Location};
 use quorate_cluster::Result;
 use quorate_runtime::tls::{Credentials, FOLDER};
@@ -21,11 +21,14 @@ use serde::{Deserialize, Serialize};
 const FILE: &str = "history.toml";
 
 #[derive(Deserialize, Serialize)]
-struct Keeper {
+struct Machines {
     volume: String,
-    /// The API of the machine that keeps the history.
+    /// The API of the machine to ask first.
     #[serde(with = "hosts::text")]
     api: SocketAddr,
+    /// Those to ask when that is unavailable.
+    #[serde(default, with = "hosts::text")]
+    others: Vec<SocketAddr>,
 }
 
 /// A socket that is tunnelled to a history, until this value is dropped.
@@ -33,29 +36,47 @@ struct Keeper {
 pub struct HistoryLink {
     /// The history as a repository.
     pub settings: BackupSettings,
-    _listener: Listener,
+    _relay: HistoryServer,
+    _tunnels: Vec<Listener>,
 }
 
 impl HistoryLink {
-    /// Records where the history of `volume` is, in a `directory` with the operator's certificate.
-    pub fn describe(directory: &Path, volume: VolumeId, api: SocketAddr) -> Result<()> {
-        let keeper = Keeper { volume: volume.to_string(), api };
-        let comment = "The machine that keeps the origin's backtrack history.";
-        Ok(config_file::write(&directory.join(FILE), comment, &keeper)?)
+    /// Records the machines that lead to the history of `volume`, in a `directory` with the
+    /// operator's certificate.
+    pub fn describe(
+        directory: &Path,
+        volume: VolumeId,
+        api: SocketAddr,
+        others: Vec<SocketAddr>,
+    ) -> Result<()> {
+        let machines = Machines { volume: volume.to_string(), api, others };
+        let comment = "The machines that have the origin's backtrack history.";
+        Ok(config_file::write(&directory.join(FILE), comment, &machines)?)
     }
 
     /// Opens the link that `directory` describes, if any.
     pub fn open(directory: &Path) -> Result<Option<Self>> {
         let path = directory.join(FILE);
-        let Some(Keeper { volume, api }) = config_file::read_generated(&path)? else {
+        let Some(Machines { volume, api, others }) = config_file::read_generated(&path)? else {
             return Ok(None);
         };
         let volume = config_file::volume(&path, &volume)?;
         let credentials = Credentials::new(directory.join(FOLDER), volume, CertifiedRole::Operator);
-        let tunnels = Tunnels::new(Arc::new(Client::new(api, credentials)));
-        let socket = directory.canonicalize()?.join(HISTORY_SOCKET);
-        let call = Call { id: HISTORY.into(), ..Call::default() };
-        let _listener = with_short_path(&socket, |socket| tunnels.listen(socket, call, 0))?;
-        Ok(Some(Self { settings: BackupSettings::new(Location::Directory(socket)), _listener }))
+        let directory = directory.canonicalize()?;
+        let mut sockets = Vec::new();
+        let mut listeners = Vec::new();
+        for (index, address) in [api].into_iter().chain(others).enumerate() {
+            let tunnels = Tunnels::new(Arc::new(Client::new(address, credentials.clone())));
+            let socket = directory.join(format!("history.{index}.sock"));
+            let call = Call { id: HISTORY.into(), ..Call::default() };
+            listeners.push(with_short_path(&socket, |socket| tunnels.listen(socket, call, 0))?);
+            sockets.push(socket);
+        }
+        let socket = directory.join(HISTORY_SOCKET);
+        Ok(Some(Self {
+            _relay: HistoryServer::relay(&socket, sockets)?,
+            _tunnels: listeners,
+            settings: BackupSettings::new(Location::Directory(socket)),
+        }))
     }
 }

@@ -119,7 +119,7 @@ impl<'a> MachineHost<'a> {
         let _ = warnings::publish(volume, &[]);
         let _ = free_space::publish(volume, Vec::new());
         let _ = warnings::publish_history(volume, "");
-        self.context.history.close(self.context);
+        self.context.history.close();
         self.servers.stop();
         if self.departure.is_some_and(|departure| departure.is_duplicate) {
             bail!(Conflict, "the other machines reach another process as `{}`",
@@ -371,7 +371,7 @@ impl Host for MachineHost<'_> {
         // The next round tries again.
         let _ = warnings::publish(context.config.volume, &health::warnings(context));
         let _ = free_space::publish(context.config.volume, health::free_space(context));
-        let history = history::describe(context).unwrap_or_default();
+        let history = history::status(context).map(|status| status.line).unwrap_or_default();
         let _ = warnings::publish_history(context.config.volume, &history);
     }
 

@@ -1,10 +1,8 @@
 //! The client of a remote repository, as an object store.
 
-use std::os::unix::net::UnixStream;
-use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::fmt;
+use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
-use std::{fmt, io};
 
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
@@ -15,15 +13,12 @@ use object_store::{
     PutPayload, PutResult, Result,
 };
 
-use super::{Refusal, Request, Response, receive, send, with_short_path};
-use crate::bucket::{Listed, REQUESTS_MAX, STALL_TIMEOUT};
-use crate::lock;
+use super::link::Link;
+use super::{Message, Refusal, Request, Response};
+use crate::bucket::{Listed, STALL_TIMEOUT};
 
 #[derive(Clone, Debug)]
-pub(in crate::bucket) struct Remote {
-    socket: PathBuf,
-    idle: Arc<Mutex<Vec<UnixStream>>>,
-}
+pub(in crate::bucket) struct Remote(Arc<Link>);
 
 fn failed(cause: impl fmt::Display) -> Error {
     Error::Generic { store: "remote", source: cause.to_string().into() }
@@ -41,7 +36,7 @@ fn describe(Listed { name, bytes, modified }: Listed) -> Result<ObjectMeta> {
 
 impl Remote {
     pub(in crate::bucket) fn new(socket: &std::path::Path) -> Self {
-        Self { socket: socket.into(), idle: Arc::default() }
+        Self(Arc::new(Link::new(socket.into())))
     }
 
     /// Sends a request, and blocks until its response.
@@ -49,48 +44,31 @@ impl Remote {
         &self,
         request: &Request,
         object: &PutPayload,
-    ) -> Result<(Response, Vec<u8>)> {
-        let exchange = |stream: io::Result<UnixStream>| -> io::Result<_> {
-            let stream = stream?;
-            stream.set_read_timeout(Some(STALL_TIMEOUT))?;
-            stream.set_write_timeout(Some(STALL_TIMEOUT))?;
-            send(&stream, request, &Vec::from_iter(object.iter().map(|chunk| &**chunk)))?;
-            let response = receive(&stream)?;
-            let mut idle = lock(&self.idle);
-            idle.truncate(REQUESTS_MAX - 1);
-            idle.push(stream);
-            Ok(response)
-        };
-        let kept = lock(&self.idle).pop();
-        let response = match kept.map(|stream| exchange(Ok(stream))) {
-            Some(Err(error)) if error.kind() == io::ErrorKind::WouldBlock => Err(error),
-            Some(Ok(response)) => Ok(response),
-            // The server may have restarted, and every request may be repeated.
-            Some(Err(_)) | None => {
-                exchange(with_short_path(&self.socket, |socket| UnixStream::connect(socket)))
-            }
-        };
-        let (response, bytes) = response.map_err(|_| {
-            lock(&self.idle).clear();
-            failed("the machine that keeps it does not respond")
-        })?;
+    ) -> Result<Response> {
+        let message = Message::Request(request.clone());
+        let object = Vec::from_iter(object.iter().map(|chunk| &**chunk));
         let path = String::new();
-        match response {
-            Ok(response) => Ok((response, bytes)),
-            Err(Refusal::NotFound) => Err(Error::NotFound { path, source: "not found".into() }),
-            Err(Refusal::Exists) => Err(Error::AlreadyExists { path, source: "exists".into() }),
-            Err(Refusal::Failed(cause)) => Err(failed(cause)),
-        }
+        let reply = self.0.call(&message, &object, STALL_TIMEOUT, &|| true);
+        reply.ok_or_else(|| failed("the supervisor does not respond"))?.map_err(|refusal| {
+            match refusal {
+                Refusal::NotFound => Error::NotFound { path, source: refusal.into() },
+                Refusal::Exists => Error::AlreadyExists { path, source: refusal.into() },
+                Refusal::Full
+                | Refusal::Superseded
+                | Refusal::Unavailable(_)
+                | Refusal::Failed(_) => failed(refusal),
+            }
+        })
     }
 
-    async fn ask(self, request: Request, object: PutPayload) -> Result<(Response, Vec<u8>)> {
+    async fn ask(self, request: Request, object: PutPayload) -> Result<Response> {
         tokio::task::spawn_blocking(move || self.call(&request, &object)).await?
     }
 }
 
 impl fmt::Display for Remote {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.socket.display().fmt(out)
+        self.0.socket.display().fmt(out)
     }
 }
 
@@ -117,9 +95,10 @@ impl ObjectStore for Remote {
             }
             Some(_) => return Err(failed("open ranges are not supported")),
         };
-        let (mut response, bytes) = self.clone().ask(request, PutPayload::new()).await?;
+        let Response { mut objects, bytes, .. } =
+            self.clone().ask(request, PutPayload::new()).await?;
         Ok(GetResult {
-            meta: describe(response.objects.pop().ok_or_else(|| failed("no object"))?)?,
+            meta: describe(objects.pop().ok_or_else(|| failed("no object"))?)?,
             range: start..start + bytes.len() as u64,
             payload: GetResultPayload::Stream(stream::iter([Ok(bytes.into())]).boxed()),
             attributes: Attributes::new(),
@@ -144,14 +123,14 @@ impl ObjectStore for Remote {
         let directory = directory.map(Path::to_string).unwrap_or_default();
         let response =
             stream::once(self.clone().ask(Request::List { directory }, PutPayload::new()));
-        let objects = response.map_ok(|(all, _)| stream::iter(all.objects).map(describe));
+        let objects = response.map_ok(|all| stream::iter(all.objects).map(describe));
         objects.try_flatten().boxed()
     }
 
     async fn list_with_delimiter(&self, directory: Option<&Path>) -> Result<ListResult> {
         let directory = directory.map(Path::to_string).unwrap_or_default();
         let request = Request::Directories { directory };
-        let (response, _) = self.clone().ask(request, PutPayload::new()).await?;
+        let response = self.clone().ask(request, PutPayload::new()).await?;
         let directories = response.directories.iter().map(Path::parse);
         Ok(ListResult {
             common_prefixes: directories.collect::<Result<_, _>>()?,

@@ -1,59 +1,97 @@
-//! Serves a directory repository at a Unix socket.
+//! Answers the messages that arrive at a Unix socket.
 
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use std::{fs, io, thread};
+use std::{fmt, fs, io, thread};
 
-use futures_util::TryStreamExt;
-use object_store::path::Path as Name;
-use object_store::{Error, GetOptions, ObjectStoreExt, PutMode};
 use rustix::net::Shutdown;
 use rustix::net::sockopt::socket_peercred;
 
-use super::{Refusal, Request, Response, receive, send, with_short_path};
-use crate::bucket::failure::root_cause;
-use crate::bucket::{RUNTIME, directory};
+use super::link::Link;
+use super::outage::Outage;
+use super::service::FORWARD_TIMEOUT;
+use super::{Message, Refusal, Reply, receive, send, with_short_path};
 
 /// The most connections. A client has one for each concurrent request.
 const CONNECTIONS_MAX: usize = 256;
 
 /// How long a connection may be idle. Its machine may have been lost.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The pause after a connection could not be accepted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// A running server. Once it is dropped, it handles no further request.
-#[derive(Debug)]
-pub struct Server {
+type Handler = Arc<dyn Fn(Message, &[u8]) -> Reply + Send + Sync>;
+
+/// A socket of the history. Once it is dropped, it handles no further message.
+pub struct HistoryServer {
     listener: UnixListener,
     /// Each connection has a weak reference.
-    _root: Arc<PathBuf>,
+    _handler: Arc<Handler>,
 }
 
-impl Server {
-    /// Serves the repository in `root` to this process's user and to root. It never creates `root`.
-    pub fn listen(socket: &Path, root: &Path) -> io::Result<Self> {
+impl HistoryServer {
+    /// Passes the requests at `socket` to one of the `machines`, which are sockets too. It turns to
+    /// the next when one is unavailable.
+    pub fn relay(socket: &Path, machines: Vec<PathBuf>) -> io::Result<Self> {
+        let links = Vec::from_iter(machines.into_iter().map(Link::new));
+        let current = AtomicUsize::new(0);
+        let outage = Outage::default();
+        Self::listen(socket, move |message, object| {
+            let Message::Request(request) = message else {
+                return Err(Refusal::Failed("a relay accepts only requests".into()));
+            };
+            let message = Message::Forwarded { request, hops: 1 };
+            outage.hold(|| {
+                let mut refusal = Refusal::Unavailable("no machine responds".into());
+                let turns = links.iter().enumerate().cycle().skip(current.load(Ordering::Relaxed));
+                for (index, link) in turns.take(links.len()) {
+                    match link.call(&message, &[object], FORWARD_TIMEOUT, &|| true) {
+                        None => current.store(index + 1, Ordering::Relaxed),
+                        Some(Err(cause @ Refusal::Unavailable(_))) => refusal = cause,
+                        Some(reply) => {
+                            current.store(index, Ordering::Relaxed);
+                            return reply;
+                        }
+                    }
+                }
+                Err(refusal)
+            })
+        })
+    }
+
+    /// Serves this process's user and root.
+    pub(super) fn listen(
+        socket: &Path,
+        handler: impl Fn(Message, &[u8]) -> Reply + Send + Sync + 'static,
+    ) -> io::Result<Self> {
         let _ = fs::remove_file(socket);
         let listener = with_short_path(socket, |socket| UnixListener::bind(socket))?;
-        let root = Arc::new(root.to_path_buf());
-        let (accepting, shared) = (listener.try_clone()?, Arc::downgrade(&root));
+        let handler: Arc<Handler> = Arc::new(Arc::new(handler));
+        let (accepting, shared) = (listener.try_clone()?, Arc::downgrade(&handler));
         thread::Builder::new().name("history".into()).spawn(move || accept(&accepting, &shared))?;
-        Ok(Self { listener, _root: root })
+        Ok(Self { listener, _handler: handler })
     }
 }
 
-impl Drop for Server {
+impl fmt::Debug for HistoryServer {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.listener.fmt(out)
+    }
+}
+
+impl Drop for HistoryServer {
     fn drop(&mut self) {
         // This makes a waiting `accept` fail.
         let _ = rustix::net::shutdown(&self.listener, Shutdown::Both);
     }
 }
 
-fn accept(listener: &UnixListener, root: &Weak<PathBuf>) {
-    while root.strong_count() > 0 {
+fn accept(listener: &UnixListener, handler: &Weak<Handler>) {
+    while handler.strong_count() > 0 {
         let Ok((stream, _)) = listener.accept() else {
             thread::sleep(ACCEPT_PAUSE);
             continue;
@@ -61,73 +99,23 @@ fn accept(listener: &UnixListener, root: &Weak<PathBuf>) {
         let user = socket_peercred(&stream).map(|peer| peer.uid);
         let is_trusted =
             user.is_ok_and(|user| user.is_root() || user == rustix::process::geteuid());
-        if is_trusted && root.weak_count() <= CONNECTIONS_MAX {
-            let root = Weak::clone(root);
-            let _ =
-                thread::Builder::new().name("history".into()).spawn(move || serve(&stream, &root));
+        if is_trusted && handler.weak_count() <= CONNECTIONS_MAX {
+            let handler = Weak::clone(handler);
+            let _ = thread::Builder::new()
+                .name("history".into())
+                .spawn(move || serve(stream, &handler));
         }
     }
 }
 
-fn serve(stream: &UnixStream, root: &Weak<PathBuf>) -> io::Result<()> {
-    let runtime = RUNTIME.as_ref().map_err(io::Error::other)?;
+fn serve(mut stream: UnixStream, handler: &Weak<Handler>) -> io::Result<()> {
     stream.set_read_timeout(Some(IDLE_TIMEOUT))?;
     stream.set_write_timeout(Some(IDLE_TIMEOUT))?;
     loop {
-        let (request, object) = receive(stream)?;
-        let Some(root) = root.upgrade().map(Arc::unwrap_or_clone) else { return Ok(()) };
-        match runtime.block_on(respond(&root, request, object)) {
-            Ok((response, object)) => send(stream, &Ok::<_, Refusal>(response), &[&object])?,
-            Err(refusal) => send(stream, &Err::<Response, _>(refusal), &[])?,
-        }
+        let (message, object) = receive(&mut stream)?;
+        let Some(handler) = handler.upgrade().map(Arc::unwrap_or_clone) else { return Ok(()) };
+        let reply = handler(message, &object);
+        let bytes = reply.as_ref().map_or(&[][..], |response| &response.bytes);
+        send(&mut stream, &reply, &[bytes])?;
     }
-}
-
-#[expect(clippy::wildcard_enum_match_arm, reason = "the enum is the library's")]
-impl From<Error> for Refusal {
-    fn from(error: Error) -> Self {
-        match error {
-            Error::NotFound { .. } => Self::NotFound,
-            Error::AlreadyExists { .. } => Self::Exists,
-            other => Self::Failed(root_cause(&other)),
-        }
-    }
-}
-
-async fn respond(
-    root: &Path,
-    request: Request,
-    object: Vec<u8>,
-) -> Result<(Response, Vec<u8>), Refusal> {
-    let store = directory::open(root).map_err(|error| Refusal::Failed(error.to_string()))?;
-    let parse = |name: String| Name::parse(name).map_err(Error::from);
-    let mut response = Response::default();
-    match request {
-        Request::Get { name, range } => {
-            let options = GetOptions { range: range.map(Into::into), ..GetOptions::default() };
-            let found = store.get_opts(&parse(name)?, options).await?;
-            response.objects.push(found.meta.clone().into());
-            return Ok((response, found.bytes().await?.into()));
-        }
-        Request::Head { name } => response.objects.push(store.head(&parse(name)?).await?.into()),
-        Request::Put { name, is_new } => {
-            let name = parse(name)?;
-            let prepared = directory::prepare(root, name.as_ref());
-            prepared.map_err(|error| Refusal::Failed(error.to_string()))?;
-            let mode = if is_new { PutMode::Create } else { PutMode::Overwrite };
-            store.put_opts(&name, object.into(), mode.into()).await?;
-        }
-        Request::Delete { name } => store.delete(&parse(name)?).await?,
-        Request::List { directory } => {
-            let objects = store.list(Some(&parse(directory)?));
-            response.objects = objects.map_ok(Into::into).try_collect().await?;
-        }
-        Request::Directories { directory } => {
-            let found = store.list_with_delimiter(Some(&parse(directory)?)).await?;
-            response.directories = found.common_prefixes.iter().map(Name::to_string).collect();
-        }
-        Request::Space => response.space = directory::space(root),
-        Request::RemoveStaleUploads => directory::remove_stale_uploads(root, crate::now()),
-    }
-    Ok((response, Vec::new()))
 }
