@@ -46,6 +46,12 @@ fn a_region_of_several_machines_survives_a_lost_machine_and_takes_over() {
     east.quorate("region failover --allow-data-loss");
     workload.end_phase("failover");
     wait_long_until("it has rejoined", || status(&east)["is_connected"] == true);
-    assert!(status(&east)["lost_commits"]["snapshot"].is_string());
+    // The saved state is in the history, and so on several machines.
+    let lost = status(&east)["lost_commits"].clone();
+    let snapshot = lost["snapshot"].as_str().unwrap();
+    assert!(east.quorate("backup list").contains(snapshot));
+    let running = &east.machines[(primary + 1) % 3];
+    let list = format!("quorate backup list --from {}", lost["repository"]);
+    assert!(running.run(&list).contains(snapshot));
     workload.verify();
 }

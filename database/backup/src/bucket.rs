@@ -441,7 +441,7 @@ impl Bucket {
 
 /// Returns whether `location` is the socket of a repository on another machine.
 #[must_use]
-pub fn is_remote(location: &Location) -> bool {
+fn is_remote(location: &Location) -> bool {
     matches!(location, Location::Directory(path) if path.ends_with(remote::SOCKET))
 }
 

@@ -8,7 +8,6 @@ use quorate_runtime::internal::state_file;
 use serde::{Deserialize, Serialize};
 
 use crate::BackupError;
-pub use crate::bucket::is_remote;
 pub use crate::bucket::remote::machines::{HistoryMachines, HistoryView};
 pub use crate::bucket::remote::server::HistoryServer;
 pub use crate::bucket::remote::service::{HistoryReport, HistoryService};

@@ -5,7 +5,7 @@ use std::thread;
 use std::time::Duration;
 
 use quorate_backup::archiver::{self, LiveVolume, VolumeReader};
-use quorate_backup::internal::{Outline, is_remote};
+use quorate_backup::internal::Outline;
 use quorate_backup::layer::Point;
 use quorate_backup::repository::Repository;
 use quorate_backup::settings::{ArchivePolicy, BackupSettings, Location, RETENTION};
@@ -43,8 +43,6 @@ impl Shared {
         lsn: Lsn,
         policy: Option<&ArchivePolicy>,
     ) -> Result<()> {
-        // The history of several machines is given up when its machine is lost.
-        let policy = policy.filter(|policy| !is_remote(&policy.settings.url));
         let archived = policy.and_then(|policy| {
             let saved = self.save_state(reader, lsn, policy, archiver::flush);
             saved.inspect_err(|error| tracing::warn!(%error, "cannot archive the last state")).ok()
