@@ -26,6 +26,22 @@ fn refusals_have_a_code_a_cause_and_a_hint() {
 }
 
 #[test]
+fn errors_do_not_repeat_a_secret_of_the_command_line() {
+    for (command, code) in [
+        ("up --backup s3://KEY:hunter2@bucket/prefix", 2),
+        ("backup list --endpoint=https://KEY:hunter2@s3.example", 2),
+        ("pg status password=hunter2", 2),
+        ("postgres://app:hunter2@db/shop", 2),
+        ("status --json --dir postgres://app:hunter2@db/shop", 1),
+    ] {
+        let output = run(&Vec::from_iter(command.split(' ')));
+        let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert_eq!(output.status.code(), Some(code), "{command}: {printed}");
+        assert!(!printed.is_empty() && !printed.contains("hunter2"), "{command}: {printed}");
+    }
+}
+
+#[test]
 fn the_verdict_follows_the_loss_of_nodes() {
     let up = Up::start_with_standby(&directory("messages-verdicts"));
     wait_until("there is a standby", || has_standby(&up));

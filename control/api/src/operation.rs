@@ -199,7 +199,7 @@ impl Task {
     pub fn explain(&self, code: Option<String>, hint: Option<String>) {
         let details = &mut lock(&self.progress).record.details;
         details.code = code;
-        details.hint = hint;
+        details.hint = hint.map(|hint| quorate_runtime::redaction::redact(&hint));
     }
 
     /// Fails if an earlier operation that may restart the primary has not ended.

@@ -6,12 +6,12 @@ const MASK: &str = "***";
 const SECRET_NAMES: [&str; 4] = ["password", "secret", "secret_access_key", "token"];
 
 /// Masks the secret in each `USER:SECRET@HOST`, and the rest of a line after `password=` and the
-/// like.
+/// like, or after SQL's `PASSWORD '`.
 #[must_use]
 pub fn redact(message: &str) -> String {
     let lines = message.split('\n').map(|line| {
         let line: String = line.split_inclusive(' ').map(redact_url).collect();
-        redact_assignment(line)
+        redact_literal(redact_assignment(line))
     });
     lines.collect::<Vec<_>>().join("\n")
 }
@@ -36,6 +36,14 @@ fn redact_assignment(line: String) -> String {
     secret.map(|(name, _)| format!("{name}{MASK}")).unwrap_or(line)
 }
 
+/// A statement that has failed may create a role or a user mapping.
+fn redact_literal(line: String) -> String {
+    const KEYWORD: &str = "password '";
+    let start = line.to_ascii_lowercase().find(KEYWORD);
+    let kept = start.and_then(|start| line.get(..start + KEYWORD.len()));
+    kept.map(|kept| format!("{kept}{MASK}'")).unwrap_or(line)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -47,6 +55,7 @@ mod tests {
             ("KEY:hunter2@minio:9000", "KEY:***@minio:9000"),
             ("bad 'host=a password = 'b c''\nUsage", "bad 'host=a password =***\nUsage"),
             ("AWS_SECRET_ACCESS_KEY=a=", "AWS_SECRET_ACCESS_KEY=***"),
+            ("ALTER ROLE é PASSWORD 'a''b';\nDETAIL", "ALTER ROLE é PASSWORD '***'\nDETAIL"),
         ] {
             assert_eq!(redact(message), redacted);
         }

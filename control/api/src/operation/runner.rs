@@ -420,13 +420,14 @@ mod tests {
         let (journal, operations) = (Arc::new(Mutex::new(Vec::new())), Operations::new("", 1));
         let work = |task: &Task| {
             let name = "é".repeat(30_000);
-            task.explain(None, Some(name.clone()));
+            task.explain(None, Some(format!("check postgres://me:hunter2@db for {name}")));
             Err(ErrorCode::Failed.error(format!("postgres://me:hunter2@db has no {name}")))
         };
         operations.start(journal.clone(), &call("x"), &Value::Null, work).unwrap();
         finish(&operations, "x");
         let stored = serde_json::to_string(&journal.records()).unwrap();
         assert!(stored.contains("postgres://me:***@db has no é"), "{stored}");
+        assert!(!stored.contains("hunter2"), "{stored}");
         assert!(stored.len() < 9000, "{}", stored.len());
     }
 
