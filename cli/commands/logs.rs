@@ -6,6 +6,7 @@ use clap::{Args, value_parser};
 use quorate_api::internal::{LOG_LINES_MAX, LogQuery, LogTail};
 use quorate_cluster::bail;
 use quorate_local::internal::read_logs;
+use quorate_volume::cluster_file::ClusterFile;
 use serde_json::json;
 
 use super::args::{Cluster, ClusterArgs};
@@ -68,6 +69,10 @@ impl Logs {
                 "run `quorate logs --dir /var/lib/quorate` there");
         }
         if count == 0 {
+            // Another user cannot see the logs, and the cluster's file says why.
+            if let Cluster::Local(dir) = &cluster {
+                ClusterFile::load(&dir.directory)?;
+            }
             bail!(NotFound, "there is no such log";
                 "`{}` lists the processes", cluster.command("status"));
         }

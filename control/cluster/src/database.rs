@@ -40,14 +40,6 @@ pub fn running(dir: &ClusterDir) -> Result<(ClusterFile, SocketAddr)> {
         fault!(Refused, "this cluster does not run PostgreSQL";
             "create one that does with `quorate up --postgres --dir ANOTHER`")
     })?;
-    // Another user cannot read the state files either, and would see the database as down.
-    let secret = dir.directory.join(PASSWORD_FILE);
-    if let Err(error) = fs::File::open(&secret)
-        && error.kind() == io::ErrorKind::PermissionDenied
-    {
-        bail!(Denied, "cannot read {}: {error}", secret.display();
-            "run this command as the user that runs the cluster");
-    }
     Ok((file, address))
 }
 

@@ -63,12 +63,13 @@ pub enum ConfigFileError {
 }
 
 fn read_hint(error: &io::Error) -> &'static str {
-    match error.kind() == io::ErrorKind::InvalidData {
-        true => "",
-        false => {
-            ". Specify the path of a configuration file; `quorate configure` and `quorate up` \
-             generate them"
-        }
+    if error.kind() == io::ErrorKind::InvalidData {
+        ""
+    } else if error.kind() == io::ErrorKind::PermissionDenied {
+        ". Hint: run this command as the user that owns it"
+    } else {
+        ". Specify the path of a configuration file; `quorate configure` and `quorate up` \
+         generate them"
     }
 }
 
