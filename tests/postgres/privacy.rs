@@ -72,6 +72,13 @@ fn other_users_read_nothing_under_any_umask() {
     assert!(holders("card-4711").contains(text(&volume)));
     assert_eq!(holders(PASSWORD), format!("{}/postgres.password\n", text(&home)));
     assert_eq!(holders(KEY), "");
+    for command in ["status", "logs"] {
+        // The program's own path may be closed to that user.
+        let script = format!("{NOBODY} /proc/self/fd/0 {command} --dir {}", text(&home));
+        let printed = shell(&format!("{script} <{PROGRAM} 2>&1"));
+        assert!(printed.contains("as the user that owns it"), "{command}: {printed}");
+    }
+    fs::set_permissions(&volume, PermissionsExt::from_mode(0o755)).unwrap();
     up.down();
 
     shell(&format!("chmod -R a+rX {}", text(&home)));
@@ -81,6 +88,8 @@ fn other_users_read_nothing_under_any_umask() {
     let up = start(&home, "077", &[]);
     assert_eq!(rows(), "");
     assert_eq!(query_replica(&home, "table cards"), "card-4711");
+    let volume = up.file().files_of(&active_writer(&home).unwrap());
+    assert_eq!(fs::metadata(volume).unwrap().permissions().mode() & 0o777, 0o700);
     up.down();
 }
 

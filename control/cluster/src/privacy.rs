@@ -28,7 +28,8 @@ const SENSITIVE: &str = "certificates certificates.local damaged-* group-*-*-* m
 /// history.
 const MARKERS: &str = "messages.txt node.toml postgres.log repository.json writer.toml";
 
-/// Quorate's other entries. One that is missing here only keeps the directory itself as it is.
+/// Quorate's other entries that may be open to others. One that is missing here only keeps the
+/// directory itself as it is.
 const HARMLESS: &str = "addresses-*.book answer.toml api.txt clone.json clones.txt cluster.lock \
     cluster.toml database.*toml disk-lost format.json founding.toml hosts lock machine.toml \
     moments.* node.toml* origin other.writers readers.txt regions.toml request.* \
@@ -41,7 +42,7 @@ pub fn restrict_umask() {
 }
 
 /// Removes the access of other users to the data in `directory`, if it exists. That may be a home
-/// directory, so it is closed itself only if it holds nothing but Quorate's entries.
+/// directory, so it is closed itself only if it holds nothing else that others could use.
 ///
 /// # Errors
 /// Names an entry that stays open. The others are still corrected.
@@ -56,7 +57,7 @@ pub fn close(directory: &Path) -> io::Result<()> {
     paths.retain(|path| !path.is_symlink());
     let found = directory.metadata()?;
     let is_shared = Mode::from_raw_mode(found.mode()).contains(Mode::SVTX) || !is_owned(&found);
-    if !is_shared && others.iter().all(|path| is_among(HARMLESS, path)) {
+    if !is_shared && others.iter().all(|path| is_among(HARMLESS, path) || is_private(path)) {
         paths.push(directory.into());
     }
     let outcomes: Vec<_> = paths.iter().map(|path| close_one(path)).collect();
@@ -96,6 +97,10 @@ pub fn claim_runtime(directory: &Path) -> io::Result<()> {
 
 fn is_owned(found: &Metadata) -> bool {
     found.uid() == geteuid().as_raw()
+}
+
+fn is_private(path: &Path) -> bool {
+    path.symlink_metadata().is_ok_and(|found| is_owned(&found) && found.mode() & UMASK == 0)
 }
 
 fn is_sensitive(path: &Path) -> bool {
@@ -160,10 +165,11 @@ mod tests {
     ];
 
     #[test]
-    fn a_directory_with_only_quorates_files_is_closed() -> io::Result<()> {
+    fn a_directory_with_nothing_for_others_is_closed() -> io::Result<()> {
         let root = tempfile::tempdir()?;
         create_open(root.path(), &CLUSTER)?;
         create_open(root.path(), &["cluster.toml", "database.toml.new"])?;
+        quorate_runtime::internal::state_file::store_private(&root.path().join("unlisted"), "")?;
         close(root.path())?;
         assert_eq!(mode(root.path())?, 0o700);
         close(&root.path().join("missing"))

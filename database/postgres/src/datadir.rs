@@ -89,6 +89,12 @@ pub(super) fn prepare<P: Pages>(
         marked.map_err(io::Error::from).map_err(doing("marking the database as created"))?;
     }
     let programs = programs_for(programs, files)?;
+    // A mount of root's admits every user, so the volume's own permissions must keep them out.
+    if files.show(ROOT).is_ok_and(|root| root.attributes.mode & 0o077 != 0)
+        && let Err(error) = programs.run_tool("chmod", &[Path::new("go="), &places.files])
+    {
+        tracing::warn!(%error, "other users may be able to list the volume");
+    }
     if files.exists(&format!("{DATA}/{PROCESS}")) {
         remove_stale_lock(&data, &files.lock_file(DATA));
     }
