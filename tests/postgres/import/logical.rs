@@ -77,7 +77,7 @@ fn a_logical_import_refuses_what_it_cannot_carry_and_reopens_its_source() {
          create function inner_one(int) returns int immutable language sql as 'select $1';
          create function outer_one(int) returns int immutable language sql as 'select inner_one($1)';
          create table indexed (id int primary key); insert into indexed values (1);
-         create index by_path on indexed (outer_one(id)); alter table indexed owner to postgres",
+         alter table indexed add constraint by_path check (outer_one(id) > 0), owner to postgres",
     );
     let printed = refusal(source.import_logically(&up));
     for name in ["public.rows", "4242", "foreign_owned", "others", "by_enum", "by_path"] {
