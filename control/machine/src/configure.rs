@@ -152,8 +152,8 @@ fn inherit(local: &Path) -> Result<(VolumeId, String)> {
 /// Keeps the secrets of the `local` cluster, and the certificate authority that its clients trust.
 fn copy_secrets(local: &Path, directory: &Path) -> Result<()> {
     state_file::store_private(&directory.join(PASSWORD_FILE), database::password(local)?)?;
-    if let Some(token) = state_file::load(&local.join(TOKEN_FILE))? {
-        state_file::store_private(&directory.join(TOKEN_FILE), token)?;
+    if local.join(TOKEN_FILE).exists() {
+        state_file::store_private(&directory.join(TOKEN_FILE), fs::read(local.join(TOKEN_FILE))?)?;
     }
     let authority = ["ca.key", AUTHORITY_FILE].map(|name| Path::new(FOLDER).join(name));
     if authority.iter().all(|file| local.join(file).exists()) {

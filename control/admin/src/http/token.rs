@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use quorate_runtime::env::real::random;
 use quorate_runtime::internal::state_file;
+use quorate_runtime::user_file;
 
 /// The name of the token's file.
 pub const TOKEN_FILE: &str = "status.token";
@@ -57,8 +58,12 @@ impl StatusToken {
 
     fn load(&self) -> io::Result<Option<(&Path, String)>> {
         for file in &self.files {
-            let Some(text) = state_file::load(file)? else { continue };
-            let token = text.trim_start_matches('\u{feff}').trim();
+            let token = match user_file::read_password(file) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                read => read.map_err(|error| {
+                    io::Error::new(error.kind(), format!("cannot read {}: {error}", file.display()))
+                })?,
+            };
             if token.len() < LENGTH_MIN || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
                 let problem = format!(
                     "{} must hold at least {LENGTH_MIN} ASCII characters without spaces. Hint: \
@@ -67,7 +72,7 @@ impl StatusToken {
                 );
                 return Err(io::Error::new(io::ErrorKind::InvalidData, problem));
             }
-            return Ok(Some((file, token.into())));
+            return Ok(Some((file, token)));
         }
         Ok(None)
     }
@@ -87,7 +92,7 @@ mod tests {
         let generated = fs::read(token.provide()?)?;
         assert_eq!(token.provide()?, data.path().join(TOKEN_FILE));
         assert!(token.matches(&generated));
-        fs::write(bundle.path().join(TOKEN_FILE), "0123456789abcdef\r\n")?;
+        fs::write(bundle.path().join(TOKEN_FILE), "\u{feff}0123456789abcdef\r\n")?;
         assert!(token.matches(b"0123456789abcdef") && !token.matches(&generated));
         for weak in ["", "short", "two words of enough length"] {
             fs::write(bundle.path().join(TOKEN_FILE), weak)?;
