@@ -119,11 +119,12 @@ impl FromStr for Endpoint {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let text = text.trim().trim_end_matches('/');
-        let text = match text.split_once("://") {
-            Some((scheme, rest)) => format!("{}://{rest}", scheme.to_ascii_lowercase()),
+        let (scheme, rest) = text.trim().split_once("://").unzip();
+        let rest = rest.unwrap_or(text.trim()).trim_end_matches('/');
+        let text = match scheme {
+            Some(scheme) => format!("{}://{rest}", scheme.to_ascii_lowercase()),
             // A single word is more likely a provider, or `off`, than a host.
-            None if text.contains(['.', ':']) && !text.contains('/') => format!("https://{text}"),
+            None if rest.contains(['.', ':']) && !rest.contains('/') => format!("https://{rest}"),
             None => String::new(),
         };
         let is_plain = |it: char| it.is_ascii_alphanumeric() || "._-:[]/".contains(it);
