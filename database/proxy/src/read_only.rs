@@ -111,7 +111,8 @@ fn leaves_read_only(sql: &[u8]) -> bool {
         } else if is_any(word, &["set", "set_config"]) {
             let name = next_but(&["local", "session"]).unwrap_or_default();
             let value = next_but(&["to"]).unwrap_or_default();
-            let is_on = is_any(value, &["1", "on", "t", "true", "y", "yes"]);
+            // A 1 may be the parameter `$1`.
+            let is_on = is_any(value, &["on", "t", "true", "y", "yes"]);
             let is_initial = is_any(name, &[SESSION_SETTING]) && is_any(value, &["default"]);
             is_any(name, &[SESSION_SETTING, TRANSACTION_SETTING]) && !is_on && !is_initial
         } else {
