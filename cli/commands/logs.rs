@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use clap::{Args, value_parser};
 use quorate_api::internal::{LOG_LINES_MAX, LogQuery, LogTail};
 use quorate_cluster::bail;
+use quorate_cluster::internal::fault::{Fault, FaultCode};
 use quorate_local::internal::read_logs;
 use quorate_volume::cluster_file::ClusterFile;
 use serde_json::json;
@@ -50,7 +51,15 @@ impl Logs {
         let cluster = self.cluster.select()?;
         let responses = match (&cluster, self.machine.as_deref()) {
             (Cluster::Machines(config), machine) => config.logs(machine, &query)?,
-            (Cluster::Local(dir), None) => vec![("", read_logs(&dir.directory, &query))],
+            (Cluster::Local(dir), None) => {
+                // Another user can read no log. A damaged file leaves them readable.
+                if let Err(error) = ClusterFile::load(&dir.directory)
+                    && Fault::of(&error).code == FaultCode::Denied
+                {
+                    return Err(error.into());
+                }
+                vec![("", read_logs(&dir.directory, &query))]
+            }
             (Cluster::Local(_), Some(_)) => {
                 bail!(Invalid, "--machine needs a quorate.toml"; "add --config")
             }
@@ -69,10 +78,6 @@ impl Logs {
                 "run `quorate logs --dir /var/lib/quorate` there");
         }
         if count == 0 {
-            // Another user cannot see the logs, and the cluster's file says why.
-            if let Cluster::Local(dir) = &cluster {
-                ClusterFile::load(&dir.directory)?;
-            }
             bail!(NotFound, "there is no such log";
                 "`{}` lists the processes", cluster.command("status"));
         }
