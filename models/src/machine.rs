@@ -409,8 +409,8 @@ impl<R: Rules> World<R> {
     }
 
     /// Damages a segment's log, leaving either its history, membership and first `kept` records, or
-    /// nothing. Both are prefixes of a log that led to this state. Set-aside records count among the
-    /// records, so they may be lost or kept. The segment restarts with its high-water mark.
+    /// nothing. Both are prefixes of a log that led to this state. Set-aside records count among
+    /// the records, so they may be lost or kept. The segment restarts with its high-water mark.
     pub(crate) fn damage(&self, slot: u32, kept: Option<u8>) -> SlotOutcome {
         let name = kept.map_or(u64::from(u8::MAX), u64::from);
         let key = u64::from(slot) << 32 | name << 8 | 7;

@@ -32,7 +32,8 @@ fn errors_do_not_repeat_a_secret_of_the_command_line() {
         ("backup list --endpoint=https://KEY:hunter2@s3.example", 2),
         ("pg status password=hunter2", 2),
         ("postgres://app:hunter2@db/shop", 2),
-        ("status --json --dir postgres://app:hunter2@db/shop", 1),
+        ("status --json --dir postgres://app:hunter2@db/shop", 2),
+        ("status --json --config postgres://app:hunter2@db/shop", 1),
     ] {
         let output = run(&Vec::from_iter(command.split(' ')));
         let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();

@@ -11,7 +11,8 @@ use crate::support::postgres::{kill_primary, query, reserved_ports, status};
 use crate::support::{Process, directory, fail, require, signal, succeed, text, wait_for_copy};
 
 /// Long incompressible rows, so that copying takes a while.
-const MANY_ROWS: &str = "create table rows as select n, (select string_agg(md5(random()::text), '') \
+const MANY_ROWS: &str = "create table rows as select n, \
+    (select string_agg(md5(random()::text), '') \
     from generate_series(1, 60) where n > 0) from generate_series(1, 40000) n";
 
 fn sum(home: &Path) -> String {

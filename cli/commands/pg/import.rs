@@ -39,7 +39,7 @@ enum Command {
     Start {
         /// A connection string or URI of the source, for a role that may replicate
         source: String,
-        /// The rest of an unquoted string. An error about unexpected arguments would show the password.
+        /// The rest of an unquoted string. A usage error would show its password.
         #[arg(hide = true)]
         rest: Vec<String>,
         /// Import although the contents of unlogged tables are lost

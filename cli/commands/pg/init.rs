@@ -11,8 +11,8 @@ use crate::commands::operation;
 
 /// Create a new database.
 ///
-/// On several machines, only this command does. It restores the backup in `[restore]` if there is
-/// that table, leaves an existing database as it is, and waits until PostgreSQL accepts connections.
+/// On several machines, only this command does. It restores the backup in `[restore]`, if any,
+/// leaves an existing database as it is, and waits until PostgreSQL accepts connections.
 ///
 /// A local cluster is created without leaving it running. That is optional: `quorate pg start`
 /// creates the database if there is none.

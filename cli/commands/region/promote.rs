@@ -55,7 +55,7 @@ impl Switchover {
 pub(super) struct Failover {
     #[command(flatten)]
     cluster: ClusterArgs,
-    /// Do not ask a primary that answers to hand over, and give up the commits that this region lacks
+    /// Do not ask the primary to hand over, and give up the commits that this region lacks
     #[arg(long)]
     allow_data_loss: bool,
     /// Print JSON

@@ -334,9 +334,9 @@ fn await_copy(
     }
 }
 
-/// Makes the source's next start read-only, and waits until the user has stopped it and its last WAL
-/// record is replayed. Then promotes the copy, and returns when it accepts writes. A logical import
-/// compares all rows instead, and closes the source itself.
+/// Makes the source's next start read-only, and waits until the user has stopped it and its last
+/// WAL record is replayed. Then promotes the copy, and returns when it accepts writes. A logical
+/// import compares all rows instead, and closes the source itself.
 pub(crate) fn finish(
     dir: &ClusterDir,
     request: &FinishRequest,

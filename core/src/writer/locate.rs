@@ -55,8 +55,8 @@ impl Locating {
 }
 
 impl Open {
-    /// Returns whether `target` is neither in the log nor on a branch that can be restored. A branch
-    /// can be restored only if nothing, durable or not, has been written since.
+    /// Returns whether `target` is neither in the log nor on a branch that can be restored. A
+    /// branch can be restored only if nothing, durable or not, has been written since.
     fn is_ahead(&self, target: Lsn) -> bool {
         let history = self.history();
         let after = history.after();

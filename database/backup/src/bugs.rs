@@ -28,7 +28,7 @@ pub(crate) enum Bug {
     LateLayerUsed,
     /// A lease keeps only the chain that is the best one now.
     LeaseKeepsBestChain,
-    /// All points of an ancestor count as this volume's, also those after a copy has parted from it.
+    /// All points of an ancestor count as this volume's, also those after a copy has parted.
     EndsIgnored,
     /// A writer records only the openings since the cut of its history.
     AncestryNotInherited,

@@ -12,8 +12,8 @@ const TRIM_DELAY: Duration = Duration::from_secs(10);
 /// The same for all restore points.
 const CLEAR_DELAY: Duration = Duration::from_secs(60);
 
-/// Returns the budget of a history with a `base` of this size if none is configured. It grows with a
-/// large database, whose history would otherwise be deleted although the disk has room.
+/// Returns the budget of a history with a `base` of this size if none is configured. It grows with
+/// a large database, whose history would otherwise be deleted although the disk has room.
 pub(crate) fn default_budget(disk: DiskSpace, base: u64) -> u64 {
     (disk.total / 5).max(3 * base)
 }

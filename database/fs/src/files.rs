@@ -77,7 +77,7 @@ pub enum Syncs {
 /// The consistency of file reads.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub enum Reads {
-    /// Serves cached data without waiting. The owner of the mount stops its users when it is fenced.
+    /// Serves cached data without waiting. The mount's owner stops its users when it is fenced.
     #[default]
     Snapshot,
     /// Serves it for [`LEASE`] after a read quorum has confirmed that there is no newer writer.

@@ -1,8 +1,8 @@
 //! Turns full-page writes on before WAL leaves the cluster.
 //!
 //! The volume writes each page atomically, so its own recovery needs no full-page images. A server
-//! on an ordinary disk needs them to repair a torn page. The default therefore changes for good when
-//! the WAL is archived, a base backup is taken, or an external standby connects.
+//! on an ordinary disk needs them to repair a torn page. The default therefore changes for good
+//! when the WAL is archived, a base backup is taken, or an external standby connects.
 
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};

@@ -204,7 +204,7 @@ impl Model for Attending {
             }),
             Property::<Self>::sometimes(
                 "a long operation with a client acts",
-                |_, world| matches!(world.stage, Stage::Permitted(permit) if permit.is_valid(SOUND, END)),
+                |_, world| matches!(world.stage, Stage::Permitted(own) if own.is_valid(SOUND, END)),
             ),
             Property::<Self>::sometimes("the next supervisor finds the effect", |_, world| {
                 world.effect.is_some() && !world.entry.is_running

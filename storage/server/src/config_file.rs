@@ -210,8 +210,7 @@ mod tests {
             ("position = 1", "position = 0", "`listen` is 127.0.0.1:2, but `peers`"),
             ("\"127.0.0.1:1\", ", "", "`peers`"),
             ("\"127.0.0.1:6\"", "\"127.0.0.1:5\"", "`peers` lists 127.0.0.1:5 twice"),
-            // The parser quotes the invalid line, which does not have the key here.
-            ("\"127.0.0.1:6\"", "\"nowhere\"", "\"nowhere\"]"),
+            ("\"127.0.0.1:6\"", "\"nowhere\"", "`peers`"),
         ] {
             let said = node(from, to).unwrap_err();
             assert!(said.contains(key), "nothing about {key} in: {said}");

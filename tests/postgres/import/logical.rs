@@ -75,7 +75,8 @@ fn a_logical_import_refuses_what_it_cannot_carry_and_reopens_its_source() {
          create type kind as enum ('a');
          create table by_enum (kind kind) partition by hash (kind);
          create function inner_one(int) returns int immutable language sql as 'select $1';
-         create function outer_one(int) returns int immutable language sql as 'select inner_one($1)';
+         create function outer_one(int) returns int immutable language sql
+             as 'select inner_one($1)';
          create table indexed (id int primary key); insert into indexed values (1);
          alter table indexed add constraint by_path check (outer_one(id) > 0), owner to postgres",
     );

@@ -2,8 +2,8 @@
 //!
 //! A pin on the origin's nodes ends seconds after its holder, and a lease in a repository after a
 //! day. So the copy's writer creates a named snapshot before PostgreSQL starts, and deletes it when
-//! it has all pages. Without one, PostgreSQL starts only then: a commit could otherwise be lost with
-//! the pages below it.
+//! it has all pages. Without one, PostgreSQL starts only then: a commit could otherwise be lost
+//! with the pages below it.
 
 use std::path::Path;
 use std::sync::{Arc, mpsc};

@@ -467,8 +467,8 @@ fn the_high_water_mark_covers_records_above_a_hole() {
     assert_eq!(damage(open(bytes)).floor.scl, Lsn::new(13));
 }
 
-/// A backtrack lowers the SCL, and a recovery may void it. A later marker alone must therefore cover
-/// the records that were set aside.
+/// A backtrack lowers the SCL, and a recovery may void it. A later marker alone must therefore
+/// cover the records that were set aside.
 #[test]
 fn the_high_water_mark_covers_set_aside_records() {
     let file = empty_log();

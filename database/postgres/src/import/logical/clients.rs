@@ -22,7 +22,7 @@ impl Clients {
         let databases = Vec::from_iter(links.iter().map(|link| escape_literal(&link.name)));
         let databases = databases.join(",");
         let own = Vec::from_iter(links.iter().map(|link| link.pid.to_string())).join(",");
-        // Only a privileged role sees `backend_type`. Autovacuum has no role's ID, whereas a session
+        // Only a privileged role sees `backend_type`. Autovacuum has no role's ID, but a session
         // keeps that of a dropped role. pg_cron's jobs need new connections, and a WAL sender that
         // streams from a slot runs no statement.
         let sessions = format!(

@@ -159,7 +159,8 @@ impl Link {
         }
         Err(failure(format!(
             "in database {}, these tables have other rows in the copy than on the source: {}. \
-             That happens if its replication slot is advanced, or a change is skipped. Hint: cancel the import, and start it again",
+             That happens if its replication slot is advanced, or a change is skipped. Hint: \
+             cancel the import, and start it again",
             self.name,
             list(differing)
         )))

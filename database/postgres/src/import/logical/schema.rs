@@ -13,7 +13,7 @@ const DUMP_ATTEMPTS: usize = 20;
 /// The most characters of a changed line that are shown.
 const SHOWN_MAX: usize = 120;
 
-/// Defines `relations`: the logged tables, all other tables and sequences whose contents a dump has,
+/// Defines `relations`: the logged tables, other tables and sequences whose contents a dump has,
 /// and what the import's role can do with each. A dump has only those rows of an extension's table
 /// that meet its `condition`, if the extension names it at all.
 pub(super) const RELATIONS: &str = "

@@ -126,7 +126,8 @@ fn await_stop(
         if applied > last || applied < last && has_all {
             return Err(failure(format!(
                 "the copy of database {} has skipped a change, as it does if it lacks the row, \
-                 or if its replication slot is advanced. Hint: cancel the import, and start it again",
+                 or if its replication slot is advanced. Hint: cancel the import, and start it \
+                 again",
                 link.name
             )));
         }
