@@ -18,8 +18,7 @@ use crate::ui::{notice, print_json};
 /// A backup gets the last commits, for as long as the upload makes progress. If it still lacks
 /// some, this command says which, and exits with 1.
 ///
-/// A clone first finishes copying its pages. If it were stopped earlier, its source could discard
-/// the missing pages, and the clone would be lost.
+/// A clone first finishes copying its pages, so that its next start does not need its origin.
 #[derive(Args, Debug)]
 #[command(after_help = "Example: quorate down")]
 pub(crate) struct Down {
