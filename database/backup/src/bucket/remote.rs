@@ -92,6 +92,11 @@ enum Query {
         name: String,
         range: Range<u64>,
     },
+    /// The same, without the bytes themselves.
+    Checksum {
+        name: String,
+        range: Range<u64>,
+    },
     List {
         directory: String,
     },
@@ -122,6 +127,12 @@ pub(super) struct Response {
     digests: BTreeMap<String, String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     sealed: Option<SealedCopy>,
+    /// The CRC-32C of the bytes that were read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    checksum: Option<u32>,
+    /// Whether that is the stored one, if the whole object was read and has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    is_intact: Option<bool>,
     /// The second part of its message.
     #[serde(skip)]
     bytes: Vec<u8>,

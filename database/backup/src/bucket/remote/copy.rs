@@ -14,6 +14,7 @@ use quorate_plane::internal::SOUND;
 use quorate_plane::internal::custody::{Contents, Guard, Stamp};
 use quorate_runtime::env::real::random;
 use quorate_runtime::internal::state_file;
+use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
 use serde::{Deserialize, Serialize};
 
 use super::{Order, Query, Refusal, Reply, Response};
@@ -29,6 +30,10 @@ const STAMP_FORMAT: u32 = 1;
 
 /// Its size, which is within one sector. It is overwritten in place, which works on a full disk.
 const STAMP_BYTES: usize = 256;
+
+/// The extended attribute with the CRC-32C of an object. Without it, only a majority of the copies
+/// can tell which one is damaged.
+const CHECKSUM_ATTRIBUTE: &str = "user.quorate.crc32c";
 
 /// The file in which an object is written. Listings hide names with such an ending.
 const DRAFT_FILE: &str = "draft#1";
@@ -194,6 +199,8 @@ fn put(root: &Path, name: &Name, object: &[u8]) -> Reply<()> {
         let mut file =
             File::options().write(true).create(true).truncate(true).mode(0o600).open(&draft)?;
         file.write_all(object)?;
+        let checksum = crc32c::crc32c(object).to_le_bytes();
+        let _ = fsetxattr(&file, CHECKSUM_ATTRIBUTE, &checksum, XattrFlags::empty());
         file.sync_all()?;
         directory::create(path.parent().unwrap_or(root))?;
         fs::rename(&draft, &path)
@@ -226,7 +233,14 @@ fn get(root: &Path, name: &str, range: Range<u64>) -> Reply {
         let modified = found.mtime() * 1000 + found.mtime_nsec() / 1_000_000;
         response.objects.push(Listed { name: name.into(), bytes: found.len(), modified });
         file.seek(SeekFrom::Start(range.start.min(found.len())))?;
-        file.take(range.end.saturating_sub(range.start)).read_to_end(&mut response.bytes)?;
+        (&file).take(range.end.saturating_sub(range.start)).read_to_end(&mut response.bytes)?;
+        let checksum = crc32c::crc32c(&response.bytes);
+        let mut stored = [0; 4];
+        let is_comparable = range.start == 0
+            && range.end > found.len()
+            && fgetxattr(&file, CHECKSUM_ATTRIBUTE, &mut stored) == Ok(stored.len());
+        response.checksum = Some(checksum);
+        response.is_intact = is_comparable.then(|| u32::from_le_bytes(stored) == checksum);
     }
     Ok(response)
 }
@@ -239,6 +253,9 @@ fn read(root: &Path, query: Query) -> Reply {
     let mut response = Response::default();
     match query {
         Query::Object { name, range } => return get(root, &name, range),
+        Query::Checksum { name, range } => {
+            return Ok(Response { bytes: Vec::new(), ..get(root, &name, range)? });
+        }
         Query::List { directory } => {
             let (store, prefix) = (store()?, prefix(&directory)?);
             let list = async { store.list(Some(&prefix)).map_ok(Into::into).try_collect().await };
@@ -251,10 +268,18 @@ fn read(root: &Path, query: Query) -> Reply {
             response.objects.retain(|object| parse(&object.name).is_ok());
             let directories = found.common_prefixes.iter().map(Name::to_string);
             response.directories.extend(directories.filter(|name| parse(name).is_ok()));
-            for object in response.objects.iter().filter(|object| !is_immutable(&object.name)) {
-                let sum = digest(&SHA256, &fs::read(root.join(&object.name))?);
-                let sum = sum.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
-                response.digests.insert(object.name.clone(), sum);
+            for object in std::mem::take(&mut response.objects) {
+                if !is_immutable(&object.name) {
+                    let found = get(root, &object.name, 0..u64::MAX)?;
+                    // It is restored like a lost one, and replaces nothing in another copy.
+                    if found.is_intact == Some(false) {
+                        continue;
+                    }
+                    let sum = digest(&SHA256, &found.bytes);
+                    let sum = sum.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+                    response.digests.insert(object.name.clone(), sum);
+                }
+                response.objects.push(object);
             }
         }
         Query::Space => response.space = directory::space(root),

@@ -15,6 +15,7 @@ use super::{Message, Order, Query, Refusal, Reply, Request, Response, copy};
 use crate::bucket::DiskSpace;
 use crate::lock;
 
+mod damage;
 mod joining;
 mod opening;
 
@@ -166,7 +167,7 @@ impl Keeper {
     }
 
     /// Returns the responses of all members, after `prepare`. Only the first has an object's bytes.
-    /// The others show that no later keeper has sealed them, and that the first has lost no file.
+    /// The others show that no later keeper has sealed them, and that the first is intact.
     ///
     /// The caller holds a turn.
     fn gather(&self, query: &Query, prepare: &dyn Fn() -> Reply<()>) -> Reply<Responses> {
@@ -183,22 +184,22 @@ impl Keeper {
                 return Err(Refusal::Unavailable("no copy of the history responds".into()));
             };
             let mut replies = in_parallel(members, |machine, session| {
-                let query = if let Query::Object { name, .. } = query
+                let query = if let Query::Object { name, range } = query
                     && *machine != first
                 {
-                    Query::head(name)
+                    Query::Checksum { name: name.clone(), range: range.clone() }
                 } else {
                     query.clone()
                 };
                 self.order(machine, *session, Order::Read(query), &[])
             });
             replies.sort_by_key(|(machine, ..)| *machine != first);
-            let most =
-                replies.iter().filter_map(|(.., reply)| reply.as_ref().ok()).map(extent).max();
+            let found = replies.iter().filter_map(|(.., reply)| reply.as_ref().ok());
+            let most = found.map(|response| response.objects.len()).max();
             let (count, mut responses) = (replies.len(), Vec::new());
             for (machine, session, reply) in replies {
                 match reply {
-                    Ok(response) if Some(extent(&response)) == most => {
+                    Ok(response) if Some(response.objects.len()) == most => {
                         responses.push((machine, response));
                     }
                     Ok(_) => self.dismiss(&machine, session, &"it has lost objects"),
@@ -206,7 +207,8 @@ impl Keeper {
                 }
             }
             if responses.len() == count {
-                return Ok(responses);
+                let Some(name) = damage::disputed(&responses) else { return Ok(responses) };
+                self.repair(&name)?;
             }
         }
     }
@@ -301,11 +303,6 @@ pub(super) fn quoted<'a>(machines: impl IntoIterator<Item = &'a String>) -> Stri
 /// Returns whether the disk that `response` describes has more than `bytes` beside its reserve.
 fn has_room(response: &Response, bytes: usize) -> bool {
     response.space.is_none_or(|disk| disk.available > bytes as u64)
-}
-
-/// Returns the number and the size of the objects in `response`.
-fn extent(response: &Response) -> (usize, u64) {
-    (response.objects.len(), response.objects.iter().map(|object| object.bytes).sum())
 }
 
 /// Returns the first response, with the directories of all. One copy may have lost a directory.

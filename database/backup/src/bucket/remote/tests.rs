@@ -451,6 +451,34 @@ fn a_file_that_one_copy_has_lost_is_restored() {
 }
 
 #[test]
+fn a_damaged_object_is_repaired_and_replaces_no_intact_one() {
+    type Event = fn(&mut Cluster);
+    let events: [Event; 3] = [
+        |_| (),
+        |cluster| {
+            cluster.stop(&NAMES);
+            cluster.start(&NAMES);
+        },
+        |cluster| fs::remove_dir_all(cluster.directory("a")).unwrap(),
+    ];
+    for (event, damaged) in events.iter().flat_map(|event| ["kepT", "kept\0"].map(|it| (event, it)))
+    {
+        let mut cluster = Cluster::new();
+        write_earlier(&cluster.bucket("a"));
+        for name in ["layers/1/a", "heartbeat.json"] {
+            fs::write(cluster.directory("c").join(name), damaged).unwrap();
+        }
+        event(&mut cluster);
+        cluster.tend_until(|report| report.outage.is_none() && report.current.len() == 3);
+        let bucket = cluster.bucket("b");
+        assert_eq!(bucket.get_range("layers/1/a", 2..9).unwrap(), b"pt");
+        assert_eq!(bucket.get("heartbeat.json").unwrap(), b"1");
+        cluster.settle(&NAMES);
+        assert_eq!(cluster.objects("c"), of(&EARLIER));
+    }
+}
+
+#[test]
 fn a_full_disk_costs_only_its_copy_and_full_disks_can_be_freed() {
     let cluster = Cluster::new();
     let bucket = cluster.bucket("a");
