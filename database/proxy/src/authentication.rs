@@ -194,7 +194,7 @@ impl Login<'_> {
             self.reply(Some(Message::query(&format!("set session authorization {USER}"))))?;
         let warning = format!(
             "the password of `{USER}` is not the one in postgres.password. Hint: write it to that \
-             file, or reset it with `quorate pg password`"
+             file, or reset it with `quorate pg password --dir DIR`"
         );
         self.queue(&Message::report(b'N', "WARNING", "01000", &warning))?;
         while message.kind != b'Z' {

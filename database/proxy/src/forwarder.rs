@@ -13,7 +13,7 @@ use mio::event::Event;
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Registry, Token, Waker};
 
-use crate::read_only::WriteGuard;
+use crate::read_only::{Sender, WriteGuard};
 use crate::stream::{Stream, Tls, read, write};
 
 /// The maximum number of threads.
@@ -108,7 +108,7 @@ impl<G: Send + 'static> Forwarder<G> {
         number: u64,
         client: Stream,
         server: Stream,
-        write_guard: Option<WriteGuard>,
+        is_read_only: bool,
         guard: G,
     ) -> io::Result<()> {
         let [(mut client, from_client), (mut server, from_server)] = [client, server].map(|it| {
@@ -116,7 +116,8 @@ impl<G: Send + 'static> Forwarder<G> {
             let (is_read_closed, has_ended) = (false, false);
             (Side { socket, tls, held, is_read_closed, has_ended, write_guard: None }, input)
         });
-        server.write_guard = write_guard;
+        server.write_guard = is_read_only.then(|| WriteGuard::new(Sender::Client));
+        client.write_guard = is_read_only.then(|| WriteGuard::new(Sender::Server));
         server.send(&from_client, &mut Vec::new())?;
         client.send(&from_server, &mut Vec::new())?;
         let connection = Connection { client, server, token: 0, _guard: guard };
@@ -183,6 +184,9 @@ impl Side {
             bytes = encrypted;
         }
         self.held.extend_from_slice(write(&self.socket, bytes)?);
+        if self.write_guard.as_ref().is_some_and(WriteGuard::has_ended) {
+            return Err(ErrorKind::PermissionDenied.into());
+        }
         Ok(())
     }
 
@@ -326,7 +330,7 @@ mod tests {
         let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (near, server) = UnixStream::pair().unwrap();
         let accepted = Stream::new(listener.accept().unwrap().0);
-        relay.add(0, accepted, Stream::new(near), None, Ending(ended.clone())).unwrap();
+        relay.add(0, accepted, Stream::new(near), false, Ending(ended.clone())).unwrap();
         (client, server)
     }
 

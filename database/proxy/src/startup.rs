@@ -21,7 +21,7 @@ use crate::protocol::{
     AUTHENTICATION_OK, CANCEL_REQUEST, GSSENC_REQUEST, MESSAGE_BYTES_MAX, Message, Packet, Refusal,
     SSL_REQUEST, StartupError,
 };
-use crate::read_only::{self, WriteGuard};
+use crate::read_only;
 use crate::routing::{Registration, Route, Router};
 use crate::stream::{self, ClientWait, Deadline, Stream};
 
@@ -94,7 +94,8 @@ struct Response {
 struct Session {
     server: Stream,
     registration: Registration,
-    write_guard: Option<WriteGuard>,
+    /// Whether the server would accept writes that the endpoint must refuse.
+    is_guarded: bool,
 }
 
 /// A client in its startup.
@@ -153,10 +154,10 @@ impl Startup {
             _ => self.connect(packet),
         };
         match connected {
-            Ok(Session { server, registration, write_guard }) => {
+            Ok(Session { server, registration, is_guarded }) => {
                 let (forwarder, held) = (&self.shared.forwarder, (registration, permit));
                 // A failure closes the connection.
-                let _ = forwarder.add(self.number, self.client, server, write_guard, held);
+                let _ = forwarder.add(self.number, self.client, server, is_guarded, held);
             }
             Err(error) => self.fail(error),
         }
@@ -291,8 +292,8 @@ impl Startup {
         let flushed = login.flush();
         result?;
         flushed?;
-        let write_guard = router.needs_write_guard(&route).then(WriteGuard::default);
-        Ok(Session { server: login.server, registration, write_guard })
+        let is_guarded = router.needs_write_guard(&route);
+        Ok(Session { server: login.server, registration, is_guarded })
     }
 
     /// Waits for a server that responds to `packet`. One that exits or is shutting down is skipped.
