@@ -2,6 +2,7 @@
 #![forbid(unsafe_code)]
 
 use std::error::Error;
+use std::io::{self, Write};
 use std::process::ExitCode;
 
 use clap::FromArgMatches;
@@ -17,7 +18,7 @@ mod ui;
 /// The result of a command.
 type Outcome = Result<(), Box<dyn Error>>;
 
-fn main() -> ExitCode {
+fn main() {
     let mut definition = commands::definition();
     let matches = definition.try_get_matches_from_mut(std::env::args_os());
     let matches = matches.unwrap_or_else(|error| exit_with_usage(&error));
@@ -36,5 +37,8 @@ fn main() -> ExitCode {
         ExitCode::FAILURE
     });
     quorate_cluster::internal::logs::flush();
-    code
+    let _ = io::stdout().flush();
+    // A normal exit frees the random generator of the TLS library. A thread that is accepting a
+    // connection just then would abort the process.
+    signal_hook::low_level::exit(i32::from(code != ExitCode::SUCCESS))
 }
