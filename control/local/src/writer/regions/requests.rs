@@ -272,10 +272,9 @@ impl Handler<'_> {
                 awaited.first().filter(|_| awaited.len() == 1).map(RegionMember::id)
             }
         };
-        // A primary that is still connected may only be slow.
-        let is_connected = shared.state().following.is_some() && !failover.is_loss_allowed;
         awaited.retain(|region| match Some(region.id()) == presumed_lost {
-            true => is_connected,
+            // It may only be slow, or be changing its writer.
+            true => !failover.is_loss_allowed,
             false => region.max_loss_seconds.is_some(),
         });
         shared.survey(Some(shared.id), awaited)

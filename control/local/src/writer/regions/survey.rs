@@ -24,8 +24,8 @@ use super::{Promotions, Shared, lock};
 /// How long a survey waits for the next region. A failover waits so long for a lost one.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The same while a region that may have promised commits, or a primary that is still
-/// connected, has not responded.
+/// The same while a region that may have promised commits, or the primary that a failover
+/// would replace, has not responded.
 const AWAITED_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How often a secondary region without a session asks the others for a newer primary.
