@@ -116,7 +116,7 @@ pub(crate) struct BackupArgs {
     #[arg(long, value_name = "URL|off", value_parser = Unquoted(parse_url))]
     backup: Option<crate::commands::up::Resettable<Location>>,
     /// For how long every second stays restorable [default: unchanged; 7d if new]
-    #[arg(long, value_name = "DURATION")]
+    #[arg(long, value_name = "DURATION", value_parser = Period::parse_retention)]
     backup_retention: Option<Period>,
     /// The URL of an S3-compatible server [env: AWS_ENDPOINT_URL]
     #[arg(long, value_name = "URL", value_parser = Unquoted(Endpoint::from_str))]

@@ -36,6 +36,17 @@ impl Period {
         }
     }
 
+    /// Parses a retention. `6m` is refused: if it meant months, the backup would lose them.
+    pub fn parse_retention(text: &str) -> Result<Self, String> {
+        let count = text.trim().strip_suffix('m').and_then(|count| count.trim().parse().ok());
+        if count.is_some_and(|count: u32| count < 60) {
+            return Err(format!(
+                "the m in {text:?} could mean minutes or months: write min or month"
+            ));
+        }
+        text.parse()
+    }
+
     /// Returns the length in milliseconds.
     #[must_use]
     pub fn milliseconds(self) -> i64 {
@@ -210,6 +221,9 @@ mod tests {
                 assert!(text.parse::<Period>().is_err_and(|it| it.contains(cause)), "{text}");
             }
         }
+        let retentions =
+            ["6m", "24 m", "6min", "90m"].map(|text| Period::parse_retention(text).ok());
+        assert_eq!(retentions, [None, None, Some(Period(360)), Some(Period(5400))]);
         for (text, shown) in [("Auto", "auto"), ("20 GiB", "20GB"), ("1.5GB", "1536MB")] {
             assert_eq!(text.parse::<Budget>().map(String::from).as_deref(), Ok(shown));
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use jiff::Timestamp;
+use jiff::ToSpan;
 use jiff::civil::{DateTime, Time};
 use jiff::fmt::strtime::BrokenDownTime;
 use jiff::tz::{self, AmbiguousOffset, Offset, TimeZone};
@@ -134,17 +135,27 @@ fn offsets(local: DateTime, zone: &str) -> Result<BTreeSet<Offset>, String> {
     if zone.contains('/') {
         return Ok(tz::db().get(zone).map(|it| offsets_in(&it, local)).unwrap_or_default());
     }
+    let mut offsets = abbreviated(local, &upper);
+    // In summer only Manila calls its time PST, but a user may still mean California's.
+    if !offsets.is_empty() {
+        offsets.extend(abbreviated(local.saturating_sub(6.months()), &upper));
+    }
+    Ok(offsets)
+}
+
+/// Returns the offsets of the zones whose time has this `abbreviation` at `local`.
+fn abbreviated(local: DateTime, abbreviation: &str) -> BTreeSet<Offset> {
     let zones = tz::db().available().filter_map(|name| tz::db().get(name.as_str()).ok());
     let matching = zones.flat_map(|zone| {
         let mut offsets = offsets_in(&zone, local);
         offsets.retain(|offset| {
             offset
                 .to_timestamp(local)
-                .is_ok_and(|it| zone.to_offset_info(it).abbreviation() == upper)
+                .is_ok_and(|it| zone.to_offset_info(it).abbreviation() == abbreviation)
         });
         offsets
     });
-    Ok(matching.collect())
+    matching.collect()
 }
 
 /// Returns the offsets with which the clocks of `zone` show `local`: two when they are set back,
@@ -217,6 +228,7 @@ mod tests {
         assert_parsed("2026-02-08T21:00:00Z", &["6:00 +09"]);
         assert_refused(&[
             ("2:45", "no zone"),
+            ("2026-07-08 14:45 PST", "ambiguous"),
             ("2026-02-08 02:45 PM", "no zone"),
             ("Mon Feb  8 14:45:00 UTC 2026", "expected"),
             ("08-02-26 14:45 UTC", "expected"),

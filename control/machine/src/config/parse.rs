@@ -114,6 +114,18 @@ struct MachineText {
     listen: Option<Spanned<String>>,
 }
 
+/// The values of `[backup]` whose spelling matters, which [`BackupSettings`] does not keep.
+#[derive(Deserialize)]
+struct BackupSpelling {
+    #[serde(default)]
+    backup: RetentionText,
+}
+
+#[derive(Default, Deserialize)]
+struct RetentionText {
+    retention: Option<Spanned<String>>,
+}
+
 /// The text of a file, for errors that name a line. They do not quote it: it may have a secret.
 struct Source<'a> {
     path: &'a Path,
@@ -135,6 +147,11 @@ pub(super) fn config(path: &Path, text: &str) -> Result<(ClusterConfig, RepairSe
         let cause = table.get_ref().url.check_unambiguous(&base).err()?;
         Some(source.error(table.span(), &cause, "correct `url`"))
     });
+    let spelling: BackupSpelling =
+        config_file::parse(path, text).map_err(|error| ConfigError(error.to_string()))?;
+    if let Some(retention) = &spelling.backup.retention {
+        source.value(retention, "retention", Period::parse_retention, "correct it")?;
+    }
     database.backup = file.backup.map(Spanned::into_inner);
     if let Some(table) = &file.compute {
         database.compute = table.get_ref().clone();

@@ -68,6 +68,7 @@ fn mistakes_are_refused_with_line_cause_and_remedy() {
         (add("[database]\ndirect = \"6432\""), 15, "loopback"),
         (add("[database]\nmemory = \"lots\""), 15, "invalid `memory`"),
         (add("[database]\nallow = [\n\"10.0.0.0/33\"]"), 16, "invalid `allow`"),
+        (add("[backup]\nurl = '/b'\nretention = '6m'"), 16, "minutes or months"),
         (add("[storage]\nmemory_mib = 1"), 14, "at least"),
         (add("[storage]\nbacktrack_window_lsns = 9000000000000000000"), 14, "at most"),
         (add("[database]\nbacktrack_window = 259200"), 15, "with a unit"),
