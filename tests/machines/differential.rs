@@ -224,8 +224,10 @@ fn take_through_all_operations(mut site: Site) {
 
 fn import_without_a_superuser(site: &Site) {
     site.create_source();
-    let start =
-        format!("PGPASSWORD=master quorate pg import start '{} user=master'", site.address(STOCK));
+    let start = format!(
+        "PGPASSWORD=master quorate pg import start --refresh-views '{} user=master'",
+        site.address(STOCK)
+    );
     let state = || (everything(site, STOCK), site.query(STOCK, "table pg_replication_slots"));
     let before = state();
     site.run(&format!("{start}; quorate pg import cancel"));
@@ -236,7 +238,7 @@ fn import_without_a_superuser(site: &Site) {
     let notes = site.run("quorate pg import finish");
     assert_eq!(logins(site, STOCK), [""; 0], "the source is closed");
     let reopening = notes.lines().find_map(|line| line.split_once("run in template1: "));
-    site.query(STOCK, reopening.unwrap().1);
+    output_of(site.psql(STOCK, reopening.unwrap().1).env("PGDATABASE", "template1"));
     compare(site, PRIMARY, "a logical import", contents);
     assert_eq!(
         logins(site, PRIMARY),

@@ -451,6 +451,8 @@ fn a_cut_over_does_not_happen_while_its_command_is_suspended() {
     assert!(!finish.0.wait().unwrap().success());
     assert_eq!(answer(import(&up, &["status"]))["phase"], "following");
     assert_eq!(answer(import(&up, &["finish"]))["phase"], "finished");
+    let images = query(&up.directory, "select full_page_writes from pg_control_checkpoint()");
+    assert_eq!([images, query(&up.directory, "show full_page_writes")], ["t", "on"]);
     up.down();
 }
 

@@ -13,7 +13,7 @@ use quorate_local::import::{
 use crate::Outcome;
 use crate::commands::args::ClusterArgs;
 use crate::commands::operation;
-use crate::ui::print_json;
+use crate::ui::{hints, print_json};
 
 /// Copy a running PostgreSQL server into this cluster, follow it, and cut over.
 ///
@@ -45,6 +45,9 @@ enum Command {
         /// Import although the contents of unlogged tables are lost
         #[arg(long)]
         skip_unlogged: bool,
+        /// Compute materialized views again in a logical import, which cannot copy their rows
+        #[arg(long)]
+        refresh_views: bool,
         /// Leave this database on the source, in a logical import. Can be repeated
         #[arg(long, value_name = "NAME")]
         skip_database: Vec<String>,
@@ -94,14 +97,26 @@ struct CommonArgs {
 impl PgImport {
     pub(super) fn execute(self) -> Outcome {
         let (request, CommonArgs { cluster, json }) = match self.command {
-            Command::Start { source, rest, skip_unlogged, skip_database, common } => {
+            Command::Start {
+                source,
+                rest,
+                skip_unlogged,
+                refresh_views,
+                skip_database,
+                common,
+            } => {
                 let password = match env::var("PGPASSWORD") {
                     Err(VarError::NotUnicode(_)) => return Err("PGPASSWORD is not UTF-8".into()),
                     found => found.ok(),
                 };
                 let source = [vec![source], rest].concat().join(" ");
-                let request =
-                    StartRequest { source, password, skip_unlogged, skip_databases: skip_database };
+                let request = StartRequest {
+                    source,
+                    password,
+                    skip_unlogged,
+                    refresh_views,
+                    skip_databases: skip_database,
+                };
                 (Some(StartImport(request)), common)
             }
             Command::Finish { timeout, last_checkpoint, common } => {
@@ -122,7 +137,10 @@ impl PgImport {
         let mut out = io::stdout().lock();
         writeln!(out, "{status}")?;
         status.problem.iter().try_for_each(|problem| writeln!(out, "problem: {problem}"))?;
-        status.notes.iter().try_for_each(|note| writeln!(out, "note: {note}"))?;
+        status
+            .notes
+            .iter()
+            .try_for_each(|note| writeln!(out, "note: {}", hints::complete(note)))?;
         if status.phase == ImportPhase::Following && status.problem.is_none() {
             writeln!(out, "cut over with `{}`", cluster.command("pg import finish"))?;
         }

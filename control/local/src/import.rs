@@ -56,6 +56,9 @@ pub struct StartRequest {
     /// Import although the contents of unlogged tables are lost.
     #[serde(default)]
     pub skip_unlogged: bool,
+    /// Whether a logical import may compute materialized views again, instead of refusing them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub refresh_views: bool,
     /// Databases that a logical import leaves on the source.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub skip_databases: Vec<String>,

@@ -2,7 +2,8 @@
 //!
 //! The volume writes each page atomically, so its own recovery needs no full-page images. A server
 //! on an ordinary disk needs them to repair a torn page. The default therefore changes for good
-//! when the WAL is archived, a base backup is taken, or an external standby connects.
+//! when the WAL is archived, a base backup is taken, a server is imported physically, or an
+//! external standby connects.
 
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
@@ -55,6 +56,16 @@ pub(super) fn prepare(offline: &Offline<'_>) -> Result<(), PostgresError> {
     Ok(())
 }
 
+/// Turns full-page writes on for the next server, or the next reload.
+pub(super) fn require(
+    programs: &Programs,
+    files: &Path,
+    storage: &dyn Storage,
+    reason: &str,
+) -> Result<(), PostgresError> {
+    if is_on(storage)? { Ok(()) } else { turn_on(programs, files, reason) }
+}
+
 fn is_on(storage: &dyn Storage) -> Result<bool, PostgresError> {
     Ok(datadir::read(storage, DEFAULTS_FILE)?.lines().any(|line| line == ON))
 }
@@ -79,9 +90,7 @@ impl BaseBackupGate {
     }
 
     fn settle(&self, storage: &dyn Storage) -> Result<bool, PostgresError> {
-        if !is_on(storage)? {
-            turn_on(&self.programs, &self.places.files, "a base backup is taken")?;
-        }
+        require(&self.programs, &self.places.files, storage, "a base backup is taken")?;
         let is_over = &|| storage.failure().is_some();
         let session = Session::connect(&self.places.sockets, is_over)?;
         for _ in 0..CHECKPOINTS_MAX {

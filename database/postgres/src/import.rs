@@ -36,7 +36,9 @@ use crate::control::ControlFile;
 use crate::mounted::{OLD, refusal};
 use crate::sql::{MAKE, ROLE, Session};
 use crate::storage::Storage;
-use crate::{DATA, MountedDatabase, PostgresError, USER, datadir, doing, overrides, state};
+use crate::{
+    DATA, MountedDatabase, PostgresError, USER, datadir, doing, full_pages, overrides, state,
+};
 
 mod access;
 mod comparison;
@@ -95,6 +97,8 @@ pub enum ImportDecision {
 pub struct Omissions {
     /// The contents of unlogged tables.
     pub unlogged: bool,
+    /// The rows of materialized views, which a logical import computes again.
+    pub view_rows: bool,
     /// The databases with these names, in a logical import.
     pub databases: Vec<String>,
 }
@@ -132,6 +136,8 @@ pub struct ImportRecord {
     unlogged: Vec<String>,
     #[serde(default)]
     skips_unlogged: bool,
+    #[serde(default)]
+    refreshes_views: bool,
     logical: Option<LogicalImport>,
 }
 
@@ -196,6 +202,11 @@ impl ImportRecord {
         database.remove(FINISHED)?;
         database.create_directory(WORK)?;
         password::provide(database, self.connection(database)?.password())?;
+        if !self.is_logical() {
+            // The way back is to let the source follow the cluster, from the cut-over on.
+            let (programs, files) = (&database.programs()?, &database.places.files);
+            full_pages::require(programs, files, &*database.storage, "a server is imported")?;
+        }
         self.save(database, RECORD)
     }
 

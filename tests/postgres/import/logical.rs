@@ -72,7 +72,7 @@ fn a_logical_import_refuses_what_it_cannot_carry_and_reopens_its_source() {
     source.run("psql", &["--dbname=others", "-c", "create table theirs ()"]);
     source.query(
         "select lo_create(4242); create table foreign_owned (id int primary key);
-         create type kind as enum ('a');
+         create materialized view totals as select 1; create type kind as enum ('a');
          create table by_enum (kind kind) partition by hash (kind);
          create function inner_one(int) returns int immutable language sql as 'select $1';
          create function outer_one(int) returns int immutable language sql
@@ -81,15 +81,16 @@ fn a_logical_import_refuses_what_it_cannot_carry_and_reopens_its_source() {
          alter table indexed add constraint by_path check (outer_one(id) > 0), owner to postgres",
     );
     let printed = refusal(source.import_logically(&up));
-    for name in ["public.rows", "4242", "foreign_owned", "others", "by_enum", "by_path"] {
+    for name in ["public.rows", "4242", "foreign_owned", "others", "by_enum", "by_path", "totals"] {
         assert!(printed.contains(name), "{name}: {printed}");
     }
     source.query(
         "select lo_unlink(4242); drop table foreign_owned, by_enum, indexed;
+         refresh materialized view totals with no data;
          alter table rows add primary key (n)",
     );
     let mut start = source.import_logically(&up);
-    start.args(["--skip-database", "others"]);
+    start.args(["--skip-database", "others", "--refresh-views"]);
     assert_eq!(answer(start)["source_status"], "streaming");
     assert_password_is_hidden(&up.directory);
     let write = "begin read write; delete from rows; select 1";
@@ -119,8 +120,9 @@ fn a_logical_import_refuses_what_it_cannot_carry_and_reopens_its_source() {
     observer.query("alter role app nosuperuser; select 1").unwrap();
 
     wait_for_source(&up, "streaming");
-    source.query(&format!("{insert} n"));
+    source.query(&format!("refresh materialized view totals; {insert} n"));
     assert_eq!(answer(import(&up, &["finish"]))["phase"], "finished");
+    assert_eq!(query(&up.directory, "table totals"), "1");
     assert_eq!(query(&up.directory, &format!("{insert} n, (select count(*) from rows)")), "3|2");
     source.stop("fast");
     source.start();
@@ -200,7 +202,9 @@ fn a_cut_over_under_load_carries_every_kind_of_table_and_ends_every_session() {
     let insert = "insert into rows default values returning n";
     orphan.query(insert).unwrap();
     source.query("drop role expiring");
-    answer(source.import_logically(&up));
+    let mut start = source.import_logically(&up);
+    start.arg("--refresh-views");
+    answer(start);
     source.query(r#"insert into "odd ""name" values (2)"#);
 
     let mut session = Psql::spawn(source.command("psql"));

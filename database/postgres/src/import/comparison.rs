@@ -85,6 +85,7 @@ impl ImportRecord {
             obstacles: Vec::new(),
             unlogged: Vec::new(),
             skips_unlogged: omissions.unlogged,
+            refreshes_views: omissions.view_rows,
         };
         record.accept(record.examine(database, false, is_over)?);
         match record.obstacles() {
@@ -161,6 +162,7 @@ impl ImportRecord {
             self.source = source;
         }
         self.skips_unlogged |= omissions.unlogged;
+        self.refreshes_views |= omissions.view_rows;
         self.logical.iter_mut().for_each(|logical| logical.skip(&omissions.databases));
         self.begin(database)
     }

@@ -103,6 +103,7 @@ impl Importer {
             })?;
         let omissions = &Omissions {
             unlogged: request.skip_unlogged,
+            view_rows: request.refresh_views,
             databases: request.skip_databases.clone(),
         };
         let is_same = |it: &ImportRecord| it.source.to_string() == source.to_string();

@@ -228,6 +228,11 @@ pub(in crate::import) fn examine(
         let mut found: DatabaseFacts = source.query(Some(name), &[&query])?;
         found.unpublished.retain(|_| is_copied);
         check_database(name, &found, &mut target)?;
+        target.findings.refuse(
+            &format!("database {name} has materialized views, whose rows cannot be copied"),
+            if record.refreshes_views { &[] } else { &found.views },
+            "start with the option refresh-views to compute them again, or drop them",
+        );
         if !is_copied {
             search_path::check(source, name, &mut target.findings)?;
         }

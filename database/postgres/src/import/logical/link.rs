@@ -47,9 +47,9 @@ select to_json(array(select format('select to_json(format(%L, %L, last_value, is
 /// How many sequences are read in one round trip.
 const SEQUENCES_AT_ONCE: usize = 200;
 
-/// The copy's materialized views, in the order in which the dump has created them.
-const VIEWS: &str = "select to_json(array(select oid::regclass::text from pg_class \
-    where relkind = 'm' and relispopulated order by oid))";
+/// The materialized views in the order of their creation, and whether each is populated.
+const VIEWS: &str = "select to_json(array(select json_build_array(oid::regclass, relispopulated) \
+    from pg_class where relkind = 'm' order by oid))";
 
 pub(super) struct Link {
     pub(super) name: String,
@@ -159,8 +159,9 @@ impl Link {
         }
         Err(failure(format!(
             "in database {}, these tables have other rows in the copy than on the source: {}. \
-             That happens if its replication slot is advanced, or a change is skipped. Hint: \
-             cancel the import, and start it again",
+             That happens if its replication slot is advanced, a change is skipped, or this \
+             version computes a generated column differently. Hint: cancel the import, and start \
+             it again. For a generated column, import into the source's version, and then upgrade",
             self.name,
             list(differing)
         )))
@@ -199,13 +200,17 @@ impl Link {
 
     /// Replication does not carry the source's refreshes.
     pub(super) fn refresh_views(
-        &self,
+        &mut self,
         report: &dyn Fn(&str),
         is_over: &dyn Fn() -> bool,
     ) -> Result<(), PostgresError> {
-        self.copy.json::<Vec<String>>(VIEWS, is_over)?.iter().try_for_each(|view| {
-            report(view);
-            self.copy.ask(&format!("refresh materialized view {view}"), is_over).map(drop)
+        let on_source: Vec<(String, bool)> = self.source.json(VIEWS, is_over)?;
+        let in_copy: Vec<(String, bool)> = self.copy.json(VIEWS, is_over)?;
+        in_copy.into_iter().try_for_each(|(view, _)| {
+            report(&view);
+            let is_empty = on_source.iter().any(|(name, has_rows)| *name == view && !has_rows);
+            let option = if is_empty { "with no data" } else { "" };
+            self.copy.ask(&format!("refresh materialized view {view} {option}"), is_over).map(drop)
         })
     }
 
