@@ -399,7 +399,7 @@ fn a_backtrack_reports_what_it_has_changed() {
         // The command does not confirm after the fence.
         let suspend =
             format!("kill -STOP $command; : >{CRASH_FILE}; sleep 13; kill -CONT $command");
-        let printed = run(site, "fencing", &format!("{command} 2>output"), &suspend);
+        let printed = run(site, "applying", &format!("{command} 2>output"), &suspend);
         assert!(printed.contains("empties unlogged tables"), "{printed}");
         assert!(!site.output(effect).status.success());
 
@@ -523,7 +523,13 @@ fn each_phase_of_an_import_and_an_upgrade_ends() {
         );
         let no_import = "[ $(phase) = idle ] || quorate pg import cancel";
         let start = "[ $(phase) != idle ] || import";
-        let stop_source = "[ $(phase) != idle ] || { import; source pg_ctl stop -D data; }";
+        let stop_source = "if [ $(phase) = idle ]; then
+                import
+                quorate pg import finish --last-checkpoint 0/1 >prompt 2>&1 & fencing=$!
+                until grep -q 'Stop the source now' prompt; do sleep 0.1; done
+                source pg_ctl stop -D data
+                kill $fencing; wait $fencing || :
+            fi";
         let version = "[ $(sql 'show server_version_num') -ge 180000 ]";
         for case in [
             case("start_import", no_import, "import", "[ $(phase) = following ]"),

@@ -49,8 +49,8 @@ fn a_region_of_several_machines_survives_a_lost_machine_and_takes_over() {
     // The saved state is in the history, and so on several machines.
     let lost = status(&east)["lost_commits"].clone();
     let snapshot = lost["snapshot"].as_str().unwrap();
-    assert!(east.quorate("backup list").contains(snapshot));
-    let running = &east.machines[(primary + 1) % 3];
+    assert!(east.quorate(&format!("backup list {WEST}")).contains(snapshot));
+    let running = west.iter().find(|machine| active != machine.name).unwrap();
     let list = format!("quorate backup list --from {}", lost["repository"]);
     assert!(running.run(&list).contains(snapshot));
     workload.verify();

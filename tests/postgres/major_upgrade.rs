@@ -222,6 +222,8 @@ fn an_upgrade_that_is_killed_leaves_one_complete_version() {
              drop extension amcheck",
         );
         db.wait_for_one_data_directory();
+        let last = || db.up.status()["overview"]["operations"][0]["state"].clone();
+        wait_until("the operation has ended", || last() != "running");
         outcomes.push(format!("{delay:.1?}: {version}"));
     }
     succeed(&db.upgrade(&[]));
