@@ -7,7 +7,7 @@ use std::os::unix::process::ExitStatusExt;
 use clap::{Args, value_parser};
 use quorate_backup::repository::Repository;
 use quorate_backup::units::{Budget, Period};
-use quorate_cluster::archive::{self, RESTORE_FILE};
+use quorate_cluster::archive;
 use quorate_cluster::clones;
 use quorate_cluster::cluster::{Absent, Answered, Ended, Moved};
 use quorate_cluster::compute::Optional;
@@ -236,17 +236,9 @@ pub(crate) fn supervise(
         return Ok(());
     }
     let mut out = io::stdout().lock();
-    if let Some(origin) = clones::origin(&dir.directory)? {
-        writeln!(
-            out,
-            "WARNING: this clone is not fully copied. Restart it soon: it is lost once the cluster \
-             in {} discards the missing pages",
-            origin.directory.display()
-        )?;
-    }
-    if dir.directory.join(RESTORE_FILE).exists() {
-        writeln!(out, "The restore is not complete. Restart within a day to resume it")?;
-    }
+    clones::incomplete_notice(&dir.directory)
+        .iter()
+        .try_for_each(|text| writeln!(out, "{text}"))?;
     let (directory, up) = (dir.directory.display(), dir.command("up"));
     Ok(writeln!(out, "stopped. The data stays in {directory}; restart with `{up}`")?)
 }

@@ -261,7 +261,10 @@ impl Monitor {
         let replicas = replicas.collect();
         let is_incomplete = current.is_some_and(|(_, it)| clones::progress(it).is_some());
         // A clone that is blocked during its start has not reported any progress yet.
-        let waits_for_origin = (is_incomplete || !primary.up) && is_origin_down(directory);
+        // One that reads the origin's archive reports no problem.
+        let is_blocked = current.is_some_and(|(_, sockets)| clones::problem(sockets).is_some());
+        let waits_for_origin =
+            ((is_incomplete && is_blocked) || !primary.up) && is_origin_down(directory);
         let backtrack_epoch = current.map(|(_, sockets)| kept_since(sockets));
         let stored_bytes = current.and_then(|(_, sockets)| instance::stored_bytes(sockets));
         DatabaseHealth {

@@ -10,8 +10,10 @@ use quorate_core::lsn::Lsn;
 use quorate_fs::layout::Origin;
 use quorate_runtime::internal::state_file;
 use quorate_volume::cluster_file::ClusterFile;
+use quorate_wire::config::VolumeId;
 use serde::Serialize;
 
+use crate::archive::RESTORE_FILE;
 use crate::{Result, bail};
 
 /// The file in a clone's directory that identifies its source. It is removed after the copy.
@@ -36,6 +38,23 @@ pub struct IncompleteClone {
     pub directory: PathBuf,
     /// The LSN of the source at which it was cloned.
     pub at: Lsn,
+}
+
+/// Returns the name of the snapshot that a clone or a restore holds until it is complete.
+#[must_use]
+pub fn snapshot_name(copy: VolumeId) -> String {
+    format!("copy-{copy}")
+}
+
+/// Returns what the stop of the cluster in `directory` says, if that is not fully copied.
+#[must_use]
+pub fn incomplete_notice(directory: &Path) -> Option<String> {
+    [ORIGIN_FILE, RESTORE_FILE].iter().find(|file| directory.join(file).exists())?;
+    let snapshot = snapshot_name(ClusterFile::load(directory).ok()??.volume());
+    Some(format!(
+        "this cluster is not fully copied, and continues at its next start. If you delete it \
+         instead, also delete the snapshot `{snapshot}` of its origin"
+    ))
 }
 
 /// Records, in both cluster directories, that the cluster in `directory` is a clone of `origin`.

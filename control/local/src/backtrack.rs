@@ -319,8 +319,8 @@ fn check_clones(dir: &ClusterDir, file: &ClusterFile, leases: &Leases, lsn: Lsn)
         let clone = clone.directory.display();
         bail!(Conflict,
             "cannot backtrack: the clone in {clone} is still copying pages from a later LSN";
-            "wait until `quorate pg status --dir {clone}` shows no copy in progress, or stop the \
-            clone and remove its directory");
+            "run it until `quorate pg status --dir {clone}` shows no copy in progress. Or stop it, \
+            and delete its directory and its snapshot `copy-VOLUME`");
     }
     Ok(())
 }

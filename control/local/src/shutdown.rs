@@ -53,10 +53,11 @@ pub struct StoppedCluster {
 /// to be forced.
 pub fn stop(directory: &Path, now: bool, notify: Notify<'_>) -> Result<StoppedCluster> {
     let file = ClusterFile::load(directory).ok().flatten();
-    // A restore resumes later, because a lease protects its backup.
+    // A restore resumes later, because a snapshot protects its backup.
     if let Some(file) = file.as_ref().filter(|_| !now && !directory.join(RESTORE_FILE).exists()) {
         wait_until_copied(file, directory, notify)?;
     }
+    clones::incomplete_notice(directory).iter().for_each(|notice| notify(notice));
     for (at, _) in file.iter().flat_map(mount::user_mounts) {
         notify(&format!("unmounting {} first: programs that use it will get errors", at.display()));
     }

@@ -34,8 +34,7 @@ impl Halt {
             Self::Stopped => "`quorate pg start` starts it",
             Self::NoDatabase => {
                 "if it had one, mount its disks and restart the services. Otherwise `quorate pg \
-                 init` creates one, or restores the backup in `[restore]`, and `quorate pg import` \
-                 then copies another server"
+                 init` creates one, or restores the backup in `[restore]`. An import needs it too"
             }
         }
     }

@@ -60,7 +60,7 @@ impl Safeguard {
     }
 
     fn create(mut point: ArchivedPoint, copy: VolumeId) -> Result<Self> {
-        let name: SnapshotName = format!("copy-{copy}").parse()?;
+        let name: SnapshotName = quorate_cluster::clones::snapshot_name(copy).parse()?;
         let wanted = point.point;
         let existing = point.repository().snapshots()?.into_iter().find(|it| it.name == name);
         if existing.as_ref().is_none_or(|snapshot| snapshot.lsn != wanted.point.lsn) {
