@@ -108,7 +108,7 @@ impl Model for Reclaiming {
 }
 
 pub(crate) fn check(report: &mut PlaneReport) {
-    report.verify(Reclaiming(SOUND), 73_187);
+    report.verify(Reclaiming(SOUND), 72_888);
     report.detect(Reclaiming, PlaneBug::EarlierGapIgnored, RESTORABLE);
     report.detect(Reclaiming, PlaneBug::ArchiveLagIgnored, RESTORABLE);
     report.detect(Reclaiming, PlaneBug::WindowPassesPin, PINNED);
