@@ -79,6 +79,8 @@ enum Order {
         is_deletion: bool,
         stamp: Option<Stamp>,
     },
+    /// Fails, and removes the stamp, if the objects are not those that the copy has written.
+    Audit,
     /// Starts a first copy. Any history in its place is set aside.
     Begin,
     Stamp(Stamp),

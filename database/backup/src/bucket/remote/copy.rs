@@ -22,6 +22,8 @@ use crate::bucket::failure::root_cause;
 use crate::bucket::{Listed, RUNTIME, directory};
 use crate::layer::{LAYERS, PARTS};
 
+mod fingerprint;
+
 /// The file with the stamp. It is in the directory, so that it is lost or reverted with that.
 pub(super) const STAMP_FILE: &str = "copy.json";
 
@@ -47,6 +49,49 @@ struct StampFile {
     founding: u64,
     /// `None` until the first copy is complete.
     stamp: Option<Stamp>,
+    /// The [`fingerprint`] of the objects before and after the last write that has begun.
+    fingerprints: [u64; 2],
+    /// The CRC-32C of the other numbers.
+    checksum: u32,
+}
+
+impl StampFile {
+    fn new(founding: u64, stamp: Option<Stamp>, fingerprints: [u64; 2]) -> Self {
+        let position = stamp.iter().flat_map(|stamp| [stamp.generation, stamp.sequence]);
+        let numbers = [founding].into_iter().chain(position).chain(fingerprints);
+        let checksum = crc32c::crc32c(&Vec::from_iter(numbers.flat_map(u64::to_le_bytes)));
+        Self { format: STAMP_FORMAT, founding, stamp, fingerprints, checksum }
+    }
+
+    /// Returns `None` if the file is missing or damaged.
+    fn load(root: &Path) -> io::Result<Option<Self>> {
+        let path = root.join(STAMP_FILE);
+        let file = match state_file::load_json::<serde_json::Value>(&path) {
+            Err(error) if error.kind() == ErrorKind::InvalidData => None,
+            loaded => loaded?,
+        };
+        let format = file.as_ref().and_then(|file| file.get("format")?.as_u64());
+        if let Some(format) = format.filter(|format| *format != u64::from(STAMP_FORMAT)) {
+            let cause = format!("{} has format {format}, not {STAMP_FORMAT}", path.display());
+            return Err(io::Error::other(format!("{cause}. Hint: run the later version again")));
+        }
+        let file = file.and_then(|file| serde_json::from_value::<Self>(file).ok());
+        Ok(file.filter(|own| {
+            own.checksum == Self::new(own.founding, own.stamp, own.fingerprints).checksum
+        }))
+    }
+
+    fn store(&self, root: &Path) -> io::Result<()> {
+        let text = format!("{:STAMP_BYTES$}", serde_json::to_string(self)?);
+        let path = root.join(STAMP_FILE);
+        match File::options().write(true).open(&path) {
+            Ok(file) if file.metadata()?.len() == STAMP_BYTES as u64 => {
+                file.write_all_at(text.as_bytes(), 0)?;
+                file.sync_data()
+            }
+            Ok(_) | Err(_) => state_file::store_private(&path, text),
+        }
+    }
 }
 
 /// Writes and seals are exclusive, so a write that has been admitted precedes the next session.
@@ -57,6 +102,8 @@ pub(super) struct LocalCopy(RwLock<Access>);
 struct Access {
     guard: Guard,
     founding: u64,
+    /// What the objects must have, while the copy has a stamp.
+    fingerprint: u64,
 }
 
 impl LocalCopy {
@@ -64,8 +111,12 @@ impl LocalCopy {
         let mut access = self.0.write().unwrap_or_else(PoisonError::into_inner);
         let found = contents(root, founding)?;
         let sealed = access.guard.seal(SOUND, generation, random()?, found);
-        let sealed = sealed.ok_or(Refusal::Superseded)?;
+        let mut sealed = sealed.ok_or(Refusal::Superseded)?;
         access.founding = founding;
+        if !access.audit(root)? {
+            sealed.contents = Contents::Partial;
+            sealed.is_continuous = false;
+        }
         Ok(Response { sealed: Some(sealed), ..Response::default() })
     }
 
@@ -82,14 +133,17 @@ impl LocalCopy {
                 return access.check(root, session).and(response);
             }
             Order::Write { name, is_deletion, stamp } => {
-                let mut access = exclusive()?;
-                let name = parse(&name)?;
-                if is_deletion {
-                    delete(root, &name)?
-                } else {
-                    put(root, &name, object)?
+                exclusive()?.write(
+                    root,
+                    &parse(&name)?,
+                    (!is_deletion).then_some(object),
+                    stamp,
+                )?;
+            }
+            Order::Audit => {
+                if !exclusive()?.audit(root)? {
+                    return Err(Refusal::Failed("its files have changed".into()));
                 }
-                stamp.map_or(Ok(()), |stamp| access.store(root, Some(stamp)))?;
             }
             Order::Begin => {
                 let mut access = exclusive()?;
@@ -97,7 +151,11 @@ impl LocalCopy {
                 directory::create(root)?;
                 access.store(root, None)?;
             }
-            Order::Stamp(stamp) => exclusive()?.store(root, Some(stamp))?,
+            Order::Stamp(stamp) => {
+                let mut access = exclusive()?;
+                access.fingerprint = fingerprint::of_copy(root)?;
+                access.store(root, Some(stamp))?;
+            }
         }
         Ok(Response::default())
     }
@@ -111,17 +169,45 @@ impl Access {
         Err(Refusal::Unavailable("its copy has been restarted, replaced or taken over".into()))
     }
 
-    fn store(&mut self, root: &Path, stamp: Option<Stamp>) -> io::Result<()> {
-        let file = StampFile { format: STAMP_FORMAT, founding: self.founding, stamp };
-        let text = format!("{:STAMP_BYTES$}", serde_json::to_string(&file)?);
-        let path = root.join(STAMP_FILE);
-        match File::options().write(true).open(&path) {
-            Ok(file) if file.metadata()?.len() == STAMP_BYTES as u64 => {
-                file.write_all_at(text.as_bytes(), 0)?;
-                file.sync_data()?;
-            }
-            Ok(_) | Err(_) => state_file::store_private(&path, text)?,
+    /// Returns false if the objects are not those of the stamp, which is then removed.
+    fn audit(&mut self, root: &Path) -> Reply<bool> {
+        let is_stamped = |file: &StampFile| file.founding == self.founding && file.stamp.is_some();
+        let Some(file) = StampFile::load(root)?.filter(is_stamped) else { return Ok(true) };
+        self.fingerprint = fingerprint::of_copy(root)?;
+        let is_intact = file.fingerprints.contains(&self.fingerprint);
+        if !is_intact {
+            tracing::warn!("files of this copy of the backtrack history have changed");
+            self.store(root, None)?;
         }
+        Ok(is_intact)
+    }
+
+    /// Writes or deletes an object, and then stores `stamp`. Without one, the stamp stays.
+    fn write(
+        &mut self,
+        root: &Path,
+        name: &Name,
+        object: Option<&[u8]>,
+        stamp: Option<Stamp>,
+    ) -> Reply<()> {
+        let new = object.map_or(0, |bytes| fingerprint::of_object(name.as_ref(), bytes));
+        let after = self.fingerprint ^ fingerprint::of_file(root, name.as_ref())? ^ new;
+        let kept = StampFile::load(root)?.and_then(|file| file.stamp);
+        let record = |fingerprints| {
+            kept.map_or(Ok(()), |_| StampFile::new(self.founding, kept, fingerprints).store(root))
+        };
+        // A crash may leave either state.
+        record([self.fingerprint, after])?;
+        object.map_or_else(|| Ok(delete(root, name)?), |bytes| put(root, name, bytes))?;
+        if stamp.is_none() {
+            record([after; 2])?;
+        }
+        self.fingerprint = after;
+        Ok(stamp.map_or(Ok(()), |stamp| self.store(root, Some(stamp)))?)
+    }
+
+    fn store(&mut self, root: &Path, stamp: Option<Stamp>) -> io::Result<()> {
+        StampFile::new(self.founding, stamp, [self.fingerprint; 2]).store(root)?;
         self.guard.stored(stamp);
         Ok(())
     }
@@ -141,17 +227,7 @@ pub(super) fn parse(name: &str) -> Reply<Name> {
 }
 
 fn contents(root: &Path, founding: u64) -> io::Result<Contents> {
-    let path = root.join(STAMP_FILE);
-    let file = match state_file::load_json::<serde_json::Value>(&path) {
-        Err(error) if error.kind() == ErrorKind::InvalidData => None,
-        loaded => loaded?,
-    };
-    let format = file.as_ref().and_then(|file| file.get("format")?.as_u64());
-    if let Some(format) = format.filter(|format| *format != u64::from(STAMP_FORMAT)) {
-        let cause = format!("{} has format {format}, not {STAMP_FORMAT}", path.display());
-        return Err(io::Error::other(format!("{cause}. Hint: run the later version again")));
-    }
-    Ok(match file.and_then(|file| serde_json::from_value::<StampFile>(file).ok()) {
+    Ok(match StampFile::load(root)? {
         Some(file) if file.founding != founding => Contents::Empty,
         Some(file) => file.stamp.map_or(Contents::Partial, Contents::Stamped),
         None if has_objects(root)? => Contents::Unstamped,
@@ -223,26 +299,34 @@ fn delete(root: &Path, name: &Name) -> io::Result<()> {
     Ok(())
 }
 
+/// An object that cannot be read counts as damaged, so that the keeper repairs it.
 fn get(root: &Path, name: &str, range: Range<u64>) -> Reply {
-    let mut response = Response::default();
-    let Some(mut file) = unless_missing(File::open(root.join(parse(name)?.as_ref())))? else {
-        return Ok(response);
+    let path = root.join(parse(name)?.as_ref());
+    let Some(found) = unless_missing(fs::metadata(&path))?.filter(fs::Metadata::is_file) else {
+        return Ok(Response::default());
     };
-    let found = file.metadata()?;
-    if found.is_file() {
-        let modified = found.mtime() * 1000 + found.mtime_nsec() / 1_000_000;
-        response.objects.push(Listed { name: name.into(), bytes: found.len(), modified });
+    let read = || -> io::Result<Response> {
+        let mut file = File::open(&path)?;
+        let mut bytes = Vec::new();
         file.seek(SeekFrom::Start(range.start.min(found.len())))?;
-        (&file).take(range.end.saturating_sub(range.start)).read_to_end(&mut response.bytes)?;
-        let checksum = crc32c::crc32c(&response.bytes);
+        (&file).take(range.end.saturating_sub(range.start)).read_to_end(&mut bytes)?;
+        let checksum = crc32c::crc32c(&bytes);
         let mut stored = [0; 4];
         let is_comparable = range.start == 0
             && range.end > found.len()
             && fgetxattr(&file, CHECKSUM_ATTRIBUTE, &mut stored) == Ok(stored.len());
-        response.checksum = Some(checksum);
-        response.is_intact = is_comparable.then(|| u32::from_le_bytes(stored) == checksum);
-    }
-    Ok(response)
+        let is_intact = is_comparable.then(|| u32::from_le_bytes(stored) == checksum);
+        Ok(Response { checksum: Some(checksum), is_intact, bytes, ..Response::default() })
+    };
+    let response = read().unwrap_or_else(|error| {
+        tracing::warn!(name, %error, "cannot read an object of the backtrack history");
+        Response { is_intact: Some(false), ..Response::default() }
+    });
+    let modified = found.mtime() * 1000 + found.mtime_nsec() / 1_000_000;
+    Ok(Response {
+        objects: vec![Listed { name: name.into(), bytes: found.len(), modified }],
+        ..response
+    })
 }
 
 fn read(root: &Path, query: Query) -> Reply {
@@ -268,18 +352,10 @@ fn read(root: &Path, query: Query) -> Reply {
             response.objects.retain(|object| parse(&object.name).is_ok());
             let directories = found.common_prefixes.iter().map(Name::to_string);
             response.directories.extend(directories.filter(|name| parse(name).is_ok()));
-            for object in std::mem::take(&mut response.objects) {
-                if !is_immutable(&object.name) {
-                    let found = get(root, &object.name, 0..u64::MAX)?;
-                    // It is restored like a lost one, and replaces nothing in another copy.
-                    if found.is_intact == Some(false) {
-                        continue;
-                    }
-                    let sum = digest(&SHA256, &found.bytes);
-                    let sum = sum.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
-                    response.digests.insert(object.name.clone(), sum);
-                }
-                response.objects.push(object);
+            for object in response.objects.iter().filter(|object| !is_immutable(&object.name)) {
+                let sum = digest(&SHA256, &get(root, &object.name, 0..u64::MAX)?.bytes);
+                let sum = sum.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+                response.digests.insert(object.name.clone(), sum);
             }
         }
         Query::Space => response.space = directory::space(root),

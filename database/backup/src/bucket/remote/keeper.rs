@@ -194,21 +194,15 @@ impl Keeper {
                 self.order(machine, *session, Order::Read(query), &[])
             });
             replies.sort_by_key(|(machine, ..)| *machine != first);
-            let found = replies.iter().filter_map(|(.., reply)| reply.as_ref().ok());
-            let most = found.map(|response| response.objects.len()).max();
             let (count, mut responses) = (replies.len(), Vec::new());
             for (machine, session, reply) in replies {
                 match reply {
-                    Ok(response) if Some(response.objects.len()) == most => {
-                        responses.push((machine, response));
-                    }
-                    Ok(_) => self.dismiss(&machine, session, &"it has lost objects"),
+                    Ok(response) => responses.push((machine, response)),
                     Err(cause) => self.dismiss(&machine, session, &cause),
                 }
             }
-            if responses.len() == count {
-                let Some(name) = damage::disputed(&responses) else { return Ok(responses) };
-                self.repair(&name)?;
+            if responses.len() == count && self.reconcile(&responses)? {
+                return Ok(responses);
             }
         }
     }

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{fs, io, thread};
 
-use quorate_plane::internal::custody::{Contents, Placement, Roster, ZONES_MIN};
+use quorate_plane::internal::custody::{Contents, Placement, Roster, Stamp, ZONES_MIN};
 use quorate_runtime::clock::Clock;
 
 use super::copy::{LocalCopy, STAMP_FILE};
@@ -469,12 +469,41 @@ fn a_damaged_object_is_repaired_and_replaces_no_intact_one() {
             fs::write(cluster.directory("c").join(name), damaged).unwrap();
         }
         event(&mut cluster);
-        cluster.tend_until(|report| report.outage.is_none() && report.current.len() == 3);
-        let bucket = cluster.bucket("b");
-        assert_eq!(bucket.get_range("layers/1/a", 2..9).unwrap(), b"pt");
-        assert_eq!(bucket.get("heartbeat.json").unwrap(), b"1");
+        // The first read may remove the copy. The second finds what its return has not repaired.
+        for _ in 0..2 {
+            cluster.tend_until(|report| report.outage.is_none() && report.current.len() == 3);
+            let bucket = cluster.bucket("b");
+            assert_eq!(bucket.get_range("layers/1/a", 2..9).unwrap(), b"pt");
+            assert_eq!(bucket.get("heartbeat.json").unwrap(), b"1");
+        }
         cluster.settle(&NAMES);
         assert_eq!(cluster.objects("c"), of(&EARLIER));
+    }
+}
+
+#[test]
+fn a_copy_whose_files_have_changed_is_the_source_of_no_other() {
+    let faults: [fn(&Path); 3] = [
+        |copy| fs::remove_file(copy.join("snapshots/new")).unwrap(),
+        |copy| fs::write(copy.join("snapshots/deleted"), "").unwrap(),
+        |copy| fs::rename(copy.join("snapshots/new"), copy.join("snapshots/deleted")).unwrap(),
+    ];
+    // `c` is the keeper, and the only member while the others restart.
+    for (faulty, restarted) in [("b", &[][..]), ("c", &[]), ("c", &["a", "b"]), ("c", &NAMES)] {
+        for fault in faults {
+            let mut cluster = Cluster::new();
+            write_earlier(&cluster.bucket("a"));
+            write_later(&cluster.bucket("a"));
+            cluster.stop(restarted);
+            cluster.services.values().for_each(|(service, _)| drop(service.tend()));
+            fault(&cluster.directory(faulty));
+            cluster.start(restarted);
+            cluster.tend_until(|report| report.outage.is_none() && report.current.len() == 3);
+            let listed = cluster.bucket("a").list("snapshots").unwrap();
+            assert!(listed.iter().map(|object| &object.name).eq(["snapshots/new"]));
+            cluster.settle(&NAMES);
+            assert_eq!((cluster.objects(faulty), cluster.roster().lost), (of(&LATER), None));
+        }
     }
 }
 
@@ -505,10 +534,12 @@ fn the_history_of_one_machine_is_copied_and_any_other_is_set_aside() {
     *lock(&cluster.network.roster) = Some(Roster::inherited("a".into()));
     restore(&cluster.directory("a"), &of(&LATER));
     restore(&cluster.directory("b"), &of(&EARLIER));
-    let mut foreign = of(&EARLIER);
-    let stamp = r#"{"format":1,"founding":2,"stamp":{"generation":9,"sequence":9}}"#;
-    foreign.insert(STAMP_FILE.into(), stamp.into());
-    restore(&cluster.directory("c"), &foreign);
+    let (directory, copy) = (cluster.directory("c"), LocalCopy::default());
+    restore(&directory, &of(&EARLIER));
+    let session = copy.seal(&directory, 2, 9).unwrap().sealed.unwrap().session;
+    let stamp = Order::Stamp(Stamp { generation: 9, sequence: 9 });
+    copy.obey(&directory, session, stamp, &[]).unwrap();
+    let foreign = files(&directory);
     cluster.start(&["b", "c"]);
     assert!(cluster.tend_until(|_| true).outage.unwrap().contains("may be on `a`"));
     cluster.start(&["a"]);
@@ -552,11 +583,14 @@ fn the_golden_stamp_is_read_and_written() {
     let (home, copy) = (tempfile::tempdir().unwrap(), LocalCopy::default());
     let (path, golden) =
         (home.path().join(STAMP_FILE), include_str!("../../../golden/copy-1.json"));
+    restore(home.path(), &of(&EARLIER));
     fs::write(&path, golden).unwrap();
     let sealed = copy.seal(home.path(), 7, 3).unwrap().sealed.unwrap();
     let Contents::Stamped(stamp) = sealed.contents else { panic!("{sealed:?}") };
     copy.obey(home.path(), sealed.session, Order::Stamp(stamp), &[]).unwrap();
     assert_eq!(fs::read_to_string(&path).unwrap(), format!("{:256}", golden.trim_end()));
+    fs::write(&path, golden.replace("\"generation\":3", "\"generation\":7")).unwrap();
+    assert_eq!(copy.seal(home.path(), 7, 3).unwrap().sealed.unwrap().contents, Contents::Unstamped);
     fs::write(&path, golden.replace("\"format\":1", "\"format\":2")).unwrap();
     assert!(matches!(copy.seal(home.path(), 7, 3), Err(Refusal::Failed(_))));
 }

@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::copy::is_immutable;
 use super::{Query, Refusal, Reply, Response};
 
 /// Answers a query from a copy.
@@ -54,9 +53,6 @@ impl Transfer<'_> {
     /// Gives the target the source's current state of one object.
     pub(super) fn refresh(&self, name: &str) -> Reply<()> {
         let found = (self.source)(Query::whole(name))?;
-        if found.is_intact == Some(false) {
-            return Err(Refusal::Failed(format!("the only current copy of {name} is damaged")));
-        }
         (self.write)(name, found.objects.first().map(|_| &*found.bytes))
     }
 
@@ -75,10 +71,7 @@ impl Transfer<'_> {
         for (name, version) in &wanted {
             match found.get(name) {
                 None => visit(name, Difference::Missing)?,
-                // Otherwise one of the two is damaged, and the keeper finds out which.
-                Some(other) if other != version && !is_immutable(name) => {
-                    visit(name, Difference::Changed)?;
-                }
+                Some(other) if other != version => visit(name, Difference::Changed)?,
                 Some(_) => {}
             }
         }

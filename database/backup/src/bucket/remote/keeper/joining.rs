@@ -84,6 +84,10 @@ impl Keeper {
     /// gets a later state.
     fn join(&self, machine: &String) -> Reply<()> {
         let copy = self.seal(machine)?;
+        // A member that has lost a file would have this copy delete it too.
+        let turn = self.shared_turn();
+        self.audit();
+        drop(turn);
         let order = |order| self.order(machine, copy.session, order, &[]);
         if matches!(copy.contents, Contents::Empty | Contents::Unstamped) {
             order(Order::Begin)?;

@@ -7,7 +7,7 @@ use quorate_plane::internal::SOUND;
 use quorate_plane::internal::custody::{Choice, Contents, SealedCopy};
 
 use super::super::transfer::Transfer;
-use super::super::{Message, Order, Refusal, Reply};
+use super::super::{Message, Order, Refusal, Reply, Response};
 use super::{COPY_TIMEOUT, Keeper, in_parallel, quoted};
 use crate::lock;
 
@@ -93,7 +93,13 @@ impl Keeper {
         };
         let has_other_failed = Cell::new(false);
         let transfer = Transfer {
-            source: &|query| read(other, query).inspect_err(|_| has_other_failed.set(true)),
+            source: &|query| {
+                let intact = |found: Response| match found.is_intact {
+                    Some(false) => Err(Refusal::Failed("an object is damaged".into())),
+                    Some(true) | None => Ok(found),
+                };
+                read(other, query).and_then(intact).inspect_err(|_| has_other_failed.set(true))
+            },
             target: &|query| read(first, query),
             write: &|name, object| self.overwrite(first.0, first.1, name, object),
         };
