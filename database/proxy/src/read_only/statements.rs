@@ -6,7 +6,8 @@ use super::tokens::{Token, Tokens};
 const TRANSACTION_SETTING: &str = "transaction_read_only";
 
 /// The first words of the commands that change something in a read-only transaction.
-const COMMANDS: &str = "analyse analyze cluster notify reindex vacuum";
+const COMMANDS: &str = "alter_replication_slot analyse analyze cluster create_replication_slot \
+    drop_replication_slot notify reindex vacuum";
 
 /// The functions that do. Those for large objects do before version 16.
 const FUNCTIONS: &str = "lo_creat lo_create lo_from_bytea lo_import lo_put lo_truncate \
@@ -14,7 +15,8 @@ const FUNCTIONS: &str = "lo_creat lo_create lo_from_bytea lo_import lo_put lo_tr
     pg_copy_physical_replication_slot pg_create_logical_replication_slot \
     pg_create_physical_replication_slot pg_create_restore_point pg_drop_replication_slot \
     pg_logical_emit_message pg_logical_slot_get_binary_changes pg_logical_slot_get_changes \
-    pg_notify pg_replication_slot_advance pg_switch_wal";
+    pg_notify pg_replication_origin_advance pg_replication_origin_create \
+    pg_replication_origin_drop pg_replication_slot_advance pg_switch_wal";
 
 /// How deeply `DO` and `EXECUTE` may be nested. A deeper statement is refused.
 const DEPTH_MAX: usize = 8;
@@ -70,6 +72,16 @@ fn is_write<'a>(mut statement: impl Iterator<Item = Token<'a>> + Clone, depth: u
         || (is(first, "set") && statement.clone().any(|token| is(Some(token), "transaction")));
     if sets_mode {
         return statement.any(|token| is(Some(token), "write"));
+    }
+    let has = |words| statement.clone().any(|token| is(Some(token), words));
+    if is(first, "explain") {
+        return has("analyse analyze") && has("create into");
+    }
+    if is(first, "lock") {
+        // A replica grants only the weakest three modes.
+        let mut mode = statement.skip_while(|token| !is(Some(*token), "in")).skip(1);
+        let scope = mode.next();
+        return !(is(scope, "row") || (is(scope, "access") && is(mode.next(), "share")));
     }
     if is(first, "set") {
         let is_filler = |token| token == Token::Symbol(b'=') || is(Some(token), "local session to");
@@ -129,6 +141,9 @@ mod tests {
             "alter system set work_mem = '9MB'",
             "select 1; VACUUM t",
             "commit prepared 'a'",
+            "explain (analyze) select 1 into t",
+            "begin; lock table t",
+            "DROP_REPLICATION_SLOT standby",
         ] {
             assert!(would_write(sql.as_bytes()), "{sql}");
         }
@@ -153,6 +168,7 @@ mod tests {
             "select $q$; lo_unlink(1) $q$ /* ; begin read write */, \"a;\" notify",
             "explain analyze select case when a then cluster end from t",
             "execute search('vacuum')",
+            "lock table t in access share mode",
             "do $$begin raise notice 'vacuum'; end$$",
             "select '; vacuum",
             "/* ; vacuum",
