@@ -13,9 +13,11 @@ use crate::support::released::golden;
 const RAISED_DEFAULTS: [(&str, &str, &str); 1] = [("--group-pages", "1048576", "8388608")];
 
 /// The released values that are refused on purpose, because they were misread: the flag, the
-/// value, and the flag that now takes it. The upgrade notes name each.
-const MOVED_VALUES: [(&str, &str, &str); 1] =
-    [("--backtrack-window", "1", "--backtrack-window-lsns")];
+/// value, and the argument that now means the same. The upgrade notes name each.
+const MOVED_VALUES: [(&str, &str, &str); 2] = [
+    ("--backtrack-window", "1", "--backtrack-window-lsns=1"),
+    ("--backup-retention", "5m", "--backup-retention=5min"),
+];
 
 /// Probes the argument parser of one command without running the command.
 ///
@@ -85,10 +87,10 @@ impl<'a> Parser<'a> {
             ("switch", _) => self.accepts(&[name]),
             ("short", short) => self.accepts(&[short]),
             ("value", value) if is_flag => {
-                let accepts = |flag: &str| self.accepts(&[&format!("{flag}={value}")]);
+                let is_accepted = self.accepts(&[&format!("{name}={value}")]);
                 match MOVED_VALUES.iter().find(|it| (it.0, it.1) == (name, value)) {
-                    Some((_, _, successor)) => !accepts(name) && accepts(successor),
-                    None => accepts(name),
+                    Some((_, _, successor)) => !is_accepted && self.accepts(&[successor]),
+                    None => is_accepted,
                 }
             }
             ("value", value) => self.accepts(&[&self.positionals[..], &[value]].concat()),
