@@ -185,6 +185,20 @@ pub enum PlaneBug {
     StallForgotten,
     /// A strict read confirms the epoch although the writer has stalled since.
     StaleConfirmation,
+    /// A client is offered to the next server while the last one can still accept it.
+    RetryWithoutWithdrawal,
+    /// An acceptance that has arrived just before the withdrawal does not count.
+    LateAcceptanceIgnored,
+    /// A client that a fenced server has accepted is offered to the next one.
+    AcceptedClientMoved,
+    /// A server takes a client although it could not send its acceptance.
+    FailedAcceptanceIgnored,
+    /// A client is left to a fenced server that has accepted it.
+    FencedAcceptanceServed,
+    /// The sessions of a fenced server stay open.
+    FencedSessionKept,
+    /// A server accepts clients after it has closed.
+    ClosedServerAccepts,
     /// A cleanup leaves this check out.
     CleanupSkips(cleanup::CleanupCheck),
     /// The cut-over of an import leaves this step out.

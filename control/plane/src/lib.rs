@@ -16,6 +16,7 @@ pub mod cutover;
 pub mod disk_history;
 pub mod duty;
 pub mod founding;
+pub mod handoff;
 pub mod healing;
 pub mod offers;
 pub mod operation;

@@ -10,6 +10,7 @@ mod custody;
 mod cutover;
 mod disk_history;
 mod founding;
+mod handoff;
 mod healing;
 mod offers;
 mod operation;
@@ -33,7 +34,7 @@ pub use report::{DetectedBug, PlaneReport};
 pub type Check = fn(&mut PlaneReport);
 
 /// All models, by name.
-pub const MODELS: [(&str, Check); 22] = [
+pub const MODELS: [(&str, Check); 23] = [
     ("register", register::check),
     ("supervision", supervision::check),
     ("standby", standby::check),
@@ -56,4 +57,5 @@ pub const MODELS: [(&str, Check); 22] = [
     ("cutover", cutover::check),
     ("point-coverage", point_coverage::check),
     ("stall-guard", stall_guard::check),
+    ("handoff", handoff::check),
 ];
