@@ -18,7 +18,8 @@ use crate::ui::print_json;
 ///
 /// This checks FUSE, PostgreSQL, the data disk with its sync latency, and the limit of open files.
 /// With a quorate.toml, it also checks that file, the certificates, the ports and the clocks. Run
-/// it as the user that will run the cluster.
+/// it as the user that will run the cluster. Beside a running database of an earlier release, it
+/// shows what the upgrade changes in pg_hba.conf.
 ///
 /// Exits with 1 if a check fails, and `quorate serve` then refuses to start. Warnings do not count.
 #[derive(Args, Debug)]

@@ -4,7 +4,6 @@
 use std::io::{Read, Write};
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
@@ -121,8 +120,8 @@ impl SessionHost for Host {
         Arc::default()
     }
 
-    fn socket(&self) -> PathBuf {
-        PathBuf::new()
+    fn destination(&self) -> Option<quorate_regions::Destination> {
+        None
     }
 }
 

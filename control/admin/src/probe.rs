@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 use std::io::{self, ErrorKind, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
@@ -14,13 +14,11 @@ use std::time::Duration;
 
 use quorate_postgres::{PostgresError, USER, internal_role};
 use quorate_proxy::remote::SSL_REQUEST;
+use quorate_proxy::server_tls::unverified_client;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::hosts;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{self, WebPkiSupportedAlgorithms, aws_lc_rs};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::version::TLS13;
-use rustls::{ClientConfig, ClientConnection, DigitallySignedStruct, SignatureScheme, StreamOwned};
+use rustls::pki_types::ServerName;
+use rustls::{ALL_VERSIONS, ClientConnection, StreamOwned};
 
 /// A server that has not replied after this time is reported as unresponsive.
 pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -201,11 +199,13 @@ fn local(sockets: &Path, proxy: Option<SocketAddr>) -> io::Result<Reply> {
             },
         };
     let Some(proxy) = proxy.filter(|_| matches!(reply, Reply::Vitals(_))) else { return Ok(reply) };
-    // The proxy answers this request itself, whatever its address rules. It sends an error at once
-    // only if it is overloaded.
-    match request_tls(proxy)? {
-        (b'E', mut stream) => Ok(error_reply(&read_body(&mut stream)?)),
-        _ => Ok(reply),
+    // The endpoint closes such a connection itself, and logs nothing. It sends an error only if it
+    // is overloaded.
+    let mut stream = connect(proxy)?;
+    stream.shutdown(Shutdown::Write)?;
+    match stream.read(&mut [0])? {
+        0 => Ok(reply),
+        _ => Ok(error_reply(&read_body(&mut stream)?)),
     }
 }
 
@@ -216,24 +216,27 @@ fn remote(address: SocketAddr) -> io::Result<Reply> {
         (b'E', mut stream) => return Ok(error_reply(&read_body(&mut stream)?)),
         _ => return Err(io::Error::other("the listener does not speak PostgreSQL's protocol")),
     };
-    let provider = Arc::new(aws_lc_rs::default_provider());
-    let verifier = Arc::new(AnyCertificate(provider.signature_verification_algorithms));
-    let config = ClientConfig::builder_with_provider(provider)
-        .with_protocol_versions(&[&TLS13])
-        .map_err(io::Error::other)?
-        .dangerous()
-        .with_custom_certificate_verifier(verifier)
-        .with_no_client_auth();
-    let name = ServerName::IpAddress(address.ip().into());
-    let tls = ClientConnection::new(Arc::new(config), name).map_err(io::Error::other)?;
-    start_session(&mut StreamOwned::new(tls, stream))
+    // The operator may have the certificate from any authority, and the probe sends no secret.
+    let config = Arc::new(unverified_client(ALL_VERSIONS)?);
+    let tls = ClientConnection::new(config, ServerName::IpAddress(address.ip().into()));
+    let mut stream = StreamOwned::new(tls.map_err(io::Error::other)?, stream);
+    let reply = start_session(&mut stream);
+    // The server would log the end of the connection as an error.
+    stream.conn.send_close_notify();
+    let _ = stream.flush();
+    reply
+}
+
+fn connect(address: SocketAddr) -> io::Result<TcpStream> {
+    let stream = hosts::connect(address, CONNECT_TIMEOUT)?;
+    stream.set_nodelay(true)?;
+    stream.set_read_timeout(Some(ABANDON_AFTER))?;
+    Ok(stream)
 }
 
 /// Sends an `SSLRequest`, and returns the first byte of the response.
 fn request_tls(address: SocketAddr) -> io::Result<(u8, TcpStream)> {
-    let mut stream = hosts::connect(address, CONNECT_TIMEOUT)?;
-    stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(ABANDON_AFTER))?;
+    let mut stream = connect(address)?;
     stream.write_all(&SSL_REQUEST)?;
     Ok((read_byte(&mut stream)?, stream))
 }
@@ -290,46 +293,6 @@ fn parse_row(row: &str) -> Option<Vitals> {
         connections: next()?,
         active_connections: next()?,
     })
-}
-
-/// Accepts any certificate. The operator may have it from any authority and for any name, and the
-/// probe sends no secret.
-#[derive(Debug)]
-struct AnyCertificate(WebPkiSupportedAlgorithms);
-
-impl ServerCertVerifier for AnyCertificate {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        crypto::verify_tls12_signature(message, certificate, signature, &self.0)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        crypto::verify_tls13_signature(message, certificate, signature, &self.0)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_schemes()
-    }
 }
 
 #[cfg(test)]

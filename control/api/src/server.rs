@@ -26,6 +26,7 @@ use quorate_runtime::tls::Credentials;
 use quorate_wire::config::VolumeId;
 use quorate_wire::identity::Identity;
 use serde_json::Value;
+use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::task;
 use tokio::time::timeout;
@@ -174,13 +175,17 @@ async fn handle(
 }
 
 async fn connect(to: Destination, upgrade: OnUpgrade, path: Path) -> Result<Response, ApiError> {
-    let Destination { socket, origin } = to;
-    let server = UnixStream::connect(socket).await.map_err(|error| {
+    let Destination { socket, greeting, origin } = to;
+    let connected = async {
+        let mut server = UnixStream::connect(socket).await?;
+        server.write_all(&greeting).await.map(|()| server)
+    };
+    let server = connected.await.map_err(|error| {
         ErrorCode::Unavailable.error(format!("cannot connect to the server: {error}"))
     })?;
     task::spawn(async move {
         if let Ok(client) = upgrade.await {
-            tunnel::relay(client, server, path, origin).await;
+            tunnel::relay(TokioIo::new(client), server, path, origin).await;
         }
     });
     let headers = [(CONNECTION, "upgrade"), (UPGRADE, tunnel::PROTOCOL)];

@@ -1,14 +1,18 @@
 //! Carries connections from a local Unix socket to a PostgreSQL server on another machine.
 
-use std::io;
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
-use tokio::io::copy_bidirectional_with_sizes;
-use tokio::net::{UnixListener, UnixStream};
+use quorate_preload::message::{Acceptance, Offer};
+use quorate_preload::socket;
+use tokio::io::{
+    AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, Interest, copy_bidirectional_with_sizes,
+};
+use tokio::net::{TcpStream, UnixListener, UnixStream};
 use tokio::sync::watch;
 use tokio::task::{self, JoinHandle};
 
@@ -38,6 +42,8 @@ pub struct Listener(JoinHandle<()>);
 pub struct Destination {
     /// The Unix socket of a PostgreSQL server.
     pub socket: PathBuf,
+    /// What is written to it at once. A postmaster must not wait a round trip for an [`Offer`].
+    pub greeting: Vec<u8>,
     /// Without this, only TCP notices that the other machine is lost.
     pub origin: Option<PathWatch>,
 }
@@ -88,10 +94,33 @@ impl Tunnels {
     }
 
     /// Listens at `socket`, and connects its clients to the server that `call` selects.
-    ///
-    /// The server sees every client as the user of its supervisor, whom it trusts. So only root,
-    /// this process's user and `user` are admitted.
     pub fn listen(&self, socket: &std::path::Path, call: Call, user: u32) -> io::Result<Listener> {
+        self.accept(socket, user, move |local, client, watch| {
+            carry(local, client, call.clone(), watch)
+        })
+    }
+
+    /// Listens at `socket` as a server does at its hand-off socket. Passes each offer on to the
+    /// server that its `call` selects.
+    pub fn listen_for_offers(
+        &self,
+        socket: &std::path::Path,
+        call: impl Fn(Offer) -> Call + Clone + Send + 'static,
+        user: u32,
+    ) -> io::Result<Listener> {
+        self.accept(socket, user, move |local, client, watch| {
+            take(local, client, call.clone(), watch)
+        })
+    }
+
+    /// The server sees every connection as one of its supervisor's user, whom it trusts. So only
+    /// root, this process's user and `user` are admitted.
+    fn accept<F: Future<Output = io::Result<()>> + Send + 'static>(
+        &self,
+        socket: &std::path::Path,
+        user: u32,
+        serve: impl Fn(UnixStream, Arc<Client>, PathWatch) -> F + Send + 'static,
+    ) -> io::Result<Listener> {
         let runtime = transport::runtime()?;
         let _entered = runtime.enter();
         let _ = std::fs::remove_file(socket);
@@ -106,29 +135,67 @@ impl Tunnels {
                     continue;
                 };
                 if stream.peer_cred().is_ok_and(|peer| users.contains(&peer.uid())) {
-                    let watch = PathWatch(path.subscribe());
-                    task::spawn(carry(stream, Arc::clone(&client), call.clone(), watch));
+                    // After a failure, the connection closes, as with a server that is down.
+                    task::spawn(serve(stream, Arc::clone(&client), PathWatch(path.subscribe())));
                 }
             }
         })))
     }
 }
 
-async fn carry(local: UnixStream, client: Arc<Client>, call: Call, watch: PathWatch) {
-    // After a failure, the local client sees a closed connection, as with a server that is down.
-    if let Ok(Ok((remote, path))) = task::spawn_blocking(move || client.tunnel(&call)).await {
-        relay(remote, local, path, Some(watch)).await;
-    }
+async fn open(client: Arc<Client>, call: Call) -> io::Result<(TokioIo<Upgraded>, Path)> {
+    let opened = task::spawn_blocking(move || client.tunnel(&call).ok()).await?;
+    let (remote, path) = opened.ok_or(ErrorKind::ConnectionRefused)?;
+    Ok((TokioIo::new(remote), path))
+}
+
+async fn carry(
+    local: UnixStream,
+    client: Arc<Client>,
+    call: Call,
+    watch: PathWatch,
+) -> io::Result<()> {
+    let (remote, path) = open(client, call).await?;
+    relay(remote, local, path, Some(watch)).await;
+    Ok(())
+}
+
+/// Takes a client from an `endpoint`, once the remote server has accepted it. The tunnel reads the
+/// client's socket itself, which saves a copy of each message.
+async fn take(
+    mut endpoint: UnixStream,
+    client: Arc<Client>,
+    call: impl Fn(Offer) -> Call,
+    watch: PathWatch,
+) -> io::Result<()> {
+    let (offer, descriptor) =
+        endpoint.async_io(Interest::READABLE, || socket::receive(&endpoint)).await?;
+    let (own_address, _) = watch.0.borrow().ok_or(ErrorKind::HostUnreachable)?;
+    let (mut remote, path) = open(client, call(offer.leaving(own_address))).await?;
+    let Some(descriptor) = descriptor else {
+        relay(remote, endpoint, path, Some(watch)).await;
+        return Ok(());
+    };
+    let mut acceptance = [0; Acceptance::BYTES];
+    tokio::select! {
+        read = remote.read_exact(&mut acceptance) => read?,
+        _ = endpoint.read_u8() => return Ok(()),
+    };
+    // This fails if the endpoint has withdrawn its offer.
+    endpoint.write_all(&acceptance).await?;
+    let local = std::net::TcpStream::from(descriptor);
+    local.set_nonblocking(true)?;
+    relay(remote, TcpStream::from_std(local)?, path, Some(watch)).await;
+    Ok(())
 }
 
 /// Copies bytes in both directions until a side closes, or until the `path` of `remote` is lost.
 pub(crate) async fn relay(
-    remote: Upgraded,
-    mut local: UnixStream,
+    mut remote: TokioIo<Upgraded>,
+    mut local: impl AsyncRead + AsyncWrite + Unpin,
     path: Path,
     watch: Option<PathWatch>,
 ) {
-    let mut remote = TokioIo::new(remote);
     let lost = async {
         match watch {
             Some(watch) => watch.lost(path).await,

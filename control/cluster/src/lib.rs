@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 pub mod archive;
+pub mod clients;
 pub mod clones;
 pub mod cluster;
 pub mod compute;

@@ -46,7 +46,7 @@ use self::slots::Slots;
 use self::working_set::Publisher;
 use crate::autoscaler::Fleet;
 use crate::caches::MountCaches;
-use crate::direct::DirectServer;
+use crate::clients::ServerSite;
 use crate::signals::{self, Polled, StopSignal};
 use crate::{mount, priority, switchover};
 
@@ -457,18 +457,17 @@ impl ReplicaProcess<'_> {
         };
         let watchdog = mount::start_watchdog(&mounting, &places.sockets, &writers);
         let offset = replica_offsets(self.name).and_then(|offsets| offsets.get(index).copied());
-        let direct = offset.and_then(|offset| {
-            let server = DirectServer {
-                settings: &directory,
-                certificates: &directory.join(FOLDER),
-                volume: file.volume(),
-                offset,
-                sockets: &places.sockets,
-                watchdog: watchdog.as_ref(),
-            };
-            // A replica serves without a writer. Its lease shows that this process is running.
-            server.set_up(|| true)
-        });
+        let site = ServerSite {
+            settings: &directory,
+            certificates: &directory.join(FOLDER),
+            volume: file.volume(),
+            offset,
+            own_listener: None,
+            sockets: &places.sockets,
+            watchdog: watchdog.as_ref(),
+        };
+        // A replica serves without a writer. Its lease shows that this process is running.
+        let access = site.set_up(|| true)?;
         let set = ReplicaSet::load(&directory)
             .ok_or_else(|| fault!(Refused, "the cluster has no read-only endpoint"))?;
         let mut scaling = MountCaches::new(files, |_, _| ()).scaling(&directory, Some(self.name));
@@ -478,7 +477,7 @@ impl ReplicaProcess<'_> {
         let replica = ReplicaOptions::new(&standby_name, set.address.port())
             .in_cluster(&directory)
             .with_relay(&slot)
-            .with_direct(direct)
+            .with_clients(access)
             .with_memory(memory)
             .with_size((scaling.size)());
         let mut follower =

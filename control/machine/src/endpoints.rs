@@ -47,7 +47,7 @@ pub(crate) fn serve_clients(context: &Context) -> Result<Vec<Endpoint>> {
     let mut endpoints = Vec::new();
     for (key, port, replicas) in [("postgres", config.ports.postgres, None), read_only] {
         let endpoint =
-            Endpoint::new(sockets.clone(), replicas, Some(certificate.clone()), access.clone())?;
+            Endpoint::new(sockets.clone(), replicas, certificate.clone(), access.clone())?;
         endpoint.serve_remote(bind(own, key, port)?)?;
         // Without this socket, `quorate pg psql --dir` uses TCP.
         if let Ok(listener) = owner::listen(port) {

@@ -72,7 +72,11 @@ pub(crate) fn destination(context: &Context) -> Result<Destination, ApiError> {
     if window(context).is_none() {
         return Err(ErrorCode::NotFound.error("this machine has no backtrack history"));
     }
-    Ok(Destination { socket: socket(context, &context.own.name), origin: None })
+    Ok(Destination {
+        socket: socket(context, &context.own.name),
+        greeting: Vec::new(),
+        origin: None,
+    })
 }
 
 /// Starts this machine's part in the history, if the cluster has one.

@@ -121,6 +121,7 @@ impl Maintenance {
             } else {
                 results.push(context.disks.check().map_err(Into::into));
                 context.write_directory();
+                context.dir.running().iter().for_each(quorate_cluster::clients::log_migration);
                 results.push(self.take_over(context));
                 results.push(share_local_state(context));
                 results.push(operator.take_over_orphans());

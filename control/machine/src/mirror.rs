@@ -4,6 +4,7 @@
 //! files beside it. A mirror has copies of those files, and sockets that are tunnelled.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::path::{Component, Path, PathBuf};
 use std::{fs, io};
 
@@ -12,9 +13,10 @@ use quorate_api::tunnel::Listener;
 use quorate_backup::status::STATUS_FILE;
 use quorate_postgres::pause::{self, HOLD_SOCKET, PauseState};
 use quorate_postgres::{
-    REGION_FILE, SOCKETS, State, activity, instance, replica_refusal, server_notice, socket,
-    sort_versions, state, text_order,
+    REGION_FILE, SOCKETS, State, activity, handoff, instance, replica_refusal, server_notice,
+    socket, sort_versions, state, text_order,
 };
+use quorate_preload::message::Offer;
 use quorate_runtime::state_file;
 use serde::{Deserialize, Serialize};
 
@@ -24,13 +26,14 @@ use crate::peers::Peer;
 pub(crate) const LAG: &str = "lag";
 
 /// The files that are mirrored. `state` is last, because its readers rely on the others.
-const FILES: [&str; 20] = [
+const FILES: [&str; 21] = [
     "kept",
     "version",
     state::LINEAGE,
     REGION_FILE,
     "problem",
     "direct-problem",
+    handoff::FINGERPRINT_FILE,
     "copying",
     "copy-problem",
     STATUS_FILE,
@@ -54,7 +57,7 @@ pub(crate) type StateFiles = BTreeMap<String, String>;
 pub(crate) type Servers = BTreeMap<String, StateFiles>;
 
 /// Selects the socket at the other end of a tunnel.
-#[derive(Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct TunnelRequest {
     pub(crate) server: String,
     /// Selects the socket that only the primary of this epoch has.
@@ -62,6 +65,8 @@ pub(crate) struct TunnelRequest {
     /// Selects the writer's socket for holds.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_hold: bool,
+    /// Selects the hand-off socket, for a client with this address that has connected to that one.
+    client: Option<(SocketAddr, SocketAddr)>,
     /// The machine that sends the request.
     pub(crate) origin: String,
 }
@@ -72,7 +77,16 @@ impl TunnelRequest {
         if self.is_hold {
             return sockets.with_file_name(HOLD_SOCKET);
         }
+        if self.client.is_some() {
+            return handoff::socket(&sockets);
+        }
         socket(&self.epoch.map_or_else(|| sockets.clone(), |it| sockets.join(it.to_string())))
+    }
+
+    /// Returns the first bytes for that socket.
+    pub(crate) fn greeting(&self) -> Vec<u8> {
+        let offer = self.client.map(|(client, endpoint)| Offer { client, endpoint });
+        offer.iter().flat_map(Offer::encode).collect()
     }
 }
 
@@ -101,6 +115,7 @@ struct Mirror {
     files: StateFiles,
     listeners: BTreeMap<Option<u64>, Listener>,
     holds: Option<Listener>,
+    offers: Option<Listener>,
 }
 
 impl Drop for Mirror {
@@ -148,6 +163,7 @@ impl Mirrors {
                 files: StateFiles::new(),
                 listeners: BTreeMap::new(),
                 holds: None,
+                offers: None,
             });
             if mirror.files != **files || mirror.listeners.is_empty() {
                 let epoch = files.get("state").and_then(|it| it.split(' ').next()?.parse().ok());
@@ -155,10 +171,20 @@ impl Mirrors {
                     server: server.into(),
                     epoch,
                     is_hold,
+                    client: None,
                     origin: self.machine.clone(),
                 };
                 for epoch in [None, epoch.filter(|_| server == peer.name)] {
                     mirror.listen(peer, &request(epoch, false), &self.runtime, self.user)?;
+                }
+                if mirror.offers.is_none() {
+                    let request = request(None, false);
+                    let call = move |Offer { client, endpoint }| {
+                        let client = Some((client, endpoint));
+                        Call::with(&TunnelRequest { client, ..request.clone() })
+                    };
+                    let socket = handoff::socket(&mirror.directory.join(SOCKETS));
+                    mirror.offers = Some(peer.tunnels.listen_for_offers(&socket, call, self.user)?);
                 }
                 if mirror.holds.is_none() && files.contains_key(pause::STATE_FILE) {
                     let request = request(None, true);

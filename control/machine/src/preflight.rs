@@ -10,12 +10,13 @@ use quorate_api::route::{Call, Route};
 use quorate_backup::repository::Repository;
 use quorate_cluster::database_settings::parse_memory;
 use quorate_cluster::fault::Fault;
-use quorate_cluster::{Result, cluster, fault};
+use quorate_cluster::{Result, clients, cluster, fault};
 use quorate_core::id::SEGMENTS_MAX;
 use quorate_postgres::instance::Capacity;
 use quorate_postgres::restore_points::now as wall_time;
 use quorate_proxy::certificate::{CERTIFICATE_FILE, ServerCertificate};
 use quorate_runtime::tls::{self, AUTHORITY_FILE};
+use quorate_volume::cluster_file::ClusterFile;
 use quorate_wire::identity::CertifiedRole;
 use serde::Serialize;
 
@@ -78,12 +79,35 @@ impl Finding {
 /// Checks this machine for a local cluster with PostgreSQL in `directory`.
 #[must_use]
 pub fn check_local(directory: &Path) -> Vec<Finding> {
-    vec![
+    let mut findings = vec![
         Finding::new("fuse", system::fuse()),
         Finding::new("postgresql", system::postgres()),
         Finding::new("disk", system::disk(directory)),
         Finding::new("files", Ok(system::open_files())),
-    ]
+    ];
+    findings.extend(access_rules(directory));
+    findings
+}
+
+/// Returns each change that the next start makes in the `pg_hba.conf` of an existing database.
+fn access_rules(directory: &Path) -> Vec<Finding> {
+    let file = ClusterFile::load(directory).ok().flatten();
+    let Some(file) = file.filter(|file| file.postgres.is_some()) else { return Vec::new() };
+    let verdicts = match clients::preview_migration(directory, &file) {
+        Err(error) => vec![Err(error)],
+        Ok(None) => {
+            let detail = "the rules can be read only while the database runs, with any release";
+            vec![Ok(CheckVerdict::Skipped { detail: detail.into() })]
+        }
+        Ok(Some(changes)) if changes.is_empty() => {
+            vec![Ok(CheckVerdict::Ok { detail: "the rules need no migration".into() })]
+        }
+        Ok(Some(changes)) => {
+            let warning = |change| fault!(Conflict, "at the next start: {change}");
+            changes.into_iter().map(|change| Ok(CheckVerdict::Warning(warning(change)))).collect()
+        }
+    };
+    verdicts.into_iter().map(|verdict| Finding::new("pg_hba", verdict)).collect()
 }
 
 /// Checks this system as the `machine` of the configuration `file`, with its data in `directory`.
@@ -107,6 +131,7 @@ pub fn check_machine(file: &Path, machine: Option<&str>, directory: &Path) -> Re
     if own.runs_postgres() {
         findings.extend(server_needs(config, own));
     }
+    findings.extend(access_rules(directory));
     Ok(findings)
 }
 

@@ -56,7 +56,11 @@ impl Service for Operator {
             return Err(ErrorCode::NotFound.error("no such server runs here"));
         }
         let origin = context.peer(&request.origin).map(|peer| peer.tunnels.watch());
-        Ok(Destination { socket: request.socket(&context.runtime), origin })
+        Ok(Destination {
+            socket: request.socket(&context.runtime),
+            greeting: request.greeting(),
+            origin,
+        })
     }
 }
 

@@ -6,8 +6,8 @@ use std::{fs, io};
 use quorate_fs::mounting;
 
 use crate::{
-    CONTROL_SOCKET, REGION_FILE, REGION_SOCKET, activity, datadir, direct, fail_stop, import,
-    instance, pause, replica, replica_refusal, requirements, server_notice, shutdown,
+    CONTROL_SOCKET, REGION_FILE, REGION_SOCKET, activity, datadir, direct, fail_stop, handoff, hba,
+    import, instance, pause, replica, replica_refusal, requirements, server_notice, shutdown,
     sort_versions, state, temporary, text_order,
 };
 
@@ -38,11 +38,17 @@ pub fn tidy(files: &Path) {
             [instance::STATUS_FILE, instance::STORED_FILE, instance::KILLED_FILE, "instance.new"];
         let region = [REGION_FILE, "region.new", REGION_SOCKET, state::LINEAGE];
         let needs = [requirements::RECEIVED_FILE, sort_versions::FILE, replica_refusal::FILE];
-        for name in needs.into_iter().chain([text_order::WARNING_FILE, server_notice::FILE]) {
+        for name in needs.into_iter().chain([
+            text_order::WARNING_FILE,
+            server_notice::FILE,
+            hba::CHANGES_FILE,
+        ]) {
             let _ = fs::remove_file(home.join(name));
             let _ = fs::remove_file(home.join(name).with_extension("new"));
         }
-        for name in names.chain(pause).chain(sized).chain(region).chain(direct::FILES) {
+        for name in
+            names.chain(pause).chain(sized).chain(region).chain(direct::FILES).chain(handoff::FILES)
+        {
             let _ = fs::remove_file(home.join(name));
         }
         // The last server also removes the volume's runtime directory.

@@ -13,8 +13,8 @@ use crate::file_access::{FileAccess, LineEdit};
 use crate::instance::MemorySettings;
 use crate::storage::{Storage, field};
 use crate::{
-    DATA, PROCESS, PostgresError, Programs, ServerPaths, USER, chown, doing, job, locale, prepend,
-    put,
+    DATA, PROCESS, PostgresError, Programs, ServerPaths, USER, chown, doing, hba, job, locale,
+    prepend, put,
 };
 
 /// The size of a WAL segment. It is small because a promotion copies the last one.
@@ -236,6 +236,7 @@ fn create(programs: &Programs, places: &ServerPaths, data: &Path) -> Result<(), 
     fs::remove_file(&password).map_err(doing("removing a copy of the password"))?;
     made?;
     put(programs, &new.join("postgresql.conf"), CONFIGURATION)?;
+    put(programs, &new.join("pg_hba.conf"), hba::NEW_RULES)?;
     FileAccess::OWN.rename(&new, data).map_err(doing("renaming the new database"))
 }
 

@@ -3,19 +3,21 @@
 //! The endpoints, the read replicas and the monitor find its state files and its sockets in the
 //! usual place, and need not know that it is remote.
 
+use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io, thread};
 
+use quorate_preload::message::Offer;
 use quorate_runtime::state_file;
 use rustix::io::Errno;
 use rustix::net::{Shutdown, sockopt};
 use serde::{Deserialize, Serialize};
 
 use crate::sort_versions::SortVersions;
-use crate::{Programs, SERVER_POLL, State, internal_role, socket, state};
+use crate::{Programs, SERVER_POLL, State, handoff, internal_role, socket, state};
 
 /// What another region needs to know about an open primary.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -43,10 +45,15 @@ impl RemotePrimary {
         self.lineage == other.lineage && self.versions == other.versions
     }
 
-    /// Returns the socket that only the primary of `epoch` has, among its `sockets`.
+    /// Returns the socket of the primary of `epoch`, among its `sockets`, for a connection from
+    /// the region at `region`. Adapts the `first` bytes of the connection if they offer a client.
     #[must_use]
-    pub fn socket(sockets: &Path, epoch: u64) -> PathBuf {
-        socket(&internal_role::address(sockets, epoch))
+    pub fn socket(sockets: &Path, epoch: u64, region: IpAddr, first: &mut [u8]) -> PathBuf {
+        let Some(offer) = Offer::decode(first) else {
+            return socket(&internal_role::address(sockets, epoch));
+        };
+        first.copy_from_slice(&offer.leaving(region).encode());
+        handoff::socket(sockets)
     }
 }
 
@@ -72,6 +79,7 @@ impl ForwardedPrimary {
     ) -> io::Result<Self> {
         // An earlier directory belongs to the server's user, who could redirect its entries.
         let _ = fs::remove_dir_all(sockets);
+        handoff::withdraw(sockets);
         let own = internal_role::address(sockets, epoch);
         let users = [0, rustix::process::geteuid().as_raw(), programs.owner().user];
         let mut forwarded =
@@ -79,8 +87,10 @@ impl ForwardedPrimary {
         for directory in [sockets, &own] {
             fs::create_dir(directory)?;
             fs::set_permissions(directory, PermissionsExt::from_mode(0o755))?;
-            let (listener, forward) = (UnixListener::bind(socket(directory))?, Arc::clone(forward));
-            fs::set_permissions(socket(directory), PermissionsExt::from_mode(0o777))?;
+        }
+        for path in [socket(sockets), socket(&own), handoff::socket(sockets)] {
+            let (listener, forward) = (UnixListener::bind(&path)?, Arc::clone(forward));
+            fs::set_permissions(path, PermissionsExt::from_mode(0o777))?;
             forwarded.listeners.push(listener.try_clone()?);
             let accept = move || accept(&listener, &users, &*forward);
             thread::Builder::new().name("forward".into()).spawn(accept)?;

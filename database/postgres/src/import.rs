@@ -40,7 +40,7 @@ use crate::{
     DATA, MountedDatabase, PostgresError, USER, datadir, doing, full_pages, overrides, state,
 };
 
-mod access;
+pub(crate) mod access;
 mod comparison;
 mod configuration;
 mod conninfo;
@@ -130,6 +130,9 @@ pub struct ImportRecord {
     /// The source's rules for `pg_hba.conf`.
     #[serde(default)]
     access: Vec<String>,
+    /// Its lines for `pg_ident.conf`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    user_maps: Vec<String>,
     #[serde(default)]
     obstacles: Vec<String>,
     #[serde(default)]

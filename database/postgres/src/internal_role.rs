@@ -1,8 +1,8 @@
 //! Quorate's internal sessions with a server, used by read replicas and commands.
 //!
 //! They use a dedicated role with peer authentication, so they keep working whatever users do to
-//! passwords, privileges and timeouts. Clients cannot connect as that role:
-//! the endpoint rejects it, and so does `pg_hba.conf` on a server that listens on TCP.
+//! passwords, privileges and timeouts. Clients cannot connect as that role, because the first
+//! `host` lines of `pg_hba.conf` reject it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -19,7 +19,7 @@ pub use crate::sql::ROLE;
 pub(super) const ACCESS: [&str; 2] =
     ["local all quorate peer map=quorate", "local replication quorate peer map=quorate"];
 
-/// The first lines of `pg_hba.conf` that apply to TCP connections, on a server that accepts them.
+/// The first lines of `pg_hba.conf` that apply to TCP connections, on a server that has clients.
 pub(super) const NO_TCP: [&str; 2] =
     ["host all quorate all reject", "host replication quorate all reject"];
 

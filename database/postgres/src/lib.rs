@@ -22,6 +22,8 @@ pub mod file_access;
 pub mod forwarded;
 mod full_pages;
 mod guard;
+pub mod handoff;
+pub mod hba;
 mod history;
 mod host;
 pub mod import;

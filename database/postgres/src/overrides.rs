@@ -57,7 +57,7 @@ const OVERRIDES: &[Override] = &[
     Override { versions: 17..=u32::MAX, ..both("sync_replication_slots", "off") },
     // Quorate restarts a server itself, under the recovery guard.
     both("restart_after_crash", "off"),
-    // Clients connect through the endpoint, unless the direct path overrides this.
+    // The endpoints hand their clients over, unless the direct path overrides this.
     both("listen_addresses", ""),
     both("bonjour", "off"),
     // A tablespace elsewhere would not be on the volume.

@@ -8,9 +8,9 @@ use quorate_fs::pages::Pages;
 use rustix::process::Signal;
 
 use crate::control::ControlFile;
-use crate::direct::DirectListener;
 use crate::full_pages::{self, BaseBackupGate};
 use crate::guard::RecoveryGuard;
+use crate::handoff::ClientAccess;
 use crate::history::WalHistory;
 use crate::import::{ImportRecord, NoEarlyPromotion};
 use crate::instance::{MemorySettings, SizeRange};
@@ -22,7 +22,7 @@ use crate::sort_versions::SortVersions;
 use crate::storage::Storage;
 use crate::{
     DATA, MountedDatabase, PORT, PostgresError, Programs, READY, SERVER_POLL, STANDBY, Server,
-    ServerPaths, activity, datadir, doing, internal_role, orphans, prefetch, put,
+    ServerPaths, activity, datadir, doing, hba, internal_role, orphans, prefetch, put,
     replication_settings, state, text_order, timelines,
 };
 
@@ -34,7 +34,7 @@ pub struct Launch {
     history: Option<WalHistory>,
     memory: Option<Arc<MemoryShare>>,
     size: Option<SizeRange>,
-    direct: Option<DirectListener>,
+    access: Option<ClientAccess>,
     is_resume: bool,
     /// Only tests run without the recovery guard.
     pub(super) is_guarded: bool,
@@ -50,7 +50,7 @@ impl Launch {
             history: None,
             memory: None,
             size: None,
-            direct: None,
+            access: None,
             is_resume: false,
             is_guarded: true,
         }
@@ -63,11 +63,10 @@ impl Launch {
         self
     }
 
-    /// Makes the server listen itself, with the listener's port as its `port`. The caller must hold
-    /// a [lease](crate::watchdog::Watchdog::require_lease) for it.
+    /// Lets clients reach the server. Without this, it has only its private sockets.
     #[must_use]
-    pub fn with_direct(mut self, direct: Option<DirectListener>) -> Self {
-        self.direct = direct;
+    pub fn with_clients(mut self, access: ClientAccess) -> Self {
+        self.access = Some(access);
         self
     }
 
@@ -152,10 +151,10 @@ impl Server {
                 Self::run(programs, places, files, launch, is_over)
             })
         };
-        if launch.direct.is_some() && replication_settings::has_attached_subscriptions(&**files) {
+        let is_direct = launch.access.as_ref().is_some_and(|access| access.direct.is_some());
+        if is_direct && replication_settings::has_attached_subscriptions(&**files) {
             // A direct client could connect before they are detached.
-            let closed = launch.clone().with_direct(None);
-            run(&closed)?.end()?;
+            run(&Launch { access: None, ..launch.clone() })?.end()?;
         }
         let mut server = run(launch)?;
         server.base_backup_gate = Some(base_backup_gate);
@@ -211,6 +210,9 @@ impl Server {
             server
         };
         timelines::cancel_recovery(&offline)?;
+        if let Some(access) = &launch.access {
+            hba::migrate(programs, places, storage, &access.exposure)?;
+        }
         if let Some(settings) = standby {
             internal_role::admit(&offline)?;
             return startup.follow(settings).map(checked);
@@ -279,9 +281,9 @@ impl<P: Pages> Startup<'_, P> {
         let Launch { epoch, port, .. } = *self.launch;
         put(programs, &data.join(STANDBY), "")?;
         let gate = self.files.install(NoEarlyPromotion);
-        let direct = self.launch.direct.as_ref();
+        let access = self.launch.access.as_ref();
         let has_size = self.launch.size.is_some();
-        let spawn = Spawn { role: Role::Primary, epoch, port, direct, settings, has_size };
+        let spawn = Spawn { role: Role::Primary, epoch, port, access, settings, has_size };
         let mut server = Server::spawn(programs, places, self.files, spawn)?;
         server.no_early_promotion = Some(gate);
         self.files.keep_temporary_in(&server.temporary_tables());
@@ -303,9 +305,9 @@ impl<P: Pages> Startup<'_, P> {
     ) -> Result<Server, (PostgresError, Cause)> {
         let Offline { programs, places, .. } = self.offline;
         let Launch { epoch, port, .. } = *self.launch;
-        let direct = self.launch.direct.as_ref();
+        let access = self.launch.access.as_ref();
         let has_size = self.launch.size.is_some();
-        let spawn = Spawn { role: Role::Primary, epoch, port, direct, settings, has_size };
+        let spawn = Spawn { role: Role::Primary, epoch, port, access, settings, has_size };
         let started = Server::spawn(programs, places, self.files, spawn).map(|mut server| {
             self.files.keep_temporary_in(&server.temporary_tables());
             (wait_ready(&mut server, self.offline, is_over), server)

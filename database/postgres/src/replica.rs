@@ -23,9 +23,9 @@ use self::waiting::Diagnosis;
 pub(crate) use self::waiting::WAITING_FILE;
 pub use self::waiting::Waiting;
 use crate::control::ControlFile;
-use crate::direct::DirectListener;
 use crate::file_access::FileAccess;
 use crate::guard::NoLastingState;
+use crate::handoff::ClientAccess;
 use crate::instance::{MemorySettings, Scaling, SizeRange};
 use crate::memory::MemoryShare;
 use crate::mounted::refusal;
@@ -37,8 +37,8 @@ use crate::storage::Storage;
 use crate::wal::{self, Position};
 use crate::{
     DATA, PORT, PROCESS, PostgresError, Programs, READY, SERVER_POLL, STANDBY, Server, ServerPaths,
-    State, activity, datadir, doing, internal_role, orphans, prefetch, put, replication_settings,
-    state,
+    State, activity, datadir, doing, hba, internal_role, orphans, prefetch, put,
+    replication_settings, state,
 };
 
 mod configuration;
@@ -144,7 +144,7 @@ pub struct ReadReplica {
 pub struct ReplicaOptions {
     name: String,
     port: u16,
-    direct: Option<DirectListener>,
+    access: Option<ClientAccess>,
     memory: Option<Arc<MemoryShare>>,
     size: Option<SizeRange>,
     cluster: Option<PathBuf>,
@@ -161,7 +161,7 @@ impl ReplicaOptions {
         Self {
             name: name.to_string(),
             port,
-            direct: None,
+            access: None,
             memory: None,
             size: None,
             cluster: None,
@@ -198,11 +198,11 @@ impl ReplicaOptions {
         self
     }
 
-    /// Makes the server listen itself, with the listener's port as its `port`. It accepts direct
-    /// connections once it has replayed the WAL in its snapshot, which is before it is opened.
+    /// Lets clients reach the server. It accepts direct connections once it has replayed the WAL
+    /// in its snapshot, which is before it is opened.
     #[must_use]
-    pub fn with_direct(mut self, direct: Option<DirectListener>) -> Self {
-        self.direct = direct;
+    pub fn with_clients(mut self, access: ClientAccess) -> Self {
+        self.access = Some(access);
         self
     }
 }
@@ -302,7 +302,8 @@ impl ReadReplica {
         }
         let upstream = leader.sockets.clone();
         let is_over = &|| is_over() || state::is_replaced(&places.sockets, &upstream);
-        if !has_checkpoint(&**files)? {
+        let has_old_rules = options.access.is_some() && !files.exists(hba::MIGRATED);
+        if has_old_rules || !has_checkpoint(&**files)? {
             return Err(PostgresError::Early);
         }
         let data = places.files.join(DATA);
@@ -327,9 +328,9 @@ impl ReadReplica {
         let _gate = files.install(NoLastingState);
         Waiting::Replay.publish(&places.sockets);
         let mut diagnosis = Diagnosis::new(programs.major(), &leader, &options.name);
-        let (port, direct) = (options.port, options.direct.as_ref());
+        let (port, access) = (options.port, options.access.as_ref());
         let has_size = options.size.is_some();
-        let spawn = Spawn { role: Role::Replica, epoch, port, direct, settings, has_size };
+        let spawn = Spawn { role: Role::Replica, epoch, port, access, settings, has_size };
         let mut server = Server::spawn(programs, places, files, spawn)?;
         server.memory = memory;
         let pid = server.pid();
@@ -402,6 +403,11 @@ impl ReadReplica {
     /// Applies its size from now on, as [`Server::scale`] does.
     pub fn scale(&mut self, scaling: Scaling) {
         self.server.scale(scaling);
+    }
+
+    /// As [`Server::renew_certificate`].
+    pub fn renew_certificate(&mut self) {
+        self.server.renew_certificate();
     }
 
     /// Returns whether its size has changed in a way that needs a new server.

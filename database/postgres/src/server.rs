@@ -12,9 +12,9 @@ use quorate_fs::pages::Pages;
 use quorate_runtime::clock::{Clock, Timestamp};
 use rustix::process::{Pid, Signal};
 
-use crate::direct::{self, DirectListener};
 use crate::fail_stop::StopOnFailedWriteback;
 use crate::full_pages::BaseBackupGate;
+use crate::handoff::{self, ClientAccess, Intake};
 use crate::import::NoEarlyPromotion;
 use crate::instance::{Cgroup, InstanceStatus, MemorySettings, Scaler, Scaling};
 use crate::logs::ServerLog;
@@ -25,7 +25,7 @@ use crate::storage::Storage;
 use crate::temporary::Temporary;
 use crate::text_order::OrderWatch;
 use crate::{
-    DATA, PostgresError, Programs, SERVER_POLL, ServerPaths, State, chown, datadir, doing,
+    DATA, PostgresError, Programs, SERVER_POLL, ServerPaths, State, chown, datadir, direct, doing,
     fail_stop, internal_role, orphans, prepend,
 };
 
@@ -52,8 +52,9 @@ pub struct Server {
     pub(super) storage: Weak<dyn Storage>,
     /// The storage fault that it was stopped for.
     fault: Option<String>,
-    /// Whether it accepts TCP connections.
-    is_listening: bool,
+    /// `None` if only Quorate connects to it.
+    intake: Option<Intake>,
+    port: u16,
     /// The contents of `pg_hba.conf` at the last check.
     access: String,
     last_login: Clock,
@@ -78,7 +79,7 @@ pub(super) struct Spawn<'a> {
     pub(super) epoch: u64,
     /// The server's `port`, unless it listens itself.
     pub(super) port: u16,
-    pub(super) direct: Option<&'a DirectListener>,
+    pub(super) access: Option<&'a ClientAccess>,
     /// Additional settings, each as `name=value`.
     pub(super) settings: Vec<String>,
     pub(super) has_size: bool,
@@ -86,12 +87,13 @@ pub(super) struct Spawn<'a> {
 
 /// Takes over the socket directory `sockets` for a server of `epoch`.
 pub(super) fn claim(programs: &Programs, sockets: &Path, epoch: u64) -> Result<(), PostgresError> {
-    // Other users of the machine would bypass the endpoints, which refuse `trust` and `peer`.
+    // Other users of the machine would bypass the address rules, and match the `local` lines.
     fs::create_dir_all(sockets)
         .and_then(|()| fs::set_permissions(sockets, PermissionsExt::from_mode(0o700)))
         .map_err(doing("making the socket directory"))?;
     chown(sockets, programs.owner())?;
     fail_stop::end_earlier(sockets);
+    handoff::withdraw(sockets);
     InstanceStatus::withdraw(sockets);
     let _ = ServerNotice::publish(None, sockets);
     State { epoch, is_open: false }.save(sockets)
@@ -104,18 +106,26 @@ impl Server {
         files: &Arc<Files<P>>,
         spawn: Spawn<'_>,
     ) -> Result<Self, PostgresError> {
-        let Spawn { role, epoch, port, direct, mut settings, has_size } = spawn;
+        let Spawn { role, epoch, port, access, mut settings, has_size } = spawn;
+        let intake = access.map(|access| Intake::prepare(access, programs, places, &**files));
+        let intake = intake.transpose()?;
+        let direct = access.and_then(|access| access.direct);
         let direct = direct::prepare(direct, programs, places, &**files);
-        let port = direct.map_or(port, DirectListener::port);
-        settings.extend(direct.map(DirectListener::listen_addresses));
+        let port = direct.map_or(port, |address| address.port());
+        settings.extend(direct.map(direct::listen_addresses));
         let data = places.files.join(DATA);
         let (log, logging) = ServerLog::configure(programs, &places.log, (&data, &**files), role)?;
         let temporary = Temporary::new(programs, &places.files, &data)?;
         orphans::adopt()?;
         let own = internal_role::make_address(programs, &places.sockets, epoch, port)?;
-        let sockets = format!("{}, {}", places.sockets.display(), own.display());
-        let address = [format!("port={port}"), format!("unix_socket_directories={sockets}")];
+        let mut sockets = format!("{}, {}", places.sockets.display(), own.display());
         let mut command = programs.server();
+        if let Some(intake) = &intake {
+            sockets += &format!(", {}", intake.directory()?.display());
+            settings.extend(intake.settings());
+            quorate_preload::preload(&mut command).map_err(doing("starting the server"))?;
+        }
+        let address = [format!("port={port}"), format!("unix_socket_directories={sockets}")];
         command.arg("-D").arg(&data);
         let forced = overrides::forced(role, programs.major(), &data);
         for setting in forced.into_iter().chain(logging).chain(settings).chain(address) {
@@ -137,7 +147,8 @@ impl Server {
             temporary,
             storage,
             fault: None,
-            is_listening: direct.is_some(),
+            intake,
+            port,
             access: String::new(),
             last_login: Clock::start(),
             no_early_promotion: None,
@@ -183,13 +194,27 @@ impl Server {
 
     /// Publishes that it accepts connections.
     pub(super) fn open(&self) -> Result<(), PostgresError> {
+        self.intake.iter().try_for_each(|intake| intake.open(self.port))?;
         State { epoch: self.epoch, is_open: true }.save(&self.places.sockets)
     }
 
     /// Publishes that it accepts no connections. The state is kept, because its epoch supersedes
     /// that of an earlier server that may still claim to be open.
     pub(super) fn close(&self) {
+        self.intake.iter().for_each(Intake::close);
         let _ = State { epoch: self.epoch, is_open: false }.save(&self.places.sockets);
+    }
+
+    /// Gives it the endpoints' certificate, if that has changed. Call this about once a second.
+    pub fn renew_certificate(&mut self) {
+        let Self { intake, child, .. } = self;
+        let reload = || {
+            if matches!(child.try_wait(), Ok(None)) {
+                crate::signal(child, Signal::HUP);
+            }
+        };
+        // After a failure, the endpoints present the new one themselves.
+        let _ = intake.as_mut().map(|intake| intake.renew(reload));
     }
 
     /// Restores and reloads Quorate's lines of `pg_hba.conf`, if a user has displaced them so that
@@ -206,7 +231,7 @@ impl Server {
             return Ok(());
         }
         let data = self.places.files.join(DATA);
-        if self.is_listening && !internal_role::is_rejected_over_tcp(&access) {
+        if self.intake.is_some() && !internal_role::is_rejected_over_tcp(&access) {
             internal_role::reject_over_tcp(programs, &data, &*storage)?;
         } else if !internal_role::is_admitted_first(&access) && self.is_locked_out() {
             prepend(programs, &data.join("pg_hba.conf"), &internal_role::ACCESS)?;
@@ -284,7 +309,7 @@ pub(super) fn abort(postmaster: &mut Child) {
 impl Drop for Server {
     fn drop(&mut self) {
         self.close();
-        if self.is_listening && matches!(self.child.try_wait(), Ok(None)) {
+        if self.intake.is_some() && matches!(self.child.try_wait(), Ok(None)) {
             // The watchdog may have suspended it, and its sessions must not resume.
             self.signal(Signal::QUIT);
             orphans::signal_children(self.pid(), Signal::KILL);

@@ -8,7 +8,7 @@ use quorate_runtime::state_file;
 use crate::instance::InstanceStatus;
 use crate::pause::{PauseState, is_paused};
 use crate::sort_versions::SortVersions;
-use crate::{PostgresError, activity, doing, replica_refusal};
+use crate::{PostgresError, activity, doing, handoff, replica_refusal};
 
 /// The published state of a server. It is stored outside the socket directory, which belongs to the
 /// server's user. The server with the highest epoch is the primary, whatever state frozen or
@@ -54,6 +54,7 @@ pub fn expect(directory: &Path, epoch: u64, kept_since: u64) {
     activity::withdraw(directory);
     let _ = replica_refusal::publish(directory, None);
     SortVersions::withdraw(directory);
+    handoff::withdraw(directory);
     PauseState::withdraw(directory);
     InstanceStatus::withdraw(directory);
     let _ = fs::write(directory.with_file_name("kept"), kept_since.to_string());

@@ -8,27 +8,36 @@ use std::time::Duration;
 use quorate_postgres::USER;
 use quorate_postgres::internal_role::ROLE;
 
-use crate::catalog::Catalog;
 use crate::protocol::{
     MESSAGE_BYTES_MAX, Message, Packet, Refusal, SASL, SASL_CONTINUE, SASL_FINAL, StartupError,
 };
 use crate::scram::{self, Exchange, InitialResponse, Proof, Verifier};
 use crate::stream::{self, ClientWait, Deadline, Stream};
+use crate::verifiers::Verifiers;
 
 /// The bound on a login. The server's `authentication_timeout`, which is at most this, ends it
 /// earlier unless the server is frozen.
 pub(crate) const LOGIN_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// How long the lookup of a verifier may take.
-pub(crate) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The SQLSTATE of a wrong password.
 const INVALID_PASSWORD: &[u8] = b"28P01";
 
 /// Returns whether `request` offers SCRAM.
-pub(crate) fn is_scram(request: &Message) -> bool {
+fn is_scram(request: &Message) -> bool {
     let mechanisms = request.data_of(SASL).unwrap_or_default();
     mechanisms.split(|byte| *byte == 0).any(|name| name == scram::MECHANISM)
+}
+
+/// Which side checks that a client has bound its login to the certificate that it has seen.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Binding<'a> {
+    /// The server, which has the same certificate, or none is needed.
+    Server,
+    /// The endpoint, whose certificate has this binding data.
+    Endpoint(Option<&'a [u8]>),
 }
 
 /// A login in progress.
@@ -38,9 +47,8 @@ pub(crate) struct Login<'a> {
     /// The server's socket directory.
     pub(crate) directory: &'a Path,
     pub(crate) packet: &'a Packet,
-    pub(crate) catalog: &'a Catalog,
-    /// The binding data of the client's TLS connection, if it is offered channel binding.
-    pub(crate) binding: Option<&'a [u8]>,
+    pub(crate) verifiers: &'a Verifiers,
+    pub(crate) binding: Binding<'a>,
     /// The superuser's password file, if the client is the cluster's owner.
     pub(crate) password_file: Option<&'a Path>,
     pub(crate) deadline: Deadline,
@@ -49,17 +57,18 @@ pub(crate) struct Login<'a> {
 }
 
 impl Login<'_> {
-    /// Runs the login from the server's first authentication `request`, and returns the backend's
-    /// pid. The caller sends the remaining `output`, whatever the result.
-    pub(crate) fn run(&mut self, request: Message) -> Result<u32, StartupError> {
+    /// Runs the login from the server's first authentication `request`. The caller sends the
+    /// remaining `output`, whatever the result.
+    pub(crate) fn run(&mut self, request: Message) -> Result<(), StartupError> {
         let password_file = self.password_file.filter(|_| self.packet.user() == USER.as_bytes());
-        let (next, proof) =
-            if is_scram(&request) && (self.binding.is_some() || password_file.is_some()) {
-                self.scram(&request)?
-            } else {
-                (request, None)
-            };
-        let pid = match (self.relay(next), password_file.zip(proof)) {
+        let (next, proof) = if is_scram(&request)
+            && (matches!(self.binding, Binding::Endpoint(_)) || password_file.is_some())
+        {
+            self.scram()?
+        } else {
+            (request, None)
+        };
+        match (self.relay(next), password_file.zip(proof)) {
             (Err(StartupError::Rejected(error)), Some((file, proof)))
                 if error.sqlstate() == INVALID_PASSWORD =>
             {
@@ -69,13 +78,12 @@ impl Login<'_> {
                 let verifier =
                     password.and_then(|it| proof.verifier_of(&it)).filter(|it| proof.matches(it));
                 self.queue(&proof.server_final(&verifier.ok_or(StartupError::Rejected(error))?))?;
-                self.admit_owner()?
+                self.admit_owner()?;
             }
             (result, _) => result?,
-        };
+        }
         // A new session is idle.
-        self.queue(&Message::new(b'Z', &[b"I"]))?;
-        Ok(pid)
+        Ok(self.queue(&Message::new(b'Z', &[b"I"]))?)
     }
 
     fn queue(&mut self, message: &Message) -> io::Result<()> {
@@ -122,18 +130,16 @@ impl Login<'_> {
     }
 
     /// Passes messages on unchanged, from `message` until `ReadyForQuery`, which is not queued.
-    fn relay(&mut self, mut message: Message) -> Result<u32, StartupError> {
-        let mut pid = 0;
+    fn relay(&mut self, mut message: Message) -> Result<(), StartupError> {
         loop {
             if message.is_challenge() {
                 let reply = self.ask(&message)?;
                 message = self.reply(reply)?;
                 continue;
             }
-            match (message.kind, message.body.first_chunk()) {
-                (b'E', _) => return Err(StartupError::Rejected(message)),
-                (b'Z', _) => return Ok(pid),
-                (b'K', Some(bytes)) => pid = u32::from_be_bytes(*bytes),
+            match message.kind {
+                b'E' => return Err(StartupError::Rejected(message)),
+                b'Z' => return Ok(()),
                 _ => {}
             }
             self.queue(&message)?;
@@ -142,23 +148,28 @@ impl Login<'_> {
     }
 
     /// Runs a SCRAM exchange. Returns the message to continue with, and the client's proof.
-    fn scram(&mut self, request: &Message) -> Result<(Message, Option<Proof>), StartupError> {
-        let offer = self.binding.map_or_else(|| request.clone(), |_| scram::offer_with_binding());
-        let Some(initial) = self.ask(&offer)? else { return Ok((self.next()?, None)) };
+    fn scram(&mut self) -> Result<(Message, Option<Proof>), StartupError> {
+        let binding = match self.binding {
+            Binding::Endpoint(data) => data,
+            Binding::Server => None,
+        };
+        let Some(initial) = self.ask(&scram::offer(binding.is_some()))? else {
+            return Ok((self.next()?, None));
+        };
         let mut initial = InitialResponse::parse(&initial)?;
         if initial.data.is_none() {
             let reply = self.ask(&Message::authentication(SASL_CONTINUE, &[]))?;
             let Some(reply) = reply else { return Ok((self.next()?, None)) };
             initial.data = Some(reply.body);
         }
-        let (exchange, first) = Exchange::begin(initial, self.binding)?;
+        let (exchange, first) = Exchange::begin(initial, binding)?;
         let challenge = self.reply(Some(first))?;
         let Some(server_first) = challenge.data_of(SASL_CONTINUE) else {
             return Ok((challenge, None));
         };
         let Some(response) = self.ask(&challenge)? else { return Ok((self.next()?, None)) };
         let proof = exchange.finish(server_first, &response)?;
-        if !proof.is_bound {
+        if !proof.is_translated {
             return Ok((self.reply(Some(response))?, Some(proof)));
         }
         // A wrong password and an unknown role take the same path, and the server rejects both.
@@ -170,13 +181,11 @@ impl Login<'_> {
         Ok((proof.server_final(&verifier.ok_or(io::Error::from(ErrorKind::InvalidData))?), None))
     }
 
-    /// Returns the role's verifier if `proof` matches it. A cached one that does not match is read
-    /// again, because the password may have changed.
+    /// Returns the role's verifier if `proof` matches it.
     fn matching_verifier(&mut self, proof: &Proof) -> Result<Option<Verifier>, Refusal> {
-        let matches = |verifier: Option<&Verifier>| verifier.is_some_and(|it| proof.matches(it));
+        let matches = |verifier: &Verifier| proof.matches(verifier);
         let mut wait = ClientWait::new(self.client, Deadline::after(LOOKUP_TIMEOUT));
-        let found = self.catalog.verifier(self.directory, self.packet.user(), matches, &mut wait);
-        found.map(|verifier| verifier.filter(|it| proof.matches(it))).map_err(|_| {
+        self.verifiers.find(self.directory, self.packet.user(), matches, &mut wait).map_err(|_| {
             let message = "cannot check the password: the server did not answer the proxy. Hint: \
                 connect again";
             Refusal::new("57P03", message)
@@ -185,11 +194,11 @@ impl Login<'_> {
 
     /// Gives the owner a session of the superuser, whose password is no longer that of the file.
     /// The restore of a `pg_dumpall` changes it, and then connects to each database.
-    fn admit_owner(&mut self) -> Result<u32, StartupError> {
-        self.server = Stream::connect(self.directory)?;
+    fn admit_owner(&mut self) -> Result<(), StartupError> {
+        self.server = Stream::connect(&quorate_postgres::socket(self.directory))?;
         self.server.send(&self.packet.with_user(ROLE).encode())?;
         let first = self.next()?;
-        let pid = self.relay(first)?;
+        self.relay(first)?;
         let mut message =
             self.reply(Some(Message::query(&format!("set session authorization {USER}"))))?;
         let warning = format!(
@@ -205,6 +214,6 @@ impl Login<'_> {
             }
             message = self.next()?;
         }
-        Ok(pid)
+        Ok(())
     }
 }

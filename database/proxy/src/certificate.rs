@@ -1,4 +1,4 @@
-//! The server certificate that the proxy presents to PostgreSQL clients.
+//! The server certificate that the endpoints and the servers present to PostgreSQL clients.
 
 use std::error::Error;
 use std::fs;
@@ -8,9 +8,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_postgres::handoff::{self, CertificateSource};
 use quorate_runtime::tls::pem_problem;
 use quorate_runtime::tls::{self, VALID_FOR};
-use quorate_runtime::user_file;
+use quorate_runtime::{state_file, user_file};
 use quorate_wire::config::VolumeId;
 use rcgen::{
     Certificate, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, Issuer,
@@ -20,7 +21,6 @@ use rustls::ServerConfig;
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::version::TLS13;
 
 use crate::channel_binding;
 use crate::watched::WatchedFile;
@@ -28,6 +28,10 @@ use crate::watched::WatchedFile;
 /// The file with a certificate chain and its key. If it exists, it takes precedence over the
 /// certificate that is generated at startup.
 pub const CERTIFICATE_FILE: &str = "postgres.pem";
+
+/// The certificate that was generated last, which the processes of a cluster share. Its first line
+/// has its names.
+const GENERATED_FILE: &str = "postgres.generated";
 
 /// The common name and the key file of a cluster's CA, as [`tls::issue`] creates them.
 const AUTHORITY: (&str, &str) = ("Quorate authority", "ca.key");
@@ -41,6 +45,8 @@ pub(crate) struct Identity {
     pub(crate) config: Arc<ServerConfig>,
     /// Its channel binding data, if it has any.
     pub(crate) binding: Option<Vec<u8>>,
+    /// The same, for a server.
+    pub(crate) certificate: Arc<handoff::Certificate>,
 }
 
 /// The source of the server certificate. A changed [`CERTIFICATE_FILE`] applies from the next
@@ -58,14 +64,11 @@ impl ServerCertificate {
         if folder.join(CERTIFICATE_FILE).exists() {
             return Self::load(folder);
         }
-        // A server with direct connections may be creating the CA too, under the same lock.
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
-        let lock = fs::File::open(&folder)?;
-        lock.lock()?;
-        // Without roles, this only creates the CA if there is none.
-        tls::issue(&folder, volume, &[], VALID_FOR)?;
-        let (certificate, key) = generate(&folder, names, VALID_FOR)?;
-        Ok(Self::watch(folder, identity(vec![certificate.into()], key.into())?))
+        Self::generated(folder, names, "CA", |folder, names| {
+            // Without roles, this only creates the CA if there is none.
+            tls::issue(folder, volume, &[], VALID_FOR)?;
+            generate(folder, names, VALID_FOR)
+        })
     }
 
     /// Uses the certificate in `folder`. Fails if it is missing or invalid.
@@ -75,9 +78,42 @@ impl ServerCertificate {
 
     /// Uses a self-signed certificate for `names` until `folder` has a valid one.
     pub fn self_signed(folder: PathBuf, names: Vec<String>) -> Result<Self, Box<dyn Error>> {
-        let key = KeyPair::generate()?;
-        let certificate = CertificateParams::new(names)?.self_signed(&key)?;
-        Ok(Self::watch(folder, identity(vec![certificate.into()], key.into())?))
+        Self::generated(folder, names, "self", |_, names| {
+            let key = KeyPair::generate()?;
+            Ok((CertificateParams::new(names)?.self_signed(&key)?, key))
+        })
+    }
+
+    /// Uses the certificate that another process has generated for the same `names` and `signer`,
+    /// so that an endpoint can leave TLS to its servers. The first process calls `generate`.
+    fn generated(
+        folder: PathBuf,
+        names: Vec<String>,
+        signer: &str,
+        generate: impl FnOnce(&Path, Vec<String>) -> Result<(Certificate, KeyPair), Box<dyn Error>>,
+    ) -> Result<Self, Box<dyn Error>> {
+        // In a directory that cannot be written, each process keeps a certificate of its own.
+        let _ = fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder);
+        let _lock = fs::File::open(&folder).and_then(|lock| lock.lock().map(|()| lock));
+        let path = folder.join(GENERATED_FILE);
+        let label = format!("{signer}-signed for {}\n", names.join(" "));
+        let shared = fs::read_to_string(&path).ok();
+        let initial = match shared.and_then(|text| identity(text.strip_prefix(&label)?.into()).ok())
+        {
+            Some(shared) => shared,
+            None => {
+                let (certificate, key) = generate(&folder, names)?;
+                let pem = certificate.pem() + &key.serialize_pem();
+                let _ = state_file::store_private(&path, label + &pem);
+                identity(pem)?
+            }
+        };
+        Ok(Self::watch(folder, initial))
+    }
+
+    /// Makes the next process that needs a generated certificate in `folder` generate a new one.
+    pub fn forget_generated(folder: &Path) {
+        let _ = fs::remove_file(folder.join(GENERATED_FILE));
     }
 
     /// Watches the file in `folder`. While there is none, `initial` applies.
@@ -97,19 +133,15 @@ impl ServerCertificate {
     }
 }
 
+impl CertificateSource for ServerCertificate {
+    fn certificate(&self) -> Arc<handoff::Certificate> {
+        Arc::clone(&self.current().certificate)
+    }
+}
+
 fn read(folder: &Path) -> Result<Identity, Box<dyn Error>> {
     let path = folder.join(CERTIFICATE_FILE);
-    let read = || -> Result<_, Box<dyn Error>> {
-        let text = user_file::read(&path)?;
-        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
-        let chain = chain.map_err(|error| pem_problem(&error))?;
-        if chain.is_empty() {
-            return Err("it contains no certificate".into());
-        }
-        let key = PrivateKeyDer::from_pem_slice(text.as_bytes())
-            .map_err(|error| format!("it contains no private key ({})", pem_problem(&error)))?;
-        Ok(identity(chain, key)?)
-    };
+    let read = || identity(user_file::read(&path)?);
     read().map_err(|error| {
         format!(
             "cannot load the PostgreSQL server certificate and key from {}: {error}. Hint: create \
@@ -120,18 +152,21 @@ fn read(folder: &Path) -> Result<Identity, Box<dyn Error>> {
     })
 }
 
-fn identity(
-    chain: Vec<CertificateDer<'static>>,
-    key: PrivateKeyDer<'static>,
-) -> Result<Identity, rustls::Error> {
-    let binding = chain.first().and_then(|own| channel_binding::server_end_point(own));
+fn identity(pem: String) -> Result<Identity, Box<dyn Error>> {
+    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
+    let chain = chain.map_err(|error| pem_problem(&error))?;
+    let binding =
+        channel_binding::server_end_point(chain.first().ok_or("it contains no certificate")?);
+    let key = PrivateKeyDer::from_pem_slice(pem.as_bytes())
+        .map_err(|error| format!("it contains no private key ({})", pem_problem(&error)))?;
     let config = ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()));
-    let config = config.with_protocol_versions(&[&TLS13])?.with_no_client_auth();
+    let config = config.with_safe_default_protocol_versions()?.with_no_client_auth();
     let mut config = config.with_single_cert(chain, key)?;
     config.alpn_protocols = vec![ALPN.to_vec()];
     // PostgreSQL's clients do not resume sessions.
     config.send_tls13_tickets = 0;
-    Ok(Identity { config: Arc::new(config), binding })
+    let certificate = handoff::Certificate { pem, fingerprint: binding.as_ref().map(hex::encode) };
+    Ok(Identity { config: Arc::new(config), binding, certificate: Arc::new(certificate) })
 }
 
 /// Generates a certificate for `names`, signed by the CA in `folder`.

@@ -1,13 +1,12 @@
 //! The client endpoints of a database: a read-write endpoint that follows the primary, and a
 //! read-only endpoint.
 //!
-//! A connection is proxied to the server that currently accepts connections. While there is none,
+//! A connection is handed to the server that currently accepts connections. While there is none,
 //! as during a failover, the connection waits instead of being refused. Read-only connections go to
 //! the read replicas in round-robin order, or to the primary if there are none.
 //!
-//! The proxy terminates TLS and connects to the server's Unix socket, so the server sees every
-//! client as a local connection from this process's user. The proxy therefore refuses any client
-//! that the server would admit without authentication.
+//! The server sees the client's address, and whether it uses TLS, so `pg_hba.conf` decides as it
+//! would without the endpoint.
 //!
 //! A read-only client may set [`AT_LEAST`] to a WAL LSN in its connection `options`. It is then
 //! routed to a server that has replayed the WAL up to that LSN.
@@ -20,19 +19,21 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use std::{io, thread};
 
+use quorate_preload::message::Offer;
 use rustix::net::sockopt;
 
 use crate::access::AccessControl;
 use crate::capacity::Capacity;
-use crate::catalog::Catalog;
 use crate::certificate::ServerCertificate;
 use crate::forwarder::Forwarder;
 use crate::lobby::{Arrival, Lobby};
 use crate::owner;
 use crate::protocol::{Message, Refusal};
 use crate::routing::Router;
+use crate::sessions::Sessions;
 use crate::startup::{Origin, Shared, Startup};
 use crate::stream::Stream;
+use crate::verifiers::Verifiers;
 
 /// The connection setting with which a client names the minimum WAL LSN that it must see.
 pub const AT_LEAST: &str = "quorate.at_least";
@@ -45,19 +46,6 @@ const LOCAL_PACKET_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The same for a remote client.
 const REMOTE_PACKET_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Proxies connections from `listener` to the primary, whose socket is in one of `directories`. If
-/// `readers` is given, prefers the read replicas in that directory. Declines TLS.
-///
-/// # Errors
-/// Fails if a thread cannot be started.
-pub fn start(
-    listener: TcpListener,
-    directories: Vec<PathBuf>,
-    readers: Option<PathBuf>,
-) -> io::Result<()> {
-    Endpoint::new(directories, readers, None, AccessControl::default())?.serve_local(listener)
-}
 
 /// Encodes a fatal `ErrorResponse` of the PostgreSQL protocol from a SQLSTATE and a message.
 #[must_use]
@@ -80,12 +68,13 @@ fn too_many_clients() -> Refusal {
 }
 
 impl Endpoint {
-    /// Creates an endpoint for the servers that [`start`] describes. Raises this process's soft
-    /// limit of open files.
+    /// Creates an endpoint for the primary, whose sockets are in one of `directories`. If `readers`
+    /// is given, it prefers the read replicas in that directory. Raises this process's soft limit
+    /// of open files.
     pub fn new(
         directories: Vec<PathBuf>,
         readers: Option<PathBuf>,
-        certificate: Option<ServerCertificate>,
+        certificate: ServerCertificate,
         access: AccessControl,
     ) -> io::Result<Self> {
         let router = Router::new(directories, readers);
@@ -94,24 +83,31 @@ impl Endpoint {
 
     fn with_capacity(
         router: Router,
-        certificate: Option<ServerCertificate>,
+        certificate: ServerCertificate,
         access: AccessControl,
         capacity: Capacity,
     ) -> io::Result<Self> {
-        let (router, catalog, forwarder) =
-            (Arc::new(router), Catalog::default(), Forwarder::start()?);
+        let router = Arc::new(router);
         let watched = Arc::clone(&router);
         thread::Builder::new().name("watch".into()).spawn(move || watched.watch())?;
-        let shared = Shared { router, catalog, certificate, access, capacity, forwarder };
+        let shared = Shared {
+            router,
+            verifiers: Verifiers::default(),
+            certificate,
+            access,
+            capacity,
+            forwarder: Forwarder::start()?,
+            sessions: Sessions::start()?,
+        };
         Ok(Self { shared: Arc::new(shared), next: Arc::default() })
     }
 
-    /// Accepts clients of this machine on a background thread. They may use TLS.
+    /// Accepts clients of this machine on a background thread.
     pub fn serve_local(&self, listener: TcpListener) -> io::Result<()> {
         self.serve_tcp(listener, false)
     }
 
-    /// Accepts clients of other machines on a background thread. They must use TLS.
+    /// Accepts clients of other machines on a background thread. They have quotas of their own.
     pub fn serve_remote(&self, listener: TcpListener) -> io::Result<()> {
         self.serve_tcp(listener, true)
     }
@@ -144,22 +140,25 @@ impl Endpoint {
         // Without keepalives, the session of a crashed machine would hold its locks forever.
         let _ = sockopt::set_socket_keepalive(&client, true);
         let Shared { capacity, access, .. } = &*self.shared;
-        let (origin, starting, timeout) = if is_remote {
-            (Origin::Remote(address), &capacity.starting_remote, REMOTE_PACKET_TIMEOUT)
+        let (starting, timeout) = if is_remote {
+            (&capacity.starting_remote, REMOTE_PACKET_TIMEOUT)
         } else {
-            (Origin::Local(address), &capacity.starting_local, LOCAL_PACKET_TIMEOUT)
+            (&capacity.starting_local, LOCAL_PACKET_TIMEOUT)
         };
         let admission = if access.admits(address.ip()) {
             capacity.clients.acquire().ok_or_else(too_many_clients)
         } else {
             let why = format!(
-                "connections from {} are not allowed. Hint: see `allow` and `deny` in \
-                 database.toml",
+                "connections from {} are not allowed. Hint: see the cluster's `allow` and `deny` \
+                 settings",
                 address.ip()
             );
             Err(Refusal::new("28000", why))
         };
-        let startup = self.startup(Stream::new(client), origin);
+        let origin = Origin::Network(Offer { client: address, endpoint: client.local_addr()? });
+        let mut client = Stream::new(client);
+        client.is_peeking = admission.is_ok();
+        let startup = self.startup(client, origin);
         Ok(Arrival { startup, admission, starting: Some(Arc::clone(starting)), timeout })
     }
 

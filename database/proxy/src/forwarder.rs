@@ -1,4 +1,4 @@
-//! Forwards bytes between clients and their servers, after startup has paired them.
+//! Forwards bytes between a server and a client whose socket it could not be handed.
 //!
 //! A few event-loop threads serve all connections. With threads per connection, the machine would
 //! spend its time waking them for every small message.
@@ -13,6 +13,7 @@ use mio::event::Event;
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Registry, Token, Waker};
 use parking_lot::Mutex;
+use rustix::net::Shutdown;
 
 use crate::read_only::{Sender, WriteGuard};
 use crate::stream::{Stream, Tls, read, write};
@@ -296,6 +297,8 @@ impl<G> Connection<G> {
         if let Some(tls) = tls.as_mut().filter(|_| held.is_empty()) {
             tls.close(socket);
         }
+        // A withdrawn offer to a frozen server would keep the socket open.
+        let _ = rustix::net::shutdown(&**socket, Shutdown::Write);
         // Closing the socket with unread data would discard the server's last message.
         for _ in 0..DRAIN_READS_MAX {
             if !matches!(read(socket, buffer), Ok(Some(1..))) {

@@ -1,4 +1,4 @@
-//! The clients of one listener until their startup packet has arrived.
+//! The clients of one listener until their opening has arrived.
 //!
 //! One thread serves them all, so an idle connection costs only a descriptor. When the lobby is
 //! full, the client that has waited longest makes room for a new one.
@@ -14,8 +14,8 @@ use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token};
 
 use crate::capacity::{Capacity, Permit, Quota};
-use crate::protocol::{Packet, Refusal, StartupError};
-use crate::startup::{Startup, is_disconnect};
+use crate::protocol::{Refusal, StartupError};
+use crate::startup::{Opening, Startup, is_disconnect};
 use crate::stream::Deadline;
 
 /// How long a client keeps its place in a full lobby. In a burst of real clients, the later ones
@@ -155,10 +155,13 @@ impl<L: AsRawFd + Send + 'static> Lobby<L> {
     fn read(&mut self, token: Token) {
         let Some(mut client) = self.waiting.remove(&token) else { return };
         let mut source = SourceFd(&client.arrival.startup.socket());
-        match client.arrival.startup.negotiate() {
-            Ok(Some(packet)) => {
+        match client.arrival.startup.open() {
+            Ok(Some(opening)) => {
                 let _ = self.poll.registry().deregister(&mut source);
-                start(client.arrival, packet);
+                start(client.arrival, opening);
+            }
+            Ok(None) if client.arrival.startup.is_peeking() => {
+                drop(self.waiting.insert(token, client))
             }
             // One read may have left input, which this reports again.
             Ok(None) => {
@@ -186,14 +189,14 @@ fn too_many() -> Refusal {
 
 /// Runs the rest of a client's startup on a new thread. If none can be started, the client is
 /// disconnected.
-fn start(Arrival { startup, admission, starting, .. }: Arrival, packet: Packet) {
+fn start(Arrival { startup, admission, starting, timeout }: Arrival, opening: Opening) {
     let starting = starting.map(|quota| quota.acquire().ok_or_else(too_many)).transpose();
     let (permit, starting) = match admission.and_then(|permit| Ok((permit, starting?))) {
         Ok(permits) => permits,
         Err(refusal) => return startup.fail(refusal.into()),
     };
     let serve = move || {
-        startup.serve(&packet, permit);
+        startup.serve(opening, timeout, permit);
         drop(starting);
     };
     if let Err(error) = thread::Builder::new().name("startup".into()).spawn(serve) {

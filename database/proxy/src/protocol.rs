@@ -7,7 +7,7 @@ use quorate_postgres::internal_role::ROLE;
 use crate::endpoint::AT_LEAST;
 
 /// The maximum size of a startup packet, as in PostgreSQL.
-const PACKET_BYTES_MAX: usize = 10_004;
+pub(crate) const PACKET_BYTES_MAX: usize = 10_004;
 
 /// The maximum size of a message during startup. PostgreSQL accepts tokens of up to 64 KiB.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 128 << 10;
@@ -105,6 +105,12 @@ impl Message {
     /// Returns an `ErrorResponse` or a `NoticeResponse`.
     pub(crate) fn report(kind: u8, severity: &str, sqlstate: &str, text: &str) -> Self {
         Self::new(kind, &[format!("S{severity}\0V{severity}\0C{sqlstate}\0M{text}\0\0").as_bytes()])
+    }
+
+    /// Returns this `ErrorResponse` with a hint.
+    pub(crate) fn with_hint(&self, hint: &str) -> Self {
+        let fields = self.body.strip_suffix(b"\0").unwrap_or_default();
+        Self::new(self.kind, &[fields, b"H", hint.as_bytes(), b"\0\0"])
     }
 
     /// Removes the first message from `input`, if it is complete.
@@ -276,7 +282,7 @@ mod tests {
     }
 
     /// If the server and the proxy run as the same user, peer authentication would admit any
-    /// proxied client to that role, as a superuser and without a password.
+    /// client of the owner's socket to that role, as a superuser and without a password.
     #[test]
     fn the_internal_role_is_refused() {
         let is_refused = |body: &str| packet(body).check().is_err();

@@ -1,4 +1,4 @@
-//! Logs clients with their addresses, which the server does not see.
+//! Logs the clients that an endpoint refuses itself.
 //!
 //! One thread writes the lines, so that a stalled log delays no client.
 
@@ -17,15 +17,15 @@ const TEXT_BYTES_MAX: usize = 512;
 
 static DROPPED: AtomicU64 = AtomicU64::new(0);
 
-static QUEUE: LazyLock<SyncSender<(Timestamp, ClientRecord, Outcome)>> = LazyLock::new(|| {
+static QUEUE: LazyLock<SyncSender<Line>> = LazyLock::new(|| {
     let (sender, lines) = mpsc::sync_channel(QUEUE_MAX);
     // Without the thread, the lines are dropped.
-    let _ = thread::Builder::new().name("connection log".into()).spawn(move || {
-        for (time, client, outcome) in lines {
-            write(time, &client, &outcome);
+    let _ = thread::Builder::new().name("refusal log".into()).spawn(move || {
+        for line in lines {
+            write(&line);
             let count = DROPPED.swap(0, Ordering::Relaxed);
             if count > 0 {
-                tracing::warn!(count, "connection log lines were dropped");
+                tracing::warn!(count, "log lines of refused connections were dropped");
             }
         }
     });
@@ -43,34 +43,29 @@ pub(crate) struct ClientRecord {
     pub(crate) database: String,
 }
 
-/// How a client's startup ended.
-#[derive(Debug)]
-pub(crate) enum Outcome {
-    Authorized { backend_pid: u32 },
-    Refused { by: &'static str, sqlstate: String, reason: String },
+struct Line {
+    time: Timestamp,
+    client: ClientRecord,
+    sqlstate: &'static str,
+    reason: String,
 }
 
-/// Converts a client's or a server's text for a field. The logger escapes it.
+/// Converts a client's text for a field. The logger escapes it.
 pub(crate) fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes.get(..TEXT_BYTES_MAX).unwrap_or(bytes)).into_owned()
 }
 
-pub(crate) fn log(client: ClientRecord, outcome: Outcome) {
-    if QUEUE.try_send((Timestamp::now(), client, outcome)).is_err() {
+pub(crate) fn log(client: ClientRecord, sqlstate: &'static str, reason: String) {
+    if QUEUE.try_send(Line { time: Timestamp::now(), client, sqlstate, reason }).is_err() {
         DROPPED.fetch_add(1, Ordering::Relaxed);
     }
 }
 
-fn write(time: Timestamp, record: &ClientRecord, outcome: &Outcome) {
-    let ClientRecord { address: client, endpoint, has_tls: tls, user, database } = record;
+fn write(Line { time, client, sqlstate, reason }: &Line) {
+    let ClientRecord { address: client, endpoint, has_tls: tls, user, database } = client;
     let (user, database, time) = (user.as_str(), database.as_str(), format!("{time:.3}"));
-    match outcome {
-        Outcome::Authorized { backend_pid } => tracing::info!(
-            %time, %client, %endpoint, tls, user, database, backend_pid, "connection authorized"
-        ),
-        Outcome::Refused { by, sqlstate, reason } => tracing::warn!(
-            %time, %client, %endpoint, tls, user, database, %by, %sqlstate,
-            reason = reason.as_str(), "connection refused"
-        ),
-    }
+    tracing::warn!(
+        %time, %client, %endpoint, tls, user, database, %sqlstate, reason = reason.as_str(),
+        "connection refused"
+    );
 }

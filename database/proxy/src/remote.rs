@@ -55,7 +55,7 @@ pub fn serve_while_primary(
     drop(listen(address, "--postgres")?);
     // A killed server may have left a state file that says it accepts connections.
     quorate_postgres::expect(&sockets, 0, 0);
-    let endpoint = Endpoint::new(vec![sockets.clone()], None, Some(certificate), access)?;
+    let endpoint = Endpoint::new(vec![sockets.clone()], None, certificate, access)?;
     let is_open = move || State::load(&sockets).is_some_and(|state| state.is_open);
     let run = move || {
         let mut is_logged = false;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use parking_lot::Mutex;
+use quorate_plane::handoff;
 use quorate_postgres::replica::Lag;
 use quorate_postgres::state::kept_since;
 use quorate_postgres::{SOCKETS, State, server_notice};
@@ -110,7 +111,11 @@ impl Router {
 
     /// Returns the name of the endpoint, for logs.
     pub(crate) const fn name(&self) -> &'static str {
-        if self.readers.is_some() { "read-only" } else { "read-write" }
+        if self.is_read_only() { "read-only" } else { "read-write" }
+    }
+
+    pub(crate) const fn is_read_only(&self) -> bool {
+        self.readers.is_some()
     }
 
     pub(crate) fn is_replica(&self, (_, directory): &Route) -> bool {
@@ -119,7 +124,7 @@ impl Router {
 
     /// Returns whether the server of `route` would accept writes that this endpoint must refuse.
     pub(crate) fn needs_write_guard(&self, route: &Route) -> bool {
-        self.readers.is_some() && !self.is_replica(route)
+        self.is_read_only() && !self.is_replica(route)
     }
 
     /// Registers client `number`, so that [`Self::watch`] can disconnect it.
@@ -232,7 +237,7 @@ impl Router {
                 let is_fenced = if self.is_replica(route) {
                     replicas.get(&route.1).is_none_or(|joined| *joined < required)
                 } else {
-                    route.0.epoch < epoch
+                    handoff::is_fenced(route.0.epoch, epoch)
                 };
                 if is_fenced {
                     let _ = rustix::net::shutdown(socket, Shutdown::Both);

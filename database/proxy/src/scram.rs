@@ -1,4 +1,4 @@
-//! SCRAM-SHA-256 (RFC 5802 and RFC 7677) between a TLS client and a server that sees no TLS.
+//! SCRAM-SHA-256 (RFC 5802 and RFC 7677) between a TLS client and a server with another certificate.
 //!
 //! A client's proof signs the whole exchange, including the channel binding, so the server cannot
 //! verify it. With the role's verifier, the proxy recovers `ClientKey` from the proof, and signs
@@ -19,6 +19,9 @@ const BOUND_MECHANISM: &[u8] = b"SCRAM-SHA-256-PLUS";
 /// The GS2 headers of a client that uses channel binding, and of one that does not support it.
 const BOUND_HEADER: &[u8] = b"p=tls-server-end-point,,";
 const UNBOUND_HEADER: &[u8] = b"n,,";
+
+/// That of a client that supports it, and has not been offered it.
+const UNOFFERED_HEADER: &[u8] = b"y,,";
 
 type Key = [u8; 32];
 
@@ -44,9 +47,10 @@ fn malformed() -> Refusal {
     Refusal::new("08P01", "malformed SCRAM message")
 }
 
-/// Returns the request that offers SCRAM with and without channel binding.
-pub(crate) fn offer_with_binding() -> Message {
-    Message::authentication(SASL, &[BOUND_MECHANISM, b"\0", MECHANISM, b"\0\0"].concat())
+/// Returns the request that offers SCRAM, and also channel binding if the endpoint `can_bind`.
+pub(crate) fn offer(can_bind: bool) -> Message {
+    let bound = if can_bind { [BOUND_MECHANISM, b"\0"].concat() } else { Vec::new() };
+    Message::authentication(SASL, &[&bound, MECHANISM, b"\0\0"].concat())
 }
 
 /// What a server stores of a password.
@@ -99,7 +103,7 @@ impl InitialResponse {
 pub(crate) struct Exchange {
     /// The client-first-message-bare.
     client_first: Vec<u8>,
-    /// What the client must repeat in its final message, if it uses channel binding.
+    /// What the client must repeat in its final message, if its first one was changed.
     binding: Option<String>,
 }
 
@@ -116,6 +120,11 @@ impl Exchange {
                 let bare = data.strip_prefix(BOUND_HEADER).ok_or_else(malformed)?;
                 data = [UNBOUND_HEADER, bare].concat();
                 Some(format!("c={}", BASE64.encode([BOUND_HEADER, binding].concat())))
+            }
+            // The server has made the offer, and would take its absence for an attack.
+            (MECHANISM, None) if let Some(bare) = data.strip_prefix(UNOFFERED_HEADER) => {
+                data = [UNBOUND_HEADER, bare].concat();
+                Some(format!("c={}", BASE64.encode(UNOFFERED_HEADER)))
             }
             // The client supports channel binding and did not see the offer: it was removed.
             (MECHANISM, Some(_)) if data.starts_with(b"y") => {
@@ -141,7 +150,7 @@ impl Exchange {
             return Err(Refusal::new("28000", "SCRAM channel binding check failed"));
         }
         Ok(Proof {
-            is_bound: self.binding.is_some(),
+            is_translated: self.binding.is_some(),
             client_first: self.client_first,
             server_first: server_first.to_vec(),
             client_final: signed.into(),
@@ -153,7 +162,8 @@ impl Exchange {
 
 /// A client's proof, with the messages that it signs.
 pub(crate) struct Proof {
-    pub(crate) is_bound: bool,
+    /// Whether the server has seen another first message than the client has sent.
+    pub(crate) is_translated: bool,
     client_first: Vec<u8>,
     server_first: Vec<u8>,
     /// The client-final-message-without-proof, and the same without channel binding.

@@ -1,53 +1,38 @@
-//! A client's startup: TLS, the startup packet, the wait for a server, and the login.
+//! A client's startup, from its first bytes until a server has it.
+//!
+//! The endpoint only peeks at those bytes, for as long as it may still hand the socket over. Where
+//! it must see the startup packet of a TLS client, it terminates TLS and relays the session.
 
 use std::io::{self, ErrorKind};
-use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, RawFd};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_postgres::pause::{self, Hold, HoldStatus};
-use quorate_postgres::state::is_importing;
+use quorate_preload::message::Offer;
+use rustls::ServerConnection;
 
+use self::search::{Found, Response, Search};
 use crate::access::AccessControl;
-use crate::authentication::{LOGIN_TIMEOUT, LOOKUP_TIMEOUT, Login, is_scram};
+use crate::authentication::{Binding, LOGIN_TIMEOUT, Login};
 use crate::capacity::{Capacity, Permit};
-use crate::catalog::Catalog;
 use crate::certificate::{Identity, ServerCertificate};
-use crate::connection_log::{self, ClientRecord, Outcome, text};
 use crate::forwarder::Forwarder;
 use crate::protocol::{
-    AUTHENTICATION_OK, CANCEL_REQUEST, GSSENC_REQUEST, MESSAGE_BYTES_MAX, Message, Packet, Refusal,
-    SSL_REQUEST, StartupError,
+    AUTHENTICATION_OK, CANCEL_REQUEST, GSSENC_REQUEST, Message, Packet, Refusal, SSL_REQUEST,
+    StartupError,
 };
-use crate::read_only;
+use crate::refusal_log::{self, ClientRecord, text};
 use crate::routing::{Registration, Route, Router};
-use crate::stream::{self, ClientWait, Deadline, Stream};
+use crate::sessions::Sessions;
+use crate::stream::{self, Deadline, Stream};
+use crate::verifiers::Verifiers;
 
-/// How long a connection waits for a server.
-const SERVER_WAIT: Duration = Duration::from_secs(60);
-
-/// How often a waiting connection polls for a server.
-const SERVER_POLL: Duration = Duration::from_millis(20);
+mod search;
 
 /// How long a read replica may take to respond before the next one is tried, and any server to
 /// process a cancel request.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// How long the lookup of a server's settings may delay a client.
-const SETTINGS_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The SQLSTATE prefix of a server that is starting, recovering or shutting down (PostgreSQL
-/// manual, appendix A).
-const NOT_NOW: &[u8] = b"57P";
-
-/// The SQLSTATE classes of a server that cannot read its files: system and internal errors.
-const BROKEN: [&[u8]; 2] = [b"58", b"XX"];
-
-/// How long such errors are hidden from clients. A server whose writer process was killed has
-/// exited by then.
-const BROKEN_MAX: Duration = Duration::from_secs(2);
 
 /// The first byte of a direct TLS negotiation, which clients support since PostgreSQL 17.
 const TLS_HANDSHAKE: u8 = 22;
@@ -59,43 +44,42 @@ const PACKETS_MAX: usize = 3;
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) router: Arc<Router>,
-    pub(crate) catalog: Catalog,
-    pub(crate) certificate: Option<ServerCertificate>,
+    pub(crate) verifiers: Verifiers,
+    pub(crate) certificate: ServerCertificate,
     pub(crate) access: AccessControl,
     pub(crate) capacity: Capacity,
     pub(crate) forwarder: Forwarder<(Registration, Permit)>,
+    pub(crate) sessions: Sessions<(Registration, Permit)>,
 }
 
 /// Where a client has connected.
 #[derive(Debug)]
 pub(crate) enum Origin {
-    /// On the loopback address, from this address. TLS is optional.
-    Local(SocketAddr),
-    /// On an address for other machines, from this address. TLS is required.
-    Remote(SocketAddr),
+    /// Over TCP, with these addresses.
+    Network(Offer),
     /// On the owner's socket, of a cluster with this password file.
     Owner(Arc<Path>),
 }
 
-/// A server that has responded to a client's startup message.
-struct Response {
-    server: Stream,
-    /// The startup message that it has received.
-    packet: Packet,
-    /// The messages before `request`.
-    preamble: Vec<u8>,
-    /// An authentication request or an error.
-    request: Message,
-    /// Whether the client is offered channel binding.
-    can_bind: bool,
+/// What the endpoint knows of a client when it looks for a server.
+#[derive(Debug)]
+pub(crate) enum Opening {
+    /// Its startup message, or a cancel request.
+    Packet(Packet),
+    /// It has asked for encryption, and has no answer yet.
+    Encryption {
+        /// Whether it has begun the TLS handshake without asking.
+        is_direct: bool,
+    },
 }
 
-/// A connection to a server that is ready for queries.
-struct Session {
-    server: Stream,
-    registration: Registration,
-    /// Whether the server would accept writes that the endpoint must refuse.
-    is_guarded: bool,
+/// A client that a server has.
+enum Session {
+    HandedOver(Stream, Registration),
+    /// The client has logged in. The flag says whether its writes must be refused.
+    Relayed(Stream, Registration, bool),
+    /// It has only sent a cancel request.
+    Finished,
 }
 
 /// A client in its startup.
@@ -104,10 +88,12 @@ pub(crate) struct Startup {
     number: u64,
     origin: Origin,
     client: Stream,
-    /// The certificate of the client's TLS connection.
+    /// The certificate of the client's TLS connection, if the endpoint has terminated that.
     identity: Option<Arc<Identity>>,
+    /// Why it would do so.
+    termination: &'static str,
     record: ClientRecord,
-    /// The number of packets that it has sent.
+    /// The number of packets that have been read.
     packets: usize,
 }
 
@@ -117,80 +103,100 @@ pub(crate) fn is_disconnect(error: &io::Error) -> bool {
     !matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::TimedOut)
 }
 
-/// Updates a client's `hold`, and waits briefly for it. Returns whether the primary cannot pause.
-fn hold_primary(router: &Router, hold: &mut Option<Arc<Hold>>) -> bool {
-    let shared = router.primary().map_or(Ok(None), |primary| router.hold.share(&primary));
-    let is_reachable = shared.is_ok();
-    *hold = shared.ok().flatten();
-    is_reachable && hold.as_ref().is_none_or(|it| it.wait(SERVER_POLL) == HoldStatus::Granted)
-}
-
 impl Startup {
     pub(crate) fn new(shared: Arc<Shared>, number: u64, origin: Origin, client: Stream) -> Self {
         let address = match &origin {
-            Origin::Local(address) | Origin::Remote(address) => address.to_string(),
+            Origin::Network(offer) => offer.client.to_string(),
             Origin::Owner(_) => "[local]".into(),
         };
         let record = ClientRecord { address, endpoint: shared.router.name(), ..Default::default() };
-        Self { shared, number, origin, client, identity: None, record, packets: 0 }
+        let termination = if shared.router.is_read_only() {
+            "this is the reader endpoint"
+        } else {
+            "no primary was ready"
+        };
+        Self { shared, number, origin, client, identity: None, termination, record, packets: 0 }
     }
 
     pub(crate) fn socket(&self) -> RawFd {
         self.client.socket.as_raw_fd()
     }
 
-    /// Runs the startup from the `packet` on, and hands the connection to the forwarder.
-    pub(crate) fn serve(mut self, packet: &Packet, permit: Permit) {
-        self.client.may_block = true;
-        let is_remote = matches!(self.origin, Origin::Remote(_));
-        let connected = match packet.code {
-            // Clients before PostgreSQL 17 always send this without TLS.
-            CANCEL_REQUEST => return self.cancel(packet),
-            _ if is_remote && self.identity.is_none() => {
-                let why = "remote connections require TLS: use sslmode=require or \
-                    sslmode=verify-full";
-                Err(Refusal::new("28000", why).into())
-            }
-            _ => self.connect(packet),
-        };
-        match connected {
-            Ok(Session { server, registration, is_guarded }) => {
-                let (forwarder, held) = (&self.shared.forwarder, (registration, permit));
-                // A failure closes the connection.
-                let _ = forwarder.add(self.number, self.client, server, is_guarded, held);
-            }
-            Err(error) => self.fail(error),
-        }
+    /// Returns whether all that the client has sent is still in its socket.
+    pub(crate) const fn is_peeking(&self) -> bool {
+        self.client.is_peeking
     }
 
-    /// Logs `error`, sends it to the client, and closes the connection.
-    pub(crate) fn fail(mut self, error: StartupError) {
-        let (by, message) = match error {
-            StartupError::Rejected(message) => ("server", message),
-            StartupError::Refused(Refusal { sqlstate, message }) => {
-                ("proxy", Message::report(b'E', "FATAL", sqlstate, &message))
+    /// Looks at what the client has sent, without waiting for more. Returns its opening once that
+    /// is complete.
+    pub(crate) fn open(&mut self) -> Result<Option<Opening>, StartupError> {
+        if self.client.is_peeking {
+            let mut bytes = self.client.peek()?;
+            let opening = if bytes.first() == Some(&TLS_HANDSHAKE) {
+                Opening::Encryption { is_direct: true }
+            } else {
+                match Packet::take(&mut bytes)? {
+                    None => return Ok(None),
+                    Some(Packet { code: SSL_REQUEST | GSSENC_REQUEST, .. }) => {
+                        Opening::Encryption { is_direct: false }
+                    }
+                    Some(packet) => Opening::Packet(packet),
+                }
+            };
+            // The choice of a replica depends on the startup packet.
+            if matches!(opening, Opening::Packet(_)) || !self.shared.router.is_read_only() {
+                return Ok(Some(opening));
             }
+            self.client.is_peeking = false;
+        }
+        Ok(self.negotiate()?.map(Opening::Packet))
+    }
+
+    /// Runs the startup from the `opening` on. The client may take `timeout` to negotiate TLS.
+    pub(crate) fn serve(mut self, opening: Opening, timeout: Duration, permit: Permit) {
+        self.client.may_block = true;
+        let session = match self.connect(opening, timeout) {
+            Ok(session) => session,
+            Err(error) => return self.fail(error),
+        };
+        let Self { shared, number, client, .. } = self;
+        // A failure closes the connection.
+        let _ = match session {
+            Session::HandedOver(server, registration) => {
+                shared.sessions.add(number, client, server, (registration, permit))
+            }
+            Session::Relayed(server, registration, is_guarded) => {
+                shared.forwarder.add(number, client, server, is_guarded, (registration, permit))
+            }
+            Session::Finished => return client.close(),
+        };
+    }
+
+    /// Sends `error` to the client, and closes the connection. A server logs its own errors.
+    pub(crate) fn fail(mut self, error: StartupError) {
+        let mut refuse = |Refusal { sqlstate, message }| {
+            refusal_log::log(std::mem::take(&mut self.record), sqlstate, text(message.as_bytes()));
+            Message::report(b'E', "FATAL", sqlstate, &message)
+        };
+        let message = match error {
+            StartupError::Rejected(message) => message,
+            StartupError::Refused(refusal) => refuse(refusal),
             StartupError::Io(error) if is_disconnect(&error) => return self.client.close(),
             StartupError::Io(error) => {
-                let message = format!("cannot start the connection: {error}");
-                ("proxy", Message::report(b'E', "FATAL", "08P01", &message))
+                refuse(Refusal::new("08P01", format!("cannot start the connection: {error}")))
             }
         };
-        let (sqlstate, reason) = (text(message.sqlstate()), text(message.error_field(b'M')));
-        connection_log::log(self.record, Outcome::Refused { by, sqlstate, reason });
         let _ = self.client.send(&message.encode());
         self.client.close();
     }
 
     /// Reads what the client has sent, without waiting for more. Answers requests for encryption,
     /// and returns the packet that follows them once it is complete.
-    pub(crate) fn negotiate(&mut self) -> Result<Option<Packet>, StartupError> {
-        let certificate = self.shared.certificate.clone();
+    fn negotiate(&mut self) -> Result<Option<Packet>, StartupError> {
         self.client.fill();
         let is_first = self.packets == 0 && self.identity.is_none();
-        let is_direct = is_first && self.client.input.first() == Some(&TLS_HANDSHAKE);
-        if let Some(certificate) = certificate.as_ref().filter(|_| is_direct) {
-            self.start_tls(certificate)?;
+        if is_first && self.client.input.first() == Some(&TLS_HANDSHAKE) {
+            self.start_tls()?;
         }
         while self.packets < PACKETS_MAX {
             let Some(packet) = Packet::take(&mut self.client.input)? else {
@@ -198,20 +204,18 @@ impl Startup {
                 return Ok(None);
             };
             self.packets += 1;
-            match (packet.code, &certificate) {
-                (SSL_REQUEST, Some(certificate)) if self.identity.is_none() => {
+            match packet.code {
+                SSL_REQUEST if self.identity.is_none() => {
                     if !self.client.input.is_empty() {
                         let why = "received unencrypted data after SSL request";
                         return Err(Refusal::new("08P01", why).into());
                     }
                     self.client.send(b"S")?;
-                    self.start_tls(certificate)?;
+                    self.start_tls()?;
                 }
-                (SSL_REQUEST | GSSENC_REQUEST, _) => self.client.send(b"N")?,
-                (CANCEL_REQUEST, _) => return Ok(Some(packet)),
+                SSL_REQUEST | GSSENC_REQUEST => self.client.send(b"N")?,
                 _ => {
-                    self.record.user = text(packet.user());
-                    self.record.database = text(packet.database());
+                    self.note(&packet);
                     return Ok(Some(packet));
                 }
             }
@@ -219,18 +223,38 @@ impl Startup {
         Err(Refusal::new("08P01", "too many requests for encryption").into())
     }
 
-    fn start_tls(&mut self, certificate: &ServerCertificate) -> io::Result<()> {
-        let identity = self.identity.insert(certificate.current());
+    fn note(&mut self, packet: &Packet) {
+        if packet.code != CANCEL_REQUEST {
+            self.record.user = text(packet.user());
+            self.record.database = text(packet.database());
+        }
+    }
+
+    /// Stops peeking, and reads up to the client's startup message.
+    fn read_packet(&mut self, timeout: Duration) -> Result<Packet, StartupError> {
+        self.client.is_peeking = false;
+        let deadline = Deadline::after(timeout);
+        loop {
+            if let Some(packet) = self.negotiate()? {
+                return Ok(packet);
+            }
+            stream::wait([&mut self.client], deadline.left()?)?;
+        }
+    }
+
+    fn start_tls(&mut self) -> io::Result<()> {
+        let identity = self.identity.insert(self.shared.certificate.current());
         self.record.has_tls = true;
-        self.client.start_tls(Arc::clone(&identity.config))
+        let connection = ServerConnection::new(Arc::clone(&identity.config));
+        self.client.start_tls(connection.map_err(io::Error::other)?.into())
     }
 
     /// Forwards a cancel request, without retries: a retry could cancel the client's next query.
-    fn cancel(self, packet: &Packet) {
+    fn cancel(&self, packet: &Packet) {
         // Send it to every server. Only the right one knows the secret key, and it may no longer
         // accept new clients.
         let send = |(_, directory): Route| {
-            let mut server = Stream::connect(&directory).ok()?;
+            let mut server = Stream::connect(&quorate_postgres::socket(&directory)).ok()?;
             server.send(&packet.encode()).ok().map(|()| server)
         };
         let router = &self.shared.router;
@@ -241,164 +265,87 @@ impl Startup {
             // The server closes the connection when it is done. A frozen server never does.
             let _ = server.read(deadline, Message::take);
         }
-        self.client.close();
     }
 
-    /// Finds a server and logs in.
-    fn connect(&mut self, packet: &Packet) -> Result<Session, StartupError> {
-        packet.check()?;
+    /// Finds a server for the client.
+    fn connect(
+        &mut self,
+        mut opening: Opening,
+        timeout: Duration,
+    ) -> Result<Session, StartupError> {
         // It keeps the primary from pausing until the client is registered.
-        let mut hold = None;
-        let (route, Response { server, packet, preamble, request, can_bind }) =
-            self.find_server(packet, &mut hold)?;
-        if request.data_of(AUTHENTICATION_OK).is_some() {
-            let why = "connections without a password are not allowed through the proxy. Hint: all \
-                proxied clients match the `local` lines of pg_hba.conf, so use a method other than \
-                trust or peer there";
-            return Err(Refusal::new("28000", why).into());
+        let mut search = Search::new();
+        loop {
+            if let Opening::Packet(packet) = &opening {
+                if packet.code == CANCEL_REQUEST {
+                    self.cancel(packet);
+                    return Ok(Session::Finished);
+                }
+                self.note(packet);
+                packet.check()?;
+            }
+            let router = Arc::clone(&self.shared.router);
+            let (number, socket) = (self.number, Arc::clone(&self.client.socket));
+            let register = |route: &Route| router.register(number, route.clone(), socket);
+            match self.find_server(&opening, &mut search)? {
+                Found::NeedsPacket => opening = Opening::Packet(self.read_packet(timeout)?),
+                Found::Owner(route, server) => {
+                    return Ok(Session::HandedOver(server, register(&route)));
+                }
+                Found::Response(route, response) => {
+                    let registration = register(&route);
+                    let server = self.log_in(&route, *response)?;
+                    return Ok(Session::Relayed(
+                        server,
+                        registration,
+                        router.needs_write_guard(&route),
+                    ));
+                }
+            }
         }
-        let Shared { router, catalog, .. } = &*self.shared;
-        let socket = Arc::clone(&self.client.socket);
-        let registration = router.register(self.number, route.clone(), socket);
+    }
+
+    /// Relays the client's login, and returns the connection to the server.
+    fn log_in(&mut self, route: &Route, response: Response) -> Result<Stream, StartupError> {
+        let Response { server, packet, preamble, request, tls } = response;
         let password_file = match &self.origin {
             Origin::Owner(file) => Some(&**file),
-            Origin::Local(_) | Origin::Remote(_) => None,
+            Origin::Network(_) => None,
         };
+        if password_file.is_some() && request.data_of(AUTHENTICATION_OK).is_some() {
+            let why = "the endpoint's Unix socket admits no client without a password, because the \
+                server cannot see that client's user. Hint: use a password method in the `local` \
+                lines of pg_hba.conf, or connect over TCP";
+            return Err(Refusal::new("28000", why).into());
+        }
+        if tls.as_ref().is_some_and(|tls| tls.asks_for_certificate)
+            && request.sqlstate() == b"28000"
+        {
+            let hint = format!(
+                "No client certificate reaches the server here: the endpoint has terminated TLS, \
+                 because {}.",
+                self.termination
+            );
+            return Err(StartupError::Rejected(request.with_hint(&hint)));
+        }
+        let own = self.identity.as_ref().map(|identity| identity.binding.as_deref());
+        let is_shared =
+            own.flatten().is_some() && own == tls.as_ref().map(|it| it.binding.as_deref());
         let mut login = Login {
             client: &mut self.client,
             server,
             directory: &route.1,
             packet: &packet,
-            catalog,
-            binding: self
-                .identity
-                .as_ref()
-                .filter(|_| can_bind)
-                .and_then(|it| it.binding.as_deref()),
+            verifiers: &self.shared.verifiers,
+            binding: own.filter(|_| !is_shared).map_or(Binding::Server, Binding::Endpoint),
             password_file,
             deadline: Deadline::after(LOGIN_TIMEOUT),
             output: preamble,
         };
         let result = login.run(request);
-        if let (Ok(backend_pid), None) = (&result, password_file) {
-            let mut wait = ClientWait::new(login.client, Deadline::after(SETTINGS_TIMEOUT));
-            let settings = catalog.settings(&route.1, &mut wait);
-            settings.apply(&login.client.socket);
-            if settings.log_connections {
-                let outcome = Outcome::Authorized { backend_pid: *backend_pid };
-                connection_log::log(self.record.clone(), outcome);
-            }
-        }
         let flushed = login.flush();
         result?;
         flushed?;
-        let is_guarded = router.needs_write_guard(&route);
-        Ok(Session { server: login.server, registration, is_guarded })
-    }
-
-    /// Waits for a server that responds to `packet`. One that exits or is shutting down is skipped.
-    fn find_server(
-        &mut self,
-        packet: &Packet,
-        hold: &mut Option<Arc<Hold>>,
-    ) -> Result<(Route, Response), StartupError> {
-        let (lsn, deadline) = (packet.at_least()?, Deadline::after(SERVER_WAIT));
-        let router = Arc::clone(&self.shared.router);
-        while let Ok(left) = deadline.left() {
-            let waited = deadline.elapsed();
-            let is_paused = || router.primary().is_some_and(|(_, it)| pause::is_paused(&it));
-            let is_held = if !packet.is_health_check() {
-                hold_primary(&router, hold)
-            } else if is_paused() {
-                // `pg_isready` takes any error but 57P03 for a server that accepts connections.
-                let why = "the database is paused, and health checks do not resume it";
-                self.client.send(&Message::report(b'E', "FATAL", "28000", why).encode())?;
-                // Unlike a refusal, this is not logged.
-                return Err(io::Error::from(ErrorKind::ConnectionAborted).into());
-            } else {
-                true
-            };
-            for route in router.candidates(self.number, lsn, waited) {
-                let is_replica = router.is_replica(&route);
-                // A replica serves without a writer, but stops when the primary pauses.
-                if !is_held && (!is_replica || is_paused()) {
-                    continue;
-                }
-                let timeout = if is_replica { RESPONSE_TIMEOUT } else { left };
-                match self.try_server(&route, packet, timeout) {
-                    Ok(response) => {
-                        let sqlstate = response.request.sqlstate();
-                        let is_broken = BROKEN.iter().any(|class| sqlstate.starts_with(class));
-                        if !(sqlstate.starts_with(NOT_NOW) || (is_broken && waited < BROKEN_MAX)) {
-                            return Ok((route, response));
-                        }
-                    }
-                    Err(error) if is_replica && error.kind() == ErrorKind::TimedOut => {
-                        router.penalize(route);
-                        // Other connections may have found more unresponsive replicas meanwhile.
-                        break;
-                    }
-                    Err(_) => self.client.check_open()?,
-                }
-            }
-            if let Some(reason) = router.cut_off() {
-                return Err(Refusal::new("57P03", &reason).into());
-            }
-            // A pending hold has been waited for already.
-            let is_pending = !is_held
-                && hold.as_ref().is_some_and(|it| it.wait(Duration::ZERO) != HoldStatus::Lost);
-            self.client.check_open()?;
-            if !is_pending {
-                ClientWait::new(&mut self.client, Deadline::after(SERVER_WAIT))
-                    .pause(SERVER_POLL)?;
-            }
-        }
-        let why = "no database server responded within 60 seconds. Hint: run `quorate pg status` \
-            to see why";
-        Err(Refusal::new("57P03", why).into())
-    }
-
-    /// Sends `packet` to a server. Fails if the timeout expires or a new primary takes over first.
-    fn try_server(
-        &mut self,
-        route @ (state, directory): &Route,
-        packet: &Packet,
-        timeout: Duration,
-    ) -> io::Result<Response> {
-        let Shared { router, catalog, .. } = &*self.shared;
-        let is_superseded = &|| {
-            router.primary().is_some_and(|(last, _)| last.epoch > state.epoch)
-                || (!router.is_replica(route) && router.cut_off().is_some())
-        };
-        let deadline = Deadline::after(timeout);
-        let mut wait = ClientWait { client: &mut self.client, deadline, is_superseded };
-        let mut server = Stream::connect(directory)?;
-        let is_guarded = router.needs_write_guard(route);
-        let packet = if is_guarded { read_only::restrict(packet) } else { packet.clone() };
-        server.send(&packet.encode())?;
-        let mut preamble = Vec::new();
-        let mut request = wait.message(&mut server)?;
-        while !matches!(request.kind, b'E' | b'R') {
-            preamble.extend(request.encode());
-            if preamble.len() > MESSAGE_BYTES_MAX {
-                return Err(ErrorKind::InvalidData.into());
-            }
-            request = wait.message(&mut server)?;
-        }
-        let mut can_bind = false;
-        if is_scram(&request) && self.identity.as_ref().is_some_and(|it| it.binding.is_some()) {
-            wait.deadline = Deadline::after(LOOKUP_TIMEOUT);
-            // An import replaces the roles, and its server cannot answer a later lookup.
-            let may_cache = !is_importing(directory);
-            can_bind = catalog.verifier(directory, packet.user(), |_| may_cache, &mut wait).is_ok();
-            if !can_bind {
-                // If the server has failed meanwhile, the client can still go to the next one.
-                let has_failed = stream::wait([&mut server], Duration::ZERO)?;
-                if has_failed || is_superseded() {
-                    return Err(ErrorKind::ConnectionAborted.into());
-                }
-            }
-        }
-        Ok(Response { server, packet, preamble, request, can_bind })
+        Ok(login.server)
     }
 }

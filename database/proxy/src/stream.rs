@@ -9,10 +9,10 @@ use std::time::Duration;
 use nix::poll::{PollFd, PollFlags, PollTimeout};
 use quorate_runtime::clock::{Clock, Timestamp};
 use rustix::io::Errno;
-use rustix::net::{RecvFlags, SendFlags};
-use rustls::{ServerConfig, ServerConnection};
+use rustix::net::{RecvFlags, SendFlags, Shutdown};
+use rustls::{CommonState, Connection};
 
-use crate::protocol::{MESSAGE_BYTES_MAX, Message};
+use crate::protocol::{MESSAGE_BYTES_MAX, Message, PACKET_BYTES_MAX};
 
 /// The size of one read during startup.
 const READ_BYTES: usize = 4 << 10;
@@ -66,12 +66,16 @@ pub(crate) fn write<'a>(socket: &OwnedFd, mut bytes: &'a [u8]) -> io::Result<&'a
     Ok(bytes)
 }
 
-/// The TLS state of a client's connection. It does no I/O.
+/// The TLS state of a connection. It does no I/O.
 #[derive(Debug)]
-pub(crate) struct Tls(Box<ServerConnection>);
+pub(crate) struct Tls(Box<Connection>);
 
 impl Tls {
-    /// Appends the plaintext of `records` to `output`. Returns whether the client has closed.
+    pub(crate) fn state(&self) -> &CommonState {
+        &self.0
+    }
+
+    /// Appends the plaintext of `records` to `output`. Returns whether the peer has closed.
     pub(crate) fn decrypt(&mut self, mut records: &[u8], output: &mut Vec<u8>) -> io::Result<bool> {
         while !records.is_empty() {
             let consumed = self.0.read_tls(&mut records)?;
@@ -123,22 +127,47 @@ pub(crate) struct Stream {
     closed: Option<io::Error>,
     /// Whether [`Self::send`] waits for room in the socket, or fails.
     pub(crate) may_block: bool,
+    /// Whether the peer's bytes are left in the socket, for a server that takes it over.
+    pub(crate) is_peeking: bool,
 }
 
 impl Stream {
     pub(crate) fn new(socket: impl Into<OwnedFd>) -> Self {
         let socket = Arc::new(socket.into());
-        Self { socket, tls: None, input: Vec::new(), closed: None, may_block: true }
+        Self {
+            socket,
+            tls: None,
+            input: Vec::new(),
+            closed: None,
+            may_block: true,
+            is_peeking: false,
+        }
     }
 
-    /// Connects to the server whose sockets are in `directory`. Fails if its backlog is full.
-    pub(crate) fn connect(directory: &Path) -> io::Result<Self> {
-        mio::net::UnixStream::connect(quorate_postgres::socket(directory)).map(Self::new)
+    /// Connects to a server's socket. Fails if its backlog is full.
+    pub(crate) fn connect(path: &Path) -> io::Result<Self> {
+        mio::net::UnixStream::connect(path).map(Self::new)
+    }
+
+    /// Returns what has arrived of the peer's first packet, without consuming it.
+    pub(crate) fn peek(&self) -> io::Result<Vec<u8>> {
+        let mut buffer = [0; PACKET_BYTES_MAX];
+        match rustix::net::recv(&*self.socket, &mut buffer, RecvFlags::DONTWAIT | RecvFlags::PEEK) {
+            Ok((0, _)) => Err(ErrorKind::UnexpectedEof.into()),
+            Ok((length, _)) => Ok(buffer.get(..length).unwrap_or_default().to_vec()),
+            Err(Errno::AGAIN) => Ok(Vec::new()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Ends the connection, also for a server that has its socket. Returns the error for that.
+    pub(crate) fn disconnect(&mut self) -> io::Error {
+        let _ = rustix::net::shutdown(&*self.socket, Shutdown::Both);
+        self.closed.insert(ErrorKind::ConnectionAborted.into()).kind().into()
     }
 
     /// Starts TLS. The unconsumed input is the start of the handshake.
-    pub(crate) fn start_tls(&mut self, config: Arc<ServerConfig>) -> io::Result<()> {
-        let mut connection = ServerConnection::new(config).map_err(io::Error::other)?;
+    pub(crate) fn start_tls(&mut self, mut connection: Connection) -> io::Result<()> {
         // Callers encrypt one buffer at a time, which bounds the output.
         connection.set_buffer_limit(None);
         self.tls = Some(Tls(Box::new(connection)));
@@ -163,6 +192,8 @@ impl Stream {
     }
 
     fn receive(&mut self) -> io::Result<()> {
+        // Only the end of the connection is waited for then.
+        (!self.is_peeking).ok_or(ErrorKind::UnexpectedEof)?;
         let mut buffer = [0; READ_BYTES];
         match read(&self.socket, &mut buffer)? {
             Some(0) => Err(ErrorKind::UnexpectedEof.into()),
@@ -217,6 +248,8 @@ impl Stream {
         if let Some(tls) = &mut self.tls {
             tls.close(&self.socket);
         }
+        // A withdrawn offer to a frozen server would keep the socket open.
+        let _ = rustix::net::shutdown(&*self.socket, Shutdown::Write);
         // Closing a socket with unread data would reset the connection.
         let _ = read(&self.socket, &mut [0; 4 * READ_BYTES]);
     }
@@ -238,8 +271,13 @@ pub(crate) fn wait<const N: usize>(
     timeout: Duration,
 ) -> io::Result<bool> {
     let mut sockets = streams.each_ref().map(|stream| {
-        let has_room = stream.input.len() <= MESSAGE_BYTES_MAX;
-        let interest = if has_room { PollFlags::POLLIN } else { PollFlags::empty() };
+        let interest = if stream.is_peeking {
+            PollFlags::from_bits_retain(nix::libc::POLLRDHUP)
+        } else if stream.input.len() <= MESSAGE_BYTES_MAX {
+            PollFlags::POLLIN
+        } else {
+            PollFlags::empty()
+        };
         PollFd::new(stream.socket.as_fd(), interest)
     });
     poll(&mut sockets, timeout)?;
@@ -263,19 +301,32 @@ impl<'a> ClientWait<'a> {
         Self { client, deadline, is_superseded: &|| false }
     }
 
-    /// Returns the next message of `server`.
-    pub(crate) fn message(&mut self, server: &mut Stream) -> io::Result<Message> {
+    /// Waits briefly for input from `server`. Returns whether either side had any.
+    pub(crate) fn input(&mut self, server: &mut Stream) -> io::Result<bool> {
+        self.client.check_open()?;
+        wait([server, self.client], self.deadline.left()?.min(CHECK_INTERVAL))
+    }
+
+    /// Waits until `find` finds something in what `server` has sent.
+    pub(crate) fn until<T>(
+        &mut self,
+        server: &mut Stream,
+        find: impl Fn(&mut Stream) -> io::Result<Option<T>>,
+    ) -> io::Result<T> {
         loop {
-            if let Some(message) = Message::take(&mut server.input)? {
-                return Ok(message);
+            if let Some(found) = find(server)? {
+                return Ok(found);
             }
             server.check_open()?;
-            self.client.check_open()?;
-            let timeout = self.deadline.left()?.min(CHECK_INTERVAL);
-            if !wait([server, self.client], timeout)? && (self.is_superseded)() {
+            if !self.input(server)? && (self.is_superseded)() {
                 return Err(ErrorKind::ConnectionAborted.into());
             }
         }
+    }
+
+    /// Returns the next message of `server`.
+    pub(crate) fn message(&mut self, server: &mut Stream) -> io::Result<Message> {
+        self.until(server, |server| Message::take(&mut server.input))
     }
 
     /// Pauses for `interval`, and fails if the wait has ended.

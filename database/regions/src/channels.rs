@@ -37,11 +37,14 @@ pub(crate) enum ChannelEvent {
     Close,
 }
 
+/// Returns the Unix socket at which a channel ends, from its first bytes, which it may change.
+pub type Destination = Arc<dyn Fn(&mut [u8]) -> PathBuf + Send + Sync>;
+
 /// The channels of one session. They end with it.
 pub struct Channels {
     sink: Arc<Sink>,
     /// Where they end, on the primary's side.
-    socket: Option<PathBuf>,
+    destination: Option<Destination>,
     table: Mutex<Table>,
 }
 
@@ -75,8 +78,8 @@ impl fmt::Debug for Channels {
 }
 
 impl Channels {
-    pub(crate) fn new(sink: Arc<Sink>, socket: Option<PathBuf>) -> Arc<Self> {
-        Arc::new(Self { sink, socket, table: Mutex::default() })
+    pub(crate) fn new(sink: Arc<Sink>, destination: Option<Destination>) -> Arc<Self> {
+        Arc::new(Self { sink, destination, table: Mutex::default() })
     }
 
     /// Connects `stream` to the primary's socket. If that fails, `stream` is closed.
@@ -85,7 +88,7 @@ impl Channels {
         if table.open.len() < CHANNELS_MAX {
             table.last += 1;
             let (own, number) = (Arc::clone(self), table.last);
-            self.start(table, number, move || {
+            self.start(table, number, move |_| {
                 own.send(number, ChannelEvent::Open).map(|()| stream)
             });
         }
@@ -101,11 +104,16 @@ impl Channels {
         let table = self.table.lock();
         let Some(channel) = table.open.get(&number).cloned() else {
             if event == ChannelEvent::Open {
-                let socket = self.socket.clone().ok_or(UNEXPECTED)?;
+                let destination = self.destination.clone().ok_or(UNEXPECTED)?;
                 // Channels that the other side has closed may still be draining here.
                 let has_room = table.open.len() < 2 * CHANNELS_MAX;
                 has_room.ok_or(RegionError::Protocol("too many channels"))?;
-                self.start(table, number, || UnixStream::connect(socket));
+                self.start(table, number, move |channel| {
+                    let mut flow = channel.wait(|flow| !flow.received.is_empty());
+                    let socket = destination(flow.received.make_contiguous());
+                    drop(flow);
+                    UnixStream::connect(socket)
+                });
             }
             return Ok(());
         };
@@ -141,12 +149,12 @@ impl Channels {
         self: &Arc<Self>,
         mut table: MutexGuard<'_, Table>,
         number: u64,
-        connect: impl FnOnce() -> io::Result<UnixStream> + Send + 'static,
+        connect: impl FnOnce(&Channel) -> io::Result<UnixStream> + Send + 'static,
     ) {
         let (own, channel) = (Arc::clone(self), Arc::new(Channel::default()));
         let shared = Arc::clone(&channel);
         let run = move || {
-            match connect() {
+            match connect(&shared) {
                 Ok(stream) => own.carry(number, &shared, shared.stream.get_or_init(|| stream)),
                 Err(_) => drop(own.send(number, ChannelEvent::Close)),
             }
@@ -232,7 +240,10 @@ mod tests {
     /// Returns one side of a session whose channels end at `socket`.
     fn side(stream: UnixStream, socket: Option<PathBuf>) -> (Arc<Channels>, Writer) {
         let (mut reader, writer) = link::open(stream).unwrap();
-        let channels = Channels::new(writer.sink(), socket);
+        let channels = Channels::new(
+            writer.sink(),
+            socket.map(|path| Arc::new(move |_: &mut [u8]| path.clone()) as _),
+        );
         reader.channels = Some(Arc::clone(&channels));
         thread::spawn(move || while reader.receive().is_ok() {});
         (channels, writer)
@@ -246,9 +257,12 @@ mod tests {
         let primary = thread::spawn(|| side(far, Some(path)));
         let ((channels, writer), _primary) = (side(near, None), primary.join().unwrap());
         let connect = || {
-            let (client, inner) = UnixStream::pair().unwrap();
+            let (mut client, inner) = UnixStream::pair().unwrap();
             channels.open(inner);
-            (client, listener.accept().unwrap().0)
+            client.write_all(b"!").unwrap();
+            let (mut server, _) = listener.accept().unwrap();
+            server.read_exact(&mut [0]).unwrap();
+            (client, server)
         };
         let (mut stalled, mut server) = connect();
         let bytes: Vec<u8> = (0..251).cycle().take(3 * WINDOW_BYTES).collect();

@@ -25,7 +25,7 @@ mod state_page;
 mod storage;
 mod sync;
 
-pub use channels::Channels;
+pub use channels::{Channels, Destination};
 pub use error::RegionError;
 pub use gate::{LagGate, RegionLag};
 pub use host::{RegionHost, ask};

@@ -1,7 +1,6 @@
 //! The primary region's side of a session.
 
 use std::os::unix::net::UnixStream;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -16,7 +15,7 @@ use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_volume::volume::{Subscriber, VolumeError};
 use quorate_wire::consistency::Consistency;
 
-use crate::channels::Channels;
+use crate::channels::{Channels, Destination};
 use crate::link::{self, HEARTBEAT, Message, Reader, UNEXPECTED, Writer};
 use crate::outbox::{Outbox, Work};
 use crate::{LocalRegion, RegionError, Result};
@@ -32,8 +31,8 @@ pub trait SessionHost: Sync {
     /// Returns the text for the other region's process. It is sent whenever it has changed.
     fn notice(&self) -> Arc<str>;
 
-    /// Returns the Unix socket at which the other region's channels end.
-    fn socket(&self) -> PathBuf;
+    /// Returns where the other region's channels end, if it may open any.
+    fn destination(&self) -> Option<Destination>;
 }
 
 /// What the primary knows about a secondary region.
@@ -84,7 +83,7 @@ impl LocalRegion {
             outbox.begin(&differing);
             Ok::<_, RegionError>(region)
         })?;
-        reader.channels = Some(Channels::new(writer.sink(), Some(host.socket())));
+        reader.channels = Some(Channels::new(writer.sink(), host.destination()));
         thread::scope(|scope| {
             let reports = scope.spawn(|| {
                 let outcome = receive_reports(reader, term, &|reached| report(region, reached));

@@ -178,6 +178,7 @@ impl ReplicaServer {
         if let Some(reason) = self.invalidated().or(exit) {
             return Err(reason);
         }
+        self.replica.renew_certificate();
         let (now, epoch) = (self.clock.now(), self.source().epoch().counter());
         self.replica.join(epoch).map_err(|error| error.to_string())?;
         // A WAL receiver reports that it streams as soon as it has connected, even if it then gets

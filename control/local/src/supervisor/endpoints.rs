@@ -1,6 +1,6 @@
 //! The read-write and read-only endpoints of a cluster's PostgreSQL.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::ops::RangeInclusive;
 use std::os::unix::net::UnixListener;
 use std::path::Path;
@@ -13,9 +13,8 @@ use quorate_cluster::cluster::{self, ClusterError};
 use quorate_cluster::database_settings::{DatabaseSettings, RuleChanges, direct_ports};
 use quorate_cluster::poll::retry;
 use quorate_cluster::replicas::{self, ReplicaSet};
-use quorate_cluster::{Result, bail, database, fault};
+use quorate_cluster::{Result, bail, clients, database, fault};
 use quorate_postgres::{PORT, Programs};
-use quorate_proxy::certificate::{self, ServerCertificate};
 use quorate_proxy::endpoint::Endpoint;
 use quorate_proxy::{owner, remote};
 use quorate_runtime::tls::FOLDER;
@@ -95,26 +94,6 @@ fn listen_for_owner(local: &TcpListener) -> Result<UnixListener> {
             "`ss -xlp` shows the process that holds it")
         .into()
     })
-}
-
-/// Returns the certificate of the endpoints, which also listen at the `remote` address.
-fn certificate(
-    directory: &Path,
-    volume: VolumeId,
-    remote: Option<IpAddr>,
-) -> Result<ServerCertificate> {
-    let addresses = remote.into_iter().chain([Ipv4Addr::LOCALHOST.into()]).map(|it| it.to_string());
-    let names: Vec<_> =
-        addresses.chain(certificate::host_name()).chain(["localhost".into()]).collect();
-    let folder = directory.join(FOLDER);
-    match ServerCertificate::load_or_generate(folder.clone(), volume, names.clone()) {
-        // The CA's key may be kept elsewhere, and local clients must still be able to connect.
-        Err(error) if remote.is_none() => {
-            tracing::warn!(%error, "the endpoints use a self-signed certificate");
-            ServerCertificate::self_signed(folder, names)
-        }
-        result => result,
-    }
 }
 
 /// Checks that the two writers' servers can listen at `first` and at the next port.
@@ -211,10 +190,12 @@ impl Endpoints {
         Ok(Self { address, local, remote, owner, replicas })
     }
 
-    /// Writes the password file and the replica list.
+    /// Writes the password file, the listen address and the replica list.
     pub(super) fn save(&self, directory: &Path) -> io::Result<()> {
         fs::create_dir_all(directory)?;
         database::create_password(directory)?;
+        let remote = self.remote.as_ref().map(|[listener, _]| listener.local_addr()).transpose()?;
+        clients::begin_run(directory, remote.map(|address| address.ip()))?;
         let mut names = self.replicas.names.iter();
         names.try_for_each(|name| replicas::set_draining(directory, name, false))?;
         self.replicas.save(directory)
@@ -224,13 +205,13 @@ impl Endpoints {
     pub(super) fn serve(self, file: &ClusterFile, directory: &Path) -> Result<()> {
         let (sockets, home) = (database::all_sockets(file), replicas::home(file));
         let volume = file.volume();
-        let ip = self.remote.as_ref().map(|[it, _]| it.local_addr()).transpose()?.map(|it| it.ip());
-        let certificate = certificate(directory, volume, ip)?;
+        let folder = directory.join(FOLDER);
+        let certificate = clients::certificate(directory, &folder, volume, self.remote.is_some())?;
         let access = RuleChanges::default().watch(directory)?;
         let mut remote = self.remote.into_iter().flatten();
         let mut local = self.local.into_iter().flatten();
         for (readers, owner) in [None, Some(home)].into_iter().zip(self.owner) {
-            let certificate = Some(certificate.clone());
+            let certificate = certificate.clone();
             let endpoint = Endpoint::new(sockets.clone(), readers, certificate, access.clone())?;
             local.next().map(|listener| endpoint.serve_local(listener)).transpose()?;
             endpoint.serve_owner(owner, &directory.join(database::PASSWORD_FILE))?;

@@ -137,6 +137,7 @@ impl LocalHost<'_> {
             progress.as_deref().into_iter().for_each(waiting::log);
             self.seen.progress = progress;
         }
+        quorate_cluster::clients::log_migration(self.file);
         let found = database::problems(self.file).pop_first();
         let is_logged = std::mem::replace(&mut self.seen.has_problem, found.is_some());
         if let Some((writer, problem)) = found.filter(|_| !is_logged) {

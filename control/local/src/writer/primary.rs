@@ -41,7 +41,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(60);
 /// How often the server is checked for new WAL senders.
 const SENDERS_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How often `pg_hba.conf` is checked.
+/// How often `pg_hba.conf` and the certificate are checked.
 const ACCESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How often the server is checked for whether it admits sessions.
@@ -185,6 +185,7 @@ impl<'a> Primary<'a> {
             && self.clock.now() >= self.access_due
         {
             self.access_due = self.clock.now().after(ACCESS_INTERVAL);
+            server.renew_certificate();
             if let Err(error) = server.protect_internal_role(self.programs) {
                 tracing::warn!(%error, "cannot check pg_hba.conf");
                 self.access_due = self.clock.now().after(RETRY_DELAY);

@@ -16,7 +16,7 @@ use quorate_fs::layout::SUPERBLOCK;
 use quorate_fs::mounting::Mounting;
 use quorate_plane::SOUND;
 use quorate_plane::stall_guard::StallGuard;
-use quorate_postgres::direct::DirectListener;
+use quorate_postgres::handoff::ClientAccess;
 use quorate_postgres::pause::{Hold, Pauser};
 use quorate_postgres::restore_points::RestorePoints;
 use quorate_postgres::watchdog::{LEASE, Watchdog};
@@ -36,8 +36,8 @@ use super::operations::Operations;
 use super::primary::Primary;
 use super::regions::Regions;
 use crate::caches::MountCaches;
+use crate::clients::ServerSite;
 use crate::clone::{CopyMonitor, CopySource};
-use crate::direct::DirectServer;
 use crate::{mount, priority};
 
 impl Epoch<'_> {
@@ -178,11 +178,11 @@ impl Epoch<'_> {
         let needs_lease = file.is_none() || ClusterDir::new(cluster).is_machine();
         // Without an endpoint, the server is reached only through its socket.
         let port = writer.postgres.or(file.and_then(|it| it.postgres)).map_or(PORT, |it| it.port());
-        let direct = self.set_up_direct(mounting, watchdog, needs_lease)?;
+        let access = self.set_up_clients(mounting, watchdog, needs_lease)?;
         let launch = Launch::new(opened.epoch.counter())
             .with_port(port)
             .with_history(self.wal_history().with_region_failover(regions.has_failed_over()))
-            .with_direct(direct);
+            .with_clients(access);
         let launch = launch.with_memory(database_settings::memory_share(settings, id));
         let database = MountedDatabase::new(programs, places, mounting.files());
         let operations = Operations::start(database, id, places);
@@ -194,14 +194,13 @@ impl Epoch<'_> {
         Ok(Some(primary.with_pauser(start_pauser(settings, &places.sockets))))
     }
 
-    /// Returns the primary's listener if the direct path is on. Starts its lease then, or if it
-    /// `needs_lease` anyway.
-    fn set_up_direct(
+    /// Starts the primary's lease too, if it has a direct port or `needs_lease` anyway.
+    fn set_up_clients(
         &self,
         mounting: &Mounting,
         watchdog: Option<&Watchdog>,
         needs_lease: bool,
-    ) -> Result<Option<DirectListener>> {
+    ) -> Result<ClientAccess> {
         let Self { writer, ref settings, ref sockets, offset, .. } = *self;
         let volume = self.config.volume;
         let certificates = &writer.certificates()?;
@@ -214,13 +213,21 @@ impl Epoch<'_> {
             });
             read.is_some_and(|read| read.wait(LEASE).is_ok())
         };
-        let server = DirectServer { settings, certificates, volume, offset, sockets, watchdog };
-        let listener = server.set_up(confirm.clone());
-        if needs_lease && listener.is_none() {
+        let site = ServerSite {
+            settings,
+            certificates,
+            volume,
+            offset: Some(offset),
+            own_listener: writer.postgres.map(|_| &writer.rules),
+            sockets,
+            watchdog,
+        };
+        let access = site.set_up(confirm.clone())?;
+        if needs_lease && access.direct.is_none() {
             let watchdog = watchdog.ok_or("the primary has no watchdog to enforce its lease")?;
             priority::raised(|| watchdog.require_lease(confirm))?;
         }
-        Ok(listener)
+        Ok(access)
     }
 }
 

@@ -59,6 +59,7 @@ pub(super) fn postgres() -> Result<CheckVerdict> {
         fault.hint.get_or_insert_with(|| "install PostgreSQL, or correct the variable".into());
         fault
     })?;
+    quorate_postgres::handoff::check(&programs)?;
     let version = programs.available_version(None, None);
     Ok(CheckVerdict::Ok { detail: format!("version {}", version.unwrap_or_default()) })
 }

@@ -82,6 +82,7 @@ impl ImportRecord {
             settings: Vec::new(),
             cluster_settings: session.json(ClusterSettings::QUERY, is_over)?,
             access: Vec::new(),
+            user_maps: Vec::new(),
             obstacles: Vec::new(),
             unlogged: Vec::new(),
             skips_unlogged: omissions.unlogged,
@@ -120,6 +121,7 @@ impl ImportRecord {
         self.obstacles = Vec::from_iter(findings.obstacles);
         self.settings = findings.settings;
         self.access = findings.access;
+        self.user_maps = findings.user_maps;
         self.unlogged = findings.unlogged;
         self.notes = findings.notes;
     }

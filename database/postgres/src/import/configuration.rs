@@ -68,7 +68,7 @@ impl Setting {
     fn is_local(&self) -> bool {
         let matches =
             |it: &str| self.name == it || (it.ends_with('_') && self.name.starts_with(it));
-        overrides::names().chain(LOCAL).any(matches)
+        overrides::names().chain(LOCAL).any(matches) && !self.name.ends_with("_protocol_version")
     }
 
     pub(super) fn new(name: &str, value: &str) -> Self {
@@ -185,9 +185,13 @@ pub(super) fn update(
     if !resets.is_empty() {
         settings::reset(&database.programs()?, &database.places.files, &resets)?;
     }
-    if findings.access != record.access {
-        let path = "data/pg_hba.conf";
-        database.write(path, &access::insert(&database.read(path)?, &findings.access))?;
+    for (path, new, old) in [
+        ("data/pg_hba.conf", &findings.access, &record.access),
+        ("data/pg_ident.conf", &findings.user_maps, &record.user_maps),
+    ] {
+        if new != old {
+            database.write(path, &access::insert(&database.read(path)?, new))?;
+        }
     }
     Ok(())
 }
@@ -223,7 +227,7 @@ pub(super) fn adopt(
         ("postgresql.conf", format!("{main}\n{altered}\n# Imported by Quorate.\n{imported}")),
         (OWN, lines(true)),
         ("pg_hba.conf", access),
-        ("pg_ident.conf", own("pg_ident.conf")?),
+        ("pg_ident.conf", access::insert(&own("pg_ident.conf")?, &record.user_maps)),
     ] {
         let path = format!("{COPY}/{name}");
         if database.exists(&path) && record.logical.is_none() {
@@ -234,8 +238,7 @@ pub(super) fn adopt(
     Ok(())
 }
 
-/// Lets Quorate log in to `template1` as `role`, by its operating system user. The endpoints refuse
-/// that method to clients.
+/// Lets Quorate log in to `template1` as `role`, by its operating system user.
 pub(super) fn admit(database: &MountedDatabase, role: &str) -> Result<(), PostgresError> {
     let own = format!("local template1 \"{role}\" peer map={MAP}");
     rewrite(database, "data/pg_hba.conf", ACCESS.map(String::from).into_iter().chain([own]))?;

@@ -17,6 +17,8 @@ pub(super) struct Findings {
     pub(super) settings: Vec<Setting>,
     /// The lines that its `pg_hba.conf` gets.
     pub(super) access: Vec<String>,
+    /// Those of its `pg_ident.conf`.
+    pub(super) user_maps: Vec<String>,
     pub(super) unlogged: Vec<String>,
     /// The differences that remain, each with its remedy.
     pub(super) notes: Vec<String>,

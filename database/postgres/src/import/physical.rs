@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 
-use super::access::{self, Rule};
+use super::access;
 use super::configuration::{self, Setting};
 use super::findings::{Attachments, Findings};
 use super::source::Source;
@@ -38,7 +38,10 @@ select json_build_object(
   'has_password', exists(select from pg_authid where rolname = 'postgres' and rolpassword <> ''),
   'valid_slots', array(select slot_name from pg_replication_slots where wal_status <> 'lost'),
   'subscriptions', array(select subname from pg_subscription where subenabled order by 1),
-  'rules', array(select to_json(r) from pg_hba_file_rules r where type is not null),
+  'certificate_rules', array(select line_number::text from pg_hba_file_rules
+    where auth_method = 'cert' or array_to_string(options, ' ') like '%clientcert=%'),
+  'trust_rules', array(select line_number::text from pg_hba_file_rules
+    where auth_method in ('trust', 'ident') and type <> 'local'),
   'invalid_rules', array(select format('line %s (%s)', line_number, error) from pg_hba_file_rules
     where type is null),
   'command_line', pg_read_file('postmaster.opts'),
@@ -90,7 +93,8 @@ struct ServerFacts {
     /// The values of the settings that are not configured.
     defaults: BTreeMap<String, String>,
     command_line: String,
-    rules: Vec<Rule>,
+    certificate_rules: Vec<String>,
+    trust_rules: Vec<String>,
     invalid_rules: Vec<String>,
     format: String,
     databases: Vec<String>,
@@ -153,7 +157,19 @@ pub(super) fn examine(
     }
     let mut findings = Findings { is_fenced: facts.is_fenced, ..target.findings };
     standby_signal::check(&facts.settings, &mut findings);
-    access::translate(&facts.rules, facts.has_password, &mut findings);
+    if facts.invalid_rules.is_empty() {
+        access::copy(source, &mut findings)?;
+    }
+    findings.note(
+        "these lines of the source's pg_hba.conf need client certificates",
+        &facts.certificate_rules,
+        "Set ssl_ca_file, and ssl_crl_file if the source has one",
+    );
+    findings.note(
+        "these lines of the source's pg_hba.conf admit clients without a password",
+        &facts.trust_rules,
+        "Check that their addresses mean the same clients here",
+    );
     findings.notes.extend(facts.has_password.then(|| {
         "`postgres` keeps the password that it has on the source. Write it to postgres.password, \
          or replace it with `quorate pg password`"

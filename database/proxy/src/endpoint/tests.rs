@@ -3,13 +3,17 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::os::fd::OwnedFd;
 
+use quorate_postgres::handoff::{self, FINGERPRINT_FILE};
 use quorate_postgres::{SOCKETS, State, socket};
+use quorate_preload::message::Acceptance;
 
 use super::*;
 use crate::access::AddressRules;
 use crate::capacity::Quota;
-use crate::protocol::{CANCEL_REQUEST, GSSENC_REQUEST, Packet, SSL_REQUEST};
+use crate::protocol::{CANCEL_REQUEST, GSSENC_REQUEST, Packet};
+use crate::remote::SSL_REQUEST;
 use crate::stream::Deadline;
 
 const CANCEL: [u8; 4] = CANCEL_REQUEST.to_be_bytes();
@@ -27,15 +31,9 @@ fn send(mut client: &TcpStream, packet: &[u8]) {
 /// A repeated cancel request would cancel the client's next query.
 #[test]
 fn a_cancel_request_is_forwarded_once() {
-    let temporary = tempfile::tempdir().unwrap();
-    let home = temporary.path();
-    let directory = home.join("sockets");
-    fs::create_dir_all(&directory).unwrap();
-    State { epoch: 1, is_open: true }.save(&directory).unwrap();
-    let server = UnixListener::bind(socket(&directory)).unwrap();
-    let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
-    let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-    start(listener, vec![directory], None).unwrap();
+    let stage = Stage::read_write();
+    let server = stage.server("writer", 1).local;
+    let mut client = stage.client();
     let request = [&16_u32.to_be_bytes()[..], &CANCEL, &[7; 8]].concat();
     client.write_all(&request).unwrap();
     let (mut heard, mut words) = (server.accept().unwrap().0, vec![0; 16]);
@@ -50,62 +48,124 @@ fn a_cancel_request_is_forwarded_once() {
 /// A server's request for a password.
 const WELCOME: &[u8] = b"R\0\0\0\x08\0\0\0\x03";
 
-/// A read-only endpoint in front of mock servers.
+/// An endpoint in front of mock servers.
 struct Stage {
     home: tempfile::TempDir,
     address: SocketAddr,
     capacity: Capacity,
+    endpoint: Endpoint,
+}
+
+/// A server that does nothing by itself, as if frozen.
+struct Mock {
+    local: UnixListener,
+    offers: UnixListener,
+}
+
+impl Mock {
+    /// Receives an offer, and returns the client's socket if that came with it.
+    fn receive(&self) -> (UnixStream, Offer, Option<OwnedFd>) {
+        let (connection, _) = self.offers.accept().unwrap();
+        rustix::net::recv(&connection, &mut [0], rustix::net::RecvFlags::PEEK).unwrap();
+        let (offer, client) = quorate_preload::socket::receive(&connection).unwrap();
+        (connection, offer, client)
+    }
+
+    /// Takes over a client's socket, and returns that with the connection to the endpoint.
+    fn take(&self) -> (TcpStream, UnixStream) {
+        let (connection, _, client) = self.receive();
+        accept(&connection).unwrap();
+        (client.unwrap().into(), connection)
+    }
+}
+
+fn accept(mut connection: &UnixStream) -> io::Result<()> {
+    connection.write_all(&Acceptance::default().encode())
+}
+
+fn read<const N: usize>(mut stream: &TcpStream) -> [u8; N] {
+    let mut bytes = [0; N];
+    stream.read_exact(&mut bytes).unwrap();
+    bytes
+}
+
+fn is_ended(mut stream: &TcpStream) -> bool {
+    matches!(stream.read(&mut [0]), Ok(0))
 }
 
 impl Stage {
     fn new() -> Self {
+        Self::start(Some("readers"))
+    }
+
+    fn read_write() -> Self {
+        Self::start(None)
+    }
+
+    fn start(readers: Option<&str>) -> Self {
         let temporary = tempfile::tempdir().unwrap();
         let home = temporary.path();
         let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
         let address = listener.local_addr().unwrap();
-        let router =
-            Router::new(vec![home.join("writer").join(SOCKETS)], Some(home.join("readers")));
+        let writers = ["writer", "standby"].map(|name| home.join(name).join(SOCKETS));
+        let router = Router::new(writers.into(), readers.map(|name| home.join(name)));
+        let certificate = ServerCertificate::self_signed(home.into(), vec!["db".into()]).unwrap();
         let denied = home.join("deny");
         let access = AccessControl::watch(denied.clone(), AddressRules::default(), move || {
             let deny = vec![fs::read_to_string(&denied).unwrap().parse()?];
             Ok(AddressRules { allow: Vec::new(), deny })
         });
         let capacity = Capacity::new(256);
-        let endpoint = Endpoint::with_capacity(router, None, access, capacity.clone()).unwrap();
+        let endpoint =
+            Endpoint::with_capacity(router, certificate, access, capacity.clone()).unwrap();
         endpoint.serve_local(listener).unwrap();
-        Self { home: temporary, address, capacity }
+        Self { home: temporary, address, capacity, endpoint }
     }
 
-    /// Returns a server that never responds, as if frozen.
-    fn server(&self, name: &str, is_open: bool) -> UnixListener {
+    /// Publishes an open server that has the endpoint's certificate.
+    fn server(&self, name: &str, epoch: u64) -> Mock {
         let directory = self.home.path().join(name).join(SOCKETS);
         fs::create_dir_all(&directory).unwrap();
-        State { epoch: 1, is_open }.save(&directory).unwrap();
-        UnixListener::bind(socket(&directory)).unwrap()
+        let identity = self.endpoint.shared.certificate.current();
+        let fingerprint = identity.certificate.fingerprint.as_ref().unwrap();
+        fs::write(directory.with_file_name(FINGERPRINT_FILE), fingerprint).unwrap();
+        let [local, offers] =
+            [socket, handoff::socket].map(|path| UnixListener::bind(path(&directory)).unwrap());
+        State { epoch, is_open: true }.save(&directory).unwrap();
+        Mock { local, offers }
     }
 
-    /// Starts the primary, which sends one of `answers` to each connection.
+    /// Starts the primary, which sends one of `answers` to each relayed client.
     fn answer(&self, answers: impl Iterator<Item = Vec<u8>> + Send + 'static) {
-        let server = self.server("writer", true);
+        let server = self.server("writer", 1);
         thread::spawn(move || {
-            for (answer, client) in answers.zip(server.incoming().flatten()) {
-                let mut client = Stream::new(client);
+            for answer in answers {
+                let (connection, _, None) = server.receive() else { panic!("it is not relayed") };
+                accept(&connection).unwrap();
+                let mut client = Stream::new(connection);
                 client.read(Deadline::after(TIMEOUT), Packet::take).unwrap();
                 client.send(&answer).unwrap();
             }
         });
     }
 
-    /// Returns a client whose requests for encryption were declined.
-    fn negotiate(&self) -> TcpStream {
-        let mut client = TcpStream::connect(self.address).unwrap();
+    fn client(&self) -> TcpStream {
+        let client = TcpStream::connect(self.address).unwrap();
         client.set_read_timeout(Some(TIMEOUT)).unwrap();
-        for request in [GSSENC_REQUEST, SSL_REQUEST] {
-            send(&client, &request.to_be_bytes());
-            let mut answer = [0];
-            client.read_exact(&mut answer).unwrap();
-            assert_eq!(&answer, b"N");
-        }
+        client
+    }
+
+    fn tls_client(&self) -> TcpStream {
+        let mut client = self.client();
+        client.write_all(&SSL_REQUEST).unwrap();
+        client
+    }
+
+    /// Returns a client whose request for encryption was declined.
+    fn negotiate(&self) -> TcpStream {
+        let client = self.client();
+        send(&client, &GSSENC_REQUEST.to_be_bytes());
+        assert_eq!(&read(&client), b"N");
         client
     }
 
@@ -151,7 +211,7 @@ fn errors_of_an_exiting_server_are_hidden_from_new_clients() {
 #[test]
 fn an_unresponsive_replica_is_skipped() {
     let stage = Stage::new();
-    let frozen = stage.server("readers/a", true);
+    let frozen = stage.server("readers/a", 1).offers;
     stage.answer(std::iter::repeat(WELCOME.to_vec()));
     assert_eq!(stage.connect(), WELCOME);
     assert_eq!(callers(&frozen), 1);
@@ -164,22 +224,107 @@ fn an_unresponsive_replica_is_skipped() {
 #[test]
 fn a_cancel_request_reaches_every_server_that_may_have_clients() {
     let stage = Stage::new();
-    let servers = [("readers/a", true), ("readers/b", false), ("writer", true)];
-    let servers = servers.map(|(name, is_open)| stage.server(name, is_open));
+    let servers = ["readers/a", "readers/b", "writer"].map(|name| stage.server(name, 1).local);
+    let closed = stage.home.path().join("readers/b").join(SOCKETS);
+    State { epoch: 1, is_open: false }.save(&closed).unwrap();
     assert_eq!(stage.exchange(&[&CANCEL[..], &[7; 8]].concat()), b"");
     assert_eq!(servers.each_ref().map(callers), [1; 3]);
 }
 
 /// A client can make a server send many bytes before its authentication message.
 #[test]
-fn unauthenticated_clients_are_rejected_whatever_the_server_sends_first() {
+fn the_owner_needs_a_password_whatever_the_server_sends_first() {
     let negotiation = [&b"v"[..], &12_004_u32.to_be_bytes(), &[b'x'; 12_000]].concat();
-    let asked = [&negotiation, WELCOME].concat();
-    let unasked = [&negotiation[..], b"R\0\0\0\x08\0\0\0\0"].concat();
+    let stage = Stage::read_write();
+    let server = stage.server("writer", 1).local;
+    let path = stage.home.path().join("owner");
+    stage.endpoint.serve_owner(UnixListener::bind(&path).unwrap(), &path).unwrap();
+    let exchange = |request: &[u8]| {
+        let mut client = UnixStream::connect(&path).unwrap();
+        client.write_all(&[b"\0\0\0\x11", STARTUP].concat()).unwrap();
+        let mut backend = Stream::new(server.accept().unwrap().0);
+        backend.read(Deadline::after(TIMEOUT), Packet::take).unwrap();
+        backend.send(&[&negotiation, request].concat()).unwrap();
+        drop(backend);
+        let mut received = Vec::new();
+        client.read_to_end(&mut received).unwrap();
+        received
+    };
+    let refusal = exchange(b"R\0\0\0\x08\0\0\0\0");
+    assert!(String::from_utf8_lossy(&refusal).contains("without a password"));
+    assert!(exchange(WELCOME) == [&negotiation, WELCOME].concat());
+}
+
+#[test]
+fn a_server_gets_the_socket_with_all_its_bytes_however_they_arrive() {
+    let stage = Stage::read_write();
+    let server = stage.server("writer", 1);
+    let mut client = stage.client();
+    client.set_nodelay(true).unwrap();
+    SSL_REQUEST.iter().for_each(|byte| client.write_all(&[*byte]).unwrap());
+    let (connection, offer, socket) = server.receive();
+    assert_eq!(offer, Offer { client: client.local_addr().unwrap(), endpoint: stage.address });
+    accept(&connection).unwrap();
+    let mut socket = TcpStream::from(socket.unwrap());
+    assert_eq!(read(&socket), SSL_REQUEST);
+    socket.write_all(b"!").unwrap();
+    drop((socket, connection));
+    assert_eq!(&read(&client), b"!");
+    assert!(is_ended(&client), "the backend has exited");
+}
+
+#[test]
+fn a_plain_reader_is_handed_to_a_replica() {
     let stage = Stage::new();
-    stage.answer([unasked, asked.clone()].into_iter());
-    assert!(String::from_utf8_lossy(&stage.connect()).contains("without a password"));
-    assert!(stage.connect() == asked);
+    let _primary = stage.server("writer", 1);
+    let replica = stage.server("readers/a", 1);
+    let client = stage.client();
+    send(&client, STARTUP);
+    assert_eq!(read::<17>(&replica.take().0).split_at(4).1, STARTUP);
+}
+
+#[test]
+fn a_frozen_server_cannot_take_a_client_that_has_moved_on() {
+    let stage = Stage::read_write();
+    let client = stage.tls_client();
+    let frozen = stage.server("writer", 1);
+    let (late, _, _socket) = frozen.receive();
+    let backend = stage.server("standby", 2).take();
+    assert_eq!(read(&backend.0), SSL_REQUEST);
+    assert_eq!(accept(&late).unwrap_err().kind(), io::ErrorKind::BrokenPipe);
+    drop(backend);
+    assert!(is_ended(&client), "although the frozen server still has the socket");
+}
+
+#[test]
+fn a_client_that_a_server_declines_is_offered_again() {
+    let stage = Stage::read_write();
+    let server = stage.server("writer", 1);
+    let _client = stage.tls_client();
+    drop(server.receive());
+    assert_eq!(read(&server.take().0), SSL_REQUEST);
+}
+
+#[test]
+fn the_clients_of_a_fenced_server_are_disconnected() {
+    let stage = Stage::read_write();
+    let fenced = stage.server("writer", 1);
+    let client = stage.tls_client();
+    let (mut socket, _connection) = fenced.take();
+    assert_eq!(read(&socket), SSL_REQUEST);
+    let successor = stage.server("standby", 2);
+    assert!(is_ended(&client));
+    assert!(socket.write_all(b"stale").is_err());
+    assert_eq!(callers(&successor.offers), 0);
+}
+
+#[test]
+fn the_endpoint_answers_tls_itself_for_a_server_with_another_certificate() {
+    let stage = Stage::read_write();
+    let server = stage.server("writer", 1);
+    fs::write(stage.home.path().join("writer").join(FINGERPRINT_FILE), "00").unwrap();
+    assert_eq!(&read(&stage.tls_client()), b"S");
+    assert_eq!(callers(&server.offers), 0);
 }
 
 /// No server runs here, so the proxy also answers the requests for encryption by itself.

@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::net::UnixStream;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
@@ -46,8 +46,8 @@ impl SessionHost for Reached {
         Arc::default()
     }
 
-    fn socket(&self) -> PathBuf {
-        PathBuf::new()
+    fn destination(&self) -> Option<quorate_regions::Destination> {
+        None
     }
 }
 

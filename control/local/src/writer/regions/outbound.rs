@@ -1,7 +1,7 @@
 //! The primary region's connection to each of the others.
 
+use std::net::Ipv4Addr;
 use std::os::unix::net::UnixStream;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -12,7 +12,8 @@ use quorate_cluster::{Result, bail};
 use quorate_core::global::RegionRefusal;
 use quorate_core::id::RegionId;
 use quorate_postgres::forwarded::RemotePrimary;
-use quorate_regions::{RegionError, SessionHost, SessionProgress};
+use quorate_regions::{Destination, RegionError, SessionHost, SessionProgress};
+use quorate_runtime::hosts;
 
 use super::Shared;
 use super::survey::{Standing, is_other_version};
@@ -69,8 +70,13 @@ impl SessionHost for Session<'_> {
         Arc::clone(&self.0.state().notice)
     }
 
-    fn socket(&self) -> PathBuf {
-        RemotePrimary::socket(&self.0.setup.sockets, self.0.setup.opened.epoch.counter())
+    fn destination(&self) -> Option<Destination> {
+        let sockets = self.0.setup.sockets.clone();
+        let epoch = self.0.setup.opened.epoch.counter();
+        let addresses = self.1.addresses.iter().filter_map(|text| hosts::parse(text).ok());
+        let address = addresses.flat_map(hosts::resolve).flatten().next();
+        let region = address.map_or(Ipv4Addr::UNSPECIFIED.into(), |address| address.ip());
+        Some(Arc::new(move |first| RemotePrimary::socket(&sockets, epoch, region, first)))
     }
 }
 

@@ -1,0 +1,103 @@
+//! What a cluster's endpoints and its servers must agree on: where clients connect, and which
+//! certificate they get.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::path::Path;
+use std::time::Duration;
+use std::{fs, io};
+
+use quorate_postgres::hba::{self, AddressLimits, Exposure};
+use quorate_proxy::access::{AddressRange, AddressRules};
+use quorate_proxy::certificate::{ServerCertificate, host_name};
+use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_runtime::state_file;
+use quorate_runtime::tls::FOLDER;
+use quorate_volume::cluster_file::ClusterFile;
+use quorate_wire::config::VolumeId;
+
+use crate::database_settings::{DatabaseSettings, RuleChanges};
+use crate::locate::ClusterDir;
+use crate::{Result, database};
+
+/// The file in a local cluster's directory with the address of `--listen` in this run.
+const LISTEN_FILE: &str = "endpoints.listen";
+
+/// How long the primary may take to return its rules.
+const PREVIEW_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Records where the endpoints of a starting local cluster accept `remote` clients.
+pub fn begin_run(directory: &Path, remote: Option<IpAddr>) -> io::Result<()> {
+    ServerCertificate::forget_generated(&directory.join(FOLDER));
+    let path = directory.join(LISTEN_FILE);
+    match remote {
+        Some(ip) => state_file::publish(&path, ip.to_string()),
+        None if path.exists() => fs::remove_file(path),
+        None => Ok(()),
+    }
+}
+
+fn listen_address(directory: &Path) -> Option<IpAddr> {
+    fs::read_to_string(directory.join(LISTEN_FILE)).ok()?.parse().ok()
+}
+
+fn direct_address(directory: &Path) -> Option<IpAddr> {
+    Some(DatabaseSettings::active(directory).ok()?.direct?.ip())
+}
+
+/// Returns the certificate in `folder` for the database with its settings in `directory`. If there
+/// is none, and none can be issued, it is self-signed, unless it `must_be_trusted`.
+pub fn certificate(
+    directory: &Path,
+    folder: &Path,
+    volume: VolumeId,
+    must_be_trusted: bool,
+) -> Result<ServerCertificate> {
+    let own = [listen_address(directory), direct_address(directory)].into_iter().flatten();
+    let addresses = own.chain([Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()]);
+    let addresses = addresses.map(|ip| ip.to_string());
+    let names = Vec::from_iter(addresses.chain(host_name()).chain(["localhost".into()]));
+    match ServerCertificate::load_or_generate(folder.into(), volume, names.clone()) {
+        // The CA's key may be kept elsewhere, and local clients must still be able to connect.
+        Err(error) if !must_be_trusted => {
+            tracing::warn!(%error, "using a self-signed certificate for PostgreSQL");
+            ServerCertificate::self_signed(folder.into(), names)
+        }
+        result => result,
+    }
+}
+
+/// Returns where clients can reach the database with its settings in `directory`. `own_listener`
+/// has the address rules of a writer that accepts remote clients itself.
+pub fn exposure(directory: &Path, own_listener: Option<&RuleChanges>) -> Exposure {
+    let is_remote = own_listener.is_some()
+        || listen_address(directory).is_some()
+        || ClusterDir::new(directory).is_machine();
+    let settings =
+        DatabaseSettings::load(directory).or_else(|_| DatabaseSettings::active(directory));
+    let remote = settings.ok().filter(|_| is_remote).map(|settings| {
+        let AddressRules { allow, deny } =
+            own_listener.cloned().unwrap_or_default().apply_to(&settings);
+        let text = |ranges: Vec<AddressRange>| ranges.iter().map(ToString::to_string).collect();
+        AddressLimits { allow: text(allow), deny: text(deny) }
+    });
+    Exposure { direct: direct_address(directory), remote }
+}
+
+/// Returns what the next start will change in `pg_hba.conf`, or `None` if no primary runs.
+pub fn preview_migration(directory: &Path, file: &ClusterFile) -> Result<Option<Vec<String>>> {
+    let primary = database::primary(file).filter(|_| !ClusterDir::new(directory).is_stopped());
+    let Some(primary) = primary else { return Ok(None) };
+    let sockets = database::sockets(file, &primary);
+    let _hold = database::hold(&sockets)?;
+    let clock = Clock::start();
+    let is_late = || clock.now() > Timestamp::new(PREVIEW_TIMEOUT);
+    Ok(Some(hba::preview(&sockets, &exposure(directory, None), &is_late)?))
+}
+
+/// Logs what a writer of this machine has just changed in `pg_hba.conf`.
+pub fn log_migration(file: &ClusterFile) {
+    for change in database::all_sockets(file).iter().flat_map(|sockets| hba::take_changes(sockets))
+    {
+        tracing::warn!(change, "pg_hba.conf migrated");
+    }
+}

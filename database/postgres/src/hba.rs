@@ -1,0 +1,180 @@
+//! `pg_hba.conf`: the rules of a new database, and the migration of an existing one's.
+
+use std::path::{Component, Path, PathBuf};
+use std::{fs, io};
+
+use postgres_protocol::escape::escape_literal;
+use quorate_runtime::state_file;
+
+use self::migration::Migration;
+pub use self::migration::{AddressLimits, Exposure};
+pub(crate) use self::syntax::{Configuration, Source};
+use crate::mounted::refusal;
+use crate::sql::Session;
+use crate::storage::Storage;
+use crate::{DATA, PostgresError, Programs, ServerPaths, datadir, doing, store};
+
+mod migration;
+mod rule;
+mod syntax;
+
+/// What a new database adds to the rules of `initdb`, which admit only the loopback addresses.
+pub(crate) const NEW_RULES: &str = "
+# Clients of the endpoints. The first matching line applies, so put your own rules above these.
+hostssl all             all             all                     scram-sha-256
+hostssl replication     all             all                     scram-sha-256
+";
+
+/// The file in the volume's root that shows that the rules are meant for real client addresses. A
+/// mark within them would be lost when a user replaces the file.
+pub(crate) const MIGRATED: &str = "host-rules-apply";
+
+/// The file next to a primary's sockets that has the changes of the migration, for its supervisor.
+pub(crate) const CHANGES_FILE: &str = "rule-changes";
+
+const MIGRATING: &str = "migrating pg_hba.conf";
+
+/// The files of a server that is not running, as its user sees them.
+struct Stopped<'a> {
+    programs: &'a Programs,
+    mount: &'a Path,
+    storage: &'a dyn Storage,
+}
+
+impl Source for Stopped<'_> {
+    fn read(&self, path: &Path) -> Result<Option<Vec<u8>>, PostgresError> {
+        match self.programs.files().read(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            contents => contents.map(Some).map_err(doing(MIGRATING)),
+        }
+    }
+
+    fn list(&self, directory: &Path) -> Result<Vec<String>, PostgresError> {
+        if let Some(path) = within(self.mount, directory) {
+            let entries = self.storage.list(&path.to_string_lossy());
+            return Ok(entries.into_iter().map(|(name, _)| name).collect());
+        }
+        let entries = fs::read_dir(directory).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+        let entries = entries.map_err(doing(MIGRATING))?.into_iter();
+        Ok(entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect())
+    }
+}
+
+/// The files of a running server. The function returns the single value that a query selects.
+pub(crate) struct Running<'a>(pub(crate) &'a dyn Fn(&str) -> Result<String, PostgresError>);
+
+impl Running<'_> {
+    fn json<T: serde::de::DeserializeOwned>(&self, value: &str) -> Result<T, PostgresError> {
+        let text = self.0(&format!("select coalesce(to_json({value}), 'null')"))?;
+        serde_json::from_str(&text).map_err(|error| doing("reading the rules")(error.into()))
+    }
+
+    /// Returns the path that the `setting` names.
+    pub(crate) fn path(&self, setting: &str) -> Result<PathBuf, PostgresError> {
+        self.json(&format!("current_setting({})", escape_literal(setting)))
+    }
+}
+
+impl Source for Running<'_> {
+    fn read(&self, path: &Path) -> Result<Option<Vec<u8>>, PostgresError> {
+        let path = escape_literal(&path.to_string_lossy());
+        let size = format!("(pg_stat_file({path}, true)).size");
+        let text: Option<String> =
+            self.json(&format!("encode(pg_read_binary_file({path}, 0, {size}, true), 'hex')"))?;
+        Ok(text.and_then(|text| hex::decode(text).ok()))
+    }
+
+    fn list(&self, directory: &Path) -> Result<Vec<String>, PostgresError> {
+        let directory = escape_literal(&directory.to_string_lossy());
+        self.json(&format!("array(select pg_ls_dir({directory}))"))
+    }
+}
+
+/// Returns `path` from the root of the volume at `mount`, if it is on that.
+fn within(mount: &Path, path: &Path) -> Option<PathBuf> {
+    let mut inner = PathBuf::new();
+    for component in path.strip_prefix(mount).ok()?.components() {
+        if component == Component::ParentDir {
+            inner.pop().then_some(())?;
+        } else {
+            inner.push(component);
+        }
+    }
+    Some(inner)
+}
+
+/// Plans the migration of the rules in `path`, for a volume at `mount`.
+fn plan(
+    source: &dyn Source,
+    mount: &Path,
+    path: &Path,
+    exposure: &Exposure,
+) -> Result<Migration, PostgresError> {
+    let migration = migration::plan(&Configuration::load(source, path)?, exposure);
+    let outside = migration.files.iter().find(|(path, _)| within(mount, path).is_none());
+    let problem = outside.map(|(path, _)| format!("{} is not on the volume", path.display()));
+    let Some(problem) = problem.or(migration.problem.clone()) else { return Ok(migration) };
+    let cause = format!(
+        "{problem}, and `host` lines now apply to the endpoints. Hint: make these changes on every \
+         machine, and add the line `{}` to {}:\n  {}",
+        migration::HEADER,
+        path.display(),
+        migration.changes.join("\n  ")
+    );
+    Err(refusal(MIGRATING, cause))
+}
+
+/// Migrates the rules once, before a server takes clients with them. A crash is harmless: the main
+/// file is written last, and the others would get the same contents again.
+pub(crate) fn migrate(
+    programs: &Programs,
+    places: &ServerPaths,
+    storage: &dyn Storage,
+    exposure: &Exposure,
+) -> Result<(), PostgresError> {
+    if storage.exists(MIGRATED) {
+        return Ok(());
+    }
+    let mount = &places.files;
+    let path = datadir::configured(programs, &mount.join(DATA), "hba_file");
+    let path = path.ok_or_else(|| refusal(MIGRATING, "the server's settings are invalid"))?;
+    let source = Stopped { programs, mount, storage };
+    let Migration { files, changes, .. } = plan(&source, mount, Path::new(&path), exposure)?;
+    files.iter().try_for_each(|(path, contents)| store(programs, path, contents))?;
+    for change in &changes {
+        tracing::warn!(change, "pg_hba.conf migrated");
+    }
+    if !changes.is_empty() {
+        // Best effort: they are also logged.
+        let _ =
+            state_file::publish(&places.sockets.with_file_name(CHANGES_FILE), changes.join("\n"));
+    }
+    store(programs, &mount.join(MIGRATED), "")
+}
+
+/// Returns the changes of a migration by the writer with these `sockets`, once.
+#[must_use]
+pub fn take_changes(sockets: &Path) -> Vec<String> {
+    let path = sockets.with_file_name(CHANGES_FILE);
+    let text = fs::read_to_string(&path).ok().filter(|_| fs::remove_file(&path).is_ok());
+    text.unwrap_or_default().lines().map(String::from).collect()
+}
+
+/// Returns what the migration would change for the running server with these `sockets`.
+///
+/// # Errors
+/// The rules cannot be read, or a start would refuse to migrate them.
+pub fn preview(
+    sockets: &Path,
+    exposure: &Exposure,
+    is_over: &dyn Fn() -> bool,
+) -> Result<Vec<String>, PostgresError> {
+    let session = Session::connect(sockets, is_over)?;
+    let source = Running(&|query| session.ask(query, is_over));
+    let data = source.path("data_directory")?;
+    let mount = data.parent().unwrap_or(&data);
+    if source.read(&mount.join(MIGRATED))?.is_some() {
+        return Ok(Vec::new());
+    }
+    Ok(plan(&source, mount, &source.path("hba_file")?, exposure)?.changes)
+}
