@@ -24,6 +24,9 @@ use crate::ui::{notice, table};
 /// Quorate raises the priority of its own processes and of WAL shipping, as it always does. The
 /// stock standbys run at normal priority.
 ///
+/// `machines` starts a second cluster on three loopback addresses. Its path `forwarded` leads
+/// through the endpoint of a machine without the primary.
+///
 /// For `memory`, each side gets a quarter of the database's size. The limit covers Quorate's writer
 /// and its PostgreSQL, but not the storage nodes, which stand for other machines. That workload
 /// needs a writable memory cgroup and a scale of at least 70, and is skipped otherwise.

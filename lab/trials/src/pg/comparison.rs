@@ -96,6 +96,7 @@ impl Run<'_> {
                 Workload::Scan => self.scan(&systems)?,
                 Workload::Connections => self.connections(&systems)?,
                 Workload::Tls => self.tls(&systems)?,
+                Workload::Machines => self.machines(&systems)?,
                 Workload::ReplicaReads => self.replica_reads(&systems)?,
                 Workload::Index => self.index(&systems)?,
                 Workload::Switchover => self.switchover(&systems.cluster, baseline.as_deref())?,

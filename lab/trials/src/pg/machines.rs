@@ -36,7 +36,7 @@ pub(super) struct Machine {
     pub(super) process: Child,
     runtime: PathBuf,
     /// Its read-write endpoint.
-    endpoint: Host,
+    pub(super) endpoint: Host,
     /// Its reader endpoint.
     pub(super) read_only: Host,
 }
@@ -182,7 +182,7 @@ fn configuration() -> String {
     text
 }
 
-/// Runs `sql` at a machine's endpoint, which requires TLS. The driver of the benchmarks has none.
+/// Runs `sql` at a machine's endpoint, with TLS. The driver of the benchmarks has none.
 fn query(endpoint: &Host, sql: &str) -> Result<String> {
     Ok(process::output(endpoint.command("psql").args(["-XwAtc", sql]))?.trim().into())
 }

@@ -3,7 +3,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use super::Run;
+use super::{Run, Workload};
 use crate::pg::Result;
 
 /// The size of the `pgbench` tables and indexes per unit of scale.
@@ -35,7 +35,8 @@ impl Run<'_> {
             ))?;
         }
         let database = f64::from(self.options.scale) * BYTES_PER_SCALE;
-        let cluster = CLUSTER_COPIES + if is_shared { stock } else { 0.0 };
+        let clusters = if self.options.has(Workload::Machines) { 2.0 } else { 1.0 };
+        let cluster = clusters * CLUSTER_COPIES + if is_shared { stock } else { 0.0 };
         require(ours, cluster * database + RESERVE_BYTES)?;
         require(theirs, stock * database + RESERVE_BYTES)
     }

@@ -20,6 +20,8 @@ pub enum Workload {
     Connections,
     /// Point reads and new connections with TLS.
     Tls,
+    /// The same on three machines, through the endpoints of the primary's and of another one.
+    Machines,
     /// Point reads on a read replica.
     ReplicaReads,
     /// `CREATE INDEX`.
@@ -38,12 +40,13 @@ pub enum Workload {
 
 impl Workload {
     /// All workloads, in the order in which they run. Reads come before the tables are updated.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::Load,
         Self::Reads,
         Self::Scan,
         Self::Connections,
         Self::Tls,
+        Self::Machines,
         Self::ReplicaReads,
         Self::Index,
         Self::Switchover,
@@ -62,6 +65,7 @@ impl Workload {
             Self::Scan => "scan",
             Self::Connections => "connections",
             Self::Tls => "tls",
+            Self::Machines => "machines",
             Self::ReplicaReads => "replica-reads",
             Self::Index => "index",
             Self::Switchover => "switchover",
@@ -112,7 +116,7 @@ pub struct Comparison {
     pub workload: Workload,
     /// The measurement, in a workload that has several.
     pub part: Option<&'static str>,
-    /// How clients reach Quorate: `direct`, `endpoint` or `socket`.
+    /// How clients reach Quorate: `direct`, `endpoint`, `forwarded` or `socket`.
     pub path: &'static str,
     /// The number of clients.
     pub concurrency: usize,

@@ -5,8 +5,9 @@ use std::process::Command;
 use super::systems::{Route, Systems};
 use super::turns::{SETUP_SETTLE_MAX, TURN_SETTLE_MAX, rate, statement_seconds, wait_for};
 use super::{Comparison, Run, Unit, Workload};
-use crate::pg::Result;
+use crate::pg::machines::Machines;
 use crate::pg::sql::Host;
+use crate::pg::{Result, Site};
 use crate::process;
 
 /// The clients of point reads, with and without a new connection for each.
@@ -52,6 +53,22 @@ impl Run<'_> {
         if routes.is_empty() {
             return Ok(());
         }
+        self.compare_with_tls(Workload::Tls, systems, &routes)
+    }
+
+    pub(super) fn machines(&self, systems: &Systems) -> Result {
+        let site = Site { directory: self.site.directory.join("machines"), ..self.site.clone() };
+        let machines = Machines::start(&site, self.stock_home.path(), &systems.cluster.programs)?;
+        self.load("three machines", &machines.primary)?;
+        self.warm(&[&machines.primary])?;
+        let [other, _, own] = machines.all()?;
+        let routes = [("endpoint", own), ("forwarded", other)]
+            .map(|(path, machine)| Route { path, host: machine.endpoint.clone() });
+        self.compare_with_tls(Workload::Machines, systems, &routes)
+    }
+
+    /// Compares point reads and new connections with a stock server that uses TLS.
+    fn compare_with_tls(&self, workload: Workload, systems: &Systems, routes: &[Route]) -> Result {
         // The stock server gets the same kind of key as the endpoint.
         let folder = self.stock_home.path().join("certificates");
         let mut certify = Command::new(&self.site.executable);
@@ -62,8 +79,8 @@ impl Run<'_> {
         let stock = self.warm_both(systems)?.with_tls();
         wait_for(|| stock.probe().is_ok(), "the stock server does not accept TLS")?;
         for (part, unit) in [("reads", Unit::Transactions), ("connections", Unit::Connections)] {
-            let row = Comparison { part: Some(part), ..self.row(Workload::Tls, unit) };
-            self.compare_reads(row, &routes, &stock)?;
+            let row = Comparison { part: Some(part), ..self.row(workload, unit) };
+            self.compare_reads(row, routes, &stock)?;
         }
         single.server.disable_tls(programs)
     }
