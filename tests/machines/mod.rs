@@ -2,6 +2,7 @@
 //! clients on a fourth.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic)]
 
+mod admission;
 mod backup;
 mod commands;
 mod deployment;

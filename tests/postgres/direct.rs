@@ -116,14 +116,14 @@ fn servers_listen_themselves_with_tls_and_host_rules() {
     assert_eq!(reader.query("table rows"), None);
     signal("-CONT", process);
 
-    // A taken port is reported, and the endpoint still works. The user's TLS settings win.
+    // A taken port is reported, and the endpoint still works. The endpoints need TLS.
     let other = if active_writer(&home).unwrap() == "writer" { first + 1 } else { first };
     let taken = TcpListener::bind(("127.0.0.1", other)).unwrap();
     query(&home, "alter system set ssl = off");
     succeed(&["pg", "switch", "--dir", text(&home)]);
     let problem = &status(&home)["direct"]["problems"][active_writer(&home).unwrap()];
     assert!(problem.as_str().unwrap().contains(&other.to_string()), "{problem}");
-    assert_eq!(query(&home, "select id, current_setting('ssl') from rows"), "7|off");
+    assert_eq!(query(&home, "select id, current_setting('ssl') from rows"), "7|on");
     drop(taken);
     up.down();
 }

@@ -5,6 +5,7 @@ mod backup;
 mod benchmark;
 mod clones;
 mod direct;
+mod handoff;
 mod health;
 mod import;
 mod lifecycle;

@@ -45,7 +45,7 @@ fn say(mut command: Command, words: &str) -> Output {
 
 #[test]
 #[ignore = "system: needs PostgreSQL and FUSE"]
-fn remote_clients_must_use_tls() {
+fn remote_clients_use_tls() {
     require::postgres();
     let printed = fail(&["up", "--listen", ELSEWHERE, "--dir", text(&directory("remote-none"))]);
     assert!(printed.contains("--postgres"), "{printed}");
@@ -60,12 +60,16 @@ fn remote_clients_must_use_tls() {
     };
     // The certificate has this address, and is signed by the authority of the cluster.
     assert_eq!(answer(port, "verify-full", "select 7"), "7");
+    // The client's own address is 127.0.0.1.
+    assert_eq!(answer(port, "disable", "select inet_server_addr()"), ELSEWHERE);
+    query(&home, "copy (select) to program 'cat; sed -i /127.0.0.1/d pg_hba.conf'");
+    query(&home, "select pg_reload_conf()");
     let printed = answer(port, "disable", "select 7");
-    assert!(printed.contains("sslmode=require"), "{printed}");
+    assert!(printed.contains("no pg_hba.conf entry"), "{printed}");
     let mut own = psql(&home, port, "require");
     own.env("PGUSER", "quorate");
     let printed = String::from_utf8(say(own, "select 7").stderr).unwrap();
-    assert!(printed.contains("reserved for Quorate's internal sessions"), "{printed}");
+    assert!(printed.contains("pg_hba.conf rejects connection"), "{printed}");
 
     // More data in both directions than any buffer in between holds.
     let word = "0123456789abcdef".repeat(1 << 20);
@@ -90,6 +94,10 @@ fn remote_clients_must_use_tls() {
     let printed = answer(port, "verify-full", "select 7");
     assert!(printed.contains("example.com"), "{printed}");
     assert_eq!(answer(port, "verify-ca", "select 7"), "7");
+    wait_until("the server has it too, and terminates TLS", || {
+        let holders = answer(port, "verify-ca", "\\! ss -Htnp sport = :$PGPORT");
+        holders.contains("\"postgres\"")
+    });
     // A damaged file keeps the previous one.
     fs::write(home.join("certificates").join("postgres.pem"), "damaged").unwrap();
     assert_eq!(answer(port, "verify-ca", "select 7"), "7");
@@ -270,42 +278,23 @@ fn the_last_slot_is_usable_with_channel_binding(endpoints: &Endpoints) {
     });
 }
 
-fn the_servers_connection_settings_apply(endpoints: &Endpoints) {
-    endpoints.assert_prints("user='x\ny' password=wrong", "password authentication failed");
-    let failure = ["client=127.0.0.1:", "tls=true", r#"user="x\ny""#, "sqlstate=28P01"];
+fn the_endpoint_logs_its_own_refusals(endpoints: &Endpoints) {
+    let options = "sslmode=disable channel_binding=disable options=-cquorate.at_least=now";
+    endpoints.assert_prints(&format!("user='x\ny' {options}"), "invalid value");
+    let failure = ["client=127.0.0.1:", "tls=false", r#"user="x\ny""#, "sqlstate=22023"];
     wait_until("the failure is logged", || endpoints.has_logged(&failure));
-    assert!(!endpoints.has_logged(&["backend_pid"]));
-
-    endpoints.query("alter system set tcp_keepalives_idle = 600");
-    endpoints.query("alter system set log_connections = on");
-    endpoints.query("select pg_reload_conf()");
-    let mut pids = Vec::new();
-    wait_until("a connection is logged", || {
-        pids.push(format!("backend_pid={}", endpoints.run("", "select pg_backend_pid()")));
-        pids.iter().any(|pid| endpoints.has_logged(&["client=127.0.0.1:", "postgres", pid]))
-    });
-    let _session = Process(client(&endpoints.up, "psql").stdin(Stdio::piped()).spawn().unwrap());
-    // The sixth column is the socket's timer: 2 for keepalives, and the time left in 10 ms.
-    let local = format!(":{:04X}", endpoints.port);
-    wait_until("a keepalive is due within 600 s", || {
-        fs::read_to_string("/proc/net/tcp").unwrap().lines().any(|line| {
-            let columns: Vec<_> = line.split_whitespace().collect();
-            let left =
-                columns[5].strip_prefix("02:").map(|it| u64::from_str_radix(it, 16).unwrap());
-            columns[1].ends_with(&local) && left.is_some_and(|it| (30_000..=60_000).contains(&it))
-        })
-    });
 }
 
-/// `host` lines have never applied to the endpoints. If they did, an upgrade would admit clients.
-fn local_lines_decide(endpoints: &Endpoints) {
-    let file = endpoints.query("show hba_file");
-    let rules = "local all app reject\nhost all all all trust\n";
-    fs::write(&file, format!("{rules}{}", fs::read_to_string(&file).unwrap())).unwrap();
-    endpoints.query("select pg_reload_conf()");
-    let app = "user=app password=three";
-    wait_until("the rules apply", || endpoints.run(app, "select 7").contains("rejects connection"));
-    endpoints.assert_prints("password=wrong", "password authentication failed");
+/// PostgreSQL itself cannot bind a login to a certificate with an Ed25519 signature.
+fn a_certificate_without_channel_binding_works(endpoints: &Endpoints) {
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
+    let certificate = rcgen::CertificateParams::default().self_signed(&key).unwrap();
+    let path = endpoints.up.directory.join("certificates/postgres.pem");
+    fs::write(&path, certificate.pem() + &key.serialize_pem()).unwrap();
+    let options = "sslmode=require sslrootcert=/missing channel_binding=prefer";
+    endpoints.assert_prints(options, "admitted");
+    endpoints.assert_prints(&format!("{options} password=wrong"), "password authentication failed");
+    fs::remove_file(path).unwrap();
 }
 
 fn a_dump_that_changes_the_password_is_restored(endpoints: &Endpoints) {
@@ -342,8 +331,8 @@ fn the_endpoints_behave_like_a_server() {
     let endpoints = Endpoints::start(&home, &options);
     channel_binding_follows_password_changes(&endpoints);
     the_last_slot_is_usable_with_channel_binding(&endpoints);
-    the_servers_connection_settings_apply(&endpoints);
-    local_lines_decide(&endpoints);
+    the_endpoint_logs_its_own_refusals(&endpoints);
+    a_certificate_without_channel_binding_works(&endpoints);
     a_dump_that_changes_the_password_is_restored(&endpoints);
     endpoints.up.down();
 

@@ -24,15 +24,18 @@ fn recorded_local_clusters_open_and_backtrack() {
         recording.run("pg password");
         recording.verify(&recording.file("checksums.txt").unwrap());
         let written = recording.write();
+        wait_long_until("the migration is printed", || up.log().contains("pg_hba.conf migrated"));
         up.stop();
 
-        let up = recording.start("up", "quorate up");
+        let up = recording.start("up", "quorate up --listen 0.0.0.0");
         recording.wait_until_healthy();
         recording.verify(&written);
+        recording.check_remote_clients();
         if let Some(time) = recording.file("history-time") {
             assert!(recording.observe("members").as_array().unwrap().len() > 1);
             recording.run(&format!("pg backtrack --to '{time}'"));
             recording.verify(&recording.file("history-checksums.txt").unwrap());
+            recording.check_remote_clients();
         }
         up.stop();
     }

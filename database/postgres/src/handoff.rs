@@ -203,3 +203,6 @@ impl Intake {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests;

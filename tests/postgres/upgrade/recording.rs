@@ -162,6 +162,18 @@ impl Recording {
         ));
     }
 
+    /// Checks that a client of another address is admitted as in the release: only with TLS.
+    pub(super) fn check_remote_clients(&self) {
+        let status: Value = output_of(&mut self.command("pg status --json")).parse().unwrap();
+        let (_, port) = status["address"].as_str().unwrap().rsplit_once(':').unwrap();
+        let server = format!("host={} port={port} user=postgres", self.machine.address());
+        let is_admitted = |mode: &str| {
+            let psql = format!("PGPASSWORD={PASSWORD} psql -c select '{server} sslmode={mode}'");
+            self.machine.shell(&psql).output().unwrap().status.success()
+        };
+        assert!(is_admitted("require") && !is_admitted("disable"));
+    }
+
     /// Changes every table and sequence, and returns the new checksums.
     pub(super) fn write(&self) -> String {
         let before = self.checksums();
