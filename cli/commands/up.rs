@@ -113,8 +113,7 @@ pub(crate) struct Up {
     readers_port: Option<u16>,
     /// Also accept remote PostgreSQL clients at this IP address, with TLS, on the same ports
     ///
-    /// With 0.0.0.0, that is every address, and local TCP clients need TLS too. This setting is not
-    /// saved for later starts.
+    /// With 0.0.0.0, that is every address. This setting is not saved for later starts.
     #[arg(long, value_name = "ADDRESS", value_parser = parse_ip)]
     #[arg(help_heading = "Connections")]
     listen: Option<IpAddr>,
