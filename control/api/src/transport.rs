@@ -60,7 +60,8 @@ pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
 pub(crate) fn runtime() -> io::Result<&'static Runtime> {
     static RUNTIME: OnceLock<io::Result<Runtime>> = OnceLock::new();
     let build = || {
-        let threads = std::thread::available_parallelism()?.get().min(THREADS_MAX);
+        // The servers need the CPU too, and a busier thread relays more messages for each wakeup.
+        let threads = (std::thread::available_parallelism()?.get() / 2).clamp(1, THREADS_MAX);
         Builder::new_multi_thread().worker_threads(threads).thread_name("api").enable_all().build()
     };
     RUNTIME.get_or_init(build).as_ref().map_err(|error| io::Error::other(error.to_string()))

@@ -71,8 +71,8 @@ impl Search {
     }
 
     /// Updates the hold, and waits briefly for it. Returns whether the primary cannot pause.
-    fn hold_primary(&mut self, router: &Router) -> bool {
-        let shared = router.primary().map_or(Ok(None), |primary| router.hold.share(&primary));
+    fn hold_primary(&mut self, router: &Router, primary: Option<&Route>) -> bool {
+        let shared = primary.map_or(Ok(None), |primary| router.hold.share(primary));
         let is_reachable = shared.is_ok();
         self.hold = shared.ok().flatten();
         is_reachable
@@ -93,23 +93,27 @@ impl Startup {
         };
         let lsn = packet.map(Packet::at_least).transpose()?.flatten();
         let router = Arc::clone(&self.shared.router);
-        let is_paused = || router.primary().is_some_and(|(_, it)| pause::is_paused(&it));
-        let may_pause = || router.primary().is_some_and(|(_, it)| PauseState::load(&it).is_some());
         let mut why = "no database server responded within 60 seconds. Hint: run `quorate pg \
             status` to see why"
             .to_string();
         while let Ok(left) = search.deadline.left() {
             let waited = search.deadline.elapsed();
+            let primary = router.primary();
+            let pause = primary.as_ref().and_then(|(_, sockets)| PauseState::load(sockets));
             let is_held = match packet {
-                None if may_pause() => {
+                None if pause.is_some() => {
                     // A health check must not keep it running.
                     self.termination = "the database may pause";
                     return Ok(Found::NeedsPacket);
                 }
-                Some(packet) if packet.is_health_check() && is_paused() => return Err(paused()),
-                Some(packet) if packet.is_health_check() => true,
-                Some(_) | None => search.hold_primary(&router),
+                Some(packet) if packet.is_health_check() => {
+                    pause.is_none_or(|state| !state.is_paused).ok_or_else(paused)?;
+                    true
+                }
+                Some(_) | None => search.hold_primary(&router, primary.as_ref()),
             };
+            let is_paused =
+                || primary.as_ref().is_some_and(|(_, sockets)| pause::is_paused(sockets));
             for route in router.candidates(self.number, lsn, waited) {
                 let is_replica = router.is_replica(&route);
                 // A replica serves without a writer, but stops when the primary pauses.
