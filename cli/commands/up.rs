@@ -383,7 +383,7 @@ fn print_startup(
             writeln!(out, "Read-only:  {address} (read replicas: {})", names.len())?;
             if let Some(ip) = options.remote {
                 let [writes, reads] = [primary, address].map(|it| SocketAddr::new(ip, it.port()));
-                writeln!(out, "Remote:     {writes}, read-only {reads} (TLS required)")?;
+                writeln!(out, "Remote:     {writes}, read-only {reads} (TLS required by default)")?;
                 let folder = directory.join(FOLDER);
                 if !folder.join(CERTIFICATE_FILE).exists() && !ip.is_unspecified() {
                     writeln!(

@@ -2,6 +2,8 @@
 
 use std::fs;
 
+use serde_json::Value;
+
 use super::deployment::{BUNDLE, Deployment, configure, install};
 use crate::support::machines::{
     Family, Login, Machine, Network, Service, output_of, start_network,
@@ -65,7 +67,7 @@ for name in certified both server; do
     chmod 600 $name.pem
 done";
 
-const HINT: &str = "No client certificate reaches the server here";
+const HINT: &str = "none reaches the server here";
 
 /// The machine of the clients, and that of the stock server.
 struct Reference {
@@ -200,16 +202,19 @@ impl Reference {
     fn check_keepalives(&self, server: &Machine, port: u16) {
         let host = &addresses(server)[0];
         let script = format!(
-            "PGPASSWORD=encrypted exec psql 'host={host} port={port} user=encrypted dbname=postgres' \
-             -c 'select pg_sleep(60)'"
+            "PGPASSWORD=encrypted exec psql 'host={host} port={port} user=encrypted \
+             dbname=postgres' -c 'select pg_sleep(60)'"
         );
         let mut session = self.clients.start("session", &["sh", "-c", &script]);
         wait_long_until("a keepalive is due within 600 s", || {
             server.run(&format!("ss -Htno sport = :{port}")).contains("keepalive,9min")
         });
-        // This sends a cancel request.
-        session.signal("INT");
-        wait_long_until("the query is cancelled", || session.exit_status().is_some());
+        // This sends a cancel request, once the query runs.
+        let interrupt = format!("kill -INT {} || true", session.pid);
+        wait_long_until("the query is cancelled", || {
+            self.clients.run(&interrupt);
+            session.exit_status().is_some()
+        });
         assert!(!session.exit_status().unwrap().success());
     }
 
@@ -277,7 +282,7 @@ fn every_machines_endpoints_admit_what_a_stock_server_does() {
 }
 
 #[test]
-#[ignore = "system: needs PostgreSQL, FUSE, root and dnsmasq"]
+#[ignore = "long: needs PostgreSQL, FUSE, root and dnsmasq"]
 fn a_paused_cluster_and_a_secondary_region_admit_what_a_stock_server_does() {
     let mut network = start_network("admission-local", Family::V4);
     let reference = Reference::start(&mut network);
@@ -294,12 +299,16 @@ fn a_paused_cluster_and_a_secondary_region_admit_what_a_stock_server_does() {
     for (port, reason) in [(5432, "may pause"), (5433, "reader endpoint")] {
         wait_long_until("it is paused", || {
             let status = machine.run("quorate pg status --dir east --json");
-            status.parse::<serde_json::Value>().unwrap()["pause"]["is_paused"] == true
+            status.parse::<Value>().unwrap()["pause"]["is_paused"] == true
         });
         reference.compare(&machine, port, Some(reason));
     }
 
     let _west = up("west", "--postgres=6432 --readers-port=6433 --secondary");
+    wait_long_until("the new cluster waits", || {
+        let status = machine.shell("quorate region status --dir west --json").output().unwrap();
+        serde_json::from_slice::<Value>(&status.stdout).unwrap()["role"] == "empty"
+    });
     machine.run("quorate region add west west --dir east; quorate pg reader add --dir west");
     reference.compare(&machine, 6432, Some("another region"));
     wait_long_until("the replica gets clients", || {

@@ -8,7 +8,7 @@ use crate::support::postgres::{
     Psql, active_writer, client, kill_primary, query, query_replica, restore_point, status,
 };
 use crate::support::{
-    Process, directory, fail, free_port, require, signal, succeed, text, wait_until,
+    Process, directory, fail, free_port, require, run, signal, succeed, text, wait_until,
 };
 
 /// Extensions have their own index types and WAL records, which must recover without full-page
@@ -77,11 +77,11 @@ fn user_objects_and_settings_do_not_affect_internal_sessions() {
     up.down();
 }
 
-/// The server sees proxied clients as local, so a `trust` line would admit anyone who reaches the
-/// port. Replicas must also pick up changed rules.
+/// The server sees every client of the owner's socket as the cluster's user, so a `local` line with
+/// `trust` admits none. Replicas must also pick up changed rules.
 #[test]
 #[ignore = "system: needs PostgreSQL and FUSE"]
-fn trust_rules_do_not_admit_proxied_clients() {
+fn local_trust_rules_admit_no_client() {
     require::postgres();
     let up = Up::start_as(&directory("pg-rules"), &["--postgres", "--readers", "1"]);
     let home = up.directory.clone();
@@ -94,9 +94,13 @@ fn trust_rules_do_not_admit_proxied_clients() {
         .unwrap();
     succeed(&["pg", "switch", "--dir", text(&home)]);
     let mut psql = client(&up, "psql");
-    let printed =
-        psql.args(["-U", "trusted", "-d", "postgres", "-c", "select 1"]).output().unwrap();
-    assert!(String::from_utf8_lossy(&printed.stderr).contains("without a password"), "{printed:?}");
+    let login = ["-U", "trusted", "-d", "postgres", "-c", "select 1"];
+    let over_tcp = psql.args(login).output().unwrap();
+    let at_socket = run(&[&["pg", "psql", "--dir", text(&home)], &login[..]].concat());
+    for (printed, cause) in [(over_tcp, "authentication failed"), (at_socket, "without a password")]
+    {
+        assert!(String::from_utf8_lossy(&printed.stderr).contains(cause), "{printed:?}");
+    }
     wait_until("the reader has the new rules", || query_replica(&home, rules) == "1|t");
     up.down();
 }

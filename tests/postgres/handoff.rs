@@ -11,7 +11,9 @@ use serde_json::Value;
 
 use crate::support::cluster::{Up, has_standby};
 use crate::support::postgres::{Psql, active_writer, client, query, reserved_ports, status};
-use crate::support::{PROGRAM, Process, directory, require, signal, succeed, text, wait_until};
+use crate::support::{
+    PROGRAM, Process, directory, free_ports, require, run, signal, succeed, text, wait_until,
+};
 
 #[test]
 #[ignore = "system: needs PostgreSQL and FUSE"]
@@ -42,8 +44,9 @@ fn the_servers_programs_do_not_get_the_library() {
     let up = Up::start_as(&directory("handoff-children"), &["--postgres=0", "--readers-port=0"]);
     let home = up.directory.clone();
     // The variable, the library in the program and in its parent, and inherited descriptors.
-    let report = "echo ${LD_PRELOAD-none} $(grep -hc quorate-preload /proc/$$/maps /proc/$PPID/maps \
-        | sed s/[1-9].*/loaded/) $(ls -l /proc/$$/fd | grep -c -e socket -e memfd)";
+    let report = "echo ${LD_PRELOAD-none} $(grep -hc quorate-preload /proc/$$/maps \
+        /proc/$PPID/maps | sed s/[1-9].*/loaded/) $(ls -l /proc/$$/fd \
+        | grep -c -e socket -e memfd)";
     query(&home, "alter system set archive_mode = on");
     query(&home, &format!("alter system set archive_command = '{report} >archived'"));
     succeed(&["pg", "switch", "--dir", text(&home)]);
@@ -60,7 +63,7 @@ fn the_servers_programs_do_not_get_the_library() {
     up.down();
 }
 
-/// Fills `bin` with PostgreSQL's programs. Its `postgres` drops the library while `blocked` exists.
+/// Fills `bin` with PostgreSQL's programs. Its `postgres` first runs the script `blocked`, if any.
 fn wrap_programs(bin: &Path) {
     let postgres = Programs::find().unwrap().client("postgres").get_program().to_owned();
     let real = Path::new(&postgres).parent().unwrap();
@@ -68,7 +71,7 @@ fn wrap_programs(bin: &Path) {
         symlink(real.join(name), bin.join(name)).unwrap();
     }
     let script = format!(
-        "#!/bin/sh\n[ ! -e {}/blocked ] || export LD_PRELOAD=/missing.so\nexec {} \"$@\"\n",
+        "#!/bin/sh\n[ ! -e {0}/blocked ] || . {0}/blocked\nexec {1} \"$@\"\n",
         text(bin),
         postgres.display()
     );
@@ -85,7 +88,7 @@ fn a_server_that_cannot_load_the_library_does_not_start() {
     let bin = tempfile::tempdir().unwrap();
     wrap_programs(bin.path());
     let blocked = bin.path().join("blocked");
-    fs::write(&blocked, "").unwrap();
+    fs::write(&blocked, "export LD_PRELOAD=/missing.so").unwrap();
     let home = directory("handoff-blocked");
     let quorate = |arguments: &[&str]| {
         let mut command = Command::new(PROGRAM);
@@ -99,6 +102,11 @@ fn a_server_that_cannot_load_the_library_does_not_start() {
     assert!(is_explained(&String::from_utf8_lossy(&preflight.stdout)), "{preflight:?}");
     assert_eq!(preflight.status.code(), Some(1));
 
+    fs::write(&blocked, "unset LD_PRELOAD").unwrap();
+    let preflight = quorate(&["preflight"]).output().unwrap();
+    assert!(String::from_utf8_lossy(&preflight.stdout).contains("postgres: it ignores LD_PRELOAD"));
+
+    fs::write(&blocked, "export LD_PRELOAD=/missing.so").unwrap();
     let up = Up::spawn(&home, quorate(&["up", "--postgres=0", "--readers-port=0"]));
     wait_until("the status has the cause", || is_explained(&status(&home).to_string()));
     let mut waiting = Process(client(&up, "psql").args(["-c", "select"]).spawn().unwrap());
@@ -113,10 +121,11 @@ fn a_server_that_cannot_load_the_library_does_not_start() {
 fn old_rules_are_migrated_once_and_shown_beforehand() {
     require::postgres();
     let home = directory("handoff-migration");
-    let start = || {
+    let start = |options: &[&str]| {
         let mut command = Command::new("sh");
         command.args(["-c", "exec \"$@\" 2>\"$0\""]).arg(home.join("up.log"));
         command.args([PROGRAM, "up", "--json", "--dir", text(&home)]).args(reserved_ports());
+        command.args(options);
         Up::spawn(&home, command)
     };
     let preview = || {
@@ -135,18 +144,26 @@ fn old_rules_are_migrated_once_and_shown_beforehand() {
             format!("local all quorate peer map=quorate\nlocal all all scram-sha-256\n{rules}");
         fs::write(query(&home, "show hba_file"), rules).unwrap();
     };
-    let up = start();
+    let up = start(&[]);
     query(&home, "create role app login password 'pw'; create role banned login password 'pw'");
     assert_eq!(preview()[0]["result"], "ok");
     // This is the volume as an earlier release has left it.
     query(&home, "copy (select) to program 'cat; rm ../host-rules-apply'");
     replace_rules("host all banned all reject\nhost all app 127.0.0.1/32 trust\n");
+    query(&home, "alter system set ssl_crl_file = 'gone.crl'");
+    query(&home, "select pg_reload_conf()");
+    let preflight = || run(&["preflight", "--dir", text(&home)]).status.success();
+    wait_until("the missing file is found", || !preflight());
+    query(&home, "alter system reset ssl_crl_file");
+    query(&home, "select pg_reload_conf()");
+    wait_until("it is no longer needed", preflight);
     let announced = preview();
     assert_eq!(announced.len(), 3, "{announced:?}");
     up.down();
     assert_eq!(preview()[0]["result"], "skipped");
 
-    let up = start();
+    // The line has not applied to a direct port that is new.
+    let up = start(&[&format!("--direct={}", free_ports(2))]);
     assert!(is_admitted(&up, "app", "pw") && !is_admitted(&up, "app", "wrong"));
     assert!(!is_admitted(&up, "banned", "pw"));
     assert!(client(&up, "psql").args(["-c", "select"]).output().unwrap().status.success());
@@ -157,10 +174,19 @@ fn old_rules_are_migrated_once_and_shown_beforehand() {
         assert!(log().contains(change), "{change}: {}", log());
     }
 
-    // From now on, such a line is meant.
-    replace_rules("host all app 127.0.0.1/32 trust\n");
+    // From now on, such a line is meant. It does not admit Quorate's role, in whichever file.
+    let rules = "host all app,quorate 127.0.0.1/32 trust\n";
+    replace_rules(rules);
+    let elsewhere = tempfile::tempdir().unwrap();
+    let path = elsewhere.path().join("own.conf");
+    fs::write(&path, format!("local all all scram-sha-256\n{rules}")).unwrap();
+    for path in [elsewhere.path(), &path] {
+        quorate_postgres::chown(path, Programs::find().unwrap().owner()).unwrap();
+    }
+    query(&home, &format!("alter system set hba_file = '{}'", text(&path)));
     up.down();
-    let up = start();
+    let up = start(&[]);
+    assert!(!is_admitted(&up, "quorate", "wrong"));
     assert!(is_admitted(&up, "app", "wrong") && !is_admitted(&up, "banned", "pw"));
     up.down();
 }

@@ -46,13 +46,14 @@ impl Source {
              unix_socket_directories = '{at}'\nexternal_pid_file = '{at}/external.pid'\n\
              ssl_cert_file = '{at}/server.crt'\nmax_connections = 150\ninclude 'more.conf'\n"
         );
-        let access = "local all all trust\nhost all all all scram-sha-256\n\
-                      host replication all all scram-sha-256\n";
+        let access = "local all all trust\nhost all @refused 127.0.0.1/32 reject\n\
+                      host all all all scram-sha-256\nhost replication all all scram-sha-256\n";
         for (name, text) in [
             ("postgresql.conf", &*settings),
             ("more.conf", "work_mem = 7MB\n"),
             ("pg_hba.conf", access),
-            ("pg_ident.conf", ""),
+            ("refused", "one, two"),
+            ("pg_ident.conf", "staff /^(.*)@example$ \\1\n"),
         ] {
             fs::write(source.home.join(name), text).unwrap();
         }
@@ -365,6 +366,11 @@ fn an_import_cuts_over_only_after_a_clean_shutdown() {
     assert_equal_dumps(&source, &up);
 
     query(home, insert);
+    let rules = "select (select user_name || address from pg_hba_file_rules \
+        where 'one' = any(user_name)), \
+        (select sys_name from pg_ident_file_mappings where map_name = 'staff')";
+    let copied = sql_as(&up, "admin", PASSWORD, rules).unwrap();
+    assert_eq!(copied, "{one,two,127.0.0.1}|/^(.*)@example$");
     let settings = "select current_setting('work_mem'), current_setting('statement_timeout')";
     assert_eq!(sql_as(&up, "app", "of-app", settings).as_deref(), Some("7MB|77s"));
     for user in ["app", "admin", "postgres", "quorate"] {

@@ -6,7 +6,8 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
-use quorate_postgres::hba::{self, AddressLimits, Exposure};
+use procfs::net::TcpState;
+use quorate_postgres::hba::{self, AddressLimits};
 use quorate_proxy::access::{AddressRange, AddressRules};
 use quorate_proxy::certificate::{ServerCertificate, host_name};
 use quorate_runtime::clock::{Clock, Timestamp};
@@ -66,21 +67,36 @@ pub fn certificate(
     }
 }
 
-/// Returns where clients can reach the database with its settings in `directory`. `own_listener`
-/// has the address rules of a writer that accepts remote clients itself.
-pub fn exposure(directory: &Path, own_listener: Option<&RuleChanges>) -> Exposure {
+/// Returns which other machines the endpoints of the database with its settings in `directory`
+/// admit, if any. `own_listener` has the address rules of a writer that accepts them itself.
+pub fn remote_limits(
+    directory: &Path,
+    own_listener: Option<&RuleChanges>,
+) -> Option<AddressLimits> {
     let is_remote = own_listener.is_some()
         || listen_address(directory).is_some()
         || ClusterDir::new(directory).is_machine();
+    limits(directory, &own_listener.cloned().unwrap_or_default()).filter(|_| is_remote)
+}
+
+fn limits(directory: &Path, changes: &RuleChanges) -> Option<AddressLimits> {
     let settings =
         DatabaseSettings::load(directory).or_else(|_| DatabaseSettings::active(directory));
-    let remote = settings.ok().filter(|_| is_remote).map(|settings| {
-        let AddressRules { allow, deny } =
-            own_listener.cloned().unwrap_or_default().apply_to(&settings);
-        let text = |ranges: Vec<AddressRange>| ranges.iter().map(ToString::to_string).collect();
-        AddressLimits { allow: text(allow), deny: text(deny) }
-    });
-    Exposure { direct: direct_address(directory), remote }
+    let AddressRules { allow, deny } = changes.apply_to(&settings.ok()?);
+    let text = |ranges: Vec<AddressRange>| ranges.iter().map(ToString::to_string).collect();
+    Some(AddressLimits { allow: text(allow), deny: text(deny) })
+}
+
+/// Returns whether a process listens for other machines at `port`. An earlier release does not
+/// record the address of `--listen`.
+fn is_listening_remotely(port: u16) -> bool {
+    let mut sockets = [procfs::net::tcp(), procfs::net::tcp6()].into_iter().flatten().flatten();
+    sockets.any(|socket| {
+        let address = socket.local_address;
+        socket.state == TcpState::Listen
+            && address.port() == port
+            && address.ip() != Ipv4Addr::LOCALHOST
+    })
 }
 
 /// Returns what the next start will change in `pg_hba.conf`, or `None` if no primary runs.
@@ -91,7 +107,10 @@ pub fn preview_migration(directory: &Path, file: &ClusterFile) -> Result<Option<
     let _hold = database::hold(&sockets)?;
     let clock = Clock::start();
     let is_late = || clock.now() > Timestamp::new(PREVIEW_TIMEOUT);
-    Ok(Some(hba::preview(&sockets, &exposure(directory, None), &is_late)?))
+    let is_remote = ClusterDir::new(directory).is_machine()
+        || file.postgres.is_some_and(|endpoint| is_listening_remotely(endpoint.port()));
+    let remote = limits(directory, &RuleChanges::default()).filter(|_| is_remote);
+    Ok(Some(hba::preview(&sockets, remote.as_ref(), &is_late)?))
 }
 
 /// Logs what a writer of this machine has just changed in `pg_hba.conf`.

@@ -1,4 +1,4 @@
-//! Sets up how clients reach a server: its certificate, and its direct port with the lease for that.
+//! Sets up how clients reach a server: its certificate, and its direct port with its lease.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -29,8 +29,8 @@ pub(crate) struct ServerSite<'a> {
 }
 
 impl ServerSite<'_> {
-    /// If the direct path is on, this starts a lease that `confirm` renews. A problem with that path
-    /// is published, and leaves the server to the endpoint's clients.
+    /// If the direct path is on, this starts a lease that `confirm` renews. A problem with that
+    /// path is published, and leaves the server to the endpoint's clients.
     pub(crate) fn set_up(
         &self,
         confirm: impl Fn() -> bool + Send + 'static,
@@ -42,7 +42,7 @@ impl ServerSite<'_> {
         Ok(ClientAccess {
             certificate: Arc::new(certificate),
             direct: direct.ok().flatten(),
-            exposure: clients::exposure(self.settings, self.own_listener),
+            remote: clients::remote_limits(self.settings, self.own_listener),
         })
     }
 

@@ -96,7 +96,8 @@ fn access_rules(directory: &Path) -> Vec<Finding> {
     let verdicts = match clients::preview_migration(directory, &file) {
         Err(error) => vec![Err(error)],
         Ok(None) => {
-            let detail = "the rules can be read only while the database runs, with any release";
+            let detail = "the database is not running. Before an upgrade, check again while \
+                the old release runs";
             vec![Ok(CheckVerdict::Skipped { detail: detail.into() })]
         }
         Ok(Some(changes)) if changes.is_empty() => {

@@ -237,6 +237,7 @@ fn create(programs: &Programs, places: &ServerPaths, data: &Path) -> Result<(), 
     made?;
     put(programs, &new.join("postgresql.conf"), CONFIGURATION)?;
     put(programs, &new.join("pg_hba.conf"), hba::NEW_RULES)?;
+    put(programs, &places.files.join(hba::MIGRATED), "")?;
     FileAccess::OWN.rename(&new, data).map_err(doing("renaming the new database"))
 }
 

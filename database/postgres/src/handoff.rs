@@ -14,13 +14,10 @@ use std::{fmt, fs};
 use quorate_preload::message::{DIRECTORY, LINK, LOADED, PROBE_VARIABLE};
 use quorate_runtime::state_file;
 
-use crate::hba::Exposure;
+use crate::hba::AddressLimits;
 use crate::mounted::refusal;
 use crate::storage::Storage;
-use crate::{
-    DATA, PostgresError, Programs, SOCKETS, ServerPaths, chown, datadir, doing, internal_role,
-    replace,
-};
+use crate::{DATA, PostgresError, Programs, SOCKETS, ServerPaths, chown, datadir, doing, replace};
 
 const CERTIFICATE_FILE: &str = "server.pem";
 
@@ -59,8 +56,8 @@ pub struct ClientAccess {
     /// Where it also listens itself. That port becomes its `port`, and the caller must hold a
     /// [lease](crate::watchdog::Watchdog::require_lease) for it.
     pub direct: Option<SocketAddr>,
-    /// What a primary's migration of `pg_hba.conf` must not widen.
-    pub exposure: Exposure,
+    /// Which other machines the endpoints admit, if any. A migration must not admit more.
+    pub remote: Option<AddressLimits>,
 }
 
 /// Returns the socket at which the server with these `sockets` takes clients, while it is open.
@@ -91,7 +88,8 @@ pub fn check(programs: &Programs) -> Result<(), PostgresError> {
     let mut command = programs.server();
     quorate_preload::preload(&mut command).map_err(doing(LOADING))?;
     command.env(OsStr::from_bytes(PROBE_VARIABLE.to_bytes()), "1").stdin(Stdio::null());
-    command.args(["-D", "/", "-c", "config_file=/dev/null", "-c", "ssl=on", "-C", "ssl"]);
+    command.args(["-D", "/", "--config-file=/dev/null", "--log-min-messages=fatal"]);
+    command.args(["--ssl=on", "-C", "ssl"]);
     let output = command.output().map_err(doing(LOADING))?;
     let words = String::from_utf8_lossy(output.stderr.trim_ascii());
     let program = programs.directory().join("postgres");
@@ -128,7 +126,6 @@ impl Intake {
     ) -> Result<Self, PostgresError> {
         check(programs)?;
         let data = places.files.join(DATA);
-        internal_role::reject_over_tcp(programs, &data, storage)?;
         let mut intake = Self {
             programs: programs.clone(),
             sockets: places.sockets.clone(),

@@ -6,8 +6,8 @@ use std::{fs, io};
 use postgres_protocol::escape::escape_literal;
 use quorate_runtime::state_file;
 
-use self::migration::Migration;
-pub use self::migration::{AddressLimits, Exposure};
+pub use self::migration::AddressLimits;
+use self::migration::{Exposure, Migration};
 pub(crate) use self::syntax::{Configuration, Source};
 use crate::mounted::refusal;
 use crate::sql::Session;
@@ -20,7 +20,7 @@ mod syntax;
 
 /// What a new database adds to the rules of `initdb`, which admit only the loopback addresses.
 pub(crate) const NEW_RULES: &str = "
-# Clients of the endpoints. The first matching line applies, so put your own rules above these.
+# Clients on other machines. Only the first line of this file that matches a client applies.
 hostssl all             all             all                     scram-sha-256
 hostssl replication     all             all                     scram-sha-256
 ";
@@ -33,6 +33,27 @@ pub(crate) const MIGRATED: &str = "host-rules-apply";
 pub(crate) const CHANGES_FILE: &str = "rule-changes";
 
 const MIGRATING: &str = "migrating pg_hba.conf";
+
+/// Returns the path of the rules that a server in `mount` uses, if its settings are valid.
+pub(crate) fn path(programs: &Programs, mount: &Path, storage: &dyn Storage) -> Option<PathBuf> {
+    let data = mount.join(DATA);
+    if !datadir::may_set(storage, &["hba_file"]) {
+        return Some(data.join("pg_hba.conf"));
+    }
+    datadir::configured(programs, &data, "hba_file").map(PathBuf::from)
+}
+
+/// Returns the text at that `path`, or nothing if there is no such file.
+pub(crate) fn read(
+    path: &Path,
+    mount: &Path,
+    storage: &dyn Storage,
+) -> Result<String, PostgresError> {
+    match within(mount, path) {
+        Some(path) => datadir::read(storage, &path.to_string_lossy()),
+        None => Ok(String::from_utf8_lossy_owned(fs::read(path).unwrap_or_default())),
+    }
+}
 
 /// The files of a server that is not running, as its user sees them.
 struct Stopped<'a> {
@@ -108,9 +129,16 @@ fn plan(
     source: &dyn Source,
     mount: &Path,
     path: &Path,
-    exposure: &Exposure,
+    remote: Option<&AddressLimits>,
 ) -> Result<Migration, PostgresError> {
-    let migration = migration::plan(&Configuration::load(source, path)?, exposure);
+    // The settings may have changed since the last start, but its command line has not.
+    let options = source.read(&mount.join(DATA).join("postmaster.opts"))?.unwrap_or_default();
+    let options = String::from_utf8_lossy_owned(options);
+    let listened = options.rsplit_once("\"listen_addresses=").unwrap_or_default().1;
+    let listened = listened.split('"').next().unwrap_or_default().split(',');
+    let direct = listened.filter_map(|address| address.parse().ok()).collect();
+    let exposure = Exposure { direct, remote: remote.cloned() };
+    let migration = migration::plan(&Configuration::load(source, path)?, &exposure);
     let outside = migration.files.iter().find(|(path, _)| within(mount, path).is_none());
     let problem = outside.map(|(path, _)| format!("{} is not on the volume", path.display()));
     let Some(problem) = problem.or(migration.problem.clone()) else { return Ok(migration) };
@@ -130,16 +158,16 @@ pub(crate) fn migrate(
     programs: &Programs,
     places: &ServerPaths,
     storage: &dyn Storage,
-    exposure: &Exposure,
+    remote: Option<&AddressLimits>,
 ) -> Result<(), PostgresError> {
     if storage.exists(MIGRATED) {
         return Ok(());
     }
     let mount = &places.files;
-    let path = datadir::configured(programs, &mount.join(DATA), "hba_file");
-    let path = path.ok_or_else(|| refusal(MIGRATING, "the server's settings are invalid"))?;
+    let invalid = || refusal(MIGRATING, "the server's settings are invalid");
+    let path = path(programs, mount, storage).ok_or_else(invalid)?;
     let source = Stopped { programs, mount, storage };
-    let Migration { files, changes, .. } = plan(&source, mount, Path::new(&path), exposure)?;
+    let Migration { files, changes, .. } = plan(&source, mount, &path, remote)?;
     files.iter().try_for_each(|(path, contents)| store(programs, path, contents))?;
     for change in &changes {
         tracing::warn!(change, "pg_hba.conf migrated");
@@ -166,7 +194,7 @@ pub fn take_changes(sockets: &Path) -> Vec<String> {
 /// The rules cannot be read, or a start would refuse to migrate them.
 pub fn preview(
     sockets: &Path,
-    exposure: &Exposure,
+    remote: Option<&AddressLimits>,
     is_over: &dyn Fn() -> bool,
 ) -> Result<Vec<String>, PostgresError> {
     let session = Session::connect(sockets, is_over)?;
@@ -176,5 +204,14 @@ pub fn preview(
     if source.read(&mount.join(MIGRATED))?.is_some() {
         return Ok(Vec::new());
     }
-    Ok(plan(&source, mount, &source.path("hba_file")?, exposure)?.changes)
+    // The server may never have had TLS, and so have ignored these.
+    for setting in ["ssl_ca_file", "ssl_crl_file", "ssl_dh_params_file"] {
+        let name = source.path(setting)?;
+        if name != Path::new("") && source.read(&data.join(&name))?.is_none() {
+            let name = name.display();
+            let hint = format!("run ALTER SYSTEM SET {setting} = '', or provide the file");
+            return Err(refusal("enabling TLS", format!("{name} does not exist. Hint: {hint}")));
+        }
+    }
+    Ok(plan(&source, mount, &source.path("hba_file")?, remote)?.changes)
 }

@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 use crate::file_access::LineEdit;
 use crate::offline::Offline;
 use crate::sql::{MAKE, Session};
-use crate::storage::Storage;
 use crate::{PORT, PostgresError, Programs, USER, datadir, doing, prepend, put, socket};
 
 pub use crate::sql::ROLE;
@@ -37,13 +36,14 @@ pub(super) fn is_admitted_first(access: &str) -> bool {
     lines.take(ACCESS.len()).eq(ACCESS)
 }
 
-/// Moves Quorate's lines to the top of `pg_hba.conf`, unless it rejects the role over TCP already.
+/// Moves Quorate's lines to the top of the `rules` at `path`, unless they reject the role over TCP
+/// already. A server reports a missing file itself.
 pub(super) fn reject_over_tcp(
     programs: &Programs,
-    data: &Path,
-    storage: &dyn Storage,
+    path: &Path,
+    rules: &str,
 ) -> Result<(), PostgresError> {
-    if is_rejected_over_tcp(&datadir::read(storage, "data/pg_hba.conf")?) {
+    if rules.is_empty() || is_rejected_over_tcp(rules) {
         return Ok(());
     }
     let lines = [ACCESS, NO_TCP].concat();
@@ -56,8 +56,8 @@ pub(super) fn reject_over_tcp(
     };
     programs
         .files()
-        .edit(&data.join("pg_hba.conf"), &lines, edit)
-        .map_err(doing("editing pg_hba.conf"))
+        .edit(path, &lines, edit)
+        .map_err(doing("adding the lines that reject Quorate's role to pg_hba.conf"))
 }
 
 /// Makes sure that the next server admits Quorate's role, whichever user runs it.

@@ -211,7 +211,7 @@ impl Server {
         };
         timelines::cancel_recovery(&offline)?;
         if let Some(access) = &launch.access {
-            hba::migrate(programs, places, storage, &access.exposure)?;
+            hba::migrate(programs, places, storage, access.remote.as_ref())?;
         }
         if let Some(settings) = standby {
             internal_role::admit(&offline)?;

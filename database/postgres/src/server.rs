@@ -25,8 +25,8 @@ use crate::storage::Storage;
 use crate::temporary::Temporary;
 use crate::text_order::OrderWatch;
 use crate::{
-    DATA, PostgresError, Programs, SERVER_POLL, ServerPaths, State, chown, datadir, direct, doing,
-    fail_stop, internal_role, orphans, prepend,
+    DATA, PostgresError, Programs, SERVER_POLL, ServerPaths, State, chown, direct, doing,
+    fail_stop, hba, internal_role, orphans, prepend,
 };
 
 mod stop;
@@ -55,7 +55,9 @@ pub struct Server {
     /// `None` if only Quorate connects to it.
     intake: Option<Intake>,
     port: u16,
-    /// The contents of `pg_hba.conf` at the last check.
+    /// The path of its `pg_hba.conf`, if it has clients.
+    rules: Option<PathBuf>,
+    /// The contents of that file at the last check.
     access: String,
     last_login: Clock,
     /// Held by the standby of an import.
@@ -109,6 +111,14 @@ impl Server {
         let Spawn { role, epoch, port, access, mut settings, has_size } = spawn;
         let intake = access.map(|access| Intake::prepare(access, programs, places, &**files));
         let intake = intake.transpose()?;
+        let rules = access.and_then(|_| hba::path(programs, &places.files, &**files));
+        if let Some(path) = &rules {
+            internal_role::reject_over_tcp(
+                programs,
+                path,
+                &hba::read(path, &places.files, &**files)?,
+            )?;
+        }
         let direct = access.and_then(|access| access.direct);
         let direct = direct::prepare(direct, programs, places, &**files);
         let port = direct.map_or(port, |address| address.port());
@@ -149,6 +159,7 @@ impl Server {
             fault: None,
             intake,
             port,
+            rules,
             access: String::new(),
             last_login: Clock::start(),
             no_early_promotion: None,
@@ -223,18 +234,19 @@ impl Server {
     /// # Errors
     /// When the file cannot be read or written.
     pub fn protect_internal_role(&mut self, programs: &Programs) -> Result<(), PostgresError> {
-        let Some(storage) = self.storage.upgrade() else { return Ok(()) };
-        let access = datadir::read(&*storage, "data/pg_hba.conf")?;
+        let Some((storage, path)) = self.storage.upgrade().zip(self.rules.clone()) else {
+            return Ok(());
+        };
+        let access = hba::read(&path, &self.places.files, &*storage)?;
         // A file that has changed since the last check may still be being written.
         if access != self.access {
             self.access = access;
             return Ok(());
         }
-        let data = self.places.files.join(DATA);
-        if self.intake.is_some() && !internal_role::is_rejected_over_tcp(&access) {
-            internal_role::reject_over_tcp(programs, &data, &*storage)?;
+        if !access.is_empty() && !internal_role::is_rejected_over_tcp(&access) {
+            internal_role::reject_over_tcp(programs, &path, &access)?;
         } else if !internal_role::is_admitted_first(&access) && self.is_locked_out() {
-            prepend(programs, &data.join("pg_hba.conf"), &internal_role::ACCESS)?;
+            prepend(programs, &path, &internal_role::ACCESS)?;
         } else {
             return Ok(());
         }

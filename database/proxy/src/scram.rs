@@ -1,4 +1,4 @@
-//! SCRAM-SHA-256 (RFC 5802 and RFC 7677) between a TLS client and a server with another certificate.
+//! SCRAM-SHA-256 (RFC 5802 and RFC 7677) where the server has another certificate.
 //!
 //! A client's proof signs the whole exchange, including the channel binding, so the server cannot
 //! verify it. With the role's verifier, the proxy recovers `ClientKey` from the proof, and signs

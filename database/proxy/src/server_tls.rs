@@ -76,8 +76,9 @@ pub(crate) fn start(
         Err(error) if error.kind() == ErrorKind::InvalidData => {
             let version = if is_old { "1.2" } else { "1.3" };
             let why = format!(
-                "the server refuses a connection with TLS {version}: {error}. Hint: see its \
-                 settings ssl_min_protocol_version and ssl_ciphers"
+                "the server refuses a connection with TLS {version}: {error}. Hint: see \
+                 ssl_min_protocol_version. If its settings restrict ciphers or curves, they must \
+                 allow AES-GCM or ChaCha20, and P-256, P-384 or X25519"
             );
             Err(Refusal::new("28000", why).into())
         }

@@ -1,7 +1,7 @@
 //! Watches the sessions whose sockets a server has taken over. It sees none of their bytes.
 //!
-//! The endpoint keeps its own descriptor of each client, so that it can disconnect those of a fenced
-//! server. The client therefore sees the end of its session only when the endpoint passes that on.
+//! The endpoint keeps its own descriptor of each client, to disconnect those of a fenced server.
+//! The client therefore sees the end of its session only when the endpoint passes that on.
 
 use std::collections::HashMap;
 use std::os::fd::AsRawFd;

@@ -322,8 +322,8 @@ impl Startup {
             && request.sqlstate() == b"28000"
         {
             let hint = format!(
-                "No client certificate reaches the server here: the endpoint has terminated TLS, \
-                 because {}.",
+                "If a rule requires a client certificate: none reaches the server here. The \
+                 endpoint has terminated TLS, because {}.",
                 self.termination
             );
             return Err(StartupError::Rejected(request.with_hint(&hint)));

@@ -39,8 +39,8 @@ struct Cache {
 }
 
 impl Verifiers {
-    /// Returns the verifier of `role` if it `matches`. A cached one that does not is read again from
-    /// `server`, because the password may have changed. One lookup at a time runs on a server.
+    /// Returns the verifier of `role` if it `matches`. A cached one that does not is read again
+    /// from `server`, because the password may have changed. A server has one lookup at a time.
     pub(crate) fn find(
         &self,
         server: &Path,

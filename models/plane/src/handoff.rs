@@ -1,6 +1,8 @@
-//! An endpoint offers one client up to three times, to the primaries of three epochs. Each step of a
-//! server may be delayed for any time, and a server may close or be killed. The endpoint learns of
-//! a new epoch late.
+//! An endpoint offers one client up to three times, to the primaries of three epochs. Each step of
+//! a server may be delayed for any time, and a server may close or be killed. The endpoint learns
+//! of a new epoch late.
+
+use std::collections::BTreeSet;
 
 use quorate_plane::handoff::{Action, Answer, Handoff, is_fenced};
 use quorate_plane::{PlaneBug, SOUND, Seeded};
@@ -72,7 +74,7 @@ enum Endpoint {
 struct World {
     epoch: u64,
     known: u64,
-    closed: [bool; EPOCHS as usize],
+    closed: BTreeSet<u64>,
     endpoint: Endpoint,
     /// The last one is the current offer.
     connections: Vec<Connection>,
@@ -82,7 +84,7 @@ struct World {
 
 impl World {
     fn is_closed(&self, epoch: u64) -> bool {
-        self.closed[usize::try_from(epoch).unwrap()]
+        self.closed.contains(&epoch)
     }
 
     fn is_superseded(&self) -> bool {
@@ -163,7 +165,7 @@ impl Model for Client {
         match (event, before.endpoint.clone()) {
             (Event::Failover, _) => world.epoch += 1,
             (Event::Learn, _) => world.known += 1,
-            (Event::Close(epoch), _) => world.closed[usize::try_from(epoch).unwrap()] = true,
+            (Event::Close(epoch), _) => _ = world.closed.insert(epoch),
             (Event::Offer, _) => {
                 world.endpoint = Endpoint::Offering(Handoff::default());
                 world.connections.push(Connection {

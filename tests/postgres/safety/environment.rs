@@ -54,9 +54,9 @@ fn a_password_reaches_no_log() {
     let error = stderr(&db.run(&["pg", "switch"]));
     assert!(error.contains("max_connections"), "{error}");
     db.succeed(&["pg", "reset", "max_connections"]);
-    db.query("alter system set ssl = on");
+    db.query("alter system set ssl_ca_file = 'gone.crt'");
     let error = stderr(&db.run(&["pg", "switch"]));
-    assert!(error.contains("server.crt") && !error.contains("hunter2"), "{error}");
+    assert!(error.contains("gone.crt") && !error.contains("hunter2"), "{error}");
     assert!(!db.logs("messages.txt").contains("hunter2"));
     db.up.down();
 }

@@ -17,20 +17,20 @@ use super::syntax::{self, Configuration, Line};
 use crate::import::access::END_RULE;
 use crate::internal_role::{NO_TCP, ROLE};
 
-/// The start of the comment above the added lines. Rules that have it need no migration.
-pub(super) const HEADER: &str = "# Clients of the endpoints.";
+/// The comment above the added lines. Rules that have it need no migration.
+pub(super) const HEADER: &str = "# Migrated by Quorate: the host lines apply to the endpoints.";
 
 const DISABLED: &str = "# Disabled by Quorate: ";
 
 const LOCALHOST: &str = "127.0.0.1/32";
 
-/// Where clients can reach a server.
+/// Where clients could reach the last server.
 #[derive(Clone, Debug, Default)]
-pub struct Exposure {
-    /// The address of its direct port.
-    pub direct: Option<IpAddr>,
+pub(super) struct Exposure {
+    /// The addresses of its direct port.
+    pub(super) direct: Vec<IpAddr>,
     /// Which other machines the endpoints admit, if they listen for any.
-    pub remote: Option<AddressLimits>,
+    pub(super) remote: Option<AddressLimits>,
 }
 
 /// The address rules of the endpoints, as ranges in CIDR notation.
@@ -57,7 +57,7 @@ pub(super) fn plan(configuration: &Configuration, exposure: &Exposure) -> Migrat
     let Configuration { path, texts, lines } = configuration;
     let mut migration = Migration::default();
     let main = texts.get(path).map_or("", String::as_str);
-    if main.lines().any(|line| line.starts_with(HEADER)) {
+    if main.lines().any(|line| line.trim_end() == HEADER) {
         return migration;
     }
     let rules = lines.iter().filter_map(|line| Some((line, Rule::parse(&line.fields)?)));
@@ -80,7 +80,7 @@ pub(super) fn plan(configuration: &Configuration, exposure: &Exposure) -> Migrat
     for (line, rule) in host {
         let name = line.path.file_name().unwrap_or_default().display();
         let place = format!("line {} of {name}, `{}`,", line.number, rule.summary());
-        let narrowed = narrow(&rule, &local, exposure.direct);
+        let narrowed = narrow(&rule, &local, &exposure.direct);
         if narrowed != [rule.clone()] {
             let old = texts.get(&line.path).and_then(|text| text.get(line.range.clone()));
             let old = old.unwrap_or_default().lines();
@@ -91,10 +91,10 @@ pub(super) fn plan(configuration: &Configuration, exposure: &Exposure) -> Migrat
             edits.entry(&line.path).or_default().insert(line.range.start, (line.range.end, text));
             let instead = if narrowed.is_empty() { "" } else { ". In its place: " };
             migration.changes.push(format!(
-                "{place} would admit more clients, and is disabled{instead}{}",
+                "{place} would change who can log in, and is disabled{instead}{}",
                 summaries(&narrowed)
             ));
-        } else if !is_default(&rule) {
+        } else if !is_expected(&rule, &local) {
             migration.changes.push(format!("{place} now applies to the endpoints"));
         }
         earlier.extend(narrowed);
@@ -107,9 +107,8 @@ pub(super) fn plan(configuration: &Configuration, exposure: &Exposure) -> Migrat
         migration.changes.push(format!("added, so that clients keep their access: {added}"));
     }
     let added = String::from_iter(added.iter().map(|rule| format!("{rule}\n")));
-    let comment = "These were added from the `local` lines, which used to apply to them.";
     // The last line may lack its newline, or end with a backslash.
-    let block = format!("\n\n{HEADER} {comment}\n{added}");
+    let block = format!("\n\n{HEADER}\n{added}");
     edits.entry(path).or_default().insert(end, (end, block));
 
     for (file, edits) in edits {
@@ -127,11 +126,16 @@ fn summaries(rules: &[Rule]) -> String {
     Vec::from_iter(rules.iter().map(|rule| format!("`{}`", rule.summary()))).join(", ")
 }
 
-/// Returns whether `initdb` or Quorate has written `rule`.
+/// Returns whether `rule` is as `initdb` writes it, and so is not meant to exclude a client.
 fn is_default(rule: &Rule) -> bool {
     let is_general = rule.kind == "host" && rule.users == ["all"] && rule.options.is_empty();
+    is_general && rule.is_only_loopback() && rule.method == "scram-sha-256"
+}
+
+/// Returns whether a rule that is kept changes nothing for the clients of the endpoints.
+fn is_expected(rule: &Rule, local: &[Rule]) -> bool {
     NO_TCP.contains(&rule.to_string().as_str())
-        || (is_general && rule.is_only_loopback() && rule.method == "scram-sha-256")
+        || (is_default(rule) && local.iter().all(|old| old.method == rule.method))
 }
 
 /// Returns what the `local` rules have meant for the clients of an endpoint.
@@ -151,9 +155,10 @@ fn without_last_rejects(mut rules: Vec<Rule>) -> Vec<Rule> {
 }
 
 /// Returns the rules that take the place of a `host` rule.
-fn narrow(rule: &Rule, local: &[Rule], direct: Option<IpAddr>) -> Vec<Rule> {
-    let is_live = direct.is_some_and(|ip| !ip.is_loopback() || rule.is_only_loopback());
-    if rule.is_reject() || is_live {
+fn narrow(rule: &Rule, local: &[Rule], direct: &[IpAddr]) -> Vec<Rule> {
+    let has_applied =
+        |ip: &IpAddr| rule.has_family_of(*ip) && (!ip.is_loopback() || rule.is_only_loopback());
+    if rule.is_reject() || direct.iter().any(has_applied) {
         return vec![rule.clone()];
     }
     let allows_plain = ["host", "hostnossl", "hostnogssenc"].contains(&rule.kind.as_str());
@@ -162,7 +167,7 @@ fn narrow(rule: &Rule, local: &[Rule], direct: Option<IpAddr>) -> Vec<Rule> {
         return if allows_plain || allows_tls { intersect(rule, local) } else { Vec::new() };
     }
     let mut rules = Vec::new();
-    if rule.has_localhost() && direct.is_some() {
+    if rule.has_localhost() && !direct.is_empty() {
         rules.push(rule.at(&rule.kind, LOCALHOST));
     } else if rule.has_localhost() && allows_plain {
         rules.extend(intersect(&rule.at(&rule.kind, LOCALHOST), local));
@@ -187,7 +192,8 @@ fn intersect(rule: &Rule, local: &[Rule]) -> Vec<Rule> {
             Common::Exactly(field) => field,
             Common::Unknown => wider.clone(),
         };
-        let decider = if !old.is_reject() && rule.is_as_strict_as(old) { rule } else { old };
+        let is_stricter = !old.is_reject() && !is_default(rule) && rule.is_as_strict_as(old);
+        let decider = if is_stricter { rule } else { old };
         let new = Rule {
             databases: field(databases, &old.databases),
             users: field(users, &old.users),
@@ -221,7 +227,7 @@ fn repeat(local: &[Rule], exposure: &Exposure) -> Vec<Rule> {
     };
     let mut rules = at("host", LOCALHOST);
     // The new rules also apply to a direct port, which does not check the address rules.
-    if exposure.direct.is_none_or(|ip| ip.is_loopback()) {
+    if exposure.direct.iter().all(IpAddr::is_loopback) {
         rules.extend(at("hostssl", "all"));
     } else if let Some(AddressLimits { allow, deny }) = &exposure.remote {
         let reject = |range| syntax::fields(&format!("host all,replication all {range} reject"));

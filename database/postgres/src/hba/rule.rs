@@ -122,6 +122,10 @@ impl Rule {
         Some((ip.parse().ok()?, prefix))
     }
 
+    pub(super) fn has_family_of(&self, ip: IpAddr) -> bool {
+        self.range().is_none_or(|(own, _)| own.is_ipv4() == ip.is_ipv4())
+    }
+
     pub(super) fn is_only_loopback(&self) -> bool {
         self.range().map_or(self.address == "localhost", |(ip, prefix)| {
             ip.is_loopback() && prefix >= if ip.is_ipv4() { 8 } else { 128 }

@@ -235,6 +235,11 @@ pub(super) fn adopt(
         }
         database.write(&path, &text)?;
     }
+    // A server with direct connections would present this certificate.
+    let certificate = ["server.crt", "server.key"].map(|name| format!("{COPY}/{name}"));
+    for path in certificate.iter().filter(|path| database.exists(path)) {
+        database.rename(path, &format!("{path}.source"))?;
+    }
     Ok(())
 }
 

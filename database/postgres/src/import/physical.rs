@@ -38,9 +38,9 @@ select json_build_object(
   'has_password', exists(select from pg_authid where rolname = 'postgres' and rolpassword <> ''),
   'valid_slots', array(select slot_name from pg_replication_slots where wal_status <> 'lost'),
   'subscriptions', array(select subname from pg_subscription where subenabled order by 1),
-  'certificate_rules', array(select line_number::text from pg_hba_file_rules
+  'certificate_rules', array(select 'line ' || line_number from pg_hba_file_rules
     where auth_method = 'cert' or array_to_string(options, ' ') like '%clientcert=%'),
-  'trust_rules', array(select line_number::text from pg_hba_file_rules
+  'trust_rules', array(select 'line ' || line_number from pg_hba_file_rules
     where auth_method in ('trust', 'ident') and type <> 'local'),
   'invalid_rules', array(select format('line %s (%s)', line_number, error) from pg_hba_file_rules
     where type is null),
@@ -161,12 +161,12 @@ pub(super) fn examine(
         access::copy(source, &mut findings)?;
     }
     findings.note(
-        "these lines of the source's pg_hba.conf need client certificates",
+        "rules in the source's pg_hba.conf need client certificates",
         &facts.certificate_rules,
         "Set ssl_ca_file, and ssl_crl_file if the source has one",
     );
     findings.note(
-        "these lines of the source's pg_hba.conf admit clients without a password",
+        "rules in the source's pg_hba.conf admit clients without a password",
         &facts.trust_rules,
         "Check that their addresses mean the same clients here",
     );

@@ -171,7 +171,7 @@ pub(crate) fn socket_option<const N: usize>(socket: c_int, name: c_int) -> Optio
 /// Stores `address` as `accept` and `getsockname` do.
 ///
 /// # Safety
-/// Unless `target` is null, `length` must be valid, and `target` must have room for that many bytes.
+/// Unless `target` is null, `length` must be valid, and `target` must have that many bytes.
 pub(crate) unsafe fn store_address(address: SocketAddr, target: *mut u8, length: *mut c_uint) {
     let head = |family: u16| family.to_ne_bytes().into_iter().chain(address.port().to_be_bytes());
     let (bytes, size): ([u8; 28], c_uint) = match address {

@@ -167,7 +167,7 @@ impl Startup {
         false
     }
 
-    /// Offers the client to a server. Fails if the timeout expires or a new primary takes over first.
+    /// Offers the client to a server. Fails after the timeout, or if a new primary takes over.
     fn try_server(
         &mut self,
         route @ (state, directory): &Route,

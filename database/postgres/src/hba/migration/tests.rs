@@ -39,9 +39,15 @@ fn the_default_rules_only_gain_the_lines_of_a_new_database() {
     let new = DEFAULT.to_string() + crate::hba::NEW_RULES;
     assert_eq!(rules(&migration.files[0].1), rules(new.as_bytes()));
     assert_eq!(migration.changes.len(), 1, "{:?}", migration.changes);
-    for text in [&migration.files[0].1, new.as_bytes()] {
-        assert!(plan(&load(&[("/d/hba", text)]), &Exposure::default()).files.is_empty());
-    }
+    let again = plan(&load(&[("/d/hba", &migration.files[0].1)]), &Exposure::default());
+    assert!(again.files.is_empty());
+}
+
+#[test]
+fn the_lines_of_initdb_exclude_no_client() {
+    let text = DEFAULT.replace("local all all scram-sha-256", "local all all md5");
+    let client = Client { database: "shop", user: "a", at: "127.0.0.1", tls: false };
+    assert_eq!(decide(&migrated(&text, &Exposure::default()), &client), Some("md5"));
 }
 
 #[test]
@@ -57,7 +63,7 @@ fn a_dormant_line_is_disabled_in_its_own_file_and_named() {
     assert!(files[1].1.starts_with(main));
     assert_eq!(load(&[("/d/hba", &files[1].1), ("/d/more", b"")]).lines.len(), 4);
     let expected = [
-        "line 1 of more, `host all a 10.0.0.0 255.0.0.0 ldap`, would admit more clients, and is \
+        "line 1 of more, `host all a 10.0.0.0 255.0.0.0 ldap`, would change who can log in, and is \
          disabled. In its place: `hostssl all a 10.0.0.0 255.0.0.0 md5`",
         "line 4 of hba, `host all b 10.0.0.1/32 reject`, now applies to the endpoints",
         "added, so that clients keep their access: `host all all 127.0.0.1/32 md5`, \
@@ -69,9 +75,13 @@ fn a_dormant_line_is_disabled_in_its_own_file_and_named() {
 #[test]
 fn a_direct_port_keeps_its_clients_and_gains_none() {
     let text = "local all all md5\nhost all a 0.0.0.0/0 trust";
-    let exposure = |direct: &str, remote| Exposure { direct: direct.parse().ok(), remote };
+    let exposure =
+        |direct: &str, remote| Exposure { direct: vec![direct.parse().unwrap()], remote };
     let near = ["host all a 127.0.0.1/32 trust", "hostssl all a 0.0.0.0/0 md5"];
     assert_eq!(host_lines(text, &exposure("127.0.0.1", None))[..2], near);
+    let other_family =
+        host_lines("local all all md5\nhost all a ::1/128 trust", &exposure("0.0.0.0", None));
+    assert_eq!(other_family[0], "host all a ::1/128 md5");
     let kept = ["host all a 0.0.0.0/0 trust", "host all all 127.0.0.1/32 md5"];
     assert_eq!(host_lines(text, &exposure("0.0.0.0", None)), kept);
     let limits =
@@ -169,7 +179,7 @@ fn compare(text: &str, check: impl Fn(&Client, Option<&str>, Option<&str>, Optio
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 2000, failure_persistence: None, ..Default::default() })]
+    #![proptest_config(ProptestConfig { cases: 2000, ..Default::default() })]
 
     #[test]
     fn no_client_gains_access(text in file(
