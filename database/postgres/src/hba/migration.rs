@@ -159,7 +159,13 @@ fn narrow(rule: &Rule, local: &[Rule], direct: &[IpAddr]) -> Vec<Rule> {
     let has_applied =
         |ip: &IpAddr| rule.has_family_of(*ip) && (!ip.is_loopback() || rule.is_only_loopback());
     if rule.is_reject() || direct.iter().any(has_applied) {
-        return vec![rule.clone()];
+        // `md5` takes SCRAM passwords too, so putting it first refuses no direct client.
+        let mut rules = if is_default(rule) { intersect(rule, local) } else { Vec::new() };
+        if rules.iter().any(|new| new.method != "md5" && new.method != rule.method) {
+            rules.clear();
+        }
+        rules.extend((!rules.contains(rule)).then(|| rule.clone()));
+        return rules;
     }
     let allows_plain = ["host", "hostnossl", "hostnogssenc"].contains(&rule.kind.as_str());
     let allows_tls = ["host", "hostssl", "hostnogssenc"].contains(&rule.kind.as_str());

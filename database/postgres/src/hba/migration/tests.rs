@@ -47,7 +47,10 @@ fn the_default_rules_only_gain_the_lines_of_a_new_database() {
 fn the_lines_of_initdb_exclude_no_client() {
     let text = DEFAULT.replace("local all all scram-sha-256", "local all all md5");
     let client = Client { database: "shop", user: "a", at: "127.0.0.1", tls: false };
-    assert_eq!(decide(&migrated(&text, &Exposure::default()), &client), Some("md5"));
+    for direct in [vec![], vec![IpAddr::from([127, 0, 0, 1])]] {
+        let after = migrated(&text, &Exposure { direct, remote: None });
+        assert_eq!(decide(&after, &client), Some("md5"));
+    }
 }
 
 #[test]
