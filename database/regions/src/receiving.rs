@@ -44,7 +44,7 @@ pub struct Upstream {
     pub notice: String,
     /// Whether this region has been consistent in this session.
     pub has_caught_up: bool,
-    /// The connections to its [socket](crate::SessionHost::socket).
+    /// The connections to its [sockets](crate::SessionHost::destination).
     pub channels: Arc<Channels>,
 }
 
