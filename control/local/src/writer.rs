@@ -26,6 +26,7 @@ mod archiving;
 mod closing;
 mod coverage;
 mod heap;
+mod mirroring;
 mod mounted;
 mod opening;
 mod operations;

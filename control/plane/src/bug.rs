@@ -199,6 +199,12 @@ pub enum PlaneBug {
     FencedSessionKept,
     /// A server accepts clients after it has closed.
     ClosedServerAccepts,
+    /// The entries of a mirror's manifest are used before the changes since its point are known.
+    ManifestTrustedAtOnce,
+    /// They are listed in the next manifest before that.
+    DoubtfulEntryListed,
+    /// A manifest lists a page whose last write is not durable.
+    UnsettledPageListed,
     /// A cleanup leaves this check out.
     CleanupSkips(cleanup::CleanupCheck),
     /// The cut-over of an import leaves this step out.

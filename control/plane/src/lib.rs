@@ -18,6 +18,7 @@ pub mod duty;
 pub mod founding;
 pub mod handoff;
 pub mod healing;
+pub mod mirror;
 pub mod offers;
 pub mod operation;
 pub mod point_coverage;

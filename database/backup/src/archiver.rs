@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use quorate_core::lsn::Lsn;
 use quorate_runtime::clock::{Clock, Timestamp};
 
+pub use self::lineage::has_continued_from;
 pub use self::live::{LiveVolume, VolumeReader};
 use self::uploader::Uploader;
 use crate::archive::Archive;

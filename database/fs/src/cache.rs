@@ -99,6 +99,11 @@ impl Cache {
         }
     }
 
+    /// Returns the pages whose last write is not durable.
+    pub(crate) fn unsettled(&self) -> impl Iterator<Item = PageId> {
+        self.pending.keys().copied()
+    }
+
     /// Returns whether a thread is fetching or holding `page` outside the lock.
     pub fn is_being_read(&self, page: PageId) -> bool {
         self.reading.contains_key(&page)

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::thread;
 use std::time::Duration;
 
@@ -25,20 +25,23 @@ use rustix::io::Errno;
 pub use self::gate::Gate;
 pub(crate) use self::interrupts::PendingSyncs;
 pub use self::lease::{LEASE, RENEW_INTERVAL, lease_clock};
-pub use self::page_cache::is_relation_name;
+pub use self::relations::is_relation_name;
 use crate::cache::{Block, Cache, zeros};
 use crate::journal::Journal;
 use crate::layout::{BLOCK_BYTES, Kind, LayoutError, Time};
+use crate::mirror::Mirror;
 use crate::pages::Pages;
 use crate::tree::{Changes, InodeStat, LoadError, New, Ownership, Setting, Tree, Written};
 
 mod allocation;
 mod gate;
 mod interrupts;
+mod kernel_cache;
 mod lease;
 mod local;
-mod page_cache;
+mod mirroring;
 mod reading;
+mod relations;
 #[cfg(test)]
 mod tests;
 
@@ -119,6 +122,7 @@ pub struct Files<P: Pages> {
     fault: Mutex<Option<String>>,
     gates: RwLock<Vec<Weak<dyn Gate<P>>>>,
     pending_syncs: Arc<PendingSyncs>,
+    mirror: OnceLock<Mirror>,
 }
 
 #[derive(Debug)]
@@ -126,7 +130,8 @@ struct State {
     tree: Tree,
     cache: Cache,
     local: local::Local,
-    page_cache: page_cache::PageCache,
+    relations: relations::Relations,
+    kernel: kernel_cache::KernelState,
     /// The latest contents of pages that have changed but have not been written yet.
     batch: BTreeMap<PageId, Vec<u8>>,
     /// The file and offset at which each sequential reader will continue, with the number of blocks
@@ -200,7 +205,8 @@ impl<P: Pages> Files<P> {
             tree,
             cache: Cache::new(cache_bytes),
             local: local::Local::default(),
-            page_cache: page_cache::PageCache::default(),
+            relations: relations::Relations::default(),
+            kernel: kernel_cache::KernelState::default(),
             batch: BTreeMap::new(),
             next: LruCache::new(READERS_MAX),
         });
@@ -218,6 +224,7 @@ impl<P: Pages> Files<P> {
             fault: Mutex::default(),
             gates: RwLock::default(),
             pending_syncs: Arc::default(),
+            mirror: OnceLock::new(),
         })
     }
 
@@ -403,6 +410,7 @@ impl<P: Pages> Files<P> {
         blocks: Vec<(PageId, Block)>,
     ) -> Result<(), Errno> {
         let pages = changes.into_pages();
+        self.invalidate(state, pages.iter().map(|(page, _)| *page));
         if state.batch.len().saturating_add(pages.len()) > BATCH_PAGES {
             self.flush(state)?;
         }
@@ -463,7 +471,7 @@ impl<P: Pages> Files<P> {
             }
             Ok(pages)
         };
-        self.with_room(|| {
+        let (count, unwritten) = self.with_room(|| {
             self.with_blocks(
                 Some(id),
                 |_| Vec::new(),
@@ -486,11 +494,14 @@ impl<P: Pages> Files<P> {
                         changes.put(page, trimmed(&image));
                         blocks.push((page, image));
                     }
-                    self.submit_contents(state, id, changes, blocks)?;
-                    Ok(bytes.len().saturating_sub(rest.len()))
+                    self.submit_contents(state, id, changes, blocks.clone())?;
+                    let unwritten = self.mirror_written(state, (id, first), &blocks);
+                    Ok((bytes.len().saturating_sub(rest.len()), unwritten))
                 },
             )
-        })
+        })?;
+        self.mirror().into_iter().for_each(|mirror| mirror.write(&unwritten));
+        Ok(count)
     }
 
     /// Truncates or extends a file.
@@ -501,7 +512,6 @@ impl<P: Pages> Files<P> {
         if let Some(path) = self.local(id) {
             return self.change_local(id, &path, |file| file.set_len(size));
         }
-        self.lock().page_cache.abandon_fragment(id);
         let last = size / BLOCK_BYTES as u64;
         let (_, kept) = part(last, 0, size);
         let page = |tree: &Tree| -> Result<Option<PageId>, Errno> {

@@ -1,8 +1,8 @@
 //! The FUSE request handlers.
 //!
 //! Files are opened with direct I/O, so that a write arrives in one piece and becomes one
-//! mini-transaction. There are two exceptions. PostgreSQL's relation files are cached write-through
-//! ([`Files::cache_relations`]), and files that do not outlive this process are cached write-back.
+//! mini-transaction. There are two exceptions. PostgreSQL's `pg_internal.init` is cached
+//! write-through, and files that do not outlive this process are cached write-back.
 
 use std::ffi::OsStr;
 use std::io;
@@ -42,9 +42,6 @@ pub(crate) const THREADS: u16 = 20;
 /// The most threads that read for the kernel's cache. The others stay free for commits.
 const BACKGROUND_MAX: u16 = THREADS - 4;
 
-/// The handle of a file that is cached write-through. All others have handle zero.
-const WRITE_THROUGH: FileHandle = FileHandle(1);
-
 /// The FUSE interface to a file system.
 #[derive(Debug)]
 pub struct Mounted<P: Pages> {
@@ -68,7 +65,7 @@ pub enum Users {
 /// Whether the kernel caches file contents.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub enum KernelCache {
-    /// No caching, except as [`Files::cache_relations`] allows. Every write reaches this process.
+    /// No caching, except of `pg_internal.init`. Every write reaches this process.
     #[default]
     Nothing,
     /// Write-back caching: writes reach this process late, out of order, or never.
@@ -82,14 +79,12 @@ impl<P: Pages> Mounted<P> {
         Self { files, keeping, users }
     }
 
-    /// Returns the handle and the flags with which a file is opened.
-    fn handle(&self, file: PageId) -> (FileHandle, FopenFlags) {
-        match self.keeping {
-            KernelCache::All => (FileHandle(0), FopenFlags::FOPEN_KEEP_CACHE),
-            KernelCache::Nothing if self.files.is_cached(file) => {
-                (WRITE_THROUGH, FopenFlags::FOPEN_KEEP_CACHE)
-            }
-            KernelCache::Nothing => (FileHandle(0), FopenFlags::FOPEN_DIRECT_IO),
+    /// Returns the flags with which a file is opened.
+    fn open_mode(&self, file: PageId) -> FopenFlags {
+        if self.keeping == KernelCache::All || self.files.is_cached(file) {
+            FopenFlags::FOPEN_KEEP_CACHE
+        } else {
+            FopenFlags::FOPEN_DIRECT_IO
         }
     }
 
@@ -411,15 +406,14 @@ impl<P: Pages> Filesystem for Mounted<P> {
     }
 
     fn open(&self, _: &Request, inode: INodeNo, _: OpenFlags, _: bool, reply: ReplyOpen) {
-        let (handle, flags) = self.handle(page(inode));
-        reply.opened(handle, flags);
+        reply.opened(FileHandle(0), self.open_mode(page(inode)));
     }
 
     fn read(
         &self,
         request: &Request,
         inode: INodeNo,
-        handle: FileHandle,
+        _: FileHandle,
         offset: u64,
         size: u32,
         flags: OpenFlags,
@@ -428,19 +422,10 @@ impl<P: Pages> Filesystem for Mounted<P> {
     ) {
         let (inode, length) = (page(inode), usize::try_from(size).unwrap_or(usize::MAX));
         let admitted = self.files.admit(|gate| gate.before_read(&self.files, inode, offset));
-        let read = admitted.and_then(|()| match handle {
-            WRITE_THROUGH => self.files.read_through(inode, offset, length),
-            _ => self.files.read(inode, offset, length),
-        });
-        if let Ok(bytes) = &read {
-            let _ = self.files.admit(|gate| {
-                gate.after_read(inode, offset, bytes.len());
-                Ok(())
-            });
-        }
+        let read = admitted.and_then(|()| self.files.read_for_process(inode, offset, length));
         // A damaged page must not stop a server that reads only adjacent pages.
         let is_unseen = read.is_err()
-            && (handle == WRITE_THROUGH || self.keeping == KernelCache::All)
+            && self.keeping == KernelCache::All
             && !open_flags(flags).contains(OFlags::DIRECT)
             && self.files.failed().is_none()
             && self.files.was_read_ahead(inode, offset, length);
@@ -458,7 +443,7 @@ impl<P: Pages> Filesystem for Mounted<P> {
         &self,
         request: &Request,
         inode: INodeNo,
-        handle: FileHandle,
+        _: FileHandle,
         offset: u64,
         bytes: &[u8],
         how: WriteFlags,
@@ -466,15 +451,8 @@ impl<P: Pages> Filesystem for Mounted<P> {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let write = WriteRequest {
-            process: request.pid(),
-            inode: page(inode),
-            handle,
-            offset,
-            how,
-            flags,
-            reply,
-        };
+        let write =
+            WriteRequest { process: request.pid(), inode: page(inode), offset, how, flags, reply };
         self.start_write(write, bytes);
     }
 
@@ -573,7 +551,7 @@ impl<P: Pages> Filesystem for Mounted<P> {
         match self.told(request.pid(), admitted.and_then(|()| self.files.create(parent, name, new)))
         {
             Ok(shown) => {
-                let (handle, flags) = self.handle(shown.inode);
+                let (handle, flags) = (FileHandle(0), self.open_mode(shown.inode));
                 reply.created(&self.valid(), &attributes(&shown), Generation(0), handle, flags);
             }
             Err(error) => reply.error(errno(error)),

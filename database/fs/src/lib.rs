@@ -4,7 +4,7 @@
 //! - Access to pages: [`pages`], [`pinned`] snapshots, and a local [`overlay`] on a snapshot.
 //! - Clones: [`copying`] and [`source`].
 //! - What a backup must copy: [`change_log`].
-//! - File operations: [`files`], with its [`journal`] and [`cache`].
+//! - File operations: [`files`], with its [`journal`], [`cache`] and [`mirror`].
 //! - The kernel interface: [`fuse`] and [`mounting`].
 #![deny(unsafe_code)]
 
@@ -24,6 +24,7 @@ pub mod journal;
 #[cfg(test)]
 mod journal_tests;
 pub mod layout;
+pub mod mirror;
 pub mod mounting;
 pub mod overlay;
 pub mod pages;

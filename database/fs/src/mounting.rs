@@ -415,11 +415,18 @@ impl<P: Pages> Mounting<P> {
     }
 }
 
+/// Returns the major and the minor number of the device of `path`. For a mount point, this sends no
+/// request to its file system.
+#[must_use]
+pub fn device(path: &Path) -> Option<(u32, u32)> {
+    let found = rustix::fs::statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::empty()).ok()?;
+    Some((found.stx_dev_major, found.stx_dev_minor))
+}
+
 /// Raises the kernel's read-ahead from 128 KiB. Only root can.
 fn raise_read_ahead(at: &Path) {
-    // This sends no request to the file system.
-    if let Ok(found) = rustix::fs::statx(CWD, at, AtFlags::STATX_DONT_SYNC, StatxFlags::empty()) {
-        let path = format!("/sys/class/bdi/0:{}/read_ahead_kb", found.stx_dev_minor);
+    if let Some((major, minor)) = device(at) {
+        let path = format!("/sys/class/bdi/{major}:{minor}/read_ahead_kb");
         let _ = fs::write(path, READ_AHEAD_KIB.to_string());
     }
 }

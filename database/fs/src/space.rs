@@ -53,6 +53,8 @@ pub struct Space {
     pages: u64,
     end: u64,
     released: Option<Vec<Extent>>,
+    /// The same, for the caches.
+    freed: Vec<Extent>,
 }
 
 impl Space {
@@ -95,7 +97,13 @@ impl Space {
     /// Frees pages that have been written.
     pub(crate) fn release(&mut self, extent: Extent) {
         self.released.iter_mut().for_each(|released| released.push(extent));
+        self.freed.push(extent);
         self.give(extent);
+    }
+
+    /// Returns what has been released since the last call. The caches must drop those pages.
+    pub(crate) fn take_freed(&mut self) -> Vec<Extent> {
+        std::mem::take(&mut self.freed)
     }
 
     /// Returns what has been released since the last call. The first one starts the recording.

@@ -380,6 +380,11 @@ impl Tree {
         Ok(InodeStat { inode: id, kind: inode.kind, attributes, blocks: inode.blocks.count() })
     }
 
+    /// Returns the size of a file, without counting its blocks as [`Self::show`] does.
+    pub(crate) fn size(&self, id: PageId) -> Result<u64, Errno> {
+        Ok(self.get(id)?.attributes.size)
+    }
+
     /// Increments the kernel's lookup count of an inode, and returns its metadata.
     ///
     /// # Errors

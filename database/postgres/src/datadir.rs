@@ -6,8 +6,9 @@ use std::{fs, io};
 
 use quorate_fs::files::{Files, is_relation_name};
 use quorate_fs::layout::{BLOCK_BYTES, ROOT};
+use quorate_fs::mounting::device;
 use quorate_fs::pages::Pages;
-use rustix::fs::{AtFlags, CWD, StatxFlags, XattrFlags};
+use rustix::fs::XattrFlags;
 
 use crate::file_access::{FileAccess, LineEdit};
 use crate::instance::MemorySettings;
@@ -59,11 +60,6 @@ pub(super) fn prepare<P: Pages>(
     places: &ServerPaths,
     files: &Files<P>,
 ) -> Result<(PathBuf, Programs), PostgresError> {
-    let device = |path: &Path| {
-        // This sends no request to the file system.
-        let found = rustix::fs::statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::empty());
-        found.ok().map(|found| (found.stx_dev_major, found.stx_dev_minor))
-    };
     if device(&places.files) == places.files.parent().and_then(device) {
         // The volume was unmounted. A database created in the directory below would not be on it.
         return Err(PostgresError::Ended);

@@ -1,7 +1,7 @@
 //! Prefetches, in batches, the pages that recovery is about to read. PostgreSQL requests them one
 //! at a time.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak, mpsc};
 use std::thread;
@@ -29,35 +29,6 @@ const FETCHERS: usize = 4;
 #[derive(Debug, Default)]
 pub(super) struct ReplayPosition {
     wal: AtomicU64,
-    read: ReadBlocks,
-}
-
-/// The blocks that the kernel has read, possibly ahead, and will not ask for again. Each file has
-/// a mask for every 64 of them.
-#[derive(Debug, Default)]
-pub(super) struct ReadBlocks(Mutex<HashMap<(PageId, u64), u64>>);
-
-impl ReadBlocks {
-    pub(super) fn contains<P: Pages>(
-        &self,
-        files: &Files<P>,
-        (path, block): &(String, u64),
-    ) -> bool {
-        files.look(|tree| tree.resolve(path)).is_ok_and(|file| {
-            let masks = self.0.lock();
-            masks.get(&(file, block / 64)).is_some_and(|mask| mask & (1 << (block % 64)) != 0)
-        })
-    }
-}
-
-impl<P: Pages> Gate<P> for ReadBlocks {
-    fn after_read(&self, file: PageId, offset: u64, length: usize) {
-        let behind = offset.saturating_add(length as u64) / BLOCK_BYTES as u64;
-        let mut masks = self.0.lock();
-        for block in offset / BLOCK_BYTES as u64..behind {
-            *masks.entry((file, block / 64)).or_default() |= 1 << (block % 64);
-        }
-    }
 }
 
 impl<P: Pages> Gate<P> for ReplayPosition {
@@ -67,10 +38,6 @@ impl<P: Pages> Gate<P> for ReplayPosition {
             self.wal.store(segment.start.saturating_add(offset), Ordering::Relaxed);
         }
         Ok(())
-    }
-
-    fn after_read(&self, file: PageId, offset: u64, length: usize) {
-        Gate::<P>::after_read(&self.read, file, offset, length);
     }
 }
 
@@ -134,10 +101,7 @@ fn fetch<P: Pages>(major: u32, files: &Files<P>, replay: &Weak<ReplayPosition>) 
     thread::scope(move |scope| {
         for _ in 0..FETCHERS {
             scope.spawn(move || {
-                while let Some(mut batch) = next_batch() {
-                    batch.retain(|it| {
-                        replay.upgrade().is_some_and(|own| !own.read.contains(files, it))
-                    });
+                while let Some(batch) = next_batch() {
                     files.prefetch(&batch);
                 }
             });

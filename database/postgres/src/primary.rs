@@ -22,7 +22,7 @@ use crate::sort_versions::SortVersions;
 use crate::storage::Storage;
 use crate::{
     DATA, MountedDatabase, PORT, PostgresError, Programs, READY, SERVER_POLL, STANDBY, Server,
-    ServerPaths, activity, datadir, doing, hba, internal_role, orphans, prefetch, put,
+    ServerPaths, activity, datadir, hba, internal_role, orphans, prefetch, put,
     replication_settings, state, text_order, timelines,
 };
 
@@ -35,7 +35,6 @@ pub struct Launch {
     memory: Option<Arc<MemoryShare>>,
     size: Option<SizeRange>,
     access: Option<ClientAccess>,
-    is_resume: bool,
     /// Only tests run without the recovery guard.
     pub(super) is_guarded: bool,
 }
@@ -51,7 +50,6 @@ impl Launch {
             memory: None,
             size: None,
             access: None,
-            is_resume: false,
             is_guarded: true,
         }
     }
@@ -81,14 +79,6 @@ impl Launch {
     #[must_use]
     pub const fn with_size(mut self, size: Option<SizeRange>) -> Self {
         self.size = size;
-        self
-    }
-
-    /// Keeps the kernel's cache of the files if `is_resume`: the previous server has shut down
-    /// cleanly, and no other program has used the files since.
-    #[must_use]
-    pub const fn with_resume(mut self, is_resume: bool) -> Self {
-        self.is_resume = is_resume;
         self
     }
 
@@ -172,10 +162,7 @@ impl Server {
         is_over: &dyn Fn() -> bool,
     ) -> Result<Self, PostgresError> {
         server::claim(programs, &places.sockets, launch.epoch)?;
-        if !launch.is_resume {
-            orphans::end()?;
-            drop_kernel_cache(files)?;
-        }
+        orphans::end()?;
         files.take_fault();
         let database = MountedDatabase::new(programs, places, files);
         database.settle()?;
@@ -189,7 +176,7 @@ impl Server {
         let used = programs.directory().as_os_str().as_encoded_bytes();
         let _ = fs::write(places.sockets.with_file_name(state::PROGRAMS), used);
         if datadir::has_standard_pages(&**files) {
-            files.cache_relations();
+            files.expect_standard_pages();
         }
         if let Some(settings) = launch.memory_settings() {
             datadir::size_memory(programs, &places.files, &**files, settings)?;
@@ -236,11 +223,6 @@ impl Server {
     }
 }
 
-/// Makes the next server read what is on the volume, not what a killed one left in the cache.
-fn drop_kernel_cache<P: Pages>(files: &Files<P>) -> Result<(), PostgresError> {
-    files.drop_kernel_cache().map_err(doing("dropping the kernel's cache of the data files"))
-}
-
 /// One attempt to bring a prepared data directory to accepting writes.
 struct Startup<'a, P: Pages> {
     offline: &'a Offline<'a>,
@@ -263,7 +245,6 @@ impl<P: Pages> Startup<'_, P> {
                 Err((PostgresError::Failed { .. }, Cause::Server)) if !is_over() => {}
                 outcome => return outcome.map_err(|(error, _)| error),
             }
-            drop_kernel_cache(self.files)?;
             timelines::require_new(self.offline)?;
         }
         let mut settings = Vec::new();

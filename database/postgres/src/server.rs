@@ -1,5 +1,6 @@
 //! A running postmaster: spawning it, and noticing its exit.
 
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ExitStatus, Stdio};
@@ -8,6 +9,7 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use quorate_fs::files::Files;
+use quorate_fs::mounting;
 use quorate_fs::pages::Pages;
 use quorate_runtime::clock::{Clock, Timestamp};
 use rustix::process::{Pid, Signal};
@@ -133,7 +135,15 @@ impl Server {
         if let Some(intake) = &intake {
             sockets += &format!(", {}", intake.directory()?.display());
             settings.extend(intake.settings());
+        }
+        let mirror = mirror_descriptors(files, &places.files);
+        if intake.is_some() || mirror.is_some() {
             quorate_preload::preload(&mut command).map_err(doing("starting the server"))?;
+        }
+        command.stdin(Stdio::null());
+        if let Some(mirror) = mirror {
+            quorate_preload::pass_mirror(&mut command, mirror)
+                .map_err(doing("starting the server"))?;
         }
         let address = [format!("port={port}"), format!("unix_socket_directories={sockets}")];
         command.arg("-D").arg(&data);
@@ -141,7 +151,7 @@ impl Server {
         for setting in forced.into_iter().chain(logging).chain(settings).chain(address) {
             command.arg("-c").arg(setting);
         }
-        let child = command.stdin(Stdio::null()).stdout(log.file()?).stderr(log.file()?).spawn();
+        let child = command.stdout(log.file()?).stderr(log.file()?).spawn();
         let child = child.map_err(doing("starting the server"))?;
         // Memory stays charged to the cgroup in which it was first used, so this precedes the
         // recovery. The scaler repeats a failure, and reports it.
@@ -303,6 +313,12 @@ impl Server {
             Err(PostgresError::Failed { program: "postgres", status, words: self.words() })
         })
     }
+}
+
+/// Returns what a server needs to read the mirror of `files`, which are mounted `at` that path.
+fn mirror_descriptors<P: Pages>(files: &Files<P>, at: &Path) -> Option<[OwnedFd; 2]> {
+    let shared = files.share_mirror(mounting::device(at)?);
+    shared.inspect_err(|error| tracing::warn!(%error, "the server cannot read the mirror")).ok()?
 }
 
 /// Stops a `postmaster` immediately, as in a crash, unless it has exited.

@@ -6,8 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::num::NonZeroUsize;
+use std::ops::Range;
 use std::path::Path;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::{fs, io};
 
 use lru::LruCache;
@@ -18,9 +19,9 @@ use quorate_fs::layout::BLOCK_BYTES;
 use quorate_fs::pages::Pages;
 use quorate_runtime::state_file;
 
-use crate::{DATA, PostgresError};
+use crate::DATA;
 
-mod loading;
+pub mod loading;
 pub(crate) mod primary;
 
 /// The file in a replica's directory, and in the root of the volume. Each line is the path of a
@@ -39,17 +40,17 @@ const EXTENTS_MAX: usize = 1 << 17;
 pub struct ReadRecorder(Mutex<BTreeSet<(PageId, u64)>>);
 
 impl<P: Pages> Gate<P> for ReadRecorder {
-    fn after_read(&self, file: PageId, offset: u64, length: usize) {
-        self.record(file, offset, length);
+    fn after_read(&self, file: PageId, bytes: Range<u64>, _: bool) {
+        self.record(file, bytes);
     }
 }
 
 impl ReadRecorder {
-    fn record(&self, file: PageId, offset: u64, length: usize) {
-        let behind = offset.saturating_add(length as u64).div_ceil(EXTENT_BYTES);
+    fn record(&self, file: PageId, bytes: Range<u64>) {
+        let extents = bytes.start / EXTENT_BYTES..bytes.end.div_ceil(EXTENT_BYTES);
         let mut read = self.0.lock();
         if read.len() < EXTENTS_MAX {
-            read.extend((offset / EXTENT_BYTES..behind).map(|extent| (file, extent)));
+            read.extend(extents.map(|extent| (file, extent)));
         }
     }
 }
@@ -139,19 +140,6 @@ fn parse(text: &str) -> impl Iterator<Item = (&str, u64)> {
     lines.filter(|(path, _)| is_relation(path)).flat_map(|(path, extents)| {
         extents.split(' ').flat_map(str::parse::<u32>).map(move |extent| (path, extent.into()))
     })
-}
-
-/// Loads the sets of the replicas that have their directories in `cluster` into the cache of the
-/// primary, which runs on `files` and has its sockets in `sockets`. Returns the number of bytes.
-///
-/// # Errors
-/// If the server cannot be queried, or its files are closed.
-pub fn load<P: Pages>(
-    cluster: &Path,
-    sockets: &Path,
-    files: &Weak<Files<P>>,
-) -> Result<u64, PostgresError> {
-    loading::load(parse(&of_replicas(cluster)), sockets, files)
 }
 
 /// Returns the lines of the sets that are published in `cluster`.

@@ -1,15 +1,20 @@
 //! The shared library that runs inside PostgreSQL. It neither allocates nor locks.
 //!
 //! It replaces a few functions of the C library, so that the postmaster accepts an endpoint's
-//! client as if it had connected over TCP. In other programs it changes nothing.
+//! client as if it had connected over TCP, and so that relation files are read from the writer's
+//! mirror. In other programs it changes nothing.
 #![no_std]
 
 #[path = "library/client.rs"]
 mod client;
 #[path = "library/handoff.rs"]
 mod handoff;
+#[allow(dead_code, reason = "the rest is for the writer")]
+mod index;
 #[allow(dead_code, reason = "the rest is for the endpoints")]
 mod message;
+#[path = "library/reading.rs"]
+mod reading;
 #[path = "library/system.rs"]
 mod system;
 
@@ -29,6 +34,7 @@ extern "C" fn start() {
         return;
     }
     hide();
+    reading::attach();
     // SAFETY: the handlers only make system calls, and the library is never unloaded.
     if unsafe { system::pthread_atfork(client::check, client::release, client::keep) } != 0 {
         return;

@@ -6,12 +6,15 @@
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Write};
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::unix::net::UnixStream;
 use std::process::Command;
 use std::sync::OnceLock;
 
 use rustix::fs::{MemfdFlags, SealFlags};
 use rustix::io::FdFlags;
+
+use crate::socket;
 
 const LIBRARY: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/library.so"));
 
@@ -31,6 +34,15 @@ pub fn preload(command: &mut Command) -> io::Result<()> {
     let mut list = OsString::from_iter(others.into_iter().flat_map(|list| [list, ":".as_ref()]));
     list.push(format!("/proc/self/fd/{}", file.as_raw_fd()));
     command.env(VARIABLE, list);
+    Ok(())
+}
+
+/// Lets the library in `command` read the writer's mirror, by the `descriptors` of its file and of
+/// its index. They are queued on the standard input, which no other child of this process inherits.
+pub fn pass_mirror(command: &mut Command, descriptors: [OwnedFd; 2]) -> io::Result<()> {
+    let (own, input) = UnixStream::pair()?;
+    descriptors.iter().try_for_each(|file| socket::send_bytes(&own, &[0], Some(file.as_fd())))?;
+    command.stdin(OwnedFd::from(input));
     Ok(())
 }
 

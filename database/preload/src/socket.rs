@@ -16,13 +16,21 @@ const CONTROL_BYTES: usize = rustix::cmsg_space!(ScmRights(1));
 
 /// Sends `offer` on a new connection to a server, with the `client`'s socket if it is to have that.
 pub fn send(server: impl AsFd, offer: &Offer, client: Option<BorrowedFd<'_>>) -> io::Result<()> {
+    send_bytes(server, &offer.encode(), client)
+}
+
+pub(crate) fn send_bytes(
+    socket: impl AsFd,
+    bytes: &[u8],
+    descriptor: Option<BorrowedFd<'_>>,
+) -> io::Result<()> {
     let mut space = [MaybeUninit::uninit(); CONTROL_BYTES];
     let mut control = SendAncillaryBuffer::new(&mut space);
-    if client.is_some() {
-        control.push(SendAncillaryMessage::ScmRights(client.as_slice()));
+    if descriptor.is_some() {
+        control.push(SendAncillaryMessage::ScmRights(descriptor.as_slice()));
     }
     let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
-    rustix::net::sendmsg(server, &[IoSlice::new(&offer.encode())], &mut control, flags)?;
+    rustix::net::sendmsg(socket, &[IoSlice::new(bytes)], &mut control, flags)?;
     Ok(())
 }
 

@@ -41,6 +41,7 @@ pub(super) fn serve(
     options: &WriterOptions,
 ) -> Result<()> {
     quorate_fs::timeouts::check()?;
+    quorate_fs::mirror::check_size()?;
     // Without a fixed threshold, the 16 MiB buffers of FUSE threads may be cleared, and resident.
     allocator::keep_freed_memory();
     let stop = signals::watch(options.exit_with_parent, Polled)?;

@@ -53,10 +53,6 @@ const RECORD_INTERVAL: Duration = Duration::from_secs(1);
 /// The size of the block cache during a pause.
 const PAUSED_CACHE_MIB: usize = 2;
 
-/// How much of the kernel's cache is kept during a pause: enough for the system catalogs, which the
-/// first sessions would otherwise read from the volume page by page.
-const PAUSED_KERNEL_CACHE_BYTES: u64 = 16 << 20;
-
 /// When freed memory is first returned to the system during a pause. That is repeated at ever
 /// longer intervals, because the archiver frees more as it catches up.
 const TRIM_DELAY: Duration = Duration::from_secs(1);
@@ -91,8 +87,6 @@ pub(super) struct Primary<'a> {
     due: Timestamp,
     delay: RestartDelay,
     pauser: Option<Pauser>,
-    /// Whether the last use of the files was a server's clean shutdown for a pause.
-    is_cleanly_paused: bool,
     /// During a pause, when freed memory is returned next, and the interval before that.
     trim: Option<(Timestamp, Duration)>,
     heap: HeapTrimmer,
@@ -132,7 +126,6 @@ impl<'a> Primary<'a> {
             due,
             delay,
             pauser: None,
-            is_cleanly_paused: false,
             trim: None,
             heap: HeapTrimmer::default(),
             settings,
@@ -176,7 +169,6 @@ impl<'a> Primary<'a> {
                     }
                     Some(Err(error)) => Err(error.to_string()),
                 };
-            self.is_cleanly_paused = false;
             explain(&self.places.sockets, None);
             (self.due, self.delay) = (self.clock.now(), RestartDelay::default());
             self.operations.server().report_stop(stopped);
@@ -244,7 +236,6 @@ impl<'a> Primary<'a> {
         self.trim = None;
         let control = self.operations.server();
         let started = self.start(&resets, files, &|| is_over() || control.wants_stop());
-        self.is_cleanly_paused = false;
         if started.is_ok() {
             // Before the holds are granted: an operation that waits for one needs a running server.
             control.report_start(None);
@@ -307,9 +298,7 @@ impl<'a> Primary<'a> {
         if self.operations.is_busy() || is_importing(&self.places.sockets) {
             pauser.reset();
         } else if let Some((server, _)) = self.server.take_if(|_| pauser.try_pause()) {
-            let ended = server.end_delivering(&|| Delivery::Complete);
-            self.is_cleanly_paused = ended.is_ok();
-            match ended {
+            match server.end_delivering(&|| Delivery::Complete) {
                 Ok(undelivered) => tracing::info!(undelivered, "PostgreSQL is paused"),
                 Err(error) => tracing::warn!(%error, "PostgreSQL is paused, and will recover"),
             }
@@ -317,7 +306,6 @@ impl<'a> Primary<'a> {
             self.delay = RestartDelay::default();
             // The next start reports a failure.
             let _ = self.launch.record_history(files);
-            let _ = files.shrink_kernel_cache(PAUSED_KERNEL_CACHE_BYTES);
             self.caches.set(PAUSED_CACHE_MIB);
             self.trim = Some((self.clock.now().after(TRIM_DELAY), TRIM_DELAY));
         }
@@ -339,7 +327,6 @@ impl<'a> Primary<'a> {
         self.caches.resize(None);
         let mut scaling = self.caches.scaling(self.settings, None);
         let launch = self.launch.clone().with_size((scaling.size)());
-        let launch = launch.with_resume(self.is_cleanly_paused);
         let mut server = Server::launch(self.programs, self.places, files, &launch, is_over)?;
         server.scale(scaling);
         recovery_budget::enforce(&mut server, self.programs);

@@ -30,6 +30,7 @@ use quorate_wire::consistency::Consistency;
 
 use super::archiving::Archiving;
 use super::coverage::ArchiveCoverage;
+use super::mirroring;
 use super::mounted::Ending;
 use super::opening::Epoch;
 use super::operations::Operations;
@@ -56,6 +57,7 @@ impl Epoch<'_> {
         let writers = file.as_ref().map(database::all_sockets).unwrap_or_default();
         let watchdog = programs.and_then(|_| mount::start_watchdog(&mounting, sockets, &writers));
         self.watch_shutdown(&mounting, regions);
+        self.start_mirror(&mounting);
         self.start_reclaimer(&mounting);
         let places = ServerPaths {
             files: mounting.at().to_path_buf(),
@@ -138,6 +140,7 @@ impl Epoch<'_> {
         }
         let files = Arc::clone(mounting.files());
         let ending = self.close(mounting, regions, archiving, primary)?;
+        mirroring::save(&files);
         // Clients commit until PostgreSQL has stopped.
         if has_points && matches!(ending, Ending::Stopped) && files.failed().is_none() {
             let _ = restore_points.finish(files.pages().own().volume().vdl());

@@ -31,6 +31,14 @@ pub(crate) fn is_other_branch(history: &History, layer: &Layer) -> bool {
     layer.kind != Kind::Link && lineage.has_diverged(&[layer.to], true)
 }
 
+/// Returns whether the volume of `history`, which is at `end`, has been at `point`, and has only
+/// moved forward since. Its log then lists every page that differs between the two.
+#[must_use]
+pub fn has_continued_from(history: &History, point: Point, end: Lsn) -> bool {
+    let lineage = Lineage { history, end };
+    point.lsn <= end && lineage.has_had(point) && !lineage.is_backtracked_since(point)
+}
+
 /// The openings and backtracks of a volume.
 pub(super) struct Lineage<'a> {
     pub(super) history: &'a History,

@@ -1,5 +1,6 @@
 //! Hooks that inspect the kernel's requests before they run, and can refuse them.
 
+use std::ops::Range;
 use std::sync::{Arc, Weak};
 
 use quorate_core::id::PageId;
@@ -15,8 +16,9 @@ pub trait Gate<P: Pages>: Send + Sync {
         Ok(())
     }
 
-    /// Called after a read that has returned `length` bytes.
-    fn after_read(&self, _file: PageId, _offset: u64, _length: usize) {}
+    /// Called after these `bytes` of a file were read. Of the reads that a server takes from the
+    /// mirror, only those outside scans are reported, up to a second later.
+    fn after_read(&self, _file: PageId, _bytes: Range<u64>, _is_scan: bool) {}
 
     /// Called before a write.
     fn before_write(

@@ -55,10 +55,11 @@ impl<P: Pages> Files<P> {
     pub fn forget(&self, id: PageId, count: u64) {
         let mut state = self.lock();
         state.tree.forget(id, count);
+        self.invalidate(&mut state, std::iter::empty());
         if state.tree.show(id).is_ok() {
             return;
         }
-        state.page_cache.remove(id);
+        state.relations.remove(id);
         let gone = state.local.paths.remove(&id);
         let open = gone.map(|path| (File::open(&path), fs::remove_file(path)));
         // The local file had to be unlinked before its inode could be reused. Freeing its blocks is

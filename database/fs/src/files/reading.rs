@@ -1,4 +1,4 @@
-//! Reads file blocks from the cache or the volume.
+//! Reads file blocks from the cache, the mirror or the volume.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -19,8 +19,8 @@ use crate::tree::Tree;
 /// The maximum number of blocks that read-ahead extends a request to.
 const AHEAD_BLOCKS: u64 = 128;
 
-/// The length of a run from which a file that the kernel caches is read ahead here too.
-const KERNEL_RUN_BLOCKS: u64 = 64;
+/// The length of a run from which it is taken for a scan.
+const SCAN_BLOCKS: u64 = 16;
 
 /// How long a thread waits for a block that another thread is fetching before it fetches it too.
 const SHARED_MAX: Duration = Duration::from_secs(1);
@@ -72,24 +72,31 @@ impl<P: Pages> Files<P> {
                 self.fetched.wait_while_for(&mut state, are_coming, SHARED_MAX);
                 continue;
             }
-            let mut others = if reads_ahead { ahead(&state.tree) } else { Vec::new() };
+            let is_remote = missing.iter().any(|page| !self.is_mirrored(*page));
+            let mut others = if reads_ahead && is_remote { ahead(&state.tree) } else { Vec::new() };
             others.retain(|page| !here.contains_key(page) && !missing.contains(page));
             others.retain(|it| !state.cache.is_being_read(*it) && state.cache.get(*it).is_none());
+            others.retain(|page| !self.is_mirrored(*page));
             let has_others = !others.is_empty();
             missing.extend(others);
             here.keys().chain(&missing).for_each(|page| state.cache.start_reading(*page));
+            let is_relation = file.is_none_or(|file| state.relations.contains(file));
             drop(state);
-            self.fetch_count.fetch_add(missing.len() as u64, Ordering::Relaxed);
-            // The blocks are allocated outside the lock too.
-            let outcome: Result<Vec<Block>, VolumeError> =
-                self.pages.read(&missing).map(|all| all.into_iter().map(|it| whole(&it)).collect());
+            let outcome = self.fetch(&missing, is_relation);
             state = self.lock();
             here.retain(|page, _| state.cache.end_reading(*page, None));
-            let mut blocks = outcome.as_ref().into_iter().flatten();
             for page in missing {
-                let block = blocks.next().map(Arc::clone);
-                let is_current = state.cache.end_reading(page, block.clone());
-                here.extend(block.filter(|_| is_current).map(|block| (page, block)));
+                let (block, hash) =
+                    outcome.as_ref().ok().and_then(|it| it.get(&page)).cloned().unzip();
+                if !state.cache.end_reading(page, block.clone()) {
+                    continue;
+                }
+                here.extend(block.map(|block| (page, block)));
+                if let Some((mirror, hash)) = self.mirror().zip(hash.flatten())
+                    && mirror.record(page, hash)
+                {
+                    state.cache.evict(page);
+                }
             }
             self.fetched.notify_all();
             known = here;
@@ -105,6 +112,36 @@ impl<P: Pages> Files<P> {
             self.pause_before_retry(file, error)?;
             state = self.lock();
         }
+    }
+
+    fn is_mirrored(&self, page: PageId) -> bool {
+        self.mirror().is_some_and(|mirror| mirror.contains(page))
+    }
+
+    /// Reads `pages` from the mirror, or else from the volume. Those of a relation are then written
+    /// to the mirror's file. Each page that is in that file is returned with its hash.
+    fn fetch(
+        &self,
+        pages: &[PageId],
+        is_relation: bool,
+    ) -> Result<HashMap<PageId, (Block, Option<u64>)>, VolumeError> {
+        let (mut found, mut remote) = (HashMap::new(), Vec::new());
+        for page in pages {
+            match self.mirror().and_then(|mirror| mirror.read(*page)) {
+                Some((block, hash)) => _ = found.insert(*page, (block, Some(hash))),
+                None => remote.push(*page),
+            }
+        }
+        if remote.is_empty() {
+            return Ok(found);
+        }
+        self.fetch_count.fetch_add(remote.len() as u64, Ordering::Relaxed);
+        let blocks = Vec::from_iter(self.pages.read(&remote)?.into_iter().map(|it| whole(&it)));
+        let mirror = self.mirror().filter(|_| is_relation);
+        let hashes = mirror.map(|mirror| mirror.stage(remote.iter().copied().zip(&blocks)));
+        let mut hashes = hashes.into_iter().flatten();
+        found.extend(remote.into_iter().zip(blocks.into_iter().map(|it| (it, hashes.next()))));
+        Ok(found)
     }
 
     /// Makes reads that time out wait until the volume responds, or fail again.
@@ -166,8 +203,30 @@ impl<P: Pages> Files<P> {
         self.poll(id, offset, length)
     }
 
+    /// Like [`Self::read`], for a request of the kernel. The gates learn of it.
+    pub(crate) fn read_for_process(
+        &self,
+        id: PageId,
+        offset: u64,
+        length: usize,
+    ) -> Result<Vec<u8>, Errno> {
+        self.read_count.fetch_add(1, Ordering::Relaxed);
+        let (bytes, is_scan) = self.read_ahead(id, offset, length)?;
+        self.admit(|gate| {
+            gate.after_read(id, offset..offset + bytes.len() as u64, is_scan);
+            Ok(())
+        })?;
+        Ok(bytes)
+    }
+
     /// Like [`Self::read`], but [`Self::read_count`] does not take it for progress.
     pub fn poll(&self, id: PageId, offset: u64, length: usize) -> Result<Vec<u8>, Errno> {
+        self.read_ahead(id, offset, length).map(|(bytes, _)| bytes)
+    }
+
+    /// Reads, and fetches the next blocks of a sequential reader. Also returns whether the read is
+    /// part of a scan.
+    fn read_ahead(&self, id: PageId, offset: u64, length: usize) -> Result<(Vec<u8>, bool), Errno> {
         if self.failed().is_some() {
             // Another writer may have made the cache stale.
             return Err(Errno::IO);
@@ -179,10 +238,10 @@ impl<P: Pages> Files<P> {
         }
         self.require_lease()?;
         if let Some(path) = self.local(id) {
-            return local::read(&path, offset, length);
+            return Ok((local::read(&path, offset, length)?, false));
         }
         let range = |tree: &Tree| -> Result<(u64, u64, u64), Errno> {
-            let size = tree.show(id)?.attributes.size;
+            let size = tree.size(id)?;
             let length = size.saturating_sub(offset).min(length as u64);
             let first = offset / BLOCK_BYTES as u64;
             let behind = offset.saturating_add(length).div_ceil(BLOCK_BYTES as u64);
@@ -192,24 +251,30 @@ impl<P: Pages> Files<P> {
             let (_, first, count) = range(tree)?;
             tree.pages_of(id, first, count)
         };
-        let wanted = |tree: &Tree| Ok(pages(tree)?.into_iter().flatten().collect());
+        let wanted = |tree: &Tree| Ok(Vec::from_iter(pages(tree)?.into_iter().flatten()));
         // A short run may be sequential by chance, so read-ahead grows with its length.
         let run =
             if offset == 0 { Some(AHEAD_BLOCKS) } else { self.lock().next.pop(&(id, offset)) };
         let run = run.unwrap_or_default();
-        // The kernel may have the next blocks already, and it reads ahead for short runs itself.
-        let is_left = run < KERNEL_RUN_BLOCKS && self.is_cached(id);
+        // A large request is the kernel's own read-ahead.
+        let ahead_count = |count| run.saturating_mul(4).min(AHEAD_BLOCKS.saturating_sub(count));
         let ahead = |tree: &Tree| {
             let (_, first, count) = range(tree).unwrap_or_default();
-            // A large request is the kernel's own read-ahead.
-            let ahead = run.saturating_mul(4).min(AHEAD_BLOCKS.saturating_sub(count));
-            let pages =
-                tree.pages_of(id, first.saturating_add(count), if is_left { 0 } else { ahead });
+            let pages = tree.pages_of(id, first.saturating_add(count), ahead_count(count));
             pages.unwrap_or_default().into_iter().flatten().collect()
         };
         self.with_blocks(Some(id), ahead, wanted, |state, blocks| {
             let (length, first, count) = range(&state.tree)?;
+            let (behind, is_scan) = (first + count, offset > 0 && run >= SCAN_BLOCKS);
             state.next.put((id, offset.saturating_add(length)), run.saturating_add(count));
+            // A server that reads the mirror itself returns at the first block that is not there.
+            let direct = self.publish_around(state, id, first..behind, ahead_count(count));
+            if direct > 0 {
+                state.next.put((id, (behind + direct) * BLOCK_BYTES as u64), run + count + direct);
+            }
+            if let Some(mirror) = self.mirror().filter(|_| !is_scan) {
+                wanted(&state.tree)?.into_iter().for_each(|page| mirror.touch(page));
+            }
             let mut bytes = Vec::with_capacity(usize::try_from(length).unwrap_or_default());
             for (block, page) in (first..).zip(pages(&state.tree)?) {
                 let (from, to) = part(block, offset, length);
@@ -218,7 +283,7 @@ impl<P: Pages> Files<P> {
                     None => bytes.resize(bytes.len().saturating_add(to.saturating_sub(from)), 0),
                 }
             }
-            Ok(bytes)
+            Ok((bytes, is_scan || count > SCAN_BLOCKS))
         })
     }
 
@@ -251,7 +316,7 @@ impl<P: Pages> Files<P> {
         let wanted = |tree: &Tree| {
             let found = wanted.iter().filter_map(|(path, block)| page(tree, path, *block));
             // Two records may name one page.
-            Ok(found.collect::<BTreeSet<PageId>>().into_iter().collect())
+            Ok(BTreeSet::from_iter(found.filter(|it| !self.is_mirrored(*it))).into_iter().collect())
         };
         self.with_blocks(None, |_| Vec::new(), wanted, |_, _| Ok(())).is_ok()
     }

@@ -4,20 +4,19 @@
 use std::sync::{Arc, mpsc};
 use std::thread;
 
-use fuser::{FileHandle, OpenFlags, ReplyWrite, WriteFlags};
+use fuser::{OpenFlags, ReplyWrite, WriteFlags};
 use quorate_core::id::PageId;
 use quorate_volume::volume::VolumeError;
 use rustix::fs::OFlags;
 use rustix::io::Errno;
 
-use super::{Mounted, Users, WRITE_THROUGH, errno, open_flags};
+use super::{Mounted, Users, errno, open_flags};
 use crate::pages::Pages;
 use crate::tree::Setting;
 
 pub(super) struct WriteRequest {
     pub(super) process: u32,
     pub(super) inode: PageId,
-    pub(super) handle: FileHandle,
     pub(super) offset: u64,
     pub(super) how: WriteFlags,
     pub(super) flags: OpenFlags,
@@ -49,16 +48,12 @@ impl<P: Pages> Mounted<P> {
     }
 
     fn run_write(&self, request: WriteRequest, bytes: &[u8]) {
-        let WriteRequest { process, inode, handle, offset, how, flags, reply } = request;
+        let WriteRequest { process, inode, offset, how, flags, reply } = request;
         let admitted =
             self.files.admit(|gate| gate.before_write(&self.files, inode, offset, bytes));
         let written = admitted.and_then(|()| {
-            let written = if handle == WRITE_THROUGH && !how.contains(WriteFlags::FUSE_WRITE_CACHE)
-            {
-                self.files.write_through(inode, offset, bytes, process)?
-            } else {
-                self.files.write(inode, offset, bytes)?
-            };
+            let bytes = self.files.whole_pages(inode, offset, bytes, process)?;
+            let written = self.files.write(inode, offset, bytes)?;
             if how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID) {
                 let mode = self.files.show(inode)?.attributes.mode;
                 // Without group execute permission, the set-group-ID bit means something else.

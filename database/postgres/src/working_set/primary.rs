@@ -21,7 +21,7 @@ use rustix::io::Errno;
 
 use super::{FILE, ReadRecorder, WorkingSet, loading, of_replicas, parse};
 use crate::storage::Storage;
-use crate::{PostgresError, Programs, Server};
+use crate::{Programs, Server};
 
 /// How often the recorded accesses are moved into the set.
 const ABSORB_INTERVAL: Duration = Duration::from_secs(2);
@@ -33,9 +33,7 @@ const SAVE_INTERVAL_MAX: Duration = Duration::from_secs(1800);
 /// A set of fewer extents than these 32 MiB is not worth storing.
 const EXTENTS_MIN: usize = 512;
 
-/// A longer read belongs to a scan, and a longer run of writes to a bulk load. Either would
-/// displace the set.
-const READ_BYTES_MAX: usize = 128 << 10;
+/// A longer run of writes belongs to a bulk load. That would displace the set, as a scan would.
 const RUN_BYTES_MAX: u64 = 8 << 20;
 
 /// The number of files in which runs are detected at a time.
@@ -53,9 +51,9 @@ struct AccessRecorder {
 }
 
 impl<P: Pages> Gate<P> for AccessRecorder {
-    fn after_read(&self, file: PageId, offset: u64, length: usize) {
-        if length <= READ_BYTES_MAX {
-            self.extents.record(file, offset, length);
+    fn after_read(&self, file: PageId, bytes: Range<u64>, is_scan: bool) {
+        if !is_scan {
+            self.extents.record(file, bytes);
         }
     }
 
@@ -74,7 +72,7 @@ impl<P: Pages> Gate<P> for AccessRecorder {
         let start = runs.get(&file).filter(|run| run.end == offset).map_or(offset, |run| run.start);
         runs.put(file, start..offset.saturating_add(bytes.len() as u64));
         if offset - start < RUN_BYTES_MAX {
-            self.extents.record(file, offset, bytes.len());
+            self.extents.record(file, offset..offset + bytes.len() as u64);
         }
         Ok(())
     }
@@ -119,14 +117,11 @@ impl PrimaryWorkingSet {
             saving: None,
         };
         let set = Arc::clone(&started.set);
-        let sockets = server.places.sockets.clone();
         let cluster = cluster.to_path_buf();
         let files = Arc::downgrade(files);
         let _ = thread::Builder::new().name("prefetch".into()).spawn(move || {
-            match inherit(&set, volume, &of_replicas(&cluster), &sockets, &files) {
-                Ok(0) | Err(PostgresError::Ended) => {}
-                Ok(bytes) => tracing::info!(bytes, "working set loaded"),
-                Err(error) => tracing::warn!(%error, "cannot load the working set"),
+            if let Some(bytes) = inherit(&set, volume, &of_replicas(&cluster), &files) {
+                tracing::info!(bytes, "working set loaded");
             }
         });
         started
@@ -183,28 +178,29 @@ fn store<P: Pages>(files: &Files<P>, owner: Ownership, text: &[u8]) -> Result<()
 }
 
 /// Adds the stored set to `set`, and loads as much of it as that holds, with those of `replicas`.
+/// Returns the size of all that, unless it is empty.
 fn inherit<P: Pages>(
     set: &Mutex<WorkingSet>,
     volume: VolumeId,
     replicas: &str,
-    sockets: &Path,
     files: &Weak<Files<P>>,
-) -> Result<u64, PostgresError> {
-    let stored = files.upgrade().and_then(|files| read(&files)).unwrap_or_default();
-    // A clone or a restored database has the set of its origin, and serves other queries.
-    let text = stored.strip_prefix(&volume.to_string()).unwrap_or_default();
+) -> Option<u64> {
+    let text = stored(&*files.upgrade()?, volume).unwrap_or_default();
     let mut set = set.lock();
-    let extents = Vec::from_iter(parse(text).take(set.extents.cap().get()));
+    let extents = Vec::from_iter(parse(&text).take(set.extents.cap().get()));
     for (path, extent) in &extents {
         set.extents.put((Arc::from(*path), *extent), ());
     }
     drop(set);
-    loading::load(extents.into_iter().chain(parse(replicas)), sockets, files)
+    loading::load(extents.into_iter().chain(parse(replicas)), files)
 }
 
-fn read<P: Pages>(files: &Files<P>) -> Option<String> {
+/// Returns the lines of the set that the primary of `volume` has stored.
+pub(super) fn stored<P: Pages>(files: &Files<P>, volume: VolumeId) -> Option<String> {
     let blocks = (0..FILE_BYTES_MAX / BLOCK_BYTES).map(|block| (FILE.to_string(), block as u64));
     // Unlike a read, a prefetch does not report a damaged page as a fault of the server.
     let is_readable = files.try_prefetch(&Vec::from_iter(blocks));
-    String::from_utf8(is_readable.then(|| files.read_at(FILE, 0, FILE_BYTES_MAX))?.ok()?).ok()
+    let bytes = is_readable.then(|| files.read_at(FILE, 0, FILE_BYTES_MAX))?.ok()?;
+    // A clone or a restored database has the set of its origin, and serves other queries.
+    Some(str::from_utf8(&bytes).ok()?.strip_prefix(&volume.to_string())?.into())
 }

@@ -1,11 +1,10 @@
 //! Replaces `accept`, so that the postmaster takes clients at its hand-off socket.
 
 use core::ffi::{c_int, c_uint};
-use core::ptr;
 
 use super::client;
 use super::message::{Acceptance, DIRECTORY, LINK, Offer, collect};
-use super::system::{self, ControlMessage, Descriptor, IoVec, MessageHeader, PollFd};
+use super::system::{self, Descriptor, PollFd};
 
 /// How long the postmaster waits for an offer. An endpoint sends it right after connecting.
 const OFFER_TIMEOUT_MS: c_int = 100;
@@ -77,28 +76,11 @@ fn take(connection: &Descriptor, link: &Path) -> Option<(Offer, Option<Descripto
 
 fn receive(connection: &Descriptor) -> Option<(Offer, Option<Descriptor>)> {
     let mut bytes = [0; Offer::BYTES];
-    let mut part = IoVec { base: bytes.as_mut_ptr(), length: bytes.len() };
-    let mut control = ControlMessage::default();
-    let mut header = MessageHeader {
-        name: ptr::null_mut(),
-        name_length: 0,
-        parts: &raw mut part,
-        part_count: 1,
-        control: &raw mut control,
-        control_length: ControlMessage::BYTES,
-        flags: 0,
-    };
     let mut polled = PollFd { descriptor: connection.0, events: system::POLLIN, returned: 0 };
-    // SAFETY: each pointer is to a local variable, which has the length that is stated with it.
-    let length = unsafe {
-        system::poll(&mut polled, 1, OFFER_TIMEOUT_MS);
-        system::recvmsg(connection.0, &mut header, system::MSG_DONTWAIT | system::MSG_CMSG_CLOEXEC)
-    };
-    let has_socket = (control.level, control.kind) == (system::SOL_SOCKET, system::SCM_RIGHTS);
-    let socket = has_socket.then(|| Descriptor(control.descriptor));
-    // The kernel drops a descriptor that this process has no room for.
-    (header.flags & system::MSG_CTRUNC == 0).then_some(())?;
-    Some((Offer::decode(bytes.get(..usize::try_from(length).ok()?)?)?, socket))
+    // SAFETY: the pointer is to one local variable.
+    unsafe { system::poll(&mut polled, 1, OFFER_TIMEOUT_MS) };
+    let (length, socket) = system::receive(connection.0, &mut bytes)?;
+    Some((Offer::decode(bytes.get(..length)?)?, socket))
 }
 
 fn tcp_settings() -> Acceptance {

@@ -19,12 +19,20 @@ pub(crate) const SOL_SOCKET: c_int = 1;
 pub(crate) const IPPROTO_TCP: c_int = 6;
 pub(crate) const SO_PEERCRED: c_int = 17;
 pub(crate) const SO_COOKIE: c_int = 57;
-pub(crate) const SCM_RIGHTS: c_int = 1;
-pub(crate) const MSG_CTRUNC: c_int = 0x8;
+const SCM_RIGHTS: c_int = 1;
+const MSG_CTRUNC: c_int = 0x8;
 pub(crate) const MSG_DONTWAIT: c_int = 0x40;
 pub(crate) const MSG_NOSIGNAL: c_int = 0x4000;
-pub(crate) const MSG_CMSG_CLOEXEC: c_int = 0x4000_0000;
+const MSG_CMSG_CLOEXEC: c_int = 0x4000_0000;
 pub(crate) const POLLIN: i16 = 1;
+const AT_EMPTY_PATH: c_int = 0x1000;
+const AT_STATX_DONT_SYNC: c_int = 0x4000;
+pub(crate) const STATX_INO: c_uint = 0x100;
+pub(crate) const STATX_SIZE: c_uint = 0x200;
+pub(crate) const PROT_READ_WRITE: c_int = 3;
+pub(crate) const MAP_SHARED: c_int = 1;
+pub(crate) const MADV_DONTDUMP: c_int = 16;
+pub(crate) const WILLNEED: c_int = 3;
 
 #[repr(C)]
 pub(crate) struct PollFd {
@@ -41,29 +49,58 @@ pub(crate) struct IoVec {
 
 /// `struct msghdr`.
 #[repr(C)]
-pub(crate) struct MessageHeader {
-    pub(crate) name: *mut c_void,
-    pub(crate) name_length: c_uint,
-    pub(crate) parts: *mut IoVec,
-    pub(crate) part_count: usize,
-    pub(crate) control: *mut ControlMessage,
-    pub(crate) control_length: usize,
-    pub(crate) flags: c_int,
+struct MessageHeader {
+    name: *mut c_void,
+    name_length: c_uint,
+    parts: *mut IoVec,
+    part_count: usize,
+    control: *mut ControlMessage,
+    control_length: usize,
+    flags: c_int,
 }
 
 /// `struct cmsghdr` with one descriptor.
 #[derive(Default)]
 #[repr(C)]
-pub(crate) struct ControlMessage {
-    pub(crate) length: usize,
-    pub(crate) level: c_int,
-    pub(crate) kind: c_int,
-    pub(crate) descriptor: c_int,
+struct ControlMessage {
+    length: usize,
+    level: c_int,
+    kind: c_int,
+    descriptor: c_int,
 }
 
 impl ControlMessage {
     /// Its size without padding, which would have room for a second descriptor.
-    pub(crate) const BYTES: usize = core::mem::offset_of!(Self, descriptor) + size_of::<c_int>();
+    const BYTES: usize = core::mem::offset_of!(Self, descriptor) + size_of::<c_int>();
+}
+
+/// `struct statx`.
+#[derive(Default)]
+#[repr(C)]
+pub(crate) struct Statx {
+    _head: [u64; 4],
+    pub(crate) inode: u64,
+    pub(crate) size: u64,
+    _times: [u64; 11],
+    major: u32,
+    minor: u32,
+    _rest: [u64; 14],
+}
+
+const _: () = assert!(size_of::<Statx>() == 256 && core::mem::offset_of!(Statx, major) == 136);
+
+impl Statx {
+    /// Returns the `fields` of an open file that the kernel knows. It sends no FUSE request.
+    pub(crate) fn of(descriptor: c_int, fields: c_uint) -> Option<Self> {
+        let (mut found, flags) = (Self::default(), AT_EMPTY_PATH | AT_STATX_DONT_SYNC);
+        // SAFETY: the path is a C string.
+        let result = unsafe { statx(descriptor, c"".as_ptr(), flags, fields, &mut found) };
+        (result == 0).then_some(found)
+    }
+
+    pub(crate) fn device(&self) -> u64 {
+        u64::from(self.major) << 32 | u64::from(self.minor)
+    }
 }
 
 #[link(name = "c")]
@@ -83,15 +120,25 @@ unsafe extern "C" {
     fn close(descriptor: c_int) -> c_int;
     fn dlsym(handle: *mut c_void, name: *const c_char) -> *mut c_void;
     pub(crate) fn getenv(name: *const c_char) -> *mut c_char;
+    pub(crate) fn madvise(address: *mut c_void, length: usize, advice: c_int) -> c_int;
+    pub(crate) fn mmap(
+        address: *mut c_void,
+        length: usize,
+        protection: c_int,
+        flags: c_int,
+        descriptor: c_int,
+        offset: i64,
+    ) -> *mut c_void;
     pub(crate) fn poll(sockets: *mut PollFd, count: c_ulong, milliseconds: c_int) -> c_int;
     pub(crate) fn pthread_atfork(
         before: extern "C" fn(),
         in_parent: extern "C" fn(),
         in_child: extern "C" fn(),
     ) -> c_int;
-    pub(crate) fn recvmsg(socket: c_int, message: *mut MessageHeader, flags: c_int) -> isize;
+    fn recvmsg(socket: c_int, message: *mut MessageHeader, flags: c_int) -> isize;
     pub(crate) fn send(socket: c_int, bytes: *const u8, length: usize, flags: c_int) -> isize;
     pub(crate) fn statfs(path: *const c_char, result: *mut [u64; 32]) -> c_int;
+    fn statx(at: c_int, path: *const c_char, flags: c_int, _: c_uint, _: &mut Statx) -> c_int;
     pub(crate) fn unsetenv(name: *const c_char) -> c_int;
     pub(crate) fn write(descriptor: c_int, bytes: *const u8, length: usize) -> isize;
 }
@@ -126,14 +173,14 @@ pub(crate) fn variable(name: &CStr) -> Option<c_int> {
 
 /// Defines a function that calls the one that this library has replaced.
 macro_rules! original {
-    ($name:ident = $symbol:literal, ($($argument:ident: $type:ty),*)) => {
+    ($name:ident = $symbol:literal, ($($argument:ident: $type:ty),*) -> $result:ty) => {
         /// # Safety
         /// As for the C function.
-        pub(crate) unsafe fn $name($($argument: $type),*) -> c_int {
+        pub(crate) unsafe fn $name($($argument: $type),*) -> $result {
             static ADDRESS: AtomicPtr<c_void> = AtomicPtr::new(ptr::null_mut());
             // SAFETY: the C library defines the symbol with this signature.
             unsafe {
-                let function: unsafe extern "C" fn($($type),*) -> c_int =
+                let function: unsafe extern "C" fn($($type),*) -> $result =
                     core::mem::transmute(next_definition(&ADDRESS, $symbol));
                 function($($argument),*)
             }
@@ -141,12 +188,18 @@ macro_rules! original {
     };
 }
 
-original!(accept = c"accept", (socket: c_int, address: *mut u8, length: *mut c_uint));
-original!(getsockname = c"getsockname", (socket: c_int, address: *mut u8, length: *mut c_uint));
+original!(accept = c"accept", (socket: c_int, address: *mut u8, length: *mut c_uint) -> c_int);
+original!(getsockname = c"getsockname",
+    (socket: c_int, address: *mut u8, length: *mut c_uint) -> c_int);
 original!(getsockopt = c"getsockopt",
-    (socket: c_int, level: c_int, name: c_int, value: *mut c_void, length: *mut c_uint));
+    (socket: c_int, level: c_int, name: c_int, value: *mut c_void, length: *mut c_uint) -> c_int);
 original!(setsockopt = c"setsockopt",
-    (socket: c_int, level: c_int, name: c_int, value: *const c_void, length: c_uint));
+    (socket: c_int, level: c_int, name: c_int, value: *const c_void, length: c_uint) -> c_int);
+original!(pread = c"pread", (file: c_int, bytes: *mut u8, length: usize, offset: i64) -> isize);
+original!(preadv = c"preadv",
+    (file: c_int, parts: *const IoVec, count: c_int, offset: i64) -> isize);
+original!(posix_fadvise = c"posix_fadvise",
+    (file: c_int, offset: i64, length: i64, advice: c_int) -> c_int);
 
 fn next_definition(cache: &AtomicPtr<c_void>, name: &CStr) -> NonNull<c_void> {
     const RTLD_NEXT: *mut c_void = ptr::without_provenance_mut(usize::MAX);
@@ -156,6 +209,28 @@ fn next_definition(cache: &AtomicPtr<c_void>, name: &CStr) -> NonNull<c_void> {
         cache.store(found, Ordering::Relaxed);
         NonNull::new(found).unwrap_or_else(|| abort())
     })
+}
+
+/// Receives into `bytes` without waiting. Returns their number, and a descriptor if they have one.
+pub(crate) fn receive(socket: c_int, bytes: &mut [u8]) -> Option<(usize, Option<Descriptor>)> {
+    let mut part = IoVec { base: bytes.as_mut_ptr(), length: bytes.len() };
+    let mut control = ControlMessage::default();
+    let mut header = MessageHeader {
+        name: ptr::null_mut(),
+        name_length: 0,
+        parts: &raw mut part,
+        part_count: 1,
+        control: &raw mut control,
+        control_length: ControlMessage::BYTES,
+        flags: 0,
+    };
+    // SAFETY: each pointer is to a local variable, which has the length that is stated with it.
+    let length = unsafe { recvmsg(socket, &mut header, MSG_DONTWAIT | MSG_CMSG_CLOEXEC) };
+    let has_descriptor = (control.level, control.kind) == (SOL_SOCKET, SCM_RIGHTS);
+    let descriptor = has_descriptor.then(|| Descriptor(control.descriptor));
+    // The kernel drops a descriptor that this process has no room for.
+    (header.flags & MSG_CTRUNC == 0).then_some(())?;
+    Some((usize::try_from(length).ok()?, descriptor))
 }
 
 /// Returns an option of level `SOL_SOCKET` that consists of `N` 32-bit words.
