@@ -205,6 +205,16 @@ pub enum PlaneBug {
     DoubtfulEntryListed,
     /// A manifest lists a page whose last write is not durable.
     UnsettledPageListed,
+    /// A deferred page that is written again counts as deferred after an earlier barrier.
+    RewriteEscapesBarrier,
+    /// A barrier ships the pages, but not the inodes that name them.
+    BarrierSkipsInodes,
+    /// A deferred page is shipped although it has been freed.
+    FreedPageStaysDeferred,
+    /// The same although a later version has been logged.
+    ReplacedPageStaysDeferred,
+    /// An inode is logged before its new pages.
+    NewPageNotEmptied,
     /// A cleanup leaves this check out.
     CleanupSkips(cleanup::CleanupCheck),
     /// The cut-over of an import leaves this step out.

@@ -13,6 +13,7 @@ pub mod cleanup;
 pub mod clock_steps;
 pub mod custody;
 pub mod cutover;
+pub mod deferral;
 pub mod disk_history;
 pub mod duty;
 pub mod founding;

@@ -62,9 +62,14 @@ impl Cache {
 
     /// Stores a block that belongs to the write with sequence number `number`.
     pub fn write(&mut self, page: PageId, block: Block, number: Sequence) {
-        self.clean.pop(&page);
+        self.supersede(page);
         self.pending.insert(page, (number, block));
         self.order.push_back((number, page));
+    }
+
+    /// Records that a page has new contents, which the caller keeps.
+    pub(crate) fn supersede(&mut self, page: PageId) {
+        self.clean.pop(&page);
         if let Some((_, is_old)) = self.reading.get_mut(&page) {
             *is_old = true;
         }

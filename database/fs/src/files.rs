@@ -2,15 +2,14 @@
 //!
 //! Each modifying operation is contained in one mini-transaction, and operations are logged in the
 //! order in which they took effect. Recovery therefore always finds a point-in-time state of the
-//! file system.
+//! file system, except that the writes of a database's relation files are deferred.
 //!
 //! While a write is in flight, operations that no caller waits for are batched with later ones:
 //! writing several pages costs the six nodes little more than writing one. For the same reason, a
-//! database's table pages wait briefly for its next commit.
+//! database's other files wait briefly for its next commit.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
-use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock, Weak};
 use std::thread;
@@ -19,21 +18,24 @@ use std::time::Duration;
 use lru::LruCache;
 use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 use quorate_core::id::PageId;
+use quorate_plane::SOUND;
 use quorate_volume::volume::VolumeError;
 use rustix::io::Errno;
 
+pub(crate) use self::deferring::ship_in_background;
 pub use self::gate::Gate;
 pub(crate) use self::interrupts::PendingSyncs;
 pub use self::lease::{LEASE, RENEW_INTERVAL, lease_clock};
 pub use self::relations::is_relation_name;
-use crate::cache::{Block, Cache, zeros};
+use crate::cache::{Block, Cache};
 use crate::journal::Journal;
 use crate::layout::{BLOCK_BYTES, Kind, LayoutError, Time};
 use crate::mirror::Mirror;
 use crate::pages::Pages;
-use crate::tree::{Changes, InodeStat, LoadError, New, Ownership, Setting, Tree, Written};
+use crate::tree::{Changes, InodeStat, LoadError, New, Ownership, Setting, Tree};
 
 mod allocation;
+mod deferring;
 mod gate;
 mod interrupts;
 mod kernel_cache;
@@ -44,6 +46,7 @@ mod reading;
 mod relations;
 #[cfg(test)]
 mod tests;
+mod writing;
 
 /// The maximum size of one write, because mini-transactions are bounded.
 pub const WRITE_BYTES_MAX: usize = 1 << 20;
@@ -129,6 +132,7 @@ pub struct Files<P: Pages> {
 struct State {
     tree: Tree,
     cache: Cache,
+    deferring: deferring::Deferring,
     local: local::Local,
     relations: relations::Relations,
     kernel: kernel_cache::KernelState,
@@ -137,6 +141,13 @@ struct State {
     /// The file and offset at which each sequential reader will continue, with the number of blocks
     /// it has read. One file can have several readers, such as PostgreSQL's parallel workers.
     next: LruCache<(PageId, u64), u64>,
+}
+
+impl State {
+    /// Returns the current contents of a page, if they are in memory.
+    fn block(&mut self, page: PageId) -> Option<Block> {
+        self.deferring.writes.get(page).cloned().or_else(|| self.cache.get(page))
+    }
 }
 
 /// Returns the wall-clock time.
@@ -204,6 +215,7 @@ impl<P: Pages> Files<P> {
         let state = Mutex::new(State {
             tree,
             cache: Cache::new(cache_bytes),
+            deferring: deferring::Deferring::default(),
             local: local::Local::default(),
             relations: relations::Relations::default(),
             kernel: kernel_cache::KernelState::default(),
@@ -334,11 +346,6 @@ impl<P: Pages> Files<P> {
         Ok(created)
     }
 
-    /// Returns whether a write would wait for earlier ones.
-    pub(crate) fn is_congested(&self) -> bool {
-        self.journal.is_full()
-    }
-
     /// Runs `act` once the journal has room for another write, and retries it after growing the
     /// volume if it runs out of space.
     fn with_room<T>(&self, mut act: impl FnMut() -> Result<T, Errno>) -> Result<T, Errno> {
@@ -385,22 +392,6 @@ impl<P: Pages> Files<P> {
         Ok(())
     }
 
-    /// Submits changes to a file's contents. A database's table pages wait for its next commit.
-    fn submit_contents(
-        &self,
-        state: &mut State,
-        id: PageId,
-        changes: Changes,
-        blocks: Vec<(PageId, Block)>,
-    ) -> Result<(), Errno> {
-        if self.syncs == Syncs::All || state.tree.is_in(id, LOG_DIRECTORY) {
-            return self.submit(state, changes, blocks);
-        }
-        self.collect(state, changes, blocks)?;
-        self.journal.put_off();
-        Ok(())
-    }
-
     /// Adds changes to the batch, and writes it only if it is full. Runs under the lock, so that
     /// the log has the changes in order.
     fn collect(
@@ -411,6 +402,34 @@ impl<P: Pages> Files<P> {
     ) -> Result<(), Errno> {
         let pages = changes.into_pages();
         self.invalidate(state, pages.iter().map(|(page, _)| *page));
+        for (page, _) in &pages {
+            for new in state.deferring.writes.before_logging(SOUND, *page) {
+                self.enqueue(state, vec![(new, Vec::new())], Vec::new())?;
+            }
+        }
+        self.enqueue(state, pages, blocks)
+    }
+
+    /// Drops the pages that have been freed from the deferred writes and the mirror, and from the
+    /// latter also those that are being `changed`. Every change passes here, under the lock.
+    fn invalidate(&self, state: &mut State, changed: impl Iterator<Item = PageId>) {
+        let freed = state.tree.space.take_freed();
+        for extent in &freed {
+            let pages = PageId::new(extent.start)..PageId::new(extent.end());
+            state.deferring.writes.free(SOUND, pages);
+        }
+        if let Some(mirror) = self.mirror() {
+            mirror.forget(changed, freed.iter().map(|extent| extent.start..extent.end()));
+        }
+    }
+
+    /// Adds `pages` to the batch together, and keeps their `blocks` until they are durable.
+    fn enqueue(
+        &self,
+        state: &mut State,
+        pages: Vec<(PageId, Vec<u8>)>,
+        blocks: Vec<(PageId, Block)>,
+    ) -> Result<(), Errno> {
         if state.batch.len().saturating_add(pages.len()) > BATCH_PAGES {
             self.flush(state)?;
         }
@@ -446,103 +465,6 @@ impl<P: Pages> Files<P> {
         }
     }
 
-    /// Writes bytes to a file in one mini-transaction, and returns the number written. The write is
-    /// short if it exceeds [`WRITE_BYTES_MAX`] or the volume runs out of space.
-    ///
-    /// # Errors
-    /// As [`Tree::write`], and `EIO` if the volume can no longer be written.
-    pub fn write(&self, id: PageId, offset: u64, bytes: &[u8]) -> Result<usize, Errno> {
-        let bytes = bytes.get(..WRITE_BYTES_MAX).unwrap_or(bytes);
-        if bytes.is_empty() {
-            return Ok(0);
-        }
-        if let Some(path) = self.local(id) {
-            return self.change_local(id, &path, |file| file.write_at(bytes, offset));
-        }
-        self.journal.wait_until_not_full().map_err(|_| Errno::IO)?;
-        let length = bytes.len() as u64;
-        let first = offset / BLOCK_BYTES as u64;
-        let last = offset.saturating_add(length).saturating_sub(1) / BLOCK_BYTES as u64;
-        let is_whole = |block| part(block, offset, length) == (0, BLOCK_BYTES);
-        let wanted = |tree: &Tree| {
-            let mut pages = Vec::new();
-            for block in [first, last].into_iter().filter(|block| !is_whole(*block)) {
-                pages.extend(tree.pages_of(id, block, 1)?.into_iter().flatten());
-            }
-            Ok(pages)
-        };
-        let (count, unwritten) = self.with_room(|| {
-            self.with_blocks(
-                Some(id),
-                |_| Vec::new(),
-                wanted,
-                |state, before| {
-                    let mut changes = Changes::default();
-                    let written = state.tree.write(id, offset, length, now(), &mut changes)?;
-                    let mut blocks = Vec::with_capacity(written.len());
-                    let mut rest = bytes;
-                    for Written { block, page, is_new } in written {
-                        let (from, to) = part(block, offset, length);
-                        let (own, others) = rest.split_at(to.saturating_sub(from).min(rest.len()));
-                        rest = others;
-                        let image = if own.len() == BLOCK_BYTES {
-                            Block::from(own)
-                        } else {
-                            let before = before.get(&page).filter(|_| !is_new);
-                            patch(&before.map_or_else(zeros, Arc::clone), from, own)
-                        };
-                        changes.put(page, trimmed(&image));
-                        blocks.push((page, image));
-                    }
-                    self.submit_contents(state, id, changes, blocks.clone())?;
-                    let unwritten = self.mirror_written(state, (id, first), &blocks);
-                    Ok((bytes.len().saturating_sub(rest.len()), unwritten))
-                },
-            )
-        })?;
-        self.mirror().into_iter().for_each(|mirror| mirror.write(&unwritten));
-        Ok(count)
-    }
-
-    /// Truncates or extends a file.
-    ///
-    /// # Errors
-    /// As [`Tree::resize`], and `EIO` if the volume can no longer be written.
-    pub fn resize(&self, id: PageId, size: u64) -> Result<(), Errno> {
-        if let Some(path) = self.local(id) {
-            return self.change_local(id, &path, |file| file.set_len(size));
-        }
-        let last = size / BLOCK_BYTES as u64;
-        let (_, kept) = part(last, 0, size);
-        let page = |tree: &Tree| -> Result<Option<PageId>, Errno> {
-            let is_cut = kept > 0 && size < tree.show(id)?.attributes.size;
-            Ok(if is_cut { tree.pages_of(id, last, 1)?.into_iter().flatten().next() } else { None })
-        };
-        let wanted = |tree: &Tree| Ok(page(tree)?.into_iter().collect());
-        self.with_room(|| {
-            self.with_blocks(
-                Some(id),
-                |_| Vec::new(),
-                wanted,
-                |state, before| {
-                    let page = page(&state.tree)?;
-                    let mut changes = Changes::default();
-                    state.tree.resize(id, size, now(), &mut changes)?;
-                    let mut blocks = Vec::new();
-                    // Zero the tail, so that it reads as zeros if the file is extended again.
-                    if let Some(page) = page
-                        && let Some(kept) = before.get(&page).and_then(|block| block.get(..kept))
-                    {
-                        let image = patch(&zeros(), 0, kept);
-                        changes.put(page, trimmed(&image));
-                        blocks.push((page, image));
-                    }
-                    self.submit(state, changes, blocks)
-                },
-            )
-        })
-    }
-
     /// Sets attributes.
     ///
     /// # Errors
@@ -555,7 +477,8 @@ impl<P: Pages> Files<P> {
     /// are included unless `is_data_only`. `then` receives `EIO` if durability can never be
     /// confirmed.
     ///
-    /// No thread blocks, so reads continue however many syncs wait for a write quorum.
+    /// No thread blocks unless the file has deferred writes, so reads continue however many syncs
+    /// wait for a write quorum.
     pub fn sync(
         &self,
         id: PageId,
@@ -573,6 +496,7 @@ impl<P: Pages> Files<P> {
 
     /// Writes what a sync is to make durable. Returns whether there is something to wait for.
     fn begin_sync(&self, id: PageId, is_data_only: bool) -> Result<bool, Errno> {
+        self.ship(Some(id))?;
         let is_promise = |tree: &Tree| {
             tree.is_in(id, LOG_DIRECTORY)
                 || tree.show(id).is_ok_and(|it| it.kind == Kind::Directory)
@@ -597,6 +521,7 @@ impl<P: Pages> Files<P> {
     /// # Errors
     /// `EIO` if durability can never be confirmed.
     pub fn sync_all(&self) -> Result<(), Errno> {
+        self.ship(None)?;
         let stale = self.lock().tree.stale();
         for some in stale.chunks(TIMES_AT_ONCE) {
             self.change(|tree, _, changes| {

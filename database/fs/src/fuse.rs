@@ -154,7 +154,9 @@ impl<P: Pages> Mounted<P> {
     ) {
         let then = self.files.pending_syncs().add(process, Box::new(self.synced(process, reply)));
         match self.files.admit(|gate| gate.before_sync(&self.files, file)) {
-            Ok(()) => self.files.sync(file, is_data_only, then),
+            Ok(()) => self.run_aside(self.files.has_deferred(Some(file)), move |mounted| {
+                mounted.files.sync(file, is_data_only, then);
+            }),
             Err(error) => then(Err(error)),
         }
     }
@@ -382,6 +384,10 @@ impl<P: Pages> Filesystem for Mounted<P> {
         let to = (page(new_parent), new_name.as_bytes());
         let renamed = self.files.look(|tree| tree.find(from.0, from.1)).and_then(|file| {
             self.files.admit_name(to.0, to.1, Some(file))?;
+            // The rename of a data directory commits its contents.
+            if self.files.show(file)?.kind == Kind::Directory {
+                self.files.ship(None)?;
+            }
             self.files.change(|tree, now, changes| tree.rename(from, to, is_new, now, changes))
         });
         empty(reply, self.told(request.pid(), renamed));

@@ -160,8 +160,13 @@ where
     /// # Errors
     /// Fails if their durability can never be confirmed.
     pub fn sync(&self) -> Result<(), VolumeError> {
+        let wanted = self.lock().last();
+        self.sync_through(wanted)
+    }
+
+    /// The same for the writes up to number `wanted`.
+    pub(crate) fn sync_through(&self, wanted: Sequence) -> Result<(), VolumeError> {
         let mut state = self.lock();
-        let wanted = state.last();
         loop {
             if let Some(outcome) = state.outcome(wanted) {
                 return outcome;

@@ -54,6 +54,12 @@ const BLOCK: u64 = BLOCK_BYTES as u64;
 #[must_use]
 pub(crate) struct Unwritten(Vec<(u64, Block)>);
 
+impl Unwritten {
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
 /// The mirror of one volume.
 #[derive(Debug)]
 pub struct Mirror {

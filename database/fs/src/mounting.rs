@@ -343,6 +343,8 @@ impl<P: Pages> Mounting<P> {
         let files = Arc::new(files.with_reads(options.reads));
         let late = Arc::downgrade(&files);
         thread::spawn(move || files::write_late(&late));
+        let deferred = Arc::downgrade(&files);
+        thread::spawn(move || files::ship_in_background(&deferred));
         let pending = Arc::downgrade(files.pending_syncs());
         thread::spawn(move || PendingSyncs::watch(&pending));
         let mut config = fuser::Config::default();

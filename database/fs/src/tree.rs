@@ -423,7 +423,7 @@ impl Tree {
     }
 
     /// Adds an inode and its changed leaves to `changes`.
-    fn save(&mut self, id: PageId, changes: &mut Changes) {
+    pub(crate) fn save(&mut self, id: PageId, changes: &mut Changes) {
         let Some(inode) = self.inodes.get_mut(&id) else { return };
         let bytes = layout::encode(&inode.stored());
         assert!(bytes.is_some(), "an inode has room in its page");

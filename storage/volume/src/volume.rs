@@ -47,6 +47,7 @@ mod reads;
 mod recovery;
 pub(crate) mod reply;
 pub mod snapshot_reader;
+mod staggering;
 
 pub(crate) use config::LEASE;
 pub use config::{BACKTRACK_WINDOW_LSNS, IMAGES_MAX, PINNED_LSNS_MAX, VolumeConfig};

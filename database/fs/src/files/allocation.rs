@@ -78,15 +78,13 @@ impl<P: Pages> Files<P> {
 
     /// Allocates the holes in a range. Returns the offset up to which there was room.
     fn allocate(&self, id: PageId, offset: u64, length: u64, grows: bool) -> Result<u64, Errno> {
-        let (mut state, mut changes) = (self.lock(), Changes::default());
-        let blocks = state.tree.reserve(id, (offset, length), grows, now(), &mut changes)?;
+        let mut state = self.lock();
+        let (blocks, has_grown) = state.tree.reserve(id, (offset, length), grows, now())?;
         let end = blocks.last().map_or(u64::MAX, |last| (last.block + 1).saturating_mul(BLOCK));
         // A free page still has the contents of the file that it last belonged to.
         let zeros = zeros();
-        let new = blocks.iter().filter(|it| it.is_new).map(|it| (it.page, Arc::clone(&zeros)));
-        let new: Vec<_> = new.collect();
-        new.iter().for_each(|(page, _)| changes.put(*page, Vec::new()));
-        self.submit_contents(&mut state, id, changes, new)?;
+        let new = blocks.iter().filter(|it| it.is_new).map(|it| (*it, Arc::clone(&zeros)));
+        self.submit_blocks(&mut state, id, has_grown, &Vec::from_iter(new))?;
         Ok(end)
     }
 

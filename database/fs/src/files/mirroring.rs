@@ -12,6 +12,7 @@ use crate::cache::Block;
 use crate::layout::BLOCK_BYTES;
 use crate::mirror::{Mirror, Stamp, Unwritten};
 use crate::pages::Pages;
+use crate::tree::Written;
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
 
@@ -71,39 +72,35 @@ impl<P: Pages> Files<P> {
             return Ok(());
         }
         state.cache.settle(self.journal.durable());
-        let (stamp, chunks) = (durable(), mirror.list(state.cache.unsettled()));
+        let unsettled = state.cache.unsettled().chain(state.deferring.writes.pages());
+        let (stamp, chunks) = (durable(), mirror.list(unsettled));
         drop(state);
         chunks.map_or(Ok(()), |chunks| mirror.save(stamp, chunks))
     }
 
-    /// Drops from the mirror the pages that have been freed, and those that are being `changed`.
-    /// Every change passes here, under the lock.
-    pub(super) fn invalidate(&self, state: &mut State, changed: impl Iterator<Item = PageId>) {
-        let freed = state.tree.space.take_freed();
-        if let Some(mirror) = self.mirror() {
-            mirror.forget(changed, freed.iter().map(|extent| extent.start..extent.end()));
-        }
-    }
-
-    /// Enters the `blocks` that were just written to a relation `file`, from number `first` on.
-    /// The caller writes them to the mirror's file after it has released the lock.
+    /// Enters the `blocks` that were just written to a relation `file`. The caller writes them
+    /// to the mirror's file after it has released the lock.
     pub(super) fn mirror_written(
         &self,
         state: &mut State,
-        (file, first): (PageId, u64),
-        blocks: &[(PageId, Block)],
+        file: PageId,
+        blocks: &[(Written, Block)],
     ) -> Unwritten {
         let mut unwritten = Unwritten::default();
         let Some(mirror) = self.mirror().filter(|_| state.relations.contains(file)) else {
             return unwritten;
         };
         // A relation is extended with zeros, which are overwritten before they are read.
-        for (page, block) in blocks.iter().filter(|(_, block)| **block != [0; BLOCK_BYTES]) {
+        for (Written { page, .. }, block) in
+            blocks.iter().filter(|(_, block)| **block != [0; BLOCK_BYTES])
+        {
             if mirror.insert(*page, block, &mut unwritten) {
                 state.cache.evict(*page);
             }
         }
-        self.publish(state, file, first..first + blocks.len() as u64);
+        if let Some((first, _)) = blocks.first().filter(|_| !unwritten.is_empty()) {
+            self.publish(state, file, first.block..first.block + blocks.len() as u64);
+        }
         unwritten
     }
 

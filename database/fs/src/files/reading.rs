@@ -54,7 +54,7 @@ impl<P: Pages> Files<P> {
         loop {
             let (mut here, mut missing) = (Blocks::new(), Vec::new());
             for page in wanted(&state.tree)? {
-                match state.cache.get(page).or_else(|| known.get(&page).map(Arc::clone)) {
+                match state.block(page).or_else(|| known.get(&page).map(Arc::clone)) {
                     Some(block) => {
                         here.insert(page, block);
                     }
@@ -75,7 +75,7 @@ impl<P: Pages> Files<P> {
             let is_remote = missing.iter().any(|page| !self.is_mirrored(*page));
             let mut others = if reads_ahead && is_remote { ahead(&state.tree) } else { Vec::new() };
             others.retain(|page| !here.contains_key(page) && !missing.contains(page));
-            others.retain(|it| !state.cache.is_being_read(*it) && state.cache.get(*it).is_none());
+            others.retain(|it| !state.cache.is_being_read(*it) && state.block(*it).is_none());
             others.retain(|page| !self.is_mirrored(*page));
             let has_others = !others.is_empty();
             missing.extend(others);
@@ -114,7 +114,7 @@ impl<P: Pages> Files<P> {
         }
     }
 
-    fn is_mirrored(&self, page: PageId) -> bool {
+    pub(super) fn is_mirrored(&self, page: PageId) -> bool {
         self.mirror().is_some_and(|mirror| mirror.contains(page))
     }
 
@@ -323,6 +323,7 @@ impl<P: Pages> Files<P> {
 
     /// Evicts the durable blocks of a file, so that the next read goes to the volume.
     pub fn evict(&self, id: PageId) {
+        let _ = self.ship(Some(id));
         let mut state = self.lock();
         let _ = self.flush(&mut state);
         state.cache.settle(self.journal.durable());

@@ -19,6 +19,7 @@ pub(super) struct Relations {
     /// The relation cache's init files, which every new backend reads. The kernel caches them. A
     /// failed write may leave that cache ahead of the volume, but a restart removes them.
     init_files: HashSet<PageId>,
+    control_files: HashSet<PageId>,
 }
 
 impl Relations {
@@ -26,10 +27,20 @@ impl Relations {
         self.files.contains(&file)
     }
 
+    /// Returns whether `file` is a relation, each of whose pages is one page of the volume.
+    pub(super) fn has_whole_pages(&self, file: PageId) -> bool {
+        self.has_standard_pages && self.contains(file)
+    }
+
+    pub(super) fn is_control_file(&self, file: PageId) -> bool {
+        self.control_files.contains(&file)
+    }
+
     /// Forgets a file that no longer exists.
     pub(super) fn remove(&mut self, file: PageId) {
         self.files.remove(&file);
         self.init_files.remove(&file);
+        self.control_files.remove(&file);
     }
 
     /// Classifies a `file` by its `name` in the directory `parent`.
@@ -37,6 +48,7 @@ impl Relations {
         let set = match name {
             _ if is_relation_name(name) => &mut self.files,
             _ if name.starts_with(b"pg_internal.init") => &mut self.init_files,
+            b"pg_control" => &mut self.control_files,
             _ => return,
         };
         set.extend(data_directory(tree, parent).map(|_| file));
@@ -105,10 +117,7 @@ impl<P: Pages> Files<P> {
     ) -> Result<&'a [u8], Errno> {
         let is_aligned = offset.is_multiple_of(BLOCK_BYTES as u64);
         let (pages, rest) = bytes.split_at(bytes.len() / BLOCK_BYTES * BLOCK_BYTES);
-        let is_guarded = || {
-            let relations = &self.lock().relations;
-            relations.has_standard_pages && relations.contains(id)
-        };
+        let is_guarded = || self.lock().relations.has_whole_pages(id);
         if (is_aligned && rest.is_empty()) || !is_guarded() || clients::is_other_program(thread) {
             return Ok(bytes);
         }

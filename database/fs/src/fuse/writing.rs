@@ -1,4 +1,4 @@
-//! Handles write requests. One that must wait for the volume gets a thread of its own, so that
+//! Handles write requests. A request that must wait for the volume gets a thread of its own, so that
 //! reads continue without a write quorum. Each such thread stands for a blocked caller.
 
 use std::sync::{Arc, mpsc};
@@ -25,16 +25,24 @@ pub(super) struct WriteRequest {
 
 impl<P: Pages> Mounted<P> {
     pub(super) fn start_write(&self, request: WriteRequest, bytes: &[u8]) {
-        if !self.files.is_congested() {
+        if !self.files.is_write_blocked(request.inode) {
             return self.run_write(request, bytes);
         }
-        let mounted = Self { files: Arc::clone(&self.files), ..*self };
         let copy = bytes.to_vec();
-        let (sender, receiver) = mpsc::channel();
-        let run = move || receiver.recv().map(|request| mounted.run_write(request, &copy));
+        self.run_aside(true, move |mounted| mounted.run_write(request, &copy));
+    }
+
+    /// Runs `request`, in a new thread if it `may_block`.
+    pub(super) fn run_aside(&self, may_block: bool, request: impl FnOnce(&Self) + Send + 'static) {
+        if !may_block {
+            return request(self);
+        }
+        let mounted = Self { files: Arc::clone(&self.files), ..*self };
+        let (sender, receiver) = mpsc::channel::<Box<dyn FnOnce(&Self) + Send>>();
+        let run = move || receiver.recv().map(|request| request(&mounted));
         // Without a thread, sending fails.
-        let _ = thread::Builder::new().name("blocked-write".into()).spawn(run);
-        sender.send(request).unwrap_or_else(|unsent| self.run_write(unsent.0, bytes));
+        let _ = thread::Builder::new().name("blocked-request".into()).spawn(run);
+        sender.send(Box::new(request)).unwrap_or_else(|unsent| unsent.0(self));
     }
 
     /// Fails the mount, because a later read would return the old contents. The request names no

@@ -62,30 +62,18 @@ impl Tree {
     }
 
     /// Prepares a write of `length` bytes, at least one, at `offset`, and returns its blocks.
-    /// Trailing blocks are omitted if the volume has no space for them.
+    /// Trailing blocks are omitted if the volume has no space for them. The file keeps its size
+    /// unless it `grows`. Also returns whether its inode has to be logged with the blocks.
     ///
     /// # Errors
     /// `EFBIG`, `ENOSPC`, and as [`Tree::pages_of`].
-    pub fn write(
-        &mut self,
-        id: PageId,
-        offset: u64,
-        length: u64,
-        now: Time,
-        changes: &mut Changes,
-    ) -> Result<Vec<Written>, Errno> {
-        self.reserve(id, (offset, length), true, now, changes)
-    }
-
-    /// Does what [`Tree::write`] does, but keeps the file's size unless it `grows`.
-    pub(crate) fn reserve(
+    pub fn reserve(
         &mut self,
         id: PageId,
         (offset, length): (u64, u64),
         grows: bool,
         now: Time,
-        changes: &mut Changes,
-    ) -> Result<Vec<Written>, Errno> {
+    ) -> Result<(Vec<Written>, bool), Errno> {
         self.check_file(id)?;
         let end = offset.checked_add(length).filter(|end| *end <= FILE_BYTES_MAX);
         let end = end.ok_or(Errno::FBIG)?;
@@ -120,10 +108,8 @@ impl Tree {
             Some(Written { block, page, is_new: before.is_none() })
         });
         let written: Vec<Written> = written.collect();
-        if is_larger || written.iter().any(|written| written.is_new) {
-            self.save(id, changes);
-        }
-        Ok(written)
+        let has_grown = is_larger || written.iter().any(|written| written.is_new);
+        Ok((written, has_grown))
     }
 
     /// Truncates or extends a file. An extension reads as zeros, provided that the caller has

@@ -61,6 +61,11 @@ impl Tree {
         Ok(self.directory(id)?.behind(behind))
     }
 
+    /// Returns the directory in which an inode was most recently linked.
+    pub(crate) fn home(&self, id: PageId) -> Option<PageId> {
+        self.get(id).ok().map(|inode| inode.home)
+    }
+
     /// Returns whether an inode is a file in a directory of this name.
     #[must_use]
     pub fn is_in(&self, id: PageId, name: &[u8]) -> bool {

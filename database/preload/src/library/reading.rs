@@ -47,6 +47,7 @@ pub(crate) fn attach() -> Option<()> {
 struct MirroredFile {
     words: &'static [AtomicU64],
     inode: u64,
+    size: u64,
 }
 
 impl MirroredFile {
@@ -58,8 +59,8 @@ impl MirroredFile {
         let count = INDEX_WORDS.load(Ordering::Relaxed);
         // SAFETY: `attach` has mapped so many words, and they are never unmapped.
         let words = unsafe { slice::from_raw_parts(index.as_ptr(), count) };
-        let found = Statx::of(descriptor, system::STATX_INO)?;
-        let file = Self { words, inode: found.inode };
+        let found = Statx::of(descriptor, system::STATX_INO | system::STATX_SIZE)?;
+        let file = Self { words, inode: found.inode, size: found.size };
         let layout = Layout::of(&file);
         (layout.device == found.device()).then_some((file, layout, offset / BLOCK))
     }
@@ -120,9 +121,16 @@ fn prefetch(descriptor: c_int, offset: i64, length: i64) -> Option<()> {
     })
 }
 
-/// Defines the three functions under these names. Programs use either, as they were compiled.
+/// Returns the size of a file of the writer's mount. Every change of it passes through the kernel,
+/// which would nevertheless ask the writer after each write.
+fn size(descriptor: c_int) -> Option<i64> {
+    let (file, ..) = MirroredFile::find(descriptor, 0)?;
+    file.size.try_into().ok()
+}
+
+/// Defines the functions under these names. Programs use either, as they were compiled.
 macro_rules! replace {
-    ($pread:ident, $preadv:ident, $fadvise:ident) => {
+    ($pread:ident, $preadv:ident, $fadvise:ident, $lseek:ident) => {
         /// # Safety
         /// As for the C function.
         #[unsafe(no_mangle)]
@@ -165,8 +173,16 @@ macro_rules! replace {
             // SAFETY: the call takes no pointer.
             unsafe { system::posix_fadvise(file, at, length, advice) }
         }
+
+        #[unsafe(no_mangle)]
+        extern "C" fn $lseek(file: c_int, offset: i64, whence: c_int) -> i64 {
+            let end = (offset == 0 && whence == system::SEEK_END).then(|| size(file)).flatten();
+            let (offset, whence) = end.map_or((offset, whence), |end| (end, system::SEEK_SET));
+            // SAFETY: the call takes no pointer.
+            unsafe { system::lseek(file, offset, whence) }
+        }
     };
 }
 
-replace!(pread, preadv, posix_fadvise);
-replace!(pread64, preadv64, posix_fadvise64);
+replace!(pread, preadv, posix_fadvise, lseek);
+replace!(pread64, preadv64, posix_fadvise64, lseek64);

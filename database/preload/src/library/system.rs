@@ -32,6 +32,8 @@ pub(crate) const STATX_SIZE: c_uint = 0x200;
 pub(crate) const PROT_READ_WRITE: c_int = 3;
 pub(crate) const MAP_SHARED: c_int = 1;
 pub(crate) const MADV_DONTDUMP: c_int = 16;
+pub(crate) const SEEK_SET: c_int = 0;
+pub(crate) const SEEK_END: c_int = 2;
 pub(crate) const WILLNEED: c_int = 3;
 
 #[repr(C)]
@@ -195,6 +197,7 @@ original!(getsockopt = c"getsockopt",
     (socket: c_int, level: c_int, name: c_int, value: *mut c_void, length: *mut c_uint) -> c_int);
 original!(setsockopt = c"setsockopt",
     (socket: c_int, level: c_int, name: c_int, value: *const c_void, length: c_uint) -> c_int);
+original!(lseek = c"lseek", (file: c_int, offset: i64, whence: c_int) -> i64);
 original!(pread = c"pread", (file: c_int, bytes: *mut u8, length: usize, offset: i64) -> isize);
 original!(preadv = c"preadv",
     (file: c_int, parts: *const IoVec, count: c_int, offset: i64) -> isize);

@@ -38,6 +38,7 @@ use super::points::Points;
 use super::reads::Reads;
 use super::recovery::Recovery;
 use super::reply::{Outbox, Reply, Waiter};
+use super::staggering::Staggering;
 use super::{Command, Committed, Opened, VolumeConfig, VolumeError, detour};
 use crate::backoff::Backoff;
 use crate::rebuild::RebuildGuard;
@@ -114,6 +115,7 @@ pub struct VolumeDriver<E: Environment, R: Rules = Sound> {
     payloads: InFlightPayloads,
     images: Images,
     gathered: AppendBatcher,
+    staggering: Staggering,
     /// The LSNs at or under this one are used up.
     used: Lsn,
     /// Writes that wait for room.
@@ -235,6 +237,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
             payloads: InFlightPayloads::default(),
             images,
             gathered: AppendBatcher::default(),
+            staggering: Staggering::default(),
             used: Lsn::ZERO,
             writes: Backlog::default(),
             has_more_writes: false,
@@ -534,6 +537,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
             stall,
             peers,
             self.publish,
+            self.staggering.deadline(self.late_at()),
             self.reads.deadline(),
             callers.flatten(),
             readers,

@@ -37,6 +37,10 @@ impl CommitLatency {
         }
     }
 
+    pub(super) const fn smoothed(&self) -> Duration {
+        self.smoothed
+    }
+
     /// Returns the current batching delay.
     pub(super) fn moment(&self) -> Duration {
         (self.smoothed / SHARE).min(WAIT_MAX)

@@ -85,6 +85,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         let (volume, instance) = (self.config.volume, self.instance);
         let is_open = matches!(self.phase, Phase::Open);
         let mut peers = Vec::new();
+        self.staggering.release();
         let mut before = std::mem::take(&mut self.peers);
         for (group, book) in (0..).map(PgId::new).zip(&self.books) {
             let membership = self.writer.as_ref().and_then(|writer| writer.membership(group));

@@ -180,6 +180,7 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
             reply.send(Ok(committed), &mut self.outbox);
         }
         self.pulse.reached(vdl.lsn(), now);
+        self.stagger();
         self.reads.reach(vdl, now);
         // Keep everything above the VDL, even if it has its quorum: a newly attached reader needs
         // it.

@@ -6,11 +6,13 @@ use quorate_core::message::ToSegment;
 use quorate_core::record::Record;
 use quorate_core::rules::Rules;
 use quorate_core::writer::Writer;
+use quorate_runtime::clock::Timestamp;
 use quorate_runtime::env::Environment;
 use quorate_wire::wire::Envelope;
 
 use super::super::check::encode;
 use super::super::images::Bytes;
+use super::super::staggering::late_at;
 use super::VolumeDriver;
 
 impl<E: Environment, R: Rules> VolumeDriver<E, R> {
@@ -37,7 +39,27 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
     /// Performs one write to each segment, so that all of them receive traffic however much is
     /// queued for the first. Returns whether more is queued.
     pub(super) fn flush_some(&mut self) -> bool {
-        self.peers.iter_mut().fold(false, |more, peer| peer.link.flush_some() | more)
+        let peers = self.peers.iter().enumerate();
+        let delayed = peers.filter(|(index, _)| self.staggering.is_delayed(*index));
+        let queued = delayed.map(|(_, peer)| peer.link.backlog()).max().unwrap_or_default();
+        self.staggering.poll(self.env.now(), queued, self.late_at());
+        let peers = self.peers.iter_mut().enumerate();
+        let due = peers.filter(|(index, _)| !self.staggering.is_delayed(*index));
+        due.fold(false, |more, (_, peer)| peer.link.flush_some() | more)
+    }
+
+    /// Delays the next records for the segments that the last commit has not needed. That pays for
+    /// a file system, whose commits are small and follow each other.
+    pub(super) fn stagger(&mut self) {
+        let Some(writer) = self.writer.as_ref().filter(|_| self.config.is_mounted) else { return };
+        let peers = self.peers.iter().enumerate();
+        let behind = peers.filter(|(_, peer)| !writer.complete(peer.group).contains(peer.position));
+        self.staggering.committed(behind.map(|(index, _)| index).collect());
+    }
+
+    /// Returns when the oldest commit in flight is late.
+    pub(super) fn late_at(&self) -> Option<Timestamp> {
+        self.commits.front().map(|(_, issued, _)| late_at(*issued, self.pulse.smoothed()))
     }
 
     /// Sends the appends that were held back.
@@ -63,9 +85,12 @@ impl<E: Environment, R: Rules> VolumeDriver<E, R> {
         }
         // One frame with full images, for segments that lack earlier records, and one with deltas.
         let mut frames = [None, None];
-        for peer in &mut self.peers {
+        for (index, peer) in self.peers.iter_mut().enumerate() {
             if peer.group != group || !to.contains(peer.position) {
                 continue;
+            }
+            if !has_records && self.staggering.is_delayed(index) {
+                self.staggering.release();
             }
             // A VDL without records goes to every segment: one that gets no records may have
             // promised a higher epoch.

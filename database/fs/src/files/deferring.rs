@@ -1,0 +1,191 @@
+//! Defers the writes of a database's relation files, and ships them to the volume later.
+//!
+//! A page that is written several times in a row is then logged once, and a commit does not queue
+//! behind a checkpoint's pages. [`quorate_plane::deferral`] has the rules. The pages stay in memory
+//! until they are shipped, so that no fault of the mirror can lose one.
+
+use std::collections::VecDeque;
+use std::sync::Weak;
+use std::thread::{self, Thread};
+use std::time::Duration;
+
+use quorate_core::id::PageId;
+use quorate_plane::SOUND;
+use quorate_plane::deferral::{Barrier, Deferred, Shipment};
+use rustix::io::Errno;
+
+use super::{BATCH_PAGES, Files, State, Syncs, relations, trimmed};
+use crate::cache::Block;
+use crate::journal::Sequence;
+use crate::layout::ROOT;
+use crate::pages::Pages;
+use crate::tree::{Changes, Written};
+
+/// The data directory of the database that servers run on. `initdb`, `pg_upgrade` and imports build
+/// theirs elsewhere, without syncs, and rely on the order of all writes.
+const DATA_DIRECTORY: &[u8] = b"data";
+
+/// A page is shipped after between one and two of these.
+const AGE: Duration = Duration::from_millis(500);
+
+/// The most batches of shipped pages in flight. A commit waits behind them.
+const BATCHES_MAX: usize = 4;
+
+/// How long the idle shipper sleeps before it checks whether the files still exist.
+const IDLE: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Default)]
+pub(super) struct Deferring {
+    pub(super) writes: Deferred<Block>,
+    /// The last batches that were shipped.
+    batches: VecDeque<Sequence>,
+    /// The background thread, while it is idle.
+    idle_shipper: Option<Thread>,
+}
+
+impl State {
+    /// Returns whether the deferred pages take more than half as much memory as the cache may.
+    fn is_over_deferred_limit(&self) -> bool {
+        self.deferring.writes.pages().len() as u64 > self.cache.blocks() / 2
+    }
+}
+
+impl<P: Pages> Files<P> {
+    /// Returns whether the writes of a file are deferred.
+    pub(super) fn defers(&self, state: &State, file: PageId) -> bool {
+        let tree = &state.tree;
+        let data = || relations::data_directory(tree, tree.home(file)?);
+        self.syncs == Syncs::Log
+            && state.relations.has_whole_pages(file)
+            && data().is_some_and(|data| tree.find(ROOT, DATA_DIRECTORY) == Ok(data))
+    }
+
+    /// Defers the writes of `blocks`, and the file's inode if it `has_grown`.
+    pub(super) fn defer(
+        &self,
+        state: &mut State,
+        file: PageId,
+        has_grown: bool,
+        blocks: &[(Written, Block)],
+    ) {
+        self.invalidate(state, blocks.iter().map(|(written, _)| written.page));
+        for (Written { page, is_new, .. }, block) in blocks {
+            state.cache.supersede(*page);
+            state.deferring.writes.write(SOUND, file, (*page, *is_new), block.clone());
+        }
+        if has_grown {
+            state.deferring.writes.grow(file);
+        }
+        state.deferring.idle_shipper.take().inspect(Thread::unpark);
+    }
+
+    /// Returns whether a write of `file` would wait for the volume.
+    pub(crate) fn is_write_blocked(&self, file: PageId) -> bool {
+        let state = self.lock();
+        let writes = &state.deferring.writes;
+        self.journal.is_full()
+            || (state.relations.contains(file) && state.is_over_deferred_limit())
+            || (state.relations.is_control_file(file) && !writes.has_passed(writes.barrier(None)))
+    }
+
+    /// Returns whether one `file`, or any, has deferred writes.
+    pub(crate) fn has_deferred(&self, file: Option<PageId>) -> bool {
+        let writes = &self.lock().deferring.writes;
+        !writes.has_passed(writes.barrier(file))
+    }
+
+    /// Ships what must precede a write of `file`.
+    ///
+    /// Recovery starts at the checkpoint that `pg_control` names, so all earlier pages must precede
+    /// it. Syncs do not suffice. PostgreSQL syncs neither a page that a crashed server has written,
+    /// nor an unlogged index whose build spans a checkpoint.
+    pub(super) fn ship_before_write(&self, file: PageId) -> Result<(), Errno> {
+        let state = self.lock();
+        let is_control_file = state.relations.is_control_file(file);
+        let needs_room = state.relations.contains(file) && state.is_over_deferred_limit();
+        let barrier = state.deferring.writes.barrier(None);
+        drop(state);
+        if needs_room {
+            self.ship_batch(|writes| writes.ship_at_leisure(barrier))?;
+        }
+        if is_control_file { self.ship(None) } else { Ok(()) }
+    }
+
+    /// Adds to the log all that is deferred now, of one `file` or of all.
+    pub(crate) fn ship(&self, file: Option<PageId>) -> Result<(), Errno> {
+        let barrier = self.lock().deferring.writes.barrier(file);
+        while !self.lock().deferring.writes.has_passed(barrier) {
+            self.ship_batch(|writes| writes.ship(SOUND, barrier))?;
+        }
+        Ok(())
+    }
+
+    /// Ships up to a batch of what `next` returns. Returns whether there may be more.
+    fn ship_batch(
+        &self,
+        next: impl Fn(&mut Deferred<Block>) -> Option<Shipment<Block>>,
+    ) -> Result<bool, Errno> {
+        let batches = self.lock().deferring.batches.clone();
+        let awaited = batches.iter().nth_back(BATCHES_MAX - 1).copied().unwrap_or_default();
+        self.journal.sync_through(awaited).map_err(|_| Errno::IO)?;
+        let state = &mut *self.lock();
+        let mut count = 0;
+        while count < BATCH_PAGES
+            && let Some(shipment) = next(&mut state.deferring.writes)
+        {
+            count += 1;
+            match shipment {
+                Shipment::Page(page, block) => {
+                    self.enqueue(state, vec![(page, trimmed(&block))], vec![(page, block)])?;
+                    self.is_mirrored(page).then(|| state.cache.evict(page));
+                }
+                Shipment::Inode(file) => {
+                    let mut changes = Changes::default();
+                    state.tree.save(file, &mut changes);
+                    self.collect(state, changes, Vec::new())?;
+                }
+            }
+        }
+        if count == BATCH_PAGES {
+            self.flush(state)?;
+            let batches = &mut state.deferring.batches;
+            batches.push_back(self.journal.next() - 1);
+            batches.drain(..batches.len().saturating_sub(BATCHES_MAX));
+        } else if count > 0 {
+            self.journal.put_off();
+        }
+        Ok(count == BATCH_PAGES)
+    }
+}
+
+/// Ships the pages that have been deferred for a while, and the oldest before their limit is
+/// reached. Runs until `files` is dropped or has failed.
+pub(crate) fn ship_in_background<P: Pages>(weak: &Weak<Files<P>>) -> Option<()> {
+    /// How often the limit is checked for each [`AGE`].
+    const POLLS: u32 = 25;
+    let barrier = || Some(weak.upgrade()?.lock().deferring.writes.barrier(None));
+    let ship = |barrier: Barrier| {
+        weak.upgrade()?.ship_batch(|writes| writes.ship_at_leisure(barrier)).ok()
+    };
+    let is_filling = || {
+        let files = weak.upgrade()?;
+        let state = files.lock();
+        Some(state.deferring.writes.pages().len() as u64 > state.cache.blocks() / 4)
+    };
+    loop {
+        let files = weak.upgrade()?;
+        files.lock().deferring.idle_shipper = Some(thread::current());
+        let is_idle = !files.has_deferred(None);
+        drop(files);
+        if is_idle {
+            thread::park_timeout(IDLE);
+            continue;
+        }
+        let aged = barrier()?;
+        for _ in 0..POLLS {
+            thread::sleep(AGE / POLLS);
+            while is_filling()? && ship(barrier()?)? {}
+        }
+        while ship(aged)? {}
+    }
+}
