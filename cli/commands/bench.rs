@@ -39,7 +39,6 @@ mod repair;
 mod replicas;
 mod resize;
 mod resume;
-mod scale;
 mod scaling;
 mod slow;
 mod start;
@@ -113,7 +112,6 @@ enum Benchmark {
     Backup(backup::Backup),
     Resize(resize::Resize),
     Resume(resume::Resume),
-    Scale(scale::Scale),
     Scaling(scaling::Scaling),
     Blips(blips::Blips),
     Failover(failover::Failover),
@@ -154,7 +152,6 @@ impl Bench {
             Some(Benchmark::Backup(it)) => it.execute(),
             Some(Benchmark::Resize(it)) => it.execute(),
             Some(Benchmark::Resume(it)) => it.execute(),
-            Some(Benchmark::Scale(it)) => it.execute(),
             Some(Benchmark::Scaling(it)) => it.execute(),
             Some(Benchmark::Blips(it)) => it.execute(),
             Some(Benchmark::Failover(it)) => it.execute(),

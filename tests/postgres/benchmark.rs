@@ -25,7 +25,7 @@ fn selected_workloads_are_compared_and_released_rows_remain() {
     require::postgres();
     let directory = unused_path("bench-pg");
     let mut arguments = arguments(&directory, "load,reads,standbys,memory");
-    arguments.extend(["--seconds", "1"]);
+    arguments.extend(["--seconds", "1", "--direct"]);
     let rows = rows(&succeed(&arguments));
     assert!(!directory.exists());
 
@@ -42,11 +42,53 @@ fn selected_workloads_are_compared_and_released_rows_remain() {
         let rows = compared.iter().filter(|row| row["workload"] == workload);
         rows.map(|row| row["path"].as_str().unwrap()).collect()
     };
-    assert_eq!(paths("load"), ["endpoint"; 4]);
+    assert_eq!(paths("load"), ["endpoint"; 5]);
     assert_eq!(paths("reads"), ["direct", "endpoint"]);
-    assert_eq!(paths("standbys"), ["socket"; 2]);
-    assert_eq!(compared.len(), 8);
+    assert_eq!(paths("standbys"), ["direct", "endpoint", "direct", "endpoint"]);
+    assert_eq!(compared.len(), 11);
     assert!(compared.iter().all(|row| row["ratio"].as_f64().unwrap() > 0.0), "{compared:?}");
+}
+
+#[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
+fn the_default_workloads_are_compared_with_their_peers_through_the_endpoint() {
+    require::postgres();
+    let directory = unused_path("bench-pg-default");
+    let tiny = "bench pg --json --scale 1 --turns 1 --seconds 1 --dir".split(' ');
+    let rows = rows(&succeed(&tiny.chain([text(&directory)]).collect::<Vec<_>>()));
+    assert!(rows.iter().all(|row| row["path"] == "endpoint" && row["ratio"].is_f64()), "{rows:?}");
+    let main = rows.iter().filter(|row| row["part"].is_null()).map(|row| {
+        let name = |field: &str| row[field].as_str().unwrap();
+        (name("workload"), name("versus"), row["concurrency"].as_u64().unwrap())
+    });
+    let expected = [
+        ("load", "stock", 1),
+        ("first-scan", "stock", 1),
+        ("first-reads", "stock", 16),
+        ("two-standbys-load", "two-standbys", 1),
+        ("reads", "stock", 16),
+        ("index", "stock", 1),
+        ("two-standbys", "two-standbys", 1),
+        ("tpcb", "stock", 32),
+        ("two-standbys", "two-standbys", 32),
+        ("five-standbys", "standbys", 32),
+    ];
+    assert_eq!(main.collect::<Vec<_>>(), expected);
+}
+
+#[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
+fn the_lifecycle_the_mirror_and_untuned_work_are_measured() {
+    require::postgres();
+    let directory = unused_path("bench-pg-others");
+    let mut arguments = arguments(&directory, "lifecycle,untuned,mirror");
+    arguments.extend(["--seconds", "1"]);
+    let rows = rows(&succeed(&arguments));
+    let count = |workload: &str| rows.iter().filter(|row| row["workload"] == workload).count();
+    assert_eq!(["lifecycle", "toast", "hnsw", "mirror"].map(count), [12, 2, 1, 3]);
+    // pgvector is optional.
+    let is_measured = |row: &Value| row["quorate"].is_f64() || row["workload"] == "hnsw";
+    assert!(rows.len() == 27 && rows.iter().all(is_measured), "{rows:?}");
 }
 
 #[test]

@@ -25,7 +25,6 @@ pub mod regions;
 pub mod replicas;
 pub mod resize;
 pub mod resume;
-pub mod scale;
 pub mod scaling;
 mod sql;
 pub mod stock;

@@ -19,6 +19,9 @@ const MOVED_VALUES: [(&str, &str, &str); 2] = [
     ("--backup-retention", "5m", "--backup-retention=5min"),
 ];
 
+/// The released commands that were removed on purpose. The changelog names the successor of each.
+const REMOVED_COMMANDS: [&str; 1] = ["quorate bench scale"];
+
 /// Probes the argument parser of one command without running the command.
 ///
 /// The parser rejects an unknown flag or an invalid value before it reaches a final `--help`. The
@@ -123,8 +126,14 @@ fn released_commands_and_flags_are_accepted() {
     let mut broken = Vec::new();
     // The releases have most properties in common.
     let mut checked = BTreeSet::new();
+    let mut is_removed = false;
     for line in golden.lines() {
-        if let Some((command, required)) = line.split_once(" required=") {
+        let heading = line.split_once(" required=");
+        is_removed = heading.map_or(is_removed, |(command, _)| REMOVED_COMMANDS.contains(&command));
+        if is_removed {
+            continue;
+        }
+        if let Some((command, required)) = heading {
             parser = Parser::new(&directory, command.split(' ').skip(1).collect());
             if parser.required().is_none_or(|count| count > required.parse().unwrap()) {
                 broken.push(format!("{command}: is missing, or requires more arguments"));

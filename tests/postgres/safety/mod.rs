@@ -162,7 +162,7 @@ struct Other {
 impl Other {
     fn start() -> Self {
         let (programs, home) = (quorate_postgres::Programs::find().unwrap(), Shared::new());
-        let server = quorate_trials::pg::stock::Stock::start(&programs, &home.0, 0).unwrap();
+        let server = quorate_trials::pg::stock::Stock::start(&programs, &home.0).unwrap();
         Self { server, _home: home }
     }
 

@@ -125,7 +125,7 @@ pub fn run(site: &Site, scale: u32, seconds: u32) -> Result<BackupComparison> {
 
 fn run_peer(programs: &Programs, scale: u32, seconds: u32, rate: f64) -> Result<PeerFigures> {
     let home = stock_home();
-    let mut stock = Stock::start(programs, &home, 0)?;
+    let mut stock = Stock::start(programs, &home)?;
     let (host, config) = (stock.socket_host(programs), home.join("pgbackrest.conf"));
     let [shown, data, sockets] =
         [&home, &stock.data(), &stock.sockets()].map(|it| it.display().to_string());

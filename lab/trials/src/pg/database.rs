@@ -25,6 +25,12 @@ use crate::process;
 /// The timeout for the cluster to shut down.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The directory of the mirror, in the cluster directory.
+const MIRROR_DIRECTORY: &str = "mirror";
+
+/// Keeps the next primary from warming its cache.
+const FORGET_WORKING_SET: &str = "copy (select where false) to program 'rm -f ../working-set.txt'";
+
 /// Checksums of the `pgbench` tables, independent of row order.
 pub(super) const CHECKSUMS: &str = "select \
     (select sum(hashtextextended(t::text, 0)) from pgbench_accounts t), \
@@ -76,6 +82,7 @@ pub(super) struct ClusterOptions {
     pub(super) memory: Option<MemorySize>,
     pub(super) size: Option<SizeRange>,
     pub(super) direct: Option<SocketAddr>,
+    pub(super) mirror_bytes: Option<u64>,
 }
 
 impl Default for ClusterOptions {
@@ -87,6 +94,7 @@ impl Default for ClusterOptions {
             memory: None,
             size: None,
             direct: None,
+            mirror_bytes: None,
         }
     }
 }
@@ -101,6 +109,7 @@ impl ClusterOptions {
         command.args(self.memory.map(|size| format!("--memory={size}")));
         command.args(self.size.map(|size| format!("--size={size}")));
         command.args(self.direct.map(|address| format!("--direct={address}")));
+        command.envs(self.mirror_bytes.map(|bytes| ("QUORATE_MIRROR_SIZE", format!("{bytes}B"))));
         command
     }
 }
@@ -144,9 +153,15 @@ impl Database {
         Ok(())
     }
 
-    /// Shuts the cluster down, and keeps its files.
-    pub(super) fn stop(&mut self) {
+    /// Shuts the cluster down, and deletes the mirror and the list of pages to warm caches with.
+    pub(super) fn stop_and_discard_caches(&mut self) -> Result {
+        self.host.query(FORGET_WORKING_SET)?;
         self.supervisor.stop();
+        let mirror = self.site.directory.join(MIRROR_DIRECTORY);
+        if mirror.exists() {
+            fs::remove_dir_all(mirror)?;
+        }
+        Ok(())
     }
 
     /// Shuts the cluster down, and starts it again with `options`. Its endpoints change.

@@ -53,7 +53,7 @@ pub fn run(
     mut report: impl FnMut(&FirstQueries) -> io::Result<()>,
 ) -> Result {
     let cluster = Database::start(site, ClusterOptions::default())?;
-    let mut stock = Stock::start(&cluster.programs, &stock_home(), 0)?;
+    let mut stock = Stock::start(&cluster.programs, &stock_home())?;
     for host in [&cluster.host, &cluster.host.at_socket(&stock.sockets())] {
         host.pgbench(&format!("-i -q -s {scale}"))?;
     }

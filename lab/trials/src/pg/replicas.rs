@@ -7,9 +7,8 @@ use std::time::Duration;
 use quorate_postgres::Programs;
 use serde::Serialize;
 
-use super::comparison::{figure, rate};
 use super::machines::Machines;
-use super::sql::Host;
+use super::sql::{Host, figure, rate};
 use super::stock::Stock;
 use super::{Lag, Result, Site, children, lag, stock_home};
 use crate::process;
@@ -163,12 +162,12 @@ impl ReplicaBenchmark {
     }
 
     fn stock_lag(self, programs: &Programs, home: &Path) -> Result<ReplicaResult> {
-        let mut stock = Stock::start(programs, home, 0)?;
+        let mut stock = Stock::start(programs, home)?;
         let primary = stock.socket_host(programs);
         initialize(&primary, self.scale)?;
         let rate = self.max_rate(&primary)? / 2.0;
-        stock.add_asynchronous_standbys(programs, 1)?;
-        self.lag("stock", [&primary, &primary.at_socket(&stock.standby_sockets())], rate)
+        let standby = stock.add_local_standby(programs)?;
+        self.lag("stock", [&primary, &standby], rate)
     }
 
     /// Alternates between turns without replicas and turns with new ones, whose caches are cold.

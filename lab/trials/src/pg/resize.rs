@@ -56,7 +56,7 @@ impl Drop for Daemon<'_> {
 pub fn run(site: &Site, trials: u32, load_seconds: u32) -> Result<ResizeComparison> {
     let programs = Programs::find()?;
     let cluster = Database::start(site, ClusterOptions::default())?;
-    let mut stock = Stock::start(&programs, &stock_home(), 0)?;
+    let mut stock = Stock::start(&programs, &stock_home())?;
     let stock_host = stock.socket_host(&programs);
     stock.shut_down()?;
     let daemon = Daemon(&programs, stock.data());

@@ -42,7 +42,7 @@ pub struct ResumeComparison {
 pub fn run(site: &Site, scale: u32, trials: u32) -> Result<ResumeComparison> {
     let programs = Programs::find()?;
     let cluster = Database::start(site, ClusterOptions { pauses: true, ..Default::default() })?;
-    let mut stock = Stock::start(&programs, &stock_home(), 0)?;
+    let mut stock = Stock::start(&programs, &stock_home())?;
     let stock_host = stock.socket_host(&programs);
     for host in [&cluster.host, &stock_host] {
         host.pgbench(&format!("-i -q -s {scale}"))?;

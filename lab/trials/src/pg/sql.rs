@@ -36,6 +36,7 @@ pub(super) struct Host {
     /// Hosts or socket directories, with their ports. Of several, clients choose one by its role.
     servers: Vec<(String, u16)>,
     password: String,
+    database: &'static str,
     /// Whether clients choose a replica instead of the primary.
     is_read_only: bool,
     /// Whether client programs use TLS. A [`Session`] never does.
@@ -47,7 +48,7 @@ impl Host {
     pub(super) fn tcp(programs: &Programs, addresses: &[SocketAddr], password: &str) -> Self {
         let servers = addresses.iter().map(|it| (it.ip().to_string(), it.port())).collect();
         let (programs, password) = (programs.clone(), password.into());
-        Self { programs, servers, password, is_read_only: false, has_tls: false }
+        Self { programs, servers, password, database: USER, is_read_only: false, has_tls: false }
     }
 
     /// Returns the replica among the same addresses.
@@ -58,6 +59,11 @@ impl Host {
     /// Returns the same server for client programs that require TLS.
     pub(super) fn with_tls(&self) -> Self {
         Self { has_tls: true, ..self.clone() }
+    }
+
+    /// Returns another `database` of the same server.
+    pub(super) fn in_database(&self, database: &'static str) -> Self {
+        Self { database, ..self.clone() }
     }
 
     /// Returns the server with the same credentials whose Unix socket is in `sockets`.
@@ -73,7 +79,7 @@ impl Host {
     /// Opens a session with the command-line `options`, in the format of `PGOPTIONS`.
     pub(super) fn connect(&self, options: &str) -> Result<Session> {
         let mut config = Config::new();
-        config.user(USER).dbname(USER).password(&self.password);
+        config.user(USER).dbname(self.database).password(&self.password);
         for (host, port) in &self.servers {
             config.host(host).port(*port);
         }
@@ -99,6 +105,7 @@ impl Host {
         let mut command = self.programs.client(name);
         command.env("PGHOST", hosts.join(",")).env("PGPORT", ports.join(","));
         command.env("PGUSER", USER).env("PGPASSWORD", &self.password);
+        command.env("PGDATABASE", self.database);
         command.env("PGSSLMODE", if self.has_tls { "require" } else { "disable" });
         command.env("PGGSSENCMODE", "disable");
         if self.servers.len() > 1 {
@@ -111,6 +118,13 @@ impl Host {
     /// Checks that client programs can connect.
     pub(super) fn probe(&self) -> Result {
         Ok(process::output(self.command("psql").args(["-Xwc", "select"])).map(drop)?)
+    }
+
+    /// Runs `sql` in `psql`, and returns its duration in seconds, without that of connecting.
+    pub(super) fn time(&self, sql: &str) -> Result<f64> {
+        children::check_interrupt()?;
+        let output = process::output(self.command("psql").args(["-Xwc", "\\timing", "-c", sql]))?;
+        Ok(figure(&output, "Time: ")? / 1e3)
     }
 
     /// Reads the `pgbench` accounts into the server's caches, as far as they fit.
@@ -132,14 +146,20 @@ impl Host {
 
     /// Runs `pgbench` with the space-separated `arguments`, and returns its standard output.
     pub(super) fn pgbench(&self, arguments: &str) -> Result<String> {
+        self.pgbench_with(&arguments.split(' ').collect::<Vec<_>>())
+    }
+
+    /// [`Self::pgbench`] for `arguments` that may contain spaces.
+    pub(super) fn pgbench_with(&self, arguments: &[&str]) -> Result<String> {
         // The time limit includes connecting, which can use up a short turn on a busy machine.
         for _ in 0..PGBENCH_ATTEMPTS {
             children::check_interrupt()?;
-            let output = process::output(self.command("pgbench").args(arguments.split(' ')))?;
+            let output = process::output(self.command("pgbench").args(arguments))?;
             if !output.lines().any(|line| line == NO_TRANSACTIONS) {
                 return Ok(output);
             }
         }
+        let arguments = arguments.join(" ");
         Err(format!("`pgbench {arguments}` completed no transaction. Hint: use longer turns")
             .into())
     }
@@ -166,6 +186,18 @@ impl Session {
         });
         Ok(rows.collect::<Vec<_>>().join("\n"))
     }
+}
+
+/// Returns the transactions per second in the `output` of `pgbench`.
+pub(super) fn rate(output: &str) -> Result<f64> {
+    figure(output, "tps = ")
+}
+
+/// Returns the number that follows `label` in the `output` of `pgbench` or `psql`.
+pub(super) fn figure(output: &str, label: &str) -> Result<f64> {
+    let rest = output.lines().find_map(|line| line.strip_prefix(label));
+    let number = rest.and_then(|rest| rest.split([' ', '/']).next()?.parse().ok());
+    Ok(number.ok_or_else(|| format!("the output of the client has no line `{label}`"))?)
 }
 
 fn failed(operation: &str) -> impl FnOnce(postgres::Error) -> String {

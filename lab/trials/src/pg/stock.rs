@@ -1,7 +1,7 @@
 //! Stock PostgreSQL for comparisons: a single server, or a primary with synchronous standbys.
 
-use std::fs;
-use std::io;
+use std::fs::{self, File};
+use std::io::Write;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
@@ -12,9 +12,6 @@ use rustix::process::Signal;
 
 use super::sql::Host;
 use crate::timing::retry;
-
-/// With the primary's own copy, a commit is then on four of six copies, as on a volume.
-const SYNCHRONOUS: &str = "ANY 3 (s1, s2, s3, s4, s5)";
 
 /// The timeout for a server to start, and for its standbys to stream from it.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -32,15 +29,13 @@ pub struct Stock {
 }
 
 impl Stock {
-    /// Starts a new primary in `home` with up to five standbys. If there are any, commits wait for
-    /// three of them.
+    /// Starts a new single server in `home`.
     ///
     /// # Errors
-    /// If a server cannot be created or started.
-    pub fn start(programs: &Programs, home: &Path, standbys: usize) -> Result<Self, PostgresError> {
+    /// If the server cannot be created or started.
+    pub fn start(programs: &Programs, home: &Path) -> Result<Self, PostgresError> {
         let mut stock = Self::new(programs, home, None)?;
         stock.initialize(programs)?;
-        stock.add_standbys(programs, standbys)?;
         Ok(stock)
     }
 
@@ -57,20 +52,6 @@ impl Stock {
         let password = password.replace('\'', "''");
         stock.socket_host(programs).query(&format!("alter role {USER} password '{password}'"))?;
         Ok(stock)
-    }
-
-    /// Like [`Self::start`], with a base backup of this primary's database.
-    pub(super) fn copy(
-        &self,
-        programs: &Programs,
-        home: &Path,
-        standbys: usize,
-    ) -> Result<Self, PostgresError> {
-        let mut copy = Self::new(programs, home, None)?;
-        self.back_up(programs, &copy.data(), None)?;
-        copy.restart(programs)?;
-        copy.add_standbys(programs, standbys)?;
-        Ok(copy)
     }
 
     fn new(
@@ -90,47 +71,49 @@ impl Stock {
         self.restart(programs)
     }
 
-    /// Copies the primary's database to `data`. With a name, the copy is a standby.
-    fn back_up(
-        &self,
-        programs: &Programs,
-        data: &Path,
-        standby: Option<&str>,
-    ) -> Result<(), PostgresError> {
-        let name = standby.map(|name| format!(" application_name={name}")).unwrap_or_default();
-        let (sockets, port) = (self.sockets(), self.port());
-        let from = format!("host={} port={port} user={USER}{name}", sockets.display());
-        let mut arguments = ["--checkpoint=fast", "--dbname", &from].map(Path::new).to_vec();
-        arguments.extend([Path::new("--pgdata"), data]);
-        arguments.extend(standby.map(|_| Path::new("--write-recovery-conf")));
-        programs.run("pg_basebackup", &arguments)
+    /// Starts a standby with a replication slot. It streams from the connection string `source`.
+    fn add_standby(&mut self, programs: &Programs, name: &str, source: &str) -> super::Result {
+        let data = self.home.join(name);
+        let from = self.socket_source();
+        let flags = ["--checkpoint=fast", "--write-recovery-conf", "--create-slot", "--slot", name];
+        let places = ["--dbname", &from, "--pgdata"].map(Path::new);
+        programs.run("pg_basebackup", &[&flags.map(Path::new)[..], &places, &[&data]].concat())?;
+        let mut settings = File::options().append(true).open(data.join("postgresql.auto.conf"))?;
+        writeln!(settings, "primary_conninfo = '{source} application_name={name}'")?;
+        Ok(self.run(programs, &data)?)
     }
 
-    fn add_standbys(&mut self, programs: &Programs, count: usize) -> Result<(), PostgresError> {
-        if count == 0 {
-            return Ok(());
-        }
-        // Commits would block if replication became synchronous before the standbys stream.
-        self.add_asynchronous_standbys(programs, count)?;
-        let set = self.configure(programs, &[("synchronous_standby_names", SYNCHRONOUS)]);
-        let set = set.map_err(|error| io::Error::other(error.to_string()));
-        set.map_err(doing("enabling synchronous replication"))
+    /// Starts `count` standbys that stream from `source`, and waits until they do.
+    fn add_standbys(&mut self, programs: &Programs, count: usize, source: &str) -> super::Result {
+        standby_names(count).try_for_each(|name| self.add_standby(programs, &name, source))?;
+        let streaming = "select count(*) from pg_stat_replication where state = 'streaming'";
+        let host = self.socket_host(programs);
+        Ok(wait(|| host.query(streaming).is_ok_and(|found| found == count.to_string()))?)
     }
 
-    /// Starts standbys, and waits until they stream WAL.
-    pub(super) fn add_asynchronous_standbys(
+    /// Starts `count` standbys that stream over TCP with TLS. Commits wait for `quorum` of them.
+    pub(super) fn add_synchronous_standbys(
         &mut self,
         programs: &Programs,
         count: usize,
-    ) -> Result<(), PostgresError> {
-        for name in (1..=count).map(|number| format!("s{number}")) {
-            let data = self.home.join(&name);
-            self.back_up(programs, &data, Some(&name))?;
-            self.run(programs, &data)?;
-        }
-        let streaming = "select count(*) from pg_stat_replication where state = 'streaming'";
+        quorum: usize,
+        password: &str,
+    ) -> super::Result {
+        let source = tcp_source(self.address.ok_or("the primary has no TCP address")?, password);
+        // Commits would block if replication became synchronous before the standbys stream.
+        self.add_standbys(programs, count, &format!("{source} sslmode=require"))?;
+        let names = standby_names(count).collect::<Vec<_>>().join(", ");
+        let rule = format!("ANY {quorum} ({names})");
+        self.configure(programs, &[("synchronous_standby_names", &rule)])?;
+        let synchronous = "select count(*) from pg_stat_replication where sync_state = 'quorum'";
         let host = self.socket_host(programs);
-        wait(|| host.query(streaming).is_ok_and(|found| found == count.to_string()))
+        Ok(wait(|| host.query(synchronous).is_ok_and(|found| found == count.to_string()))?)
+    }
+
+    /// Starts a standby that streams from the primary's Unix socket. Returns it.
+    pub(super) fn add_local_standby(&mut self, programs: &Programs) -> super::Result<Host> {
+        self.add_standbys(programs, 1, &self.socket_source())?;
+        Ok(self.standby_host(programs))
     }
 
     /// Starts a standby that streams from `address`, which leads to the primary. Returns it.
@@ -140,12 +123,13 @@ impl Stock {
         address: SocketAddr,
         password: &str,
     ) -> super::Result<Host> {
-        let (data, ip, port) = (self.home.join("s1"), address.ip(), address.port());
-        self.back_up(programs, &data, Some("s1"))?;
-        let source = format!("host={ip} port={port} user={USER} password={password}");
-        fs::write(data.join("postgresql.auto.conf"), format!("primary_conninfo = '{source}'\n"))?;
-        self.run(programs, &data)?;
-        Ok(self.socket_host(programs).at_socket_of_port(&self.standby_sockets(), self.port()))
+        self.add_standbys(programs, 1, &tcp_source(address, password))?;
+        Ok(self.standby_host(programs))
+    }
+
+    /// Returns the connection string of the primary's Unix socket.
+    fn socket_source(&self) -> String {
+        format!("host={} port={} user={USER}", self.sockets().display(), self.port())
     }
 
     /// Changes settings of the primary, which applies them shortly afterwards.
@@ -170,10 +154,6 @@ impl Stock {
         self.configure(programs, &[&files[..], &[("ssl", "on")]].concat())
     }
 
-    pub(super) fn disable_tls(&self, programs: &Programs) -> super::Result {
-        self.configure(programs, &[("ssl", "off")])
-    }
-
     /// Returns the primary's data directory.
     pub(super) fn data(&self) -> PathBuf {
         self.home.join(PRIMARY)
@@ -194,10 +174,9 @@ impl Stock {
         self.home.join("sockets-s0")
     }
 
-    /// Returns the directory of the first standby's socket.
-    #[must_use]
-    pub fn standby_sockets(&self) -> PathBuf {
-        self.home.join("sockets-s1")
+    /// Returns the first standby at its Unix socket.
+    pub(super) fn standby_host(&self, programs: &Programs) -> Host {
+        self.socket_host(programs).at_socket_of_port(&self.home.join("sockets-s1"), self.port())
     }
 
     /// Stops the server immediately and restarts it, which causes crash recovery. It is meant for
@@ -232,7 +211,7 @@ impl Stock {
         let sockets = self.home.join(format!("sockets-{name}"));
         fs::create_dir_all(&sockets).map_err(doing("creating a directory"))?;
         chown(&sockets, programs.owner())?;
-        let log = fs::File::create(self.home.join(format!("{name}.log")));
+        let log = File::create(self.home.join(format!("{name}.log")));
         let log = log.map_err(doing("opening a log"))?;
         let mut command = programs.command("postgres");
         command.arg("-D").arg(data).arg("-p").arg(self.port().to_string());
@@ -246,6 +225,14 @@ impl Stock {
         self.processes.push(child);
         wait(|| progress(data, process) == READY)
     }
+}
+
+fn standby_names(count: usize) -> impl Iterator<Item = String> {
+    (1..=count).map(|number| format!("s{number}"))
+}
+
+fn tcp_source(address: SocketAddr, password: &str) -> String {
+    format!("host={} port={} user={USER} password={password}", address.ip(), address.port())
 }
 
 fn wait(mut is_done: impl FnMut() -> bool) -> Result<(), PostgresError> {

@@ -4,9 +4,9 @@ use quorate_cluster::database;
 use quorate_postgres::memory::MemorySize;
 use rustix::process::{Signal, getpid, kill_process};
 
-use super::systems::{NO_STOCK, Systems};
-use super::turns::{statement_seconds, wait_for};
-use super::workloads::SCAN;
+use super::settings::MemorySettings;
+use super::systems::{System, Systems};
+use super::turns::wait_for;
 use super::{Comparison, Run, Unit, Workload};
 use crate::pg::Result;
 use crate::pg::cgroup::{MemoryLimit, OwnCgroup};
@@ -25,9 +25,15 @@ impl Run<'_> {
     /// Restarts both systems with a memory limit and compares them. They are unfit for other
     /// workloads afterwards.
     pub(super) fn with_limited_memory(&self, systems: &mut Systems) -> Result {
+        if systems.pair().is_empty() {
+            return Ok(());
+        }
+        // If it was skipped for Quorate, a stock server that runs afterwards has no settings.
+        if systems.cluster.is_none() && self.limited_memory.get().is_none() {
+            return Ok(());
+        }
         let skip = |reason: &str| self.skip(Workload::Memory, reason);
-        let size = systems.single()?.host.query("select pg_database_size(current_database())")?;
-        let Some(memory) = memory_for(size.parse()?) else {
+        let Some(memory) = memory_for(self.database_bytes()) else {
             return skip("a quarter of the database is below 256MB. Hint: use scale 70 or more");
         };
         if rustix::fs::statfs(self.stock_home.path())?.f_type == TMPFS_MAGIC {
@@ -48,7 +54,8 @@ impl Run<'_> {
              PostgreSQL. The storage nodes stand for other machines: they and the endpoint are \
              outside the limit"
         ))?;
-        let result = restart_within(systems, memory, &limits)
+        let result = self
+            .restart_within(systems, memory, &limits)
             .and_then(|()| self.compare_within(systems, memory, &limits));
         match limits.each_ref().map(MemoryLimit::oom_kills) {
             [0, 0] => result,
@@ -60,55 +67,58 @@ impl Run<'_> {
         }
     }
 
+    fn restart_within(
+        &self,
+        systems: &mut Systems,
+        memory: MemorySize,
+        [ours, theirs]: &[MemoryLimit<'_>; 2],
+    ) -> Result {
+        if let Some(cluster) = &mut systems.cluster {
+            // A standby writer would be on another machine, with memory of its own.
+            let memory = Some(memory);
+            cluster.restart(ClusterOptions {
+                has_standby: false,
+                memory,
+                ..systems.cluster_options
+            })?;
+            ours.enclose(cluster.supervisor_process(), || restart_writer(cluster))?;
+            database::wait_open(&cluster.file)?;
+            let settings = MemorySettings::read(&cluster.host)?;
+            self.limited_memory.get_or_init(|| settings);
+        }
+        let Some(((single, programs), settings)) =
+            systems.single_mut().zip(self.limited_memory.get())
+        else {
+            return Ok(());
+        };
+        settings.apply(&single.server, programs)?;
+        single.server.shut_down()?;
+        evict(&single.server.data())?;
+        theirs.enclose(getpid(), || Ok(single.server.restart(programs)?))
+    }
+
     fn compare_within(
         &self,
         systems: &Systems,
         memory: MemorySize,
         [ours, theirs]: &[MemoryLimit<'_>; 2],
     ) -> Result {
-        let stock = self.warm_both(systems)?;
-        let mut routes = self.usable(Workload::Memory, systems.primary())?;
-        routes.truncate(1);
+        let targets = self.warmed(systems.pair())?;
+        let row = self.single_row(Workload::Memory, None, Unit::Transactions);
+        let row = Comparison { memory_bytes: Some(memory.bytes()), ..row };
         // A writer that crashes is restarted outside the cgroup.
-        let row = |part, unit| -> Result<_> {
-            require_within(ours, &systems.cluster.host)?;
-            require_within(theirs, stock)?;
-            let (part, memory_bytes) = (Some(part), Some(memory.bytes()));
-            Ok(Comparison { part, memory_bytes, ..self.row(Workload::Memory, unit) })
-        };
-        self.compare_reads(row("reads", Unit::Transactions)?, &routes, stock)?;
-        let scan = |host: &Host| statement_seconds(host, SCAN);
-        self.compare(&row("scan", Unit::Seconds)?, &routes, stock, scan)?;
-        self.compare_tpcb(row("tpcb", Unit::Transactions)?, &routes, stock)?;
-        require_within(ours, &systems.cluster.host)
+        self.compare_reads_scan_and_tpcb(&row, &targets, || {
+            targets.iter().try_for_each(|target| {
+                let limit = if target.system == System::Quorate { ours } else { theirs };
+                require_within(limit, &target.host)
+            })
+        })
     }
 }
 
 /// Returns the memory limit for a database of `bytes`, unless a writer cannot run in it.
 fn memory_for(bytes: u64) -> Option<MemorySize> {
     format!("{}B", bytes / OVERSUBSCRIPTION).parse().ok()
-}
-
-fn restart_within(
-    systems: &mut Systems,
-    memory: MemorySize,
-    [ours, theirs]: &[MemoryLimit<'_>; 2],
-) -> Result {
-    // A standby writer would be on another machine, with memory of its own.
-    let options = ClusterOptions {
-        has_standby: false,
-        memory: Some(memory),
-        direct: Some(systems.direct),
-        ..ClusterOptions::default()
-    };
-    systems.cluster.restart(options)?;
-    ours.enclose(systems.cluster.supervisor_process(), || restart_writer(&systems.cluster))?;
-    database::wait_open(&systems.cluster.file)?;
-
-    let stock = &mut systems.single.as_mut().ok_or(NO_STOCK)?.server;
-    stock.shut_down()?;
-    evict(&stock.data())?;
-    theirs.enclose(getpid(), || Ok(stock.restart(&systems.cluster.programs)?))
 }
 
 /// Makes the supervisor replace the writer process. Its new mount has no cached pages.

@@ -1,96 +1,9 @@
-//! The workloads of a comparison, and its results.
+//! The results of a comparison.
 
-use std::str::FromStr;
+use serde::Serialize;
 
-use serde::{Serialize, Serializer};
-
-use super::{LagComparison, Throughput};
+use super::{LagComparison, Throughput, Workload};
 use crate::stats::median;
-
-/// A group of rows that can be measured without the others.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Workload {
-    /// `pgbench -i`.
-    Load,
-    /// Point reads on the primary.
-    Reads,
-    /// A sequential scan.
-    Scan,
-    /// A new connection for each point read.
-    Connections,
-    /// Point reads and new connections with TLS.
-    Tls,
-    /// The same on three machines, through the endpoints of the primary's and of another one.
-    Machines,
-    /// Point reads on a read replica.
-    ReplicaReads,
-    /// `CREATE INDEX`.
-    Index,
-    /// The first scan after a switchover.
-    Switchover,
-    /// TPC-B beside a single server.
-    Tpcb,
-    /// TPC-B beside a primary with five standbys.
-    Standbys,
-    /// Replica lag under TPC-B.
-    Lag,
-    /// Point reads, a scan and TPC-B on a database four times the size of memory.
-    Memory,
-}
-
-impl Workload {
-    /// All workloads, in the order in which they run. Reads come before the tables are updated.
-    pub const ALL: [Self; 13] = [
-        Self::Load,
-        Self::Reads,
-        Self::Scan,
-        Self::Connections,
-        Self::Tls,
-        Self::Machines,
-        Self::ReplicaReads,
-        Self::Index,
-        Self::Switchover,
-        Self::Tpcb,
-        Self::Standbys,
-        Self::Lag,
-        Self::Memory,
-    ];
-
-    /// Returns the name by which users select it.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Load => "load",
-            Self::Reads => "reads",
-            Self::Scan => "scan",
-            Self::Connections => "connections",
-            Self::Tls => "tls",
-            Self::Machines => "machines",
-            Self::ReplicaReads => "replica-reads",
-            Self::Index => "index",
-            Self::Switchover => "switchover",
-            Self::Tpcb => "tpcb",
-            Self::Standbys => "standbys",
-            Self::Lag => "lag",
-            Self::Memory => "memory",
-        }
-    }
-}
-
-impl FromStr for Workload {
-    type Err = String;
-
-    fn from_str(name: &str) -> Result<Self, String> {
-        let found = Self::ALL.into_iter().find(|it| it.name() == name);
-        found.ok_or_else(|| format!("{name:?} is not a workload"))
-    }
-}
-
-impl Serialize for Workload {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(self.name())
-    }
-}
 
 /// The unit of a figure.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
@@ -104,6 +17,9 @@ pub enum Unit {
     /// Elapsed time.
     #[serde(rename = "s")]
     Seconds,
+    /// A size in memory or on disk.
+    #[serde(rename = "MiB")]
+    Mebibytes,
 }
 
 /// One figure of Quorate beside that of a reference system.
@@ -116,7 +32,7 @@ pub struct Comparison {
     pub workload: Workload,
     /// The measurement, in a workload that has several.
     pub part: Option<&'static str>,
-    /// How clients reach Quorate: `direct`, `endpoint`, `forwarded` or `socket`.
+    /// How clients reach Quorate: `endpoint`, `direct` or `forwarded`.
     pub path: &'static str,
     /// The number of clients.
     pub concurrency: usize,
@@ -130,7 +46,7 @@ pub struct Comparison {
     pub quorate: f64,
     /// The median of the reference system's turns.
     pub reference: Option<f64>,
-    /// The reference system: `stock`, `standbys` or `baseline`.
+    /// The reference: `stock`, `two-standbys`, `standbys` (five), `baseline` or `before`.
     pub versus: Option<&'static str>,
     /// Quorate's speed as a multiple of the reference's. Higher is better in every unit.
     pub ratio: Option<f64>,
@@ -141,6 +57,24 @@ pub struct Comparison {
 }
 
 impl Comparison {
+    /// Returns the range of Quorate's turns as a fraction of their median, if there are several.
+    #[must_use]
+    pub fn quorate_spread(&self) -> Option<f64> {
+        spread(&self.quorate_turns)
+    }
+
+    /// Returns the same for the reference system's turns.
+    #[must_use]
+    pub fn reference_spread(&self) -> Option<f64> {
+        spread(&self.reference_turns)
+    }
+
+    /// Returns whether this row only breaks down or repeats another, so that a summary omits it.
+    #[must_use]
+    pub fn is_detail(&self) -> bool {
+        self.part.is_some() && matches!(self.workload, Workload::Load | Workload::Standbys)
+    }
+
     /// Returns a row for one client of the endpoint, without figures.
     pub(super) const fn new(workload: Workload, unit: Unit, scale: u32) -> Self {
         Self {
@@ -170,7 +104,7 @@ impl Comparison {
         let reference = median(turns.to_vec());
         let ratio = match self.unit {
             Unit::Transactions | Unit::Connections => self.quorate / reference,
-            Unit::Seconds => reference / self.quorate,
+            Unit::Seconds | Unit::Mebibytes => reference / self.quorate,
         };
         Self {
             reference: Some(reference),
@@ -180,6 +114,12 @@ impl Comparison {
             ..self
         }
     }
+}
+
+fn spread(turns: &[f64]) -> Option<f64> {
+    let lowest = turns.iter().copied().reduce(f64::min)?;
+    let highest = turns.iter().copied().reduce(f64::max)?;
+    (turns.len() > 1).then(|| (highest - lowest) / median(turns.to_vec()))
 }
 
 /// What a comparison reports while it runs.
@@ -209,5 +149,11 @@ mod tests {
         };
         assert_eq!(ratio(Unit::Transactions), Some(0.5));
         assert_eq!(ratio(Unit::Seconds), Some(2.0));
+    }
+
+    #[test]
+    fn the_spread_is_the_range_over_the_median() {
+        assert_eq!(spread(&[5.0, 3.0, 4.0]), Some(0.5));
+        assert_eq!(spread(&[5.0]), None);
     }
 }

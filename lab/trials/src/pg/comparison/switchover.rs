@@ -1,7 +1,6 @@
 //! The first sequential scan after a switchover, on this build and on another.
 
-use super::turns::statement_seconds;
-use super::workloads::SCAN;
+use super::queries::SCAN;
 use super::{Run, Unit, Workload};
 use crate::pg::database::{ClusterOptions, Database};
 use crate::pg::{Result, Site};
@@ -10,14 +9,14 @@ impl Run<'_> {
     /// Measures the baseline executable, if there is one, on a cluster of its own.
     pub(super) fn baseline_scans(&self) -> Result<Option<Vec<f64>>> {
         let baseline = self.options.baseline.clone();
-        let Some(executable) = baseline.filter(|_| self.options.has(Workload::Switchover)) else {
+        let Some(executable) = baseline.filter(|_| self.has(Workload::Switchover)) else {
             return Ok(None);
         };
         let name = format!("the baseline {}", executable.display());
         let site = Site { executable, ..self.site.clone() };
         let cluster = Database::start(&site, ClusterOptions::default())
             .map_err(|error| format!("cannot start {name}: {error}"))?;
-        self.load(&name, &cluster.host)?;
+        self.load_untimed(&name, &cluster.host)?;
         self.notice("measuring the baseline's switchovers")?;
         self.first_scans(&cluster).map(Some)
     }
@@ -37,7 +36,7 @@ impl Run<'_> {
             cluster.prepare_takeover()?;
             self.warm(&[&cluster.host])?;
             cluster.run(&["switch"])?;
-            statement_seconds(&cluster.host, SCAN)
+            cluster.host.time(SCAN)
         };
         (0..self.options.turns).map(turn).collect()
     }

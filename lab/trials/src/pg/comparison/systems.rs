@@ -1,16 +1,20 @@
-//! The two systems of a comparison, and their bulk load.
+//! The systems of a comparison, and how clients reach them.
 
+use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::ops::Range;
+use std::path::PathBuf;
+use std::process::Command;
 
 use quorate_cluster::cluster::free_addresses;
+use quorate_postgres::Programs;
 
-use super::turns::{SETUP_SETTLE_MAX, seconds};
-use super::{Comparison, Run, Unit, Workload};
+use super::Run;
 use crate::pg::Result;
 use crate::pg::database::{ClusterOptions, Database};
 use crate::pg::sql::Host;
 use crate::pg::stock::Stock;
+use crate::process;
 
 /// Where the direct path may listen: below the ports of storage nodes and of outgoing connections.
 const DIRECT_PORTS: Range<u16> = 10_000..19_990;
@@ -18,96 +22,180 @@ const DIRECT_PORTS: Range<u16> = 10_000..19_990;
 /// How many random places in [`DIRECT_PORTS`] are tried.
 const PORT_ATTEMPTS: usize = 100;
 
-/// The parts of `pgbench -i`, with their initialization steps.
-const LOAD_PARTS: [(&str, &str); 3] = [("generate", "dtg"), ("vacuum", "v"), ("primary keys", "p")];
+/// The usual value of [`Target::path`].
+pub(super) const ENDPOINT: &str = "endpoint";
 
-/// A way for clients to reach Quorate.
-pub(super) struct Route {
-    /// The value of [`Comparison::path`].
+/// Quorate, or one of its peers.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) enum System {
+    Quorate,
+    /// One stock server.
+    Single,
+    /// The usual way to lose no commit with stock PostgreSQL.
+    TwoStandbys,
+    /// With the primary's own copy, a commit is on four of six copies, as on a volume.
+    FiveStandbys,
+}
+
+impl System {
+    pub(super) const PEERS: [Self; 3] = [Self::Single, Self::TwoStandbys, Self::FiveStandbys];
+
+    /// Returns the value of [`super::Comparison::versus`].
+    pub(super) const fn name(self) -> &'static str {
+        match self {
+            Self::Quorate => "quorate",
+            Self::Single => "stock",
+            Self::TwoStandbys => "two-standbys",
+            Self::FiveStandbys => "standbys",
+        }
+    }
+
+    /// Returns the number of stock standbys, and for how many of them a commit waits.
+    pub(super) const fn standbys(self) -> Option<(usize, usize)> {
+        match self {
+            Self::Quorate | Self::Single => None,
+            Self::TwoStandbys => Some((2, 1)),
+            Self::FiveStandbys => Some((5, 3)),
+        }
+    }
+}
+
+impl fmt::Display for System {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self {
+            Self::Quorate => "Quorate",
+            Self::Single => "the single stock server",
+            Self::TwoStandbys => "the primary with two standbys",
+            Self::FiveStandbys => "the primary with five standbys",
+        })
+    }
+}
+
+/// A way for clients to reach a system, with TLS.
+pub(super) struct Target {
+    pub(super) system: System,
+    /// For Quorate, the value of [`super::Comparison::path`].
     pub(super) path: &'static str,
     pub(super) host: Host,
 }
 
-/// The single stock server.
-pub(super) struct Single {
+impl Target {
+    pub(super) fn quorate(path: &'static str, host: &Host) -> Self {
+        Self { system: System::Quorate, path, host: host.with_tls() }
+    }
+}
+
+/// A running stock system.
+pub(super) struct Peer {
+    system: System,
     pub(super) server: Stock,
-    /// Its loopback address.
+    /// The loopback address of its primary.
     pub(super) host: Host,
 }
 
-/// The loaded systems.
+/// The running systems of a group.
 pub(super) struct Systems {
-    pub(super) cluster: Database,
-    /// The first address of the cluster's direct path.
-    pub(super) direct: SocketAddr,
-    /// `None` if no workload needs it.
-    pub(super) single: Option<Single>,
+    pub(super) programs: Programs,
+    pub(super) cluster: Option<Database>,
+    /// The options with which the cluster starts.
+    pub(super) cluster_options: ClusterOptions,
+    pub(super) peers: Vec<Peer>,
+    /// The password of the peers.
+    password: String,
 }
 
-pub(super) const NO_STOCK: &str = "the stock server was not started";
-
 impl Systems {
-    /// Starts and loads one system after the other, and reports [`Workload::Load`].
-    pub(super) fn load(run: &Run<'_>) -> Result<Self> {
-        let direct = free_direct_address()?;
-        let options = ClusterOptions { direct: Some(direct), ..ClusterOptions::default() };
-        let cluster = Database::start(run.site, options)?;
-        let ours = run.load("Quorate", &cluster.host)?;
-        if !run.options.needs_stock() {
-            return Ok(Self { cluster, direct, single: None });
+    /// Returns a group in which no system runs yet.
+    pub(super) fn new(run: &Run<'_>) -> Result<Self> {
+        let direct = run.options.has_direct_path.then(free_direct_address).transpose()?;
+        Ok(Self {
+            programs: Programs::find()?,
+            cluster: None,
+            cluster_options: ClusterOptions { direct, ..ClusterOptions::default() },
+            peers: Vec::new(),
+            password: format!("{:x}", quorate_runtime::env::real::random()?),
+        })
+    }
+
+    /// Starts `system` with an empty database and without stock standbys, and returns its primary.
+    /// An earlier instance is deleted first.
+    pub(super) fn start(&mut self, run: &Run<'_>, system: System) -> Result<Host> {
+        if system == System::Quorate {
+            self.cluster = None;
+            let cluster = self.cluster.insert(Database::start(run.site, self.cluster_options)?);
+            run.adopt_settings(cluster)?;
+            return Ok(cluster.host.with_tls());
         }
-        let (home, address) = (run.stock_home.path().join("single"), free_addresses(1)?.remove(0));
-        let server = Stock::start_at(&cluster.programs, &home, address, &cluster.password)?;
-        let host = Host::tcp(&cluster.programs, &[address], &cluster.password);
-        let theirs = run.load("stock PostgreSQL", &host)?;
-        if run.options.has(Workload::Load) {
-            let report = |part, ours: f64, theirs: f64| {
-                let row = Comparison { part, ..run.row(Workload::Load, Unit::Seconds) };
-                run.report(&row.measured(&[ours]).beside("stock", &[theirs]))
-            };
-            report(None, ours.iter().sum(), theirs.iter().sum())?;
-            for (((part, _), ours), theirs) in LOAD_PARTS.into_iter().zip(ours).zip(theirs) {
-                report(Some(part), ours, theirs)?;
-            }
+        self.peers.retain(|peer| peer.system != system);
+        let home = run.stock_home.path().join(system.name());
+        let address = free_addresses(1)?.remove(0);
+        let mut server = Stock::start_at(&self.programs, &home, address, &self.password)?;
+        server.enable_tls(&self.programs, &run.certificates().join("postgres.pem"))?;
+        run.memory.borrow().apply(&server, &self.programs)?;
+        server.shut_down()?;
+        server.restart(&self.programs)?;
+        let host = Host::tcp(&self.programs, &[address], &self.password).with_tls();
+        self.peers.push(Peer { system, server, host: host.clone() });
+        Ok(host)
+    }
+
+    /// Starts the stock standbys of `system`, if it has any.
+    pub(super) fn add_standbys(&mut self, system: System) -> Result {
+        let peer = self.peers.iter_mut().find(|peer| peer.system == system);
+        let Some((peer, (count, quorum))) = peer.zip(system.standbys()) else { return Ok(()) };
+        peer.server.add_synchronous_standbys(&self.programs, count, quorum, &self.password)
+    }
+
+    pub(super) fn peer(&self, system: System) -> Option<&Peer> {
+        self.peers.iter().find(|peer| peer.system == system)
+    }
+
+    /// Returns the single stock server, if it runs, and the programs to restart it with.
+    pub(super) fn single_mut(&mut self) -> Option<(&mut Peer, &Programs)> {
+        let single = self.peers.iter_mut().find(|peer| peer.system == System::Single)?;
+        Some((single, &self.programs))
+    }
+
+    /// Returns the endpoint of Quorate, or the primary of a peer, if that system runs.
+    pub(super) fn target(&self, system: System) -> Option<Target> {
+        if system == System::Quorate {
+            return Some(Target::quorate(ENDPOINT, &self.cluster.as_ref()?.host));
         }
-        Ok(Self { cluster, direct, single: Some(Single { server, host }) })
+        Some(Target { system, path: ENDPOINT, host: self.peer(system)?.host.clone() })
     }
 
-    pub(super) fn single(&self) -> Result<&Single> {
-        Ok(self.single.as_ref().ok_or(NO_STOCK)?)
+    /// Returns Quorate's endpoint and the single stock server, as far as they run.
+    pub(super) fn pair(&self) -> Vec<Target> {
+        [System::Quorate, System::Single].into_iter().filter_map(|own| self.target(own)).collect()
     }
 
-    pub(super) fn endpoint(&self) -> Route {
-        Route { path: "endpoint", host: self.cluster.host.clone() }
+    /// Returns the direct path to Quorate's primary, if it has one.
+    pub(super) fn direct_primary(&self) -> Option<Target> {
+        Some(Target::quorate("direct", &self.direct_host([0, 1])?))
     }
 
-    /// Returns the direct path and the endpoint of the primary.
-    pub(super) fn primary(&self) -> Vec<Route> {
-        vec![Route { path: "direct", host: self.direct_host([0, 1]) }, self.endpoint()]
+    /// Returns the direct path to Quorate's first read replica, if it has one.
+    pub(super) fn direct_replica(&self) -> Option<Target> {
+        Some(Target::quorate("direct", &self.direct_host([2, 3])?.read_only()))
     }
 
-    /// Returns the direct path of the first read replica, and the read-only `endpoint`.
-    pub(super) fn replica(&self, endpoint: Host) -> Vec<Route> {
-        let direct = Route { path: "direct", host: self.direct_host([2, 3]).read_only() };
-        vec![direct, Route { path: "endpoint", host: endpoint }]
-    }
-
-    fn direct_host(&self, offsets: [u16; 2]) -> Host {
-        let addresses = offsets.map(|it| (self.direct.ip(), self.direct.port() + it).into());
-        Host::tcp(&self.cluster.programs, &addresses, &self.cluster.password)
+    fn direct_host(&self, offsets: [u16; 2]) -> Option<Host> {
+        let first = self.cluster_options.direct?;
+        let addresses = offsets.map(|offset| (first.ip(), first.port() + offset).into());
+        Some(Host::tcp(&self.programs, &addresses, &self.cluster.as_ref()?.password))
     }
 }
 
 impl Run<'_> {
-    /// Creates the `pgbench` tables on `system`. Returns the seconds of each of [`LOAD_PARTS`].
-    pub(super) fn load(&self, system: &str, host: &Host) -> Result<Vec<f64>> {
-        let scale = self.options.scale;
-        self.notice(&format!("loading {system} at scale {scale}"))?;
-        self.settle(&[host], SETUP_SETTLE_MAX)?;
-        let part = |(_, steps)| seconds(|| host.pgbench(&format!("-i -q -s {scale} -I {steps}")));
-        let parts = LOAD_PARTS.into_iter().map(part).collect::<Result<_>>()?;
-        self.flush(host, SETUP_SETTLE_MAX)?;
-        Ok(parts)
+    /// Creates the certificate of the peers, with the same kind of key as the endpoint's.
+    pub(super) fn issue_certificate(&self) -> Result {
+        let mut certify = Command::new(&self.site.executable);
+        certify.args(["certify", "--volume", "1", "--postgres", "localhost", "--into"]);
+        Ok(process::output(certify.arg(self.certificates())).map(drop)?)
+    }
+
+    fn certificates(&self) -> PathBuf {
+        self.stock_home.path().join("certificates")
     }
 }
 

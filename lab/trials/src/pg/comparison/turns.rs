@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_cluster::database::wait;
 
-use super::systems::Route;
+use super::systems::{System, Target};
 use super::{Comparison, Run, Unit, Workload};
 use crate::pg::sql::Host;
 use crate::pg::{Result, children};
@@ -24,47 +24,80 @@ impl Run<'_> {
         Comparison::new(workload, unit, self.options.scale)
     }
 
-    /// Measures each of `routes` and the `stock` server in turns, and reports `row` for each route.
-    pub(super) fn compare(
-        &self,
-        row: &Comparison,
-        routes: &[Route],
-        stock: &Host,
-        turn: impl Fn(&Host) -> Result<f64>,
-    ) -> Result {
-        if routes.is_empty() {
-            return Ok(());
-        }
-        let (mut ours, mut theirs) = (vec![Vec::new(); routes.len()], Vec::new());
-        for _ in 0..self.options.turns {
-            let hosts = routes.iter().map(|route| &route.host).zip(&mut ours);
-            for (host, figures) in hosts.chain([(stock, &mut theirs)]) {
-                figures.push(turn(host)?);
-                self.settle(&[host], TURN_SETTLE_MAX)?;
-            }
-        }
-        routes.iter().zip(ours).try_for_each(|(&Route { path, .. }, ours)| {
-            self.report(&Comparison { path, ..row.measured(&ours).beside("stock", &theirs) })
-        })
+    /// Returns a row that is to be compared with `peer`.
+    pub(super) fn row_beside(&self, peer: System, workload: Workload, unit: Unit) -> Comparison {
+        Comparison { versus: Some(peer.name()), ..self.row(workload, unit) }
     }
 
-    /// Returns the `routes` that accept connections, and reports the others as skipped.
-    pub(super) fn usable(&self, workload: Workload, routes: Vec<Route>) -> Result<Vec<Route>> {
-        let mut usable = Vec::new();
-        for route in routes {
-            match route.host.probe() {
-                Ok(()) => usable.push(route),
-                Err(error) => {
-                    let reason = format!("the {} path is unavailable: {error}", route.path);
-                    self.skip(workload, reason.trim_end())?;
-                }
+    /// Returns a row that is to be compared with the single stock server.
+    pub(super) fn single_row(
+        &self,
+        workload: Workload,
+        part: Option<&'static str>,
+        unit: Unit,
+    ) -> Comparison {
+        Comparison { part, ..self.row_beside(System::Single, workload, unit) }
+    }
+
+    /// Measures the `targets` in turns, and records their figures in `rows`. Quorate's come first.
+    pub(super) fn compare(
+        &self,
+        rows: &[Comparison],
+        targets: &[Target],
+        turn: impl Fn(&Target) -> Result<f64>,
+    ) -> Result {
+        let mut figures = vec![Vec::new(); targets.len()];
+        for _ in 0..self.options.turns {
+            for (target, figures) in targets.iter().zip(&mut figures) {
+                figures.push(turn(target)?);
+                self.settle(&[&target.host], TURN_SETTLE_MAX)?;
             }
         }
-        Ok(usable)
+        for (target, figures) in targets.iter().zip(figures) {
+            for row in rows {
+                let row = Comparison { path: target.path, ..row.clone() };
+                self.record(&row, target.system, &figures)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Records the `turns` of `system` in `row`. Those of Quorate are kept until the row's peer
+    /// has been measured, and those of other peers are ignored.
+    pub(super) fn record(&self, row: &Comparison, system: System, turns: &[f64]) -> Result {
+        if system == System::Quorate {
+            self.pending.borrow_mut().push(row.measured(turns));
+            return Ok(());
+        }
+        if row.versus != Some(system.name()) {
+            return Ok(());
+        }
+        let key = |row: &Comparison| (row.workload, row.part, row.concurrency, row.versus);
+        let mut pending = self.pending.borrow_mut();
+        let mut complete = pending.extract_if(.., |ours| key(ours) == key(row));
+        complete.try_for_each(|ours| self.report(&ours.beside(system.name(), turns)))
+    }
+
+    /// Returns the `direct` path if it accepts connections, and otherwise reports it as skipped.
+    pub(super) fn usable(&self, workload: Workload, direct: Option<Target>) -> Result<Vec<Target>> {
+        if let Some(Err(error)) = direct.as_ref().map(|target| target.host.probe()) {
+            self.skip(workload, format!("the direct path is unavailable: {error}").trim_end())?;
+            return Ok(Vec::new());
+        }
+        Ok(direct.into_iter().collect())
+    }
+
+    /// [`Self::warm`] for `targets`, which it returns.
+    pub(super) fn warmed(&self, targets: Vec<Target>) -> Result<Vec<Target>> {
+        self.warm(&targets.iter().map(|target| &target.host).collect::<Vec<_>>())?;
+        Ok(targets)
     }
 
     /// Fills the caches of `hosts`, and waits for the background work that this causes.
     pub(super) fn warm(&self, hosts: &[&Host]) -> Result {
+        if hosts.is_empty() {
+            return Ok(());
+        }
         hosts.iter().try_for_each(|host| host.warm())?;
         self.settle(hosts, SETUP_SETTLE_MAX)
     }
@@ -95,35 +128,11 @@ impl Run<'_> {
     pub(super) fn turn_arguments(&self, script: &str, clients: usize) -> String {
         format!("-b {script} -c {clients} -j 2 -T {}", self.options.seconds)
     }
-
-    /// Returns the `pgbench` arguments of a turn of TPC-B.
-    pub(super) fn tpcb_arguments(&self, clients: usize) -> String {
-        let script = if self.options.is_simple_update { "simple-update" } else { "tpcb-like" };
-        self.turn_arguments(script, clients)
-    }
 }
 
 /// Returns the duration of `work` in seconds.
 pub(super) fn seconds<T>(work: impl FnOnce() -> Result<T>) -> Result<f64> {
     timed(work).map(|(time, _)| time.as_secs_f64())
-}
-
-/// Returns the transactions per second in the `output` of `pgbench`.
-pub(in crate::pg) fn rate(output: &str) -> Result<f64> {
-    figure(output, "tps = ")
-}
-
-/// Returns the number that follows `label` in the `output` of `pgbench`.
-pub(in crate::pg) fn figure(output: &str, label: &str) -> Result<f64> {
-    let rest = output.lines().find_map(|line| line.strip_prefix(label));
-    let number = rest.and_then(|rest| rest.split([' ', '/']).next()?.parse().ok());
-    Ok(number.ok_or_else(|| format!("the output of pgbench has no line `{label}`"))?)
-}
-
-/// Returns the duration of `sql` in seconds, without that of connecting.
-pub(super) fn statement_seconds(host: &Host, sql: &str) -> Result<f64> {
-    let mut session = host.connect("")?;
-    seconds(|| session.query(sql))
 }
 
 /// [`wait`], which a signal ends early.
