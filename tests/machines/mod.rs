@@ -12,6 +12,7 @@ mod growth;
 mod history;
 mod interruptions;
 mod manual;
+mod mirror;
 mod mistakes;
 mod network;
 mod outages;

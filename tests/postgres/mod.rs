@@ -10,6 +10,7 @@ mod health;
 mod import;
 mod lifecycle;
 mod major_upgrade;
+mod mirror;
 mod outages;
 mod own_mount;
 mod pause;

@@ -141,6 +141,8 @@ fn a_new_primary_loads_the_working_set_of_a_replica() {
     });
 
     query(&home, "copy (select where false) to program 'rm -f ../working-set.txt'");
+    // As on another machine.
+    fs::remove_dir_all(home.join("mirror")).unwrap();
     succeed(&["pg", "switch", "--dir", text(&home)]);
     let log = home.join(active_writer(&home).unwrap()).join("messages.txt");
     wait_until("the working set is loaded", || {

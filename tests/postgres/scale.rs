@@ -122,6 +122,8 @@ fn a_new_primary_loads_what_the_previous_one_used_but_no_bulk_load() {
     wait_long_until("the set is stored", || query(home, stored) == "t");
     query(home, "checkpoint");
     wait_long_until("there is a standby", || has_standby(&up));
+    // As on another machine.
+    fs::remove_dir_all(home.join("mirror")).unwrap();
     kill_primary(&up);
     wait_long_until("the set is loaded", || {
         let log = |writer| fs::read_to_string(home.join(writer).join("messages.txt"));

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 
 use quorate_trials::pg::Site;
-use quorate_trials::pg::torture::{self, Findings, Options};
+use quorate_trials::pg::torture::{self, Findings, MirrorStress, Options};
 use quorate_trials::results::build_id;
 use quorate_trials::stats::Distribution;
 
@@ -13,6 +13,12 @@ use crate::commands::lab;
 use crate::ui::print_json;
 
 mod machines;
+
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum MirrorArg {
+    Small,
+    Damaged,
+}
 
 /// Inject faults into a temporary PostgreSQL cluster and verify its data.
 ///
@@ -39,6 +45,9 @@ pub(crate) struct PgTorture {
     /// Number of commits to read back from a read replica
     #[arg(long, value_name = "N", default_value_t = 900)]
     reads: u64,
+    /// Run with 2 MB of shared buffers, and with a mirror that has 4 MB or is damaged under load
+    #[arg(long, conflicts_with = "machines")]
+    mirror: Option<MirrorArg>,
     /// Append to this results file, and report the totals of its runs with the same build ID
     #[arg(long, value_name = "FILE")]
     resume: Option<PathBuf>,
@@ -51,7 +60,7 @@ pub(crate) struct PgTorture {
 
 impl PgTorture {
     pub(crate) fn execute(self) -> Outcome {
-        let Self { dir: directory, cycles, prefixes, reads, resume, json, machines } = self;
+        let Self { dir: directory, cycles, prefixes, reads, mirror, resume, json, machines } = self;
         lab::require_absent(&directory)?;
         if machines.machines {
             return machines.execute(directory, json);
@@ -59,7 +68,11 @@ impl PgTorture {
         let mut results = lab::results(resume.as_deref())?;
         let site = Site { executable: std::env::current_exe()?, directory };
         let record = |run| results.add(Findings { mount: build_id().into(), ..run });
-        torture::run(&site, Options { cycles, prefixes, reads }, record)?;
+        let mirror = mirror.map(|mirror| match mirror {
+            MirrorArg::Small => MirrorStress::Small,
+            MirrorArg::Damaged => MirrorStress::Damaged,
+        });
+        torture::run(&site, Options { cycles, prefixes, reads, mirror }, record)?;
         let all = Findings::total(results.runs(), build_id());
         if json {
             return print_json(&all);

@@ -16,6 +16,11 @@ pub fn raise() {
     let _ = setpriority_process(None, HIGH);
 }
 
+/// Lowers the priority of this thread and of the threads that it starts later.
+pub(crate) fn lower() {
+    let _ = setpriority_process(None, -HIGH);
+}
+
 /// Moves this process into its own session with a high priority, for the reason that [`set`] gives.
 /// It loses its terminal, so it must be a process that exits with its parent.
 pub fn start_session() {

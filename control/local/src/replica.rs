@@ -24,6 +24,7 @@ use quorate_core::global::{Progress, Role};
 use quorate_fs::files::{Reads, Syncs};
 use quorate_fs::fuse::{KernelCache, Users};
 use quorate_fs::layout::SUPERBLOCK;
+use quorate_fs::mirror::{DIRECTORY as MIRROR_DIRECTORY, Mirror};
 use quorate_fs::mounting::{MountOptions, Mounting};
 use quorate_fs::overlay::{Overlay, Snapshot};
 use quorate_fs::pinned::Pinned;
@@ -409,6 +410,7 @@ impl ReplicaProcess<'_> {
         let hold = Hold::acquire(&leader.sockets, is_abandoned)?;
         replica::prepare(programs, &leader.sockets, is_abandoned)?;
         Waiting::Replay.publish(&slot.join(SOCKETS));
+        let borrowed = Mirror::borrow(&directory.join(MIRROR_DIRECTORY), file.volume());
         // The thread that reads the snapshot inherits the priority, here and after a failover.
         let pin = || Pinned::new(file.connect(WRITER_TIMEOUT)?, &file.access(), WRITER_TIMEOUT);
         let pinned = priority::raised(pin)?;
@@ -432,6 +434,7 @@ impl ReplicaProcess<'_> {
             owner: programs.owner(),
             users: Users::Server,
         };
+        let point = (epoch, pinned.point());
         let source = Source::follow(pinned, file.volume(), directory.clone());
         let overlay = Overlay::new(source, &home)?;
         let progress = activity::reading("mounting the snapshot");
@@ -445,6 +448,9 @@ impl ReplicaProcess<'_> {
             password: directory.join(PASSWORD_FILE),
         };
         let files = mounting.files();
+        if let Some(borrowed) = borrowed {
+            crate::mirror::lend(borrowed, files, point, file.clone());
+        }
         ownership::adopt(programs, files)?;
         publisher.watch(files, &memory);
         priority::raised(|| snapshot::keep_pinned(files, writers.clone()))?;

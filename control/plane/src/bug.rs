@@ -205,13 +205,23 @@ pub enum PlaneBug {
     DoubtfulEntryListed,
     /// A manifest lists a page whose last write is not durable.
     UnsettledPageListed,
+    /// The pages that have changed since a manifest's point stay in the mirror.
+    ChangesIgnored,
+    /// A manifest is used although the volume has been backtracked since.
+    BacktrackKeepsMirror,
+    /// What is read from the mirror's file is trusted.
+    NoHashCheck,
+    /// A page that was written while it was being fetched enters the mirror in its old version.
+    LateFetchRecorded,
+    /// Servers can still read a page that the mirror has dropped.
+    TagKept,
+    /// A sync, or a write of `pg_control`, does not wait for deferred pages.
+    NoBarrier,
     /// A deferred page that is written again counts as deferred after an earlier barrier.
     RewriteEscapesBarrier,
     /// A barrier ships the pages, but not the inodes that name them.
     BarrierSkipsInodes,
-    /// A deferred page is shipped although it has been freed.
-    FreedPageStaysDeferred,
-    /// The same although a later version has been logged.
+    /// A deferred page is shipped although a later version has been logged.
     ReplacedPageStaysDeferred,
     /// An inode is logged before its new pages.
     NewPageNotEmptied,

@@ -4,7 +4,7 @@
 //! make every prefix of the log a state that a power failure could leave on a disk:
 //!
 //! 1. A [`Barrier`] ships everything in its scope that was deferred before it.
-//! 2. A page that is freed, or written otherwise, is dropped. It would overwrite its next owner's.
+//! 2. A page that is logged otherwise is dropped. It would overwrite that, or its next owner's data.
 //! 3. An inode is logged only after each of its new pages, even if that is logged empty. A reused
 //!    page still has the contents of another file.
 
@@ -97,11 +97,9 @@ impl<T> Deferred<T> {
     }
 
     /// Drops the writes of `pages`, which have been freed.
-    pub fn free(&mut self, bug: Seeded, pages: Range<PageId>) {
-        if bug != Some(PlaneBug::FreedPageStaysDeferred) {
-            let freed = Vec::from_iter(self.pages.range(pages.clone()).map(|(page, _)| *page));
-            freed.into_iter().for_each(|page| _ = self.remove(page));
-        }
+    pub fn free(&mut self, pages: Range<PageId>) {
+        let freed = Vec::from_iter(self.pages.range(pages.clone()).map(|(page, _)| *page));
+        freed.into_iter().for_each(|page| _ = self.remove(page));
         self.grown.extract_if(pages, |_, _| true).for_each(drop);
     }
 

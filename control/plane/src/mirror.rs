@@ -213,6 +213,12 @@ impl<const PAGES: usize> MirrorTable<PAGES> {
         self.chunks.len() >= self.limit
     }
 
+    /// Returns whether there is a slot for [`Self::take_vacated`].
+    #[must_use]
+    pub fn has_vacated(&self) -> bool {
+        !self.vacated.is_empty()
+    }
+
     /// Takes a slot whose disk space can be freed. It is not used before [`Self::add_hole`].
     pub fn take_vacated(&mut self) -> Option<usize> {
         self.vacated.pop_last()

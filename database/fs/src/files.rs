@@ -146,7 +146,8 @@ struct State {
 impl State {
     /// Returns the current contents of a page, if they are in memory.
     fn block(&mut self, page: PageId) -> Option<Block> {
-        self.deferring.writes.get(page).cloned().or_else(|| self.cache.get(page))
+        let deferred = self.deferring.writes.get(page).map(|block| Arc::clone(&block.contents));
+        deferred.or_else(|| self.cache.get(page))
     }
 }
 
@@ -416,7 +417,7 @@ impl<P: Pages> Files<P> {
         let freed = state.tree.space.take_freed();
         for extent in &freed {
             let pages = PageId::new(extent.start)..PageId::new(extent.end());
-            state.deferring.writes.free(SOUND, pages);
+            state.deferring.writes.free(pages);
         }
         if let Some(mirror) = self.mirror() {
             mirror.forget(changed, freed.iter().map(|extent| extent.start..extent.end()));

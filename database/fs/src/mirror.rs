@@ -41,6 +41,9 @@ mod publishing;
 /// The name of a mirror's directory.
 pub const DIRECTORY: &str = "mirror";
 
+/// The name of its index in the memory map of a server.
+pub const INDEX_NAME: &str = "quorate-mirror-index";
+
 const PAGES_FILE: &str = "pages";
 
 /// The number of adjacent pages of the volume that are stored and evicted together.
@@ -54,12 +57,6 @@ const BLOCK: u64 = BLOCK_BYTES as u64;
 #[must_use]
 pub(crate) struct Unwritten(Vec<(u64, Block)>);
 
-impl Unwritten {
-    pub(crate) const fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-}
-
 /// The mirror of one volume.
 #[derive(Debug)]
 pub struct Mirror {
@@ -67,6 +64,7 @@ pub struct Mirror {
     volume: VolumeId,
     seed: Seed,
     file: Box<dyn Medium>,
+    is_borrowed: bool,
     budget: Budget,
     state: Mutex<State>,
     /// The number of failed reads and writes.
@@ -95,6 +93,11 @@ impl State {
     }
 }
 
+/// Returns the length of a mirror's file, in chunks.
+fn slots(file: &File) -> io::Result<usize> {
+    usize::try_from(file.metadata()?.len().div_ceil(CHUNK_BYTES)).map_err(io::Error::other)
+}
+
 impl Mirror {
     /// Opens or creates the mirror of `volume` in `directory`. If it has contents, returns the
     /// point at which they were current. They are misses until [`Self::confirm`].
@@ -111,15 +114,25 @@ impl Mirror {
         if file.metadata()?.len() > most {
             file.set_len(most)?;
         }
-        let end = usize::try_from(file.metadata()?.len().div_ceil(CHUNK_BYTES)).unwrap_or_default();
         let (seed, stamp, chunks) = match Manifest::load(directory, volume) {
             Some(Manifest { seed, stamp, chunks, .. }) => (seed, Some(stamp), chunks),
             None => (Seed([random()?, random()?]), None, Vec::new()),
         };
-        let table = MirrorTable::open(SOUND, end, chunks);
+        let table = MirrorTable::open(SOUND, slots(&file)?, chunks);
         let mirror = Self::over(Box::new(file), (directory, volume), seed, budget, table);
         mirror.apply_budget();
         Ok((mirror, stamp))
+    }
+
+    /// Opens the mirror of another process for reading, if it has contents of `volume`. Returns it
+    /// with their point, as [`Self::open`] does. The pages that its owner replaces become misses.
+    #[must_use]
+    pub fn borrow(directory: &Path, volume: VolumeId) -> Option<(Self, Stamp)> {
+        let file = File::open(directory.join(PAGES_FILE)).ok()?;
+        let Manifest { seed, stamp, chunks, .. } = Manifest::load(directory, volume)?;
+        let table = MirrorTable::open(SOUND, slots(&file).ok()?, chunks);
+        let mirror = Self::over(Box::new(file), (directory, volume), seed, Budget::fixed(0), table);
+        Some((Self { is_borrowed: true, ..mirror }, stamp))
     }
 
     fn over(
@@ -130,8 +143,8 @@ impl Mirror {
         table: MirrorTable<CHUNK_PAGES>,
     ) -> Self {
         let state = Mutex::new(State { table, publisher: None });
-        let errors = AtomicU64::new(0);
-        Self { directory: directory.into(), volume, seed, file, budget, state, errors }
+        let (directory, errors) = (directory.into(), AtomicU64::new(0));
+        Self { directory, volume, seed, file, is_borrowed: false, budget, state, errors }
     }
 
     /// Starts to use the contents that were found, except the pages that have `changed` since their
@@ -148,6 +161,11 @@ impl Mirror {
     /// Returns whether further pages would replace others.
     pub fn is_full(&self) -> bool {
         self.state.lock().table.is_full()
+    }
+
+    /// Returns whether [`Self::maintain`] would free disk space.
+    pub fn has_vacated(&self) -> bool {
+        self.state.lock().table.has_vacated()
     }
 
     /// Adapts its size to the free disk space, and frees that of dropped chunks. Call this about
@@ -193,7 +211,7 @@ impl Mirror {
     /// that are still current afterwards are to be [recorded](Self::record).
     pub(crate) fn stage<'a>(&self, pages: impl Iterator<Item = (PageId, &'a Block)>) -> Vec<u64> {
         let (mut unwritten, mut hashes) = (Unwritten::default(), Vec::new());
-        for (page, block) in pages {
+        for (page, block) in pages.filter(|_| !self.is_borrowed) {
             let position = self.state.lock().change(|table, revoked| table.admit(page, revoked));
             unwritten.0.extend(position.map(|position| (position, Arc::clone(block))));
             hashes.push(self.seed.hash(block));
@@ -244,8 +262,11 @@ impl Mirror {
         });
     }
 
-    pub(crate) fn touch(&self, page: PageId) {
-        self.state.lock().table.touch(page);
+    /// Records that a page is in use. Returns whether the mirror has it.
+    pub(crate) fn touch(&self, page: PageId) -> bool {
+        let table = &mut self.state.lock().table;
+        table.touch(page);
+        table.get(page).is_some()
     }
 
     /// Lets servers read the blocks of `file` from `first` on, which are in these `pages`. The file

@@ -395,6 +395,10 @@ impl Tree {
         self.show(id)
     }
 
+    pub(crate) fn regular_files(&self) -> impl Iterator<Item = PageId> {
+        self.inodes.iter().filter(|(_, inode)| inode.kind == Kind::File).map(|(id, _)| *id)
+    }
+
     /// Returns the files that the kernel has looked up.
     pub(crate) fn remembered_files(&self) -> Vec<PageId> {
         let is_known = |inode: &Inode| inode.kind == Kind::File && inode.lookups > 0;

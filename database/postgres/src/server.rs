@@ -136,7 +136,9 @@ impl Server {
             sockets += &format!(", {}", intake.directory()?.display());
             settings.extend(intake.settings());
         }
-        let mirror = mirror_descriptors(files, &places.files);
+        // A replica's latest pages are in the kernel's cache alone.
+        let mirror = (role == Role::Primary).then(|| mirror_descriptors(files, &places.files));
+        let mirror = mirror.flatten();
         if intake.is_some() || mirror.is_some() {
             quorate_preload::preload(&mut command).map_err(doing("starting the server"))?;
         }

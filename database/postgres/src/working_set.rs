@@ -21,8 +21,10 @@ use quorate_runtime::state_file;
 
 use crate::DATA;
 
-pub mod loading;
+mod loading;
 pub(crate) mod primary;
+
+pub use loading::warm;
 
 /// The file in a replica's directory, and in the root of the volume. Each line is the path of a
 /// relation file in the data directory, followed by the numbers of its extents.

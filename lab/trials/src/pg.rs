@@ -19,6 +19,7 @@ pub mod first_query;
 mod inserter;
 mod lag;
 mod machines;
+mod mirror_faults;
 mod patroni;
 mod prefix;
 pub mod regions;

@@ -8,10 +8,12 @@ mod census;
 mod cleanup;
 mod custody;
 mod cutover;
+mod deferral;
 mod disk_history;
 mod founding;
 mod handoff;
 mod healing;
+mod mirror;
 mod offers;
 mod operation;
 mod point_coverage;
@@ -34,7 +36,7 @@ pub use report::{DetectedBug, PlaneReport};
 pub type Check = fn(&mut PlaneReport);
 
 /// All models, by name.
-pub const MODELS: [(&str, Check); 23] = [
+pub const MODELS: [(&str, Check); 25] = [
     ("register", register::check),
     ("supervision", supervision::check),
     ("standby", standby::check),
@@ -58,4 +60,6 @@ pub const MODELS: [(&str, Check); 23] = [
     ("point-coverage", point_coverage::check),
     ("stall-guard", stall_guard::check),
     ("handoff", handoff::check),
+    ("mirror", mirror::check),
+    ("deferral", deferral::check),
 ];

@@ -5,22 +5,17 @@ use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Duration;
 
-use quorate_backup::archiver::has_continued_from;
-use quorate_backup::layer::Point;
-use quorate_core::lsn::Lsn;
 use quorate_core::page_set::PageSet;
 use quorate_fs::files::Files;
 use quorate_fs::mirror::{DIRECTORY, Mirror, Stamp};
 use quorate_fs::mounting::{Mounting, WritableVolume};
 use quorate_runtime::clock::{Clock, Timestamp};
-use quorate_volume::changes::{ScanError, VolumeLog};
 use quorate_volume::client::Client;
 
 use super::opening::Epoch;
+use crate::mirror::{REQUEST_TIMEOUT, changes_since};
 
 const POLL: Duration = Duration::from_secs(1);
-
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// After so many failed scans, the mirror's contents are discarded.
 const SCANS_MAX: usize = 30;
@@ -36,7 +31,7 @@ impl Epoch<'_> {
         if self.programs.is_none() {
             return;
         }
-        let stamp = match Mirror::open(&self.settings.join(DIRECTORY), self.config.volume) {
+        let stamp = match Mirror::open(&self.cluster.join(DIRECTORY), self.config.volume) {
             Ok((mirror, stamp)) => {
                 mounting.files().attach_mirror(mirror);
                 stamp
@@ -44,12 +39,11 @@ impl Epoch<'_> {
             Err(error) => return tracing::warn!(%error, "running without a mirror"),
         };
         let (access, listen, epoch) = (self.config.access(), self.listen, self.opened.epoch);
-        // The members are reported after this, and the mirror sees every later write.
+        // The mirror sees every later write.
         let end = mounting.files().pages().own().volume().vdl();
-        let scan = move |stamp| -> Result<_, Box<dyn Error>> {
-            let mut client = Client::connect_to_self(listen, epoch, &access, REQUEST_TIMEOUT)?;
-            let log = VolumeLog { access: &access, epoch, members: &client.members()? };
-            Ok(changes_since(&log, stamp, end)?)
+        let scan = move |stamp| {
+            let mut own = Client::connect_to_self(listen, epoch, &access, REQUEST_TIMEOUT)?;
+            changes_since(stamp, (epoch, end), &mut own, &access)
         };
         let files = Arc::downgrade(mounting.files());
         let _ = thread::Builder::new().name("mirror".into()).spawn(move || {
@@ -57,21 +51,6 @@ impl Epoch<'_> {
             maintain(&files)
         });
     }
-}
-
-/// Returns the pages that have changed after `stamp`, up to the durable point `end`. Returns `None`
-/// if the volume has not continued from there.
-pub(super) fn changes_since(
-    log: &VolumeLog<'_>,
-    Stamp { writer, lsn }: Stamp,
-    end: Lsn,
-) -> Result<Option<PageSet>, ScanError> {
-    if !has_continued_from(&log.history()?, Point { lsn, writer: writer.get() }, end) {
-        return Ok(None);
-    }
-    let mut changed = PageSet::default();
-    log.changes(lsn, end, &mut |record| changed.insert(record.page))?;
-    Ok(Some(changed))
 }
 
 fn open(files: &Weak<WriterFiles>) -> Option<Arc<WriterFiles>> {

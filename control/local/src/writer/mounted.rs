@@ -17,7 +17,7 @@ use quorate_volume::writer::WriterError;
 use super::opening::Epoch;
 use super::{WriterOptions, log_opened, return_to_standby};
 use crate::signals::{self, Polled};
-use crate::{mount, priority};
+use crate::{mirror, mount, priority};
 
 /// How often binding this process's previous address is retried: for ten seconds.
 const LISTEN_RETRIES: u32 = 500;
@@ -62,7 +62,10 @@ pub(super) fn serve(
     // After the volume is lost, the previous listener may stay open for a moment.
     let mut retries = 0;
     loop {
-        let ending = match mount::open_volume(config.clone(), listen, &stop) {
+        let warming = programs.as_ref().and_then(|_| mirror::keep_warm(options.home().join("..")));
+        let opened = mount::open_volume(config.clone(), listen, &stop);
+        drop(warming);
+        let ending = match opened {
             Ok(None) => Ending::Stopped,
             Ok(Some(volume)) => {
                 log_opened(&config, listen, volume.opened());

@@ -2,7 +2,7 @@
 //!
 //! A page that is written several times in a row is then logged once, and a commit does not queue
 //! behind a checkpoint's pages. [`quorate_plane::deferral`] has the rules. The pages stay in memory
-//! until they are shipped, so that no fault of the mirror can lose one.
+//! until they are shipped, and enter the mirror only then, so that no fault of that can lose one.
 
 use std::collections::VecDeque;
 use std::sync::Weak;
@@ -28,15 +28,27 @@ const DATA_DIRECTORY: &[u8] = b"data";
 /// A page is shipped after between one and two of these.
 const AGE: Duration = Duration::from_millis(500);
 
+/// Or when so many later ones are deferred. A bulk load extends a relation with a page of zeros, and
+/// fills that 2,048 pages later.
+const KEPT_PAGES: u64 = 3072;
+
 /// The most batches of shipped pages in flight. A commit waits behind them.
 const BATCHES_MAX: usize = 4;
 
 /// How long the idle shipper sleeps before it checks whether the files still exist.
 const IDLE: Duration = Duration::from_secs(5);
 
+/// A block of a file.
+#[derive(Clone, Debug)]
+pub(super) struct DeferredBlock {
+    pub(super) file: PageId,
+    pub(super) number: u64,
+    pub(super) contents: Block,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Deferring {
-    pub(super) writes: Deferred<Block>,
+    pub(super) writes: Deferred<DeferredBlock>,
     /// The last batches that were shipped.
     batches: VecDeque<Sequence>,
     /// The background thread, while it is idle.
@@ -69,9 +81,10 @@ impl<P: Pages> Files<P> {
         blocks: &[(Written, Block)],
     ) {
         self.invalidate(state, blocks.iter().map(|(written, _)| written.page));
-        for (Written { page, is_new, .. }, block) in blocks {
+        for (Written { block: number, page, is_new }, contents) in blocks {
             state.cache.supersede(*page);
-            state.deferring.writes.write(SOUND, file, (*page, *is_new), block.clone());
+            let block = DeferredBlock { file, number: *number, contents: contents.clone() };
+            state.deferring.writes.write(SOUND, file, (*page, *is_new), block);
         }
         if has_grown {
             state.deferring.writes.grow(file);
@@ -114,8 +127,9 @@ impl<P: Pages> Files<P> {
     /// Adds to the log all that is deferred now, of one `file` or of all.
     pub(crate) fn ship(&self, file: Option<PageId>) -> Result<(), Errno> {
         let barrier = self.lock().deferring.writes.barrier(file);
-        while !self.lock().deferring.writes.has_passed(barrier) {
-            self.ship_batch(|writes| writes.ship(SOUND, barrier))?;
+        // A sync of the WAL must not wait for the batches of others.
+        if self.has_deferred(file) {
+            while self.ship_batch(|writes| writes.ship(SOUND, barrier))? {}
         }
         Ok(())
     }
@@ -123,21 +137,22 @@ impl<P: Pages> Files<P> {
     /// Ships up to a batch of what `next` returns. Returns whether there may be more.
     fn ship_batch(
         &self,
-        next: impl Fn(&mut Deferred<Block>) -> Option<Shipment<Block>>,
+        next: impl Fn(&mut Deferred<DeferredBlock>) -> Option<Shipment<DeferredBlock>>,
     ) -> Result<bool, Errno> {
         let batches = self.lock().deferring.batches.clone();
         let awaited = batches.iter().nth_back(BATCHES_MAX - 1).copied().unwrap_or_default();
         self.journal.sync_through(awaited).map_err(|_| Errno::IO)?;
-        let state = &mut *self.lock();
-        let mut count = 0;
+        let mut guard = self.lock();
+        let (state, mut count, mut shipped) = (&mut *guard, 0, Vec::new());
         while count < BATCH_PAGES
             && let Some(shipment) = next(&mut state.deferring.writes)
         {
             count += 1;
             match shipment {
                 Shipment::Page(page, block) => {
-                    self.enqueue(state, vec![(page, trimmed(&block))], vec![(page, block)])?;
-                    self.is_mirrored(page).then(|| state.cache.evict(page));
+                    let (image, kept) = (trimmed(&block.contents), block.contents.clone());
+                    self.enqueue(state, vec![(page, image)], vec![(page, kept)])?;
+                    shipped.push((page, block));
                 }
                 Shipment::Inode(file) => {
                     let mut changes = Changes::default();
@@ -146,6 +161,7 @@ impl<P: Pages> Files<P> {
                 }
             }
         }
+        let unwritten = self.mirror_shipped(state, shipped);
         if count == BATCH_PAGES {
             self.flush(state)?;
             let batches = &mut state.deferring.batches;
@@ -154,14 +170,15 @@ impl<P: Pages> Files<P> {
         } else if count > 0 {
             self.journal.put_off();
         }
+        drop(guard);
+        self.mirror().inspect(|mirror| mirror.write(&unwritten));
         Ok(count == BATCH_PAGES)
     }
 }
 
-/// Ships the pages that have been deferred for a while, and the oldest before their limit is
-/// reached. Runs until `files` is dropped or has failed.
+/// Ships the pages that have been deferred for long enough, until `files` is dropped or has failed.
 pub(crate) fn ship_in_background<P: Pages>(weak: &Weak<Files<P>>) -> Option<()> {
-    /// How often the limit is checked for each [`AGE`].
+    /// How often the number of pages is checked for each [`AGE`].
     const POLLS: u32 = 25;
     let barrier = || Some(weak.upgrade()?.lock().deferring.writes.barrier(None));
     let ship = |barrier: Barrier| {
@@ -170,7 +187,7 @@ pub(crate) fn ship_in_background<P: Pages>(weak: &Weak<Files<P>>) -> Option<()> 
     let is_filling = || {
         let files = weak.upgrade()?;
         let state = files.lock();
-        Some(state.deferring.writes.pages().len() as u64 > state.cache.blocks() / 4)
+        Some(state.deferring.writes.pages().len() as u64 > KEPT_PAGES.min(state.cache.blocks() / 4))
     };
     loop {
         let files = weak.upgrade()?;

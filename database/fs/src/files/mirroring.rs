@@ -7,17 +7,19 @@ use std::os::fd::OwnedFd;
 use quorate_core::id::PageId;
 use quorate_preload::index::{SPAN_BLOCKS, USAGE_BLOCKS};
 
-use super::{Files, State};
-use crate::cache::Block;
+use super::deferring::DeferredBlock;
+use super::{Files, State, relations};
 use crate::layout::BLOCK_BYTES;
 use crate::mirror::{Mirror, Stamp, Unwritten};
 use crate::pages::Pages;
-use crate::tree::Written;
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
 
 /// How many of the ranges that servers have used are looked up under one hold of the lock.
 const USED_AT_ONCE: usize = 1024;
+
+/// How many pages are fetched at once to fill the mirror.
+const FILLED_AT_ONCE: usize = 512;
 
 impl<P: Pages> Files<P> {
     /// Keeps relation pages in `mirror` from now on. No write may be in flight.
@@ -47,7 +49,7 @@ impl<P: Pages> Files<P> {
         for used in mirror.take_used().chunks(USED_AT_ONCE) {
             let state = self.lock();
             let pages = used.iter().flat_map(|(file, block)| state.tree.pages_of(*file, *block, 1));
-            pages.flatten().flatten().for_each(|page| mirror.touch(page));
+            pages.flatten().flatten().for_each(|page| _ = mirror.touch(page));
             drop(state);
             let _ = self.admit(|gate| {
                 for (file, block) in used {
@@ -57,6 +59,26 @@ impl<P: Pages> Files<P> {
             });
         }
         mirror.maintain();
+    }
+
+    /// Fetches the relation files into the mirror, the smallest first, until that is full or the
+    /// time `is_over`.
+    pub fn fill_mirror(&self, is_over: &dyn Fn() -> bool) {
+        let Some(mirror) = self.mirror() else { return };
+        let mut files = relations::all(&self.lock().tree);
+        files.sort_unstable();
+        let spans = files.into_iter().flat_map(|(size, file)| {
+            (0..size.div_ceil(SPAN_BLOCKS * BLOCK)).map(move |span| (file, span * SPAN_BLOCKS))
+        });
+        let pages = spans.flat_map(|(file, first)| {
+            self.lock().tree.pages_of(file, first, SPAN_BLOCKS).unwrap_or_default()
+        });
+        let mut missing = pages.flatten().filter(|page| !mirror.contains(*page)).peekable();
+        while !mirror.is_full() && !is_over() && missing.peek().is_some() {
+            let batch = Vec::from_iter(missing.by_ref().take(FILLED_AT_ONCE));
+            // A page that cannot be read is reported when a server needs it.
+            let _ = self.with_blocks(None, |_| Vec::new(), |_| Ok(batch.clone()), |_, _| Ok(()));
+        }
     }
 
     /// Writes the mirror's manifest, unless its earlier one is not confirmed yet. `durable` returns
@@ -72,34 +94,29 @@ impl<P: Pages> Files<P> {
             return Ok(());
         }
         state.cache.settle(self.journal.durable());
-        let unsettled = state.cache.unsettled().chain(state.deferring.writes.pages());
-        let (stamp, chunks) = (durable(), mirror.list(unsettled));
+        // A deferred page is not in the mirror.
+        let (stamp, chunks) = (durable(), mirror.list(state.cache.unsettled()));
         drop(state);
         chunks.map_or(Ok(()), |chunks| mirror.save(stamp, chunks))
     }
 
-    /// Enters the `blocks` that were just written to a relation `file`. The caller writes them
-    /// to the mirror's file after it has released the lock.
-    pub(super) fn mirror_written(
+    /// Enters the blocks that have just been shipped. The caller writes them to the mirror's file
+    /// after it has released the lock.
+    pub(super) fn mirror_shipped(
         &self,
         state: &mut State,
-        file: PageId,
-        blocks: &[(Written, Block)],
+        mut shipped: Vec<(PageId, DeferredBlock)>,
     ) -> Unwritten {
         let mut unwritten = Unwritten::default();
-        let Some(mirror) = self.mirror().filter(|_| state.relations.contains(file)) else {
-            return unwritten;
+        let Some(mirror) = self.mirror() else { return unwritten };
+        shipped.retain(|(page, it)| mirror.insert(*page, &it.contents, &mut unwritten));
+        shipped.iter().for_each(|(page, _)| state.cache.evict(*page));
+        let is_run = |(_, one): &(_, DeferredBlock), (_, next): &(_, DeferredBlock)| {
+            (one.file, one.number + 1) == (next.file, next.number)
         };
-        // A relation is extended with zeros, which are overwritten before they are read.
-        for (Written { page, .. }, block) in
-            blocks.iter().filter(|(_, block)| **block != [0; BLOCK_BYTES])
-        {
-            if mirror.insert(*page, block, &mut unwritten) {
-                state.cache.evict(*page);
-            }
-        }
-        if let Some((first, _)) = blocks.first().filter(|_| !unwritten.is_empty()) {
-            self.publish(state, file, first.block..first.block + blocks.len() as u64);
+        for run in shipped.chunk_by(is_run) {
+            let Some((_, DeferredBlock { file, number, .. })) = run.first() else { continue };
+            self.publish(state, *file, *number..number + run.len() as u64);
         }
         unwritten
     }

@@ -273,7 +273,7 @@ impl<P: Pages> Files<P> {
                 state.next.put((id, (behind + direct) * BLOCK_BYTES as u64), run + count + direct);
             }
             if let Some(mirror) = self.mirror().filter(|_| !is_scan) {
-                wanted(&state.tree)?.into_iter().for_each(|page| mirror.touch(page));
+                wanted(&state.tree)?.into_iter().for_each(|page| _ = mirror.touch(page));
             }
             let mut bytes = Vec::with_capacity(usize::try_from(length).unwrap_or_default());
             for (block, page) in (first..).zip(pages(&state.tree)?) {
@@ -316,7 +316,8 @@ impl<P: Pages> Files<P> {
         let wanted = |tree: &Tree| {
             let found = wanted.iter().filter_map(|(path, block)| page(tree, path, *block));
             // Two records may name one page.
-            Ok(BTreeSet::from_iter(found.filter(|it| !self.is_mirrored(*it))).into_iter().collect())
+            let pages = BTreeSet::from_iter(found).into_iter();
+            Ok(pages.filter(|page| !self.mirror().is_some_and(|it| it.touch(*page))).collect())
         };
         self.with_blocks(None, |_| Vec::new(), wanted, |_, _| Ok(())).is_ok()
     }

@@ -77,6 +77,14 @@ pub(super) fn data_directory(tree: &Tree, directory: PageId) -> Option<PageId> {
     tree.parent(top).ok()
 }
 
+/// Returns the size and the inode of each file in a directory of relations.
+pub(super) fn all(tree: &Tree) -> Vec<(u64, PageId)> {
+    let is_among_relations =
+        |file: &PageId| tree.home(*file).and_then(|it| data_directory(tree, it));
+    let files = tree.regular_files().filter(|file| is_among_relations(file).is_some());
+    files.filter_map(|file| Some((tree.size(file).ok()?, file))).collect()
+}
+
 impl<P: Pages> Files<P> {
     /// Declares that the pages of relation files have [`BLOCK_BYTES`] bytes.
     pub fn expect_standard_pages(&self) {

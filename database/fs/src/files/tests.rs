@@ -11,7 +11,8 @@ use super::*;
 use crate::layout::{Kind, ROOT};
 
 mod kernel;
-mod page_cache;
+mod mirror;
+mod relations;
 
 /// How many pages the volumes of these tests have, and get each time that they grow.
 const PAGES: u64 = 48;

@@ -39,7 +39,7 @@ impl<P: Pages> Files<P> {
             }
             Ok(pages)
         };
-        let (count, unwritten) = self.with_room(|| {
+        self.with_room(|| {
             self.with_blocks(
                 Some(id),
                 |_| Vec::new(),
@@ -62,13 +62,10 @@ impl<P: Pages> Files<P> {
                         blocks.push((written, image));
                     }
                     self.submit_blocks(state, id, has_grown, &blocks)?;
-                    let unwritten = self.mirror_written(state, id, &blocks);
-                    Ok((bytes.len().saturating_sub(rest.len()), unwritten))
+                    Ok(bytes.len().saturating_sub(rest.len()))
                 },
             )
-        })?;
-        self.mirror().into_iter().for_each(|mirror| mirror.write(&unwritten));
-        Ok(count)
+        })
     }
 
     /// Truncates or extends a file.

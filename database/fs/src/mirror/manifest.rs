@@ -107,7 +107,6 @@ mod tests {
         let stamp = Stamp { writer: InstanceId::new(2), lsn: Lsn::new(3) };
         let chunks = vec![ListedChunk { slot: 4, number: 5, hashes }];
         let manifest = Manifest { volume: VolumeId::new(1), seed, stamp, chunks };
-        std::fs::write("/work/main/database/fs/golden/manifest-1", manifest.encode()).ok(); // TEMP
         assert_eq!(manifest.encode(), GOLDEN);
         assert_eq!(Manifest::decode(GOLDEN), Some(manifest));
     }

@@ -47,7 +47,7 @@ impl Medium for File {
 /// Creates the memory for an index. Only the parts that are used are allocated.
 pub(super) fn shared_memory(layout: &Layout) -> io::Result<Box<dyn Medium>> {
     let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
-    let file = File::from(rustix::fs::memfd_create("quorate-mirror-index", flags)?);
+    let file = File::from(rustix::fs::memfd_create(super::INDEX_NAME, flags)?);
     file.set_len(layout.words() * size_of::<u64>() as u64)?;
     rustix::fs::fcntl_add_seals(&file, SealFlags::GROW | SealFlags::SHRINK | SealFlags::SEAL)?;
     Ok(Box::new(file))

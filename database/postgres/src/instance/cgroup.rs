@@ -153,6 +153,12 @@ impl Cgroup {
         let [slab, shared] = ["slab_reclaimable", "shmem"].map(|it| field(&stat, it).unwrap_or(0));
         Some([used.trim().parse().ok()?, cache + slab, shared])
     }
+
+    /// Returns how many bytes were read from disk again, after their eviction from its cache.
+    pub(super) fn reread_bytes(&self) -> Option<u64> {
+        let stat = fs::read_to_string(self.0.memory.join("memory.stat")).ok()?;
+        Some(field(&stat, "workingset_refault_file")? * procfs::page_size())
+    }
 }
 
 impl Drop for Cgroup {

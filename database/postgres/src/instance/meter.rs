@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use procfs::process::{MMPermissions, Process};
+use procfs::process::{MMPermissions, MMapPath, MemoryMap, Process};
+use quorate_fs::mirror::INDEX_NAME;
 use quorate_runtime::clock::{Clock, Timestamp};
 
 use super::cgroup::Cgroup;
@@ -24,13 +25,17 @@ pub(super) struct Meter {
 impl Meter {
     pub(super) fn new(postmaster: i32) -> Self {
         let maps = Process::new(postmaster).and_then(|it| it.maps()).into_iter().flatten();
-        let shared = maps.filter(|map| map.perms.contains(MMPermissions::SHARED));
+        // The index of the mirror is mostly a hole, and belongs to the writer.
+        let is_index = |map: &MemoryMap| matches!(&map.pathname, MMapPath::Path(path) if path.to_string_lossy().contains(INDEX_NAME));
+        let shared = maps.filter(|map| map.perms.contains(MMPermissions::SHARED) && !is_index(map));
         let shared_mib = shared.map(|map| map.address.1 - map.address.0).sum::<u64>() >> 20;
         Self { postmaster, shared_mib, private_mib: 0, clock: Clock::start(), last: None }
     }
 
-    /// Returns the load since the last call. `fetched_bytes` counts the reads from storage.
+    /// Returns the load since the last call. `fetched_bytes` counts the reads from the nodes.
     pub(super) fn measure(&mut self, cgroup: Option<&Cgroup>, fetched_bytes: u64) -> Load {
+        // The server reads the mirror's disk itself.
+        let fetched_bytes = fetched_bytes + cgroup.and_then(Cgroup::reread_bytes).unwrap_or(0);
         let counted = cgroup.and_then(|cgroup| cgroup.cpu_time().zip(cgroup.memory()));
         let (cpu_time, pinned_mib, used_mib) = match counted {
             Some((time, [used, cache, shared])) => {

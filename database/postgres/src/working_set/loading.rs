@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::Weak;
 use std::thread;
 use std::time::Duration;
@@ -9,8 +10,9 @@ use std::time::Duration;
 use quorate_fs::files::Files;
 use quorate_fs::pages::Pages;
 use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_wire::config::VolumeId;
 
-use super::{EXTENT_BLOCKS, EXTENT_BYTES, EXTENTS_MAX};
+use super::{EXTENT_BLOCKS, EXTENT_BYTES, EXTENTS_MAX, of_replicas, parse, primary};
 use crate::DATA;
 
 /// How many extents are fetched at once.
@@ -42,6 +44,21 @@ pub(super) fn load<'a, P: Pages>(
         }
     }
     (!extents.is_empty()).then(|| extents.len() as u64 * EXTENT_BYTES)
+}
+
+/// Fills the mirror of `files`, a snapshot of `volume`, until the time `is_over`. It begins with the
+/// working sets of the primary, and of the replicas that have their directories in `cluster`.
+pub fn warm<P: Pages>(
+    files: &Files<P>,
+    volume: VolumeId,
+    cluster: &Path,
+    is_over: &dyn Fn() -> bool,
+) {
+    let sets = [primary::stored(files, volume).unwrap_or_default(), of_replicas(cluster)];
+    let extents = densest_first(sets.iter().flat_map(|set| parse(set)));
+    let batches = extents.chunks(EXTENTS_AT_ONCE).take_while(|_| !is_over());
+    batches.for_each(|batch| fetch(files, batch));
+    files.fill_mirror(is_over);
 }
 
 fn fetch<P: Pages>(files: &Files<P>, extents: &[Extent<'_>]) {

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::Sender;
 use std::time::Duration;
-use std::{io, thread};
+use std::{fs, io, thread};
 
 use parking_lot::Mutex;
 use quorate_cluster::database::wait_standby;
@@ -19,16 +20,28 @@ use quorate_volume::client::ClientError;
 use quorate_wire::wire::client::ClientRefusal;
 use rustix::process::{Signal, kill_process};
 use serde::{Deserialize, Serialize};
+use tempfile::NamedTempFile;
 
 use super::database::{CHECKSUMS, ClusterOptions, Database};
 use super::inserter::{Inserter, OUTAGE_MAX};
 use super::prefix::Prefix;
 use super::sql::{Host, Session};
-use super::{Result, Site, in_parallel, lag};
+use super::{Result, Site, in_parallel, lag, mirror_faults};
 use crate::timing::elapsed;
 
 /// The `pgbench` arguments of the load.
 const LOAD: &str = "-c 8 -T 60";
+
+/// A second script for the load, which frees and reuses pages.
+const CHURN: &str = "create table if not exists churn_:client_id (i int primary key, t char(900));
+truncate churn_:client_id;
+insert into churn_:client_id select i, i from generate_series(1, 1000) i;
+delete from churn_:client_id where i > 300;
+vacuum churn_:client_id;
+reindex table churn_:client_id;";
+
+/// The size of a small mirror: an eighth of the database.
+const SMALL_MIRROR_BYTES: u64 = 4 << 20;
 
 /// The duration of the load before a fault, in milliseconds.
 const LOAD_MS: Range<u64> = 1_500..3_500;
@@ -54,7 +67,17 @@ const PARALLEL_PREFIXES: u64 = 3;
 
 /// The amount of work per cluster. It is bounded because tables grow and take longer to check, and
 /// because a writer that is killed often backs off.
-const PER_CLUSTER: Options = Options { cycles: 12, prefixes: 200, reads: 100_000 };
+const PER_CLUSTER: Options = Options { cycles: 12, prefixes: 200, reads: 100_000, mirror: None };
+
+/// How the mirror is stressed. The server then has so few buffers that it keeps reading and writing
+/// its files, the load also truncates tables, and every prefix gets `pg_amcheck`.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum MirrorStress {
+    /// It has 4 MiB.
+    Small,
+    /// Its files are flipped, reverted, overwritten, truncated and deleted.
+    Damaged,
+}
 
 /// The amount of work of a run.
 #[derive(Clone, Copy, Debug)]
@@ -65,6 +88,8 @@ pub struct Options {
     pub prefixes: u64,
     /// Commits to read back from a read replica.
     pub reads: u64,
+    /// What is done to the mirror.
+    pub mirror: Option<MirrorStress>,
 }
 
 /// The totals of one or more clusters.
@@ -122,7 +147,7 @@ pub fn run(
 ) -> Result {
     let mut phase = |total, per_cluster, work: fn(&mut Torture, u64) -> Result| -> Result {
         portions(total, per_cluster).try_for_each(|count| {
-            let mut torture = Torture::start(site)?;
+            let mut torture = Torture::start(site, options.mirror)?;
             work(&mut torture, count)?;
             let acknowledged = torture.inserter.history().count;
             Ok(record(Findings { acknowledged, ..torture.findings })?)
@@ -146,28 +171,51 @@ fn portions(total: u64, size: u64) -> impl Iterator<Item = u64> {
 
 /// The state of a run on one cluster.
 struct Torture {
-    /// Dropped first, which unblocks the inserter.
+    _mirror_faults: Option<Sender<()>>,
+    /// Dropped before the inserter, which unblocks that.
     cluster: Database,
     inserter: Inserter,
     /// The prefixes that have been checked, so that none counts twice.
     checked: Mutex<BTreeSet<Lsn>>,
     findings: Findings,
+    /// The arguments of `pgbench`.
+    load: String,
+    prefixes_per_amcheck: u64,
+    _churn: NamedTempFile,
 }
 
 impl Torture {
-    fn start(site: &Site) -> Result<Self> {
-        let cluster = Database::start(site, ClusterOptions::default())?;
+    fn start(site: &Site, mirror: Option<MirrorStress>) -> Result<Self> {
+        let mirror_bytes = (mirror == Some(MirrorStress::Small)).then_some(SMALL_MIRROR_BYTES);
+        let options = ClusterOptions { mirror_bytes, ..ClusterOptions::default() };
+        let mut cluster = Database::start(site, options)?;
+        let (churn, mut load) = (NamedTempFile::new()?, LOAD.to_string());
+        if mirror.is_some() {
+            cluster.host.query("alter system set shared_buffers = '2MB'")?;
+            cluster.restart(options)?;
+            fs::write(&churn, CHURN)?;
+            load += &format!(" -b tpcb-like@200 -f {}@1", churn.path().display());
+        }
         cluster.host.query("create extension amcheck")?;
         cluster.host.pgbench("-i -q -s 2")?;
-        let inserter = Inserter::start(cluster.host.clone())?;
-        Ok(Self { cluster, inserter, checked: Mutex::default(), findings: Findings::default() })
+        let is_damaged = mirror == Some(MirrorStress::Damaged);
+        Ok(Self {
+            _mirror_faults: is_damaged.then(|| mirror_faults::start(&site.directory)),
+            inserter: Inserter::start(cluster.host.clone())?,
+            cluster,
+            checked: Mutex::default(),
+            findings: Findings::default(),
+            load,
+            prefixes_per_amcheck: mirror.map_or(PREFIXES_PER_AMCHECK, |_| 1),
+            _churn: churn,
+        })
     }
 
     /// Injects one fault under load, then checks the primary and the read replica.
     fn cycle(&mut self, cycle: u64) -> Result {
         let [replica, _] = self.cluster.replica()?;
         let mut reading = replica.connect("")?;
-        let load = self.cluster.host.start_load(LOAD)?;
+        let load = self.cluster.host.start_load(&self.load)?;
         thread::sleep(Duration::from_millis(fastrand::u64(LOAD_MS)));
         match cycle % 6 {
             1 => self.fail_primary(Signal::STOP),
@@ -257,8 +305,9 @@ impl Torture {
             in_parallel(PARALLEL_PREFIXES, |slot| {
                 let trials = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
                 for trial in trials.take_while(|trial| *trial < count) {
-                    let check =
-                        || self.check_prefix(&written, slot, trial % PREFIXES_PER_AMCHECK == 0);
+                    let check = || {
+                        self.check_prefix(&written, slot, trial % self.prefixes_per_amcheck == 0)
+                    };
                     // An overloaded machine can lose a pin once, but not twice in a row.
                     let Some(cause) = check()? else { continue };
                     tracing::warn!(cause, "pinned prefix lost; checking another one");
@@ -282,7 +331,7 @@ impl Torture {
         host.query("checkpoint")?;
         let first = vdl()?;
         self.inserter.history().is_paused = false;
-        let (load, clock) = (host.start_load(LOAD)?, Clock::start());
+        let (load, clock) = (host.start_load(&self.load)?, Clock::start());
         while elapsed(clock) < Duration::from_millis(LOAD_MS.end) {
             thread::sleep(Duration::from_millis(fastrand::u64(..CHECKPOINT_MS)));
             host.query("checkpoint")?;

@@ -15,11 +15,11 @@ const DELAY_MAX: Duration = Duration::from_millis(20);
 const BYTES_MAX: usize = 256 << 10;
 
 /// A commit is late after this multiple of the usual latency.
-const LATE_FACTOR: u32 = 2;
+const LATE_FACTOR: u32 = 3;
 
 /// After a commit has needed a delayed segment, so many go to all segments at once. That keeps such
 /// commits out of the 99th percentile.
-const COMMITS_AFTER_LATE: u32 = 200;
+const COMMITS_AFTER_LATE: u32 = 100;
 
 /// After so many batches, so many commits go to all segments, so that the fastest are found again.
 const BATCHES_PER_TRIAL: u32 = 50;

@@ -50,7 +50,7 @@ impl Mount {
         fs::write(&mount.file, vec![1; 8 * BLOCK_BYTES]).unwrap();
         mount.files().evict(mount.id());
         if users == Users::Server {
-            mount.files().cache_relations();
+            mount.files().expect_standard_pages();
         }
         mount
     }
@@ -95,11 +95,13 @@ impl Drop for Mount {
 
 #[test]
 #[ignore = "system: needs FUSE"]
-fn a_second_read_does_not_leave_the_kernel() {
+fn a_second_read_of_an_init_file_does_not_leave_the_kernel() {
     let mount = Mount::new("cached", Users::Server);
-    mount.first_page();
+    let path = mount.file.with_file_name("pg_internal.init");
+    fs::write(&path, "catalog").unwrap();
+    fs::read(&path).unwrap();
     let reads = mount.files().read_count();
-    assert_eq!(mount.first_page(), "8192 x 1, ");
+    assert_eq!(fs::read(&path).unwrap(), b"catalog");
     assert_eq!(mount.files().read_count(), reads);
 }
 
@@ -126,30 +128,13 @@ fn a_mount_without_its_lease_serves_nothing() {
 
 #[test]
 #[ignore = "system: needs FUSE"]
-fn a_shrunk_cache_keeps_only_the_files_that_fit() {
-    let mount = Mount::new("shrunk", Users::Server);
-    let is_cached_within = |bytes: usize| {
-        mount.first_page();
-        mount.files().shrink_kernel_cache(bytes as u64).unwrap();
-        let reads = mount.files().read_count();
-        mount.first_page();
-        mount.files().read_count() == reads
-    };
-    assert_eq!([1 << 20, 4 * BLOCK_BYTES].map(is_cached_within), [true, false]);
-}
-
-/// The next server must not find the half page in the kernel's cache either.
-#[test]
-#[ignore = "system: needs FUSE"]
-fn half_a_page_from_a_dead_backend_is_discarded() {
+fn half_a_page_from_a_backend_is_refused() {
     let mount = Mount::new("torn", Users::Server);
     let pages = || [mount.first_page(), mount.recovered_page()];
+    let write = |bytes| format!("if=/dev/zero of=FILE conv=notrunc bs={bytes} count=1");
+    assert!(!mount.backend(&write(4096)).wait().unwrap().success());
     assert_eq!(pages(), ["8192 x 1, "; 2]);
-    let write = |count| format!("if=/dev/zero of=FILE conv=notrunc bs=2048 count={count}");
-    assert!(mount.backend(&write(3)).wait().unwrap().success());
-    mount.files().drop_kernel_cache().unwrap();
-    assert_eq!(pages(), ["8192 x 1, "; 2]);
-    assert!(mount.backend(&write(4)).wait().unwrap().success());
+    assert!(mount.backend(&write(8192)).wait().unwrap().success());
     assert_eq!(pages(), ["8192 x 0, "; 2]);
     // An operator's tool does not write whole pages.
     File::options().write(true).open(&mount.file).unwrap().write_all(&[7; 10]).unwrap();
@@ -168,7 +153,6 @@ fn a_damaged_page_stops_only_a_server_that_needs_it() {
     assert_eq!(read(1).wait().unwrap().signal(), Some(Signal::KILL.as_raw()));
 }
 
-/// Some kernels keep the data of a write that failed.
 #[test]
 #[ignore = "system: needs FUSE"]
 fn a_fenced_mount_accepts_no_write_and_serves_no_new_server() {
@@ -178,7 +162,6 @@ fn a_fenced_mount_accepts_no_write_and_serves_no_new_server() {
     mount.files().fail(VolumeError::Overtaken { by: VolumeEpoch::ZERO });
     assert!(file.write_all_at(&[2; BLOCK_BYTES], 0).is_err());
     assert!(file.sync_data().is_err());
-    mount.files().drop_kernel_cache().unwrap();
     assert!(file.read_exact_at(&mut [0; BLOCK_BYTES], 0).is_err());
 }
 
@@ -269,7 +252,7 @@ fn reads_continue_while_more_writes_wait_than_there_are_threads() {
     let batch = vec![1; BATCH_PAGES * BLOCK_BYTES];
     fs::write(&mount.file, &batch).unwrap();
     mount.memory.set_lag(usize::MAX);
-    while !mount.files().is_congested() {
+    while !mount.files().journal.is_full() {
         assert_eq!(mount.files().write(mount.id(), 0, &batch), Ok(batch.len()));
     }
     let (sender, arrivals) = std::sync::mpsc::channel();
