@@ -35,16 +35,18 @@ fn switch_over(up: &Up) {
     succeed(&["pg", "switch", "--dir", text(&up.directory)]);
 }
 
-fn count_logged(home: &Path, words: &str) -> usize {
-    let log = |writer| fs::read_to_string(home.join(writer).join("messages.txt")).unwrap();
-    ["writer", "standby"].map(|writer| log(writer).matches(words).count()).iter().sum()
-}
-
 /// Runs `act`, and waits until a writer has logged `words` once more.
 fn await_logged(home: &Path, words: &str, act: impl FnOnce()) {
-    let before = count_logged(home, words);
+    // Each line begins with its time.
+    let latest = || {
+        let log = |name| fs::read_to_string(home.join(name).join("messages.txt"));
+        let logs = Vec::from_iter(["writer", "standby"].into_iter().flat_map(log));
+        let lines = logs.iter().flat_map(|log| log.lines());
+        lines.filter(|line| line.contains(words)).max().map(str::to_string)
+    };
+    let before = latest();
     act();
-    wait_long_until(words, || count_logged(home, words) > before);
+    wait_until(words, || latest() > before);
 }
 
 /// Returns the table's sum, and whether most of its pages were read from the nodes for that.
@@ -177,6 +179,13 @@ fn a_mirror_gives_way_on_a_full_disk_and_returns() {
     assert_eq!(query(&home, SUM), "0");
     fs::remove_file(mirror.join("ballast")).unwrap();
     wait_until("it is used again", || query(&home, SUM) == "0" && bytes() > 0);
+    up.down();
+    // The processes of a machine without a writer do not open it.
+    let other = directory("pg-mirror-unowned");
+    let up = Up::start(&other);
+    std::os::unix::fs::symlink(&mirror, other.join("mirror")).unwrap();
+    assert!(!run("cat /dev/zero >\"$0/ballast\" 2>/dev/null").success());
+    wait_until("a mirror without an owner is empty", || bytes() == 0);
     up.down();
     assert!(run("umount \"$0\"").success());
 }

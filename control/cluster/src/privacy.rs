@@ -21,8 +21,8 @@ const OTHERS: u32 = 0o077;
 /// The entries of a cluster directory, or of a node's, that may hold rows, statements or secrets.
 /// `*` stands for any text.
 const SENSITIVE: &str = "certificates certificates.local damaged-* group-*-*-* messages.txt* \
-    metadata.json operations.json postgres.password* postgres.reset segment*.log status.token \
-    store.*";
+    metadata.json mirror operations.json postgres.password* postgres.reset segment*.log \
+    status.token store.*";
 
 /// So may a subdirectory with one of these files: that of a process, whose name varies, or a
 /// history.

@@ -23,7 +23,7 @@ mod driver;
 pub mod exit;
 pub mod import;
 pub mod init;
-mod mirror;
+pub mod mirror;
 pub mod mount;
 pub mod priority;
 mod progress;

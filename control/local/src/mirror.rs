@@ -1,5 +1,5 @@
 //! The mirror of a cluster directory, for the processes that do not run the primary: the standby
-//! writer keeps it warm, and read replicas borrow from it.
+//! writer keeps it warm, read replicas borrow from it, and the supervisor watches its disk.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use quorate_core::epoch::VolumeEpoch;
 use quorate_core::lsn::Lsn;
 use quorate_core::page_set::PageSet;
 use quorate_fs::files::{Files, Syncs};
-use quorate_fs::mirror::{DIRECTORY, Mirror, Stamp};
+use quorate_fs::mirror::{DIRECTORY, Mirror, Stamp, empty_if_in_the_way};
 use quorate_fs::overlay::Overlay;
 use quorate_fs::pages::Pages;
 use quorate_fs::pinned::Pinned;
@@ -36,12 +36,14 @@ const ROUND: Duration = Duration::from_secs(10);
 /// The longest that a round fetches for a full mirror, which refuses most pages.
 const FULL_ROUND: Duration = Duration::from_secs(1);
 
+const DISK_INTERVAL: Duration = Duration::from_secs(2);
+
 /// The block cache of a round, through which each batch of pages passes.
 const CACHE_BYTES: usize = 8 << 20;
 
 /// Returns the pages that have changed after `stamp`, up to the point `end`. That was durable in
-/// `epoch` before this call, which asks its `writer` for the nodes. Returns `None` if the volume has
-/// not continued from the stamp.
+/// `epoch` before this call, which asks its `writer` for the nodes. Returns `None` if the volume
+/// has not continued from the stamp.
 pub(crate) fn changes_since(
     Stamp { writer: instance, lsn }: Stamp,
     (epoch, end): (VolumeEpoch, Lsn),
@@ -90,6 +92,23 @@ pub(crate) fn lend<P: Pages>(
     });
 }
 
+/// Keeps the mirror of `cluster` from filling its disk while it has no owner, until the result is
+/// dropped. That has a thread of its own, because the disk may hang.
+#[must_use]
+pub fn watch_disk(cluster: &Path) -> Arc<()> {
+    let (running, directory) = (Arc::default(), cluster.join(DIRECTORY));
+    let is_running = Arc::downgrade(&running);
+    let _ = thread::Builder::new().name("mirror".into()).spawn(move || {
+        while is_running.strong_count() > 0 {
+            if let Ok(true) = empty_if_in_the_way(&directory) {
+                tracing::info!("mirror emptied: its disk is nearly full");
+            }
+            thread::sleep(DISK_INTERVAL);
+        }
+    });
+    running
+}
+
 /// Keeps the mirror in the directory of a machine warm, until the result is dropped. The writers
 /// of a local cluster share one mirror, which is warm anyway.
 pub(crate) fn keep_warm(cluster: PathBuf) -> Option<Arc<()>> {
@@ -125,8 +144,9 @@ fn warm(
     let file = ClusterFile::load(cluster)?.ok_or("the cluster file is missing")?;
     // This precedes the pin, so that its stamp is not the later of the two.
     let (mirror, stamp) = Mirror::open(&cluster.join(DIRECTORY), file.volume())?;
+    mirror.maintain();
     let mut writer = file.connect(REQUEST_TIMEOUT)?;
-    if warm_at == Some(writer.status()?.vdl.lsn()) && stamp.is_some() && !mirror.has_vacated() {
+    if warm_at == Some(writer.status()?.vdl.lsn()) && stamp.is_some() {
         return Ok(warm_at);
     }
     let pinned = Pinned::new(writer, &file.access(), REQUEST_TIMEOUT)?;
@@ -142,7 +162,6 @@ fn warm(
     let has_more = is_late() && !is_full();
     // The mirror now belongs to the active writer.
     if !is_stopped() {
-        files.maintain_mirror();
         files.save_mirror(|| Stamp { writer: epoch.instance(), lsn })?;
     }
     Ok((!has_more).then_some(lsn))

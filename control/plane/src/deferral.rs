@@ -4,7 +4,7 @@
 //! make every prefix of the log a state that a power failure could leave on a disk:
 //!
 //! 1. A [`Barrier`] ships everything in its scope that was deferred before it.
-//! 2. A page that is logged otherwise is dropped. It would overwrite that, or its next owner's data.
+//! 2. A page that is logged otherwise is dropped. It would overwrite its next contents.
 //! 3. An inode is logged only after each of its new pages, even if that is logged empty. A reused
 //!    page still has the contents of another file.
 

@@ -87,15 +87,14 @@ impl<const PAGES: usize> MirrorTable<PAGES> {
     /// Accepts the manifest's entries, except those of the pages that have `changed` since its
     /// point. Without that set, rejects all of them.
     pub fn confirm(&mut self, changed: Option<&PageSet>) {
+        for (number, index) in changed.into_iter().flat_map(PageSet::iter).map(Self::locate) {
+            self.chunks.get_mut(&number).into_iter().for_each(|chunk| chunk.reject(index));
+        }
         for chunk in self.chunks.values_mut() {
-            let first = chunk.listed.number * PAGES as u64;
-            let doubtful = core::mem::take(&mut chunk.doubtful);
-            for (index, hash) in Arc::make_mut(&mut chunk.listed.hashes).iter_mut().enumerate() {
-                let page = PageId::new(first + index as u64);
-                if doubtful >> index & 1 == 1 && changed.is_none_or(|set| set.contains(page)) {
-                    *hash = ABSENT;
-                }
+            if changed.is_none() {
+                (0..PAGES).for_each(|index| chunk.reject(index));
             }
+            chunk.doubtful = 0;
         }
         let empty = self.chunks.extract_if(.., |_, chunk| chunk.is_empty());
         self.vacated.extend(empty.map(|(_, chunk)| chunk.listed.slot));
@@ -213,12 +212,6 @@ impl<const PAGES: usize> MirrorTable<PAGES> {
         self.chunks.len() >= self.limit
     }
 
-    /// Returns whether there is a slot for [`Self::take_vacated`].
-    #[must_use]
-    pub fn has_vacated(&self) -> bool {
-        !self.vacated.is_empty()
-    }
-
     /// Takes a slot whose disk space can be freed. It is not used before [`Self::add_hole`].
     pub fn take_vacated(&mut self) -> Option<usize> {
         self.vacated.pop_last()
@@ -272,6 +265,13 @@ impl<const PAGES: usize> Chunk<PAGES> {
 
     fn is_empty(&self) -> bool {
         self.listed.hashes.iter().all(|hash| *hash == ABSENT)
+    }
+
+    /// Drops an entry, unless that was made after the manifest had been opened.
+    fn reject(&mut self, index: usize) {
+        if self.doubtful >> index & 1 == 1 {
+            self.listed.set(index, ABSENT);
+        }
     }
 
     fn forget(&mut self, indexes: Range<usize>, revoked: &mut Revocations) {

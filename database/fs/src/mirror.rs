@@ -93,6 +93,20 @@ impl State {
     }
 }
 
+/// Empties the mirror in `directory` if its disk is nearly full. An owner shrinks it before that,
+/// but a machine that runs no writer has none. Returns whether it did.
+///
+/// # Errors
+/// If there is no mirror, or its files cannot be changed.
+pub fn empty_if_in_the_way(directory: &Path) -> io::Result<bool> {
+    let file = File::options().write(true).open(directory.join(PAGES_FILE))?;
+    let is_in_the_way = budget::is_in_the_way(&file)?;
+    if is_in_the_way {
+        file.set_len(0)?;
+    }
+    Ok(is_in_the_way)
+}
+
 /// Returns the length of a mirror's file, in chunks.
 fn slots(file: &File) -> io::Result<usize> {
     usize::try_from(file.metadata()?.len().div_ceil(CHUNK_BYTES)).map_err(io::Error::other)
@@ -161,11 +175,6 @@ impl Mirror {
     /// Returns whether further pages would replace others.
     pub fn is_full(&self) -> bool {
         self.state.lock().table.is_full()
-    }
-
-    /// Returns whether [`Self::maintain`] would free disk space.
-    pub fn has_vacated(&self) -> bool {
-        self.state.lock().table.has_vacated()
     }
 
     /// Adapts its size to the free disk space, and frees that of dropped chunks. Call this about

@@ -70,6 +70,7 @@ impl LocalHost<'_> {
         let nodes = self.file.nodes.iter().map(|node| node_slot(node, Want::Run));
         self.seen.known.extend(nodes.chain(slots.clone()).map(|slot| (slot.name, slot.revision)));
         let adopt = |slot: Slot| processes.remove(&slot.name).map(|running| (slot, running));
+        let _watching = crate::mirror::watch_disk(&self.cluster.directory);
         drive(&mut self, slots.into_iter().filter_map(adopt).collect())?;
         let directory = &self.cluster.directory;
         let file = self.file;

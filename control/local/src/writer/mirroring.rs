@@ -20,7 +20,7 @@ const POLL: Duration = Duration::from_secs(1);
 /// After so many failed scans, the mirror's contents are discarded.
 const SCANS_MAX: usize = 30;
 
-/// The manifest is rewritten after this time for every 16 GiB of the mirror, which are 16 MiB of it.
+/// The manifest is rewritten after this time for each 16 GiB of the mirror, or 16 MiB of its own.
 const SAVE_INTERVAL: Duration = Duration::from_secs(10);
 
 type WriterFiles = Files<WritableVolume>;

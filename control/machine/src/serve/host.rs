@@ -114,6 +114,7 @@ impl<'a> MachineHost<'a> {
     /// Runs the machine until it has shut down.
     pub(super) fn run(mut self) -> Result<()> {
         self.undisputed = self.clock.now();
+        let _watching = quorate_local::mirror::watch_disk(&self.context.dir.directory);
         drive(&mut self, Vec::new())?;
         let volume = self.context.config.volume;
         let _ = warnings::publish(volume, &[]);

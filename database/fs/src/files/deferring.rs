@@ -17,19 +17,20 @@ use rustix::io::Errno;
 use super::{BATCH_PAGES, Files, State, Syncs, relations, trimmed};
 use crate::cache::Block;
 use crate::journal::Sequence;
-use crate::layout::ROOT;
 use crate::pages::Pages;
 use crate::tree::{Changes, Written};
 
 /// The data directory of the database that servers run on. `initdb`, `pg_upgrade` and imports build
 /// theirs elsewhere, without syncs, and rely on the order of all writes.
-const DATA_DIRECTORY: &[u8] = b"data";
+const DATA_DIRECTORY: &str = "data";
+
+const CONTROL_FILE: &str = "data/global/pg_control";
 
 /// A page is shipped after between one and two of these.
 const AGE: Duration = Duration::from_millis(500);
 
-/// Or when so many later ones are deferred. A bulk load extends a relation with a page of zeros, and
-/// fills that 2,048 pages later.
+/// Or when so many later ones are deferred. A bulk load extends a relation with a page of zeros,
+/// and fills that 2,048 pages later.
 const KEPT_PAGES: u64 = 3072;
 
 /// The most batches of shipped pages in flight. A commit waits behind them.
@@ -56,9 +57,20 @@ pub(super) struct Deferring {
 }
 
 impl State {
-    /// Returns whether the deferred pages take more than half as much memory as the cache may.
-    fn is_over_deferred_limit(&self) -> bool {
+    /// It is found by its path in each write, because a file may get that name by a rename.
+    fn control_file(&self) -> Option<PageId> {
+        self.tree.resolve(CONTROL_FILE).ok()
+    }
+
+    fn needs_barrier(&self, written: PageId) -> bool {
+        let writes = &self.deferring.writes;
+        !writes.has_passed(writes.barrier(None)) && self.control_file() == Some(written)
+    }
+
+    /// The deferred pages may take half as much memory as the cache.
+    fn needs_room(&self, written: PageId) -> bool {
         self.deferring.writes.pages().len() as u64 > self.cache.blocks() / 2
+            && self.relations.contains(written)
     }
 }
 
@@ -69,7 +81,8 @@ impl<P: Pages> Files<P> {
         let data = || relations::data_directory(tree, tree.home(file)?);
         self.syncs == Syncs::Log
             && state.relations.has_whole_pages(file)
-            && data().is_some_and(|data| tree.find(ROOT, DATA_DIRECTORY) == Ok(data))
+            && data().is_some_and(|data| tree.resolve(DATA_DIRECTORY) == Ok(data))
+            && state.control_file().is_some()
     }
 
     /// Defers the writes of `blocks`, and the file's inode if it `has_grown`.
@@ -95,10 +108,7 @@ impl<P: Pages> Files<P> {
     /// Returns whether a write of `file` would wait for the volume.
     pub(crate) fn is_write_blocked(&self, file: PageId) -> bool {
         let state = self.lock();
-        let writes = &state.deferring.writes;
-        self.journal.is_full()
-            || (state.relations.contains(file) && state.is_over_deferred_limit())
-            || (state.relations.is_control_file(file) && !writes.has_passed(writes.barrier(None)))
+        self.journal.is_full() || state.needs_room(file) || state.needs_barrier(file)
     }
 
     /// Returns whether one `file`, or any, has deferred writes.
@@ -114,14 +124,14 @@ impl<P: Pages> Files<P> {
     /// nor an unlogged index whose build spans a checkpoint.
     pub(super) fn ship_before_write(&self, file: PageId) -> Result<(), Errno> {
         let state = self.lock();
-        let is_control_file = state.relations.is_control_file(file);
-        let needs_room = state.relations.contains(file) && state.is_over_deferred_limit();
+        let (needs_room, needs_barrier) = (state.needs_room(file), state.needs_barrier(file));
         let barrier = state.deferring.writes.barrier(None);
         drop(state);
-        if needs_room {
-            self.ship_batch(|writes| writes.ship_at_leisure(barrier))?;
-        }
-        if is_control_file { self.ship(None) } else { Ok(()) }
+        while needs_room
+            && self.ship_batch(|writes| writes.ship_at_leisure(barrier))?
+            && self.lock().needs_room(file)
+        {}
+        if needs_barrier { self.ship(None) } else { Ok(()) }
     }
 
     /// Adds to the log all that is deferred now, of one `file` or of all.

@@ -19,7 +19,6 @@ pub(super) struct Relations {
     /// The relation cache's init files, which every new backend reads. The kernel caches them. A
     /// failed write may leave that cache ahead of the volume, but a restart removes them.
     init_files: HashSet<PageId>,
-    control_files: HashSet<PageId>,
 }
 
 impl Relations {
@@ -32,15 +31,10 @@ impl Relations {
         self.has_standard_pages && self.contains(file)
     }
 
-    pub(super) fn is_control_file(&self, file: PageId) -> bool {
-        self.control_files.contains(&file)
-    }
-
     /// Forgets a file that no longer exists.
     pub(super) fn remove(&mut self, file: PageId) {
         self.files.remove(&file);
         self.init_files.remove(&file);
-        self.control_files.remove(&file);
     }
 
     /// Classifies a `file` by its `name` in the directory `parent`.
@@ -48,7 +42,6 @@ impl Relations {
         let set = match name {
             _ if is_relation_name(name) => &mut self.files,
             _ if name.starts_with(b"pg_internal.init") => &mut self.init_files,
-            b"pg_control" => &mut self.control_files,
             _ => return,
         };
         set.extend(data_directory(tree, parent).map(|_| file));

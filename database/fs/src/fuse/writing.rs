@@ -1,5 +1,5 @@
-//! Handles write requests. A request that must wait for the volume gets a thread of its own, so that
-//! reads continue without a write quorum. Each such thread stands for a blocked caller.
+//! Handles write requests. A request that must wait for the volume gets a thread of its own, so
+//! that reads continue without a write quorum. Each such thread stands for a blocked caller.
 
 use std::sync::{Arc, mpsc};
 use std::thread;

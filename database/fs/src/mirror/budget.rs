@@ -65,8 +65,17 @@ impl DiskSpace {
     /// Returns the size at which a mirror leaves as much free beside the reserve as it takes.
     /// Several mirrors on one disk thus approach equal shares, without knowing of each other.
     fn share(self) -> u64 {
-        (self.own + self.free).saturating_sub(RESERVE_BYTES.min(self.total / 5)) / 2
+        (self.own + self.free).saturating_sub(self.reserve()) / 2
     }
+
+    fn reserve(self) -> u64 {
+        RESERVE_BYTES.min(self.total / 5)
+    }
+}
+
+/// Returns whether a mirror's `file` takes space that the reserve lacks.
+pub(super) fn is_in_the_way(file: &File) -> io::Result<bool> {
+    DiskSpace::of(file).map(|disk| disk.own > 0 && disk.free < disk.reserve())
 }
 
 #[derive(Debug)]

@@ -26,7 +26,10 @@ impl Meter {
     pub(super) fn new(postmaster: i32) -> Self {
         let maps = Process::new(postmaster).and_then(|it| it.maps()).into_iter().flatten();
         // The index of the mirror is mostly a hole, and belongs to the writer.
-        let is_index = |map: &MemoryMap| matches!(&map.pathname, MMapPath::Path(path) if path.to_string_lossy().contains(INDEX_NAME));
+        let is_index = |map: &MemoryMap| {
+            let MMapPath::Path(path) = &map.pathname else { return false };
+            path.to_string_lossy().contains(INDEX_NAME)
+        };
         let shared = maps.filter(|map| map.perms.contains(MMPermissions::SHARED) && !is_index(map));
         let shared_mib = shared.map(|map| map.address.1 - map.address.0).sum::<u64>() >> 20;
         Self { postmaster, shared_mib, private_mib: 0, clock: Clock::start(), last: None }

@@ -46,8 +46,8 @@ pub(super) fn load<'a, P: Pages>(
     (!extents.is_empty()).then(|| extents.len() as u64 * EXTENT_BYTES)
 }
 
-/// Fills the mirror of `files`, a snapshot of `volume`, until the time `is_over`. It begins with the
-/// working sets of the primary, and of the replicas that have their directories in `cluster`.
+/// Fills the mirror of `files`, a snapshot of `volume`, until the time `is_over`. It begins with
+/// the working sets of the primary, and of the replicas that have their directories in `cluster`.
 pub fn warm<P: Pages>(
     files: &Files<P>,
     volume: VolumeId,

@@ -22,6 +22,9 @@ static NEXT: AtomicU64 = AtomicU64::new(0);
 pub(crate) fn attach() -> Option<()> {
     let mirror = system::receive(0, &mut [0])?.1?;
     let index = system::receive(0, &mut [0])?.1?;
+    drop(Descriptor(0));
+    // SAFETY: the path is a C string. The file gets the lowest free descriptor.
+    unsafe { system::open(c"/dev/null".as_ptr(), 0) };
     let bytes = usize::try_from(Statx::of(index.0, system::STATX_SIZE)?.size).ok()?;
     // SAFETY: this makes a new mapping. The file is sealed, so it stays accessible.
     let address = unsafe {

@@ -131,6 +131,7 @@ unsafe extern "C" {
         descriptor: c_int,
         offset: i64,
     ) -> *mut c_void;
+    pub(crate) fn open(path: *const c_char, flags: c_int, ...) -> c_int;
     pub(crate) fn poll(sockets: *mut PollFd, count: c_ulong, milliseconds: c_int) -> c_int;
     pub(crate) fn pthread_atfork(
         before: extern "C" fn(),

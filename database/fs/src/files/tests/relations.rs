@@ -116,6 +116,21 @@ fn the_control_file_follows_pages_that_were_never_synced() {
     assert_eq!(versions(&database.recovered(database.commit()), relation), [7]);
 }
 
+/// After an interrupted `pg_upgrade`, a new mount first sees that file as `pg_control.old`.
+#[test]
+fn a_file_that_is_renamed_to_the_control_file_is_a_barrier() {
+    let database = Database::new(64);
+    let Database { files, global, .. } = &database;
+    let (relation, old) = (database.relation(1), create(files, *global, "old", Kind::File));
+    let names = [&b"old"[..], b"pg_control"].map(|name| (*global, name));
+    files
+        .change(|tree, now, changes| tree.rename(names[0], names[1], false, now, changes))
+        .unwrap();
+    database.write(relation, 0, 7);
+    database.write(old, 0, 1);
+    assert_eq!(versions(&database.recovered(database.commit()), relation), [7]);
+}
+
 /// `initdb`, `pg_upgrade` and imports sync nothing.
 #[test]
 fn writes_outside_the_data_directory_are_not_deferred() {
