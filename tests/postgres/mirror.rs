@@ -173,7 +173,9 @@ fn a_mirror_gives_way_on_a_full_disk_and_returns() {
     let bytes =
         || std::os::unix::fs::MetadataExt::blocks(&mirror.join("pages").metadata().unwrap());
     assert_eq!([scan(&up).1, scan(&up).1], [true, false]);
-    assert!(!run("cat /dev/zero >\"$0/ballast\" 2>/dev/null").success());
+    await_logged(&home, "the mirror lacks disk space", || {
+        assert!(!run("cat /dev/zero >\"$0/ballast\" 2>/dev/null").success());
+    });
     query(&home, "insert into t select -i from t; checkpoint");
     wait_until("the mirror is empty", || bytes() == 0);
     assert_eq!(query(&home, SUM), "0");

@@ -30,9 +30,18 @@ pub struct Cache {
     /// The pending pages that are dropped once they are durable.
     unwanted: HashSet<PageId>,
     clean: LruCache<PageId, Block>,
-    /// Pages in use outside the lock, each with its reader count and whether it has been written
-    /// since.
-    reading: HashMap<PageId, (usize, bool)>,
+    /// Pages in use outside the lock, each with its number of readers and of writes meanwhile.
+    reading: HashMap<PageId, (usize, u64)>,
+}
+
+/// One thread's use of a page outside the lock.
+#[derive(Debug)]
+#[must_use]
+pub struct Reading {
+    /// The page.
+    pub page: PageId,
+    /// Its number of writes at the start.
+    writes: u64,
 }
 
 impl Cache {
@@ -70,8 +79,8 @@ impl Cache {
     /// Records that a page has new contents, which the caller keeps.
     pub(crate) fn supersede(&mut self, page: PageId) {
         self.clean.pop(&page);
-        if let Some((_, is_old)) = self.reading.get_mut(&page) {
-            *is_old = true;
+        if let Some((_, writes)) = self.reading.get_mut(&page) {
+            *writes += 1;
         }
     }
 
@@ -115,17 +124,19 @@ impl Cache {
     }
 
     /// Records that a thread is fetching or holding `page` outside the lock.
-    pub fn start_reading(&mut self, page: PageId) {
-        let (readers, _) = self.reading.entry(page).or_default();
+    pub fn start_reading(&mut self, page: PageId) -> Reading {
+        let (readers, writes) = self.reading.entry(page).or_default();
         *readers = readers.saturating_add(1);
+        Reading { page, writes: *writes }
     }
 
     /// Ends a read and caches its block, unless a concurrent write may have made it stale. Returns
     /// whether the block is current.
-    pub fn end_reading(&mut self, page: PageId, block: Option<Block>) -> bool {
-        let Some((readers, is_old)) = self.reading.get_mut(&page) else { return false };
+    pub fn end_reading(&mut self, reading: Reading, block: Option<Block>) -> bool {
+        let page = reading.page;
+        let Some((readers, writes)) = self.reading.get_mut(&page) else { return false };
         *readers = readers.saturating_sub(1);
-        let (is_last, is_old) = (*readers == 0, *is_old);
+        let (is_last, is_old) = (*readers == 0, *writes != reading.writes);
         if is_last {
             self.reading.remove(&page);
         }
@@ -168,19 +179,31 @@ mod tests {
     fn an_old_version_does_not_replace_a_new_one() {
         let page = PageId::new(1);
         let mut cache = Cache::new(BLOCK_BYTES);
-        cache.start_reading(page);
-        cache.start_reading(page);
+        let readings = [(); 2].map(|()| cache.start_reading(page));
         cache.write(page, block(2), 1);
         cache.settle(1);
         cache.write(PageId::new(2), block(9), 2);
         cache.settle(2);
         assert_eq!(cache.get(page), None);
-        for _ in 0..2 {
-            assert!(!cache.end_reading(page, Some(block(1))));
+        for reading in readings {
+            assert!(!cache.end_reading(reading, Some(block(1))));
             assert_eq!(cache.get(page), None);
         }
-        cache.start_reading(page);
-        assert!(cache.end_reading(page, Some(block(2))));
+        let reading = cache.start_reading(page);
+        assert!(cache.end_reading(reading, Some(block(2))));
+        assert_eq!(cache.get(page), Some(block(2)));
+    }
+
+    /// Two readers that restart in turn would otherwise reject each other's reads forever.
+    #[test]
+    fn a_read_that_starts_after_a_write_counts_beside_one_that_started_before() {
+        let page = PageId::new(1);
+        let mut cache = Cache::new(BLOCK_BYTES);
+        let before = cache.start_reading(page);
+        cache.supersede(page);
+        let after = cache.start_reading(page);
+        assert!(cache.end_reading(after, Some(block(2))));
+        assert!(!cache.end_reading(before, Some(block(1))));
         assert_eq!(cache.get(page), Some(block(2)));
     }
 }

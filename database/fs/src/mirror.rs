@@ -177,6 +177,12 @@ impl Mirror {
         self.state.lock().table.is_full()
     }
 
+    /// Returns whether it refuses pages only because its disk is too full, or fails.
+    pub fn lacks_space(&self) -> bool {
+        let table = &self.state.lock().table;
+        table.is_full() && table.chunks() < self.budget.chunks_max()
+    }
+
     /// Adapts its size to the free disk space, and frees that of dropped chunks. Call this about
     /// once a second, from one thread.
     pub fn maintain(&self) {
@@ -191,7 +197,9 @@ impl Mirror {
 
     fn apply_budget(&self) {
         let limit = self.budget.chunks(self.errors.swap(0, Ordering::Relaxed));
-        self.state.lock().change(|table, revoked| table.set_limit(limit, revoked));
+        let state = &mut *self.state.lock();
+        state.change(|table, revoked| table.set_limit(limit, revoked));
+        state.publisher.iter_mut().for_each(|publisher| publisher.prune(state.table.chunks()));
     }
 
     /// Returns whether an operation on the file has succeeded.

@@ -1,8 +1,8 @@
 //! Runs an unmodified PostgreSQL server whose data directory is on a mounted volume.
 //!
-//! The volume preserves the order of all writes and applies each atomically, so volume recovery
-//! always finds a point-in-time state of the data directory. PostgreSQL's own crash recovery then
-//! makes it consistent, without needing full-page images in the WAL.
+//! Volume recovery finds the data directory as a power failure could leave it, with every page
+//! whole. PostgreSQL's own crash recovery then makes it consistent, without needing full-page
+//! images in the WAL.
 #![forbid(unsafe_code)]
 
 pub mod activity;

@@ -209,7 +209,7 @@ mod tests {
 
     /// Mostly empty pages that differ little are the usual case, and the hardest for a weak hash.
     #[test]
-    fn each_flipped_bit_and_each_moved_word_gives_another_hash() {
+    fn each_flipped_bit_gives_another_hash() {
         let mut block = [0; BLOCK_BYTES];
         let mut hashes = BTreeSet::from([SEED.hash(&block)]);
         for bit in 0..8 * BLOCK_BYTES {

@@ -23,6 +23,8 @@ const SCANS_MAX: usize = 30;
 /// The manifest is rewritten after this time for each 16 GiB of the mirror, or 16 MiB of its own.
 const SAVE_INTERVAL: Duration = Duration::from_secs(10);
 
+const WARNING_INTERVAL: Duration = Duration::from_secs(3600);
+
 type WriterFiles = Files<WritableVolume>;
 
 impl Epoch<'_> {
@@ -87,11 +89,18 @@ fn confirm(
 /// Runs until the files are closed.
 fn maintain(weak: &Weak<WriterFiles>) -> Option<()> {
     let (mut saved, mut activity) = (Clock::start(), None);
+    let mut warned: Option<Clock> = None;
     loop {
         thread::sleep(POLL);
         let files = open(weak)?;
         files.maintain_mirror();
-        let intervals = u32::try_from(files.mirror()?.bytes() >> 34).unwrap_or(u32::MAX);
+        let bytes = files.mirror()?.bytes();
+        let is_due = warned.as_ref().is_none_or(|it| it.now() > Timestamp::new(WARNING_INTERVAL));
+        if is_due && files.mirror()?.lacks_space() {
+            tracing::warn!(bytes, "the mirror lacks disk space; other pages come from the nodes");
+            warned = Some(Clock::start());
+        }
+        let intervals = u32::try_from(bytes >> 34).unwrap_or(u32::MAX);
         let current = Some((files.durable_writes(), files.fetched_bytes()));
         if saved.now() >= Timestamp::new(SAVE_INTERVAL * (intervals + 1)) && current != activity {
             save(&files);

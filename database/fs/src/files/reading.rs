@@ -11,7 +11,7 @@ use quorate_volume::volume::VolumeError;
 use rustix::io::Errno;
 
 use super::{Files, Reads, State, local, part, patch};
-use crate::cache::Block;
+use crate::cache::{Block, Reading};
 use crate::layout::BLOCK_BYTES;
 use crate::pages::Pages;
 use crate::tree::Tree;
@@ -79,16 +79,21 @@ impl<P: Pages> Files<P> {
             others.retain(|page| !self.is_mirrored(*page));
             let has_others = !others.is_empty();
             missing.extend(others);
-            here.keys().chain(&missing).for_each(|page| state.cache.start_reading(*page));
+            let held = Vec::from_iter(here.keys().map(|page| state.cache.start_reading(*page)));
+            let fetching = Vec::from_iter(missing.iter().map(|it| state.cache.start_reading(*it)));
             let is_relation = file.is_none_or(|file| state.relations.contains(file));
             drop(state);
             let outcome = self.fetch(&missing, is_relation);
             state = self.lock();
-            here.retain(|page, _| state.cache.end_reading(*page, None));
-            for page in missing {
+            for reading @ Reading { page, .. } in held {
+                if !state.cache.end_reading(reading, None) {
+                    here.remove(&page);
+                }
+            }
+            for reading @ Reading { page, .. } in fetching {
                 let (block, hash) =
                     outcome.as_ref().ok().and_then(|it| it.get(&page)).cloned().unzip();
-                if !state.cache.end_reading(page, block.clone()) {
+                if !state.cache.end_reading(reading, block.clone()) {
                     continue;
                 }
                 here.extend(block.map(|block| (page, block)));

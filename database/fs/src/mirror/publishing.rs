@@ -57,6 +57,22 @@ impl Publisher {
         }
     }
 
+    /// Drops all rows if there are too many for a mirror of so many `chunks`.
+    pub(super) fn prune(&mut self, chunks: usize) {
+        if self.spans.len() as u64 > 2 * chunks as u64 + SPARE_ROWS {
+            // After a failure, they only take memory.
+            let _ = self.clear_rows();
+        }
+    }
+
+    /// Most rows are those of deleted files. The others are added again on demand.
+    fn clear_rows(&mut self) -> io::Result<()> {
+        self.memory.punch(self.layout.directory().start * WORD..self.layout.tag(0) * WORD)?;
+        self.rows.clear();
+        self.spans.clear();
+        Ok(())
+    }
+
     /// Lets servers read the blocks of `file` from `first` on, as far as they have `entries`. After
     /// a failure, they ask the writer.
     pub(super) fn publish(&mut self, file: u64, first: u64, entries: &[Option<Entry>]) {
@@ -85,14 +101,7 @@ impl Publisher {
         let empty = probes.clone().zip(self.load(probes.clone())?).find(|(_, entry)| *entry == 0);
         let address = match empty.filter(|_| (self.spans.len() as u64) < self.layout.rows) {
             Some((address, _)) => address,
-            None => {
-                // Most rows are those of deleted files. The others are added again on demand.
-                self.memory
-                    .punch(self.layout.directory().start * WORD..self.layout.tag(0) * WORD)?;
-                self.rows.clear();
-                self.spans.clear();
-                probes.start
-            }
+            None => self.clear_rows().map(|()| probes.start)?,
         };
         let row = self.spans.len() as u64;
         self.store(address, [key | (row + 1)])?;

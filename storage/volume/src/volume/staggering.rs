@@ -64,9 +64,9 @@ impl Staggering {
     /// and `late` is from [`late_at`].
     pub(super) fn poll(&mut self, now: Timestamp, queued: usize, late: Option<Timestamp>) {
         if queued == 0 {
-            return;
-        }
-        if late.is_some_and(|late| late <= now) {
+            // Their connections may have failed.
+            self.since = None;
+        } else if late.is_some_and(|late| late <= now) {
             self.rescuers = self.delayed.clone();
             self.release();
         } else if queued >= BYTES_MAX || self.since.get_or_insert(now).after(DELAY_MAX) <= now {
@@ -115,6 +115,14 @@ mod tests {
         let mut staggering = delaying_two();
         staggering.poll(at(101), BYTES_MAX, None);
         assert!(!staggering.is_delayed(4));
+    }
+
+    /// A deadline in the past would keep the event loop from sleeping.
+    #[test]
+    fn there_is_no_deadline_once_the_records_are_dropped() {
+        let mut staggering = delaying_two();
+        staggering.poll(at(130), 0, None);
+        assert_eq!(staggering.deadline(None), None);
     }
 
     #[test]

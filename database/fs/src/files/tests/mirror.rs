@@ -174,6 +174,19 @@ fn direct_reads_reach_the_gates_once() {
 }
 
 #[test]
+fn the_index_drops_its_rows_when_most_belong_to_deleted_files() {
+    let directory = tempfile::tempdir().unwrap();
+    let (database, server, relation) = mirrored(directory.path());
+    let pages = database.files.look(|tree| tree.pages_of(relation, 3, 1)).unwrap();
+    let mirror = database.files.mirror().unwrap();
+    (1000..68_000).for_each(|file| _ = mirror.publish(PageId::new(file), 0, &pages));
+    database.files.maintain_mirror();
+    assert_eq!(server.versions(relation, 0, 1), None);
+    assert_eq!(read(&database.files, relation), (vec![1, 2, 3, 4], 0));
+    assert_eq!(server.versions(relation, 0, 4), Some(vec![1, 2, 3, 4]));
+}
+
+#[test]
 fn the_disk_space_of_a_dropped_relation_is_freed() {
     use std::os::unix::fs::MetadataExt;
 
