@@ -26,6 +26,7 @@ pub(crate) use self::deferring::ship_in_background;
 pub use self::gate::Gate;
 pub(crate) use self::interrupts::PendingSyncs;
 pub use self::lease::{LEASE, RENEW_INTERVAL, lease_clock};
+pub(crate) use self::reading::Read;
 pub use self::relations::is_relation_name;
 use crate::cache::{Block, Cache};
 use crate::journal::Journal;

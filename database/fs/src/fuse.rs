@@ -23,7 +23,7 @@ use self::attributes::{attributes, file_type, stored_time};
 use self::writing::WriteRequest;
 use crate::clients;
 use crate::directory::NAME_BYTES_MAX;
-use crate::files::{Files, WRITE_BYTES_MAX};
+use crate::files::{Files, Read, WRITE_BYTES_MAX};
 use crate::layout::{BLOCK_BYTES, Kind, ROOT};
 use crate::pages::Pages;
 use crate::tree::{InodeStat, New, Ownership, Setting, Xattrs};
@@ -440,7 +440,13 @@ impl<P: Pages> Filesystem for Mounted<P> {
             self.files.take_fault();
         }
         match if is_unseen { read } else { self.told(request.pid(), read) } {
-            Ok(bytes) => reply.data(&bytes),
+            Ok(Read { bytes, upcoming, .. }) => {
+                reply.data(&bytes);
+                // The kernel reads ahead only in the files that it caches.
+                if self.keeping == KernelCache::Nothing && !upcoming.is_empty() {
+                    self.run_aside(true, move |mounted| mounted.files.fetch_pages(&upcoming));
+                }
+            }
             Err(error) => reply.error(errno(error)),
         }
     }

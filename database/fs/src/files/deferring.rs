@@ -49,6 +49,7 @@ pub(super) struct DeferredBlock {
 
 #[derive(Debug, Default)]
 pub(super) struct Deferring {
+    is_allowed: bool,
     pub(super) writes: Deferred<DeferredBlock>,
     /// The last batches that were shipped.
     batches: VecDeque<Sequence>,
@@ -75,11 +76,18 @@ impl State {
 }
 
 impl<P: Pages> Files<P> {
+    /// Sets whether the later writes of relation files are deferred. Their server must be able to
+    /// recover from any state that a power failure can leave.
+    pub fn allow_deferral(&self, is_allowed: bool) {
+        self.lock().deferring.is_allowed = is_allowed;
+    }
+
     /// Returns whether the writes of a file are deferred.
     pub(super) fn defers(&self, state: &State, file: PageId) -> bool {
         let tree = &state.tree;
         let data = || relations::data_directory(tree, tree.home(file)?);
         self.syncs == Syncs::Log
+            && state.deferring.is_allowed
             && state.relations.has_whole_pages(file)
             && data().is_some_and(|data| tree.resolve(DATA_DIRECTORY) == Ok(data))
             && state.control_file().is_some()

@@ -75,9 +75,7 @@ impl<P: Pages> Files<P> {
         });
         let mut missing = pages.flatten().filter(|page| !mirror.contains(*page)).peekable();
         while !mirror.is_full() && !is_over() && missing.peek().is_some() {
-            let batch = Vec::from_iter(missing.by_ref().take(FILLED_AT_ONCE));
-            // A page that cannot be read is reported when a server needs it.
-            let _ = self.with_blocks(None, |_| Vec::new(), |_| Ok(batch.clone()), |_, _| Ok(()));
+            self.fetch_pages(&Vec::from_iter(missing.by_ref().take(FILLED_AT_ONCE)));
         }
     }
 

@@ -7,6 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use quorate_core::id::PageId;
+use quorate_preload::index::SPAN_BLOCKS;
 use quorate_volume::volume::VolumeError;
 use rustix::io::Errno;
 
@@ -19,6 +20,9 @@ use crate::tree::Tree;
 /// The maximum number of blocks that read-ahead extends a request to.
 const AHEAD_BLOCKS: u64 = 128;
 
+/// How far ahead of a long scan its blocks are fetched in the background.
+const BACKGROUND_BLOCKS: u64 = 4 * AHEAD_BLOCKS;
+
 /// The length of a run from which it is taken for a scan.
 const SCAN_BLOCKS: u64 = 16;
 
@@ -30,6 +34,14 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Blocks by their pages.
 type Blocks = HashMap<PageId, Block>;
+
+/// The result of a read.
+pub(crate) struct Read {
+    pub(crate) bytes: Vec<u8>,
+    is_scan: bool,
+    /// The pages that a scan will soon need from the volume, for [`Files::fetch_pages`].
+    pub(crate) upcoming: Vec<PageId>,
+}
 
 /// Returns the block that a page holds.
 fn whole(bytes: &[u8]) -> Block {
@@ -214,24 +226,23 @@ impl<P: Pages> Files<P> {
         id: PageId,
         offset: u64,
         length: usize,
-    ) -> Result<Vec<u8>, Errno> {
+    ) -> Result<Read, Errno> {
         self.read_count.fetch_add(1, Ordering::Relaxed);
-        let (bytes, is_scan) = self.read_ahead(id, offset, length)?;
+        let read = self.read_ahead(id, offset, length)?;
         self.admit(|gate| {
-            gate.after_read(id, offset..offset + bytes.len() as u64, is_scan);
+            gate.after_read(id, offset..offset + read.bytes.len() as u64, read.is_scan);
             Ok(())
         })?;
-        Ok(bytes)
+        Ok(read)
     }
 
     /// Like [`Self::read`], but [`Self::read_count`] does not take it for progress.
     pub fn poll(&self, id: PageId, offset: u64, length: usize) -> Result<Vec<u8>, Errno> {
-        self.read_ahead(id, offset, length).map(|(bytes, _)| bytes)
+        self.read_ahead(id, offset, length).map(|read| read.bytes)
     }
 
-    /// Reads, and fetches the next blocks of a sequential reader. Also returns whether the read is
-    /// part of a scan.
-    fn read_ahead(&self, id: PageId, offset: u64, length: usize) -> Result<(Vec<u8>, bool), Errno> {
+    /// Reads, and fetches the next blocks of a sequential reader.
+    fn read_ahead(&self, id: PageId, offset: u64, length: usize) -> Result<Read, Errno> {
         if self.failed().is_some() {
             // Another writer may have made the cache stale.
             return Err(Errno::IO);
@@ -243,7 +254,8 @@ impl<P: Pages> Files<P> {
         }
         self.require_lease()?;
         if let Some(path) = self.local(id) {
-            return Ok((local::read(&path, offset, length)?, false));
+            let bytes = local::read(&path, offset, length)?;
+            return Ok(Read { bytes, is_scan: false, upcoming: Vec::new() });
         }
         let range = |tree: &Tree| -> Result<(u64, u64, u64), Errno> {
             let size = tree.size(id)?;
@@ -288,8 +300,27 @@ impl<P: Pages> Files<P> {
                     None => bytes.resize(bytes.len().saturating_add(to.saturating_sub(from)), 0),
                 }
             }
-            Ok((bytes, is_scan || count > SCAN_BLOCKS))
+            let enters_span = first.next_multiple_of(SPAN_BLOCKS) < behind;
+            let is_long_scan = is_scan && run >= AHEAD_BLOCKS && state.relations.contains(id);
+            let upcoming = (is_long_scan && enters_span).then(|| self.upcoming(state, id, behind));
+            let is_scan = is_scan || count > SCAN_BLOCKS;
+            Ok(Read { bytes, is_scan, upcoming: upcoming.unwrap_or_default() })
         })
+    }
+
+    /// Returns the pages of a file, from block `first` on, that no cache has and no thread fetches.
+    fn upcoming(&self, state: &mut State, file: PageId, first: u64) -> Vec<PageId> {
+        let count = BACKGROUND_BLOCKS.min(state.cache.blocks() / 8);
+        let count = ((first + count) / SPAN_BLOCKS * SPAN_BLOCKS).saturating_sub(first);
+        let pages = state.tree.pages_of(file, first, count).unwrap_or_default();
+        let pages = pages.into_iter().flatten().filter(|page| !self.is_mirrored(*page));
+        pages.filter(|it| !state.cache.is_being_read(*it) && state.block(*it).is_none()).collect()
+    }
+
+    /// Brings `pages` into the mirror, or else into the cache. A page that cannot be read is
+    /// reported when a process needs it.
+    pub(crate) fn fetch_pages(&self, pages: &[PageId]) {
+        let _ = self.with_blocks(None, |_| Vec::new(), |_| Ok(pages.to_vec()), |_, _| Ok(()));
     }
 
     /// Changes the cache's capacity, and frees the least recently used blocks beyond it.

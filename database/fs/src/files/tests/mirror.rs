@@ -264,3 +264,22 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_long_scan_waits_only_for_its_first_pages() {
+    let database = Database::new(64);
+    let relation = database.relation(1);
+    (0..1500).for_each(|block| database.write(relation, block, 1));
+    database.files.sync_all().unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let files = remount(&database, Mirror::open(directory.path(), VOLUME).unwrap().0);
+    files.resize_cache(64 << 20);
+    let (server, mut awaited) = (Server::of(&files), 0);
+    for block in (0..1500).filter(|block| server.versions(relation, *block, 1).is_none()) {
+        let before = files.fetched_bytes();
+        let read = files.read_for_process(relation, block * BLOCK, BLOCK_BYTES).unwrap();
+        awaited += (files.fetched_bytes() - before) / BLOCK;
+        files.fetch_pages(&read.upcoming);
+    }
+    assert_eq!((awaited, files.fetched_bytes() / BLOCK), (256, 1500));
+}

@@ -29,6 +29,7 @@ impl Database {
         let bytes = cache_blocks * BLOCK_BYTES;
         let files = Files::open(memory.clone(), bytes, Syncs::Log, Ownership::default()).unwrap();
         files.expect_standard_pages();
+        files.allow_deferral(true);
         files
     }
 
@@ -140,6 +141,16 @@ fn writes_outside_the_data_directory_are_not_deferred() {
     let relation = create(&database.files, global, "1", Kind::File);
     database.write(relation, 0, 7);
     assert_eq!(versions(&database.recovered(database.commit()), relation), [7]);
+}
+
+#[test]
+fn the_growth_of_a_relation_keeps_its_order_once_deferral_is_forbidden() {
+    let database = Database::new(64);
+    let relation = database.relation(1);
+    database.write(relation, 0, 7);
+    database.files.allow_deferral(false);
+    database.write(relation, 1, 8);
+    assert_eq!(versions(&database.recovered(database.commit()), relation), [0, 8]);
 }
 
 #[test]
