@@ -96,6 +96,12 @@ impl<T> Deferred<T> {
         self.pages.keys().copied()
     }
 
+    /// Returns those of one `file`.
+    pub fn pages_of(&self, file: PageId) -> impl Iterator<Item = PageId> {
+        let own = self.by_file.range((file, 0)..=(file, u64::MAX));
+        own.filter_map(|(_, since)| self.by_age.get(since).copied())
+    }
+
     /// Drops the writes of `pages`, which have been freed.
     pub fn free(&mut self, pages: Range<PageId>) {
         let freed = Vec::from_iter(self.pages.range(pages.clone()).map(|(page, _)| *page));
@@ -112,12 +118,11 @@ impl<T> Deferred<T> {
         if self.grown.remove(&page).is_none() || bug == Some(PlaneBug::NewPageNotEmptied) {
             return Vec::new();
         }
-        let own = self.by_file.range((page, 0)..=(page, u64::MAX));
-        let own = own.filter_map(|(_, since)| self.by_age.get(since).copied());
-        own.filter(|page| {
+        let mut own = Vec::from_iter(self.pages_of(page));
+        own.retain(|page| {
             self.pages.get_mut(page).is_some_and(|dirty| core::mem::take(&mut dirty.is_new))
-        })
-        .collect()
+        });
+        own
     }
 
     /// Returns a barrier for what is deferred now, of one `file` or of all.

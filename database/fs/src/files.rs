@@ -6,7 +6,7 @@
 //!
 //! While a write is in flight, operations that no caller waits for are batched with later ones:
 //! writing several pages costs the six nodes little more than writing one. For the same reason, a
-//! database's other files wait briefly for its next commit.
+//! database's changes outside its WAL wait briefly for its next commit.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
@@ -379,7 +379,7 @@ impl<P: Pages> Files<P> {
         }
     }
 
-    /// Adds changes to the batch, and writes it unless it can be deferred.
+    /// Adds changes to the batch. Those of a database wait briefly for its next commit.
     fn submit(
         &self,
         state: &mut State,
@@ -387,6 +387,15 @@ impl<P: Pages> Files<P> {
         blocks: Vec<(PageId, Block)>,
     ) -> Result<(), Errno> {
         self.collect(state, changes, blocks)?;
+        if self.syncs == Syncs::All {
+            return self.flush_if_idle(state);
+        }
+        self.journal.put_off();
+        Ok(())
+    }
+
+    /// Writes the batch now, or else once no write is in flight.
+    fn flush_if_idle(&self, state: &mut State) -> Result<(), Errno> {
         if !state.batch.is_empty() && !self.journal.puts_off() {
             self.flush(state)?;
         }
@@ -479,8 +488,8 @@ impl<P: Pages> Files<P> {
     /// are included unless `is_data_only`. `then` receives `EIO` if durability can never be
     /// confirmed.
     ///
-    /// No thread blocks unless the file has deferred writes, so reads continue however many syncs
-    /// wait for a write quorum.
+    /// No thread blocks unless the file has a batch of deferred writes, so reads continue however
+    /// many syncs wait for a write quorum.
     pub fn sync(
         &self,
         id: PageId,
@@ -504,8 +513,11 @@ impl<P: Pages> Files<P> {
                 || tree.show(id).is_ok_and(|it| it.kind == Kind::Directory)
         };
         if self.syncs == Syncs::Log && !is_promise(&self.lock().tree) {
+            let state = &mut *self.lock();
             // A reader that pins the volume after a checkpoint must find the checkpoint there.
-            self.flush(&mut self.lock())?;
+            if !state.relations.contains(id) {
+                self.flush(state)?;
+            }
             return self.failed().map_or(Ok(false), |_| Err(Errno::IO));
         }
         if !is_data_only {

@@ -154,7 +154,7 @@ impl<P: Pages> Mounted<P> {
     ) {
         let then = self.files.pending_syncs().add(process, Box::new(self.synced(process, reply)));
         match self.files.admit(|gate| gate.before_sync(&self.files, file)) {
-            Ok(()) => self.run_aside(self.files.has_deferred(Some(file)), move |mounted| {
+            Ok(()) => self.run_aside(self.files.is_sync_blocked(file), move |mounted| {
                 mounted.files.sync(file, is_data_only, then);
             }),
             Err(error) => then(Err(error)),

@@ -119,8 +119,13 @@ impl<P: Pages> Files<P> {
         self.journal.is_full() || state.needs_room(file) || state.needs_barrier(file)
     }
 
+    /// Returns whether a sync of `file` may wait for the volume. Its inode takes a place in a batch.
+    pub(crate) fn is_sync_blocked(&self, file: PageId) -> bool {
+        self.lock().deferring.writes.pages_of(file).nth(BATCH_PAGES - 2).is_some()
+    }
+
     /// Returns whether one `file`, or any, has deferred writes.
-    pub(crate) fn has_deferred(&self, file: Option<PageId>) -> bool {
+    fn has_deferred(&self, file: Option<PageId>) -> bool {
         let writes = &self.lock().deferring.writes;
         !writes.has_passed(writes.barrier(file))
     }
@@ -145,21 +150,16 @@ impl<P: Pages> Files<P> {
     /// Adds to the log all that is deferred now, of one `file` or of all.
     pub(crate) fn ship(&self, file: Option<PageId>) -> Result<(), Errno> {
         let barrier = self.lock().deferring.writes.barrier(file);
-        // A sync of the WAL must not wait for the batches of others.
-        if self.has_deferred(file) {
-            while self.ship_batch(|writes| writes.ship(SOUND, barrier))? {}
-        }
+        while self.ship_batch(|writes| writes.ship(SOUND, barrier))? {}
         Ok(())
     }
 
-    /// Ships up to a batch of what `next` returns. Returns whether there may be more.
+    /// Ships up to a batch of what `next` returns. Returns whether there may be more, after it has
+    /// waited for room for that.
     fn ship_batch(
         &self,
         next: impl Fn(&mut Deferred<DeferredBlock>) -> Option<Shipment<DeferredBlock>>,
     ) -> Result<bool, Errno> {
-        let batches = self.lock().deferring.batches.clone();
-        let awaited = batches.iter().nth_back(BATCHES_MAX - 1).copied().unwrap_or_default();
-        self.journal.sync_through(awaited).map_err(|_| Errno::IO)?;
         let mut guard = self.lock();
         let (state, mut count, mut shipped) = (&mut *guard, 0, Vec::new());
         while count < BATCH_PAGES
@@ -169,8 +169,9 @@ impl<P: Pages> Files<P> {
             match shipment {
                 Shipment::Page(page, block) => {
                     let (image, kept) = (trimmed(&block.contents), block.contents.clone());
+                    // A server holds a page that it has just added, and soon overwrites it.
+                    shipped.extend((!image.is_empty()).then_some((page, block)));
                     self.enqueue(state, vec![(page, image)], vec![(page, kept)])?;
-                    shipped.push((page, block));
                 }
                 Shipment::Inode(file) => {
                     let mut changes = Changes::default();
@@ -180,16 +181,18 @@ impl<P: Pages> Files<P> {
             }
         }
         let unwritten = self.mirror_shipped(state, shipped);
+        let mut awaited = None;
         if count == BATCH_PAGES {
             self.flush(state)?;
             let batches = &mut state.deferring.batches;
             batches.push_back(self.journal.next() - 1);
-            batches.drain(..batches.len().saturating_sub(BATCHES_MAX));
+            awaited = (batches.len() >= BATCHES_MAX).then(|| batches.pop_front()).flatten();
         } else if count > 0 {
             self.journal.put_off();
         }
         drop(guard);
         self.mirror().inspect(|mirror| mirror.write(&unwritten));
+        awaited.map_or(Ok(()), |batch| self.journal.sync_through(batch)).map_err(|_| Errno::IO)?;
         Ok(count == BATCH_PAGES)
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use quorate_core::id::PageId;
 use rustix::io::Errno;
 
-use super::{Files, LOG_DIRECTORY, State, Syncs, WRITE_BYTES_MAX, now, part, patch, trimmed};
+use super::{Files, LOG_DIRECTORY, State, WRITE_BYTES_MAX, now, part, patch, trimmed};
 use crate::cache::{Block, zeros};
 use crate::layout::BLOCK_BYTES;
 use crate::pages::Pages;
@@ -125,12 +125,10 @@ impl<P: Pages> Files<P> {
         }
         let blocks = Vec::from_iter(blocks.iter().map(|(it, block)| (it.page, Arc::clone(block))));
         blocks.iter().for_each(|(page, block)| changes.put(*page, trimmed(block)));
-        if self.syncs == Syncs::All || state.tree.is_in(id, LOG_DIRECTORY) {
+        if !state.tree.is_in(id, LOG_DIRECTORY) {
             return self.submit(state, changes, blocks);
         }
-        // A database's other files wait for its next commit.
         self.collect(state, changes, blocks)?;
-        self.journal.put_off();
-        Ok(())
+        self.flush_if_idle(state)
     }
 }

@@ -103,8 +103,23 @@ fn a_page_that_is_extended_and_then_filled_is_logged_once() {
         assert_eq!(database.commit(), before);
     }
     database.files.sync(relation, true, Result::unwrap);
+    assert_eq!(database.commit(), before + 1);
     assert_eq!(database.memory.log().writes[before..].concat().len(), 8 + 1);
     assert_eq!(versions(&database.recovered(before + 1), relation), [2; 8]);
+}
+
+/// `CREATE TABLE` creates several files, and syncs its new indexes.
+#[test]
+fn a_new_relation_and_its_sync_are_logged_with_the_next_commit() {
+    let database = Database::new(64);
+    let before = database.commit();
+    let relation = database.relation(1);
+    database.write(relation, 0, 7);
+    assert!(!database.files.is_sync_blocked(relation));
+    database.files.sync(relation, false, Result::unwrap);
+    database.relation(2);
+    assert_eq!(database.commit(), before + 1);
+    assert_eq!(versions(&database.recovered(before + 1), relation), [7]);
 }
 
 /// PostgreSQL does not sync a page that a crashed server has written, nor some unlogged indexes.
