@@ -61,6 +61,7 @@ pub(super) fn print_usage(usage: &UsageReport, out: &mut impl Write) -> io::Resu
 pub(super) fn print_storage(storage: StorageReport, out: &mut impl Write) -> io::Result<()> {
     let parts = [
         ("database", storage.database_bytes),
+        ("mirror", storage.mirror_bytes),
         ("log per storage node", storage.node_log_bytes),
         ("backtrack history", storage.history_bytes),
         ("backup", storage.backup_bytes),

@@ -242,6 +242,9 @@ pub struct DatabaseHealth {
     /// The size of the database in one copy of the volume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stored_bytes: Option<u64>,
+    /// The size of the primary's mirror.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mirror_bytes: Option<u64>,
     /// The epoch of the last backtrack, or zero, if the primary's state files are readable.
     #[serde(skip)]
     pub(crate) backtrack_epoch: Option<u64>,
@@ -342,6 +345,7 @@ mod tests {
                 replicas: Vec::new(),
                 pause: None,
                 stored_bytes: None,
+                mirror_bytes: None,
                 backtrack_epoch: None,
             };
             database.verdict(Verdict::new(volume, String::new())).severity

@@ -206,6 +206,7 @@ const DATABASE_GAUGES: &[Metric<DatabaseHealth>] = &[
     ("postgres_database_bytes", "Size of the database in one copy of the volume", |database| {
         database.stored_bytes
     }),
+    ("postgres_mirror_bytes", "Size of the primary's mirror", |database| database.mirror_bytes),
 ];
 
 const INSTANCE_GAUGES: &[Metric<InstanceStatus, f64>] = &[

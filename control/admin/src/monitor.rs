@@ -264,7 +264,8 @@ impl Monitor {
         let waits_for_origin =
             ((is_incomplete && is_blocked) || !primary.up) && is_origin_down(directory);
         let backtrack_epoch = current.map(|(_, sockets)| kept_since(sockets));
-        let stored_bytes = current.and_then(|(_, sockets)| instance::stored_bytes(sockets));
+        let [stored_bytes, mirror_bytes] = [instance::STORED_FILE, instance::MIRRORED_FILE]
+            .map(|file| current.and_then(|(_, sockets)| instance::published_bytes(sockets, file)));
         DatabaseHealth {
             address,
             primary,
@@ -272,6 +273,7 @@ impl Monitor {
             replicas,
             pause,
             stored_bytes,
+            mirror_bytes,
             backtrack_epoch,
         }
     }
@@ -353,6 +355,7 @@ fn remote_database(
         replicas: Vec::new(),
         pause: None,
         stored_bytes: None,
+        mirror_bytes: None,
         backtrack_epoch: None,
     })
 }

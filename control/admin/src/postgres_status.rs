@@ -99,6 +99,8 @@ pub struct PostgresStatus {
 pub struct StorageReport {
     /// Its files, including the WAL. Each storage node has a compressed copy.
     pub database_bytes: Option<u64>,
+    /// The cache of its tables and indexes on the primary's machine.
+    pub mirror_bytes: Option<u64>,
     /// The largest log of a storage node, which has the most recent history.
     pub node_log_bytes: Option<u64>,
     /// The backtrack history.
@@ -114,6 +116,7 @@ impl StorageReport {
         };
         Self {
             database_bytes: status.postgres.as_ref().and_then(|database| database.stored_bytes),
+            mirror_bytes: status.postgres.as_ref().and_then(|database| database.mirror_bytes),
             node_log_bytes: status.nodes.iter().filter_map(|node| node.log_bytes).max(),
             history_bytes: archived(false),
             backup_bytes: archived(true),

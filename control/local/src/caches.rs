@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 use quorate_cluster::database_settings::ComputeWatch;
 use quorate_fs::files::Files;
 use quorate_fs::layout::BLOCK_BYTES;
+use quorate_fs::mirror::Mirror;
 use quorate_fs::pages::Pages;
 use quorate_postgres::instance::{Caches, Scaling};
 use quorate_postgres::memory::cache_mib_for;
@@ -54,6 +55,10 @@ impl<P: Pages> Caches for MountCaches<P> {
     fn stored_bytes(&self) -> Option<u64> {
         let pages = self.files.upgrade()?.look(|it| Ok(it.pages().saturating_sub(it.free())));
         Some(pages.ok()?.saturating_mul(BLOCK_BYTES as u64))
+    }
+
+    fn mirror_bytes(&self) -> Option<u64> {
+        Some(self.files.upgrade()?.mirror().map_or(0, Mirror::bytes))
     }
 
     fn resize(&self, mib: Option<u64>) {

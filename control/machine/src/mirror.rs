@@ -46,6 +46,7 @@ const FILES: [&str; 21] = [
     pause::STATE_FILE,
     instance::STATUS_FILE,
     instance::STORED_FILE,
+    instance::MIRRORED_FILE,
     LAG,
     "state",
 ];

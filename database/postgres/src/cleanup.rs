@@ -42,6 +42,7 @@ pub fn tidy(files: &Path) {
             text_order::WARNING_FILE,
             server_notice::FILE,
             hba::CHANGES_FILE,
+            instance::MIRRORED_FILE,
         ]) {
             let _ = fs::remove_file(home.join(name));
             let _ = fs::remove_file(home.join(name).with_extension("new"));

@@ -29,6 +29,9 @@ pub const STATUS_FILE: &str = "instance";
 /// outlasts a pause.
 pub const STORED_FILE: &str = "stored";
 
+/// The same with the size of the server's mirror.
+pub const MIRRORED_FILE: &str = "mirrored";
+
 /// The file next to it that tells the next server that this one has run out of memory.
 pub(crate) const KILLED_FILE: &str = "out-of-memory";
 
@@ -65,8 +68,8 @@ impl InstanceStatus {
     }
 }
 
-/// Returns the size of the database of the server with the socket directory `sockets`.
+/// Returns the size in the [`STORED_FILE`] or [`MIRRORED_FILE`] of the server with these `sockets`.
 #[must_use]
-pub fn stored_bytes(sockets: &Path) -> Option<u64> {
-    fs::read_to_string(sockets.with_file_name(STORED_FILE)).ok()?.parse().ok()
+pub fn published_bytes(sockets: &Path, file: &str) -> Option<u64> {
+    fs::read_to_string(sockets.with_file_name(file)).ok()?.parse().ok()
 }

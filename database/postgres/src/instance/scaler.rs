@@ -15,7 +15,8 @@ use super::cgroup::Cgroup;
 use super::meter::Meter;
 use super::policy::{Load, Policy, TICK, with_headroom};
 use super::{
-    Capacity, InstanceStatus, KILLED_FILE, MemorySettings, STATUS_FILE, STORED_FILE, SizeRange,
+    Capacity, InstanceStatus, KILLED_FILE, MIRRORED_FILE, MemorySettings, STATUS_FILE, STORED_FILE,
+    SizeRange,
 };
 use crate::datadir::MEMORY_FILE;
 use crate::{ServerPaths, internal_role};
@@ -33,6 +34,9 @@ pub trait Caches: Send {
 
     /// Returns the size of the database.
     fn stored_bytes(&self) -> Option<u64>;
+
+    /// Returns the size of its mirror, which is zero if there is none.
+    fn mirror_bytes(&self) -> Option<u64>;
 
     /// Sizes the caches for a server with this much memory, or as configured if it has no size.
     fn resize(&self, mib: Option<u64>);
@@ -78,7 +82,7 @@ impl Scaler {
             scaling,
             flags: Arc::clone(&flags),
             cgroup,
-            stored: None,
+            sizes: [None; 2],
         };
         let thread = thread::Builder::new().name("scaler".into()).spawn(|| instance.run())?;
         Ok(Self { flags, thread: Some(thread) })
@@ -109,7 +113,7 @@ struct Instance {
     flags: Arc<Flags>,
     cgroup: Option<Cgroup>,
     /// The size of the database that was last published.
-    stored: Option<u64>,
+    sizes: [Option<u64>; 2],
 }
 
 /// The scaling of a server under one configured size.
@@ -255,10 +259,12 @@ impl Instance {
     }
 
     fn publish(&mut self, period: Option<&mut Period>) -> io::Result<()> {
-        let stored = self.scaling.caches.stored_bytes();
-        if let Some(bytes) = stored.filter(|_| stored != self.stored) {
-            self.write(STORED_FILE, bytes.to_string().as_bytes())?;
-            self.stored = stored;
+        let sizes = [self.scaling.caches.stored_bytes(), self.scaling.caches.mirror_bytes()];
+        if sizes != self.sizes {
+            for (file, bytes) in [STORED_FILE, MIRRORED_FILE].into_iter().zip(sizes) {
+                bytes.map_or(Ok(()), |bytes| self.write(file, bytes.to_string().as_bytes()))?;
+            }
+            self.sizes = sizes;
         }
         let needs_restart = self.flags.needs_restart.load(Ordering::Relaxed);
         if period.is_none() && !needs_restart {
