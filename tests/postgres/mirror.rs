@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::support::cluster::{Up, has_standby};
-use crate::support::postgres::{Psql, kill_primary, query, query_replica, restore_point};
+use crate::support::postgres::{Psql, kill_primary, query, query_replica, restore_point, status};
 use crate::support::{PROGRAM, TIMEOUT, directory, require, signal, succeed, text};
 use crate::support::{wait_long_until, wait_until};
 
@@ -80,9 +80,7 @@ fn the_mirror_serves_reads_survives_a_switchover_and_is_discarded_by_a_backtrack
     let waits = waits_of_a_scan(home);
     assert!(waits < PAGES / 4, "{waits}");
     wait_until("the status has the mirror's size", || {
-        let status = succeed(&["pg", "status", "--json", "--dir", text(home)]);
-        let status: serde_json::Value = serde_json::from_str(&status).unwrap();
-        status["storage"]["mirror_bytes"].as_u64() > Some(PAGES << 13)
+        status(home)["storage"]["mirror_bytes"].as_u64() > Some(PAGES << 13)
     });
     let before = restore_point(home, "select txid_current()");
     query(home, "update t set i = 0 where i <= 100");
