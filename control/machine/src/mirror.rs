@@ -26,7 +26,7 @@ use crate::peers::Peer;
 pub(crate) const LAG: &str = "lag";
 
 /// The files that are mirrored. `state` is last, because its readers rely on the others.
-const FILES: [&str; 21] = [
+const FILES: [&str; 22] = [
     "kept",
     "version",
     state::LINEAGE,

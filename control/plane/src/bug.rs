@@ -219,8 +219,8 @@ pub enum PlaneBug {
     NoBarrier,
     /// A deferred page that is written again counts as deferred after an earlier barrier.
     RewriteEscapesBarrier,
-    /// A barrier ships the pages, but not the inodes that name them.
-    BarrierSkipsInodes,
+    /// A new page is logged before the inode that names it.
+    AllocationDeferred,
     /// A deferred page is shipped although a later version has been logged.
     ReplacedPageStaysDeferred,
     /// An inode is logged before its new pages.

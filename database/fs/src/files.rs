@@ -413,11 +413,7 @@ impl<P: Pages> Files<P> {
     ) -> Result<(), Errno> {
         let pages = changes.into_pages();
         self.invalidate(state, pages.iter().map(|(page, _)| *page));
-        for (page, _) in &pages {
-            for new in state.deferring.writes.before_logging(SOUND, *page) {
-                self.enqueue(state, vec![(new, Vec::new())], Vec::new())?;
-            }
-        }
+        pages.iter().for_each(|(page, _)| state.deferring.writes.before_logging(SOUND, *page));
         self.enqueue(state, pages, blocks)
     }
 

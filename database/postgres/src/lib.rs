@@ -64,7 +64,6 @@ pub mod temporary;
 pub mod text_order;
 mod timelines;
 pub mod upgrade;
-mod version;
 mod wal;
 mod wal_blocks;
 pub mod wal_relay;

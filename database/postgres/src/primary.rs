@@ -178,7 +178,6 @@ impl Server {
         if datadir::has_standard_pages(&**files) {
             files.expect_standard_pages();
         }
-        files.allow_deferral(programs.version().tolerates_lost_growth());
         if let Some(settings) = launch.memory_settings() {
             datadir::size_memory(programs, &places.files, &**files, settings)?;
         }

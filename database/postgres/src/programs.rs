@@ -11,7 +11,6 @@ use nix::unistd::{User, geteuid};
 use quorate_fs::tree::Ownership;
 
 use crate::file_access::FileAccess;
-use crate::version::Version;
 use crate::{PostgresError, USER, doing, state};
 
 /// The environment variable that names the directory of the programs for a new database.
@@ -27,7 +26,8 @@ const SYSTEM_PATH: &str = "/usr/bin:/bin";
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Programs {
     directory: PathBuf,
-    version: Version,
+    /// `15`, for example.
+    version: String,
     /// `None` for this process's own user.
     user: Option<Ownership>,
     /// The names of the server's user and of this process's.
@@ -65,22 +65,23 @@ fn directories() -> impl Iterator<Item = PathBuf> {
     chosen_directory().into_iter().chain(installed).chain(on_path)
 }
 
-/// Returns the first of `directories` that has the programs of a server, of major version `wanted`
-/// if there is one, with their version.
+/// Returns the first of `directories` that has the programs of a server, of version `wanted` if
+/// there is one, with their version.
 fn find_in(
     mut directories: impl Iterator<Item = PathBuf>,
-    wanted: Option<u32>,
-) -> Option<(PathBuf, Version)> {
+    wanted: Option<&str>,
+) -> Option<(PathBuf, String)> {
     directories.find_map(|directory| {
         let version = version_in(&directory, plain)?;
-        wanted.is_none_or(|wanted| wanted == version.major).then_some((directory, version))
+        wanted.is_none_or(|wanted| wanted == version).then_some((directory, version))
     })
 }
 
-/// Returns the version of the server in `directory`, which is run by `command`.
-fn version_in(directory: &Path, command: impl Fn(&Path) -> Command) -> Option<Version> {
+/// Returns the major version of the server in `directory`, which is run by `command`.
+fn version_in(directory: &Path, command: impl Fn(&Path) -> Command) -> Option<String> {
     let words = answer(command(&directory.join("postgres")).arg("--version"))?;
-    Version::parse(&words).filter(|_| directory.join("initdb").exists())
+    let version = words.split(' ').nth(2)?.split(|it: char| !it.is_ascii_digit()).next()?;
+    directory.join("initdb").exists().then(|| version.to_string())
 }
 
 /// Runs a program and returns its output.
@@ -184,15 +185,14 @@ impl Programs {
         database: &str,
         recorded: &Path,
     ) -> Result<Self, PostgresError> {
-        let matches = |programs: &Self| database.parse() == Ok(programs.major());
-        if matches(self) {
+        if self.version == database {
             return Ok(self.clone());
         }
-        let recorded = self.at(recorded).filter(matches);
+        let recorded = self.at(recorded).filter(|it| it.version == database);
         recorded.or_else(|| self.newest(Some(database.parse().ok()?))).ok_or_else(|| {
             PostgresError::Version {
                 database: database.into(),
-                programs: self.major().to_string(),
+                programs: self.version.clone(),
                 directory: self.directory.clone(),
             }
         })
@@ -330,12 +330,8 @@ impl Programs {
     }
 
     /// Returns their major version.
-    pub(super) const fn major(&self) -> u32 {
-        self.version.major
-    }
-
-    pub(super) const fn version(&self) -> Version {
-        self.version
+    pub(super) fn major(&self) -> u32 {
+        self.version.parse().unwrap_or_default()
     }
 
     /// Runs one of them to completion.
@@ -380,7 +376,7 @@ mod tests {
         };
         for setpriv in [setpriv(), None] {
             let user = Some(Ownership { user: 65_533, group: 65_534 });
-            let (directory, version) = (PathBuf::from("/usr/bin"), Version { major: 15, minor: 7 });
+            let (directory, version) = (PathBuf::from("/usr/bin"), "15".into());
             let (names, is_untrusted) = (Vec::new(), false);
             let programs =
                 Programs { home: None, directory, version, user, names, setpriv, is_untrusted };
@@ -406,7 +402,9 @@ mod tests {
             directory
         });
         let find =
-            |wanted| find_in(directories.clone().into_iter(), wanted).map(|(_, it)| it.major);
-        assert_eq!([None, Some(15), Some(16)].map(find), [Some(17), Some(15), None]);
+            |wanted| find_in(directories.clone().into_iter(), wanted).map(|(_, version)| version);
+        assert_eq!(find(None).unwrap(), "17");
+        assert_eq!(find(Some("15")).unwrap(), "15");
+        assert_eq!(find(Some("16")), None);
     }
 }

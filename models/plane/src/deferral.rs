@@ -3,7 +3,7 @@
 //! the log is one that a crash can leave, or that a backtrack can return to.
 
 use quorate_core::id::PageId;
-use quorate_plane::deferral::{Barrier, Deferred, Shipment};
+use quorate_plane::deferral::{Barrier, Deferred};
 use quorate_plane::{PlaneBug, SOUND, Seeded};
 use stateright::{Model, Property};
 
@@ -19,6 +19,8 @@ const LAST_WRITE: &str = "a read returns the last write";
 const RECOVERS: &str = "every LSN has what the last barrier has promised";
 
 const OWN_PAGES: &str = "no LSN shows a file the contents of another";
+
+const ARCHIVED: &str = "the pages in use at any LSN and all later writes give every later state";
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Event {
@@ -59,6 +61,8 @@ struct World {
     /// The volume. Each page has its version, and the birth of the block that this was written to.
     logged: [Vec<Block>; FILES],
     pages: [(Version, Version); PAGES],
+    /// Whether an archive has each page, if it drops the free ones after every step.
+    archived: [bool; PAGES],
     /// For each write, the birth of its block.
     writes: Vec<Version>,
     barrier: Option<(Barrier, Promise)>,
@@ -82,20 +86,17 @@ impl World {
     fn store(&mut self, page: usize, version: Version) {
         let born = version.checked_sub(1).map_or(0, |write| self.writes[usize::from(write)]);
         self.pages[page] = (version, born);
+        self.archived[page] = true;
     }
 
-    fn log_inode(&mut self, bug: Seeded, file: usize) {
-        for new in self.deferred.before_logging(bug, inode(file)) {
-            self.store(index(new), 0);
-        }
+    fn log_inode(&mut self, file: usize) {
         self.logged[file] = self.files[file].clone();
     }
 
-    fn ship(&mut self, bug: Seeded, shipment: Shipment<Version>) {
-        match shipment {
-            Shipment::Page(page, version) => self.store(index(page), version),
-            Shipment::Inode(file) => self.log_inode(bug, index(file) - PAGES),
-        }
+    fn ship(&mut self, barrier: Barrier) -> Option<()> {
+        let (page, version) = self.deferred.ship(barrier)?;
+        self.store(index(page), version);
+        Some(())
     }
 
     fn write(&mut self, bug: Seeded, file: usize, block: usize, is_deferred: bool) -> Option<()> {
@@ -109,21 +110,23 @@ impl World {
         let Block { page, born } = self.files[file][block];
         self.writes.push(born);
         self.latest[page] = version;
-        if is_deferred {
-            self.deferred.write(bug, inode(file), (page_id(page), is_new), version);
-            is_new.then(|| self.deferred.grow(inode(file)));
-        } else {
+        if !is_deferred || (is_new && bug != Some(PlaneBug::NewPageNotEmptied)) {
             self.deferred.before_logging(bug, page_id(page));
-            self.store(page, version);
-            is_new.then(|| self.log_inode(bug, file));
+            self.store(page, if is_deferred { 0 } else { version });
+        }
+        if is_new && !(is_deferred && bug == Some(PlaneBug::AllocationDeferred)) {
+            self.log_inode(file);
+        }
+        if is_deferred {
+            self.deferred.write(bug, inode(file), page_id(page), version);
         }
         Some(())
     }
 
-    fn truncate(&mut self, bug: Seeded, file: usize) {
+    fn truncate(&mut self, file: usize) {
         let Block { page, .. } = self.files[file].pop().unwrap();
         self.deferred.free(page_id(page)..page_id(page + 1));
-        self.log_inode(bug, file);
+        self.log_inode(file);
         let pending = self.barrier.iter_mut().map(|(_, promise)| promise);
         for promise in pending.chain([&mut self.promised]) {
             promise[file].truncate(self.files[file].len());
@@ -180,21 +183,20 @@ impl Model for Deferral {
             Event::Write { file, block, is_deferred } => {
                 world.write(bug, file, block, is_deferred)?
             }
-            Event::Truncate(file) => world.truncate(bug, file),
-            Event::Touch(file) => world.log_inode(bug, file),
+            Event::Truncate(file) => world.truncate(file),
+            Event::Touch(file) => world.log_inode(file),
             Event::Begin(file) => world.begin(file),
             Event::Continue => {
                 let barrier = world.barrier.as_ref()?.0;
                 let waits = bug != Some(PlaneBug::NoBarrier);
-                match waits.then(|| world.deferred.ship(bug, barrier)).flatten() {
-                    Some(shipment) => world.ship(bug, shipment),
-                    None => world.promised = world.barrier.take()?.1,
+                if waits.then(|| world.ship(barrier)).flatten().is_none() {
+                    world.promised = world.barrier.take()?.1;
                 }
             }
-            Event::ShipInBackground => {
-                let shipment = world.deferred.ship_at_leisure(world.deferred.barrier(None))?;
-                world.ship(bug, shipment);
-            }
+            Event::ShipInBackground => world.ship(world.deferred.barrier(None))?,
+        }
+        for (page, is_archived) in world.archived.iter_mut().enumerate() {
+            *is_archived &= world.logged.iter().flatten().any(|block| block.page == page);
         }
         Some(world)
     }
@@ -217,16 +219,15 @@ impl Model for Deferral {
                 let mut blocks = world.logged.iter().flatten();
                 blocks.all(|block| [0, block.born].contains(&world.pages[block.page].1))
             }),
+            Property::<Self>::always(ARCHIVED, |_, world| {
+                world.logged.iter().flatten().all(|block| world.archived[block.page])
+            }),
             Property::<Self>::sometimes("a barrier ends while later writes wait", |_, world| {
                 !world.promised[0].is_empty() && world.is_deferring()
             }),
             Property::<Self>::sometimes("a reused page is logged empty", |_, world| {
                 let mut blocks = world.logged.iter().flatten();
                 blocks.any(|block| block.born > 3 && block.page == 0 && world.pages[0].0 == 0)
-            }),
-            Property::<Self>::sometimes("a page is logged before its inode", |_, world| {
-                world.logged[0].is_empty()
-                    && world.files[0].iter().any(|it| world.pages[it.page].0 == it.born)
             }),
         ]
     }
@@ -236,7 +237,7 @@ pub(crate) fn check(report: &mut PlaneReport) {
     report.verify(Deferral(SOUND), 430_756);
     report.detect(Deferral, PlaneBug::NoBarrier, RECOVERS);
     report.detect(Deferral, PlaneBug::RewriteEscapesBarrier, RECOVERS);
-    report.detect(Deferral, PlaneBug::BarrierSkipsInodes, RECOVERS);
+    report.detect(Deferral, PlaneBug::AllocationDeferred, ARCHIVED);
     report.detect(Deferral, PlaneBug::NewPageNotEmptied, OWN_PAGES);
     report.detect(Deferral, PlaneBug::ReplacedPageStaysDeferred, LAST_WRITE);
 }

@@ -191,3 +191,22 @@ fn a_hundred_random_points_restore() {
     database.up.down();
     points.iter().for_each(|point| assert_restore(&s3, "hundred-restored", point));
 }
+
+/// A base omits free pages. Nothing writes those of a frozen load a second time.
+#[test]
+#[ignore = "long: needs PostgreSQL and FUSE"]
+fn a_load_that_spans_several_bases_is_restored_whole() {
+    let repository = crate::support::unused_path("backup-spanned-repository");
+    let url = crate::support::text(&repository);
+    let database = Database::start("spanned", &["--backup", url, "--backup-retention=10s"]);
+    database.query(
+        "create table t (i int, p char(7000)); alter table t alter p set storage plain; \
+         copy t from program 'for i in $(seq 4500); do printf \"%s\\t%7000s\\n\" $i x; \
+             [ $i -lt 2100 ] || sleep 0.015; done' with (freeze)",
+    );
+    database.query("checkpoint");
+    database.up.down();
+    let restored = Database::copy("spanned-restored", &["backup", "restore", "--from", url], &[]);
+    assert_eq!(restored.query("select count(*), sum(i) from t"), "4500|10127250");
+    restored.up.down();
+}

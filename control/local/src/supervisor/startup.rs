@@ -48,6 +48,7 @@ pub fn supervise(
     observer: Observer<'_>,
     repair_observer: RepairObserver<'_>,
 ) -> Result<()> {
+    quorate_fs::mirror::check_size()?;
     if ClusterDir::new(directory).is_machine() {
         let shown = directory.display();
         bail!(Refused, "{shown} belongs to one machine of a cluster"; "`quorate serve` runs it");

@@ -60,6 +60,7 @@ pub(super) fn postgres() -> Result<CheckVerdict> {
         fault
     })?;
     quorate_postgres::handoff::check(&programs)?;
+    quorate_fs::mirror::check_size()?;
     let version = programs.available_version(None, None);
     Ok(CheckVerdict::Ok { detail: format!("version {}", version.unwrap_or_default()) })
 }

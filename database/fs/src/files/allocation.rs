@@ -56,7 +56,6 @@ impl<P: Pages> Files<P> {
                 return Err(Errno::INTR);
             }
             let length = (end - at).min(BATCH_PAGES as u64 * BLOCK);
-            self.ship_before_write(id)?;
             at = self.with_room(|| self.allocate(id, at, length, grows))?;
         }
         Ok(())

@@ -11,14 +11,14 @@ use std::time::Duration;
 
 use quorate_core::id::PageId;
 use quorate_plane::SOUND;
-use quorate_plane::deferral::{Barrier, Deferred, Shipment};
+use quorate_plane::deferral::{Barrier, Deferred};
 use rustix::io::Errno;
 
 use super::{BATCH_PAGES, Files, State, Syncs, relations, trimmed};
 use crate::cache::Block;
 use crate::journal::Sequence;
 use crate::pages::Pages;
-use crate::tree::{Changes, Written};
+use crate::tree::Written;
 
 /// The data directory of the database that servers run on. `initdb`, `pg_upgrade` and imports build
 /// theirs elsewhere, without syncs, and rely on the order of all writes.
@@ -29,8 +29,7 @@ const CONTROL_FILE: &str = "data/global/pg_control";
 /// A page is shipped after between one and two of these.
 const AGE: Duration = Duration::from_millis(500);
 
-/// Or when so many later ones are deferred. A bulk load extends a relation with a page of zeros,
-/// and fills that 2,048 pages later.
+/// Or when so many later ones are deferred.
 const KEPT_PAGES: u64 = 3072;
 
 /// The most batches of shipped pages in flight. A commit waits behind them.
@@ -49,7 +48,6 @@ pub(super) struct DeferredBlock {
 
 #[derive(Debug, Default)]
 pub(super) struct Deferring {
-    is_allowed: bool,
     pub(super) writes: Deferred<DeferredBlock>,
     /// The last batches that were shipped.
     batches: VecDeque<Sequence>,
@@ -76,39 +74,23 @@ impl State {
 }
 
 impl<P: Pages> Files<P> {
-    /// Sets whether the later writes of relation files are deferred. Their server must be able to
-    /// recover from any state that a power failure can leave.
-    pub fn allow_deferral(&self, is_allowed: bool) {
-        self.lock().deferring.is_allowed = is_allowed;
-    }
-
     /// Returns whether the writes of a file are deferred.
     pub(super) fn defers(&self, state: &State, file: PageId) -> bool {
         let tree = &state.tree;
         let data = || relations::data_directory(tree, tree.home(file)?);
         self.syncs == Syncs::Log
-            && state.deferring.is_allowed
             && state.relations.has_whole_pages(file)
             && data().is_some_and(|data| tree.resolve(DATA_DIRECTORY) == Ok(data))
             && state.control_file().is_some()
     }
 
-    /// Defers the writes of `blocks`, and the file's inode if it `has_grown`.
-    pub(super) fn defer(
-        &self,
-        state: &mut State,
-        file: PageId,
-        has_grown: bool,
-        blocks: &[(Written, Block)],
-    ) {
+    /// Defers the writes of `blocks`, whose allocation has been logged.
+    pub(super) fn defer(&self, state: &mut State, file: PageId, blocks: &[&(Written, Block)]) {
         self.invalidate(state, blocks.iter().map(|(written, _)| written.page));
-        for (Written { block: number, page, is_new }, contents) in blocks {
+        for (Written { block: number, page, .. }, contents) in blocks {
             state.cache.supersede(*page);
             let block = DeferredBlock { file, number: *number, contents: contents.clone() };
-            state.deferring.writes.write(SOUND, file, (*page, *is_new), block);
-        }
-        if has_grown {
-            state.deferring.writes.grow(file);
+            state.deferring.writes.write(SOUND, file, *page, block);
         }
         state.deferring.idle_shipper.take().inspect(Thread::unpark);
     }
@@ -119,9 +101,9 @@ impl<P: Pages> Files<P> {
         self.journal.is_full() || state.needs_room(file) || state.needs_barrier(file)
     }
 
-    /// Returns whether a sync of `file` may wait for the volume. Its inode takes a place in a batch.
+    /// Returns whether a sync of `file` may wait for the volume.
     pub(crate) fn is_sync_blocked(&self, file: PageId) -> bool {
-        self.lock().deferring.writes.pages_of(file).nth(BATCH_PAGES - 2).is_some()
+        self.lock().deferring.writes.has_pages(file, BATCH_PAGES)
     }
 
     /// Returns whether one `file`, or any, has deferred writes.
@@ -140,46 +122,30 @@ impl<P: Pages> Files<P> {
         let (needs_room, needs_barrier) = (state.needs_room(file), state.needs_barrier(file));
         let barrier = state.deferring.writes.barrier(None);
         drop(state);
-        while needs_room
-            && self.ship_batch(|writes| writes.ship_at_leisure(barrier))?
-            && self.lock().needs_room(file)
-        {}
+        while needs_room && self.ship_batch(barrier)? && self.lock().needs_room(file) {}
         if needs_barrier { self.ship(None) } else { Ok(()) }
     }
 
     /// Adds to the log all that is deferred now, of one `file` or of all.
     pub(crate) fn ship(&self, file: Option<PageId>) -> Result<(), Errno> {
         let barrier = self.lock().deferring.writes.barrier(file);
-        while self.ship_batch(|writes| writes.ship(SOUND, barrier))? {}
+        while self.ship_batch(barrier)? {}
         Ok(())
     }
 
-    /// Ships up to a batch of what `next` returns. Returns whether there may be more, after it has
-    /// waited for room for that.
-    fn ship_batch(
-        &self,
-        next: impl Fn(&mut Deferred<DeferredBlock>) -> Option<Shipment<DeferredBlock>>,
-    ) -> Result<bool, Errno> {
+    /// Ships up to a batch of what `barrier` waits for. Returns whether there may be more, after it
+    /// has waited for room for that.
+    fn ship_batch(&self, barrier: Barrier) -> Result<bool, Errno> {
         let mut guard = self.lock();
-        let (state, mut count, mut shipped) = (&mut *guard, 0, Vec::new());
-        while count < BATCH_PAGES
-            && let Some(shipment) = next(&mut state.deferring.writes)
+        let (state, mut shipped) = (&mut *guard, Vec::new());
+        while shipped.len() < BATCH_PAGES
+            && let Some((page, block)) = state.deferring.writes.ship(barrier)
         {
-            count += 1;
-            match shipment {
-                Shipment::Page(page, block) => {
-                    let (image, kept) = (trimmed(&block.contents), block.contents.clone());
-                    // A server holds a page that it has just added, and soon overwrites it.
-                    shipped.extend((!image.is_empty()).then_some((page, block)));
-                    self.enqueue(state, vec![(page, image)], vec![(page, kept)])?;
-                }
-                Shipment::Inode(file) => {
-                    let mut changes = Changes::default();
-                    state.tree.save(file, &mut changes);
-                    self.collect(state, changes, Vec::new())?;
-                }
-            }
+            let (image, kept) = (trimmed(&block.contents), block.contents.clone());
+            self.enqueue(state, vec![(page, image)], vec![(page, kept)])?;
+            shipped.push((page, block));
         }
+        let count = shipped.len();
         let unwritten = self.mirror_shipped(state, shipped);
         let mut awaited = None;
         if count == BATCH_PAGES {
@@ -202,9 +168,7 @@ pub(crate) fn ship_in_background<P: Pages>(weak: &Weak<Files<P>>) -> Option<()> 
     /// How often the number of pages is checked for each [`AGE`].
     const POLLS: u32 = 25;
     let barrier = || Some(weak.upgrade()?.lock().deferring.writes.barrier(None));
-    let ship = |barrier: Barrier| {
-        weak.upgrade()?.ship_batch(|writes| writes.ship_at_leisure(barrier)).ok()
-    };
+    let ship = |barrier| weak.upgrade()?.ship_batch(barrier).ok();
     let is_filling = || {
         let files = weak.upgrade()?;
         let state = files.lock();

@@ -107,7 +107,8 @@ impl<P: Pages> Files<P> {
         })
     }
 
-    /// Defers or logs the new contents of `blocks`, with the file's inode if it `has_grown`.
+    /// Defers or logs the new contents of `blocks`. If the file `has_grown`, its inode is logged in
+    /// one mini-transaction with the new pages.
     pub(super) fn submit_blocks(
         &self,
         state: &mut State,
@@ -115,20 +116,28 @@ impl<P: Pages> Files<P> {
         has_grown: bool,
         blocks: &[(Written, Block)],
     ) -> Result<(), Errno> {
-        if self.defers(state, id) {
-            self.defer(state, id, has_grown, blocks);
-            return Ok(());
-        }
+        let defers = self.defers(state, id);
+        // A new page is logged empty anyway.
+        let is_deferred =
+            |(it, block): &&(Written, Block)| defers && !(it.is_new && **block == [0; BLOCK_BYTES]);
+        let (deferred, logged): (Vec<_>, Vec<_>) = blocks.iter().partition(is_deferred);
         let mut changes = Changes::default();
         if has_grown {
             state.tree.save(id, &mut changes);
         }
-        let blocks = Vec::from_iter(blocks.iter().map(|(it, block)| (it.page, Arc::clone(block))));
-        blocks.iter().for_each(|(page, block)| changes.put(*page, trimmed(block)));
-        if !state.tree.is_in(id, LOG_DIRECTORY) {
-            return self.submit(state, changes, blocks);
+        let new = deferred.iter().filter(|(it, _)| it.is_new);
+        new.for_each(|(it, _)| changes.put(it.page, Vec::new()));
+        let logged = Vec::from_iter(logged.iter().map(|(it, block)| (it.page, Arc::clone(block))));
+        logged.iter().for_each(|(page, block)| changes.put(*page, trimmed(block)));
+        if state.tree.is_in(id, LOG_DIRECTORY) {
+            self.collect(state, changes, logged)?;
+            self.flush_if_idle(state)?;
+        } else if has_grown || !logged.is_empty() {
+            self.submit(state, changes, logged)?;
         }
-        self.collect(state, changes, blocks)?;
-        self.flush_if_idle(state)
+        if !deferred.is_empty() {
+            self.defer(state, id, &deferred);
+        }
+        Ok(())
     }
 }

@@ -29,7 +29,6 @@ impl Database {
         let bytes = cache_blocks * BLOCK_BYTES;
         let files = Files::open(memory.clone(), bytes, Syncs::Log, Ownership::default()).unwrap();
         files.expect_standard_pages();
-        files.allow_deferral(true);
         files
     }
 
@@ -95,17 +94,36 @@ fn a_server_writes_only_whole_pages_of_a_relation() {
 }
 
 #[test]
-fn a_page_that_is_extended_and_then_filled_is_logged_once() {
+fn a_page_that_is_written_twice_is_logged_once() {
     let database = Database::new(64);
-    let (relation, before) = (database.relation(1), database.commit());
-    for version in [0, 1, 2] {
+    let relation = database.relation(1);
+    (0..8).for_each(|block| database.write(relation, block, 0));
+    let before = database.commit();
+    for version in [1, 2] {
         (0..8).for_each(|block| database.write(relation, block, version));
         assert_eq!(database.commit(), before);
     }
     database.files.sync(relation, true, Result::unwrap);
     assert_eq!(database.commit(), before + 1);
-    assert_eq!(database.memory.log().writes[before..].concat().len(), 8 + 1);
+    assert_eq!(database.memory.log().writes[before].len(), 8);
     assert_eq!(versions(&database.recovered(before + 1), relation), [2; 8]);
+}
+
+/// The base of an archive omits free pages, and its later layers have only those that are written.
+#[test]
+fn a_page_is_written_in_the_mini_transaction_that_gives_it_to_a_file() {
+    let database = Database::new(16);
+    let (relation, first) = (database.relation(1), database.commit());
+    (0..200).for_each(|block| database.write(relation, block, u8::from(block % 7 > 0)));
+    database.files.sync_all().unwrap();
+    let mut archived = Vec::new();
+    for count in first + 1..=database.commit() {
+        let used = database.recovered(count).look(|tree| tree.pages_of(relation, 0, 200)).unwrap();
+        archived.extend(database.memory.log().writes[count - 1].iter().map(|(page, _)| *page));
+        archived.retain(|page| used.contains(&Some(*page)));
+        assert!(used.iter().flatten().all(|page| archived.contains(page)), "write {count}");
+    }
+    assert!(archived.len() >= 200);
 }
 
 /// `CREATE TABLE` creates several files, and syncs its new indexes.
@@ -156,16 +174,6 @@ fn writes_outside_the_data_directory_are_not_deferred() {
     let relation = create(&database.files, global, "1", Kind::File);
     database.write(relation, 0, 7);
     assert_eq!(versions(&database.recovered(database.commit()), relation), [7]);
-}
-
-#[test]
-fn the_growth_of_a_relation_keeps_its_order_once_deferral_is_forbidden() {
-    let database = Database::new(64);
-    let relation = database.relation(1);
-    database.write(relation, 0, 7);
-    database.files.allow_deferral(false);
-    database.write(relation, 1, 8);
-    assert_eq!(versions(&database.recovered(database.commit()), relation), [0, 8]);
 }
 
 #[test]
