@@ -196,8 +196,8 @@ fn a_hundred_random_points_restore() {
 #[test]
 #[ignore = "long: needs PostgreSQL and FUSE"]
 fn a_load_that_spans_several_bases_is_restored_whole() {
-    let repository = crate::support::unused_path("backup-spanned-repository");
-    let url = crate::support::text(&repository);
+    let repository = unused_path("backup-spanned-repository");
+    let url = text(&repository);
     let database = Database::start("spanned", &["--backup", url, "--backup-retention=10s"]);
     database.query(
         "create table t (i int, p char(7000)); alter table t alter p set storage plain; \
