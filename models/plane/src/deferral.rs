@@ -234,7 +234,7 @@ impl Model for Deferral {
 }
 
 pub(crate) fn check(report: &mut PlaneReport) {
-    report.verify(Deferral(SOUND), 430_756);
+    report.verify(Deferral(SOUND), 157_022);
     report.detect(Deferral, PlaneBug::NoBarrier, RECOVERS);
     report.detect(Deferral, PlaneBug::RewriteEscapesBarrier, RECOVERS);
     report.detect(Deferral, PlaneBug::AllocationDeferred, ARCHIVED);

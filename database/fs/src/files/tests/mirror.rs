@@ -65,7 +65,9 @@ fn mirrored(directory: &Path) -> (Database, Server, PageId) {
 
 /// Mounts the volume of `database` again, with `mirror`.
 fn remount(database: &Database, mirror: Mirror) -> Files<Memory> {
-    let files = Database::open(&Memory::with(database.memory.log().writes.clone()), 1);
+    let memory = Memory::with(database.memory.log().writes.clone());
+    memory.log().grown = database.memory.count();
+    let files = Database::open(&memory, 1);
     files.attach_mirror(mirror);
     files.lookup(database.global, b"1").unwrap();
     files
@@ -268,6 +270,7 @@ proptest! {
 #[test]
 fn a_long_scan_waits_only_for_its_first_pages() {
     let database = Database::new(64);
+    database.memory.log().grown = 2048;
     let relation = database.relation(1);
     (0..1500).for_each(|block| database.write(relation, block, 1));
     database.files.sync_all().unwrap();

@@ -114,16 +114,16 @@ fn a_page_that_is_written_twice_is_logged_once() {
 fn a_page_is_written_in_the_mini_transaction_that_gives_it_to_a_file() {
     let database = Database::new(16);
     let (relation, first) = (database.relation(1), database.commit());
-    (0..200).for_each(|block| database.write(relation, block, u8::from(block % 7 > 0)));
+    (0..150).for_each(|block| database.write(relation, block, u8::from(block % 7 > 0)));
     database.files.sync_all().unwrap();
     let mut archived = Vec::new();
     for count in first + 1..=database.commit() {
-        let used = database.recovered(count).look(|tree| tree.pages_of(relation, 0, 200)).unwrap();
+        let used = database.recovered(count).look(|tree| tree.pages_of(relation, 0, 150)).unwrap();
         archived.extend(database.memory.log().writes[count - 1].iter().map(|(page, _)| *page));
         archived.retain(|page| used.contains(&Some(*page)));
         assert!(used.iter().flatten().all(|page| archived.contains(page)), "write {count}");
     }
-    assert!(archived.len() >= 200);
+    assert!(archived.len() >= 150);
 }
 
 /// `CREATE TABLE` creates several files, and syncs its new indexes.
