@@ -458,6 +458,8 @@ impl<P: Pages> Files<P> {
         if state.batch.is_empty() {
             return Ok(());
         }
+        // The owner of a failed file system may already be writing to the volume itself.
+        self.failed().is_none().ok_or(Errno::IO)?;
         let count = state.batch.len();
         match self.pages.write(std::mem::take(&mut state.batch).into_iter().collect()) {
             Ok(commit) => {

@@ -176,6 +176,17 @@ fn writes_outside_the_data_directory_are_not_deferred() {
     assert_eq!(versions(&database.recovered(database.commit()), relation), [7]);
 }
 
+/// A region that steps down then writes its new role, which nothing must follow.
+#[test]
+fn a_failed_file_system_ships_nothing() {
+    let database = Database::new(64);
+    database.write(database.relation(1), 0, 7);
+    let before = database.commit();
+    database.files.fail(VolumeError::Closed);
+    assert_eq!(database.files.sync_all(), Err(Errno::IO));
+    assert_eq!(database.memory.log().writes.len(), before);
+}
+
 #[test]
 fn deferred_pages_take_at_most_half_as_much_memory_as_the_cache() {
     let database = Database::new(16);
