@@ -17,6 +17,7 @@ use crate::overlay::Snapshot;
 use crate::pages::{Pages, Sparse};
 use crate::space::Extent;
 
+mod barrier;
 #[path = "copying.rs"]
 mod copying;
 #[path = "journal.rs"]

@@ -49,7 +49,9 @@ impl Run<'_> {
         let mut figures = vec![Vec::new(); targets.len()];
         for _ in 0..self.options.turns {
             for (target, figures) in targets.iter().zip(&mut figures) {
-                figures.push(turn(target)?);
+                let name = rows.first().map_or_default(|row| row.workload.name());
+                let place = |error| format!("{name} on {}: {error}", target.system);
+                figures.push(turn(target).map_err(place)?);
                 self.settle(&[&target.host], TURN_SETTLE_MAX)?;
             }
         }
