@@ -290,7 +290,7 @@ impl<P: Pages> Files<P> {
                 state.next.put((id, (behind + direct) * BLOCK_BYTES as u64), run + count + direct);
             }
             if let Some(mirror) = self.mirror().filter(|_| !is_scan) {
-                wanted(&state.tree)?.into_iter().for_each(|page| _ = mirror.touch(page));
+                wanted(&state.tree)?.into_iter().for_each(|page| mirror.touch(page));
             }
             let mut bytes = Vec::with_capacity(usize::try_from(length).unwrap_or_default());
             for (block, page) in (first..).zip(pages(&state.tree)?) {
@@ -345,17 +345,32 @@ impl<P: Pages> Files<P> {
     /// Prefetches as [`Self::prefetch`] does. Returns whether all blocks that exist were fetched.
     #[must_use]
     pub fn try_prefetch(&self, wanted: &[(String, u64)]) -> bool {
-        let page = |tree: &Tree, path: &str, block: u64| {
-            let id = tree.resolve(path).ok()?;
-            tree.pages_of(id, block, 1).ok()?.into_iter().flatten().next()
-        };
-        let wanted = |tree: &Tree| {
-            let found = wanted.iter().filter_map(|(path, block)| page(tree, path, *block));
+        let pages = |tree: &Tree| {
+            let page = |(path, block): &(String, u64)| {
+                tree.pages_of(tree.resolve(path).ok()?, *block, 1).ok()?.pop()?
+            };
             // Two records may name one page.
-            let pages = BTreeSet::from_iter(found).into_iter();
-            Ok(pages.filter(|page| !self.mirror().is_some_and(|it| it.touch(*page))).collect())
+            BTreeSet::from_iter(wanted.iter().filter_map(page))
         };
-        self.with_blocks(None, |_| Vec::new(), wanted, |_, _| Ok(())).is_ok()
+        if let Some(mirror) = self.mirror() {
+            let pages = pages(&self.lock().tree);
+            mirror.prefetch(pages.into_iter());
+        }
+        let missing = |tree: &Tree| {
+            Ok(pages(tree).into_iter().filter(|page| !self.is_mirrored(*page)).collect())
+        };
+        // A server then needs no request for them.
+        let publish = |state: &mut State, _: &Blocks| {
+            let is_run =
+                |one: &(String, u64), next: &(String, u64)| one.1 + 1 == next.1 && one.0 == next.0;
+            for run in wanted.chunk_by(is_run) {
+                let Some((path, first)) = run.first() else { continue };
+                let Ok(file) = state.tree.resolve(path) else { continue };
+                self.publish(state, file, *first..first + run.len() as u64);
+            }
+            Ok(())
+        };
+        self.with_blocks(None, |_| Vec::new(), missing, publish).is_ok()
     }
 
     /// Evicts the durable blocks of a file, so that the next read goes to the volume.

@@ -3,18 +3,22 @@
 use std::fmt::Debug;
 use std::fs::File;
 use std::io;
+use std::num::NonZeroU64;
 use std::ops::Range;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::FileExt;
 
 use quorate_preload::index::Layout;
-use rustix::fs::{FallocateFlags, MemfdFlags, SealFlags};
+use rustix::fs::{Advice, FallocateFlags, MemfdFlags, SealFlags};
 
 /// A file. Loom tests have one in memory.
 pub(super) trait Medium: Debug + Send + Sync {
     fn read(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()>;
 
     fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
+
+    /// Starts to load a range from its disk, if it has one.
+    fn prefetch(&self, _range: Range<u64>) {}
 
     /// Zeroes a range, and frees its space.
     fn punch(&self, range: Range<u64>) -> io::Result<()>;
@@ -30,6 +34,12 @@ impl Medium for File {
 
     fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.write_all_at(bytes, offset)
+    }
+
+    fn prefetch(&self, range: Range<u64>) {
+        let length = NonZeroU64::new(range.end - range.start);
+        // The read that needs the range reports any error.
+        let _ = rustix::fs::fadvise(self, range.start, length, Advice::WillNeed);
     }
 
     fn punch(&self, range: Range<u64>) -> io::Result<()> {

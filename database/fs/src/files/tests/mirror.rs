@@ -286,3 +286,15 @@ fn a_long_scan_waits_only_for_its_first_pages() {
     }
     assert_eq!((awaited, files.fetched_bytes() / BLOCK), (256, 1500));
 }
+
+#[test]
+fn a_server_reads_prefetched_blocks_directly() {
+    let directory = tempfile::tempdir().unwrap();
+    let (database, _, relation) = mirrored(directory.path());
+    let other = tempfile::tempdir().unwrap();
+    let files = remount(&database, Mirror::open(other.path(), VOLUME).unwrap().0);
+    let server = Server::of(&files);
+    files.prefetch(&[0, 1, 3].map(|block| ("data/global/1".to_string(), block)));
+    let direct = [0, 1, 2, 3].map(|block| server.versions(relation, block, 1));
+    assert_eq!(direct, [Some(vec![1]), Some(vec![2]), None, Some(vec![4])]);
+}
