@@ -279,18 +279,16 @@ impl Mirror {
         });
     }
 
-    /// Records that a page is in use.
-    pub(crate) fn touch(&self, page: PageId) {
-        self.state.lock().table.touch(page);
+    /// Records that a page is in use. Returns whether the mirror has it.
+    pub(crate) fn touch(&self, page: PageId) -> bool {
+        let table = &mut self.state.lock().table;
+        table.touch(page);
+        table.get(page).is_some()
     }
 
-    /// Makes the kernel load those of `pages` that the mirror has, and records that they are in use.
+    /// Makes the kernel load those of `pages` that the mirror has.
     pub(crate) fn prefetch(&self, pages: impl Iterator<Item = PageId>) {
-        let entries = pages.filter_map(|page| {
-            let table = &mut self.state.lock().table;
-            table.touch(page);
-            table.get(page)
-        });
+        let entries = pages.filter_map(|page| self.state.lock().table.get(page));
         let positions = Vec::from_iter(entries.map(|entry| entry.position));
         for run in positions.chunk_by(|one, next| one + 1 == *next) {
             let Some(first) = run.first() else { continue };

@@ -102,7 +102,7 @@ fn fetch<P: Pages>(major: u32, files: &Files<P>, replay: &Weak<ReplayPosition>) 
         for _ in 0..FETCHERS {
             scope.spawn(move || {
                 while let Some(batch) = next_batch() {
-                    files.prefetch(&batch);
+                    files.prefetch_into_memory(&batch);
                 }
             });
         }

@@ -49,7 +49,7 @@ impl<P: Pages> Files<P> {
         for used in mirror.take_used().chunks(USED_AT_ONCE) {
             let state = self.lock();
             let pages = used.iter().flat_map(|(file, block)| state.tree.pages_of(*file, *block, 1));
-            pages.flatten().flatten().for_each(|page| mirror.touch(page));
+            pages.flatten().flatten().for_each(|page| _ = mirror.touch(page));
             drop(state);
             let _ = self.admit(|gate| {
                 for (file, block) in used {

@@ -48,6 +48,14 @@ fn whole(bytes: &[u8]) -> Block {
     if bytes.len() == BLOCK_BYTES { Block::from(bytes) } else { patch(&[0; BLOCK_BYTES], 0, bytes) }
 }
 
+/// Returns the pages of those `blocks` that exist. Each is given by a file's path and a number.
+fn pages_at(tree: &Tree, blocks: &[(String, u64)]) -> BTreeSet<PageId> {
+    let page = |(path, block): &(String, u64)| {
+        tree.pages_of(tree.resolve(path).ok()?, *block, 1).ok()?.pop()?
+    };
+    blocks.iter().filter_map(page).collect()
+}
+
 impl<P: Pages> Files<P> {
     /// Loads the pages that `wanted` returns, and calls `then` under the same lock that validated
     /// them. On a cache miss, the pages that `ahead` returns are fetched too. `file` is the file of
@@ -290,7 +298,7 @@ impl<P: Pages> Files<P> {
                 state.next.put((id, (behind + direct) * BLOCK_BYTES as u64), run + count + direct);
             }
             if let Some(mirror) = self.mirror().filter(|_| !is_scan) {
-                wanted(&state.tree)?.into_iter().for_each(|page| mirror.touch(page));
+                wanted(&state.tree)?.into_iter().for_each(|page| _ = mirror.touch(page));
             }
             let mut bytes = Vec::with_capacity(usize::try_from(length).unwrap_or_default());
             for (block, page) in (first..).zip(pages(&state.tree)?) {
@@ -342,22 +350,23 @@ impl<P: Pages> Files<P> {
         let _ = self.try_prefetch(wanted);
     }
 
+    /// Prefetches as [`Self::prefetch`] does, and also loads the blocks that the mirror has from its
+    /// disk. Nothing limits those reads, so they are for a server that does not commit yet.
+    pub fn prefetch_into_memory(&self, wanted: &[(String, u64)]) {
+        if let Some(mirror) = self.mirror() {
+            let pages = pages_at(&self.lock().tree, wanted);
+            mirror.prefetch(pages.into_iter());
+        }
+        self.prefetch(wanted);
+    }
+
     /// Prefetches as [`Self::prefetch`] does. Returns whether all blocks that exist were fetched.
     #[must_use]
     pub fn try_prefetch(&self, wanted: &[(String, u64)]) -> bool {
-        let pages = |tree: &Tree| {
-            let page = |(path, block): &(String, u64)| {
-                tree.pages_of(tree.resolve(path).ok()?, *block, 1).ok()?.pop()?
-            };
-            // Two records may name one page.
-            BTreeSet::from_iter(wanted.iter().filter_map(page))
-        };
-        if let Some(mirror) = self.mirror() {
-            let pages = pages(&self.lock().tree);
-            mirror.prefetch(pages.into_iter());
-        }
         let missing = |tree: &Tree| {
-            Ok(pages(tree).into_iter().filter(|page| !self.is_mirrored(*page)).collect())
+            let mut pages = pages_at(tree, wanted);
+            pages.retain(|page| !self.mirror().is_some_and(|it| it.touch(*page)));
+            Ok(Vec::from_iter(pages))
         };
         // A server then needs no request for them.
         let publish = |state: &mut State, _: &Blocks| {
