@@ -10,7 +10,7 @@ use quorate_volume::volume::VolumeError;
 use rustix::fs::OFlags;
 use rustix::io::Errno;
 
-use super::{Mounted, Users, errno, open_flags};
+use super::{KernelCache, Mounted, Users, errno, open_flags};
 use crate::pages::Pages;
 use crate::tree::Setting;
 
@@ -60,7 +60,11 @@ impl<P: Pages> Mounted<P> {
         let admitted =
             self.files.admit(|gate| gate.before_write(&self.files, inode, offset, bytes));
         let written = admitted.and_then(|()| {
-            let bytes = self.files.whole_pages(inode, offset, bytes, process)?;
+            // Write-back splits pages anywhere, and its files do not outlive the mount.
+            let bytes = match self.keeping {
+                KernelCache::All => bytes,
+                KernelCache::Nothing => self.files.whole_pages(inode, offset, bytes, process)?,
+            };
             let written = self.files.write(inode, offset, bytes)?;
             if how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID) {
                 let mode = self.files.show(inode)?.attributes.mode;

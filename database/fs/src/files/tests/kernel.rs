@@ -26,10 +26,10 @@ struct Mount {
 
 impl Mount {
     fn new(name: &str, users: Users) -> Self {
-        Self::with(name, users, Reads::Snapshot)
+        Self::with(name, users, Reads::Snapshot, KernelCache::Nothing)
     }
 
-    fn with(name: &str, users: Users, reads: Reads) -> Self {
+    fn with(name: &str, users: Users, reads: Reads, keeping: KernelCache) -> Self {
         mounting::check().unwrap();
         let home = std::env::temp_dir().join(format!("quorate-{name}-{}", std::process::id()));
         let (memory, at) = (Memory::default(), home.join("files"));
@@ -39,7 +39,7 @@ impl Mount {
             cache_bytes: 1 << 20,
             syncs: Syncs::All,
             reads,
-            keeping: KernelCache::Nothing,
+            keeping,
             owner: mounting::owner(&at),
             users,
         };
@@ -108,7 +108,7 @@ fn a_second_read_of_an_init_file_does_not_leave_the_kernel() {
 #[test]
 #[ignore = "system: needs FUSE"]
 fn a_mount_without_its_lease_serves_nothing() {
-    let mount = Mount::with("lease", Users::Programs, Reads::Leased);
+    let mount = Mount::with("lease", Users::Programs, Reads::Leased, KernelCache::Nothing);
     let open = File::open(&mount.file).unwrap();
     let answers = || {
         let listed = fs::read_dir(mount.file.parent().unwrap()).and_then(Iterator::collect);
@@ -124,6 +124,16 @@ fn a_mount_without_its_lease_serves_nothing() {
     }
     mount.memory.log().is_cut_off = false;
     assert_eq!(answers(), [true; 3]);
+}
+
+#[test]
+#[ignore = "system: needs FUSE"]
+fn the_kernel_may_write_back_half_a_page() {
+    let mount = Mount::with("write-back", Users::Server, Reads::Snapshot, KernelCache::All);
+    let file = File::options().write(true).open(&mount.file).unwrap();
+    file.write_all_at(&[7; 10], 0).unwrap();
+    file.sync_all().unwrap();
+    assert_eq!(mount.recovered_page(), "10 x 7, 8182 x 1, ");
 }
 
 #[test]
