@@ -350,8 +350,8 @@ impl<P: Pages> Files<P> {
         let _ = self.try_prefetch(wanted);
     }
 
-    /// Prefetches as [`Self::prefetch`] does, and also loads the blocks that the mirror has from its
-    /// disk. Nothing limits those reads, so they are for a server that does not commit yet.
+    /// Prefetches as [`Self::prefetch`] does, and also loads the mirrored blocks from their disk.
+    /// Nothing limits those reads, so they are for a server that does not commit yet.
     pub fn prefetch_into_memory(&self, wanted: &[(String, u64)]) {
         if let Some(mirror) = self.mirror() {
             let pages = pages_at(&self.lock().tree, wanted);
