@@ -58,15 +58,22 @@ fn scan(up: &Up) -> (String, bool) {
     (sum, writer.status().unwrap().totals.reads - before > PAGES / 2)
 }
 
-/// Returns how often a scan has waited, as it does for each FUSE request.
+/// Returns how often the FUSE threads have waited during a scan, as one does after each request.
+/// From version 18 on, it is not the backend that reads.
 fn waits_of_a_scan(home: &Path) -> u64 {
-    let mut session = Psql::connect(home);
-    let status = format!("/proc/{}/status", session.query("select pg_backend_pid()").unwrap());
-    let waits = || -> u64 {
-        let status = fs::read_to_string(&status).unwrap();
-        let line = status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"));
-        line.unwrap().trim().parse().unwrap()
+    let field = |task: &Path, name: &str| {
+        let status = fs::read_to_string(task.join("status")).ok()?;
+        status.lines().find_map(|line| Some(line.strip_prefix(name)?.trim().to_string()))
     };
+    let mut session = Psql::connect(home);
+    let backend = Path::new("/proc").join(session.query("select pg_backend_pid()").unwrap());
+    let parent = |task: &Path| task.with_file_name(field(task, "PPid:").unwrap());
+    let tasks = fs::read_dir(parent(&parent(&backend)).join("task")).unwrap();
+    let mut threads = Vec::from_iter(tasks.map(|task| task.unwrap().path()));
+    threads.retain(|task| field(task, "Name:").is_some_and(|name| name.starts_with("fuser")));
+    assert!(!threads.is_empty());
+    let counts = || threads.iter().map(|task| field(task, "voluntary_ctxt_switches:").unwrap());
+    let waits = || counts().map(|count| count.parse::<u64>().unwrap()).sum::<u64>();
     let before = waits();
     assert_eq!(session.query(SUM).unwrap(), "2001000");
     waits() - before
