@@ -130,10 +130,9 @@ fn a_mount_without_its_lease_serves_nothing() {
 #[ignore = "system: needs FUSE"]
 fn the_kernel_may_write_back_half_a_page() {
     let mount = Mount::with("write-back", Users::Server, Reads::Snapshot, KernelCache::All);
-    let file = File::options().write(true).open(&mount.file).unwrap();
-    file.write_all_at(&[7; 10], 0).unwrap();
-    file.sync_all().unwrap();
-    assert_eq!(mount.recovered_page(), "10 x 7, 8182 x 1, ");
+    let write = "if=/dev/zero of=FILE conv=notrunc,fsync bs=4096 count=1";
+    assert!(mount.backend(write).wait().unwrap().success());
+    assert_eq!(mount.recovered_page(), "4096 x 0, 4096 x 1, ");
 }
 
 #[test]
