@@ -6,20 +6,20 @@ use super::{assert_no_violations, workspace_members};
 use crate::support::read_file;
 
 /// The top-level directories of the product's libraries.
-const PRODUCT: &[&str] = &["core", "plane", "storage", "database", "control"];
+const PRODUCT: &[&str] = &["core", "storage", "database", "control"];
 
 /// For each top-level directory, the directories whose crates its crates may depend on.
 const LAYERS: &[(&str, &[&str])] = &[
     ("core", &[]),
     ("refinement", &["core", "tla"]),
-    ("models", &["core", "plane", "refinement"]),
+    ("models", &["core", "refinement"]),
+    ("plane-models", PRODUCT),
     ("tla", &[]),
-    ("checks", &["core", "models", "tla"]),
-    ("plane", &["core"]),
-    ("storage", &["core", "plane", "storage"]),
-    ("database", &["core", "plane", "storage", "database"]),
+    ("checks", &["core", "models", "plane-models", "tla"]),
+    ("storage", &["core", "storage"]),
+    ("database", &["core", "storage", "database"]),
     ("control", PRODUCT),
-    ("lab", &["core", "plane", "storage", "database", "control", "refinement", "checks", "lab"]),
+    ("lab", &["core", "storage", "database", "control", "refinement", "checks", "lab"]),
 ];
 
 struct Dependency {
@@ -34,9 +34,9 @@ fn manifest(directory: &str) -> Table {
 }
 
 fn layer(directory: &str) -> &str {
-    // It has no I/O, and so is below every driver.
-    if directory == "control/plane" {
-        return "plane";
+    // The models of the decisions outside the core, which are in three layers.
+    if directory == "models/plane" {
+        return "plane-models";
     }
     // The simulator uses it without the models.
     if directory == "models/refinement" {
@@ -72,6 +72,16 @@ fn depends_on(directory: &str, name: &str) -> bool {
 fn core_depends_only_on_serde() {
     let names: Vec<String> = dependencies("core").into_iter().map(|it| it.name).collect();
     assert_eq!(names, ["serde"]);
+}
+
+/// The same holds for the other crates that the models run.
+#[test]
+fn pure_decisions_depend_only_on_the_core() {
+    for directory in ["storage/policy", "database/decisions", "control/plane"] {
+        let names = dependencies(directory).into_iter().map(|dependency| dependency.name);
+        let others = names.filter(|name| name != "quorate-core" && name != "serde");
+        assert_no_violations(directory, others);
+    }
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::fs::File;
 use std::path::Path;
 
 use quorate_core::id::RegionId;
-use quorate_plane::succession::Succession;
+use quorate_decisions::succession::Succession;
 use quorate_runtime::config_file::{self, ConfigFileError};
 use quorate_wire::config::VolumeId;
 use serde::{Deserialize, Serialize};

@@ -13,7 +13,7 @@ use quorate_api::{ApiError, ErrorCode};
 use quorate_backup::units::Period;
 use quorate_backup::{HISTORY_SOCKET, HistoryServer, HistoryService, with_short_path};
 use quorate_cluster::archive::BACKTRACK_WINDOW;
-use quorate_plane::custody::Roster;
+use quorate_decisions::custody::Roster;
 
 use crate::context::Context;
 

@@ -9,7 +9,7 @@ use quorate_cluster::region_founding::RegionFounding;
 use quorate_cluster::regions::RegionList;
 use quorate_cluster::superseding::SupersedingRegions;
 use quorate_core::id::SEGMENTS_MAX;
-use quorate_plane::custody::{Replication, Roster};
+use quorate_decisions::custody::{Replication, Roster};
 use quorate_plane::founding::Founding;
 use quorate_plane::register::{self, Voter, Voters};
 use quorate_runtime::hosts::Host;

@@ -15,8 +15,8 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 
 use quorate_core::id::PageId;
-use quorate_plane::SOUND;
-use quorate_plane::sliding::{self, SlideStep};
+use quorate_decisions::SOUND;
+use quorate_decisions::sliding::{self, SlideStep};
 use quorate_volume::volume::VolumeError;
 
 use super::sync::{AtomicU64, Mutex, MutexGuard, RwLock, keep_locked};

@@ -18,7 +18,7 @@ use std::time::Duration;
 use lru::LruCache;
 use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 use quorate_core::id::PageId;
-use quorate_plane::SOUND;
+use quorate_decisions::SOUND;
 use quorate_volume::volume::VolumeError;
 use rustix::io::Errno;
 

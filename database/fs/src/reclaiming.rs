@@ -13,8 +13,8 @@ use std::time::Duration;
 use quorate_core::id::PageId;
 use quorate_core::lsn::Lsn;
 use quorate_core::page_set::PageSet;
-use quorate_plane::SOUND;
-use quorate_plane::reclaiming::{are_expendable, spares_pins};
+use quorate_decisions::SOUND;
+use quorate_decisions::reclaiming::{are_expendable, spares_pins};
 use quorate_runtime::clock::{Clock, Timestamp};
 
 use crate::files::Files;

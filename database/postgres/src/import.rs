@@ -15,12 +15,12 @@
 use std::io;
 
 use quorate_core::id::PageId;
+use quorate_decisions::cutover::Fence;
 use quorate_fs::files::{Files, Gate};
 use quorate_fs::overlay::Snapshot;
 use quorate_fs::pages::PAGES_MAX;
 use quorate_fs::pages::Pages;
 use quorate_fs::tree::Tree;
-use quorate_plane::cutover::Fence;
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 

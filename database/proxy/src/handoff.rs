@@ -4,8 +4,8 @@ use std::io::{self, ErrorKind};
 use std::os::fd::AsFd;
 use std::path::Path;
 
-use quorate_plane::SOUND;
-use quorate_plane::handoff::{Action, Answer, Handoff};
+use quorate_decisions::SOUND;
+use quorate_decisions::handoff::{Action, Answer, Handoff};
 use quorate_postgres::handoff;
 use quorate_preload::message::{Acceptance, Offer};
 use quorate_preload::socket;

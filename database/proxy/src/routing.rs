@@ -9,7 +9,7 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use parking_lot::Mutex;
-use quorate_plane::handoff;
+use quorate_decisions::handoff;
 use quorate_postgres::replica::Lag;
 use quorate_postgres::state::kept_since;
 use quorate_postgres::{SOCKETS, State, server_notice};

@@ -5,9 +5,9 @@ use std::os::unix::net::UnixStream;
 use quorate_core::global::{Offer, RegionRefusal};
 use quorate_core::id::RegionId;
 use quorate_core::lsn::Lsn;
+use quorate_decisions::SOUND;
+use quorate_decisions::offers::{Mandate, OfferVerdict, judge};
 use quorate_fs::layout::SUPERBLOCK;
-use quorate_plane::SOUND;
-use quorate_plane::offers::{Mandate, OfferVerdict, judge};
 use quorate_volume::volume::VolumeError;
 use quorate_wire::consistency::Consistency;
 

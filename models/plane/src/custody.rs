@@ -4,11 +4,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_plane::custody::{
+use quorate_decisions::custody::{
     Choice, Contents, Guard, Outcome, Placement, Precondition, Roster, SealedCopy, Stamp, Term,
     ZONES_MIN,
 };
-use quorate_plane::{PlaneBug, SOUND, Seeded};
+use quorate_decisions::{DatabaseBug, SOUND, Seeded};
 use stateright::{Model, Property};
 
 use crate::report::PlaneReport;
@@ -370,16 +370,16 @@ pub(crate) fn check(report: &mut PlaneReport) {
     let replicated = |bug| History { bug, is_inherited: false };
     report.verify(History { bug: SOUND, is_inherited: true }, 401_745);
     report.verify(replicated(SOUND), 210_960);
-    report.detect(replicated, PlaneBug::OneCopySuffices, REDUNDANT);
-    report.detect(replicated, PlaneBug::FailedCopyKept, REDUNDANT);
-    report.detect(replicated, PlaneBug::OldKeeperSeals, REDUNDANT);
-    report.detect(replicated, PlaneBug::OldKeeperLists, CURRENT);
-    report.detect(replicated, PlaneBug::MembersNotListed, CURRENT);
-    report.detect(replicated, PlaneBug::UnlistedCopyTrusted, CURRENT);
-    report.detect(replicated, PlaneBug::RestartedCopyTrusted, CURRENT);
-    report.detect(replicated, PlaneBug::ReplacedCopyTrusted, CURRENT);
-    report.detect(replicated, PlaneBug::OldestCopyChosen, CURRENT);
-    report.detect(replicated, PlaneBug::SessionIgnored, CURRENT);
+    report.detect(replicated, DatabaseBug::OneCopySuffices, REDUNDANT);
+    report.detect(replicated, DatabaseBug::FailedCopyKept, REDUNDANT);
+    report.detect(replicated, DatabaseBug::OldKeeperSeals, REDUNDANT);
+    report.detect(replicated, DatabaseBug::OldKeeperLists, CURRENT);
+    report.detect(replicated, DatabaseBug::MembersNotListed, CURRENT);
+    report.detect(replicated, DatabaseBug::UnlistedCopyTrusted, CURRENT);
+    report.detect(replicated, DatabaseBug::RestartedCopyTrusted, CURRENT);
+    report.detect(replicated, DatabaseBug::ReplacedCopyTrusted, CURRENT);
+    report.detect(replicated, DatabaseBug::OldestCopyChosen, CURRENT);
+    report.detect(replicated, DatabaseBug::SessionIgnored, CURRENT);
     damage::check(report);
     reverts::check(report);
 }

@@ -3,8 +3,8 @@
 //! the log is one that a crash can leave, or that a backtrack can return to.
 
 use quorate_core::id::PageId;
-use quorate_plane::deferral::{Barrier, Deferred};
-use quorate_plane::{PlaneBug, SOUND, Seeded};
+use quorate_decisions::deferral::{Barrier, Deferred};
+use quorate_decisions::{DatabaseBug, SOUND, Seeded};
 use stateright::{Model, Property};
 
 use crate::report::PlaneReport;
@@ -110,11 +110,11 @@ impl World {
         let Block { page, born } = self.files[file][block];
         self.writes.push(born);
         self.latest[page] = version;
-        if !is_deferred || (is_new && bug != Some(PlaneBug::NewPageNotEmptied)) {
+        if !is_deferred || (is_new && bug != Some(DatabaseBug::NewPageNotEmptied)) {
             self.deferred.before_logging(bug, page_id(page));
             self.store(page, if is_deferred { 0 } else { version });
         }
-        if is_new && !(is_deferred && bug == Some(PlaneBug::AllocationDeferred)) {
+        if is_new && !(is_deferred && bug == Some(DatabaseBug::AllocationDeferred)) {
             self.log_inode(file);
         }
         if is_deferred {
@@ -188,7 +188,7 @@ impl Model for Deferral {
             Event::Begin(file) => world.begin(file),
             Event::Continue => {
                 let barrier = world.barrier.as_ref()?.0;
-                let waits = bug != Some(PlaneBug::NoBarrier);
+                let waits = bug != Some(DatabaseBug::NoBarrier);
                 if waits.then(|| world.ship(barrier)).flatten().is_none() {
                     world.promised = world.barrier.take()?.1;
                 }
@@ -235,9 +235,9 @@ impl Model for Deferral {
 
 pub(crate) fn check(report: &mut PlaneReport) {
     report.verify(Deferral(SOUND), 157_022);
-    report.detect(Deferral, PlaneBug::NoBarrier, RECOVERS);
-    report.detect(Deferral, PlaneBug::RewriteEscapesBarrier, RECOVERS);
-    report.detect(Deferral, PlaneBug::AllocationDeferred, ARCHIVED);
-    report.detect(Deferral, PlaneBug::NewPageNotEmptied, OWN_PAGES);
-    report.detect(Deferral, PlaneBug::ReplacedPageStaysDeferred, LAST_WRITE);
+    report.detect(Deferral, DatabaseBug::NoBarrier, RECOVERS);
+    report.detect(Deferral, DatabaseBug::RewriteEscapesBarrier, RECOVERS);
+    report.detect(Deferral, DatabaseBug::AllocationDeferred, ARCHIVED);
+    report.detect(Deferral, DatabaseBug::NewPageNotEmptied, OWN_PAGES);
+    report.detect(Deferral, DatabaseBug::ReplacedPageStaysDeferred, LAST_WRITE);
 }

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeSet;
 
-use quorate_plane::handoff::{Action, Answer, Handoff, is_fenced};
-use quorate_plane::{PlaneBug, SOUND, Seeded};
+use quorate_decisions::handoff::{Action, Answer, Handoff, is_fenced};
+use quorate_decisions::{DatabaseBug, SOUND, Seeded};
 use stateright::{Model, Property};
 
 use crate::report::PlaneReport;
@@ -99,11 +99,12 @@ impl World {
         let is_closed = self.is_closed(self.connections[index].epoch);
         let connection = &mut self.connections[index];
         connection.stage = if connection.stage == Stage::Queued {
-            let declines = is_closed && bug != Some(PlaneBug::ClosedServerAccepts);
+            let declines = is_closed && bug != Some(DatabaseBug::ClosedServerAccepts);
             if declines { Stage::Dropped } else { Stage::Checked }
         } else {
             connection.has_acceptance = !connection.is_shut_down;
-            let owns = connection.has_acceptance || bug == Some(PlaneBug::FailedAcceptanceIgnored);
+            let owns =
+                connection.has_acceptance || bug == Some(DatabaseBug::FailedAcceptanceIgnored);
             if owns { Stage::Owned } else { Stage::Dropped }
         };
     }
@@ -187,7 +188,7 @@ impl Model for Client {
             }
             (Event::Watch, _) => {
                 world.has_decided = true;
-                if world.is_superseded() && self.0 != Some(PlaneBug::FencedSessionKept) {
+                if world.is_superseded() && self.0 != Some(DatabaseBug::FencedSessionKept) {
                     world.endpoint = Endpoint::Disconnected;
                 }
             }
@@ -224,11 +225,11 @@ impl Model for Client {
 
 pub(crate) fn check(report: &mut PlaneReport) {
     report.verify(Client(SOUND), 134_506);
-    report.detect(Client, PlaneBug::RetryWithoutWithdrawal, ONE_OWNER);
-    report.detect(Client, PlaneBug::LateAcceptanceIgnored, ONE_OWNER);
-    report.detect(Client, PlaneBug::AcceptedClientMoved, ONE_OWNER);
-    report.detect(Client, PlaneBug::FailedAcceptanceIgnored, ONE_OWNER);
-    report.detect(Client, PlaneBug::FencedAcceptanceServed, NOT_FENCED);
-    report.detect(Client, PlaneBug::FencedSessionKept, NOT_FENCED);
-    report.detect(Client, PlaneBug::ClosedServerAccepts, NOT_CLOSED);
+    report.detect(Client, DatabaseBug::RetryWithoutWithdrawal, ONE_OWNER);
+    report.detect(Client, DatabaseBug::LateAcceptanceIgnored, ONE_OWNER);
+    report.detect(Client, DatabaseBug::AcceptedClientMoved, ONE_OWNER);
+    report.detect(Client, DatabaseBug::FailedAcceptanceIgnored, ONE_OWNER);
+    report.detect(Client, DatabaseBug::FencedAcceptanceServed, NOT_FENCED);
+    report.detect(Client, DatabaseBug::FencedSessionKept, NOT_FENCED);
+    report.detect(Client, DatabaseBug::ClosedServerAccepts, NOT_CLOSED);
 }

@@ -1,5 +1,5 @@
-//! Exhaustive models that run the code of `quorate-plane`. Each pins its state count, reaches its
-//! witnesses, and fails with each of its seeded bugs. The crate has no supported API.
+//! Exhaustive models that run the pure decisions outside the core. Each pins its state count,
+//! reaches its witnesses, and fails with each of its seeded bugs. The crate has no supported API.
 #![forbid(unsafe_code)]
 #![allow(clippy::indexing_slicing, clippy::unwrap_used, reason = "a panic fails the check")]
 

@@ -4,8 +4,8 @@
 
 use quorate_core::id::PageId;
 use quorate_core::page_set::PageSet;
-use quorate_plane::mirror::{ListedChunk, MirrorTable, Revocations};
-use quorate_plane::{PlaneBug, SOUND, Seeded};
+use quorate_decisions::mirror::{ListedChunk, MirrorTable, Revocations};
+use quorate_decisions::{DatabaseBug, SOUND, Seeded};
 use stateright::{Model, Property};
 
 use crate::report::PlaneReport;
@@ -92,7 +92,8 @@ impl World {
     ) -> T {
         let mut revoked = Revocations::new();
         let outcome = change(&mut self.table, &mut revoked);
-        for position in revoked.into_iter().flatten().filter(|_| bug != Some(PlaneBug::TagKept)) {
+        for position in revoked.into_iter().flatten().filter(|_| bug != Some(DatabaseBug::TagKept))
+        {
             self.tags[index(position)] = None;
         }
         outcome
@@ -120,9 +121,9 @@ impl World {
 
     fn confirm(&mut self, bug: Seeded) -> Option<()> {
         let Manifest { changed, is_backtracked, .. } = self.opened.take()?;
-        let is_listed = |page: &usize| changed[*page] && bug != Some(PlaneBug::ChangesIgnored);
+        let is_listed = |page: &usize| changed[*page] && bug != Some(DatabaseBug::ChangesIgnored);
         let changed: PageSet = (0..PAGES).filter(is_listed).map(id).collect();
-        let continues = !is_backtracked || bug == Some(PlaneBug::BacktrackKeepsMirror);
+        let continues = !is_backtracked || bug == Some(DatabaseBug::BacktrackKeepsMirror);
         self.table.confirm(continues.then_some(&changed));
         Some(())
     }
@@ -188,7 +189,7 @@ impl Model for Mirror {
             }
             Event::EndFetch => {
                 let Fetch { page, contents, is_outdated } = world.fetch.take()?;
-                if !is_outdated || bug == Some(PlaneBug::LateFetchRecorded) {
+                if !is_outdated || bug == Some(DatabaseBug::LateFetchRecorded) {
                     world.change(bug, |table, revoked| table.set(id(page), contents, revoked));
                 }
             }
@@ -220,7 +221,8 @@ impl Model for Mirror {
                 (0..PAGES).filter_map(|page| Some((page, world.table.get(id(page))?))).all(
                     |(page, entry)| {
                         let read = world.file[index(entry.position)];
-                        let is_hit = read == entry.hash || model.0 == Some(PlaneBug::NoHashCheck);
+                        let is_hit =
+                            read == entry.hash || model.0 == Some(DatabaseBug::NoHashCheck);
                         !is_hit || read == world.latest[page]
                     },
                 )
@@ -249,12 +251,12 @@ impl Model for Mirror {
 
 pub(crate) fn check(report: &mut PlaneReport) {
     report.verify(Mirror(SOUND), 1_695_555);
-    report.detect(Mirror, PlaneBug::NoHashCheck, LAST_WRITE);
-    report.detect(Mirror, PlaneBug::LateFetchRecorded, LAST_WRITE);
-    report.detect(Mirror, PlaneBug::TagKept, DIRECT);
-    report.detect(Mirror, PlaneBug::UnsettledPageListed, CURRENT);
-    report.detect(Mirror, PlaneBug::ManifestTrustedAtOnce, CURRENT);
-    report.detect(Mirror, PlaneBug::DoubtfulEntryListed, CURRENT);
-    report.detect(Mirror, PlaneBug::ChangesIgnored, CURRENT);
-    report.detect(Mirror, PlaneBug::BacktrackKeepsMirror, CURRENT);
+    report.detect(Mirror, DatabaseBug::NoHashCheck, LAST_WRITE);
+    report.detect(Mirror, DatabaseBug::LateFetchRecorded, LAST_WRITE);
+    report.detect(Mirror, DatabaseBug::TagKept, DIRECT);
+    report.detect(Mirror, DatabaseBug::UnsettledPageListed, CURRENT);
+    report.detect(Mirror, DatabaseBug::ManifestTrustedAtOnce, CURRENT);
+    report.detect(Mirror, DatabaseBug::DoubtfulEntryListed, CURRENT);
+    report.detect(Mirror, DatabaseBug::ChangesIgnored, CURRENT);
+    report.detect(Mirror, DatabaseBug::BacktrackKeepsMirror, CURRENT);
 }

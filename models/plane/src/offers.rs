@@ -7,9 +7,9 @@ use quorate_core::id::{InstanceId, RegionId};
 use quorate_core::lsn::Lsn;
 use quorate_core::rules::{Bug, Rules};
 use quorate_core::truncation::{History, TruncationRange};
-use quorate_plane::offers::{Mandate, OfferVerdict, are_foreign, judge};
-use quorate_plane::succession::{Promotions, Succession};
-use quorate_plane::{PlaneBug, SOUND, Seeded};
+use quorate_decisions::offers::{Mandate, OfferVerdict, are_foreign, judge};
+use quorate_decisions::succession::{Promotions, Succession};
+use quorate_decisions::{DatabaseBug, SOUND, Seeded};
 use stateright::{Model, Property};
 
 use crate::report::PlaneReport;
@@ -384,13 +384,13 @@ pub(crate) fn check(report: &mut PlaneReport) {
         report.verify(Regions { bug: SOUND, core_bug: None, bounds }, states);
     }
     for (bug, bounds, property) in [
-        (PlaneBug::SecondaryNotSaved, LOSS, "a copy stays"),
-        (PlaneBug::SourceNotChecked, LOSS, "a copy stays"),
-        (PlaneBug::ForgottenEpochTrusted, LOSS, "a reversion does not spread"),
-        (PlaneBug::HigherGenerationWins, MISSED, "the later failover stays"),
-        (PlaneBug::SecondaryFollowsAnyFailover, REPEATED, "the later failover stays"),
-        (PlaneBug::RivalsForgotten, FAILOVERS, "a choice is final"),
-        (PlaneBug::FoundingsNotCompared, LOSS, "foundings stay apart"),
+        (DatabaseBug::SecondaryNotSaved, LOSS, "a copy stays"),
+        (DatabaseBug::SourceNotChecked, LOSS, "a copy stays"),
+        (DatabaseBug::ForgottenEpochTrusted, LOSS, "a reversion does not spread"),
+        (DatabaseBug::HigherGenerationWins, MISSED, "the later failover stays"),
+        (DatabaseBug::SecondaryFollowsAnyFailover, REPEATED, "the later failover stays"),
+        (DatabaseBug::RivalsForgotten, FAILOVERS, "a choice is final"),
+        (DatabaseBug::FoundingsNotCompared, LOSS, "foundings stay apart"),
     ] {
         report.detect(|bug| Regions { bug, core_bug: None, bounds }, bug, property);
     }

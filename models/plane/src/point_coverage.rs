@@ -1,8 +1,8 @@
 //! In each of six seconds a volume is idle, commits, or is backtracked to its first state. Any of
 //! the readings of its LSN are lost.
 
-use quorate_plane::point_coverage::{INEXACT_MS, covers};
-use quorate_plane::{PlaneBug, SOUND, Seeded};
+use quorate_decisions::point_coverage::{INEXACT_MS, covers};
+use quorate_decisions::{DatabaseBug, SOUND, Seeded};
 use stateright::{Model, Property};
 
 use crate::report::PlaneReport;
@@ -86,6 +86,6 @@ impl Model for Timeline {
 
 pub(crate) fn check(report: &mut PlaneReport) {
     report.verify(Timeline(SOUND), 55_987);
-    report.detect(Timeline, PlaneBug::SilenceIsIdleness, COMPLETE);
-    report.detect(Timeline, PlaneBug::ReturnIsIdleness, COMPLETE);
+    report.detect(Timeline, DatabaseBug::SilenceIsIdleness, COMPLETE);
+    report.detect(Timeline, DatabaseBug::ReturnIsIdleness, COMPLETE);
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use quorate_core::lsn::Lsn;
-use quorate_plane::reclaiming::{are_expendable, spares_pins};
-use quorate_plane::{PlaneBug, SOUND, Seeded};
+use quorate_decisions::reclaiming::{are_expendable, spares_pins};
+use quorate_decisions::{DatabaseBug, SOUND, Seeded};
 use stateright::{Model, Property};
 
 use crate::report::PlaneReport;
@@ -109,7 +109,7 @@ impl Model for Reclaiming {
 
 pub(crate) fn check(report: &mut PlaneReport) {
     report.verify(Reclaiming(SOUND), 72_888);
-    report.detect(Reclaiming, PlaneBug::EarlierGapIgnored, RESTORABLE);
-    report.detect(Reclaiming, PlaneBug::ArchiveLagIgnored, RESTORABLE);
-    report.detect(Reclaiming, PlaneBug::WindowPassesPin, PINNED);
+    report.detect(Reclaiming, DatabaseBug::EarlierGapIgnored, RESTORABLE);
+    report.detect(Reclaiming, DatabaseBug::ArchiveLagIgnored, RESTORABLE);
+    report.detect(Reclaiming, DatabaseBug::WindowPassesPin, PINNED);
 }

@@ -8,8 +8,8 @@ use quorate_core::id::{Position, SegmentId, SegmentSet};
 use quorate_core::membership::{Membership, Step as Change};
 use quorate_core::quorum::QuorumSet;
 use quorate_core::rules::Sound;
-use quorate_plane::replacement::{Plan, Replacement, in_flight};
-use quorate_plane::{PlaneBug, SOUND, Seeded};
+use quorate_policy::replacement::{Plan, Replacement, in_flight};
+use quorate_policy::{SOUND, Seeded, VolumeBug};
 use stateright::{Model, Property};
 
 use crate::report::PlaneReport;
@@ -166,7 +166,7 @@ impl Model for Repairs {
 
 pub(crate) fn check(report: &mut PlaneReport) {
     report.verify(Repairs(SOUND), 3195);
-    report.detect(Repairs, PlaneBug::RetiresBeforeSettled, KEPT);
-    report.detect(Repairs, PlaneBug::LostSuccessorKept, ENDS);
-    report.detect(Repairs, PlaneBug::AnyChangeCompletes, ENDS);
+    report.detect(Repairs, VolumeBug::RetiresBeforeSettled, KEPT);
+    report.detect(Repairs, VolumeBug::LostSuccessorKept, ENDS);
+    report.detect(Repairs, VolumeBug::AnyChangeCompletes, ENDS);
 }

@@ -1,8 +1,8 @@
 //! A clone of two pages that slides and restarts, while its origin is written and backtracked.
 
 use quorate_core::lsn::Lsn;
-use quorate_plane::sliding::{SlideStep, can_read_at, steps};
-use quorate_plane::{PlaneBug, SOUND, Seeded};
+use quorate_decisions::sliding::{SlideStep, can_read_at, steps};
+use quorate_decisions::{DatabaseBug, SOUND, Seeded};
 use stateright::{Model, Property};
 
 use crate::report::PlaneReport;
@@ -114,8 +114,8 @@ impl Model for Cloning {
 
 pub(crate) fn check(report: &mut PlaneReport) {
     report.verify(Cloning(SOUND), 15_172);
-    report.detect(Cloning, PlaneBug::SlideRecordedFirst, "pages are right");
-    report.detect(Cloning, PlaneBug::PinsBeforeClone, "pages are right");
+    report.detect(Cloning, DatabaseBug::SlideRecordedFirst, "pages are right");
+    report.detect(Cloning, DatabaseBug::PinsBeforeClone, "pages are right");
     let lasts = "the clone lasts as long as its point";
-    report.detect(Cloning, PlaneBug::OnlyLastPointPinned, lasts);
+    report.detect(Cloning, DatabaseBug::OnlyLastPointPinned, lasts);
 }

@@ -3,8 +3,8 @@
 use quorate_core::id::{Position, SegmentSet};
 use quorate_core::membership::Membership;
 use quorate_core::quorum::QuorumSet;
-use quorate_plane::takeover::WriterEvidence;
-use quorate_plane::{PlaneBug, SOUND, Seeded};
+use quorate_policy::takeover::WriterEvidence;
+use quorate_policy::{SOUND, Seeded, VolumeBug};
 use stateright::{Model, Property};
 
 use crate::report::PlaneReport;
@@ -92,7 +92,7 @@ impl Model for Takeovers {
 }
 
 pub(crate) fn check(report: &mut PlaneReport) {
-    report.detect(Takeovers, PlaneBug::UnreachableIsSilent, "stable");
-    report.detect(Takeovers, PlaneBug::StallIgnored, "ends with a quorum");
+    report.detect(Takeovers, VolumeBug::UnreachableIsSilent, "stable");
+    report.detect(Takeovers, VolumeBug::StallIgnored, "ends with a quorum");
     report.verify(Takeovers(SOUND), 4294);
 }

@@ -3,7 +3,7 @@
 use quorate_core::formula::Half;
 use quorate_core::id::{SegmentId, SegmentSet};
 use quorate_core::membership::Membership;
-use quorate_plane::replacement;
+use quorate_policy::replacement;
 
 /// The replacement of one member by another.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

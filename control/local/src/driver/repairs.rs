@@ -16,7 +16,7 @@ use quorate_api::server::Service;
 use quorate_cluster::Result;
 use quorate_plane::SOUND;
 use quorate_plane::healing::{Grace, Healer, NodeView, Remedy, StorageView, VolumeView};
-use quorate_plane::replacement::in_flight;
+use quorate_policy::replacement::in_flight;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::env::real::random;
 use quorate_volume::cluster_file::ClusterFile;

@@ -7,8 +7,8 @@ use quorate_api::route::Route;
 use quorate_cluster::poll::Notify;
 use quorate_cluster::regions::{PeerState, RegionList, RegionReport};
 use quorate_cluster::{Result, bail, fault};
-use quorate_plane::SOUND;
-use quorate_plane::offers::are_foreign;
+use quorate_decisions::SOUND;
+use quorate_decisions::offers::are_foreign;
 use quorate_runtime::clock::{Clock, Timestamp};
 use serde::de::DeserializeOwned;
 

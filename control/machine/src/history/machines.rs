@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use quorate_backup::{HistoryMachines, HistoryView};
 use quorate_cluster::archive::HISTORY;
-use quorate_plane::custody::{Placement, Roster, ZONES_MIN};
+use quorate_decisions::custody::{Placement, Roster, ZONES_MIN};
 
 use crate::config::Machine;
 use crate::context::Context;

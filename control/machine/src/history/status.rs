@@ -2,7 +2,7 @@
 
 use quorate_backup::HistoryReport;
 use quorate_cluster::restore::WallTime;
-use quorate_plane::custody::Roster;
+use quorate_decisions::custody::Roster;
 
 use super::{roster, window};
 use crate::context::Context;

@@ -3,7 +3,7 @@
 //!
 //! A [`client`] sends its requests to the [`service`] of any machine. That passes them to the
 //! [`keeper`], which applies them to each [`copy`]. The rules are in
-//! [`quorate_plane::custody`].
+//! [`quorate_decisions::custody`].
 //!
 //! A connection carries messages and replies in turn. Each has the lengths of its two parts as
 //! 32 bits, little-endian, then JSON, and then the bytes of an object. An empty message shows
@@ -16,7 +16,7 @@ use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
-use quorate_plane::custody::{SealedCopy, Stamp};
+use quorate_decisions::custody::{SealedCopy, Stamp};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

@@ -1,7 +1,7 @@
 //! Which restore point stands for a time or an LSN, and which times have one.
 
 use quorate_core::lsn::Lsn;
-use quorate_plane::clock_steps::meanings;
+use quorate_decisions::clock_steps::meanings;
 
 use super::{Catalog, Coverage, HEARTBEAT_MS, Heartbeat, RestorePoint};
 use crate::bugs::{Bug, SOUND, Seeded};

@@ -1,7 +1,7 @@
 //! Defers the writes of a database's relation files, and ships them to the volume later.
 //!
 //! A page that is written several times in a row is then logged once, and a commit does not queue
-//! behind a checkpoint's pages. [`quorate_plane::deferral`] has the rules. The pages stay in memory
+//! behind a checkpoint's pages. [`quorate_decisions::deferral`] has the rules. The pages stay in memory
 //! until they are shipped, and enter the mirror only then, so that no fault of that can lose one.
 
 use std::collections::VecDeque;
@@ -10,8 +10,8 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 
 use quorate_core::id::PageId;
-use quorate_plane::SOUND;
-use quorate_plane::deferral::{Barrier, Deferred};
+use quorate_decisions::SOUND;
+use quorate_decisions::deferral::{Barrier, Deferred};
 use rustix::io::Errno;
 
 use super::{BATCH_PAGES, Files, State, Syncs, relations, trimmed};

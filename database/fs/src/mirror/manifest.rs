@@ -14,7 +14,7 @@ use std::{fs, io};
 
 use quorate_core::id::InstanceId;
 use quorate_core::lsn::Lsn;
-use quorate_plane::mirror::ListedChunk;
+use quorate_decisions::mirror::ListedChunk;
 use quorate_preload::index::Seed;
 use quorate_runtime::state_file;
 use quorate_wire::config::VolumeId;

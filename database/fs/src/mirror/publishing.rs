@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::os::fd::OwnedFd;
 
 use quorate_core::id::PageId;
-use quorate_plane::mirror::Entry;
+use quorate_decisions::mirror::Entry;
 use quorate_preload::index::{Layout, SPAN_BLOCKS, Seed, USAGE_BLOCKS};
 
 use super::CHUNK_PAGES;

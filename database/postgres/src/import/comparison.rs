@@ -1,6 +1,6 @@
 //! Compares the source with this cluster: before an import, and again until its cut-over.
 
-use quorate_plane::cutover::Fence;
+use quorate_decisions::cutover::Fence;
 use quorate_wire::config::VolumeId;
 
 use super::configuration::{self, ClusterSettings};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_plane::cutover::{Cutover, CutoverStep, Fence};
+use quorate_decisions::cutover::{Cutover, CutoverStep, Fence};
 
 use super::logical::cutover::LogicalCutover;
 use super::session::SourceSession;

@@ -125,7 +125,7 @@ mod tests {
             serde_json::from_str(include_str!("../../golden/import-2.json"))?;
         let password = record.password.and_then(|sealed| sealed.open("of the cluster"));
         assert_eq!(password.as_deref(), Some("s3cret"));
-        assert_eq!(record.fence, quorate_plane::cutover::Fence::Set(50_331_688));
+        assert_eq!(record.fence, quorate_decisions::cutover::Fence::Set(50_331_688));
         Ok(())
     }
 }

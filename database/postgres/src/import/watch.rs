@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use quorate_plane::cutover::PhysicalSource;
+use quorate_decisions::cutover::PhysicalSource;
 use quorate_runtime::clock::{Clock, Timestamp};
 
 use super::session::SourceSession;

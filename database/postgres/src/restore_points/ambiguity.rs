@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use quorate_core::lsn::Lsn;
-use quorate_plane::clock_steps::meanings;
+use quorate_decisions::clock_steps::meanings;
 
 /// The first and the last restore point that a time may mean.
 #[derive(Debug, Eq, PartialEq)]

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use quorate_core::lsn::Lsn;
-use quorate_plane::SOUND;
-use quorate_plane::point_coverage::covers;
+use quorate_decisions::SOUND;
+use quorate_decisions::point_coverage::covers;
 
 use super::{RestorePoints, now, read};
 

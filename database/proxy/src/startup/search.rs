@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_plane::handoff::is_fenced;
+use quorate_decisions::handoff::is_fenced;
 use quorate_postgres::handoff::fingerprint;
 use quorate_postgres::pause::{self, Hold, HoldStatus, PauseState};
 use quorate_postgres::state::major_version;

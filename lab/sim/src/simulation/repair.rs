@@ -5,8 +5,8 @@ use quorate_core::formula::Half;
 use quorate_core::id::{Incarnation, PgId, Position, SEGMENTS_MAX, SegmentId};
 use quorate_core::membership::Step;
 use quorate_core::rules::Rules;
-use quorate_plane::SOUND;
-use quorate_plane::replacement::{Plan, Replacement};
+use quorate_policy::SOUND;
+use quorate_policy::replacement::{Plan, Replacement};
 use quorate_wire::placement::{Place, SegmentAddress};
 use quorate_wire::wire::members::Stepped;
 

@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_plane::custody::{Choice, Contents, Roster, SealedCopy, Stamp, Term};
-use quorate_plane::{PlaneBug, SOUND, Seeded};
+use quorate_decisions::custody::{Choice, Contents, Roster, SealedCopy, Stamp, Term};
+use quorate_decisions::{DatabaseBug, SOUND, Seeded};
 use stateright::{Model, Property};
 
 use super::{ALL, MACHINES, Machines, each};
@@ -106,6 +106,6 @@ impl Model for Damage {
 
 pub(super) fn check(report: &mut PlaneReport) {
     report.verify(Damage(SOUND), 320);
-    report.detect(Damage, PlaneBug::SuspectCopyDemoted, KEPT);
-    report.detect(Damage, PlaneBug::SuspectCopyTrusted, KEPT);
+    report.detect(Damage, DatabaseBug::SuspectCopyDemoted, KEPT);
+    report.detect(Damage, DatabaseBug::SuspectCopyTrusted, KEPT);
 }

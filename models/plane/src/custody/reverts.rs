@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_plane::custody::{Choice, Contents, Roster, SealedCopy, Stamp, Term};
-use quorate_plane::{PlaneBug, SOUND, Seeded};
+use quorate_decisions::custody::{Choice, Contents, Roster, SealedCopy, Stamp, Term};
+use quorate_decisions::{DatabaseBug, SOUND, Seeded};
 use stateright::{Model, Property};
 
 use super::{ALL, MACHINES, Machines, each};
@@ -113,5 +113,5 @@ impl Model for Reverts {
 
 pub(super) fn check(report: &mut PlaneReport) {
     report.verify(Reverts(SOUND), 789);
-    report.detect(Reverts, PlaneBug::FloorIgnored, KEPT);
+    report.detect(Reverts, DatabaseBug::FloorIgnored, KEPT);
 }

@@ -1,8 +1,8 @@
 //! The cut-over of a logical import, with a client of the source, replication that skips changes,
 //! a failure of any step, and a fenced writer that continues.
 
-use quorate_plane::cutover::{Cutover, CutoverStep as Step, Fence};
-use quorate_plane::{PlaneBug, SOUND, Seeded};
+use quorate_decisions::cutover::{Cutover, CutoverStep as Step, Fence};
+use quorate_decisions::{DatabaseBug, SOUND, Seeded};
 use stateright::{Model, Property};
 
 use super::{COMPLETE, FENCED, RECORDED};
@@ -150,6 +150,6 @@ pub(super) fn check(report: &mut PlaneReport) {
         (Step::RecordClosed, RECORDED),
         (Step::Reopen, RECORDED),
     ] {
-        report.detect(Import, PlaneBug::CutoverSkips(step), property);
+        report.detect(Import, DatabaseBug::CutoverSkips(step), property);
     }
 }

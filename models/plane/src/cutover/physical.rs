@@ -1,10 +1,10 @@
 //! The cut-over of a physical import, with a source that stops, crashes and starts at any time, a
 //! client that comes and goes, a failure of any step, and a fenced writer that continues.
 
-use quorate_plane::cutover::{
+use quorate_decisions::cutover::{
     Cutover, CutoverStep as Step, Fence, FenceCheck, PhysicalAction, PhysicalSource,
 };
-use quorate_plane::{PlaneBug, SOUND, Seeded};
+use quorate_decisions::{DatabaseBug, SOUND, Seeded};
 use stateright::{Model, Property};
 
 use super::{COMPLETE, FENCED, RECORDED};
@@ -192,12 +192,12 @@ impl Model for Import {
 pub(super) fn check(report: &mut PlaneReport) {
     report.verify(Import(SOUND), 49_470);
     for (bug, property) in [
-        (PlaneBug::CutoverSkips(Step::EndEarlierSessions), FENCED),
-        (PlaneBug::CutoverSkips(Step::Close), FENCED),
-        (PlaneBug::CutoverSkips(Step::RecordClosed), FENCED),
-        (PlaneBug::CutoverSkips(Step::Reopen), RECORDED),
-        (PlaneBug::CutoverIgnores(FenceCheck::IsSet), FENCED),
-        (PlaneBug::CutoverIgnores(FenceCheck::PrecedesShutdown), COMPLETE),
+        (DatabaseBug::CutoverSkips(Step::EndEarlierSessions), FENCED),
+        (DatabaseBug::CutoverSkips(Step::Close), FENCED),
+        (DatabaseBug::CutoverSkips(Step::RecordClosed), FENCED),
+        (DatabaseBug::CutoverSkips(Step::Reopen), RECORDED),
+        (DatabaseBug::CutoverIgnores(FenceCheck::IsSet), FENCED),
+        (DatabaseBug::CutoverIgnores(FenceCheck::PrecedesShutdown), COMPLETE),
     ] {
         report.detect(Import, bug, property);
     }

@@ -10,8 +10,8 @@ use std::time::Duration;
 use quorate_core::id::{Position, SegmentSet};
 use quorate_core::lsn::Lsn;
 use quorate_core::membership::Membership;
-use quorate_plane::SOUND;
-use quorate_plane::takeover::WriterEvidence;
+use quorate_policy::SOUND;
+use quorate_policy::takeover::WriterEvidence;
 use quorate_runtime::clock::Timestamp;
 use quorate_wire::wire::WriterLiveness;
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use quorate_cluster::{Result, fault};
+use quorate_decisions::cutover::Fence;
 use quorate_plane::attendance::Permit;
-use quorate_plane::cutover::Fence;
 use quorate_postgres::PostgresError;
 use quorate_postgres::delivery::Delivery;
 use quorate_postgres::import::{

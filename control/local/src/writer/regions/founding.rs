@@ -3,8 +3,8 @@
 use quorate_cluster::region_founding::RegionFounding;
 use quorate_cluster::regions::RegionMember;
 use quorate_cluster::{Result, bail};
-use quorate_plane::SOUND;
-use quorate_plane::offers::are_foreign;
+use quorate_decisions::SOUND;
+use quorate_decisions::offers::are_foreign;
 
 use super::Shared;
 use super::survey::Standing;

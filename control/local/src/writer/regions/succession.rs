@@ -5,7 +5,7 @@ use quorate_cluster::regions::RegionMember;
 use quorate_cluster::superseding::volume_of;
 use quorate_core::global::Role;
 use quorate_core::id::RegionId;
-use quorate_plane::{SOUND, succession};
+use quorate_decisions::{SOUND, succession};
 
 use super::Shared;
 use super::survey::{Question, Standing};

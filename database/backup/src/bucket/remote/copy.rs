@@ -5,8 +5,8 @@ use std::{fs, io};
 
 use aws_lc_rs::digest::{SHA256, digest};
 use parking_lot::{RwLock, RwLockUpgradableReadGuard as Upgradable, RwLockWriteGuard};
-use quorate_plane::SOUND;
-use quorate_plane::custody::{Contents, Guard, Stamp};
+use quorate_decisions::SOUND;
+use quorate_decisions::custody::{Contents, Guard, Stamp};
 use quorate_runtime::env::real::random;
 use quorate_runtime::state_file;
 

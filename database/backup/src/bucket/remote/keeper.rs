@@ -8,8 +8,8 @@ use std::thread;
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
-use quorate_plane::SOUND;
-use quorate_plane::custody::{Outcome, Placement, Precondition, Roster, Term};
+use quorate_decisions::SOUND;
+use quorate_decisions::custody::{Outcome, Placement, Precondition, Roster, Term};
 use quorate_runtime::clock::Clock;
 
 use super::copy::objects::{check_directory, check_object};

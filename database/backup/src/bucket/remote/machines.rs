@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_plane::custody::{Placement, Roster};
+use quorate_decisions::custody::{Placement, Roster};
 
 use super::link::Link;
 use super::{Message, Refusal, Reply};

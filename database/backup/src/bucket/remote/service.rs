@@ -6,7 +6,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use parking_lot::Mutex;
-use quorate_plane::custody::Roster;
+use quorate_decisions::custody::Roster;
 use quorate_runtime::env::real::random;
 use serde::{Deserialize, Serialize};
 

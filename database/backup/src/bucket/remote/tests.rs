@@ -10,7 +10,7 @@ use std::time::Duration;
 use std::{fs, io, thread};
 
 use parking_lot::Mutex;
-use quorate_plane::custody::{Contents, Placement, Roster, Stamp, ZONES_MIN};
+use quorate_decisions::custody::{Contents, Placement, Roster, Stamp, ZONES_MIN};
 use quorate_runtime::clock::Clock;
 
 use super::copy::LocalCopy;

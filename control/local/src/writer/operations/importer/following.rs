@@ -8,9 +8,9 @@ use std::{io, thread};
 use quorate_api::operation::now;
 use quorate_cluster::poll::{POLL_INTERVAL, poll_until};
 use quorate_cluster::{Result, bail};
-use quorate_plane::SOUND;
+use quorate_decisions::SOUND;
+use quorate_decisions::cutover::{Cutover, Fence, PhysicalAction, PhysicalSource};
 use quorate_plane::attendance::SILENCE_MAX;
-use quorate_plane::cutover::{Cutover, Fence, PhysicalAction, PhysicalSource};
 use quorate_postgres::import::{
     CutoverHost, ImportDecision, ImportRecord, SourceState, SourceWatch,
 };
@@ -40,7 +40,7 @@ impl FinishClient {
     }
 
     fn has_permit(&self) -> bool {
-        self.permit.is_some_and(|permit| permit.is_valid(SOUND, now()))
+        self.permit.is_some_and(|permit| permit.is_valid(quorate_plane::SOUND, now()))
     }
 }
 

@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use quorate_plane::custody::Stamp;
+use quorate_decisions::custody::Stamp;
 use quorate_runtime::state_file;
 use serde::{Deserialize, Serialize};
 

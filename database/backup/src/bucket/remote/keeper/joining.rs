@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{mem, thread};
 
-use quorate_plane::custody::Contents;
+use quorate_decisions::custody::Contents;
 use quorate_runtime::clock::Clock;
 
 use super::super::transfer::Transfer;

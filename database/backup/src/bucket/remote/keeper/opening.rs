@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_plane::SOUND;
-use quorate_plane::custody::{Choice, Contents, SealedCopy};
+use quorate_decisions::SOUND;
+use quorate_decisions::custody::{Choice, Contents, SealedCopy};
 
 use super::super::copy::objects::is_immutable;
 use super::super::transfer::{Difference, compare};

@@ -3,7 +3,7 @@
 use quorate_core::formula::Formula;
 use quorate_core::id::SegmentSet;
 
-use super::{PlaneBug, Seeded};
+use super::{Seeded, VolumeBug};
 
 /// What the segments report to a standby.
 #[derive(Clone, Copy, Debug)]
@@ -22,8 +22,8 @@ impl WriterEvidence {
     pub fn shows_failure(&self, bug: Seeded, quorums: &Formula) -> bool {
         // The writer may reach segments that the standby does not, unless its writes show
         // otherwise.
-        let is_refuted = (self.is_stalled && bug != Some(PlaneBug::StallIgnored))
-            || bug == Some(PlaneBug::UnreachableIsSilent);
+        let is_refuted = (self.is_stalled && bug != Some(VolumeBug::StallIgnored))
+            || bug == Some(VolumeBug::UnreachableIsSilent);
         let unknown = quorums.members().without(self.answering);
         let possible = if is_refuted { self.hearing } else { self.hearing.or(unknown) };
         quorums.writes(self.answering, 0) && !quorums.writes(possible, 0)

@@ -15,7 +15,7 @@ use core::ops::Range;
 
 use quorate_core::id::PageId;
 
-use super::{PlaneBug, Seeded};
+use super::{DatabaseBug, Seeded};
 
 /// The writes that were deferred before some time.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
@@ -52,7 +52,7 @@ impl<T> Default for Deferred<T> {
 impl<T> Deferred<T> {
     /// Defers a write of a `page` of `file`, whose allocation has been logged.
     pub fn write(&mut self, bug: Seeded, file: PageId, page: PageId, contents: T) {
-        let earlier = self.remove(page).filter(|_| bug != Some(PlaneBug::RewriteEscapesBarrier));
+        let earlier = self.remove(page).filter(|_| bug != Some(DatabaseBug::RewriteEscapesBarrier));
         let since = earlier.map_or_else(|| self.number(), |earlier| earlier.since);
         self.by_age.insert(since, page);
         self.by_file.insert((file, since));
@@ -84,7 +84,7 @@ impl<T> Deferred<T> {
 
     /// Drops the write of a `page` that is about to be logged otherwise.
     pub fn before_logging(&mut self, bug: Seeded, page: PageId) {
-        if bug != Some(PlaneBug::ReplacedPageStaysDeferred) {
+        if bug != Some(DatabaseBug::ReplacedPageStaysDeferred) {
             self.remove(page);
         }
     }

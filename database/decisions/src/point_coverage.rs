@@ -3,7 +3,7 @@
 //! The absence of later points shows nothing: a full disk, a power loss or a lost machine drops
 //! them. Only another reading of the same LSN shows that nothing was committed in between.
 
-use super::{PlaneBug, Seeded};
+use super::{DatabaseBug, Seeded};
 
 /// For this many milliseconds, a point needs no such reading.
 pub const INEXACT_MS: i64 = 1000;
@@ -21,9 +21,9 @@ pub fn covers<L: PartialEq>(
     // Only a backtrack returns the volume to an LSN that it has left.
     let has_stayed = |until: i64| {
         !backtracks.iter().any(|backtrack| (point.0..=until).contains(backtrack))
-            || bug == Some(PlaneBug::ReturnIsIdleness)
+            || bug == Some(DatabaseBug::ReturnIsIdleness)
     };
     needed <= point.0
-        || bug == Some(PlaneBug::SilenceIsIdleness)
+        || bug == Some(DatabaseBug::SilenceIsIdleness)
         || readings.iter().any(|(at, lsn)| *lsn == point.1 && *at >= needed && has_stayed(*at))
 }

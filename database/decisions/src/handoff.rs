@@ -4,7 +4,7 @@
 //! just before that. So the endpoint withdraws an offer by making the acceptance fail, and only
 //! then looks for it.
 
-use super::{PlaneBug, Seeded};
+use super::{DatabaseBug, Seeded};
 
 /// What the endpoint finds on its connection to the server.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
@@ -52,18 +52,18 @@ impl Handoff {
     pub fn step(&mut self, bug: Seeded, answer: Answer, is_superseded: bool) -> Action {
         let has = |seeded| bug == Some(seeded);
         match answer {
-            Answer::Accepted if self.is_withdrawn && has(PlaneBug::LateAcceptanceIgnored) => {
+            Answer::Accepted if self.is_withdrawn && has(DatabaseBug::LateAcceptanceIgnored) => {
                 Action::Retry
             }
-            Answer::Accepted if !is_superseded || has(PlaneBug::FencedAcceptanceServed) => {
+            Answer::Accepted if !is_superseded || has(DatabaseBug::FencedAcceptanceServed) => {
                 Action::Serve
             }
             // The server may have read from the client, or written to it.
-            Answer::Accepted if has(PlaneBug::AcceptedClientMoved) => Action::Retry,
+            Answer::Accepted if has(DatabaseBug::AcceptedClientMoved) => Action::Retry,
             Answer::Accepted => Action::Disconnect,
             Answer::Closed => Action::Retry,
             Answer::Pending if !is_superseded => Action::Wait,
-            Answer::Pending | Answer::Late if has(PlaneBug::RetryWithoutWithdrawal) => {
+            Answer::Pending | Answer::Late if has(DatabaseBug::RetryWithoutWithdrawal) => {
                 Action::Retry
             }
             Answer::Pending | Answer::Late => {

@@ -2,7 +2,7 @@
 
 use quorate_core::lsn::Lsn;
 
-use super::{PlaneBug, Seeded};
+use super::{DatabaseBug, Seeded};
 
 /// One durable step. The clone reads at the new point after the last.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
@@ -16,7 +16,7 @@ pub enum SlideStep {
 /// Returns the steps of a slide, in their order.
 #[must_use]
 pub fn steps(bug: Seeded) -> [SlideStep; 2] {
-    if bug == Some(PlaneBug::SlideRecordedFirst) {
+    if bug == Some(DatabaseBug::SlideRecordedFirst) {
         return [SlideStep::Record, SlideStep::Copy];
     }
     [SlideStep::Copy, SlideStep::Record]
@@ -25,6 +25,6 @@ pub fn steps(bug: Seeded) -> [SlideStep; 2] {
 /// Returns whether a clone of the point `first`, which has slid to `last`, can read at `point`.
 #[must_use]
 pub fn can_read_at(bug: Seeded, point: Lsn, (first, last): (Lsn, Lsn)) -> bool {
-    let lowest = if bug == Some(PlaneBug::OnlyLastPointPinned) { last } else { first };
-    (lowest <= point || bug == Some(PlaneBug::PinsBeforeClone)) && point <= last
+    let lowest = if bug == Some(DatabaseBug::OnlyLastPointPinned) { last } else { first };
+    (lowest <= point || bug == Some(DatabaseBug::PinsBeforeClone)) && point <= last
 }

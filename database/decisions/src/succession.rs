@@ -7,7 +7,7 @@ use alloc::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{PlaneBug, Seeded};
+use super::{DatabaseBug, Seeded};
 
 /// For each region, the highest generation in which it has been the primary.
 #[derive(Clone, Debug, Default, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
@@ -69,7 +69,7 @@ impl<Id: Clone + Default + Ord> Succession<Id> {
 
     /// Records `promotions` that have happened, and may contest this region's primary.
     pub fn hear_of(&mut self, bug: Seeded, promotions: &Promotions<Id>) {
-        if bug != Some(PlaneBug::RivalsForgotten) {
+        if bug != Some(DatabaseBug::RivalsForgotten) {
             self.rivals.merge(promotions);
         }
     }

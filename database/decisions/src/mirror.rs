@@ -13,7 +13,7 @@ use core::ops::Range;
 use quorate_core::id::PageId;
 use quorate_core::page_set::PageSet;
 
-use super::{PlaneBug, Seeded};
+use super::{DatabaseBug, Seeded};
 
 /// The hash of a page that is not in the mirror.
 pub const ABSENT: u64 = 0;
@@ -74,7 +74,7 @@ impl<const PAGES: usize> MirrorTable<PAGES> {
     /// [`Self::confirm`].
     pub fn open(bug: Seeded, end: usize, listed: Vec<ListedChunk<PAGES>>) -> Self {
         let mut table = Self { vacated: (0..end).collect(), end, ..Self::default() };
-        let doubtful = if bug == Some(PlaneBug::ManifestTrustedAtOnce) { 0 } else { u128::MAX };
+        let doubtful = if bug == Some(DatabaseBug::ManifestTrustedAtOnce) { 0 } else { u128::MAX };
         for listed in listed {
             if !table.chunks.contains_key(&listed.number) && table.vacated.remove(&listed.slot) {
                 let chunk = Chunk { listed, doubtful, published: 0, is_used: false };
@@ -108,11 +108,12 @@ impl<const PAGES: usize> MirrorTable<PAGES> {
         unsettled: impl IntoIterator<Item = PageId>,
     ) -> Option<Vec<ListedChunk<PAGES>>> {
         let is_confirmed = self.chunks.values().all(|chunk| chunk.doubtful == 0);
-        if !is_confirmed && bug != Some(PlaneBug::DoubtfulEntryListed) {
+        if !is_confirmed && bug != Some(DatabaseBug::DoubtfulEntryListed) {
             return None;
         }
         let mut listed = Vec::from_iter(self.chunks.values().map(|chunk| chunk.listed.clone()));
-        for page in unsettled.into_iter().filter(|_| bug != Some(PlaneBug::UnsettledPageListed)) {
+        for page in unsettled.into_iter().filter(|_| bug != Some(DatabaseBug::UnsettledPageListed))
+        {
             let (number, index) = Self::locate(page);
             let found = listed.binary_search_by_key(&number, |chunk| chunk.number).ok();
             if let Some(chunk) = found.and_then(|found| listed.get_mut(found)) {

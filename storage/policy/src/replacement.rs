@@ -5,7 +5,7 @@ use quorate_core::formula::Half;
 use quorate_core::id::{Incarnation, Position, SEGMENTS_MAX, SegmentId};
 use quorate_core::membership::Membership;
 
-use super::{PlaneBug, Seeded};
+use super::{Seeded, VolumeBug};
 
 /// The segment that leaves, and the one that joins.
 pub type Swap = (SegmentId, SegmentId);
@@ -69,12 +69,12 @@ impl Replacement {
         is_settled: bool,
         reverts: bool,
     ) -> Plan {
-        if !is_settled && bug != Some(PlaneBug::RetiresBeforeSettled) {
+        if !is_settled && bug != Some(VolumeBug::RetiresBeforeSettled) {
             return Plan::Wait;
         }
         if let Some((half, swap)) = in_flight(membership) {
             self.swap = Some(swap);
-            let is_lost = self.lost == Some(swap.1) && bug != Some(PlaneBug::LostSuccessorKept);
+            let is_lost = self.lost == Some(swap.1) && bug != Some(VolumeBug::LostSuccessorKept);
             let step = if reverts || is_lost { Plan::Revert } else { Plan::Finish };
             return step(half, swap);
         }
@@ -86,7 +86,7 @@ impl Replacement {
                 && membership.knows(new.position, new.incarnation)
                 // Otherwise an earlier change has completed, and the requested one comes next.
                 && (self.old.is_none_or(|wanted| wanted == old.position)
-                    || bug == Some(PlaneBug::AnyChangeCompletes))
+                    || bug == Some(VolumeBug::AnyChangeCompletes))
         };
         match self.swap.filter(is_complete) {
             Some(swap) => Plan::Replaced(swap),

@@ -7,7 +7,7 @@ use quorate_core::global::{Offer, Point, Region, Role, Term};
 use quorate_core::lsn::Lsn;
 use quorate_core::rules::Rules;
 
-use super::{PlaneBug, Seeded};
+use super::{DatabaseBug, Seeded};
 
 /// What a region does about an offer, provided that [`Region::admit`] allows it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -48,7 +48,7 @@ pub fn judge<R: Rules>(
                 || mandate.is_overruled
                 || has_followed(offer, Point { term, lsn: Lsn::ZERO })
                 || (!mandate.is_failover && predecessor == Some(offer.lineage.region))
-                || bug == Some(PlaneBug::HigherGenerationWins);
+                || bug == Some(DatabaseBug::HigherGenerationWins);
             if is_later { OfferVerdict::Accept } else { OfferVerdict::Contest }
         }
         (Role::HandingOver { .. }, Some(term)) => {
@@ -61,10 +61,10 @@ pub fn judge<R: Rules>(
             let point = position.map(|anchor| anchor.point);
             let point = point.filter(|point| is_same_primary(point.term, source));
             let point = point.unwrap_or(Point { term: source, lsn: Lsn::ZERO });
-            if has_written(offer, point) || bug == Some(PlaneBug::SourceNotChecked) {
+            if has_written(offer, point) || bug == Some(DatabaseBug::SourceNotChecked) {
                 OfferVerdict::Accept
             } else if let Some(anchor) = position
-                && bug == Some(PlaneBug::ForgottenEpochTrusted)
+                && bug == Some(DatabaseBug::ForgottenEpochTrusted)
                 && offer.lineage.history.may_have_forgotten(point.lsn)
             {
                 OfferVerdict::SaveFirst(anchor.local)
@@ -77,13 +77,13 @@ pub fn judge<R: Rules>(
                 || source.region == offer.lineage.region
                 || mandate.is_overruled
                 || has_followed(offer, Point { term: source, lsn: Lsn::ZERO })
-                || bug == Some(PlaneBug::SecondaryFollowsAnyFailover);
+                || bug == Some(DatabaseBug::SecondaryFollowsAnyFailover);
             if offer.generation > source.generation && !is_later {
                 return OfferVerdict::Contest;
             }
             let is_kept = |point| has_written(offer, point) || has_passed(offer, region, point);
             let unsaved = position.filter(|anchor| {
-                !is_kept(anchor.point) && bug != Some(PlaneBug::SecondaryNotSaved)
+                !is_kept(anchor.point) && bug != Some(DatabaseBug::SecondaryNotSaved)
             });
             unsaved.map_or(OfferVerdict::Accept, |anchor| OfferVerdict::SaveFirst(anchor.local))
         }
@@ -96,7 +96,7 @@ pub fn judge<R: Rules>(
 #[must_use]
 pub fn are_foreign<Id: PartialEq>(bug: Seeded, own: Option<Id>, other: Option<Id>) -> bool {
     own.zip(other).is_some_and(|(own, other)| own != other)
-        && bug != Some(PlaneBug::FoundingsNotCompared)
+        && bug != Some(DatabaseBug::FoundingsNotCompared)
 }
 
 fn is_same_primary(one: Term, other: Term) -> bool {

@@ -4,7 +4,7 @@ use core::ops::RangeInclusive;
 
 use quorate_core::lsn::Lsn;
 
-use super::{PlaneBug, Seeded};
+use super::{DatabaseBug, Seeded};
 
 /// Returns whether each state after `window_start`, up to `last`, is `archived`. The pages may have
 /// been freed long before `last`, and an earlier mistake needs the window too.
@@ -16,8 +16,8 @@ pub fn are_expendable(
     archived: Option<RangeInclusive<Lsn>>,
 ) -> bool {
     let is_archived = archived.is_some_and(|points| {
-        (*points.start() <= window_start || bug == Some(PlaneBug::EarlierGapIgnored))
-            && (last <= *points.end() || bug == Some(PlaneBug::ArchiveLagIgnored))
+        (*points.start() <= window_start || bug == Some(DatabaseBug::EarlierGapIgnored))
+            && (last <= *points.end() || bug == Some(DatabaseBug::ArchiveLagIgnored))
     });
     last <= window_start || is_archived
 }
@@ -26,5 +26,5 @@ pub fn are_expendable(
 /// while that fails over.
 #[must_use]
 pub fn spares_pins(bug: Seeded, oldest_pin: Option<Lsn>, start: Lsn) -> bool {
-    oldest_pin.is_none_or(|pin| pin >= start) || bug == Some(PlaneBug::WindowPassesPin)
+    oldest_pin.is_none_or(|pin| pin >= start) || bug == Some(DatabaseBug::WindowPassesPin)
 }

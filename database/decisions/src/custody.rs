@@ -15,7 +15,7 @@ use core::cmp::Reverse;
 
 use serde::{Deserialize, Serialize};
 
-use super::{PlaneBug, Seeded};
+use super::{DatabaseBug, Seeded};
 
 /// The number of zones that have each acknowledged write.
 pub const ZONES_MIN: usize = 2;
@@ -77,7 +77,7 @@ impl Guard {
         found: Contents,
     ) -> Option<SealedCopy> {
         let is_newer = matches!(found, Contents::Stamped(stamp) if stamp.generation > generation);
-        if (self.generation > generation || is_newer) && bug != Some(PlaneBug::OldKeeperSeals) {
+        if (self.generation > generation || is_newer) && bug != Some(DatabaseBug::OldKeeperSeals) {
             return None;
         }
         self.generation = generation;
@@ -89,8 +89,8 @@ impl Guard {
     /// Returns whether a request of `session` may use a disk that has `found`.
     pub fn admits(&self, bug: Seeded, session: u64, found: Contents) -> bool {
         self.session.is_some_and(|(open, expected)| {
-            (open == session || bug == Some(PlaneBug::SessionIgnored))
-                && (expected == found || bug == Some(PlaneBug::ReplacedCopyTrusted))
+            (open == session || bug == Some(DatabaseBug::SessionIgnored))
+                && (expected == found || bug == Some(DatabaseBug::ReplacedCopyTrusted))
         })
     }
 
@@ -196,7 +196,7 @@ impl<K: Clone + Ord> Roster<K> {
     /// Lists the members of `term`, and returns whether that is still the current generation.
     pub fn list(&mut self, bug: Seeded, term: &Term<K>) -> bool {
         let listed_in = term.position.generation;
-        let is_current = self.generation() == listed_in || bug == Some(PlaneBug::OldKeeperLists);
+        let is_current = self.generation() == listed_in || bug == Some(DatabaseBug::OldKeeperLists);
         if is_current {
             let copies = term.members.keys().cloned().collect();
             self.replication =
@@ -214,7 +214,7 @@ impl<K: Clone + Ord> Roster<K> {
         sealed: &BTreeMap<K, SealedCopy>,
     ) -> Choice<K> {
         let Replication { copies, listed_in, floor, .. } = self.replication();
-        let sequence = if bug == Some(PlaneBug::FloorIgnored) { 0 } else { floor };
+        let sequence = if bug == Some(DatabaseBug::FloorIgnored) { 0 } else { floor };
         let floor = Stamp { generation: listed_in, sequence };
         // On any other machine, an unstamped history is one that was given up.
         let contents = |machine: &K, copy: &SealedCopy| {
@@ -222,33 +222,33 @@ impl<K: Clone + Ord> Roster<K> {
             if is_unrelated { Contents::Empty } else { copy.contents }
         };
         let is_current = |(machine, copy): &(&K, &SealedCopy)| {
-            (copies.contains(machine) || bug == Some(PlaneBug::UnlistedCopyTrusted))
+            (copies.contains(machine) || bug == Some(DatabaseBug::UnlistedCopyTrusted))
                 && match copy.contents {
                     Contents::Empty | Contents::Partial => false,
                     Contents::Unstamped => listed_in == 0,
                     Contents::Stamped(stamp) => {
-                        stamp >= floor || bug == Some(PlaneBug::UnlistedCopyTrusted)
+                        stamp >= floor || bug == Some(DatabaseBug::UnlistedCopyTrusted)
                     }
                 }
         };
         let current: Vec<_> = sealed.iter().filter(is_current).collect();
         // After a restart, a single copy may be on a reverted disk.
         let is_certain = current.len() > 1
-            || current
-                .iter()
-                .any(|(_, copy)| copy.is_continuous || bug == Some(PlaneBug::RestartedCopyTrusted));
+            || current.iter().any(|(_, copy)| {
+                copy.is_continuous || bug == Some(DatabaseBug::RestartedCopyTrusted)
+            });
         let is_loss = current.is_empty() && !copies.is_empty();
         let rank = |(machine, copy): &(&K, &SealedCopy)| {
-            let is_demoted = copy.is_suspect && bug == Some(PlaneBug::SuspectCopyDemoted);
+            let is_demoted = copy.is_suspect && bug == Some(DatabaseBug::SuspectCopyDemoted);
             (if is_demoted { Contents::Partial } else { contents(machine, copy) }, !copy.is_suspect)
         };
         let mut ranked = Vec::from_iter(sealed);
         ranked.sort_by_key(|entry| Reverse(rank(entry)));
         let best =
-            if bug == Some(PlaneBug::OldestCopyChosen) { ranked.last() } else { ranked.first() };
+            if bug == Some(DatabaseBug::OldestCopyChosen) { ranked.last() } else { ranked.first() };
         // Any other copy may have the file that it has lost.
         let is_suspect = best.is_some_and(|(_, copy)| copy.is_suspect)
-            && bug != Some(PlaneBug::SuspectCopyTrusted);
+            && bug != Some(DatabaseBug::SuspectCopyTrusted);
         let is_awaited = |machine: &&K| {
             let may_be_newer = is_loss || (!is_certain && copies.contains(machine));
             !sealed.contains_key(machine) && (may_be_newer || is_suspect || sealed.is_empty())
@@ -373,7 +373,7 @@ impl<K: Clone + Ord> Term<K> {
             !placement.is_met_by(with(Outcome::Applied)) && with(Outcome::Full).next().is_some();
         let kept = if is_undone { Outcome::Full } else { Outcome::Applied };
         for (machine, session) in self.members.clone() {
-            if outcomes.get(&machine) != Some(&kept) && bug != Some(PlaneBug::FailedCopyKept) {
+            if outcomes.get(&machine) != Some(&kept) && bug != Some(DatabaseBug::FailedCopyKept) {
                 self.dismiss(&machine, session);
             }
         }
@@ -391,10 +391,10 @@ impl<K: Clone + Ord> Term<K> {
         if self.members.is_empty() {
             Precondition::Restart
         } else if !placement.is_met_by(self.members.keys())
-            && bug != Some(PlaneBug::OneCopySuffices)
+            && bug != Some(DatabaseBug::OneCopySuffices)
         {
             Precondition::Join
-        } else if !self.is_listed && bug != Some(PlaneBug::MembersNotListed) {
+        } else if !self.is_listed && bug != Some(DatabaseBug::MembersNotListed) {
             Precondition::List
         } else {
             Precondition::None

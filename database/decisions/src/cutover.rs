@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{PlaneBug, Seeded};
+use super::{DatabaseBug, Seeded};
 
 /// What an import has recorded about its measure against further writes on the source.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, Hash, PartialEq, Serialize)]
@@ -141,7 +141,7 @@ impl Iterator for Cutover {
 
     fn next(&mut self) -> Option<CutoverStep> {
         let step = *self.steps.split_off_first()?;
-        if self.bug == Some(PlaneBug::CutoverSkips(step)) { self.next() } else { Some(step) }
+        if self.bug == Some(DatabaseBug::CutoverSkips(step)) { self.next() } else { Some(step) }
     }
 }
 
@@ -149,7 +149,7 @@ impl PhysicalAction {
     /// Decides for an undecided import. `is_wanted` says whether a client waits for the cut-over.
     #[must_use]
     pub fn next(bug: Seeded, fence: Fence, source: PhysicalSource, is_wanted: bool) -> Self {
-        let ignores = |check| bug == Some(PlaneBug::CutoverIgnores(check));
+        let ignores = |check| bug == Some(DatabaseBug::CutoverIgnores(check));
         match (source, fence) {
             (PhysicalSource::Running, Fence::Open) if is_wanted => {
                 Self::Perform(Cutover::fencing(bug))
