@@ -7,7 +7,7 @@ use clap::Args;
 use quorate_cluster::database_settings::parse_memory;
 use quorate_cluster::locate::ClusterDir;
 use quorate_local::clone::{self, CloneEvent};
-use quorate_local::supervisor::SupervisorOptions;
+use quorate_machine::up::UpOptions;
 use quorate_postgres::memory::MemorySize;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_volume::cluster_file::ClusterFile;
@@ -84,17 +84,16 @@ impl CopyArgs {
 
     /// Runs the new cluster in the foreground.
     pub(super) fn run(self, into: &ClusterDir, group_pages: Option<u64>) -> Outcome {
-        let options = SupervisorOptions {
+        let options = UpOptions {
             group_pages,
             postgres: true,
             port: self.port,
             read_only_port: self.readers_port,
             memory: self.memory,
             exit_with_parent: self.leashed,
-            json: self.json,
-            ..SupervisorOptions::default()
+            ..UpOptions::default()
         };
         let after_startup = || *self.started.get_or_init(|| ());
-        supervise(into, &options, &after_startup).inspect_err(|_| clone::abandon(into))
+        supervise(into, &options, self.json, &after_startup).inspect_err(|_| clone::abandon(into))
     }
 }

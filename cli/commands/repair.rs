@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use clap::Args;
 use indicatif::ProgressBar;
-use quorate_admin::manual_repair::{self, RepairReport, RepairRequest, RepairResult, group_prefix};
-use quorate_admin::repair::RepairControl;
+use quorate_admin::manual_repair::{
+    self, RepairReport, RepairRequest, RepairResult, RunningNodes, group_prefix,
+};
 use quorate_api::operation::Step;
 use quorate_cluster::locate::Target;
 use quorate_core::id::PgId;
-use quorate_local::RepairProgress;
 use quorate_local::api::{OperationRequest, RepairOptions, repair_step};
+use quorate_machine::events::RepairProgress;
 use quorate_runtime::hosts;
 
 use super::args::{Cluster, DirArgs};
@@ -120,9 +121,9 @@ impl Repair {
                 replacements: self.by.clone(),
                 timeout,
             };
-            let control = RepairControl::signalled(&self.dir.directory);
+            let nodes = &mut RunningNodes::new(&target.writer_file(), &request)?;
             // This repair ends with its command.
-            manual_repair::run(&target, &request, &control, &|| Ok(()), &mut |it| {
+            manual_repair::run(&target, &request, nodes, &|| Ok(()), &mut |it| {
                 show(&repair_step(&request, it))
             })?
         };

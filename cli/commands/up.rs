@@ -9,7 +9,7 @@ use quorate_backup::repository::Repository;
 use quorate_backup::units::{Budget, Period};
 use quorate_cluster::archive;
 use quorate_cluster::clones;
-use quorate_cluster::cluster::{Absent, Answered, Ended, Moved};
+use quorate_cluster::cluster::{Absent, Moved};
 use quorate_cluster::compute::Optional;
 use quorate_cluster::database_settings::{
     DatabaseSettings, parse_backtrack_window, parse_direct, parse_memory, parse_pause_after,
@@ -19,9 +19,8 @@ use quorate_cluster::listen::{parse_address, parse_ip};
 use quorate_cluster::locate::{ClusterDir, program};
 use quorate_cluster::replicas::ReplicaSet;
 use quorate_core::quorum::QuorumSet;
-use quorate_local::supervisor::{
-    ProcessExit, RestartEvent, Startup, SupervisorEvent, SupervisorOptions,
-};
+use quorate_machine::events::{ProcessExit, SupervisorEvent};
+use quorate_machine::up::{self, Startup, UpOptions};
 use quorate_postgres::instance::SizeRange;
 use quorate_postgres::memory::MemorySize;
 use quorate_proxy::certificate::CERTIFICATE_FILE;
@@ -34,6 +33,7 @@ use signal_hook::consts::SIGKILL;
 use super::args::DirArgs;
 use super::backup::repository::BackupArgs;
 use super::compute::ReplicaSizeArgs;
+use super::repair::print_automatic;
 use super::rules::RuleArgs;
 use crate::Outcome;
 use crate::ui::{print_json, table};
@@ -183,7 +183,7 @@ impl Up {
     }
 
     pub(crate) fn execute(self) -> Outcome {
-        let options = SupervisorOptions {
+        let options = UpOptions {
             group_pages: self.group_pages,
             backtrack_window: self.backtrack_window_lsns,
             backtrack_period: self.backtrack_window,
@@ -205,33 +205,31 @@ impl Up {
             plain: self.plain,
             page: Some(self.page),
             exit_with_parent: self.leashed,
-            json: self.json,
         };
-        supervise(&self.dir, &options, &|| ())
+        supervise(&self.dir, &options, self.json, &|| ())
     }
 }
 
 /// Runs a cluster and prints its events. Calls `after_startup` once it has printed the first.
 pub(crate) fn supervise(
     dir: &ClusterDir,
-    options: &SupervisorOptions,
+    options: &UpOptions,
+    is_json: bool,
     after_startup: &dyn Fn(),
 ) -> Outcome {
-    let observer = |event: SupervisorEvent<'_>| {
-        let is_startup = matches!(event, SupervisorEvent::Started(_));
-        if options.json {
-            print_event_as_json(event)?;
+    let on_start = |startup: &Startup<'_>| {
+        if is_json {
+            print_startup_as_json(startup)?;
         } else {
-            print_event(&mut io::stdout().lock(), dir, options, event)?;
+            print_startup(&mut io::stdout().lock(), dir, options, startup)?;
         }
-        if is_startup {
-            after_startup();
-        }
+        after_startup();
         Ok(())
     };
-    let repair_observer = |progress| super::repair::print_automatic(progress, options.json);
-    quorate_local::supervise(&dir.directory, options, &observer, &repair_observer)?;
-    if options.json {
+    let on_event =
+        |event| if is_json { print_event_as_json(event) } else { print_event(dir, event) };
+    up::run(&dir.directory, options, &on_start, &on_event)?;
+    if is_json {
         return Ok(());
     }
     let mut out = io::stdout().lock();
@@ -253,94 +251,89 @@ pub(super) fn print_json_event(event: &str, fields: &Value) -> Outcome {
     print_json(&Line { event, fields })
 }
 
-fn print_event_as_json(event: SupervisorEvent<'_>) -> Outcome {
+fn print_startup_as_json(startup: &Startup<'_>) -> Outcome {
+    let absent = startup.absent.iter().map(|it| json!({"name": it.name, "why": it.why}));
+    let fields = json!({
+        "seconds": startup.elapsed.as_secs_f64(),
+        "is_new": startup.is_new,
+        "page": format!("http://{}/", startup.page),
+        "cluster": startup.file,
+        "absent": absent.collect::<Vec<_>>(),
+        "impaired": startup.impaired,
+    });
+    // Without a write quorum, the volume is not open yet.
+    print_json_event(if startup.is_open { "ready" } else { "waiting" }, &fields)
+}
+
+fn print_event_as_json(event: SupervisorEvent) -> Outcome {
+    let named = |name: String| json!({"name": name, "problem": null});
     let (event, fields) = match event {
-        SupervisorEvent::Started(Startup { file, cluster, is_new, elapsed, page }) => {
-            let absent = cluster.absent().iter().map(|it| json!({"name": it.name, "why": it.why}));
-            let fields = json!({
-                "seconds": elapsed.as_secs_f64(),
-                "is_new": is_new,
-                "page": format!("http://{page}/"),
-                "cluster": file,
-                "absent": absent.collect::<Vec<_>>(),
-                "impaired": cluster.impaired(),
-            });
-            // Without a write quorum, the volume is not open yet.
-            (if cluster.is_open() { "ready" } else { "waiting" }, fields)
-        }
-        SupervisorEvent::Exited(ProcessExit { process, .. }) => {
-            let Ended { name, status, words, again } = process;
+        SupervisorEvent::Exited(exit) => {
+            let ProcessExit { name, status, again, .. } = &exit;
             let (status, again) = (status.to_string(), format!("{} {again}", program()));
-            ("ended", json!({"name": name, "status": status, "words": words, "again": again}))
+            (
+                "ended",
+                json!({"name": name, "status": status, "words": exit.words(), "again": again}),
+            )
         }
-        SupervisorEvent::Restart(event) => {
-            let (event, name, problem) = match event {
-                RestartEvent::Restarted(name) => ("started", name, None),
-                RestartEvent::Failed(name, error) => ("failed", name, Some(error.to_string())),
-                RestartEvent::LogLost(name) => ("forgetful", name, None),
-                RestartEvent::Replacing(name) => ("replacing", name, None),
-                RestartEvent::RepairResumed => ("resumed", String::new(), None),
-                RestartEvent::QuorumLost(names) => ("beyond", names.join(" "), None),
-            };
-            (event, json!({"name": name, "problem": problem}))
+        SupervisorEvent::Restarted(name) => ("started", named(name)),
+        SupervisorEvent::Failed(name, error) => {
+            ("failed", json!({"name": name, "problem": error.to_string()}))
         }
-        SupervisorEvent::Request(Answered::Provided(name)) => {
-            ("provided", json!({"names": [name]}))
-        }
-        SupervisorEvent::Request(Answered::Retired(names)) => ("retired", json!({"names": names})),
-        SupervisorEvent::Request(_)
+        SupervisorEvent::LogLost(name) => ("forgetful", named(name)),
+        SupervisorEvent::Replacing(Some(name)) => ("replacing", named(name)),
+        SupervisorEvent::Replacing(None) => ("resumed", named(String::new())),
+        SupervisorEvent::Repair(progress) => return print_automatic(progress, true),
+        SupervisorEvent::QuorumLost(names) => ("beyond", named(names.join(" "))),
+        SupervisorEvent::Provided(name) => ("provided", json!({"names": [name]})),
+        SupervisorEvent::Retired(names) => ("retired", json!({"names": names})),
+        SupervisorEvent::Started(_)
+        | SupervisorEvent::Paused(_)
         | SupervisorEvent::Unmounting(_)
-        | SupervisorEvent::Stopping => {
-            return Ok(());
-        }
+        | SupervisorEvent::Stopping => return Ok(()),
     };
     print_json_event(event, &fields)
 }
 
-fn print_event(
-    out: &mut impl Write,
-    dir: &ClusterDir,
-    options: &SupervisorOptions,
-    event: SupervisorEvent<'_>,
-) -> io::Result<()> {
+fn print_event(dir: &ClusterDir, event: SupervisorEvent) -> Outcome {
     let text = match event {
-        SupervisorEvent::Started(startup) => return print_startup(out, dir, options, &startup),
-        SupervisorEvent::Exited(exit) => return print_exit(out, dir, &exit),
-        SupervisorEvent::Restart(event) => match event {
-            RestartEvent::Restarted(name) => format!("{name} restarted"),
-            RestartEvent::Failed(name, error) => format!("cannot restart {name}: {error}"),
-            RestartEvent::LogLost(name) => {
-                format!("\n{name} was stopped: its log is missing from its directory")
-            }
-            RestartEvent::Replacing(name) => format!("replacing {name} with a new node:"),
-            RestartEvent::RepairResumed => "\nA group has too few nodes; adding new ones:".into(),
-            RestartEvent::QuorumLost(names) => describe_lost_quorum(dir, &names),
-        },
-        SupervisorEvent::Request(answered) => match answered {
-            Answered::Nothing => return Ok(()),
-            Answered::Unreadable(why) => format!("\nignoring an unreadable repair request: {why}"),
-            Answered::Paused(true) => {
-                format!("\nAutomatic repair is paused until `{}`", dir.command("repair --resume"))
-            }
-            Answered::Paused(false) => "\nAutomatic repair is resumed".into(),
-            Answered::Provided(name) => format!("\n{name} started as a replacement node"),
-            Answered::Retired(names) => format!("\n{} removed from the cluster", names.join(", ")),
-        },
+        SupervisorEvent::Started(_) => return Ok(()),
+        SupervisorEvent::Exited(exit) => {
+            return Ok(print_exit(&mut io::stdout().lock(), dir, &exit)?);
+        }
+        SupervisorEvent::Restarted(name) => format!("{name} restarted"),
+        SupervisorEvent::Failed(name, error) => format!("cannot restart {name}: {error}"),
+        SupervisorEvent::LogLost(name) => {
+            format!("\n{name} was stopped: its log is missing from its directory")
+        }
+        SupervisorEvent::Replacing(Some(name)) => format!("replacing {name} with a new node:"),
+        SupervisorEvent::Replacing(None) => "\nA group has too few nodes; adding new ones:".into(),
+        SupervisorEvent::Repair(progress) => return print_automatic(progress, false),
+        SupervisorEvent::QuorumLost(names) => describe_lost_quorum(dir, &names),
+        SupervisorEvent::Paused(true) => {
+            format!("\nAutomatic repair is paused until `{}`", dir.command("repair --resume"))
+        }
+        SupervisorEvent::Paused(false) => "\nAutomatic repair is resumed".into(),
+        SupervisorEvent::Provided(name) => format!("\n{name} started as a replacement node"),
+        SupervisorEvent::Retired(names) => {
+            format!("\n{} removed from the cluster", names.join(", "))
+        }
         SupervisorEvent::Unmounting(at) => format!("syncing and unmounting {} ...", at.display()),
         SupervisorEvent::Stopping => "stopping the writers and the nodes ...".into(),
     };
-    writeln!(out, "{text}")
+    Ok(writeln!(io::stdout(), "{text}")?)
 }
 
 fn print_startup(
     out: &mut impl Write,
     dir: &ClusterDir,
-    options: &SupervisorOptions,
-    &Startup { file, cluster, is_new, elapsed, page }: &Startup<'_>,
+    options: &UpOptions,
+    startup: &Startup<'_>,
 ) -> io::Result<()> {
+    let &Startup { file, is_new, elapsed, page, .. } = startup;
     let directory = &dir.directory;
     let age = if is_new { "new" } else { "existing" };
-    let state = if cluster.is_open() { "ready" } else { "NOT OPEN, processes started" };
+    let state = if startup.is_open { "ready" } else { "NOT OPEN, processes started" };
     let (volume, seconds) = (&file.volume, elapsed.as_secs_f64());
     writeln!(
         out,
@@ -353,16 +346,16 @@ fn print_startup(
         [it.name.clone(), zone, it.address.to_string(), pid, own]
     });
     writeln!(out, "{}", table::render(["name", "zone", "address", "pid", "directory"], rows))?;
-    for Moved { name, from, to } in cluster.moved() {
+    for Moved { name, from, to } in startup.moved {
         writeln!(out, "\n  {name} listens at {to}, because {from} is in use")?;
     }
-    for name in cluster.elsewhere() {
+    for name in startup.elsewhere {
         writeln!(out, "\n  {name} was already running and is left as it is")?;
     }
-    for Absent { name, why } in cluster.absent() {
+    for Absent { name, why } in startup.absent {
         writeln!(out, "\nWARNING: {name} is not running: {why}")?;
     }
-    for name in cluster.impaired() {
+    for name in startup.impaired {
         writeln!(
             out,
             "\n  {name} is impaired: its log was damaged, so it does not count towards a quorum \
@@ -419,7 +412,8 @@ fn print_startup(
 }
 
 fn print_exit(out: &mut impl Write, dir: &ClusterDir, exit: &ProcessExit) -> io::Result<()> {
-    let Ended { name, status, words, again } = &exit.process;
+    let ProcessExit { name, status, again, .. } = exit;
+    let words = exit.words();
     if status.success() {
         writeln!(out, "\n{name} stopped on request; the cluster keeps running")?;
     } else {

@@ -5,8 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_cluster::cluster::Cluster;
 use quorate_runtime::clock::Clock;
+use quorate_trials::launcher::Cluster;
 use quorate_volume::client::Client;
 use quorate_volume::config_file::WriterFile;
 

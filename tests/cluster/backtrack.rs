@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use quorate_cluster::cluster::Cluster;
 use quorate_core::id::{PageId, Position};
 use quorate_core::lsn::Lsn;
+use quorate_trials::launcher::Cluster;
 use quorate_volume::client::{Client, ClientError};
 use quorate_volume::cluster_file::ClusterFile;
 use quorate_volume::volume::PageImage;

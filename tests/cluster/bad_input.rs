@@ -7,12 +7,12 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use quorate_cluster::cluster::Cluster;
 use quorate_core::id::{PageId, Position};
 use quorate_runtime::env::Stream;
 use quorate_runtime::tls::Transport;
 use quorate_store::format;
 use quorate_trials::bench::full::SmallDisk;
+use quorate_trials::launcher::Cluster;
 use quorate_volume::status::Blocking;
 use quorate_volume::volume::{PageImage, Volume, VolumeConfig};
 use quorate_wire::consistency::Consistency;
@@ -261,7 +261,7 @@ fn a_full_disk_stalls_one_node_and_loses_nothing() {
     });
     disk.resize(512 << 20).unwrap();
     wait_until("there is space", || !is_full(&cluster));
-    assert!(cluster.take_ended().unwrap().is_empty(), "no node has ended");
+    cluster.check_alive().unwrap();
     write(&volume, 5000, b"after");
     cluster.wait_level(volume.vdl(), TIMEOUT).unwrap();
     for page in pages.saturating_sub(1000)..pages {

@@ -6,8 +6,8 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use quorate_cluster::cluster::Cluster;
 use quorate_core::id::{PageId, Position};
+use quorate_trials::launcher::Cluster;
 use quorate_volume::client::Client;
 use quorate_volume::volume::PageImage;
 use quorate_wire::consistency::Consistency;

@@ -9,8 +9,8 @@ use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 use std::{fs, thread};
 
-use quorate_cluster::cluster::Cluster;
 use quorate_core::id::{PageId, Position};
+use quorate_trials::launcher::Cluster;
 use quorate_volume::client::{Client, ClientError, Outcome};
 use quorate_volume::cluster_file::ClusterFile;
 use quorate_volume::volume::PageImage;
@@ -90,7 +90,7 @@ fn a_write_beyond_the_end_grows_the_volume() {
     drop(client);
     assert!(cluster.end(TIMEOUT).unwrap().is_empty());
 
-    let cluster = Cluster::start_with_quorum(PROGRAM.as_ref(), &directory).unwrap();
+    let cluster = Cluster::start_with_writer(PROGRAM.as_ref(), &directory).unwrap();
     let mut client = connect(&cluster);
     assert_eq!(groups(&mut client), 3);
     assert_reads(&mut client, written.into_iter());
@@ -165,8 +165,8 @@ fn segments_of_added_groups_are_found_at_new_addresses() {
     assert!(cluster.end(TIMEOUT).unwrap().is_empty());
     let taken: Vec<TcpListener> =
         addresses.iter().map(|address| TcpListener::bind(address).unwrap()).collect();
-    let cluster = Cluster::start_with_quorum(PROGRAM.as_ref(), &directory).unwrap();
-    assert!(cluster.moved().len() >= 6);
+    let cluster = Cluster::start_with_writer(PROGRAM.as_ref(), &directory).unwrap();
+    assert!(cluster.addresses().iter().all(|address| !addresses.contains(address)));
     let mut client = connect(&cluster);
     assert_reads(&mut client, [3, 20, 40].into_iter());
     client.write_now(&[image(4), image(21), image(41), image(60)]).unwrap();

@@ -8,8 +8,8 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
-use quorate_cluster::cluster::Cluster;
 use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_trials::launcher::Cluster;
 use quorate_volume::client::Client;
 use sha2::{Digest, Sha256};
 

@@ -5,8 +5,8 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_cluster::cluster::Cluster;
 use quorate_core::id::PageId;
+use quorate_trials::launcher::Cluster;
 use quorate_volume::status::Observer;
 use quorate_volume::volume::{PageImage, Volume, VolumeConfig, VolumeError};
 use quorate_wire::config::FIRST;

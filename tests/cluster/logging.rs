@@ -1,11 +1,11 @@
 //! The log output of storage nodes and writers.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing)]
 
+use quorate_trials::launcher::Cluster;
 use std::fs::{self, OpenOptions};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use quorate_cluster::cluster::Cluster;
 use serde_json::Value;
 
 use crate::support::{PROGRAM, directory, fail, succeed, text, wait_until};

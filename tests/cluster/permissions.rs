@@ -12,7 +12,6 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use CertifiedRole::{Node, Operator, Reader, Writer};
-use quorate_cluster::cluster::Cluster;
 use quorate_core::consistency::{GarbageFloor, Pgmrpl, ReadPoint, Scl, Vdl};
 use quorate_core::epoch::VolumeEpoch;
 use quorate_core::formula::Half;
@@ -29,6 +28,7 @@ use quorate_core::record::{Payload, Record};
 use quorate_core::truncation::{History, TruncationRange};
 use quorate_runtime::connection::{Connection, ConnectionError};
 use quorate_runtime::tls::{self, AUTHORITY_FILE, Credentials, FOLDER, TlsError, Transport};
+use quorate_trials::launcher::Cluster;
 use quorate_volume::client::Client;
 use quorate_volume::status::Blocking;
 use quorate_volume::volume::PageImage;

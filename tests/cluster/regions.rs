@@ -9,7 +9,6 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use quorate_cluster::cluster::Cluster;
 use quorate_core::global::{Progress, RegionRefusal, Role};
 use quorate_core::id::{PageId, RegionId};
 use quorate_core::lsn::Lsn;
@@ -17,6 +16,7 @@ use quorate_fs::layout;
 use quorate_regions::{
     LocalRegion, Received, RegionError, RegionHost, SessionHost, SessionProgress,
 };
+use quorate_trials::launcher::Cluster;
 use quorate_volume::volume::{PageImage, Volume, VolumeConfig};
 use quorate_volume::writer;
 use quorate_wire::consistency::Consistency;

@@ -2,20 +2,20 @@
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic, missing_docs)]
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use quorate_admin::repair::{
-    Goal, LocalProvisioner, NodeProvisioner, ReplacementError, Task, run_all,
-};
-use quorate_cluster::cluster::request::answer_request_file;
-use quorate_cluster::cluster::{Answered, Cluster, ClusterError};
+use quorate_admin::repair::{Goal, NodeProvisioner, ReplacementError, Task, run_all};
+use quorate_cluster::cluster::ClusterError;
+use quorate_cluster::locate::ClusterDir;
 use quorate_core::formula::Half;
 use quorate_core::id::{Incarnation, PgId, Position, SegmentId};
 use quorate_core::membership::{Step, StepRefusal};
+use quorate_local::api::{OperationRequest, RepairOptions, Session};
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_trials::bench::repair::{Fault, Foreground, Options, run};
+use quorate_trials::launcher::Cluster;
 use quorate_volume::client::{Client, ClientError};
 use quorate_wire::config::FIRST;
 use quorate_wire::placement::{Place, SegmentAddress};
@@ -23,7 +23,7 @@ use quorate_wire::wire::members::{MemberRole, Stepped, role};
 
 use crate::support::cluster::Up;
 use crate::support::{
-    PROGRAM, TIMEOUT, directory, position, signal, succeed, text, unused_path, wait_until,
+    PROGRAM, TIMEOUT, directory, fail, position, signal, succeed, text, unused_path, wait_until,
 };
 
 /// No write may be lost or fail, also when the writer, the replacement or another member is killed
@@ -113,17 +113,56 @@ fn a_membership_change_survives_failover_and_can_be_reverted() {
     assert!(matches!(lost, Err(ClusterError::DiskLost { .. })), "{lost:?}");
     drop(cluster);
     let cluster = Cluster::start_with_writer(Path::new(PROGRAM), &directory).unwrap();
-    assert_eq!(cluster.lost().collect::<Vec<_>>(), ["b1"]);
+    assert!(cluster.status(position(2)).is_err());
     drop(cluster);
     fs::remove_dir_all(&directory).unwrap();
+}
+
+/// A cluster without automatic repairs, whose repairs can be held once they have begun.
+struct HeldRepairs {
+    up: Up,
+    file: PathBuf,
+}
+
+impl HeldRepairs {
+    fn start(name: &str) -> Self {
+        let home = directory(name);
+        let file = home.with_extension("hold");
+        let mut command = Command::new(PROGRAM);
+        command.args(["up", "--json", "--no-repair", "--dir", text(&home)]);
+        command.env("QUORATE_TEST_CRASH_FILE", &file);
+        Self { up: Up::spawn(&home, command), file }
+    }
+
+    /// Begins to replace `node`, and returns the ID of the operation.
+    fn begin(&self, node: &str) -> String {
+        fs::write(&self.file, "wait copying").unwrap();
+        let id = Session::new_id().unwrap();
+        let options = RepairOptions { member: Some(node.into()), ..RepairOptions::default() };
+        self.session().start(&id, &OperationRequest::Repair(options)).unwrap();
+        wait_until("the replacement has begun", || !self.file.exists());
+        id
+    }
+
+    /// Ends the operation `id`, and leaves its replacement in progress.
+    fn interrupt(&self, id: String) {
+        let request = OperationRequest::Repair(RepairOptions::default());
+        self.session().interrupt(&id, &request, "");
+        fs::write(&self.file, "").unwrap();
+        self.session().follow::<serde_json::Value>(&id, &|_| ()).unwrap_err();
+    }
+
+    fn session(&self) -> Session {
+        Session::local(&ClusterDir::new(&self.up.directory))
+    }
 }
 
 /// The new members are a write quorum, but the step that removes the old one can never be settled.
 #[test]
 fn three_disks_can_be_declared_lost_while_a_replacement_finishes() {
-    let up = Up::start_supervised(&directory("repair-unsettled"));
+    let held = HeldRepairs::start("repair-unsettled");
+    let up = &held.up;
     let home = text(&up.directory);
-    succeed(&["repair", "--pause", "--dir", home]);
     succeed(&["write", "1", "kept", "--dir", home]);
     let nodes = up.file().nodes;
     let lose = |index: usize| {
@@ -132,24 +171,18 @@ fn three_disks_can_be_declared_lost_while_a_replacement_finishes() {
     };
     lose(2);
     lose(3);
-    let new = SegmentId { position: position(6), incarnation: Incarnation::new(1) };
-    let mut provisioner = LocalProvisioner::new(&up.directory, TIMEOUT).unwrap();
-    let place = provisioner.provide(position(2), new).unwrap();
-    let mut client = provisioner.connect().unwrap();
-    let (group, replace) = (PgId::new(0), Step::Replace { old: position(2), new });
-    wait_until("the replacement has begun", || {
-        client.step(group, replace, seats(new, Some(place))).unwrap() == Stepped::Taken
-    });
+    held.interrupt(held.begin("b1"));
+    let mut client = up.client();
+    let group = PgId::new(0);
     wait_until("the new node has caught up", || {
         let group = client.members().unwrap().groups.remove(0);
-        let mut joined = group.members.iter().filter(|it| it.position == new.position);
+        let mut joined = group.members.iter().filter(|it| it.position == position(6));
         group.is_settled && joined.any(|member| member.scl >= group.target)
     });
     lose(4);
     wait_until("the last step is taken", || {
         client.step(group, Step::Finish(Half::Older), Vec::new()).unwrap() == Stepped::Taken
     });
-    drop(provisioner);
 
     succeed(&["repair", "--lost", "b1", "b2", "c1", "--dir", home]);
     let read = succeed(&["read", "1", "--dir", home]);
@@ -158,7 +191,7 @@ fn three_disks_can_be_declared_lost_while_a_replacement_finishes() {
     nodes[..2].iter().for_each(|node| signal("-STOP", node.pid));
     succeed(&["write", "2", "after", "--dir", home]);
     nodes[..2].iter().for_each(|node| signal("-CONT", node.pid));
-    up.down();
+    held.up.down();
 }
 
 /// An operator who started the node manually must learn that it no longer serves. A joining node
@@ -196,67 +229,19 @@ fn a_replaced_node_logs_its_removal() {
     fs::remove_dir_all(&directory).unwrap();
 }
 
-/// An empty disk with a reused name would be counted as holding the old disk's records.
-#[test]
-fn node_names_are_never_reused() {
-    let directory = unused_path("repair-names");
-    let mut cluster = Cluster::start_with_writer(Path::new(PROGRAM), &directory).unwrap();
-    let new = SegmentId { position: position(6), incarnation: Incarnation::new(1) };
-    let place = cluster.provide(position(5), new).unwrap();
-    assert_eq!(cluster.provide(position(5), new).unwrap(), place, "it is there");
-    let in_other_zone = cluster.provide(position(0), new);
-    assert!(matches!(in_other_zone, Err(ClusterError::DiskLost { .. })), "{in_other_zone:?}");
-    let id = |index| SegmentId { position: position(index), incarnation: Incarnation::new(0) };
-    let first: Vec<SegmentId> = (0..6).map(id).collect();
-    assert_eq!(cluster.retire(&first).unwrap(), ["c3"]);
-    for _ in 0..2 {
-        let again = cluster.provide(position(5), new).map(|_| ());
-        assert!(matches!(again, Err(ClusterError::DiskLost { .. })), "{again:?}");
-        drop(cluster);
-        cluster = Cluster::start_with_writer(Path::new(PROGRAM), &directory).unwrap();
-    }
-    let next = SegmentId { incarnation: Incarnation::new(2), ..new };
-    cluster.provide(position(5), next).unwrap();
-
-    // A malformed request does not stop the cluster.
-    fs::write(directory.join("request.toml"), "no request").unwrap();
-    let answered = answer_request_file(&directory, |request| cluster.respond(request, &mut |_| ()));
-    assert!(matches!(answered.unwrap(), Answered::Unreadable(_)));
-    cluster.check_alive().unwrap();
-
-    // The pause must take effect before it is confirmed, because the requester then starts a
-    // repair.
-    let answer = directory.join("answer.toml");
-    let _ = fs::remove_file(&answer);
-    fs::write(directory.join("request.toml"), "name = \"pause\"\npause = true").unwrap();
-    let mut paused = None;
-    let mut pause = |is_paused| paused = Some((is_paused, answer.exists()));
-    let answered = answer_request_file(&directory, |request| cluster.respond(request, &mut pause));
-    assert_eq!(answered.unwrap(), Answered::Paused(true));
-    assert_eq!((paused, answer.exists()), (Some((true, false)), true));
-    drop(cluster);
-    fs::remove_dir_all(&directory).unwrap();
-}
-
 /// Concurrent repairs would act on stale state.
 #[test]
 fn only_one_repair_runs_at_a_time() {
-    let directory = unused_path("repair-one");
-    let cluster = Cluster::start_with_writer(Path::new(PROGRAM), &directory).unwrap();
-    let refusal = || {
-        let output = Command::new(PROGRAM).args(["repair", "--dir"]).arg(&directory).output();
-        let output = output.unwrap();
-        assert!(!output.status.success(), "{output:?}");
-        String::from_utf8(output.stderr).unwrap()
-    };
-    let other_repair = LocalProvisioner::new(&directory, TIMEOUT).unwrap();
-    let printed = refusal();
-    assert!(printed.contains("another repair is in progress"), "{printed}");
-    drop(other_repair);
-    let printed = refusal();
+    let held = HeldRepairs::start("repair-one");
+    let repair = ["repair", "--dir", text(&held.up.directory)];
+    let other = held.begin("a1");
+    let printed = fail(&repair);
+    assert!(printed.contains("another repair is running"), "{printed}");
+    held.interrupt(other);
+    succeed(&repair);
+    let printed = fail(&repair);
     assert!(printed.contains("nothing to repair"), "{printed}");
-    drop(cluster);
-    fs::remove_dir_all(&directory).unwrap();
+    held.up.down();
 }
 
 #[test]
@@ -339,7 +324,7 @@ fn the_repair_command_replaces_the_dead_node() {
 }
 
 /// A repair that stops before it has removed the old node from the cluster's list.
-struct Interrupted(LocalProvisioner);
+struct Interrupted(Cluster);
 
 impl NodeProvisioner for Interrupted {
     fn connect(&mut self) -> Result<Client, ClientError> {
@@ -358,12 +343,13 @@ impl NodeProvisioner for Interrupted {
 /// `quorate serve` repeats the repair of a lost node for as long as that is listed.
 #[test]
 fn a_repair_that_was_interrupted_before_its_last_step_resumes() {
-    let up = Up::start(&directory("repair-last-step"));
-    succeed(&["write", "1", "kept", "--dir", text(&up.directory)]);
-    let mut provisioner = Interrupted(LocalProvisioner::new(&up.directory, TIMEOUT).unwrap());
+    let home = directory("repair-last-step");
+    let mut provisioner = Interrupted(Cluster::start_with_writer(PROGRAM.as_ref(), &home).unwrap());
+    succeed(&["write", "1", "kept", "--dir", text(&home)]);
     let task = Task { group: FIRST, goal: Goal::Replace(Position::new(0)), patience: TIMEOUT };
     run_all(&mut provisioner, task, &mut |_, _| ()).unwrap();
-    drop(provisioner);
+    provisioner.0.end(TIMEOUT).unwrap();
+    let up = Up::start(&home);
     assert_eq!(up.file().nodes.len(), 7);
     succeed(&["repair", "a1", "--dir", text(&up.directory)]);
     let nodes = up.file().nodes;

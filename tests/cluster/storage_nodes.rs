@@ -9,13 +9,14 @@ use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
-use quorate_cluster::cluster::Cluster;
 use quorate_core::id::PageId;
 use quorate_server::config_file::NodeFile;
 use quorate_trials::demo::{self, Colour, Narrator};
+use quorate_trials::launcher::Cluster;
 use quorate_volume::volume::{PageImage, Volume, VolumeConfig, VolumeError};
 use quorate_wire::consistency::Consistency;
 
+use crate::support::cluster::Up;
 use crate::support::{PROGRAM, TIMEOUT, free_port, image, position, unused_path, wait_until};
 
 fn open(cluster: &Cluster) -> Result<Volume, VolumeError> {
@@ -120,18 +121,18 @@ fn a_node_run_by_another_process_keeps_its_address() {
     let addresses = cluster.addresses().to_vec();
     assert!(cluster.end(Duration::from_secs(10)).unwrap().is_empty());
 
-    let cluster = Cluster::start_with_quorum(program, &directory).unwrap();
-    assert_eq!(cluster.elsewhere().collect::<Vec<_>>(), ["c2"]);
-    assert!(cluster.absent().is_empty());
-    assert_eq!(cluster.addresses(), addresses);
-    assert!(cluster.end(Duration::from_secs(10)).unwrap().is_empty());
+    let up = Up::start_supervised(&directory);
+    assert_eq!(up.ready["absent"], serde_json::json!([]));
+    let nodes = up.file().nodes;
+    assert_eq!(Vec::from_iter(nodes.iter().map(|node| node.address)), addresses);
+    assert_eq!(nodes.iter().position(|node| node.pid.is_none()), Some(5));
+
+    // The supervisor takes it back.
     by_hand.kill().unwrap();
     by_hand.wait().unwrap();
-
-    let cluster = Cluster::start_with_writer(program, &directory).unwrap();
-    assert_eq!(cluster.addresses(), addresses);
-    assert_eq!(cluster.elsewhere().count(), 0);
-    drop(cluster);
+    let event = up.next_event();
+    assert_eq!((&event["event"], &event["name"]), (&"started".into(), &"c2".into()));
+    up.down();
     fs::remove_dir_all(&directory).unwrap();
 }
 

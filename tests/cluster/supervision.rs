@@ -6,11 +6,12 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fs, thread};
 
-use quorate_admin::repair::{LocalProvisioner, NodeProvisioner};
+use quorate_admin::repair::NodeProvisioner;
 use quorate_cluster::locate::ClusterDir;
 use quorate_core::id::{Incarnation, SegmentId};
 use quorate_core::membership::Step;
 use quorate_local::api::{OperationRequest, Session};
+use quorate_trials::launcher::Cluster;
 use quorate_volume::config_file::WriterFile;
 use quorate_wire::config::FIRST;
 use quorate_wire::placement::SegmentAddress;
@@ -164,7 +165,6 @@ fn lose_the_disk_of_c2(up: &Up) {
     fs::remove_dir_all(lost).unwrap();
 }
 
-/// A request sends a signal, which may arrive before the handler is installed.
 #[test]
 fn requests_do_not_kill_a_starting_cluster() {
     let directory = directory("requests");
@@ -435,11 +435,12 @@ fn concurrent_requests_are_all_answered() {
 #[test]
 fn an_interrupted_automatic_repair_resumes_although_the_old_node_is_healthy() {
     let up = Up::start_supervised(&directory("resumed-repair"));
-    let home = text(&up.directory);
+    let home = &up.directory.clone();
     lose_the_disk_of_c2(&up);
     while next(&up).0 != "replaced" {}
+    up.down();
     // This leaves the state of an interrupted repair, while the journal's last one is automatic.
-    let mut provisioner = LocalProvisioner::new(&up.directory, TIMEOUT).unwrap();
+    let mut provisioner = Cluster::start_with_writer(PROGRAM.as_ref(), home).unwrap();
     let old = position(0);
     let new = SegmentId { position: position(7), incarnation: Incarnation::new(1) };
     let place = provisioner.provide(old, new).unwrap();
@@ -448,9 +449,13 @@ fn an_interrupted_automatic_repair_resumes_although_the_old_node_is_healthy() {
         let mut client = provisioner.connect().unwrap();
         client.step(FIRST, Step::Replace { old, new }, addresses).unwrap() == Stepped::Taken
     });
-    drop(provisioner);
+    wait_until("it is settled", || {
+        provisioner.connect().unwrap().members().unwrap().groups[0].is_settled
+    });
+    provisioner.end(TIMEOUT).unwrap();
+    let up = Up::start_supervised(home);
     wait_until("it is complete", || up.file().nodes.iter().all(|node| node.name != "a1"));
-    succeed(&["write", "1", "kept", "--dir", home]);
+    succeed(&["write", "1", "kept", "--dir", text(home)]);
     up.down();
 }
 

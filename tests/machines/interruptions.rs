@@ -483,13 +483,10 @@ fn a_finished_rebuild_is_not_reported_as_rolled_back() {
         site.settle();
         site.run(&format!(
             "touch {HOLD_FILE}; quorate down; rm -r quorate-data/a1 quorate-data/a2 quorate-data/c2
-             rm -f quorate-data/api.txt; echo done >{CRASH_FILE}; rm {HOLD_FILE}"
+             echo done >{CRASH_FILE}; rm {HOLD_FILE}"
         ));
-        // Without the API, the command would run the repair itself.
-        wait_long_until("the supervisor serves its API", || {
-            site.output("quorate status --json | grep -q overview && [ -s quorate-data/api.txt ]")
-                .status
-                .success()
+        wait_long_until("the cluster runs", || {
+            site.output("quorate status --json | grep -q overview").status.success()
         });
         site.run(&format!("! quorate repair --lost a1 a2 c2 && [ ! -e {CRASH_FILE} ]"));
         let last = || site.overview()["operations"][0].clone();

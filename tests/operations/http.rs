@@ -159,7 +159,7 @@ fn a_browser_renders_the_console_with_names_as_text() {
         }],
     };
     let address = serve_supervised(
-        ([127, 0, 0, 1], 0).into(),
+        std::net::TcpListener::bind("127.0.0.1:0").unwrap(),
         StatusToken::in_directories([]),
         &copy,
         Some(Arc::new(move || machine.clone())),

@@ -6,8 +6,8 @@ use std::process::{Command, Stdio};
 use std::sync::mpsc;
 use std::thread;
 
-use quorate_cluster::cluster::Cluster;
 use quorate_core::id::PageId;
+use quorate_trials::launcher::Cluster;
 use quorate_volume::client::Client;
 use quorate_volume::cluster_file::ClusterFile;
 use quorate_volume::volume::{Volume, VolumeConfig};

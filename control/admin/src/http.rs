@@ -87,9 +87,9 @@ type SharedSampler = Arc<Mutex<Sampler>>;
 /// `quorate serve` adds the routes `/ready` and `/serving`.
 ///
 /// # Errors
-/// See [`serve`].
+/// Its thread cannot be started.
 pub fn serve_supervised(
-    address: SocketAddr,
+    listener: std::net::TcpListener,
     token: StatusToken,
     directory: &Path,
     machine: Option<MachineSource>,
@@ -103,7 +103,7 @@ pub fn serve_supervised(
     };
     let mut sampler = Sampler::new(monitor, locate, machine);
     sampler.operations = Box::new(operations);
-    listen(address, token, sampler, probes)
+    listen(listener, token, sampler, probes)
 }
 
 /// Serves the status of the cluster that `locate` returns, on a background thread that runs until
@@ -117,19 +117,28 @@ pub fn serve(
     monitor: Monitor,
     locate: impl Fn() -> Result<ClusterFile> + Send + 'static,
 ) -> Result<SocketAddr> {
-    listen(address, token, Sampler::new(monitor, locate, None), MachineProbes::default())
+    listen(bind(address)?, token, Sampler::new(monitor, locate, None), MachineProbes::default())
+}
+
+/// Binds the `address` of a status page.
+///
+/// # Errors
+/// The address is in use, or is not one of this machine.
+pub fn bind(address: SocketAddr) -> Result<std::net::TcpListener> {
+    Ok(std::net::TcpListener::bind(address).map_err(|error| {
+        fault!(Conflict, "cannot serve the status page at {address}: {error}. Try another port")
+    })?)
 }
 
 fn listen(
-    address: SocketAddr,
+    listener: std::net::TcpListener,
     token: StatusToken,
     sampler: Sampler,
     MachineProbes { refusal, awaited }: MachineProbes,
 ) -> Result<SocketAddr> {
     let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
-    let listener = runtime.block_on(TcpListener::bind(address)).map_err(|error| {
-        fault!(Conflict, "cannot serve the status page at {address}: {error}. Try another port")
-    })?;
+    listener.set_nonblocking(true)?;
+    let listener = runtime.block_on(async { TcpListener::from_std(listener) })?;
     let address = listener.local_addr()?;
     let machine = sampler.machine.clone();
     let sampler = Arc::new(Mutex::new(sampler));
@@ -364,7 +373,8 @@ mod tests {
         let (address, probes) = (([127, 0, 0, 1], 0).into(), MachineProbes::default());
         let machine: Option<MachineSource> = Some(Arc::new(machine));
         let address =
-            serve_supervised(address, token, home.path(), machine, Vec::new, probes).unwrap();
+            serve_supervised(bind(address).unwrap(), token, home.path(), machine, Vec::new, probes)
+                .unwrap();
         let get = |path: &str, header: &str| {
             let request = format!("GET {path} HTTP/1.1\r\nHost: db1:7400\r\n{header}\r\n");
             response(send(address, &request))
@@ -433,7 +443,8 @@ mod tests {
         let (address, monitor) = (([127, 0, 0, 1], 0).into(), Monitor::local(Path::new("")));
         let sampler = Sampler::new(monitor, locate, Some(Arc::new(machine)));
         let token = StatusToken::in_directories([]);
-        let address = listen(address, token, sampler, MachineProbes::default()).unwrap();
+        let address =
+            listen(bind(address).unwrap(), token, sampler, MachineProbes::default()).unwrap();
         let get = |path| send(address, &format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n"));
         let _health = get("/health");
         polling.recv().unwrap();

@@ -1,17 +1,16 @@
 //! A repair that an operator or the local supervisor requests: `quorate repair`.
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::time::Duration;
 
 use quorate_cluster::Result;
-use quorate_cluster::cluster::ClusterError;
 use quorate_cluster::locate::Target;
 use quorate_cluster::poll::retry;
 use quorate_core::id::{PgId, Position, SegmentId};
 use quorate_runtime::tls::Access;
 use quorate_volume::client::{Client, ClientError};
 use quorate_volume::config_file::WriterFile;
-use quorate_volume::membership::in_flight;
 use quorate_volume::status::{self, StatusError};
 use quorate_wire::config::FIRST;
 use quorate_wire::placement::Place;
@@ -20,20 +19,11 @@ use quorate_wire::wire::{HelloRefusal, Status};
 use serde::{Deserialize, Serialize};
 
 use crate::members::{parse_position, positions};
-use crate::repair::{
-    self, Goal, LocalProvisioner, NodeProvisioner, Outcome, Progress, RepairControl,
-    ReplacementError, Task,
-};
+use crate::repair::{self, Goal, NodeProvisioner, Outcome, Progress, ReplacementError, Task};
 use crate::{lost_quorum, retired_disks};
 
 /// How long a writer or a node may take to respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// How long `quorate up` may take to abandon its own repair once too many disks are lost.
-const YIELD_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// How long the repair of a command that was just killed may take to stop.
-const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a new node may take to start listening.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
@@ -153,44 +143,35 @@ pub struct RepairReport {
 pub fn run(
     target: &Target,
     request: &RepairRequest,
-    control: &RepairControl,
+    hands: &mut dyn NodeProvisioner,
     confirm: &dyn Fn() -> Result<()>,
     notify: &mut dyn FnMut(RepairEvent),
 ) -> Result<Vec<RepairReport>> {
     let group = request.group;
-    let mut recorded = None;
-    let (mut hands, access, file): (Box<dyn NodeProvisioner>, _, _) =
-        if let Some(path) = &target.config {
-            let (config, writer) = WriterFile::load(path)?;
-            let writers = [writer].into_iter().chain(WriterFile::others(path)?).collect();
-            let replacements = request.replacements.clone();
-            let nodes = RunningNodes { writers, access: config.access(), group, replacements };
-            (Box::new(nodes), recorded.insert(config).access(), None)
-        } else {
-            let file = target.dir.running()?;
-            (Box::new(local_hands(target, request, control, notify)?), file.access(), Some(file))
-        };
+    let recorded = target.config.as_deref().map(WriterFile::load).transpose()?.map(|it| it.0);
+    let file = target.own_cluster()?;
+    let access = hands.access().ok_or("the cluster file is missing")?;
     let named = request.member.as_ref().map(|it| parse_position(it, file.as_ref())).transpose()?;
     if !request.lost.is_empty() {
         let is_reopened =
             lost_quorum::open_without(target, &request.lost, &request.replacements, confirm)?;
         notify(if is_reopened { RepairEvent::Reopened } else { RepairEvent::AlreadyReopened });
-        control.supervisor.resume_after_loss()?;
+        hands.resume_after_loss()?;
     }
     let goal = if request.revert { Goal::Revert } else { Goal::Replace(named) };
     let task = Task { group, goal, patience: request.timeout };
     let mut last = None;
     let mut reverted = Vec::new();
-    let outcomes = repair::run_all(&mut *hands, task, &mut |group, progress| {
+    let outcomes = repair::run_all(hands, task, &mut |group, progress| {
         reverted.extend((progress == Progress::Reverting).then_some(group));
         if last.replace((group, progress)) != Some((group, progress)) {
             notify(RepairEvent::Progress(group, progress));
         }
     });
     if let Err(ReplacementError::NoMember { position }) = outcomes {
-        let mut addresses = members(&mut *hands, group)?.into_iter().filter_map(|it| it.address);
+        let mut addresses = members(hands, group)?.into_iter().filter_map(|it| it.address);
         if addresses.any(|address| request.replacements == [address])
-            || (file.is_some() && group == FIRST && retire_listed(&mut *hands, target, position)?)
+            || (file.is_some() && group == FIRST && retire_listed(hands, target, position)?)
         {
             let old = Some(position.to_string());
             return Ok(vec![RepairReport { group: group.get(), old, ..RepairReport::default() }]);
@@ -205,9 +186,8 @@ pub fn run(
             retired_disks::record(config, group, up.filter_map(|member| member.address));
         }
     }
-    let reports = reports.map(|(group, outcome)| {
-        report(&mut *hands, &access, group, outcome, reverted.contains(&group))
-    });
+    let reports = reports
+        .map(|(group, outcome)| report(hands, &access, group, outcome, reverted.contains(&group)));
     Ok(reports.collect())
 }
 
@@ -229,27 +209,6 @@ fn retire_listed(
         }
         Some(_) | None => Ok(false),
     }
-}
-
-/// Takes the repair lock of a local cluster.
-fn local_hands(
-    target: &Target,
-    request: &RepairRequest,
-    control: &RepairControl,
-    notify: &mut dyn FnMut(RepairEvent),
-) -> Result<LocalProvisioner> {
-    let directory = &target.dir.directory;
-    let is_changing = |it: &GroupMembers| in_flight(&it.membership).is_some() || !it.is_settled;
-    if request.revert && target.connect()?.members()?.groups.iter().any(is_changing) {
-        control.supervisor.pause_repairs(true)?;
-        notify(RepairEvent::AutomaticRepairPaused);
-    }
-    // An automatic repair that is paused, or has no write quorum, soon releases the lock.
-    let may_yield = request.revert || !request.lost.is_empty();
-    let timeout = if may_yield { YIELD_TIMEOUT } else { CANCEL_TIMEOUT };
-    let is_locked = |error: &ClusterError| matches!(error, ClusterError::OtherSteward { .. });
-    let lock = || LocalProvisioner::with_control(directory, RESPONSE_TIMEOUT, control.clone());
-    Ok(retry(timeout, is_locked, lock)?)
 }
 
 fn members(hands: &mut dyn NodeProvisioner, group: PgId) -> Result<Vec<MemberView>, ClientError> {
@@ -291,7 +250,8 @@ fn report(
 }
 
 /// Supplies replacement nodes that the operator has started.
-struct RunningNodes {
+#[derive(Debug)]
+pub struct RunningNodes {
     writers: Vec<SocketAddr>,
     access: Access,
     group: PgId,
@@ -299,6 +259,20 @@ struct RunningNodes {
 }
 
 impl RunningNodes {
+    /// Returns the nodes that `request` names, for the volume of the writer's file at `path`.
+    ///
+    /// # Errors
+    /// The file is invalid.
+    pub fn new(path: &Path, request: &RepairRequest) -> Result<Self> {
+        let (config, writer) = WriterFile::load(path)?;
+        Ok(Self {
+            writers: [writer].into_iter().chain(WriterFile::others(path)?).collect(),
+            access: config.access(),
+            group: request.group,
+            replacements: request.replacements.clone(),
+        })
+    }
+
     /// Returns the ID of the segment at `address`.
     fn identify(&self, address: SocketAddr) -> Result<SegmentId, ReplacementError> {
         let wrong = |problem: String| ReplacementError::Newcomer { address, problem };

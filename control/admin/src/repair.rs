@@ -29,14 +29,12 @@ use serde::Serialize;
 
 mod backlog;
 mod groups;
-mod local;
 mod planner;
 mod rebuilding;
 #[cfg(test)]
 mod tests;
 
 use backlog::Backlog;
-pub use local::{LocalProvisioner, RepairControl};
 pub use planner::{left_behind, run_all};
 pub use rebuilding::is_short;
 
@@ -163,6 +161,15 @@ pub trait NodeProvisioner {
     /// replacement node only when its SCL advances.
     fn access(&self) -> Option<Access> {
         None
+    }
+
+    /// Acts on a forced recovery, which has opened the volume without its lost nodes. The repair
+    /// then needs an active writer.
+    ///
+    /// # Errors
+    /// [`ReplacementError`] when that fails.
+    fn resume_after_loss(&mut self) -> Result<(), ReplacementError> {
+        Ok(())
     }
 
     /// Returns whether the repair must stop before its next step.

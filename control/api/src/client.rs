@@ -19,7 +19,8 @@ use quorate_runtime::tls::{Credentials, TlsError};
 use quorate_wire::identity::{CertifiedRole, Identity};
 use rustls::pki_types::ServerName;
 use serde::de::DeserializeOwned;
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
@@ -46,10 +47,16 @@ pub type Path = (IpAddr, IpAddr);
 /// A client of the API at one address. It keeps its connections for further requests.
 #[derive(Debug)]
 pub struct Client {
-    address: SocketAddr,
-    credentials: Credentials,
+    server: Server,
     clock: Clock,
     idle: Mutex<Vec<Connection>>,
+}
+
+#[derive(Debug)]
+enum Server {
+    Tls(SocketAddr, Credentials),
+    /// The name of an abstract socket.
+    Local(String),
 }
 
 #[derive(Debug)]
@@ -64,7 +71,17 @@ impl Client {
     /// Returns a client of the server at `address`, which may stand for a host name.
     #[must_use]
     pub fn new(address: SocketAddr, credentials: Credentials) -> Self {
-        Self { address, credentials, clock: Clock::start(), idle: Mutex::default() }
+        Self::of(Server::Tls(address, credentials))
+    }
+
+    /// Returns a client of [`serve_locally`](crate::server::serve_locally).
+    #[must_use]
+    pub fn local(socket: &str) -> Self {
+        Self::of(Server::Local(socket.into()))
+    }
+
+    fn of(server: Server) -> Self {
+        Self { server, clock: Clock::start(), idle: Mutex::default() }
     }
 
     /// Sends a request, and waits up to `limit` for the response.
@@ -129,25 +146,42 @@ impl Client {
 
     fn connect(&self, limit: Duration) -> Result<Connection, Failure> {
         let limit = limit.min(CONNECT_TIMEOUT);
-        let connector = TlsConnector::from(transport::client_config(&self.credentials)?);
-        let stream = hosts::connect(self.address, limit)?;
+        let (address, credentials) = match &self.server {
+            Server::Tls(address, credentials) => (*address, credentials),
+            Server::Local(name) => {
+                return within(limit, async {
+                    let stream = UnixStream::connect(format!("\0{name}")).await?;
+                    self.handshake(stream, transport::LOOPBACK).await
+                })?;
+            }
+        };
+        let connector = TlsConnector::from(transport::client_config(credentials)?);
+        let stream = hosts::connect(address, limit)?;
         stream.set_nonblocking(true)?;
         let path = (stream.local_addr()?.ip(), stream.peer_addr()?.ip());
         within(limit, async {
             let stream = TcpStream::from_std(stream)?;
             transport::configure(&stream)?;
             let stream = connector.connect(ServerName::from(path.1), stream).await?;
-            let volume = self.credentials.volume();
+            let volume = credentials.volume();
             if transport::peer(stream.get_ref().1)
                 != Some(Identity { volume, role: CertifiedRole::Writer })
             {
                 let problem = format!("the server has no writer certificate of volume {volume}");
                 return Err(ErrorCode::Denied.error(problem).into());
             }
-            let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-            tokio::spawn(connection.with_upgrades());
-            Ok(Connection { sender, path, used: self.clock.now() })
+            self.handshake(stream, path).await
         })?
+    }
+
+    async fn handshake(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        path: Path,
+    ) -> Result<Connection, Failure> {
+        let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+        tokio::spawn(connection.with_upgrades());
+        Ok(Connection { sender, path, used: self.clock.now() })
     }
 
     /// Describes a failed connection. A refused certificate is permanent, unlike other causes.
@@ -162,7 +196,10 @@ impl Client {
             (None, Some(own)) => (own.code, cause),
             (None, None) => (ErrorCode::Unavailable, cause),
         };
-        code.error(format!("{}: {cause}", hosts::display(self.address)))
+        match &self.server {
+            Server::Tls(address, _) => code.error(format!("{}: {cause}", hosts::display(*address))),
+            Server::Local(name) => code.error(format!("{name}: {cause}")),
+        }
     }
 }
 

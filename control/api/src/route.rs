@@ -101,7 +101,7 @@ impl Route {
     }
 
     /// Returns whether only other machines use the route.
-    pub(crate) fn is_between_machines(self) -> bool {
+    pub fn is_between_machines(self) -> bool {
         self.role() == CertifiedRole::Writer
     }
 }

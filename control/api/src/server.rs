@@ -22,12 +22,14 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use parking_lot::Mutex;
 use quorate_runtime::clock::{Timestamp, since_boot};
+use quorate_runtime::env::real::random;
 use quorate_runtime::tls::Credentials;
 use quorate_wire::config::VolumeId;
-use quorate_wire::identity::Identity;
+use quorate_wire::identity::{CertifiedRole, Identity};
+use rustix::process::geteuid;
 use serde_json::Value;
-use tokio::io::AsyncWriteExt;
-use tokio::net::{TcpListener, TcpStream, UnixStream};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::task;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
@@ -79,6 +81,35 @@ pub fn serve(
     Ok(address)
 }
 
+/// Serves the API of a cluster without certificates to this process's user and to root. Returns the
+/// name of its abstract socket.
+pub fn serve_locally(volume: VolumeId, service: Arc<dyn Service>) -> io::Result<String> {
+    let runtime = transport::runtime()?;
+    let _entered = runtime.enter();
+    // Another user could take a predictable name first.
+    let name = format!("quorate-api-{:016x}", random()?);
+    let listener = UnixListener::bind(format!("\0{name}"))?;
+    let router = router(volume, &service)?;
+    let operator = Identity { volume, role: CertifiedRole::Operator };
+    runtime.spawn(async move {
+        loop {
+            let Ok((stream, _)) = listener.accept().await else {
+                tokio::time::sleep(transport::ACCEPT_PAUSE).await;
+                continue;
+            };
+            if stream.peer_cred().is_ok_and(|peer| [0, geteuid().as_raw()].contains(&peer.uid())) {
+                respond(
+                    stream,
+                    (Some(operator), transport::LOOPBACK),
+                    since_boot(),
+                    router.clone(),
+                );
+            }
+        }
+    });
+    Ok(name)
+}
+
 fn router(volume: VolumeId, service: &Arc<dyn Service>) -> io::Result<Router> {
     let mut router = Router::new();
     for &route in Route::ALL {
@@ -109,17 +140,30 @@ fn router(volume: VolumeId, service: &Arc<dyn Service>) -> io::Result<Router> {
     Ok(router.fallback(no_route).method_not_allowed_fallback(no_method))
 }
 
-/// Completes the TLS handshake, and then serves the connection on a task of its own.
+/// Completes the TLS handshake, and then serves the connection.
 async fn authenticate(stream: TcpStream, own: Credentials, router: Router) -> io::Result<()> {
     transport::configure(&stream)?;
     let path: Path =
         (stream.local_addr()?.ip().to_canonical(), stream.peer_addr()?.ip().to_canonical());
-    // A request follows the client's part of the handshake, or the previous response. It may have
-    // waited in this process for any time since.
-    let turn = Arc::new(Mutex::new(since_boot()));
+    let accepted = since_boot();
     let acceptor = TlsAcceptor::from(transport::server_config(&own)?);
     let stream = timeout(RECEIVE_TIMEOUT, acceptor.accept(stream)).await??;
-    let (peer, router) = (transport::peer(stream.get_ref().1), TowerToHyperService::new(router));
+    let peer = transport::peer(stream.get_ref().1);
+    respond(stream, (peer, path), accepted, router);
+    Ok(())
+}
+
+/// Serves a connection on a task of its own.
+fn respond(
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    (peer, path): (Option<Identity>, Path),
+    accepted: Timestamp,
+    router: Router,
+) {
+    // A request follows the client's part of the handshake, or the previous response. It may have
+    // waited in this process for any time since.
+    let turn = Arc::new(Mutex::new(accepted));
+    let router = TowerToHyperService::new(router);
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert((peer, path));
         request.extensions_mut().insert::<Timestamp>(*turn.lock());
@@ -132,7 +176,6 @@ async fn authenticate(stream: TcpStream, own: Credentials, router: Router) -> io
         .max_buf_size(HEADER_BYTES_MAX)
         .serve_connection(TokioIo::new(stream), service);
     task::spawn(connection.with_upgrades());
-    Ok(())
 }
 
 fn authorize(route: Route, volume: VolumeId, peer: Option<Identity>) -> Result<(), ApiError> {

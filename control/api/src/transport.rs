@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -55,6 +56,10 @@ const HANDSHAKES_MAX: usize = 256;
 
 /// The pause after a failed accept: the process may be out of file descriptors.
 pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
+
+/// Stands for the addresses of a connection through a Unix socket.
+pub(crate) const LOOPBACK: (IpAddr, IpAddr) =
+    (IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V4(Ipv4Addr::LOCALHOST));
 
 /// Returns the runtime that carries all API connections of this process.
 pub(crate) fn runtime() -> io::Result<&'static Runtime> {

@@ -130,10 +130,7 @@ fn classify(error: &(dyn Error + 'static)) -> Option<FaultCode> {
         return classify(error);
     }
     match (error.downcast_ref(), error.downcast_ref().map(io::Error::kind)) {
-        (Some(ClusterError::NotRunning { .. }), _) => Some(FaultCode::Stopped),
-        (Some(ClusterError::Live { .. } | ClusterError::OtherSteward { .. }), _) => {
-            Some(FaultCode::Conflict)
-        }
+        (Some(ClusterError::Live { .. }), _) => Some(FaultCode::Conflict),
         (_, Some(io::ErrorKind::StorageFull)) => Some(FaultCode::DiskFull),
         (_, Some(io::ErrorKind::InvalidData)) => Some(FaultCode::Damaged),
         (_, Some(io::ErrorKind::PermissionDenied)) => Some(FaultCode::Denied),

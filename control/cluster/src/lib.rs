@@ -1,6 +1,6 @@
 //! A cluster on one machine: its directory, its configuration files and its processes.
 //!
-//! [`cluster`] starts the processes, and [`exit`] is how they report a failure. [`locate`] finds a
+//! [`cluster`] lays the processes out, and [`exit`] is how they report a failure. [`locate`] finds a
 //! running cluster. [`database`], [`replicas`], [`clones`] and [`restore`] read the state that the
 //! processes publish.
 #![forbid(unsafe_code)]

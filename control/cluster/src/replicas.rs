@@ -61,20 +61,12 @@ impl ReplicaSet {
         state_file::store(&directory.join(REPLICAS_FILE), format!("{}\n{names}", self.address))
     }
 
-    /// Adds a replica with the first unused name that `is_free`, and returns that name.
-    pub fn add(&mut self, is_free: impl Fn(&str) -> bool) -> String {
-        let mut names = (1_u64..).map(|number| format!("reader{number}"));
-        let is_new = |name: &String| !self.names.contains(name) && is_free(name);
-        let name = names.find(is_new).unwrap_or_default();
-        self.names.push(name.clone());
-        name
-    }
-
     /// Adds or removes replicas until there are `count`.
     pub fn resize(&mut self, count: usize) {
         self.names.truncate(count);
         while self.names.len() < count {
-            self.add(|_| true);
+            let mut names = (1_u64..).map(|number| format!("reader{number}"));
+            self.names.extend(names.find(|name| !self.names.contains(name)));
         }
     }
 }
@@ -150,10 +142,8 @@ mod tests {
         let mut replicas = ReplicaSet { address, names: Vec::new() };
         replicas.resize(3);
         replicas.names.remove(1);
-        // reader2 is still shutting down.
-        assert_eq!(replicas.add(|name| name != "reader2"), "reader4");
-        assert_eq!(replicas.add(|_| true), "reader2");
-        assert_eq!(replicas.names, ["reader1", "reader3", "reader4", "reader2"]);
+        replicas.resize(4);
+        assert_eq!(replicas.names, ["reader1", "reader3", "reader2", "reader4"]);
         replicas.resize(1);
         let temporary = tempfile::tempdir().unwrap();
         let directory = temporary.path();

@@ -1,22 +1,16 @@
-//! The admin API of a cluster directory: its operations, the service that a supervisor runs, and
-//! the session through which commands use it.
+//! The admin API as commands use it: the requests, the queries that a cluster's directory answers,
+//! and the session.
 
-pub(crate) mod controller;
-pub(crate) mod executor;
 pub(crate) mod failure;
-mod journal;
 pub(crate) mod logs;
-pub(crate) mod phases;
+mod queries;
 mod request;
-mod resumption;
-pub(crate) mod service;
-pub(crate) mod session;
+mod session;
 
-pub use executor::{Executor, repair_step, to_json};
+pub use failure::fail;
+pub use queries::{query, repair_step, to_json};
 pub(crate) use request::default_drain;
 pub use request::{
     AddedReplica, BacktrackOptions, OperationRequest, RepairOptions, RestoreOptions,
 };
-pub use service::{ADDRESS_FILE, unknown_operation};
-pub(crate) use service::{LocalApi, LocalService};
-pub use session::Session;
+pub use session::{ADDRESS_FILE, Session};

@@ -39,12 +39,11 @@ use quorate_volume::volume::{
 use quorate_wire::consistency::Consistency;
 use serde::{Deserialize, Serialize};
 
-use self::attempt::Attempt;
-pub(crate) use self::attempt::resume;
+pub use self::attempt::{Attempt, resume};
 use self::undo::{FencedState, Undo};
 use crate::api::failure::fault_of;
-use crate::api::phases::crash_point;
 use crate::clone::lease::Leases;
+use crate::crash_point;
 use crate::progress::Percentage;
 use crate::target::{self, ArchivedPoint, Backtracks, Found, describe};
 
@@ -99,15 +98,20 @@ pub struct BacktrackRequest {
 
 /// What a backtrack shares with the other threads of its supervisor.
 #[derive(Debug, Default)]
-pub(crate) struct Shared {
-    pub(crate) leases: Leases,
+pub struct Shared {
+    leases: Leases,
     /// The volume as the last backtrack has opened it.
     volume: Mutex<Option<VolumeHandle>>,
 }
 
 impl Shared {
+    /// Renews or ends the lease of a clone on another machine.
+    pub fn record_lease(&self, request: crate::LeaseRequest) -> Result<()> {
+        self.leases.record(request, since_boot())
+    }
+
     /// Ends the backtrack's turn as the active writer, whatever its own thread is waiting for.
-    pub(crate) fn close_volume(&self) {
+    pub fn close_volume(&self) {
         self.replace_volume(None).inspect(VolumeHandle::close);
     }
 
@@ -120,7 +124,7 @@ impl Shared {
 /// Backtracks the database, and waits until the primary accepts connections again. `check_writers`
 /// fails unless the other machines can read the archive too. `record` makes each phase durable, and
 /// fails unless the backtrack is still wanted.
-pub(crate) fn run(
+pub fn run(
     dir: &ClusterDir,
     request: &BacktrackRequest,
     shared: &Shared,

@@ -119,10 +119,7 @@ pub fn create_snapshot(
 }
 
 /// Returns the snapshot called `name` of the cluster in `dir`, if there is one.
-pub(crate) fn find_snapshot(
-    dir: &ClusterDir,
-    name: &SnapshotName,
-) -> Result<Option<NamedSnapshot>> {
+pub fn find_snapshot(dir: &ClusterDir, name: &SnapshotName) -> Result<Option<NamedSnapshot>> {
     let snapshots = Repository::browse(&archive::require_policy(dir)?.settings)?.snapshots()?;
     Ok(snapshots.into_iter().find(|snapshot| snapshot.name == *name))
 }

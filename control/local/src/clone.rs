@@ -71,7 +71,7 @@ pub struct CloneSource {
 }
 
 /// Prepares the source for a clone at `target`, or of its current state.
-pub(crate) fn prepare(
+pub fn prepare(
     source: &ClusterDir,
     target: Option<&RestoreTarget>,
     notify: Notify<'_>,

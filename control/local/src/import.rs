@@ -281,20 +281,20 @@ pub fn start(dir: &ClusterDir, request: &StartRequest, notify: Notify<'_>) -> Re
 }
 
 /// Ends [`start`] for a client that was lost. Returns `None` if no import is in progress.
-pub(crate) fn resume_start(dir: &ClusterDir, notify: Notify<'_>) -> Result<Option<ImportStatus>> {
+pub fn resume_start(dir: &ClusterDir, notify: Notify<'_>) -> Result<Option<ImportStatus>> {
     let status = call(dir, &Request::ImportStatus, notify)?;
     let is_over = matches!(status.phase, ImportPhase::Idle | ImportPhase::Finished);
     (!is_over).then(|| await_copy(dir, status, notify)).transpose()
 }
 
 /// Returns whether the cut-over is decided. If not, no earlier request can decide it any more.
-pub(crate) fn is_finishing(dir: &ClusterDir, notify: Notify<'_>) -> Result<bool> {
+pub fn is_finishing(dir: &ClusterDir, notify: Notify<'_>) -> Result<bool> {
     let phase = call(dir, &Request::HoldImport, notify)?.phase;
     Ok(matches!(phase, ImportPhase::Finishing | ImportPhase::Finished))
 }
 
 /// Returns whether no import continues.
-pub(crate) fn is_cancelled(dir: &ClusterDir, notify: Notify<'_>) -> Result<bool> {
+pub fn is_cancelled(dir: &ClusterDir, notify: Notify<'_>) -> Result<bool> {
     let phase = call(dir, &Request::ImportStatus, notify)?.phase;
     Ok(matches!(phase, ImportPhase::Cancelling | ImportPhase::Idle))
 }
@@ -339,7 +339,7 @@ fn await_copy(
 /// Makes the source's next start read-only, and waits until the user has stopped it and its last
 /// WAL record is replayed. Then promotes the copy, and returns when it accepts writes. A logical
 /// import compares all rows instead, and closes the source itself.
-pub(crate) fn finish(
+pub fn finish(
     dir: &ClusterDir,
     request: &FinishRequest,
     confirm: Confirm<'_>,
@@ -415,7 +415,7 @@ pub(crate) fn finish(
 }
 
 /// Restores the previous database, and drops the replication slot on the source.
-pub(crate) fn cancel(
+pub fn cancel(
     dir: &ClusterDir,
     _: &CancelRequest,
     confirm: Confirm<'_>,

@@ -185,12 +185,12 @@ pub(crate) fn start_watchdog<P: Pages>(
 
 /// Releases killed processes that are stuck on their mount of `volume`. Their servers are stopped
 /// first, because a watchdog notices nothing until the process has exited.
-pub(crate) fn release_stuck(volume: VolumeId) {
+pub fn release_stuck(volume: VolumeId) {
     quorate_fs::stuck::release(volume, |at| watchdog::stop_server(&at.with_file_name(SOCKETS)));
 }
 
 /// Returns the mount points and process IDs of the mounts that [`run`] serves for a cluster.
-pub(crate) fn user_mounts(file: &ClusterFile) -> Vec<(PathBuf, u32)> {
+pub fn user_mounts(file: &ClusterFile) -> Vec<(PathBuf, u32)> {
     // The mounts of a database belong to the cluster's own processes.
     if file.postgres.is_some() {
         return Vec::new();
@@ -210,7 +210,7 @@ pub fn unmount(at: &Path, force: bool) -> Result<()> {
 }
 
 /// [`unmount`] for a mount whose process is known. Any `progress` restarts the `timeout`.
-pub(crate) fn unmount_process(
+pub fn unmount_process(
     at: &Path,
     pid: u32,
     timeout: Duration,

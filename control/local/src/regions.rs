@@ -26,7 +26,8 @@ use serde::{Deserialize, Serialize};
 use serde_with::{DeserializeFromStr, SerializeDisplay};
 
 pub use self::adding::{AddOptions, add, wait_until_seeded};
-pub(crate) use self::failover::{FailoverAttempt, FailoverOperator, fail_over, resume_failover};
+pub(crate) use self::failover::FailoverAttempt;
+pub use self::failover::{FailoverOperator, fail_over, resume_failover};
 use crate::control_socket::{self, Confirm, unconfirmed};
 use crate::switchover;
 
@@ -50,13 +51,18 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What the active writer is asked to do.
 #[derive(Debug, Deserialize, Serialize)]
-pub(crate) enum RegionRequest {
+pub enum RegionRequest {
     /// Changes nothing.
     Describe,
+    /// Joins the regions of another database.
     Join(AddRegion),
+    /// Adds a secondary region.
     Add(AddRegion),
+    /// Changes a region's settings.
     Set(SetRegion),
+    /// Removes the region of this name.
     Remove(String),
+    /// Makes the region of this name the primary.
     HandOver(String),
     /// One attempt of a failover.
     Promote(Failover),
@@ -74,7 +80,7 @@ pub(crate) enum RegionReply {
 
 /// What a region was when it took a request. A database with one region publishes no report.
 #[derive(Debug, Deserialize, Serialize)]
-pub(crate) struct RegionFacts {
+pub struct RegionFacts {
     pub(crate) database: String,
     pub(crate) generation: u64,
     /// The outcome of [`RegionRequest::Promote`].
@@ -196,7 +202,7 @@ pub fn status(dir: &ClusterDir) -> Result<Option<RegionReport>> {
 }
 
 /// Fails if the cluster is a region that accepts no writes.
-pub(crate) fn require_primary(dir: &ClusterDir) -> Result<()> {
+pub fn require_primary(dir: &ClusterDir) -> Result<()> {
     let report = dir.running().ok().and_then(|file| RegionReport::load(&file));
     match report.filter(|report| report.role != RegionRole::Primary) {
         Some(report) => bail!(Refused, "{report}"; "run this command in the primary region"),
@@ -205,11 +211,7 @@ pub(crate) fn require_primary(dir: &ClusterDir) -> Result<()> {
 }
 
 /// Describes the cluster as a region. It keeps the name, the port and the addresses that it has.
-pub(crate) fn describe(
-    dir: &ClusterDir,
-    name: String,
-    port: Option<u16>,
-) -> Result<RegionDescription> {
+pub fn describe(dir: &ClusterDir, name: String, port: Option<u16>) -> Result<RegionDescription> {
     let ((file, _), report) = (database::running(dir)?, status(dir)?);
     let folder = file.transport.folder();
     let folder = folder.ok_or_else(
@@ -266,7 +268,7 @@ fn free_ports() -> Result<u16> {
 }
 
 /// Has the active writer carry out `request`.
-pub(crate) fn request(
+pub fn request(
     dir: &ClusterDir,
     request: &RegionRequest,
     confirm: Confirm<'_>,
@@ -288,7 +290,7 @@ pub(crate) fn request(
 
 /// Makes the region `to` the primary, after waiting up to `drain` for open transactions. Continues
 /// a switchover to it that was interrupted.
-pub(crate) fn switch_over(
+pub fn switch_over(
     dir: &ClusterDir,
     to: &str,
     drain: Duration,

@@ -14,7 +14,6 @@ use parking_lot::Mutex;
 use quorate_cluster::database::{self, PASSWORD_FILE};
 use quorate_cluster::database_settings::{ComputeWatch, memory_share};
 use quorate_cluster::direct::replica_offsets;
-use quorate_cluster::fault::{Fault, FaultCode};
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::{Notify, POLL_INTERVAL};
 use quorate_cluster::regions::region_of;
@@ -45,7 +44,6 @@ use quorate_volume::cluster_file::ClusterFile;
 use self::server::{PrimaryLink, ReplicaServer, is_outdated};
 use self::slots::Slots;
 use self::working_set::Publisher;
-use crate::autoscaler::Fleet;
 use crate::caches::MountCaches;
 use crate::clients::ServerSite;
 use crate::signals::{self, Polled, StopSignal};
@@ -82,13 +80,6 @@ pub fn configured(dir: &ClusterDir) -> Result<(ClusterFile, ReplicaSet)> {
     Ok((file, replicas))
 }
 
-/// Adds a replica and waits until it accepts connections. Returns its name and the read-only
-/// endpoint. `notify` receives what a slow start is waiting for.
-pub fn add(dir: &ClusterDir, notify: Notify<'_>) -> Result<(String, SocketAddr)> {
-    check_room(dir)?;
-    wait_until_open(dir, enlist(dir)?, notify)
-}
-
 /// Fails during an import, or if the autoscaler would remove a further replica at once.
 pub fn check_room(dir: &ClusterDir) -> Result<()> {
     let (directory, (file, set)) = (&dir.directory, configured(dir)?);
@@ -107,58 +98,8 @@ pub fn check_room(dir: &ClusterDir) -> Result<()> {
     }
 }
 
-/// Adds a replica to the list, and returns its name.
-fn enlist(dir: &ClusterDir) -> Result<String> {
-    change(dir, |file, set| {
-        // A replica that is being removed still occupies its slots.
-        let name = set.add(|name| has_no_slots(file, name));
-        replicas::set_draining(&dir.directory, &name, false)?;
-        Ok(name)
-    })
-}
-
-/// The replicas of a local cluster.
-pub(crate) struct LocalFleet(pub(crate) ClusterDir);
-
-impl Fleet for LocalFleet {
-    fn is_in_charge(&self) -> bool {
-        true
-    }
-
-    fn add(&self) -> Result<()> {
-        enlist(&self.0).map(drop)
-    }
-
-    fn is_optional(&self, _: &str) -> bool {
-        true
-    }
-
-    fn set_draining(&self, name: &str, is_draining: bool) -> Result<()> {
-        Ok(replicas::set_draining(&self.0.directory, name, is_draining)?)
-    }
-
-    fn remove(&self, name: &str) -> Result<()> {
-        change(&self.0, |_, set| {
-            set.names.retain(|other| other != name);
-            Ok(())
-        })
-    }
-}
-
-/// Changes the list of replicas, one operation at a time.
-fn change<T>(
-    dir: &ClusterDir,
-    change: impl FnOnce(&ClusterFile, &mut ReplicaSet) -> Result<T>,
-) -> Result<T> {
-    static TURN: Mutex<()> = Mutex::new(());
-    let _turn = TURN.lock();
-    let (file, mut set) = configured(dir)?;
-    let changed = change(&file, &mut set)?;
-    set.save(&dir.directory)?;
-    Ok(changed)
-}
-
-/// Waits for the replica `name`, which has just been added, as [`add`] does.
+/// Waits until the replica `name`, which has just been added, accepts connections. Returns its name
+/// and the read-only endpoint. `notify` receives what a slow start is waiting for.
 pub fn wait_until_open(
     dir: &ClusterDir,
     name: String,
@@ -210,15 +151,6 @@ fn start_progress(file: &ClusterFile, name: &str) -> Option<String> {
         }
         Waiting::Transactions(_) => None,
     }
-}
-
-/// Removes a replica and waits until it has stopped.
-pub fn remove(dir: &ClusterDir, name: &str) -> Result<()> {
-    change(dir, |_, set| {
-        let removed = set.names.extract_if(.., |other| other == name).next();
-        removed.ok_or_else(|| Fault::parse(FaultCode::NotFound, &unknown(dir, name)).into())
-    })?;
-    wait_until_stopped(dir, name)
 }
 
 /// Returns the error for a replica `name` that does not exist.

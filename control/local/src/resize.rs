@@ -48,7 +48,8 @@ pub struct ResizeRequest {
 }
 
 impl ResizeRequest {
-    pub(crate) fn changes(&self) -> Result<ComputeChanges, Fault> {
+    /// Returns the changes. Fails if there are none.
+    pub fn changes(&self) -> Result<ComputeChanges, Fault> {
         let Self { size, replica_size, replica_sizes, replica_count, .. } = self.clone();
         let changes = ComputeChanges { size, replica_size, replica_count, replica_sizes };
         let is_empty = changes == ComputeChanges::default();

@@ -104,7 +104,7 @@ fn configured(sockets: &Path, setting: &str) -> Result<Option<String>> {
 }
 
 /// Returns whether the running primary is configured as a reset of `setting` to `value` leaves it.
-pub(crate) fn is_in_effect(dir: &ClusterDir, setting: &str, value: Option<&str>) -> Result<bool> {
+pub fn is_in_effect(dir: &ClusterDir, setting: &str, value: Option<&str>) -> Result<bool> {
     let file = dir.running()?;
     let Some(primary) = database::primary(&file) else { return Ok(false) };
     let sockets = database::sockets(&file, &primary);

@@ -110,7 +110,7 @@ pub fn stop(directory: &Path, now: bool, notify: Notify<'_>) -> Result<StoppedCl
 
 /// Checks that the backup of the stopped cluster in `directory` has every commit. During a
 /// failover, no writer uploads the last ones.
-pub(crate) fn check_backup(watch: &ShutdownWatch, directory: &Path, is_brief: bool) -> Result<()> {
+pub fn check_backup(watch: &ShutdownWatch, directory: &Path, is_brief: bool) -> Result<()> {
     let dir = ClusterDir::new(directory);
     let has_backup = !dir.is_machine() && DatabaseSettings::active_backup(directory).is_some();
     if has_backup && !is_brief && !watch.was_final() {

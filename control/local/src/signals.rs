@@ -58,7 +58,7 @@ impl<W: Waker> StopSignal<W> {
 }
 
 /// Returns the signals that stop a server. An ignored SIGHUP, as under `nohup`, stays ignored.
-pub(crate) fn stopping() -> &'static [i32] {
+fn stopping() -> &'static [i32] {
     let status = Process::myself().and_then(|process| process.status());
     let ignored = status.map_or(0, |status| status.sigign);
     if ignored & (1 << (SIGHUP - 1)) == 0 { &[SIGHUP, SIGINT, SIGTERM] } else { &[SIGINT, SIGTERM] }

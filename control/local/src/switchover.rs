@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use quorate_admin::check_openings_left;
 use quorate_admin::volume_state::await_writable;
-use quorate_cluster::cluster::request::Supervisor;
 use quorate_cluster::database::{self, START_TIMEOUT};
 use quorate_cluster::fault::Fault;
 use quorate_cluster::locate::ClusterDir;
@@ -60,7 +59,7 @@ pub struct Switchover {
 pub fn run(
     dir: &ClusterDir,
     drain: Duration,
-    supervisor: &dyn Supervisor,
+    stop_writer: &dyn Fn(&str) -> Result<()>,
     is_cancelled: &dyn Fn() -> bool,
     notify: Notify<'_>,
 ) -> Result<Switchover> {
@@ -82,9 +81,7 @@ pub fn run(
     let _notice = standby.map(|it| SwitchoverNotice::post(&dir.directory.join(&it.name), epoch));
     let clock = Clock::start();
     let mut shutdown = ShutdownWatch::new(&file, &dir.directory);
-    supervisor
-        .stop_writer(&from)
-        .map_err(|error| fault_of(&*error).context(format!("cannot stop {from}")))?;
+    stop_writer(&from).map_err(|error| fault_of(&*error).context(format!("cannot stop {from}")))?;
     notify_if_slow(notify, "waiting for PostgreSQL to shut down", || {
         while !shutdown.is_finished()
             && test_kill_process(pid).is_ok()

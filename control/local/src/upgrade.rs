@@ -44,7 +44,7 @@ pub struct UpgradeOutcome {
 
 /// Upgrades the database, and returns when the new version accepts connections. After a failure,
 /// the old version runs again.
-pub(crate) fn run(
+pub fn run(
     dir: &ClusterDir,
     request: &UpgradeRequest,
     confirm: Confirm<'_>,
@@ -73,7 +73,7 @@ fn running_version(file: &ClusterFile) -> Option<(u64, u32)> {
 
 /// Waits for a primary after `epoch`, whose start completes an interrupted upgrade or rolls it
 /// back. Returns `None` if it has the version `from`.
-pub(crate) fn await_outcome(
+pub fn await_outcome(
     dir: &ClusterDir,
     epoch: u64,
     from: u32,

@@ -11,7 +11,6 @@ use parking_lot::Mutex;
 use quorate_cluster::poll::poll_until;
 use quorate_cluster::regions::{RegionReport, RegionRole};
 use quorate_cluster::{Result, fault};
-use quorate_postgres::SOCKETS;
 use quorate_postgres::pause::{PauseState, is_paused};
 use quorate_postgres::requirements::{CHECK_INTERVAL, Requirements, pause_after};
 use quorate_runtime::clock::{Clock, Timestamp};
@@ -84,7 +83,7 @@ fn is_stale(context: &Context) -> bool {
 }
 
 fn own_sockets(context: &Context) -> PathBuf {
-    context.runtime.join(&context.own.name).join(SOCKETS)
+    context.sockets(context.own_writer())
 }
 
 fn gather(context: &Context) -> Result<Requirements> {
@@ -155,7 +154,7 @@ fn own_epoch(context: &Context) -> Option<u64> {
 /// Records the latest needs of this machine's primary, if it has one. The thread ends once the
 /// other machines have published what they lack.
 pub(crate) fn refresh(context: &Arc<Context>) -> Option<JoinHandle<()>> {
-    own_epoch(context)?;
+    own_epoch(context).filter(|_| !context.is_alone())?;
     let context = Arc::clone(context);
     let run = move || {
         gather_and_record(&context);

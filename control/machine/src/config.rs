@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_backup::settings::BackupSettings;
 use quorate_cluster::archive::RestoreSource;
+use quorate_cluster::cluster::{STANDBY, WRITER};
 use quorate_cluster::database::PASSWORD_FILE;
 use quorate_cluster::database_settings::DatabaseSettings;
 use quorate_cluster::fault;
@@ -13,7 +14,8 @@ use quorate_cluster::fault::Fault;
 use quorate_plane::healing::Grace;
 use quorate_runtime::config_file;
 use quorate_runtime::hosts::{self, Host};
-use quorate_runtime::tls::{AUTHORITY_FILE, Credentials};
+use quorate_runtime::tls::{AUTHORITY_FILE, Credentials, Transport};
+use quorate_volume::cluster_file;
 use quorate_volume::volume::BACKTRACK_WINDOW_LSNS;
 use quorate_wire::config::VolumeId;
 use quorate_wire::identity::CertifiedRole;
@@ -57,8 +59,24 @@ pub struct ClusterConfig {
     /// The machines, in the order of the file.
     pub machines: Vec<Machine>,
     /// The refusal of a backup path that could mean something else than a directory.
-    ambiguous_backup: Option<ConfigError>,
+    pub(crate) ambiguous_backup: Option<ConfigError>,
     pub(crate) repair: RepairSettings,
+    /// Whether the writers run PostgreSQL.
+    pub(crate) has_postgres: bool,
+    /// Whether the processes use no TLS.
+    pub(crate) is_plain: bool,
+    /// The port of a second writer on each machine.
+    pub(crate) standby_port: Option<u16>,
+}
+
+/// A writer of a machine.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Writer<'a> {
+    /// Its name in the cluster, and that of its directory.
+    pub(crate) name: &'a str,
+    /// Its name among the machine's processes.
+    pub(crate) slot: &'static str,
+    pub(crate) port: u16,
 }
 
 /// The ports of each machine.
@@ -159,6 +177,9 @@ impl ClusterConfig {
     /// Returns the machine called `name`.
     pub fn machine(&self, name: &str) -> Result<&Machine, String> {
         self.machines.iter().find(|machine| machine.name == name).ok_or_else(|| {
+            if self.is_alone() {
+                return format!("there is no machine `{name}`: a local cluster has none");
+            }
             let names: Vec<&str> = self.machines.iter().map(|it| &*it.name).collect();
             format!("there is no machine `{name}`. Hint: the machines are {}", names.join(", "))
         })
@@ -193,6 +214,41 @@ impl ClusterConfig {
     pub(crate) fn select(&self, name: Option<&str>) -> Result<&Machine, Fault> {
         let machine = name.map_or_else(|| self.this_machine(), |name| self.machine(name));
         machine.map_err(|text| fault!(NotFound, "{text}"))
+    }
+
+    /// Returns whether the cluster has one machine. That needs no name.
+    pub(crate) const fn is_alone(&self) -> bool {
+        self.machines.len() == 1
+    }
+
+    /// Returns the writer that every machine has files for, and its standby there, if any.
+    pub(crate) fn writer_pair<'a>(&self, machine: &'a Machine) -> (Writer<'a>, Option<Writer<'a>>) {
+        let name = if self.is_alone() { WRITER } else { &machine.name };
+        let standby = self.standby_port.map(|port| Writer { name: STANDBY, slot: STANDBY, port });
+        (Writer { name, slot: WRITER, port: self.ports.writer }, standby)
+    }
+
+    pub(crate) fn writers_of<'a>(&self, machine: &'a Machine) -> Vec<Writer<'a>> {
+        let (writer, standby) = self.writer_pair(machine);
+        [writer].into_iter().chain(standby).collect()
+    }
+
+    /// Returns the writers that may run the primary, each with its machine.
+    pub(crate) fn writers(&self) -> impl Iterator<Item = (&Machine, Writer<'_>)> {
+        let machines = self.machines.iter().filter(|machine| machine.is_writer);
+        machines.flat_map(|machine| {
+            self.writers_of(machine).into_iter().map(move |writer| (machine, writer))
+        })
+    }
+
+    /// Returns whether writers start as standbys, so that a restart fences no other.
+    pub(crate) const fn has_standbys(&self) -> bool {
+        !self.is_alone() || self.standby_port.is_some()
+    }
+
+    /// Returns how a command connects to the processes, with the certificates in `directory`.
+    pub(crate) fn transport(&self, directory: &Path) -> Transport {
+        cluster_file::transport(directory, self.volume, self.is_plain)
     }
 
     pub(crate) fn backtrack_window_lsns(&self) -> u64 {
@@ -236,6 +292,11 @@ impl ClusterConfig {
         }
         credentials.current().map(|_| credentials.clone()).map_err(|error| error.to_string())
     }
+}
+
+/// Returns the words that place something on the machine `name`, if that has a name.
+pub(crate) fn on_machine(name: &str) -> String {
+    if name.is_empty() { String::new() } else { format!(" on `{name}`") }
 }
 
 impl Machine {

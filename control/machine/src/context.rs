@@ -1,46 +1,64 @@
 //! The state that the threads of a machine's supervisor share.
 
+use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::{self, Thread};
+use std::sync::{Arc, OnceLock};
+use std::thread::Thread;
 
 use parking_lot::Mutex;
 use quorate_admin::http::MachineSummary;
-use quorate_api::client::Client;
 use quorate_api::operation::{Journal, Operations, Record};
 use quorate_api::{ApiError, ErrorCode};
 use quorate_cluster::Result;
+use quorate_cluster::cluster::ReservedPort;
 use quorate_cluster::locate::ClusterDir;
+use quorate_local::backtrack;
+use quorate_plane::healing::Trouble;
 use quorate_plane::register::{Entry, Voters};
 use quorate_postgres::{SOCKETS, State};
-use quorate_runtime::clock::{Timestamp, since_boot};
+use quorate_runtime::clock::Timestamp;
 use quorate_runtime::env::real::random;
 use quorate_volume::cluster_file;
-use quorate_wire::identity::CertifiedRole;
 
 use crate::condition::Condition;
-use crate::config::{ClusterConfig, Machine};
+use crate::config::{ClusterConfig, Machine, Writer};
 use crate::directory::Directory;
 use crate::disks::Disks;
+use crate::events::{Observer, SupervisorEvent};
 use crate::halt::Halt;
 use crate::history::HistorySockets;
 use crate::metadata::{Metadata, Node};
 use crate::peers::{MachineState, Peer, Published};
 use crate::store::{Store, Update};
+use crate::stored;
 
 /// What other threads ask of the supervisor's loop.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Orders {
     /// The machine that is to be the only standby, for a switchover.
     pub(crate) successor: Option<String>,
-    /// Stop the writer, so that the standby takes over.
-    pub(crate) hand_over: bool,
+    /// The writer that is to stop, so that the standby takes over.
+    pub(crate) hand_over: Option<String>,
     /// Restart the writer so that it fences the active one.
     pub(crate) take_over: bool,
     /// Shut down.
     pub(crate) leave: bool,
+    /// Kill all processes.
+    pub(crate) abort: bool,
+    /// The writers that are not to be started.
+    pub(crate) withheld: Vec<&'static str>,
+    /// Whether the cluster is starting, so that nothing is repaired or taken over yet.
+    pub(crate) is_starting: bool,
+    /// The nodes that another process on this machine runs.
+    pub(crate) elsewhere: Vec<String>,
+    /// The node that a repair waits for. It starts even while restarts are paused.
+    pub(crate) awaited: Option<String>,
+    /// A running node whose log has been deleted.
+    pub(crate) missing_log: Option<String>,
+    /// Whether lost disks block writes.
+    pub(crate) is_blocked: bool,
 }
 
 impl Orders {
@@ -50,6 +68,13 @@ impl Orders {
         self.successor.get_or_insert_with(|| machine.into());
         earlier
     }
+}
+
+/// A node or a writer that the supervisor runs.
+#[derive(Debug)]
+pub(crate) struct Process {
+    pub(crate) pid: u32,
+    pub(crate) pidfd: Option<OwnedFd>,
 }
 
 #[derive(Debug)]
@@ -69,8 +94,6 @@ pub(crate) struct Context {
     pub(crate) directory: Mutex<Directory>,
     pub(crate) history: HistorySockets,
     pub(crate) orders: Mutex<Orders>,
-    /// The disks that a running `repair --lost` has named.
-    pub(crate) lost: Mutex<Voters>,
     /// The nodes that a repair no longer waits for.
     pub(crate) abandoned: Mutex<Vec<String>>,
     /// The position whose replacement node was last given up, and the machine of that.
@@ -79,41 +102,51 @@ pub(crate) struct Context {
     /// Whether the reachable machines have been asked about this one's identity and disks. It
     /// neither votes nor starts a process before.
     pub(crate) is_admitted: AtomicBool,
-    /// When the watch on the disks last began a round after a good write, since boot.
-    pub(crate) disk_polled: Mutex<Timestamp>,
-    /// A pidfd of the last writer.
-    pub(crate) writer_process: Mutex<Option<OwnedFd>>,
+    /// When the watch on the disks, if there is one, last began a round after a good write.
+    pub(crate) disk_polled: Mutex<Option<Timestamp>>,
+    /// By the name of its directory.
+    pub(crate) processes: Mutex<BTreeMap<String, Process>>,
+    /// The ports that it has chosen for replacement nodes.
+    pub(crate) ports: Mutex<Vec<ReservedPort>>,
+    pub(crate) backtracks: backtrack::Shared,
+    observer: Observer,
     /// Whether the last attempt to write the directory failed.
     is_stale: AtomicBool,
     /// The thread of the supervisor's loop.
-    supervisor: Thread,
+    pub(crate) supervisor: OnceLock<Thread>,
 }
 
 /// Returns the directory of a machine's mounts, sockets and mirrors.
-pub(crate) fn runtime_directory(config: &ClusterConfig, own: &Machine) -> PathBuf {
-    let mut runtime = cluster_file::files(config.volume, &own.name);
+pub(crate) fn runtime_directory(config: &ClusterConfig) -> PathBuf {
+    let mut runtime = cluster_file::files(config.volume, "any");
     runtime.pop();
     runtime.pop();
     runtime
 }
 
 impl Context {
-    /// Opens the machine directory at the absolute path `directory`, on the supervisor's thread.
-    pub(crate) fn open(config: ClusterConfig, own: Machine, directory: &Path) -> Result<Self> {
-        let writer = config.credentials(CertifiedRole::Writer)?;
-        let operator = config.credentials(CertifiedRole::Operator)?;
-        let peer = |machine: &Machine| {
-            let address = machine.host.address(config.ports.api);
-            let [own, forwarded] = [&writer, &operator].map(|it| Client::new(address, it.clone()));
-            Peer::new(&machine.name, own, forwarded)
+    /// Opens the machine directory at the absolute path `directory`. A cluster of one machine has
+    /// its metadata `stored` there.
+    pub(crate) fn open(
+        config: ClusterConfig,
+        own: Machine,
+        directory: &Path,
+        stored: Option<Metadata>,
+        observer: Observer,
+    ) -> Result<Self> {
+        let peers = Peer::all(&config, &own)?;
+        let is_admitted = AtomicBool::new(stored.is_some());
+        let (disks, store) = if let Some(metadata) = stored {
+            let disks = Arc::new(Disks::new(directory, BTreeMap::new()));
+            (Arc::clone(&disks), Store::unreplicated(metadata, disks))
+        } else {
+            let disks = Arc::new(Disks::load(directory)?);
+            disks.check()?;
+            let clients = peers.iter().map(|peer| Arc::clone(&peer.client)).collect();
+            (Arc::clone(&disks), Store::open(directory, disks, clients)?)
         };
-        let peers: Vec<Peer> =
-            config.machines.iter().filter(|it| it.name != own.name).map(peer).collect();
-        let (disks, process) = (Arc::new(Disks::load(directory)?), random()?);
-        disks.check()?;
-        let clients = peers.iter().map(|peer| Arc::clone(&peer.client)).collect();
-        let store = Store::open(directory, Arc::clone(&disks), clients)?;
-        let runtime = runtime_directory(&config, &own);
+        let process = random()?;
+        let runtime = runtime_directory(&config);
         Ok(Self {
             dir: ClusterDir::new(directory),
             runtime,
@@ -123,21 +156,32 @@ impl Context {
             peers,
             published: Published::default(),
             operations: Operations::new(&own.name, process),
-            directory: Mutex::new(Directory::create(directory, &config, &own)?),
+            directory: Mutex::new(Directory::new(directory, &config, &own)),
             history: HistorySockets::default(),
             orders: Mutex::default(),
-            lost: Mutex::default(),
             failed_placement: Mutex::default(),
             abandoned: Mutex::default(),
             condition: Mutex::new(Condition { settings: config.digest(), ..Condition::default() }),
-            is_admitted: AtomicBool::new(false),
-            disk_polled: Mutex::new(since_boot()),
-            writer_process: Mutex::default(),
+            is_admitted,
+            disk_polled: Mutex::default(),
+            processes: Mutex::default(),
+            ports: Mutex::default(),
+            backtracks: backtrack::Shared::default(),
+            observer,
             is_stale: AtomicBool::new(false),
-            supervisor: thread::current(),
+            supervisor: OnceLock::new(),
             config,
             own,
         })
+    }
+
+    /// Returns whether the cluster has no other machine.
+    pub(crate) const fn is_alone(&self) -> bool {
+        self.config.is_alone()
+    }
+
+    pub(crate) fn report(&self, event: SupervisorEvent) {
+        (self.observer.0)(event);
     }
 
     /// Returns the newest metadata that this machine knows.
@@ -179,7 +223,24 @@ impl Context {
     }
 
     pub(crate) fn apply(&self, update: &Update<'_>) -> Result<Metadata, ApiError> {
-        self.store.update(update).inspect(|_| self.write_directory())
+        let updated = match self.is_alone() {
+            true => self.store_alone(update.change),
+            false => self.store.update(update),
+        };
+        updated.inspect(|_| self.write_directory())
+    }
+
+    fn store_alone(&self, change: &dyn Fn(&mut Metadata)) -> Result<Metadata, ApiError> {
+        let mut directory = self.directory.lock();
+        if directory.is_closed || self.disks.root().is_err() {
+            return Err(ErrorCode::Failed.error("the cluster has stopped"));
+        }
+        let before = self.metadata()?;
+        let mut after = before.clone();
+        change(&mut after);
+        stored::store(&mut directory, &before, &after)?;
+        self.store.replace(after.clone());
+        Ok(after)
     }
 
     pub(crate) fn learn(&self, entry: Entry<Metadata>) {
@@ -189,7 +250,10 @@ impl Context {
 
     pub(crate) fn write_directory(&self) {
         let mut directory = self.directory.lock();
-        let Some(entry) = self.store.chosen().filter(|_| self.disks.root().is_ok()) else { return };
+        let is_open = !directory.is_closed && self.disks.root().is_ok();
+        let Some(entry) = self.store.chosen().filter(|_| is_open) else { return };
+        let pid = |(name, process): (&String, &Process)| (name.clone(), process.pid);
+        directory.pids = self.processes.lock().iter().map(pid).collect();
         let written = directory.update(&entry.value, &self.usable_nodes(&entry.value));
         if let (false, Err(error)) =
             (self.is_stale.swap(written.is_err(), Ordering::Relaxed), written)
@@ -202,14 +266,19 @@ impl Context {
     /// Returns the nodes that this machine can run: those whose disks it has.
     pub(crate) fn usable_nodes<'a>(&self, metadata: &'a Metadata) -> Vec<&'a Node> {
         let disks = self.disks.states();
-        let has_disk = |node: &&Node| disks.get(&node.name).is_some_and(|it| it.id == node.disk);
+        let has_disk = |node: &&Node| match self.is_alone() {
+            true => node.is_new || cluster_file::has_log(&self.dir.directory, &node.name),
+            false => disks.get(&node.name).is_some_and(|it| it.id == node.disk),
+        };
         metadata.nodes.iter().filter(has_disk).collect()
     }
 
     /// Returns whether the machine of `node` is reachable, and does not have the node's disk.
     pub(crate) fn is_lost(&self, node: &Node) -> bool {
-        let disk = |state: Arc<MachineState>| state.disks.get(&node.name).map(|disk| disk.id);
-        self.state_of(&node.machine).is_some_and(|state| disk(state) != Some(node.disk))
+        self.state_of(&node.machine).is_some_and(|state| match self.is_alone() {
+            true => state.troubles.get(&node.name) == Some(&Trouble::DiskLost),
+            false => state.disks.get(&node.name).map(|disk| disk.id) != Some(node.disk),
+        })
     }
 
     pub(crate) fn order(&self, change: impl FnOnce(&mut Orders)) {
@@ -218,7 +287,7 @@ impl Context {
     }
 
     pub(crate) fn wake(&self) {
-        self.supervisor.unpark();
+        self.supervisor.get().inspect(|thread| thread.unpark());
     }
 
     pub(crate) fn peer(&self, name: &str) -> Option<&Peer> {
@@ -267,10 +336,27 @@ impl Context {
     }
 
     /// Returns the machine whose writer has opened the volume last, and its server's state.
-    pub(crate) fn last_writer(&self) -> Option<(State, &str)> {
-        let writers = self.config.machines.iter().filter(|machine| machine.is_writer);
-        let state = |name: &str| State::load(&self.runtime.join(name).join(SOCKETS));
-        writers.filter_map(|machine| Some((state(&machine.name)?, &*machine.name))).max()
+    pub(crate) fn last_writer<'a>(&'a self) -> Option<(State, &'a str)> {
+        let state = |(machine, writer): (&'a Machine, Writer<'_>)| {
+            Some((State::load(&self.sockets(writer))?, &*machine.name))
+        };
+        self.config.writers().filter_map(state).max()
+    }
+
+    pub(crate) fn sockets(&self, writer: Writer<'_>) -> PathBuf {
+        self.runtime.join(writer.name).join(SOCKETS)
+    }
+
+    /// Returns the writer of this machine that has opened the volume last.
+    pub(crate) fn own_writer(&self) -> Writer<'_> {
+        let (first, standby) = self.config.writer_pair(&self.own);
+        let state = |writer| State::load(&self.sockets(writer));
+        standby.filter(|standby| state(*standby) > state(first)).unwrap_or(first)
+    }
+
+    /// Returns whether this machine decides for the cluster: the primary's does.
+    pub(crate) fn is_in_charge(&self) -> bool {
+        self.is_alone() || self.last_writer().is_some_and(|(_, name)| name == self.own.name)
     }
 
     /// Returns the machine that runs operations: the primary's if reachable, or else this one.

@@ -101,7 +101,7 @@ impl DiskWatch {
         loop {
             let now = since_boot();
             if !is_failing {
-                *context.disk_polled.lock() = now;
+                *context.disk_polled.lock() = Some(now);
             }
             let others = context.others();
             let has_found = self.find_reverts(&others);

@@ -77,15 +77,18 @@ impl Disks {
                 Err(_) => {}
             }
         }
+        Ok(Self::new(directory, disks))
+    }
+
+    pub(crate) fn new(directory: &Path, disks: BTreeMap<String, Disk>) -> Self {
         let states = Mutex::new(summary(&disks));
-        let directory = PinnedDirectory::new(directory);
-        Ok(Self {
-            directory,
+        Self {
+            directory: PinnedDirectory::new(directory),
             homes: Mutex::default(),
             disks: Mutex::new(disks),
             states,
             failing: Mutex::default(),
-        })
+        }
     }
 
     /// Returns the machine's directory for a write, unless another has replaced it.

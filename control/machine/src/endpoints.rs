@@ -1,19 +1,19 @@
 //! The ports that a machine's supervisor listens on.
 
 use std::net::{SocketAddr, TcpListener};
+use std::os::unix::net::UnixListener;
 use std::time::Duration;
 
 use quorate_cluster::database::PASSWORD_FILE;
 use quorate_cluster::database_settings::RuleChanges;
 use quorate_cluster::poll::retry;
 use quorate_cluster::{Result, fault};
-use quorate_postgres::SOCKETS;
 use quorate_proxy::certificate::ServerCertificate;
 use quorate_proxy::endpoint::Endpoint;
 use quorate_proxy::owner;
 use quorate_runtime::hosts;
 
-use crate::config::Machine;
+use crate::config::{ClusterConfig, Machine};
 use crate::context::Context;
 use crate::replicas::HOME;
 
@@ -36,24 +36,58 @@ pub(crate) fn bind(own: &Machine, key: &str, port: u16) -> Result<TcpListener> {
     })
 }
 
-/// Serves the read-write and the read-only endpoint, which lead to the servers of all machines.
-pub(crate) fn serve_clients(context: &Context) -> Result<Vec<Endpoint>> {
-    let Context { config, own, dir, runtime, .. } = context;
-    let writers = config.machines.iter().filter(|machine| machine.is_writer);
-    let sockets: Vec<_> = writers.map(|it| runtime.join(&it.name).join(SOCKETS)).collect();
-    let certificate = ServerCertificate::load(config.certificates.clone())?;
-    let access = RuleChanges::default().watch(&dir.directory)?;
-    let read_only = ("read_only", config.ports.read_only, Some(runtime.join(HOME)));
-    let mut endpoints = Vec::new();
-    for (key, port, replicas) in [("postgres", config.ports.postgres, None), read_only] {
-        let endpoint =
-            Endpoint::new(sockets.clone(), replicas, certificate.clone(), access.clone())?;
-        endpoint.serve_remote(bind(own, key, port)?)?;
-        // Without this socket, `quorate pg psql --dir` uses TCP.
-        if let Ok(listener) = owner::listen(port) {
-            endpoint.serve_owner(listener, &dir.directory.join(PASSWORD_FILE))?;
-        }
-        endpoints.push(endpoint);
+/// The sockets of one endpoint.
+#[derive(Debug)]
+pub(crate) struct Listeners {
+    /// For clients on this machine, which need no TLS.
+    pub(crate) local: Option<TcpListener>,
+    pub(crate) remote: Option<TcpListener>,
+    /// For `quorate pg psql`.
+    pub(crate) owner: Option<UnixListener>,
+}
+
+/// The endpoints of a database, before they are served.
+pub(crate) struct ClientSockets {
+    pub(crate) read_write: Listeners,
+    pub(crate) read_only: Listeners,
+    pub(crate) certificate: ServerCertificate,
+}
+
+impl ClientSockets {
+    /// Binds the ports of `config` on the machine `own`.
+    pub(crate) fn bind(config: &ClusterConfig, own: &Machine) -> Result<Self> {
+        let listen = |key, port| -> Result<_> {
+            // Without the owner's socket, `quorate pg psql --dir` uses TCP.
+            Ok(Listeners {
+                local: None,
+                remote: Some(bind(own, key, port)?),
+                owner: owner::listen(port).ok(),
+            })
+        };
+        Ok(Self {
+            certificate: ServerCertificate::load(config.certificates.clone())?,
+            read_write: listen("postgres", config.ports.postgres)?,
+            read_only: listen("read_only", config.ports.read_only)?,
+        })
     }
-    Ok(endpoints)
+
+    /// Starts to lead clients to the servers of all machines.
+    pub(crate) fn serve(self, context: &Context) -> Result<Vec<Endpoint>> {
+        let Context { config, dir, runtime, .. } = context;
+        let sockets = Vec::from_iter(config.writers().map(|(_, writer)| context.sockets(writer)));
+        let access = RuleChanges::default().watch(&dir.directory)?;
+        let password = dir.directory.join(PASSWORD_FILE);
+        let mut endpoints = Vec::new();
+        for (Listeners { local, remote, owner }, replicas) in
+            [(self.read_write, None), (self.read_only, Some(runtime.join(HOME)))]
+        {
+            let certificate = self.certificate.clone();
+            let endpoint = Endpoint::new(sockets.clone(), replicas, certificate, access.clone())?;
+            local.map(|listener| endpoint.serve_local(listener)).transpose()?;
+            remote.map(|listener| endpoint.serve_remote(listener)).transpose()?;
+            owner.map(|listener| endpoint.serve_owner(listener, &password)).transpose()?;
+            endpoints.push(endpoint);
+        }
+        Ok(endpoints)
+    }
 }

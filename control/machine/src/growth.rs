@@ -26,11 +26,8 @@ use crate::config::digest::SettingsDigest;
 use crate::config::{ClusterConfig, Machine, REPLICAS_MAX};
 use crate::context::Context;
 use crate::directory::is_generated;
-use crate::endpoints;
-use crate::metadata::{Metadata, NODES, Node, Replica, node_port};
-
-/// Stands for the operation that has added a replica of the local cluster.
-const GROWTH: &str = "growth";
+use crate::metadata::{Metadata, NODES, node_port};
+use crate::{endpoints, stored};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -152,12 +149,12 @@ pub(crate) fn metadata(context: &Context) -> Result<Option<Metadata>> {
     check(directory, &file)?;
     let storage = config.machines.iter().filter(|machine| machine.nodes > 0);
     let zones = BTreeSet::from_iter(storage.map(|machine| &machine.zone));
-    let local_zones = BTreeSet::from_iter(file.nodes.iter().map(|node| &node.zone));
+    let mut metadata = stored::load(directory, &file, own)?;
+    (metadata.operations, metadata.repairs_paused) = Default::default();
+    let local_zones = BTreeSet::from_iter(metadata.nodes.iter().map(|node| node.zone.clone()));
     let zones = BTreeMap::from_iter(local_zones.into_iter().zip(zones));
-    let mut metadata = Metadata::with_group_pages(file.group_pages);
-    metadata.incarnations.iter_mut().zip(&file.disks).for_each(|(own, disk)| *own = *disk);
     let mut room = own.nodes;
-    for (index, node) in file.nodes.iter().enumerate() {
+    for node in &mut metadata.nodes {
         let zone =
             zones.get(&node.zone).ok_or_else(|| fault!(Damaged, "{} has no zone", node.name))?;
         if **zone == own.zone && room > 0 {
@@ -165,27 +162,13 @@ pub(crate) fn metadata(context: &Context) -> Result<Option<Metadata>> {
         } else {
             metadata.misplaced.push(node.name.clone());
         }
-        let position = node.position.unwrap_or(index);
-        metadata.nodes.push(Node {
-            name: node.name.clone(),
-            machine: own.name.clone(),
-            zone: (*zone).clone(),
-            host: own.host.clone(),
-            port: node_port(config, position),
-            revision: file.revision.max(node.revision) + 1,
-            position,
-            incarnation: node.incarnation,
-            disk: context.disks.adopt(&node.name)?,
-            is_voter: true,
-        });
+        node.zone.clone_from(zone);
+        node.port = node_port(config, node.position);
+        node.revision = file.revision.max(node.revision) + 1;
+        node.disk = context.disks.adopt(&node.name)?;
+        node.is_voter = true;
+        node.is_new = false;
     }
-    let replicas = ReplicaSet::read(directory)?.into_iter().flat_map(|list| list.names);
-    metadata.replicas.extend(replicas.map(|name| Replica {
-        name,
-        machine: own.name.clone(),
-        operation: Some(GROWTH.into()),
-        is_draining: false,
-    }));
     let [writer, standby] = [WRITER, STANDBY].map(|name| WalHistory::marks(&directory.join(name)));
     metadata.wal_marks = WalHistory::merged(&writer, &standby);
     if directory.join(HISTORY).exists() {

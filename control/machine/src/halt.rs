@@ -1,13 +1,26 @@
-//! Why no machine of a cluster runs PostgreSQL, and the command that creates its database.
+//! Why no machine of a cluster runs PostgreSQL, and the commands that create and stop its database.
 
 use std::fmt;
+use std::time::Duration;
 
 use quorate_api::operation::Task;
 use quorate_cluster::fault::{Fault, FaultCode};
-use quorate_cluster::{Result, bail, database, waiting};
+use quorate_cluster::poll::{notify_if_slow, poll_until};
+use quorate_cluster::regions::{RegionReport, RegionRole};
+use quorate_cluster::{Result, bail, database, fault, waiting};
+use quorate_fs::timeouts;
+use quorate_postgres::shutdown::ShutdownWatch;
 use serde::{Deserialize, Serialize};
 
+use crate::compatibility;
+use crate::operations::confirm;
 use crate::ownership::Owner;
+
+/// How long the servers may take to exit after the shutdown timeout.
+const STOP_MARGIN: Duration = Duration::from_secs(30);
+
+const UNCONFIRMED: &str = "the database has stopped and its data is kept, but no primary has \
+    confirmed that the backup has every commit. Hint: run `quorate pg start`, and stop it again";
 
 /// A state in which no writer and no server is meant to run.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -53,7 +66,7 @@ impl fmt::Display for Halt {
 pub(crate) fn init(owner: &Owner, task: &Task) -> Result<()> {
     let context = &*owner.context;
     let notify = &|step: &str| task.notify(step);
-    let file = context.dir.running()?;
+    let (file, _) = database::running(&context.dir)?;
     if context.halt() != Some(Halt::NoDatabase) {
         return waiting::until_open(&file, notify);
     }
@@ -72,4 +85,47 @@ pub(crate) fn init(owner: &Owner, task: &Task) -> Result<()> {
     // The writers would keep trying, and could succeed long after this failure was reported.
     owner.update(&|metadata| metadata.awaits_init = true)?;
     bail!(Failed, "cannot create the database: {}", cause.as_deref().unwrap_or("it did not start"))
+}
+
+/// Stops PostgreSQL on all machines. A cluster of one machine stops altogether.
+pub(crate) fn stop(owner: &Owner, task: &Task) -> Result<()> {
+    let context = &*owner.context;
+    if context.is_alone() {
+        confirm(task)?;
+        context.order(|orders| orders.leave = true);
+        return Ok(());
+    }
+    let file = context.dir.running()?;
+    if let Some(refresh) = compatibility::refresh(&owner.context) {
+        poll_until(compatibility::REFRESH_TIMEOUT, || refresh.is_finished());
+    }
+    let shutdown = ShutdownWatch::new(&file, &context.dir.directory);
+    let is_secondary =
+        RegionReport::load(&file).is_some_and(|report| report.role != RegionRole::Primary);
+    let has_backup = context.config.backup().is_ok() && !is_secondary;
+    owner.update_attended(task, |metadata| metadata.is_stopped, &|metadata| {
+        metadata.is_stopped = true;
+        metadata.unarchived = has_backup.then(|| UNCONFIRMED.into());
+    })?;
+    let is_stopped = || {
+        let mut states = context.config.machines.iter().filter_map(|it| context.state_of(&it.name));
+        states.all(|state| !state.writer.is_running() && state.servers.is_empty())
+    };
+    let notify = &|message: &str| task.notify(message);
+    // The writer forces a stalled shutdown first, which the verdict then explains.
+    let timeout = timeouts::shutdown().saturating_add(STOP_MARGIN);
+    let waited = notify_if_slow(notify, "waiting for PostgreSQL to shut down", || {
+        waiting::while_progressing(timeout, notify, || waiting::primary_progress(&file), is_stopped)
+    });
+    shutdown.verdict()?;
+    waited.map_err(|stalled| fault!(Timeout, "a server has not stopped yet: {stalled}"))?;
+    let unarchived = if shutdown.was_final() {
+        shutdown.check_archived().err()
+    } else {
+        context.metadata()?.unarchived
+    };
+    if context.metadata()?.unarchived != unarchived {
+        owner.update(&|metadata| metadata.unarchived.clone_from(&unarchived))?;
+    }
+    unarchived.map_or(Ok(()), |reason| Err(reason.into()))
 }

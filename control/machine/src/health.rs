@@ -7,22 +7,20 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use quorate_local::api::Executor;
 use quorate_plane::SOUND;
 use quorate_plane::standby::WriterState;
 use quorate_plane::tenure::{Observation, Symptom, Tenure};
+use quorate_postgres::explanation;
 use quorate_postgres::postmaster::{self, PostmasterWatch};
 use quorate_postgres::state::is_importing;
-use quorate_postgres::{SOCKETS, explanation};
 use quorate_proxy::endpoint::Endpoint;
 use quorate_runtime::clock::{Timestamp, since_boot};
 use rustix::process::{Signal, pidfd_send_signal};
 
 use crate::config::digest::SettingsDigest;
-use crate::context::Context;
+use crate::context::{Context, Process};
 use crate::halt::Halt;
 use crate::metadata::Node;
-use crate::operations::Operator;
 use crate::peers::MachineState;
 use crate::{compatibility, history, identity};
 
@@ -59,7 +57,6 @@ pub(crate) const HUNG_DISK: &str = "the machine's data disk hangs or fails";
 
 pub(crate) struct HealthWatch {
     context: Arc<Context>,
-    executor: Arc<Executor>,
     endpoints: Vec<Endpoint>,
     /// Those of this machine's primary.
     sockets: PathBuf,
@@ -103,6 +100,16 @@ fn is_successor(state: &MachineState, symptom: Symptom) -> bool {
         && !state.is_leaving
         && !(condition.lacks_quorum || condition.is_disk_slow || condition.is_runtime_full)
         && symptom.is_relieved_by(SOUND, condition.fitness(), condition.last_start_failed)
+}
+
+/// Returns whether `symptom` ends with the writer that has it, because the cluster's only machine
+/// has a standby or restarts that writer.
+fn is_relieved_here(context: &Context, symptom: Symptom) -> bool {
+    let writers = context.config.writers_of(&context.own);
+    let running =
+        writers.iter().filter(|writer| context.processes.lock().contains_key(writer.name));
+    let restarts = context.store.chosen().is_some_and(|entry| !entry.value.repairs_paused);
+    context.is_alone() && symptom == Symptom::HungPostmaster && (restarts || running.count() > 1)
 }
 
 /// Returns the faults of all machines that the status of the volume does not show.
@@ -149,13 +156,11 @@ pub(crate) fn free_space(context: &Context) -> Vec<u64> {
 }
 
 impl HealthWatch {
-    pub(crate) fn new(operator: &Operator, endpoints: Vec<Endpoint>) -> Self {
-        let Operator { context, executor } = operator;
+    pub(crate) fn new(context: &Arc<Context>, endpoints: Vec<Endpoint>) -> Self {
         Self {
             context: Arc::clone(context),
-            executor: Arc::clone(executor),
             endpoints,
-            sockets: context.runtime.join(&context.own.name).join(SOCKETS),
+            sockets: context.sockets(context.own_writer()),
             tenure: Tenure::default(),
             postmaster: PostmasterWatch::default(),
             bypassed: None,
@@ -179,10 +184,13 @@ impl HealthWatch {
     fn step(&mut self, now: Timestamp, elapsed: Duration) {
         let context = &*Arc::clone(&self.context);
         let others = context.others();
+        let writer = context.own_writer();
+        self.sockets = context.sockets(writer);
         let active = context.last_writer().filter(|(_, name)| context.is_reachable(name));
         let is_active = active.is_some_and(|(_, name)| name == context.own.name);
         let is_open = active.is_some_and(|(state, _)| state.is_open);
-        let is_disk_slow = now.since(*context.disk_polled.lock()) > DISK_SLOW_AFTER;
+        let is_disk_slow =
+            context.disk_polled.lock().is_some_and(|polled| now.since(polled) > DISK_SLOW_AFTER);
         let lacks_quorum = self.lacks_majority(|node| !context.is_lost(node));
         // A machine whose configuration lacks this one lists it nowhere. One without metadata
         // reaches no other yet.
@@ -201,8 +209,10 @@ impl HealthWatch {
             }
             (false, false) => None,
         };
-        let has_successor =
-            symptom.is_some_and(|symptom| others.iter().any(|state| is_successor(state, symptom)));
+        let has_successor = symptom.is_some_and(|symptom| {
+            is_relieved_here(context, symptom)
+                || others.iter().any(|state| is_successor(state, symptom))
+        });
         self.has_withdrawn &= is_disk_slow;
         let reason =
             self.tenure.step(SOUND, Observation { elapsed, symptom, has_successor, is_open });
@@ -210,7 +220,7 @@ impl HealthWatch {
         self.has_withdrawn |= reason == Some(Symptom::HungDisk);
         if self.has_withdrawn {
             // A backtrack is a writer within this process, and may be waiting for the disk.
-            self.executor.close_volume();
+            context.backtracks.close_volume();
         }
 
         let cut_off = self.cut_off(&others, now);
@@ -236,12 +246,14 @@ impl HealthWatch {
 
         if let Some(reason) = reason {
             if reason == Symptom::Incompatible {
-                context.order(|orders| orders.hand_over = true);
-            } else if let Some(writer) = &*context.writer_process.lock() {
+                context.order(|orders| orders.hand_over = Some(writer.name.into()));
+            } else if let Some(Process { pidfd: Some(pidfd), .. }) =
+                context.processes.lock().get(writer.name)
+            {
                 // Neither the writer nor the supervisor's loop may be able to act.
-                let _ = pidfd_send_signal(writer, Signal::KILL);
+                let _ = pidfd_send_signal(pidfd, Signal::KILL);
             }
-            tracing::error!(?reason, "leaving the primary to another machine");
+            tracing::error!(?reason, "giving up the primary");
         }
     }
 

@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use quorate_api::ApiError;
 use quorate_api::route::{Call, Route};
-use quorate_cluster::Result;
+use quorate_cluster::fault::Fault;
+use quorate_cluster::{Result, fault};
 use quorate_local::api::to_json;
 use quorate_local::upgrade::UpgradeRequest;
+use quorate_postgres::Programs;
 use quorate_postgres::requirements::Requirements;
 use quorate_wire::config::VolumeId;
 use serde::de::DeserializeOwned;
@@ -15,7 +17,10 @@ use serde_json::Value;
 
 use crate::context::Context;
 use crate::peers::Peer;
-use crate::{backup_access, compatibility, operations};
+use crate::{backup_access, compatibility};
+
+/// How long a machine may take to look for PostgreSQL's programs.
+const PROGRAMS_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The body of [`Route::PeerPrograms`].
 #[derive(Debug, Deserialize, Serialize)]
@@ -42,7 +47,36 @@ impl Inspection {
         match self {
             Self::Backup(volume) => to_json(backup_access::open(context, volume)?),
             Self::Requirements(requirements) => to_json(compatibility::inspect(&requirements)),
-            Self::Programs(upgrade) => to_json(operations::available_version(&upgrade)),
+            Self::Programs(upgrade) => to_json(available_version(&upgrade)),
         }
     }
+}
+
+/// Returns the version that this machine would run after `upgrade`, if it has the programs.
+fn available_version(upgrade: &UpgradeRequest) -> Option<u32> {
+    Programs::find().ok()?.available_version(upgrade.to, upgrade.bin.as_deref())
+}
+
+/// Checks that every machine that may have to run the new version has it.
+pub(crate) fn check_installed(context: &Context, upgrade: &UpgradeRequest) -> Result<()> {
+    // The upgrade itself reports a version that this machine lacks.
+    let Some(version) = available_version(upgrade) else { return Ok(()) };
+    let replicas = context.metadata()?.replicas;
+    let inspection = Inspection::Programs(UpgradeRequest { to: Some(version), ..upgrade.clone() });
+    for peer in context.expected_peers() {
+        let has_replica = replicas.iter().any(|replica| replica.machine == peer.name);
+        if !has_replica && !context.config.machine(&peer.name)?.runs_postgres() {
+            continue;
+        }
+        let cause = match inspection.ask(peer, PROGRAMS_TIMEOUT) {
+            Ok::<Option<u32>, _>(Some(_)) => continue,
+            Ok(None) => {
+                fault!(Refused, "does not have PostgreSQL {version}"; "install it there")
+            }
+            Err(error) => fault!(Unavailable, "does not respond: {error}"; "start it"),
+        };
+        let message = format!("cannot upgrade: machine `{}` {cause}", peer.name);
+        return Err(Fault::parse(cause.code, &message).into());
+    }
+    Ok(())
 }

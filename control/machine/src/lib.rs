@@ -1,13 +1,15 @@
-//! A cluster of several machines, and the supervisor that runs one machine's share of it.
+//! The supervisor, which runs one machine's share of a cluster.
 //!
-//! - [`config`] is the file that lists the machines, and [`configure`] generates it.
-//! - [`serve`] is the supervisor. It keeps an ordinary cluster directory, in which the servers of
-//!   other machines appear as mirrored socket directories. So the code of a local cluster runs on
-//!   it unchanged.
-//! - What changes at run time is in the cluster metadata, a register on the storage nodes' disks.
-//! - [`remote`] is what a command on any machine needs.
+//! - [`up`] and [`serve`] each claim a directory, describe their cluster, and run the supervisor.
+//!   The cluster of `up` has one machine.
+//! - [`config`] is the file that lists several machines, and [`configure`] generates it.
+//! - What changes at run time is in the cluster metadata. With several machines, that is a register
+//!   on the storage nodes' disks, and the others' servers appear as mirrored socket directories.
+//! - [`events`] are what the supervisor reports, and [`remote`] is what a command on any machine
+//!   needs.
 #![forbid(unsafe_code)]
 
+mod autoscaler;
 mod backup_access;
 mod compatibility;
 mod compute;
@@ -19,8 +21,10 @@ mod directory;
 mod disk_watch;
 mod disks;
 mod endpoints;
+pub mod events;
 mod growth;
 mod halt;
+mod healing;
 mod health;
 mod history;
 mod identity;
@@ -41,6 +45,9 @@ mod restore_points;
 pub mod serve;
 mod service;
 mod store;
+mod stored;
+mod supervisor;
 mod switchover;
+pub mod up;
 
 pub use preflight::{CheckVerdict, Finding, check_local, check_machine};

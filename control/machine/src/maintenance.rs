@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quorate_admin::cluster_status::examine;
 use quorate_cluster::Result;
+use quorate_cluster::cluster::{has_no_log, is_locked};
 use quorate_cluster::poll::POLL_INTERVAL;
 use quorate_cluster::region_founding::RegionFounding;
 use quorate_cluster::regions::RegionList;
@@ -19,12 +20,12 @@ use quorate_runtime::clock::{Clock, Timestamp};
 
 use crate::context::Context;
 use crate::identity::is_foreign;
-use crate::metadata::{Metadata, node_name, node_port};
+use crate::metadata::{Metadata, Node, node_name, node_port};
 use crate::operations::Operator;
 use crate::peers::{MachineState, UNREACHABLE_AFTER};
 use crate::restore_points::{self, Cursor};
 use crate::store::Update;
-use crate::{growth, replicas};
+use crate::{growth, nodes, repairs, replicas};
 
 const INTERVAL: Duration = Duration::from_millis(500);
 
@@ -33,6 +34,9 @@ const UNFINISHED_MAX: Duration = Duration::from_secs(5);
 
 /// How long the active writer's supervisor may be unreachable before another writer takes over.
 const TAKE_OVER_AFTER: Duration = Duration::from_secs(10);
+
+/// How long a running node's log must be missing. Its directory may just be moved with it.
+const MISSING_LOG_AFTER: Duration = Duration::from_secs(1);
 
 /// How many discarded ranges the metadata keeps. The restore point files keep all.
 const DISCARDED_MAX: usize = 32;
@@ -50,6 +54,9 @@ pub(crate) struct Maintenance {
 
 /// Adds what only this machine knows to the metadata, if there is any.
 pub(crate) fn share_local_state(context: &Context) -> Result<()> {
+    if context.is_alone() {
+        return Ok(());
+    }
     let marks = WalHistory::marks(&context.dir.directory.join(&context.own.name));
     let taken = context.directory.lock().taken_resets();
     let regions = RegionList::load(&context.dir.directory).ok().filter(|it| it.revision > 0);
@@ -71,7 +78,7 @@ pub(crate) fn share_local_state(context: &Context) -> Result<()> {
         replicas::apply_configuration(context, metadata);
         let own = &context.own;
         // A machine that has missed an edit of the configuration must not undo a later resize.
-        let has_primary = context.last_writer().is_some_and(|(_, it)| it == own.name);
+        let has_primary = context.is_in_charge();
         metadata.resize.take_if(|it| has_primary && it.from != context.config.database.compute);
         for node in metadata.nodes.iter_mut().filter(|node| node.machine == own.name) {
             let port = node_port(&context.config, node.position);
@@ -119,13 +126,16 @@ impl Maintenance {
                 let founded = found_cluster(context);
                 results.extend((!is_early).then_some(founded));
             } else {
-                results.push(context.disks.check().map_err(Into::into));
+                results.push(nodes::record_logs(context));
                 context.write_directory();
                 context.dir.running().iter().for_each(quorate_cluster::clients::log_migration);
                 results.push(self.take_over(context));
                 results.push(share_local_state(context));
                 results.push(operator.take_over_orphans());
-                results.push(self.share_restore_points(context));
+                results.push(match context.is_alone() {
+                    true => self.inspect_nodes(context),
+                    false => self.share_restore_points(context),
+                });
             }
             let problems: Vec<_> =
                 results.iter().flat_map(|it| it.as_ref().err()).map(ToString::to_string).collect();
@@ -145,6 +155,25 @@ impl Maintenance {
             self.conditions.remove(name);
         }
         has_held
+    }
+
+    /// Finds the nodes that another process has stopped running, and one whose log is gone.
+    fn inspect_nodes(&mut self, context: &Context) -> Result<()> {
+        let Metadata { nodes, repairs_paused, .. } = context.metadata()?;
+        let home = |name: &str| context.dir.directory.join(name);
+        let mut elsewhere = context.orders.lock().elsewhere.clone();
+        elsewhere.retain(|name| is_locked(&home(name)).unwrap_or(true));
+        let is_running = |node: &&Node| context.processes.lock().contains_key(&node.name);
+        let mut running = nodes.iter().filter(is_running);
+        let missing = running.find(|node| !node.is_new && has_no_log(&home(&node.name)));
+        // A running repair may be copying from that node.
+        let may_stop = !repairs_paused && repairs::running(context).is_empty();
+        let has_lasted = self.has_held("log", missing.is_some() && may_stop, MISSING_LOG_AFTER);
+        context.order(|orders| {
+            orders.elsewhere = elsewhere;
+            orders.missing_log = missing.filter(|_| has_lasted).map(|node| node.name.clone());
+        });
+        Ok(())
     }
 
     /// Completes an update whose proposer has failed, so that all machines agree on its outcome.

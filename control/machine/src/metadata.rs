@@ -101,6 +101,9 @@ pub(crate) struct Node {
     pub(crate) disk: Voter,
     /// A replacement votes on the metadata once the node that it replaces is retired.
     pub(crate) is_voter: bool,
+    /// Whether it may still create its log. With several machines, its vote has that instead.
+    #[serde(skip)]
+    pub(crate) is_new: bool,
 }
 
 /// A read replica.
@@ -150,7 +153,7 @@ impl Metadata {
         let hosts = machines.into_iter().flat_map(|it| std::iter::repeat_n(it, it.nodes));
         for (position, machine) in hosts.enumerate() {
             let disk = disk(&metadata.next_node_name(&machine.name))?;
-            metadata.add_node(config, machine, (position, 0), disk);
+            metadata.add_node(Node { disk, ..metadata.next_node(config, machine, (position, 0)) });
         }
         metadata.nodes.iter_mut().for_each(|node| node.is_voter = true);
         metadata.name_founding();
@@ -186,7 +189,7 @@ impl Metadata {
         self.voters_in(&old.zone).nth(NODES_PER_ZONE).is_none().then_some(&old.zone)
     }
 
-    fn voters_in(&self, zone: &str) -> impl Iterator<Item = &Node> {
+    pub(crate) fn voters_in(&self, zone: &str) -> impl Iterator<Item = &Node> {
         self.nodes.iter().filter(move |node| node.is_voter && node.zone == zone)
     }
 
@@ -219,22 +222,15 @@ impl Metadata {
         node_name(machine, self.node_counts.get(machine).map_or(1, |count| count + 1))
     }
 
-    /// Adds a node, in place of any earlier one at its position.
-    pub(crate) fn add_node(
-        &mut self,
+    /// Returns the next node of `machine`, without its disk.
+    pub(crate) fn next_node(
+        &self,
         config: &ClusterConfig,
         machine: &Machine,
         (position, incarnation): (usize, u32),
-        disk: Voter,
-    ) {
-        let name = self.next_node_name(&machine.name);
-        *self.node_counts.entry(machine.name.clone()).or_default() += 1;
-        if let Some(highest) = self.incarnations.get_mut(position) {
-            *highest = incarnation;
-        }
-        self.nodes.retain(|node| node.position != position);
-        self.nodes.push(Node {
-            name,
+    ) -> Node {
+        Node {
+            name: self.next_node_name(&machine.name),
             machine: machine.name.clone(),
             zone: machine.zone.clone(),
             host: machine.host.clone(),
@@ -242,9 +238,20 @@ impl Metadata {
             revision: 0,
             position,
             incarnation,
-            disk,
+            disk: 0,
             is_voter: false,
-        });
+            is_new: false,
+        }
+    }
+
+    /// Adds a node, in place of any earlier one at its position.
+    pub(crate) fn add_node(&mut self, node: Node) {
+        *self.node_counts.entry(node.machine.clone()).or_default() += 1;
+        if let Some(highest) = self.incarnations.get_mut(node.position) {
+            *highest = node.incarnation;
+        }
+        self.nodes.retain(|other| other.position != node.position);
+        self.nodes.push(node);
     }
 }
 

@@ -4,79 +4,116 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use quorate_api::route::{Call, Route};
-use quorate_cluster::cluster::ClusterError;
-use quorate_cluster::cluster::request::{Answer, Disk, Request, Supervisor};
-use quorate_cluster::{Result, bail, fault};
-use quorate_plane::register::Voter;
+use quorate_cluster::cluster::process::last_words;
+use quorate_cluster::cluster::{ClusterError, ReservedPort, unused_name};
+use quorate_cluster::poll::poll_until;
+use quorate_cluster::{Result, fault, logs};
+use quorate_core::id::SegmentId;
+use quorate_plane::healing::Trouble;
+use quorate_volume::cluster_file::{NAMES, has_log};
 
 use crate::config::Machine;
 use crate::context::Context;
+use crate::events::SupervisorEvent;
 use crate::metadata::{Metadata, NODES, Node};
 use crate::ownership::Owner;
-use crate::store::Update;
+use crate::stored;
+
+mod provisioner;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use provisioner::Provisioner;
 
 /// How long a machine may take to create a node's directory.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(10);
 
-impl Supervisor for Owner {
-    fn request(&self, request: &Request) -> Result<Answer, ClusterError> {
-        carry_out(self, request).map_err(|error| match error.downcast() {
-            Ok(own) => *own,
-            Err(other) => ClusterError::Said { words: other.to_string() },
-        })
-    }
+/// How long the supervisor's loop may take to start a new node, or to remove one.
+const PROCESS_TIMEOUT: Duration = Duration::from_secs(20);
 
-    fn stop_writer(&self, name: &str) -> Result<()> {
-        if name != self.context.own.name {
-            bail!(Refused, "it runs on another machine");
-        }
-        self.context.order(|orders| orders.hand_over = true);
-        Ok(())
-    }
-
-    fn resume_after_loss(&self) -> Result<()> {
-        let lost = self.context.lost.lock().clone();
-        let change = &|metadata: &mut Metadata| {
-            metadata.nodes.iter_mut().for_each(|node| node.is_voter &= !lost.contains(&node.disk));
-            metadata.is_stopped = false;
-        };
-        self.context.apply(&Update { change, initial: None, lost: lost.clone() })?;
-        Ok(())
-    }
-
-    fn stop(&self) -> Result<()> {
-        self.context.order(|orders| orders.leave = true);
-        Ok(())
-    }
+fn is_disk(node: &Node, disk: SegmentId) -> bool {
+    (node.position, node.incarnation) == (disk.position.index(), disk.incarnation.get())
 }
 
-fn is_disk(node: &Node, disk: Disk) -> bool {
-    (node.position, node.incarnation) == (disk.position, disk.incarnation)
-}
-
-fn carry_out(owner: &Owner, request: &Request) -> Result<Answer> {
-    let mut answer = Answer { name: request.name.clone(), ..Answer::default() };
-    if let Some(is_paused) = request.pause {
-        owner.update(&|metadata| metadata.repairs_paused = is_paused)?;
-    } else if let Some(keep) = &request.keep {
-        owner.update(&|metadata| {
-            metadata.nodes.retain(|node| keep.iter().any(|disk| is_disk(node, *disk)));
-            if metadata.nodes.len() <= NODES {
-                metadata.nodes.iter_mut().for_each(|node| node.is_voter = true);
-            }
+/// Records which nodes have created their logs. They must never create another (pitfall 27).
+pub(crate) fn record_logs(context: &Context) -> Result<()> {
+    context.disks.check()?;
+    let has_created = |node: &Node| node.is_new && has_log(&context.dir.directory, &node.name);
+    if context.metadata()?.nodes.iter().any(has_created) {
+        context.update(&|metadata| {
+            metadata.nodes.iter_mut().for_each(|node| node.is_new &= !has_created(node));
         })?;
-    } else if let Some((old, new)) = request.old.zip(request.new) {
-        let node = provide(owner, old, new)?;
-        (answer.address, answer.revision) = (Some(node.address()), node.revision);
     }
-    Ok(answer)
+    Ok(())
 }
 
-/// Returns the node with the disk `new`, which is added in the zone of position `old` if necessary.
-fn provide(owner: &Owner, old: usize, new: Disk) -> Result<Node> {
+/// Removes all nodes except those to `keep`. Their directories remain for inspection.
+fn retire(owner: &Owner, keep: &[SegmentId]) -> Result<()> {
     let context = &*owner.context;
+    let is_kept = |node: &Node| keep.iter().any(|disk| is_disk(node, *disk));
+    let before = context.metadata()?.nodes;
+    let after = owner.update(&|metadata| {
+        metadata.nodes.retain(is_kept);
+        if metadata.nodes.len() <= NODES {
+            metadata.nodes.iter_mut().for_each(|node| node.is_voter = true);
+        }
+    })?;
+    let retired = before.into_iter().filter(|node| !is_kept(node));
+    let names = Vec::from_iter(retired.map(|node| node.name));
+    poll_until(PROCESS_TIMEOUT, || {
+        names.iter().all(|name| !context.processes.lock().contains_key(name))
+    });
+    let is_used = |port: &ReservedPort| after.nodes.iter().any(|it| it.address() == port.address);
+    context.ports.lock().retain(is_used);
+    if !names.is_empty() {
+        context.report(SupervisorEvent::Retired(names));
+    }
+    Ok(())
+}
+
+/// Returns the node with the disk `new` once it may be proposed in place of position `old`.
+fn provide(owner: &Owner, old: usize, new: SegmentId) -> Result<Node> {
+    let context = &*owner.context;
+    let (node, is_added) = enlist(owner, old, new)?;
+    if context.is_alone() {
+        await_log(context, &node)?;
+    } else {
+        // Until the machine has published its new disk, the node would look lost.
+        poll_until(CREATE_TIMEOUT, || !context.is_lost(&node));
+    }
+    if is_added {
+        context.report(SupervisorEvent::Provided(node.name.clone()));
+    }
+    Ok(node)
+}
+
+/// Waits until `node` runs, and its log is recorded. Otherwise a later start could treat it as new.
+fn await_log(context: &Context, node: &Node) -> Result<()> {
+    let Node { name, .. } = node;
+    let is_ready = || {
+        let is_recorded = |metadata: Metadata| {
+            metadata.nodes.iter().any(|other| other.name == *name && !other.is_new)
+        };
+        let is_starting = context.published.get().troubles.get(name) == Some(&Trouble::Unsteady);
+        let has_log = record_logs(context).is_ok() && context.metadata().is_ok_and(is_recorded);
+        has_log && context.processes.lock().contains_key(name) && !(node.is_new && is_starting)
+    };
+    context.order(|orders| orders.awaited = Some(name.clone()));
+    let has_ended = poll_until(PROCESS_TIMEOUT, || context.is_lost(node) || is_ready());
+    context.order(|orders| orders.awaited = None);
+    if context.is_lost(node) {
+        return Err(ClusterError::DiskLost { name: name.clone() }.into());
+    }
+    let output = || last_words(&context.dir.directory.join(name).join(logs::FILE));
+    if has_ended { Ok(()) } else { Err(format!("{name} does not start: {}", output()).into()) }
+}
+
+/// Returns the node with the disk `new`, and whether it had to be added.
+fn enlist(owner: &Owner, old: usize, new: SegmentId) -> Result<(Node, bool)> {
+    let context = &*owner.context;
+    let (position, incarnation) = (new.position.index(), new.incarnation.get());
     let find = |it: &Metadata| it.nodes.iter().find(|node| is_disk(node, new)).cloned();
-    let is_unused = |it: &Metadata| it.incarnations.get(new.position) < Some(&new.incarnation);
+    let is_unused = |it: &Metadata| it.incarnations.get(position) < Some(&incarnation);
     let metadata = context.metadata()?;
     if let Some(node) = find(&metadata) {
         let lost = ClusterError::DiskLost { name: node.name.clone() };
@@ -88,48 +125,67 @@ fn provide(owner: &Owner, old: usize, new: Disk) -> Result<Node> {
             *context.failed_placement.lock() = Some((old, node.machine.clone()));
         }
         let is_unusable = is_astray || is_abandoned || context.is_lost(&node);
-        return if is_unusable { Err(lost.into()) } else { Ok(node) };
+        return if is_unusable { Err(lost.into()) } else { Ok((node, false)) };
     }
-    let (machine, used) = (choose(context, &metadata, old)?, || {
-        let name = new.id().map(|id| id.to_string()).unwrap_or_default();
-        ClusterError::DiskLost { name }
-    });
+    let (machine, zone) = choose(context, &metadata, old)?;
+    let used = || ClusterError::DiskLost { name: new.to_string() };
     if !is_unused(&metadata) {
         return Err(used().into());
     }
-    let name = metadata.next_node_name(&machine.name);
-    let disk: Voter = match context.peer(&machine.name) {
-        Some(peer) => peer.client.call(Route::PeerDisk, &Call::with(&name), CREATE_TIMEOUT)?,
-        None => context.disks.create(&name)?,
-    };
+    let next = metadata.next_node(&context.config, machine, (position, incarnation));
+    let node = create(context, &metadata, Node { zone, ..next.clone() })?;
     let metadata = owner.update(&|metadata| {
-        if is_unused(metadata) && metadata.next_node_name(&machine.name) == name {
-            metadata.add_node(&context.config, machine, (new.position, new.incarnation), disk);
+        if is_unused(metadata) && metadata.next_node_name(&machine.name) == next.name {
+            metadata.add_node(node.clone());
         }
     })?;
-    let node = find(&metadata).ok_or_else(used)?;
-    // Until the machine has published its new disk, the node would look lost.
-    quorate_cluster::poll::poll_until(CREATE_TIMEOUT, || !context.is_lost(&node));
-    Ok(node)
+    Ok((find(&metadata).ok_or_else(used)?, true))
 }
 
-/// Chooses the machine for the successor of the node at position `old`.
+/// Gives `node` a disk. On a cluster's only machine, it also gets its zone's name and a free port.
+fn create(context: &Context, metadata: &Metadata, node: Node) -> Result<Node> {
+    if let Some(peer) = context.peer(&node.machine) {
+        let disk = peer.client.call(Route::PeerDisk, &Call::with(&node.name), CREATE_TIMEOUT)?;
+        return Ok(Node { disk, ..node });
+    }
+    if !context.is_alone() {
+        return Ok(Node { disk: context.disks.create(&node.name)?, ..node });
+    }
+    let is_taken = |name: &str| metadata.nodes.iter().any(|other| other.name == name);
+    let reserved = ReservedPort::any()?;
+    let port = reserved.address.port();
+    context.ports.lock().push(reserved);
+    Ok(Node {
+        name: unused_name(&context.dir.directory, &node.zone, is_taken),
+        port,
+        disk: stored::disk(node.position, node.incarnation),
+        is_new: true,
+        ..node
+    })
+}
+
+/// Chooses the machine and the zone for the successor of the node at position `old`.
 pub(crate) fn choose<'a>(
     context: &'a Context,
     metadata: &Metadata,
     old: usize,
-) -> Result<&'a Machine> {
+) -> Result<(&'a Machine, String)> {
     let others = || metadata.nodes.iter().filter(|it| it.position != old && !context.is_lost(it));
     let storage = || {
         context.config.machines.iter().filter(|machine| {
             machine.nodes > 0 || context.config.repair.spares.contains(&machine.name)
         })
     };
-    let emptiest = || {
-        let count = |zone: &&String| others().filter(|node| node.zone == **zone).count();
-        storage().map(|machine| &machine.zone).min_by_key(count)
+    // A cluster's only machine has all zones.
+    let zones = |machine: &'a Machine| match context.is_alone() {
+        true => Vec::from_iter(NAMES.iter().map(|(_, zone)| *zone)),
+        false => vec![&*machine.zone],
     };
-    let zone = metadata.successor_zone(old);
+    let emptiest = || {
+        let count = |zone: &&str| others().filter(|node| node.zone == *zone).count();
+        storage().flat_map(zones).min_by_key(count)
+    };
+    let zone = metadata.successor_zone(old).map(String::as_str);
     let zone =
         zone.or_else(emptiest).ok_or_else(|| fault!(Refused, "no machine has storage nodes"))?;
     let is_up = |it: &Machine| context.state_of(&it.name).is_some_and(|state| !state.is_leaving);
@@ -149,7 +205,8 @@ pub(crate) fn choose<'a>(
             context.state_of(&machine.name).is_some_and(|state| state.condition.is_disk_full());
         (!is_full, failed != Some((old, machine.name.clone())), !is_failing(machine), room(machine))
     };
-    storage().filter(|it| it.zone == *zone && is_up(it)).max_by_key(rank).ok_or_else(|| {
+    let best = storage().filter(|it| zones(it).contains(&zone) && is_up(it)).max_by_key(rank);
+    best.map(|machine| (machine, zone.into())).ok_or_else(|| {
         fault!(Unavailable, "no storage machine of zone `{zone}` is reachable, so the replacement \
             node has nowhere to run";
             "start `quorate serve` there. Its data directory may be empty")

@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use quorate_api::operation::{Claim, Task, now};
 use quorate_api::{ApiError, ErrorCode};
-use quorate_local::confirm;
 use quorate_plane::SOUND;
 
 use crate::context::Context;
 use crate::metadata::Metadata;
+use crate::operations::confirm;
 
 /// This machine's supervisor, on behalf of one operation.
 #[derive(Clone, Debug)]

@@ -15,9 +15,11 @@ use quorate_plane::register::{Entry, Version};
 use quorate_plane::standby::WriterState;
 use quorate_postgres::restore_points::now as wall_time;
 use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_wire::identity::CertifiedRole;
 use serde::{Deserialize, Serialize};
 
 use crate::condition::Condition;
+use crate::config::{ClusterConfig, Machine};
 use crate::disks::DiskState;
 use crate::identity::{FOREIGN, is_foreign};
 use crate::metadata::Metadata;
@@ -151,7 +153,18 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
-    pub(crate) fn new(name: &str, client: Client, operator: Client) -> Self {
+    /// Returns the machines of `config` other than `own`.
+    pub(crate) fn all(config: &ClusterConfig, own: &Machine) -> Result<Vec<Self>, String> {
+        let peer = |machine: &Machine| {
+            let address = machine.host.address(config.ports.api);
+            let client = |role| config.credentials(role).map(|own| Client::new(address, own));
+            let writer = client(CertifiedRole::Writer)?;
+            Ok(Self::new(&machine.name, writer, client(CertifiedRole::Operator)?))
+        };
+        config.machines.iter().filter(|machine| machine.name != own.name).map(peer).collect()
+    }
+
+    fn new(name: &str, client: Client, operator: Client) -> Self {
         let client = Arc::new(client);
         let tunnels = Tunnels::new(Arc::clone(&client));
         Self {

@@ -1,21 +1,41 @@
-//! Admits repairs, one in the cluster at a time. The repair lock covers only one machine.
+//! Runs repairs, one in the cluster at a time.
 
 use std::thread;
 use std::time::Duration;
 
-use quorate_api::operation::{Journal, Operation, Record};
+use quorate_admin::manual_repair::{self, RepairEvent, RepairReport, RepairRequest};
+use quorate_admin::repair::Progress;
+use quorate_api::operation::{Journal, Operation, Record, Task};
 use quorate_api::route::{Call, Route};
+use quorate_cluster::locate::Target;
 use quorate_cluster::poll::poll_until;
 use quorate_cluster::{Result, bail};
-use quorate_local::api::RepairOptions;
-use quorate_local::{AUTOMATIC, HealingEvent, REPAIR, StorageHost};
-use quorate_plane::healing::{NodeView, Trouble};
+use quorate_core::id::Position;
+use quorate_local::api::{RepairOptions, repair_step};
+use quorate_local::crash_point;
 use quorate_plane::register::Voters;
 use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_runtime::hosts;
+use quorate_volume::membership::in_flight;
+use quorate_wire::config::FIRST;
+use quorate_wire::wire::members::GroupMembers;
 
+use crate::config::on_machine;
 use crate::context::Context;
+use crate::events::SupervisorEvent;
 use crate::metadata::Node;
-use crate::nodes;
+use crate::nodes::Provisioner;
+use crate::operations::confirm;
+use crate::ownership::Owner;
+
+/// The start of the ID of a repair that no operator has asked for.
+pub(crate) const AUTOMATIC: &str = "automatic-";
+
+/// The `kind` of a repair.
+pub(crate) const REPAIR: &str = "repair";
+
+/// How long a pause waits for the automatic repair to stop.
+const PAUSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long a cancelled repair may take to stop. It may be waiting for a vote on the metadata.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(45);
@@ -29,47 +49,57 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause before the other machines' states are read again.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-impl StorageHost for Context {
-    fn nodes(&self) -> Vec<NodeView<String>> {
-        let Some(entry) = self.store.chosen() else { return Vec::new() };
-        let view = |node: &Node| {
-            let found = self.state_of(&node.machine);
-            let found = found.and_then(|state| state.troubles.get(&node.name).copied());
-            NodeView {
-                name: node.name.clone(),
-                trouble: self.is_lost(node).then_some(Trouble::DiskLost).or(found),
-                must_leave: entry.value.misplaced().any(|misplaced| misplaced == node),
-                has_room: nodes::choose(self, &entry.value, node.position).is_ok(),
-            }
-        };
-        entry.value.nodes.iter().map(view).collect()
+/// Runs the repair that `options` describe.
+pub(crate) fn run(owner: &Owner, options: RepairOptions, task: &Task) -> Result<Vec<RepairReport>> {
+    let context = &*owner.context;
+    take_turn(context, &task.id(), &options)?;
+    let nodes = context.metadata()?.nodes;
+    let named = nodes.iter().filter(|node| options.lost.iter().any(|text| is_named(node, text)));
+    named.clone().try_for_each(|node| check_reachable(context, node))?;
+    let disks = named.map(|node| node.disk).collect();
+    if !context.is_alone() {
+        // Those machines may have brought newer metadata.
+        check_survivors(&context.metadata()?.nodes, &disks)?;
     }
-
-    fn is_paused(&self) -> bool {
-        self.store.chosen().is_none_or(|entry| entry.value.repairs_paused)
+    let RepairOptions { member, revert, lost, timeout_seconds } = options;
+    let timeout = Duration::from_secs(timeout_seconds);
+    let request =
+        RepairRequest { group: FIRST, member, revert, lost, replacements: Vec::new(), timeout };
+    let target = Target::new(context.dir.clone(), None);
+    let is_changing = |it: &GroupMembers| in_flight(&it.membership).is_some() || !it.is_settled;
+    if revert && target.connect()?.members()?.groups.iter().any(is_changing) {
+        pause(owner, true)?;
+        task.report(repair_step(&request, RepairEvent::AutomaticRepairPaused));
     }
-
-    fn is_busy(&self) -> bool {
-        let has_primary = self.last_writer().is_some_and(|(_, machine)| machine == self.own.name);
-        !has_primary || !running(self).is_empty()
-    }
-
-    fn set_abandoned(&self, nodes: Vec<String>) {
-        *self.abandoned.lock() = nodes;
-    }
-
-    fn report(&self, event: HealingEvent) {
-        match event {
-            HealingEvent::Started(node) => {
-                tracing::warn!(node, "replacing a node that has failed or is misplaced")
-            }
-            HealingEvent::Blocked(lost) => {
-                tracing::error!(?lost, "too many disks are lost for an automatic repair");
-            }
-            // The operation logs its own outcome.
-            HealingEvent::Progress(_) => {}
+    let report = &mut |event| {
+        task.report(repair_step(&request, event));
+        if let RepairEvent::Progress(_, Progress::Begun(_)) = event {
+            crash_point("copying");
         }
-    }
+    };
+    let provisioner = &mut Provisioner::new(owner.clone(), disks, task.cancellation());
+    manual_repair::run(&target, &request, provisioner, &|| confirm(task).map(drop), report)
+}
+
+/// Pauses or resumes automatic repair. An operator's repair may follow a pause at once.
+pub(crate) fn pause(owner: &Owner, is_paused: bool) -> Result<()> {
+    let context = &*owner.context;
+    owner.update(&|metadata| metadata.repairs_paused = is_paused)?;
+    poll_until(PAUSE_TIMEOUT, || {
+        let running = context.operations.running(REPAIR);
+        let mut automatic = running.iter().filter(|id| is_paused && id.starts_with(AUTOMATIC));
+        automatic.all(|id| context.operations.cancel(id).is_none())
+    });
+    context.report(SupervisorEvent::Paused(is_paused));
+    Ok(())
+}
+
+/// Returns whether `text` is the name, the position or the segment ID of `node`.
+fn is_named(node: &Node, text: &str) -> bool {
+    let position = Position::new(node.position).map(|it| it.to_string());
+    let names = position.into_iter().flat_map(|it| [format!("{it}#{}", node.incarnation), it]);
+    let address = hosts::display(node.address());
+    names.chain([node.name.clone(), address]).any(|name| name.eq_ignore_ascii_case(text))
 }
 
 /// Returns the machine and the ID of each repair that a reachable machine runs.
@@ -84,14 +114,14 @@ pub(crate) fn running(context: &Context) -> Vec<(&str, String)> {
 ///
 /// A revert or a forced recovery first cancels repairs without a client. They would undo a
 /// revert, and they never finish without a write quorum.
-pub(crate) fn take_turn(context: &Context, own: &str, options: &RepairOptions) -> Result<()> {
+fn take_turn(context: &Context, own: &str, options: &RepairOptions) -> Result<()> {
     let (clock, has_priority) = (Clock::start(), options.revert || !options.lost.is_empty());
     while let Some((machine, id)) = running(context).into_iter().find(|(_, id)| id != own) {
         let is_it = |record: &Record| record.operation.id == id && record.is_adopted();
         let must_yield =
             has_priority && (id.starts_with(AUTOMATIC) || context.records().iter().any(is_it));
         if clock.now() > Timestamp::new(if must_yield { CANCEL_TIMEOUT } else { FINISH_TIMEOUT }) {
-            bail!(Conflict, "another repair is running on `{machine}`";
+            bail!(Conflict, "another repair is running{}", on_machine(machine);
                 "wait for it to finish, or interrupt its command");
         }
         if must_yield {
@@ -104,7 +134,7 @@ pub(crate) fn take_turn(context: &Context, own: &str, options: &RepairOptions) -
 
 /// Fails if the nodes that vote on the metadata, without the `lost` ones, may lack commits. The
 /// other `nodes` may run too, but an earlier forced recovery may have retired them.
-pub(crate) fn check_survivors(nodes: &[Node], lost: &Voters) -> Result<()> {
+fn check_survivors(nodes: &[Node], lost: &Voters) -> Result<()> {
     let voters = nodes.iter().filter(|node| node.is_voter);
     if 2 * voters.clone().filter(|node| !lost.contains(&node.disk)).count()
         >= voters.clone().count()
@@ -119,7 +149,7 @@ pub(crate) fn check_survivors(nodes: &[Node], lost: &Voters) -> Result<()> {
 
 /// Fails if the machine of a `node` that is declared lost does not respond. It may be running a
 /// newer state of the database, behind a partition or after an earlier forced recovery.
-pub(crate) fn check_reachable(context: &Context, node: &Node) -> Result<()> {
+fn check_reachable(context: &Context, node: &Node) -> Result<()> {
     let Node { name, machine, .. } = node;
     let Some(peer) = context.peer(machine) else { return Ok(()) };
     // A machine that has just started may not have been polled yet.

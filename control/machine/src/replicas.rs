@@ -8,8 +8,8 @@ use quorate_local::api::AddedReplica;
 use quorate_local::replica;
 use quorate_runtime::hosts;
 
+use crate::autoscaler::AUTOSCALER;
 use crate::compatibility;
-use crate::compute::AUTOSCALER;
 use crate::config::{Machine, REPLICAS_MAX};
 use crate::context::Context;
 use crate::metadata::{Metadata, Replica};
@@ -38,7 +38,9 @@ pub(crate) fn add(owner: &Owner, named: Option<&str>, task: &Task) -> Result<Add
     let Replica { name, .. } = find(&metadata).ok_or_else(|| {
         fault!(Refused, "the cluster has {REPLICAS_MAX} replicas, which is the limit"; "remove one")
     })?;
-    task.notify(&format!("starting {name} on `{}`", machine.name));
+    if !context.is_alone() {
+        task.notify(&format!("starting {name} on `{}`", machine.name));
+    }
     let (name, _) = replica::wait_until_open(&context.dir, name, &|it| task.notify(it))?;
     let address = hosts::display(machine.host.address(context.config.ports.read_only));
     Ok(AddedReplica { name, address })
@@ -46,6 +48,7 @@ pub(crate) fn add(owner: &Owner, named: Option<&str>, task: &Task) -> Result<Add
 
 pub(crate) fn remove(owner: &Owner, name: &str) -> Result<()> {
     let context = &*owner.context;
+    replica::configured(&context.dir)?;
     let found = context.metadata()?.replicas.into_iter().find(|replica| replica.name == name);
     let found = found
         .ok_or_else(|| Fault::parse(FaultCode::NotFound, &replica::unknown(&context.dir, name)))?;
@@ -110,7 +113,7 @@ pub(crate) fn push(
             && !slots.iter().any(|it| it.exists())
     };
     let name = earlier.or_else(|| (1_u64..).map(|number| format!("reader{number}")).find(is_free));
-    let name = name.filter(|_| metadata.replicas.len() < REPLICAS_MAX);
+    let name = name.filter(|_| context.is_alone() || metadata.replicas.len() < REPLICAS_MAX);
     metadata.replicas.extend(name.map(|name| Replica {
         name,
         machine: machine.name.clone(),

@@ -2,10 +2,8 @@
 //! machine that runs them.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use quorate_admin::cluster_status::ClusterStatus;
 use quorate_admin::direct_status::connection_strings;
 use quorate_admin::postgres_status::{PostgresStatus, ReplicaList, WaitReport};
@@ -16,8 +14,8 @@ use quorate_api::tunnel::Destination;
 use quorate_api::{ApiError, ErrorCode};
 use quorate_cluster::Result;
 use quorate_cluster::direct::{address, replica_offsets};
-use quorate_local::api::{OperationRequest, to_json, unknown_operation};
-use quorate_local::{Controller, read_logs};
+use quorate_local::api::{OperationRequest, query, to_json};
+use quorate_local::read_logs;
 use quorate_plane::operation::RECORD_TIMEOUT;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -29,13 +27,24 @@ use crate::health::HUNG_DISK;
 use crate::inspection::Inspection;
 use crate::metadata::Metadata;
 use crate::mirror::TunnelRequest;
-use crate::operations::{Operator, is_recovery};
+use crate::operations::Operator;
 use crate::peers::{Peer, StateRequest};
 use crate::remote::{HALT, WithMachines};
 use crate::{history, identity, restore_points};
 
 /// How long another machine may take to respond to a forwarded request. It starts none after that.
 const FORWARD_TIMEOUT: Duration = RECORD_TIMEOUT;
+
+fn unknown_operation(id: &str) -> ApiError {
+    ErrorCode::NotFound.error(format!(
+        "there is no recent operation with the ID {id}. Hint: if it was started, it is not among \
+         the last 64. Check `quorate status`"
+    ))
+}
+
+fn no_other_machines() -> ApiError {
+    ErrorCode::NotFound.error("a local cluster has no other machines")
+}
 
 impl Service for Operator {
     fn call(&self, route: Route, call: &Call) -> Result<Value, ApiError> {
@@ -48,6 +57,9 @@ impl Service for Operator {
 
     fn tunnel(&self, call: &Call) -> Result<Destination, ApiError> {
         let context = &*self.context;
+        if context.is_alone() {
+            return Err(no_other_machines());
+        }
         if call.id == HISTORY {
             return history::destination(context);
         }
@@ -68,36 +80,38 @@ impl Operator {
     fn respond(&self, route: Route, call: &Call) -> Result<Value> {
         let context = &*self.context;
         match route {
+            _ if context.is_alone() && route.is_between_machines() => {
+                Err(no_other_machines().into())
+            }
+            Route::Version if context.is_alone() => query(&context.dir, route),
             Route::Version => Ok(json!({
                 "version": env!("CARGO_PKG_VERSION"),
                 "machine": context.own.name,
                 "is_cut_off": context.condition.lock().cut_off.is_some(),
-                "is_stopped": self.is_stopped(),
+                "is_stopped": context.halt().is_some(),
                 HALT: context.halt(),
                 HISTORY: history::roster(context).map(|roster| roster.keeper),
             })),
-            Route::Description | Route::Regions => self.executor.query(route),
+            Route::Description | Route::Regions => query(&context.dir, route),
             Route::Status | Route::Members | Route::Postgres | Route::Replicas => self.query(route),
             Route::Import => match context.peer(context.coordinator()) {
                 Some(peer) if !call.is_forwarded => Ok(forward(peer, route, call)?),
-                Some(_) | None => self.executor.query(route),
+                Some(_) | None => query(&context.dir, route),
             },
             Route::Operations => to_json(self.reports()),
             Route::Logs => to_json(read_logs(&context.dir.directory, &call.parse()?)?),
-            Route::CloneLease => self.executor.record_lease(call.parse()?),
+            Route::CloneLease => to_json(context.backtracks.record_lease(call.parse()?)?),
             Route::StartOperation if identity::is_outnumbered(context) => {
                 Err(ErrorCode::Unavailable.error(identity::OUTNUMBERED).into())
             }
             Route::StartOperation => {
                 let request = OperationRequest::of(call)?;
-                let is_here = call.is_forwarded || is_recovery(&request);
+                let is_here = call.is_forwarded || self.is_recovery(&request);
                 context.metadata()?;
                 match context.peer(context.coordinator()).filter(|_| !is_here) {
                     Some(peer) => Ok(forward(peer, route, call)?),
                     None => {
-                        let unshared =
-                            is_recovery(&request).then(|| Arc::new(Mutex::new(Vec::new())) as _);
-                        self.start(unshared.unwrap_or_else(|| self.journal()), call, request)?;
+                        self.start(call, request)?;
                         to_json(context.operations.report(&call.id, &context.records()))
                     }
                 }
@@ -156,15 +170,18 @@ impl Operator {
         Ok(response.and_then(Result::ok).unwrap_or(recorded))
     }
 
-    /// Answers a query, with what a local cluster does not have.
+    /// Answers a query, with what concerns several machines.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other queries need no change")]
     fn query(&self, route: Route) -> Result<Value> {
         let context = &*self.context;
+        if context.is_alone() {
+            return query(&context.dir, route);
+        }
         // The nodes and the writer that it would describe are not its own.
         if identity::is_outnumbered(context) {
             return Err(ErrorCode::Unavailable.error(identity::OUTNUMBERED).into());
         }
-        let (metadata, response) = (context.metadata()?, self.executor.query(route)?);
+        let (metadata, response) = (context.metadata()?, query(&context.dir, route)?);
         let machines = context.summaries();
         let halt = metadata.halt(&context.config);
         match route {

@@ -82,6 +82,22 @@ impl Store {
         })
     }
 
+    /// Returns a store without voters, which only [`Self::replace`] changes.
+    pub(crate) fn unreplicated(metadata: Metadata, disks: Arc<Disks>) -> Self {
+        Self {
+            disks,
+            peers: Vec::new(),
+            chosen: Mutex::new(Some(Arc::new(Entry::unreplicated(metadata)))),
+            founding_of_disks: None,
+            is_unsaved: Mutex::new(false),
+            round: Mutex::new(0),
+        }
+    }
+
+    pub(crate) fn replace(&self, metadata: Metadata) {
+        *self.chosen.lock() = Some(Arc::new(Entry::unreplicated(metadata)));
+    }
+
     /// Returns the newest entry that this machine knows to be chosen.
     pub(crate) fn chosen(&self) -> Option<Arc<Entry<Metadata>>> {
         self.chosen.lock().clone()

@@ -109,8 +109,6 @@ pub enum Input<'a> {
     Elapsed(Duration),
     /// The current intent.
     Intent(&'a Intent),
-    /// The process of this slot was running before the agent started.
-    Adopted(&'a Slot),
     /// A process has completed its start.
     Ready(&'a str),
     /// A process has exited, or could not be started.
@@ -222,10 +220,6 @@ impl Agent {
                 self.processes.values_mut().for_each(|process| process.pass(elapsed));
             }
             Input::Intent(intent) => return self.reconcile(bug, intent),
-            Input::Adopted(slot) => {
-                let process = Supervised::new(slot, Phase::Up(Duration::ZERO));
-                self.processes.insert(slot.name.clone(), process);
-            }
             Input::Ready(name) => {
                 if let Some(process) = self.processes.get_mut(name)
                     && process.phase == Phase::Starting

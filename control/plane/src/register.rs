@@ -55,6 +55,13 @@ pub struct Entry<T> {
     pub value: T,
 }
 
+impl<T> Entry<T> {
+    /// Returns the entry of a `value` that has one owner, and so needs no votes.
+    pub fn unreplicated(value: T) -> Self {
+        Self { version: Version { ballot: Ballot::default(), step: 0 }, previous: None, value }
+    }
+}
+
 /// A proposer's message to a voter.
 #[derive(Clone, Debug, Deserialize, Hash, PartialEq, Serialize)]
 pub enum Request<T> {

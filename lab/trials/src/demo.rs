@@ -7,8 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_admin::repair::ReplacementError;
-use quorate_cluster::cluster::writer_process::WriterChild;
-use quorate_cluster::cluster::{Cluster, ClusterError};
+use quorate_cluster::cluster::ClusterError;
 use quorate_core::epoch::VolumeEpoch;
 use quorate_core::id::{PageId, Position};
 use quorate_core::lsn::Lsn;
@@ -20,6 +19,7 @@ use quorate_wire::consistency::Consistency;
 use quorate_wire::wire::client::ClientRefusal;
 use serde::Serialize;
 
+use crate::launcher::{Cluster, WriterChild};
 use crate::pg::{self, Site};
 use crate::stats::millis;
 use crate::timing::{elapsed, timed};

@@ -4,7 +4,7 @@
 //!   write.
 //! - [`bench`](mod@bench) measures the volume, and [`demo`] walks through its failure handling.
 //! - [`pg`] has the fault tests and benchmarks of PostgreSQL on a volume.
-//! - [`results`], [`scratch`] and [`stats`] are what they share.
+//! - [`launcher`], [`results`], [`scratch`] and [`stats`] are what they share.
 //!
 //! No product crate depends on this one.
 #![forbid(unsafe_code)]
@@ -12,6 +12,7 @@
 pub mod bench;
 pub mod demo;
 pub mod deployment;
+pub mod launcher;
 pub mod machines;
 pub mod pg;
 mod pipeline;

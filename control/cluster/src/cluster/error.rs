@@ -5,15 +5,22 @@ use std::path::PathBuf;
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use quorate_core::id::Position;
-use quorate_runtime::env::is_full;
+use quorate_runtime::config_file::ConfigFileError;
 use quorate_runtime::tls::IssueError;
 use quorate_volume::client::ClientError;
-use quorate_volume::status::StatusError;
+use quorate_volume::cluster_file::{CLUSTER_FILE, NAMES};
 use quorate_wire::config::VolumeId;
 
-use super::{Absent, CLUSTER_FILE, ConfigError, ConfigFileError};
 use crate::locate::ClusterDir;
+
+/// A node that did not start with its cluster.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Absent {
+    /// Its name.
+    pub name: String,
+    /// The reason, as a message.
+    pub why: String,
+}
 
 /// An error in starting or supervising a local cluster.
 #[derive(Debug, thiserror::Error)]
@@ -27,9 +34,6 @@ pub enum ClusterError {
         /// The volume's pages per group.
         found: u64,
     },
-    /// The volume's configuration is invalid.
-    #[error(transparent)]
-    Config(#[from] ConfigError),
     /// A cluster with the same volume is running from another directory.
     #[error(
         "cannot start the cluster: a copy of it with the same volume {volume} is running from \
@@ -66,7 +70,7 @@ pub enum ClusterError {
     #[error(
         "cannot start the cluster: {left} of {} nodes are available, and a write quorum needs \
          4:{}",
-        super::NAMES.len(),
+        NAMES.len(),
         listed(.absent)
     )]
     TooFew {
@@ -113,44 +117,6 @@ pub enum ClusterError {
              processes that use them"
     )]
     NoPorts,
-    /// A node did not become ready in time.
-    #[error("node {position} did not respond within {waited:?}: {error}")]
-    NotReady {
-        /// The node's position.
-        position: Position,
-        /// The time waited.
-        waited: Duration,
-        /// The error of the last attempt.
-        error: StatusError,
-    },
-    /// Another repair is in progress.
-    #[error(
-        "another repair is in progress in {}, started by `quorate repair` or `quorate up`. \
-         Hint: wait for it to finish, or stop it; an interrupted repair resumes on the next \
-         run",
-        .directory.display()
-    )]
-    OtherSteward {
-        /// The cluster directory.
-        directory: PathBuf,
-    },
-    /// The nodes did not catch up with each other in time.
-    #[error("the nodes did not catch up within {waited:?}")]
-    NotLevel {
-        /// The time waited.
-        waited: Duration,
-    },
-    /// The cluster's supervisor is not running or does not respond.
-    #[error(
-        "the supervisor of the cluster in {} is not running or does not respond. Hint: start \
-         the cluster with `{}`",
-        .directory.display(),
-        ClusterDir::new(.directory).command("up")
-    )]
-    NotRunning {
-        /// The cluster directory.
-        directory: PathBuf,
-    },
     /// The cluster's supervisor could not carry out a request.
     #[error("the cluster's supervisor reported an error: {words}")]
     Said {
@@ -165,23 +131,6 @@ pub enum ClusterError {
         /// The error of the last attempt.
         error: ClientError,
     },
-    /// There is no such node.
-    #[error("the cluster has no node {position}")]
-    Unknown {
-        /// The requested position.
-        position: Position,
-    },
-}
-
-impl ClusterError {
-    /// Returns whether the cause is a full disk or an exhausted quota.
-    pub(super) fn is_full(&self) -> bool {
-        let (Self::File(ConfigFileError::Write { error, .. }) | Self::Io { error, .. }) = self
-        else {
-            return false;
-        };
-        is_full(error.kind())
-    }
 }
 
 /// Wraps an I/O error with the operation that failed.

@@ -19,13 +19,7 @@ use super::ClusterError;
 use super::error::doing;
 
 /// The supervisor's lock file. It outlives the lock, so its existence means nothing.
-const LOCK_NAME: &str = "cluster.lock";
-
-/// The file that is locked during a repair.
-const REPAIR_LOCK_NAME: &str = "steward.lock";
-
-/// The name of the file that is locked from a request to its answer.
-const REQUEST_LOCK_NAME: &str = "request.lock";
+pub const LOCK_NAME: &str = "cluster.lock";
 
 /// How often a contended lock is polled.
 const POLL: Duration = Duration::from_millis(10);
@@ -42,7 +36,7 @@ impl ClusterLock {
     /// # Errors
     /// [`ClusterError::Live`] when another process has it.
     pub fn take(directory: &Path) -> Result<Self, ClusterError> {
-        let file = locked(directory, LOCK_NAME).map_err(doing("locking the cluster directory"))?;
+        let file = locked(directory).map_err(doing("locking the cluster directory"))?;
         let file = file.ok_or_else(|| ClusterError::Live { directory: directory.to_path_buf() })?;
 
         Ok(Self { _file: file })
@@ -87,40 +81,6 @@ impl VolumeLock {
     }
 }
 
-/// The exclusive right to replace nodes of a cluster. Released on drop or process exit.
-#[derive(Debug)]
-pub struct RepairLock {
-    _file: LockedFile,
-}
-
-impl RepairLock {
-    /// Takes the lock of `directory`; `None` when another process has it.
-    pub fn take(directory: &Path) -> io::Result<Option<Self>> {
-        Ok(locked(directory, REPAIR_LOCK_NAME)?.map(|file| Self { _file: file }))
-    }
-}
-
-/// The exclusive right to send a request to the supervisor. There is only one request file and one
-/// answer file.
-#[derive(Debug)]
-pub(super) struct RequestLock {
-    _file: LockedFile,
-}
-
-impl RequestLock {
-    /// Waits for the lock. Returns `None` after the timeout `patience`.
-    pub(super) fn take(directory: &Path, patience: Duration) -> io::Result<Option<Self>> {
-        let clock = Clock::start();
-        while clock.now() < Timestamp::new(patience) {
-            if let Some(file) = locked(directory, REQUEST_LOCK_NAME)? {
-                return Ok(Some(Self { _file: file }));
-            }
-            thread::sleep(POLL);
-        }
-        Ok(None)
-    }
-}
-
 /// A file that this process has locked.
 #[derive(Debug)]
 struct LockedFile(Option<File>, Inode);
@@ -144,9 +104,9 @@ impl Drop for LockedFile {
     }
 }
 
-/// Returns the file `name` of `directory`, locked, or `None` when it is locked already.
-fn locked(directory: &Path, name: &str) -> io::Result<Option<LockedFile>> {
-    let (path, mut own) = (directory.join(name), OWN.lock());
+/// Returns the lock file of `directory`, locked, or `None` when it is locked already.
+fn locked(directory: &Path) -> io::Result<Option<LockedFile>> {
+    let (path, mut own) = (directory.join(LOCK_NAME), OWN.lock());
     if is_among(&own, &path) {
         return Ok(None);
     }
@@ -162,21 +122,9 @@ fn locked(directory: &Path, name: &str) -> io::Result<Option<LockedFile>> {
     }
 }
 
-/// Returns whether a process is replacing nodes of the cluster in `directory`.
-///
-/// # Errors
-/// Fails if the lock cannot be queried.
-pub fn is_being_repaired(directory: &Path) -> io::Result<bool> {
-    Ok(holder_of(directory, REPAIR_LOCK_NAME)?.is_some())
-}
-
 /// Returns the supervisor of the cluster in `directory`, if it is running.
 fn holder(directory: &Path) -> io::Result<Option<Pid>> {
-    holder_of(directory, LOCK_NAME)
-}
-
-fn holder_of(directory: &Path, name: &str) -> io::Result<Option<Pid>> {
-    let (path, own) = (directory.join(name), OWN.lock());
+    let (path, own) = (directory.join(LOCK_NAME), OWN.lock());
     if is_among(&own, &path) {
         return Ok(Some(rustix::process::getpid()));
     }
@@ -219,7 +167,7 @@ pub enum Stopped {
 /// Fails if the lock cannot be queried or the signal cannot be sent.
 pub fn stop(directory: &Path, patience: Duration) -> io::Result<Stopped> {
     let Some(pid) = holder(directory)? else { return Ok(Stopped::NotRunning) };
-    signal_holder(directory, pid, Signal::TERM)?;
+    terminate_holder(directory, pid)?;
     wait_until_stopped(directory, pid.as_raw_pid(), patience)
 }
 
@@ -238,19 +186,11 @@ pub fn wait_until_stopped(directory: &Path, pid: i32, timeout: Duration) -> io::
     Ok(Stopped::Ended(pid))
 }
 
-/// Notifies the supervisor of the cluster in `directory` of a request, with SIGUSR1. Returns
-/// whether a supervisor is running.
-pub(super) fn call(directory: &Path) -> io::Result<bool> {
-    let Some(pid) = holder(directory)? else { return Ok(false) };
-    signal_holder(directory, pid, Signal::USR1)?;
-    Ok(true)
-}
-
-/// Sends `signal` to `pid` if it holds the lock.
+/// Sends SIGTERM to `pid` if it holds the lock.
 ///
 /// The pidfd is opened before the last check of the lock. If the process exits in between and its
 /// pid is reused, the pidfd still refers to the old process, so no other gets the signal.
-fn signal_holder(directory: &Path, pid: Pid, signal: Signal) -> io::Result<()> {
+fn terminate_holder(directory: &Path, pid: Pid) -> io::Result<()> {
     use rustix::process::{PidfdFlags, pidfd_open, pidfd_send_signal};
     let process = match pidfd_open(pid, PidfdFlags::empty()) {
         Err(rustix::io::Errno::SRCH) => return Ok(()),
@@ -259,7 +199,7 @@ fn signal_holder(directory: &Path, pid: Pid, signal: Signal) -> io::Result<()> {
     if holder(directory)? != Some(pid) {
         return Ok(());
     }
-    match pidfd_send_signal(&process, signal) {
+    match pidfd_send_signal(&process, Signal::TERM) {
         Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
         Err(error) => Err(error.into()),
     }

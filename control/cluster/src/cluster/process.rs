@@ -6,11 +6,9 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
 
-use quorate_core::rules::Bug;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::exit::{self, ExitReason};
-use crate::logs;
 
 /// The maximum number of bytes of a process's output that an error quotes.
 const OUTPUT_BYTES_MAX: u64 = 2_048;
@@ -25,28 +23,8 @@ pub struct Running {
 }
 
 impl Running {
-    /// Starts `executable KIND --config CONFIG --leashed`, with the seeded bug `mutant` if given,
-    /// and with `--take-over` if `takes_over`. The child gets its own process group, so terminal
-    /// signals reach only this process, which passes them on.
-    pub fn start(
-        executable: &Path,
-        kind: &str,
-        config: &Path,
-        words: &Path,
-        mutant: Option<Bug>,
-        takes_over: bool,
-    ) -> io::Result<Self> {
-        let mut command = command(executable, kind, config);
-        if let Some(bug) = mutant {
-            command.args(["--mutant", bug.name()]);
-        }
-        if takes_over {
-            command.arg("--take-over");
-        }
-        Self::spawn(command.stderr(logs::reopen(words)?))
-    }
-
-    /// Starts `command`, which must have the flag `--leashed`.
+    /// Starts `command`, which must have the flag `--leashed`. The child gets its own process
+    /// group, so terminal signals reach only this process, which passes them on.
     pub fn spawn(command: &mut Command) -> io::Result<Self> {
         let mut child = command
             .stdin(Stdio::piped())
@@ -106,12 +84,6 @@ impl Running {
         self.child.kill()?;
         self.child.wait().map(|_| ())
     }
-}
-
-pub(super) fn command(executable: &Path, kind: &str, config: &Path) -> Command {
-    let mut command = Command::new(executable);
-    command.args([kind, "--config"]).arg(config).arg("--leashed");
-    command
 }
 
 impl Drop for Running {

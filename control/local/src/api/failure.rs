@@ -33,7 +33,7 @@ pub(super) fn code_named(name: Value) -> FaultCode {
 }
 
 /// Records the code and the hint of the `error` that ends `task`.
-pub(super) fn fail(task: &Task, error: &(dyn Error + 'static)) -> ApiError {
+pub fn fail(task: &Task, error: &(dyn Error + 'static)) -> ApiError {
     let Fault { code, hint, .. } = fault_of(error);
     let is_cancelled = code == FaultCode::Failed && task.cancellation().load(Ordering::Relaxed);
     let code = if is_cancelled { FaultCode::Cancelled } else { code };

@@ -203,7 +203,8 @@ impl From<Option<RestoreTarget>> for RestoreOptions {
 }
 
 impl RestoreOptions {
-    pub(super) fn target(&self) -> Result<Option<RestoreTarget>, String> {
+    /// Returns the point that it names, if any.
+    pub fn target(&self) -> Result<Option<RestoreTarget>, String> {
         match (&self.to, self.ago_seconds, &self.snapshot) {
             (Some(text), None, None) => {
                 text.parse().map(Some).map_err(|error| format!("`to`: {error}"))
@@ -223,7 +224,8 @@ impl BacktrackOptions {
         Self { to, ago_seconds, snapshot, no_undo }
     }
 
-    pub(super) fn request(&self) -> Result<BacktrackRequest, String> {
+    /// Returns the request, if the options are valid.
+    pub fn request(&self) -> Result<BacktrackRequest, String> {
         let Self { to, ago_seconds, snapshot, no_undo } = self.clone();
         let target = RestoreOptions { to, ago_seconds, snapshot }.target()?;
         let target = target.ok_or("`to`, `ago_seconds` or `snapshot` is required")?;
@@ -240,7 +242,7 @@ impl OperationRequest {
     }
 
     /// Returns whether it takes effect only while its client attends.
-    pub(super) const fn is_attended(&self) -> bool {
+    pub const fn is_attended(&self) -> bool {
         matches!(
             self,
             Self::AddRegion(_)
@@ -256,14 +258,22 @@ impl OperationRequest {
         ) || matches!(self, Self::Repair(options) if !options.lost.is_empty())
     }
 
+    /// Returns whether it has no meaning on a volume without PostgreSQL.
+    pub(super) const fn needs_database(&self) -> bool {
+        !matches!(
+            self,
+            Self::PauseRepairs { .. } | Self::Repair(_) | Self::Scrub {} | Self::Stop {}
+        )
+    }
+
     /// Returns whether a running repair that has no client must make way for it.
-    pub(super) const fn overrules_repairs(&self) -> bool {
+    pub const fn overrules_repairs(&self) -> bool {
         matches!(self, Self::PauseRepairs { paused: true })
             || matches!(self, Self::Repair(options) if options.revert || !options.lost.is_empty())
     }
 
     /// Returns whether it reads or changes the database, which a secondary region cannot do.
-    pub(super) const fn needs_primary_region(&self) -> bool {
+    pub const fn needs_primary_region(&self) -> bool {
         matches!(
             self,
             Self::Switchover { .. }

@@ -1,7 +1,7 @@
 //! How a command reaches a cluster's admin API, and follows an operation.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, OnceLock, mpsc};
 use std::time::Duration;
 use std::{fs, thread};
 
@@ -10,25 +10,28 @@ use parking_lot::Mutex;
 use quorate_api::client::Client;
 use quorate_api::operation::{Operation, OperationReport, State, Step};
 use quorate_api::route::{Call, Route};
-use quorate_api::server::Service;
 use quorate_api::{ApiError, ErrorCode};
-use quorate_cluster::Result;
-use quorate_cluster::cluster::request::Signalled;
 use quorate_cluster::fault::Fault;
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::{POLL_INTERVAL, poll_until};
+use quorate_cluster::{Result, bail, database};
 use quorate_plane::attendance::PERMIT_TERM;
 use quorate_runtime::clock::{Clock, Timestamp, since_boot};
 use quorate_runtime::env::real::random;
 use quorate_runtime::hosts;
 use quorate_runtime::tls::Transport;
-use quorate_volume::cluster_file::ClusterFile;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::failure::code_named;
 use super::request::OperationRequest;
-use super::service::{ADDRESS_FILE, LocalService};
+
+/// The file in a cluster directory with the address of its supervisor's API. It exists while the
+/// supervisor takes operations.
+pub const ADDRESS_FILE: &str = "api.txt";
+
+/// How long a supervisor may take to start its cluster.
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a supervisor may take to respond to a request that needs no work.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -60,12 +63,10 @@ pub struct Session {
 
 #[derive(Debug)]
 enum Servers {
-    /// The supervisor of a cluster directory on this machine.
-    Supervisor(Client, ClusterDir),
+    /// A cluster directory on this machine, and its supervisor once that has responded.
+    Directory(ClusterDir, OnceLock<Client>),
     /// The machines of a cluster, and the index of the one in use.
     Machines(Vec<Arc<Client>>, AtomicUsize),
-    /// The same routes in this process, for a supervisor whose API is not available.
-    InProcess(LocalService),
 }
 
 impl Session {
@@ -76,19 +77,12 @@ impl Session {
     /// Returns a session with the cluster in `dir`, which need not be running.
     #[must_use]
     pub fn local(dir: &ClusterDir) -> Self {
-        Self::with_supervisor(dir).unwrap_or_else(|| {
-            let supervisor = Arc::new(Signalled(dir.directory.clone()));
-            Self::new(Servers::InProcess(LocalService::new(dir.clone(), supervisor)))
-        })
+        let client = supervisor_of(dir).map_or_else(OnceLock::new, OnceLock::from);
+        Self::new(Servers::Directory(dir.clone(), client))
     }
 
     pub(crate) fn with_supervisor(dir: &ClusterDir) -> Option<Self> {
-        let address = fs::read_to_string(dir.directory.join(ADDRESS_FILE)).ok()?;
-        let ClusterFile { transport: Transport::Tls(credentials), .. } = dir.running().ok()? else {
-            return None;
-        };
-        let client = Client::new(hosts::parse(&address).ok()?, credentials);
-        probe(&client).ok().map(|()| Self::new(Servers::Supervisor(client, dir.clone())))
+        Some(Self::new(Servers::Directory(dir.clone(), supervisor_of(dir)?.into())))
     }
 
     /// Returns a session with the first of a cluster's machines that responds.
@@ -103,17 +97,20 @@ impl Session {
     pub fn machine(&self) -> usize {
         match &self.servers {
             Servers::Machines(_, current) => current.load(Ordering::Relaxed),
-            Servers::Supervisor(..) | Servers::InProcess(_) => 0,
+            Servers::Directory(..) => 0,
         }
     }
 
     /// Reads the cluster's state.
     pub fn query<T: DeserializeOwned>(&self, route: Route) -> Result<T> {
-        // In this process, an error keeps its own code.
-        if let Servers::InProcess(service) = &self.servers
-            && route != Route::Operations
+        // The status must work while the supervisor does not.
+        if let Servers::Directory(dir, client) = &self.servers
+            && client.get().is_none()
         {
-            return Ok(serde_json::from_value(service.executor.query(route)?)?);
+            let is_empty = route == Route::Operations;
+            let response =
+                if is_empty { Value::Array(Vec::new()) } else { super::query(dir, route)? };
+            return Ok(serde_json::from_value(response)?);
         }
         let send = || self.send(route, &Call::default(), QUERY_TIMEOUT);
         // After a failure, the next request goes to a machine that responds.
@@ -128,6 +125,12 @@ impl Session {
 
     /// Starts an operation.
     pub fn start(&self, id: &str, request: &OperationRequest) -> Result<()> {
+        if let Servers::Directory(dir, client) = &self.servers
+            && client.get().is_none()
+        {
+            let found = await_supervisor(dir, request)?;
+            client.get_or_init(|| found);
+        }
         self.persist(Route::StartOperation, &Call { id: id.into(), ..Call::with(request) })
             .map(drop)
     }
@@ -136,9 +139,8 @@ impl Session {
     /// is cancelled.
     pub fn attach(&self, id: &str) {
         let client = match &self.servers {
-            Servers::Supervisor(client, _) => Some(client),
+            Servers::Directory(_, client) => client.get(),
             Servers::Machines(clients, _) => clients.get(self.machine()).map(|it| &**it),
-            Servers::InProcess(_) => None,
         };
         let call = Call { id: id.into(), ..Call::default() };
         // After a failure, the operation merely outlives this process.
@@ -175,7 +177,9 @@ impl Session {
     /// `advice` applies to an operation that has stopped early.
     pub fn interrupt(&self, id: &str, request: &OperationRequest, advice: &str) -> String {
         *self.abandoned.lock() = Some(id.into());
-        let is_here = matches!(self.servers, Servers::InProcess(_));
+        if matches!(&self.servers, Servers::Directory(_, client) if client.get().is_none()) {
+            return "The operation has not started".into();
+        }
         // No destructive action begins after the command has ended.
         let timeout = if request.is_attended() { PERMIT_TERM } else { Duration::ZERO };
         let mut state = State::Running;
@@ -187,11 +191,6 @@ impl Session {
             State::Succeeded { .. } => "The operation had already succeeded".into(),
             // It may have failed after taking effect.
             State::Failed { error } => format!("The operation has ended: {error}\n{advice}"),
-            State::Running if is_here => {
-                format!(
-                    "The operation ends with this command, and may have taken effect.\n{advice}"
-                )
-            }
             State::Running => {
                 "The operation stops if it still can, and otherwise continues in the cluster".into()
             }
@@ -230,13 +229,18 @@ impl Session {
         let client = is_attending.then(|| CLIENT.into());
         let call = &Call { client, sent_after: Some(since_boot()), ..call.clone() };
         match &self.servers {
-            Servers::InProcess(service) => service.call(route, call),
-            Servers::Supervisor(client, dir) => client.call(route, call, limit).map_err(|error| {
-                let up = dir.command("up");
-                let hint = format!("`{up}` starts it, and finishes the operation or rolls it back");
-                let stopped = format!("the cluster was stopped. Hint: {hint}");
-                if dir.is_stopped() { ErrorCode::Failed.error(stopped) } else { error }
-            }),
+            Servers::Directory(dir, client) => {
+                let client = client
+                    .get()
+                    .ok_or_else(|| ErrorCode::Failed.error("no operation has started"))?;
+                client.call(route, call, limit).map_err(|error| {
+                    let up = dir.command("up");
+                    let hint =
+                        format!("`{up}` starts it, and finishes the operation or rolls it back");
+                    let stopped = format!("the cluster was stopped. Hint: {hint}");
+                    if dir.is_stopped() { ErrorCode::Failed.error(stopped) } else { error }
+                })
+            }
             Servers::Machines(clients, current) => {
                 let client = clients.get(self.machine());
                 let client =
@@ -249,6 +253,30 @@ impl Session {
             }
         }
     }
+}
+
+/// Returns a client of the supervisor of `dir`, if that responds.
+fn supervisor_of(dir: &ClusterDir) -> Option<Client> {
+    let address = fs::read_to_string(dir.directory.join(ADDRESS_FILE)).ok()?;
+    let client = match dir.running().ok()?.transport {
+        Transport::Tls(credentials) => Client::new(hosts::parse(&address).ok()?, credentials),
+        Transport::Plain => Client::local(address.strip_prefix('@')?),
+    };
+    probe(&client).ok().map(|()| client)
+}
+
+/// Waits for a supervisor that is starting, so that it can run `request`.
+fn await_supervisor(dir: &ClusterDir, request: &OperationRequest) -> Result<Client> {
+    poll_until(START_TIMEOUT, || dir.is_stopped() || dir.directory.join(ADDRESS_FILE).exists());
+    if request.needs_database() {
+        database::running(dir)?;
+    }
+    dir.running()?.access().transport.check()?;
+    let Some(client) = supervisor_of(dir) else {
+        bail!(Unavailable, "the supervisor of the cluster in {} does not respond. Nothing has \
+            changed", dir.directory.display(); "check whether it is suspended or still starting");
+    };
+    Ok(client)
 }
 
 fn may_retry(error: &ApiError) -> bool {

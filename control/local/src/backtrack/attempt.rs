@@ -30,7 +30,7 @@ const UNFINISHED: &str = "\nThe next writer finishes rewriting the pages. If it 
 
 /// What the journal has of a backtrack.
 #[derive(Debug, Deserialize, Serialize)]
-pub(crate) struct Attempt {
+pub struct Attempt {
     pub(super) result: Backtracked,
     pub(super) mark: VolumeMark,
     /// The target, unless it is read from the archive.
@@ -44,7 +44,7 @@ pub(crate) struct Attempt {
 }
 
 /// Ends an `attempt` whose supervisor was lost in `phase`. Returns `None` if it had no effect.
-pub(crate) fn resume(
+pub fn resume(
     dir: &ClusterDir,
     phase: Phase,
     attempt: &Attempt,

@@ -73,7 +73,7 @@ impl Leases {
 
 /// The clone's side. It renews the lease until the copy is complete, or it is dropped.
 #[derive(Debug, Default)]
-pub(crate) struct Renewal {
+pub struct Renewal {
     /// A thread for each machine, which stops when its sender is dropped.
     stops: Vec<Sender<()>>,
     threads: Vec<JoinHandle<()>>,
@@ -81,7 +81,7 @@ pub(crate) struct Renewal {
 
 impl Renewal {
     /// Takes the lease, if the cluster in `directory` is an incomplete clone of several machines.
-    pub(crate) fn start(directory: &Path) -> Result<Self> {
+    pub fn start(directory: &Path) -> Result<Self> {
         let mut renewal = Self::default();
         let Some(origin) = clones::origin(directory)? else { return Ok(renewal) };
         let port = match fs::read_to_string(origin.directory.join(API_PORT_FILE)) {

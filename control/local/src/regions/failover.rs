@@ -17,12 +17,15 @@ use super::{CATCH_UP_TIMEOUT, Promotion, RegionRequest, request, seconds, status
 use crate::control_socket::{Confirm, unconfirmed};
 
 /// The operation that runs a failover.
-pub(crate) struct FailoverOperator<'a> {
-    pub(crate) confirm: Confirm<'a>,
+pub struct FailoverOperator<'a> {
+    /// Permits the promotion.
+    pub confirm: Confirm<'a>,
     /// Records that the primary is about to be asked to hand over.
-    pub(crate) record: &'a dyn Fn() -> Result<()>,
-    pub(crate) is_cancelled: &'a dyn Fn() -> bool,
-    pub(crate) notify: Notify<'a>,
+    pub record: &'a dyn Fn() -> Result<()>,
+    /// Returns whether the operator has cancelled it.
+    pub is_cancelled: &'a dyn Fn() -> bool,
+    /// Receives its progress.
+    pub notify: Notify<'a>,
 }
 
 /// What the active writer has made of one attempt.
@@ -37,7 +40,7 @@ pub(crate) enum FailoverAttempt {
 }
 
 /// Makes the cluster's region the primary, and waits until its PostgreSQL accepts connections.
-pub(crate) fn fail_over(
+pub fn fail_over(
     dir: &ClusterDir,
     is_loss_allowed: bool,
     operator: &FailoverOperator<'_>,
@@ -84,7 +87,7 @@ pub(crate) fn fail_over(
 }
 
 /// Ends a failover from `generation` whose supervisor was lost. Returns `None` if it had no effect.
-pub(crate) fn resume_failover(
+pub fn resume_failover(
     dir: &ClusterDir,
     generation: Option<u64>,
     is_switchover: bool,

@@ -198,6 +198,9 @@ pub(super) fn config(path: &Path, text: &str) -> Result<ClusterConfig> {
         restore,
         machines,
         ambiguous_backup,
+        has_postgres: true,
+        is_plain: false,
+        standby_port: None,
     };
     if let Some(first) = &file.grow_from {
         if config.restore.is_some() {

@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate_cluster::cluster::Cluster;
 use quorate_core::id::PageId;
 use quorate_core::lsn::Lsn;
 use quorate_volume::client::{Client, ClientError};
@@ -12,6 +11,7 @@ use quorate_wire::payload::PAGE_BYTES_MAX;
 use serde::Serialize;
 
 use super::BenchError;
+use crate::launcher::Cluster;
 use crate::pipeline;
 use crate::stats::Distribution;
 use crate::timing::timed;

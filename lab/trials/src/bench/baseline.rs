@@ -20,13 +20,14 @@ use std::time::Duration;
 
 use mio::net::TcpStream;
 use mio::{Events, Interest, Poll, Token};
-use quorate_cluster::cluster::{Cluster, free_addresses};
+use quorate_cluster::cluster::free_addresses;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_volume::cluster_file::NAMES;
 
 use super::harness::{self, BenchError, Options, TIMEOUT};
 use super::report::Row;
 use super::{Load, Samples};
+use crate::launcher::Cluster;
 use crate::process::ChildGuard;
 use crate::timing::retry;
 use crate::torture::proxy::would_block;

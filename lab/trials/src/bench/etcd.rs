@@ -13,7 +13,7 @@ use std::time::Duration;
 use std::{io, thread};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use quorate_cluster::cluster::{Cluster, free_addresses};
+use quorate_cluster::cluster::free_addresses;
 use quorate_runtime::clock::Clock;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::Value;
@@ -22,6 +22,7 @@ use ureq::Agent;
 use super::harness::{self, BenchError, Options, PAGES, TIMEOUT};
 use super::report::Row;
 use super::{Load, Samples};
+use crate::launcher::Cluster;
 use crate::process::ChildGuard;
 use crate::timing::{elapsed, retry, timed};
 

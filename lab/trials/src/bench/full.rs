@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io, thread};
 
-use quorate_cluster::cluster::Cluster;
 use quorate_core::id::PageId;
 use quorate_core::quorum::QuorumSet;
 use quorate_runtime::clock::{Clock, Timestamp};
@@ -17,6 +16,7 @@ use rustix::mount::{MountFlags, UnmountFlags, mount, mount_remount, unmount};
 use serde::Serialize;
 
 use super::harness::{self, BenchError, TIMEOUT};
+use crate::launcher::Cluster;
 use crate::pipeline::random_page;
 use crate::stats::millis;
 

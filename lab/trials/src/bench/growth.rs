@@ -5,7 +5,6 @@ use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_cluster::cluster::Cluster;
 use quorate_core::id::PageId;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_volume::volume::{PageImage, Volume};
@@ -13,6 +12,7 @@ use serde::Serialize;
 
 use super::harness::{self, BenchError};
 use super::memory::peak_mib;
+use crate::launcher::Cluster;
 
 const WRITE_PAGES: usize = 64;
 const WRITES_IN_FLIGHT: usize = 16;

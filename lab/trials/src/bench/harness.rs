@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate_cluster::cluster::{Cluster, ClusterError};
+use quorate_cluster::cluster::ClusterError;
 use quorate_core::id::PageId;
 use quorate_runtime::clock::Clock;
 use quorate_store::format::FILE_BYTES_MAX;
@@ -17,6 +17,7 @@ use super::backtrack::BacktrackTrouble;
 use super::reader::ReaderTrouble;
 use super::report::Row;
 use super::{Load, Samples};
+use crate::launcher::Cluster;
 use crate::timing::elapsed;
 
 /// The timeout for a process to start and for one request.

@@ -7,7 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_cluster::cluster::{Cluster, ClusterError};
+use quorate_cluster::cluster::ClusterError;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::config_file;
 use quorate_server::config_file::NodeFile;
@@ -17,6 +17,7 @@ use serde::Serialize;
 
 use super::harness::{self, BenchError};
 use super::{Load, growth};
+use crate::launcher::Cluster;
 use crate::process;
 
 /// Writes in flight.

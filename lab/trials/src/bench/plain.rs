@@ -2,10 +2,9 @@
 
 use std::io;
 
-use quorate_cluster::cluster::Cluster;
-
 use super::harness::{self, BenchError, Options};
 use super::report::Row;
+use crate::launcher::Cluster;
 
 /// Compares a volume that uses TLS with one that does not, and passes each row to `report`.
 ///

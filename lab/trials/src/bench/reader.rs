@@ -11,7 +11,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use quorate_cluster::cluster::{Cluster, free_addresses};
+use quorate_cluster::cluster::free_addresses;
 use quorate_core::id::PageId;
 use quorate_core::lsn::Lsn;
 use quorate_core::rules::Bug;
@@ -25,6 +25,7 @@ use quorate_wire::consistency::Consistency;
 use serde::{Deserialize, Serialize};
 
 use super::harness::{BenchError, TIMEOUT};
+use crate::launcher::Cluster;
 use crate::pipeline;
 use crate::process::ChildGuard;
 use crate::stats::Distribution;

@@ -13,8 +13,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_admin::repair::{self, Goal, NodeProvisioner, Progress, ReplacementError, Task};
-use quorate_cluster::cluster::writer_process::WriterChild;
-use quorate_cluster::cluster::{Cluster, ClusterError};
+use quorate_cluster::cluster::ClusterError;
 use quorate_core::id::{PageId, PgId, Position, SegmentId};
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_volume::client::{Client, ClientError};
@@ -24,6 +23,7 @@ use serde::Serialize;
 
 use super::copy;
 use super::harness::TIMEOUT;
+use crate::launcher::{Cluster, WriterChild};
 use crate::pipeline;
 use crate::stats::Distribution;
 use crate::torture::TortureError;
@@ -216,7 +216,7 @@ impl NodeProvisioner for Provisioner {
     }
 
     fn provide(&mut self, old: Position, new: SegmentId) -> Result<Place, ReplacementError> {
-        Ok(self.0.lock().cluster.provide(old, new)?)
+        self.0.lock().cluster.provide(old, new)
     }
 
     fn retire(&mut self, keep: &[SegmentId]) -> Result<(), ReplacementError> {

@@ -15,7 +15,6 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use quorate_cluster::cluster::Cluster;
 use quorate_core::lsn::Lsn;
 use quorate_core::message::ToWriter;
 use quorate_core::quorum::QuorumSet;
@@ -27,6 +26,7 @@ use serde::Serialize;
 use super::harness::{self, BenchError, Options, TIMEOUT};
 use super::report::{Figures, latency_ratio};
 use super::{Load, Samples};
+use crate::launcher::Cluster;
 use crate::stats::{Distribution, millis};
 use crate::torture::proxy::{Condition, LinkId, Passing, Proxy, Way};
 

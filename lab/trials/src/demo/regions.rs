@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
-use quorate_cluster::cluster::Cluster;
 use quorate_cluster::poll::poll_until;
 use quorate_core::id::{PageId, RegionId};
 use quorate_core::lsn::Lsn;
@@ -19,6 +18,7 @@ use quorate_volume::writer;
 use quorate_wire::consistency::Consistency;
 
 use super::{Narrator, TIMEOUT, shown};
+use crate::launcher::Cluster;
 use crate::timing::timed;
 
 /// The commits before the second region is added, and those after that. Each writes its own page.

@@ -5,14 +5,13 @@ use std::thread;
 use std::time::Duration;
 
 use quorate_admin::repair::{self, Goal, NodeProvisioner, ReplacementError, Task};
-use quorate_cluster::cluster::Cluster;
-use quorate_cluster::cluster::writer_process::WriterChild;
 use quorate_core::id::{PgId, Position, SegmentId};
 use quorate_runtime::clock::Clock;
 use quorate_volume::client::{Client, ClientError};
 use quorate_wire::placement::Place;
 
 use super::{DemoError, Scenario, TIMEOUT, at, megabytes, named, shown};
+use crate::launcher::{Cluster, WriterChild};
 use crate::stats::millis;
 use crate::timing::elapsed;
 use crate::torture::session::Session;
@@ -35,7 +34,7 @@ impl NodeProvisioner for Provisioner<'_> {
     }
 
     fn provide(&mut self, old: Position, new: SegmentId) -> Result<Place, ReplacementError> {
-        Ok(self.cluster.provide(old, new)?)
+        self.cluster.provide(old, new)
     }
 
     fn retire(&mut self, keep: &[SegmentId]) -> Result<(), ReplacementError> {

@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use quorate_cluster::cluster::writer_process::WriterChild;
 use quorate_cluster::exit::ExitReason;
 use quorate_core::epoch::VolumeEpoch;
 use quorate_core::id::PageId;
@@ -11,6 +10,7 @@ use quorate_runtime::clock::Clock;
 use quorate_wire::wire::client::ClientRefusal;
 
 use super::{DemoError, IN_FLIGHT, Scenario, TIMEOUT, shown};
+use crate::launcher::WriterChild;
 use crate::stats::millis;
 use crate::timing::elapsed;
 use crate::torture::TortureError;

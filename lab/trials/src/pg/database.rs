@@ -269,11 +269,10 @@ impl Database {
     /// Waits for a read replica, adding one if there is none. Returns the replica endpoint and the
     /// replica's own socket.
     pub(super) fn replica(&self) -> Result<[Host; 2]> {
-        let (mut set, endpoint) = self.replicas()?;
-        if set.names.is_empty() {
-            set.add(|_| true);
-            set.save(&self.site.directory)?;
+        if self.replicas()?.0.names.is_empty() {
+            self.run(&["reader", "add"])?;
         }
+        let (set, endpoint) = self.replicas()?;
         let mut sockets = None;
         let is_open = || {
             sockets = set.names.iter().find_map(|name| replicas::open(&self.file, name));

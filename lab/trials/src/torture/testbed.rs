@@ -207,8 +207,14 @@ impl Testbed {
             Process::Node(_) => "node",
             Process::Writer(_) => "writer",
         };
-        member.process =
-            Some(Running::start(&executable, kind, &member.config, &member.log, mutant, false)?);
+        member.process = Some(crate::launcher::spawn(
+            &executable,
+            kind,
+            &member.config,
+            &member.log,
+            mutant,
+            &[],
+        )?);
         member.is_stopped = false;
         Ok(())
     }

@@ -9,7 +9,7 @@ use quorate_cluster::regions::region_of;
 use quorate_core::global::RegionRefusal;
 use quorate_core::id::RegionId;
 use quorate_core::lsn::Lsn;
-use quorate_plane::SOUND;
+use quorate_decisions::SOUND;
 use quorate_regions::{Received, RegionError, RegionHost, Upstream};
 use quorate_runtime::tls::Settings;
 use quorate_volume::volume::VolumeError;
