@@ -12,12 +12,13 @@ const DATA: &str = "/var/lib/quorate";
 
 type Scenario = fn(&Site<'_>);
 
-const SCENARIOS: [(&str, Scenario); 7] = [
+const SCENARIOS: [(&str, Scenario); 8] = [
     ("overview", the_status_opens_with_an_overview),
     ("operations", operations_print_json_and_their_errors_have_codes),
     ("undo", a_backtrack_can_be_undone),
     ("crash", the_log_of_a_crashed_writer_is_kept),
     ("standby", a_hung_standby_degrades_the_cluster),
+    ("postmaster", a_hung_postmaster_causes_a_failover),
     ("lost disk", a_lost_disk_is_replaced),
     ("crash loop", a_node_in_a_crash_loop_is_replaced),
 ];
@@ -156,6 +157,16 @@ fn a_hung_standby_degrades_the_cluster(site: &Site<'_>) {
         });
     }
     site.signal("CONT", &standby);
+}
+
+fn a_hung_postmaster_causes_a_failover(site: &Site<'_>) {
+    let active = text(&site.settled()["writer"]["name"]);
+    site.on_all("pkill -STOP -f 'postgres.*unix_socket_directories' || true");
+    // The symptom is a connection that it leaves waiting.
+    wait_long_until("a primary answers", || {
+        (site.command)("pg psql", "-c 'select 1'").output().unwrap().status.success()
+    });
+    assert_ne!(site.settled()["writer"]["name"], active);
 }
 
 fn a_lost_disk_is_replaced(site: &Site<'_>) {
