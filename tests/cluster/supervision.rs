@@ -242,6 +242,18 @@ fn a_closed_output_does_not_cut_the_shutdown_short() {
     assert!(log.contains("node stopped"), "the node was killed: {log}");
 }
 
+/// Its directory may be in the middle of its removal, and would then start a node with a new log.
+#[test]
+fn the_configuration_of_a_node_is_not_recreated_for_a_restart() {
+    let up = Up::start_supervised(&directory("half-removed"));
+    let config = up.directory.join("b1/node.toml");
+    fs::remove_file(&config).unwrap();
+    signal("-KILL", up.file().nodes[2].pid);
+    assert_eq!((next(&up), next(&up)), (pair("ended", "b1"), pair("ended", "b1")));
+    assert!(!config.exists());
+    up.down();
+}
+
 #[test]
 #[ignore = "system: waits for back-off delays"]
 fn a_manually_finished_repair_is_not_restarted() {

@@ -1,8 +1,8 @@
 //! A cluster on one machine: its directory, its configuration files and its processes.
 //!
-//! [`cluster`] lays the processes out, and [`exit`] is how they report a failure. [`locate`] finds a
-//! running cluster. [`database`], [`replicas`], [`clones`] and [`restore`] read the state that the
-//! processes publish.
+//! [`cluster`] lays the processes out, and [`exit`] is how they report a failure. [`locate`] finds
+//! a running cluster. [`database`], [`replicas`], [`clones`] and [`restore`] read the state that
+//! the processes publish.
 #![forbid(unsafe_code)]
 
 pub mod archive;

@@ -20,11 +20,11 @@ use quorate_plane::register::{Entry, Voters};
 use quorate_postgres::{SOCKETS, State};
 use quorate_runtime::clock::Timestamp;
 use quorate_runtime::env::real::random;
-use quorate_volume::cluster_file;
+use quorate_volume::cluster_file::{self, ClusterFile};
 
 use crate::condition::Condition;
 use crate::config::{ClusterConfig, Machine, Writer};
-use crate::directory::Directory;
+use crate::directory::{self, Directory, Pids};
 use crate::disks::Disks;
 use crate::events::{Observer, SupervisorEvent};
 use crate::halt::Halt;
@@ -252,8 +252,7 @@ impl Context {
         let mut directory = self.directory.lock();
         let is_open = !directory.is_closed && self.disks.root().is_ok();
         let Some(entry) = self.store.chosen().filter(|_| is_open) else { return };
-        let pid = |(name, process): (&String, &Process)| (name.clone(), process.pid);
-        directory.pids = self.processes.lock().iter().map(pid).collect();
+        directory.pids = self.pids();
         let written = directory.update(&entry.value, &self.usable_nodes(&entry.value));
         if let (false, Err(error)) =
             (self.is_stale.swap(written.is_err(), Ordering::Relaxed), written)
@@ -261,6 +260,17 @@ impl Context {
             tracing::warn!(%error, "cannot update the machine's directory");
         }
         self.wake();
+    }
+
+    fn pids(&self) -> Pids {
+        self.processes.lock().iter().map(|(name, process)| (name.clone(), process.pid)).collect()
+    }
+
+    /// Returns the cluster file without reading it: the disk may hang, or the file be damaged.
+    pub(crate) fn cluster_file(&self) -> Option<ClusterFile> {
+        let Self { dir, config, own, .. } = self;
+        let metadata = &self.store.chosen()?.value;
+        Some(directory::cluster_file(&dir.directory, config, own, metadata, &self.pids()))
     }
 
     /// Returns the nodes that this machine can run: those whose disks it has.

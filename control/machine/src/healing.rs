@@ -66,8 +66,10 @@ fn nodes(context: &Context) -> Vec<NodeView<String>> {
 }
 
 fn is_paused(context: &Context) -> bool {
-    let is_starting = context.orders.lock().is_starting;
-    is_starting || context.store.chosen().is_none_or(|entry| entry.value.repairs_paused)
+    let orders = context.orders.lock().clone();
+    orders.is_starting
+        || (orders.leave && context.is_alone())
+        || context.store.chosen().is_none_or(|entry| entry.value.repairs_paused)
 }
 
 /// Returns whether a repair is running, or whether this machine is not the one to start any.

@@ -11,12 +11,13 @@ use parking_lot::Mutex;
 use quorate_admin::http::{self, MachineProbes, MachineView, StatusToken};
 use quorate_api::route::{Call, Route};
 use quorate_api::server::{self, Service};
+use quorate_cluster::cluster::doing;
 use quorate_cluster::locate::HOSTS_FILE;
 use quorate_cluster::{Result, logs, state_files};
 use quorate_local::api::ADDRESS_FILE;
 use quorate_local::signals::{self, Polled};
 use quorate_local::{mount, priority};
-use quorate_runtime::{hosts, state_file};
+use quorate_runtime::hosts;
 use quorate_wire::identity::CertifiedRole;
 
 use crate::autoscaler::Autoscaler;
@@ -83,15 +84,16 @@ pub(crate) struct Supervisor {
 
 /// Where commands on this machine reach the admin API.
 #[derive(Clone, Debug)]
-pub(crate) struct ApiAddress {
-    file: PathBuf,
-    text: String,
-}
+pub(crate) struct ApiAddress(PathBuf);
 
 impl ApiAddress {
-    /// Lets commands find it.
+    fn draft(&self) -> PathBuf {
+        self.0.with_added_extension("new")
+    }
+
+    /// Lets commands find it. That needs no space: the processes may have filled the disk by now.
     pub(crate) fn publish(&self) -> io::Result<()> {
-        state_file::publish(&self.file, &self.text)
+        fs::rename(self.draft(), &self.0)
     }
 }
 
@@ -103,8 +105,8 @@ impl Supervisor {
     pub(crate) fn start(spec: Spec) -> Result<Self> {
         let Spec { config, own, directory, stored, observer, .. } = spec;
         own_executable()?;
-        let address_file = directory.join(ADDRESS_FILE);
-        let _ = fs::remove_file(&address_file);
+        let api = ApiAddress(directory.join(ADDRESS_FILE));
+        let _ = fs::remove_file(&api.0);
         let directory_watch = directory_watch::start(&directory)?;
         state_files::record_format(&directory);
         logs::keep_in(&directory)?;
@@ -118,7 +120,8 @@ impl Supervisor {
 
         let operator = Operator { context: Arc::clone(&context) };
         // This starts the API's threads, which also carry the WAL of replicas.
-        let text = priority::raised(|| serve_api(spec.api, &operator))?;
+        let address = priority::raised(|| serve_api(spec.api, &operator))?;
+        fs::write(api.draft(), address).map_err(doing("writing the address of the admin API"))?;
         let page = serve_page(spec.page, &operator, host.problem())?;
         let mut autoscaler = None;
         if let Some(clients) = spec.clients {
@@ -138,7 +141,6 @@ impl Supervisor {
         spawn("maintenance", move || Maintenance::new().run(&maintained))?;
         let repair = AutomaticRepair::new(operator.clone());
         spawn("healing", || repair.run())?;
-        let api = ApiAddress { file: address_file, text };
         Ok(Self { operator, api, page, host, autoscaler })
     }
 
@@ -150,7 +152,7 @@ impl Supervisor {
         let shutdown = self.host.run();
         drop(self.autoscaler);
         if shutdown.is_ok() {
-            let _ = fs::remove_file(&self.api.file);
+            let _ = fs::remove_file(&self.api.0);
         }
         shutdown
     }

@@ -110,7 +110,7 @@ pub fn run(
         Start { context: &context, layout: &layout, events: &events, findings, ready }.run();
     let findings = match started {
         Ok(findings) => findings,
-        Err(error) if error.is::<Interrupted>() => return Ok(finish()?.map(drop)?),
+        Err(error) if error.is::<Interrupted>() => return finish()??.check_all(),
         Err(error) => {
             context.order(|orders| orders.abort = true);
             let _ = finish();

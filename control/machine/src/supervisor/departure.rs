@@ -9,7 +9,6 @@ use quorate_local::mount;
 use quorate_postgres::shutdown::ShutdownWatch;
 use quorate_runtime::clock::Timestamp;
 use quorate_runtime::stall::StallTimer;
-use quorate_volume::cluster_file::ClusterFile;
 
 use super::child::STOP_TIMEOUT;
 use crate::compatibility;
@@ -48,13 +47,9 @@ pub(crate) struct Shutdown {
     pub(super) killed: Vec<String>,
 }
 
-fn cluster_file(context: &Context) -> Option<ClusterFile> {
-    ClusterFile::load(&context.dir.directory).ok()?
-}
-
 /// Returns a watch on the heartbeats of a primary that is about to shut down.
 pub(super) fn watch_primary(context: &Context) -> Option<ShutdownWatch> {
-    Some(ShutdownWatch::new(&cluster_file(context)?, &context.dir.directory))
+    Some(ShutdownWatch::new(&context.cluster_file()?, &context.dir.directory))
 }
 
 impl Departure {
@@ -79,7 +74,7 @@ impl Departure {
         if context.is_alone() {
             return true;
         }
-        let progress = cluster_file(context).as_ref().and_then(waiting::primary_progress);
+        let progress = context.cluster_file().as_ref().and_then(waiting::primary_progress);
         self.linger.take_if(|timer| timer.check(progress).is_err());
         let is_refreshing = self.refresh.iter().any(|thread| !thread.is_finished());
         let delay = if is_refreshing { compatibility::REFRESH_TIMEOUT } else { NOTICE_TIME };
@@ -95,7 +90,7 @@ impl Departure {
 
 /// Unmounts the volume while its nodes still run. Returns whether all writes became durable.
 fn unmount(context: &Context) -> bool {
-    let Some(file) = cluster_file(context) else { return true };
+    let Some(file) = context.cluster_file() else { return true };
     let nodes = || file.nodes.iter().filter_map(|node| node.pid);
     let progress = || Some(process_work::writing("unmounting", nodes()));
     let mut is_synced = true;

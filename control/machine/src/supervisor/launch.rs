@@ -42,6 +42,14 @@ pub(super) fn config_path(context: &Context, kind: &str, name: &str) -> PathBuf 
     context.dir.directory.join(name).join(format!("{kind}.toml"))
 }
 
+fn restore_config(context: &Context, kind: &str, name: &str) {
+    let config = config_path(context, kind, name);
+    if !config.exists() {
+        context.directory.lock().forget(&config);
+        context.write_directory();
+    }
+}
+
 impl ChildLogs {
     fn launch(
         &self,
@@ -62,23 +70,23 @@ impl ChildLogs {
         kind: &str,
         name: &str,
     ) -> Result<Launch, ClusterError> {
-        let config = config_path(context, kind, name);
-        if !config.exists() {
-            context.directory.lock().forget(&config);
-            context.write_directory();
-        }
         let mut launch = self.launch(context, name, &[kind])?;
-        launch.command.arg("--config").arg(config);
+        launch.command.arg("--config").arg(config_path(context, kind, name));
         Ok(launch)
     }
 
     pub(super) fn node(&self, context: &Context, name: &str) -> Result<Launch, ClusterError> {
+        // On one machine, a node that has lost its configuration may be losing its log too.
+        if !context.is_alone() {
+            let _ = context.disks.check();
+            restore_config(context, "node", name);
+        }
+        context.write_directory();
         // A node must not create a new log in place of one that was deleted.
         let _ = context.disks.check();
         let metadata = context.metadata().unwrap_or_default();
         let node = context.usable_nodes(&metadata).into_iter().find(|node| node.name == name);
         let node = node.ok_or_else(|| ClusterError::DiskLost { name: name.into() })?;
-        context.write_directory();
         let Context { config, own, dir, .. } = context;
         let access = Access { volume: config.volume, transport: config.transport(&dir.directory) };
         let probe = Position::new(node.position).map(|at| (own.local(node.port), access, at));
@@ -92,6 +100,7 @@ impl ChildLogs {
         name: &str,
         takes_over: bool,
     ) -> Result<Launch, ClusterError> {
+        restore_config(context, "writer", name);
         let mut launch = self.configured(context, "writer", name)?;
         launch.command.args(takes_over.then_some("--take-over"));
         Ok(launch)

@@ -10,11 +10,14 @@ use quorate_cluster::fault::Fault;
 use quorate_cluster::locate::{self, ClusterDir};
 use quorate_cluster::{Result, bail, fault};
 use quorate_fs::layout::LayoutError;
+use quorate_local::mount;
 use quorate_volume::cluster_file::ClusterFile;
 
 use super::UpOptions;
 use super::endpoints::Endpoints;
 use crate::supervisor::own_executable;
+
+const FILES: &str = "files of `quorate mount`";
 
 /// Checks and saves the settings of the database, and binds its endpoints.
 pub(super) fn prepare(
@@ -46,8 +49,17 @@ pub(super) fn prepare(
         Repository::check(backup, volume)
             .map_err(|error| Fault::of(&error).context("cannot set up the backup"))?;
     }
-    if address.is_none() && !is_new {
-        check_volume_is_empty(directory, options)?;
+    if let Some(file) = earlier.filter(|file| file.postgres.is_none()) {
+        // The check would unmount them.
+        let contents = match mount::user_mounts(file).is_empty() {
+            true => find_contents(directory, options)?,
+            false => Some(FILES),
+        };
+        if let Some(contents) = contents {
+            bail!(Refused, "cannot create a database: the volume in {} holds {contents}",
+                directory.display();
+                "create a new volume with `quorate up --postgres --dir ANOTHER`");
+        }
     }
     endpoints.save(directory)?;
     if settings != saved {
@@ -57,9 +69,9 @@ pub(super) fn prepare(
     Ok((endpoints, settings))
 }
 
-/// Checks that an existing volume can hold a database. Another process runs the cluster without
-/// PostgreSQL for this, because enabling PostgreSQL is permanent.
-fn check_volume_is_empty(directory: &Path, options: &UpOptions) -> Result<()> {
+/// Returns what an existing volume holds, unless it is empty. Another process runs the cluster
+/// without PostgreSQL for this, because enabling PostgreSQL is permanent.
+fn find_contents(directory: &Path, options: &UpOptions) -> Result<Option<&'static str>> {
     let mut command = Command::new(own_executable()?);
     command.args(["up", "--json", "--leashed", "--no-standby", "--no-repair", "--dir"]);
     command.arg(directory).args(options.plain.then_some("--plain"));
@@ -78,15 +90,12 @@ fn check_volume_is_empty(directory: &Path, options: &UpOptions) -> Result<()> {
         let cause = first.get("error").and_then(|error| error.as_str()).unwrap_or(logged.trim());
         bail!(Failed, "cannot check that the volume is empty: {cause}");
     }
-    let contents = match found? {
-        Ok(true) => Some("files of `quorate mount`"),
+    Ok(match found? {
+        Ok(true) => Some(FILES),
         Ok(false) | Err(LayoutError::Incomplete(_)) => None,
         Err(LayoutError::Foreign) => Some("raw pages"),
         Err(error @ (LayoutError::Damaged { .. } | LayoutError::Version { .. })) => {
             bail!(Damaged, "cannot read the volume's file system: {error}");
         }
-    };
-    let Some(contents) = contents else { return Ok(()) };
-    bail!(Refused, "cannot create a database: the volume in {} holds {contents}",
-        directory.display(); "create a new volume with `quorate up --postgres --dir ANOTHER`")
+    })
 }

@@ -107,6 +107,8 @@ impl Start<'_> {
         let is_mounted = self.mount().is_some();
         file.nodes.iter().try_for_each(|node| self.await_node(node))?;
         nodes::record_logs(self.context)?;
+        // Another may have opened the volume while the last nodes were loading.
+        let is_mounted = is_mounted || self.mount().is_some();
         if is_mounted {
             // A standby takes over if no node has heard from the writer.
             self.await_mount()?;

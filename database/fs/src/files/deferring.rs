@@ -1,8 +1,9 @@
 //! Defers the writes of a database's relation files, and ships them to the volume later.
 //!
 //! A page that is written several times in a row is then logged once, and a commit does not queue
-//! behind a checkpoint's pages. [`quorate_decisions::deferral`] has the rules. The pages stay in memory
-//! until they are shipped, and enter the mirror only then, so that no fault of that can lose one.
+//! behind a checkpoint's pages. [`quorate_decisions::deferral`] has the rules. The pages stay in
+//! memory until they are shipped, and enter the mirror only then, so that no fault of that can lose
+//! one.
 
 use std::collections::VecDeque;
 use std::sync::Weak;
