@@ -161,7 +161,7 @@ fn a_hung_standby_degrades_the_cluster(site: &Site<'_>) {
 
 fn a_hung_postmaster_causes_a_failover(site: &Site<'_>) {
     let active = text(&site.settled()["writer"]["name"]);
-    site.on_all("pkill -STOP -f 'postgres.*unix_socket_directories' || true");
+    site.on_all("pkill -STOP -f '[p]ostgres.*unix_socket_directories' || true");
     // The symptom is a connection that it leaves waiting.
     wait_long_until("a primary answers", || {
         (site.command)("pg psql", "-c 'select 1'").output().unwrap().status.success()
