@@ -119,6 +119,22 @@ pub enum PlaneBug {
     StallForgotten,
     /// A strict read confirms the epoch although the writer has stalled since.
     StaleConfirmation,
+    /// The time for which a supervisor was frozen counts as that of a symptom.
+    FreezeCounts,
+    /// A machine starts processes before the others have checked its identity and its disks.
+    RunsUnadmitted,
+    /// A machine whose disk hangs keeps its primary.
+    HungDiskKept,
+    /// A cluster's only machine keeps a hung postmaster.
+    HungPostmasterKept,
+    /// The nodes of a machine stop while another machine's primary is still shutting down.
+    NodesLeaveFirst,
+    /// A writer whose supervisor does not respond is never fenced.
+    UnattendedKept,
+    /// A machine forgets the epoch of a primary that it no longer reaches.
+    EpochForgotten,
+    /// A replacement node may go to any zone.
+    ZoneIgnored,
     /// A cleanup leaves this check out.
     CleanupSkips(cleanup::CleanupCheck),
 }

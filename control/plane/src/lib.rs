@@ -1,6 +1,7 @@
 //! Decisions that move the primary or could discard data, without I/O, a clock or threads.
 //!
-//! Each has a model in `models/plane`, which runs this code. The crate has no supported API.
+//! Each has a model in `models/plane`, which runs this code. [`machine`] composes those of a
+//! supervisor, and `lab/sim` runs that. The crate has no supported API.
 #![no_std]
 #![forbid(unsafe_code)]
 
@@ -14,6 +15,7 @@ pub mod disk_history;
 pub mod duty;
 pub mod founding;
 pub mod healing;
+pub mod machine;
 pub mod operation;
 pub mod region_failover;
 pub mod register;

@@ -1,0 +1,226 @@
+#![allow(clippy::unwrap_used, clippy::panic)]
+
+use quorate_plane::{PlaneBug, SOUND};
+
+use super::*;
+
+fn run_seeds(seeds: std::ops::Range<u64>) {
+    for seed in seeds {
+        run(seed, SOUND).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
+    }
+}
+
+#[test]
+fn a_sample_of_seeds_passes() {
+    run_seeds(0..200);
+}
+
+#[test]
+#[ignore = "long: takes minutes"]
+fn ten_thousand_seeds_pass() {
+    run_seeds(0..10_000);
+}
+
+#[test]
+fn a_seed_reproduces_its_trace() {
+    assert_eq!(run(7, SOUND).unwrap(), run(7, SOUND).unwrap());
+    assert_ne!(run(7, SOUND).unwrap(), run(8, SOUND).unwrap());
+}
+
+#[test]
+fn each_seeded_bug_violates_its_property() {
+    for (bug, property) in [
+        (PlaneBug::RunsUnadmitted, Property::AdmittedFirst),
+        (PlaneBug::FreezeCounts, Property::SymptomObserved),
+        (PlaneBug::ShutdownUnordered, Property::NodesStopLast),
+        (PlaneBug::KillsBelowQuorum, Property::LoglessNodeSpared),
+        (PlaneBug::NodesLeaveFirst, Property::CleanStop),
+        (PlaneBug::FencedRestarted, Property::MountKeepsVolume),
+        (PlaneBug::RunsAmongForeign, Property::OutnumberedRunsNothing),
+        (PlaneBug::HungDiskKept, Property::Available),
+        (PlaneBug::HungPostmasterKept, Property::Available),
+        (PlaneBug::UnattendedKept, Property::Available),
+        (PlaneBug::FailedStartKept, Property::Available),
+        (PlaneBug::ZoneIgnored, Property::Settles),
+    ] {
+        let violated = |seed| run(seed, Some(bug)).is_err_and(|found| found.property == property);
+        assert!((0..1000).any(violated), "{bug:?}");
+    }
+}
+
+/// Returns a cluster at its full strength, with an empty trace.
+fn settled(shape: Shape, bug: Seeded) -> World {
+    let mut world = World::new(shape, bug);
+    world.settle().unwrap();
+    world.take_trace();
+    world
+}
+
+/// Injects each fault, and then lets that many seconds pass. Returns the trace.
+fn script(shape: Shape, steps: &[(Fault, u64)]) -> String {
+    let mut world = settled(shape, SOUND);
+    for (fault, seconds) in steps {
+        world.inject(*fault);
+        world.advance(Duration::from_secs(*seconds)).unwrap();
+    }
+    world.take_trace().join("\n")
+}
+
+#[test]
+fn a_hung_postmaster_fails_over_on_one_machine() {
+    let trace = script(Shape::One, &[(Fault::HungPostmaster, 20)]);
+    insta::assert_snapshot!(trace, @"
+    00.0 fault HungPostmaster
+    12.1 m1: abort writer: HungPostmaster
+    12.3 m1: spawn writer
+    13.2 m1: the primary is open under standby
+    ");
+}
+
+#[test]
+fn a_hung_postmaster_without_a_standby_is_restarted() {
+    let trace = script(Shape::LoneWriter, &[(Fault::HungPostmaster, 20)]);
+    insta::assert_snapshot!(trace, @"
+    00.0 fault HungPostmaster
+    12.1 m1: abort writer: HungPostmaster
+    12.3 m1: spawn writer
+    13.4 m1: the primary is open under writer
+    ");
+}
+
+#[test]
+fn a_hung_postmaster_fails_over_on_three_machines() {
+    let trace = script(Shape::Three, &[(Fault::HungPostmaster, 20)]);
+    insta::assert_snapshot!(trace, @"
+    00.0 fault HungPostmaster
+    12.1 m1: abort writer: HungPostmaster
+    12.2 m3: spawn writer
+    12.3 m1: spawn writer
+    13.1 m2: the primary is open under writer
+    13.3 m3: stop writer
+    ");
+}
+
+#[test]
+fn a_machine_with_a_hung_disk_gives_up_the_primary() {
+    let trace = script(Shape::Three, &[(Fault::HungDisk(0), 30)]);
+    insta::assert_snapshot!(trace, @"
+    00.0 fault HungDisk(0)
+    15.1 m1: abort writer: HungDisk
+    15.1 m1: stop writer
+    16.1 m2: the primary is open under writer
+    18.0 m3: spawn writer
+    ");
+}
+
+#[test]
+fn the_primary_of_a_frozen_supervisor_is_fenced() {
+    let trace = script(Shape::Three, &[(Fault::Freeze(0), 30)]);
+    insta::assert_snapshot!(trace, @"
+    00.0 fault Freeze(0)
+    07.9 m3: spawn writer
+    13.1 m2: stop writer
+    13.3 m2: spawn writer, which takes over
+    14.4 m2: the primary is open under writer
+    ");
+}
+
+#[test]
+fn the_primary_leaves_a_machine_that_no_other_reaches() {
+    let trace = script(Shape::Three, &[(Fault::Unreachable(0), 30)]);
+    insta::assert_snapshot!(trace, @"
+    00.0 fault Unreachable(0)
+    07.9 m3: spawn writer
+    13.1 m1: abort writer: Unreachable
+    14.1 m2: the primary is open under writer
+    ");
+}
+
+#[test]
+fn one_machine_stops_its_replicas_first_and_its_nodes_last() {
+    let trace = script(Shape::One, &[(Fault::StopAll, 10)]);
+    insta::assert_snapshot!(trace, @"
+    00.0 fault StopAll
+    00.2 m1: stop reader1
+    00.4 m1: stop standby
+    00.4 m1: stop writer
+    01.5 m1: stop a1
+    01.5 m1: stop a2
+    01.5 m1: stop b1
+    01.5 m1: stop b2
+    01.5 m1: stop c1
+    01.5 m1: stop c2
+    01.7 m1: exit
+    ");
+}
+
+#[test]
+fn nodes_wait_for_the_primary_of_another_machine() {
+    let trace = script(Shape::Three, &[(Fault::StopAll, 20)]);
+    insta::assert_snapshot!(trace, @"
+    00.0 fault StopAll
+    00.1 m3: spawn writer
+    00.3 m1: stop writer
+    00.3 m2: stop writer
+    00.3 m3: stop reader1
+    00.3 m3: stop writer
+    01.4 m1: stop a1
+    01.4 m1: stop a2
+    01.4 m2: stop b1
+    01.4 m2: stop b2
+    01.4 m3: stop c1
+    01.4 m3: stop c2
+    01.6 m1: exit
+    01.6 m2: exit
+    01.6 m3: exit
+    ");
+}
+
+#[test]
+fn a_pause_holds_restarts_on_one_machine() {
+    let trace = script(Shape::One, &[(Fault::PauseRepairs, 1), (Fault::KillNode(0), 20)]);
+    insta::assert_snapshot!(trace, @"
+    00.0 fault PauseRepairs
+    01.0 fault KillNode(0)
+    ");
+}
+
+#[test]
+fn a_lost_disk_is_replaced_in_its_zone() {
+    let trace = script(Shape::Three, &[(Fault::LoseDisk(5), 20)]);
+    insta::assert_snapshot!(trace, @"
+    00.0 fault LoseDisk(5)
+    10.3 m1: replace c2
+    12.3 m3: spawn c3
+    ");
+}
+
+#[test]
+fn a_spare_takes_the_nodes_of_a_lost_machine() {
+    let trace = script(Shape::Five, &[(Fault::PowerLoss(0), 620)]);
+    insta::assert_snapshot!(trace, @"
+    00.0 fault PowerLoss(0)
+    01.5 m2: the primary is open under writer
+    03.0 m3: spawn writer
+    602.0 m2: replace a1
+    604.0 m4: spawn a3
+    604.2 m2: replace a2
+    606.2 m4: spawn a4
+    ");
+}
+
+/// The first machine's primary still looks open, because it reaches no node to learn otherwise.
+#[test]
+fn a_fenced_primary_does_not_become_current_when_its_successor_is_cut_off() {
+    let primary_for_the_third = |bug| {
+        let mut world = settled(Shape::Three, bug);
+        world.inject(Fault::Cut(0, 1));
+        world.inject(Fault::Cut(0, 2));
+        world.advance(Duration::from_secs(2)).unwrap();
+        world.inject(Fault::Cut(2, 1));
+        world.advance(Duration::from_secs(4)).unwrap();
+        world.hosts[2].report().unwrap().primary.clone()
+    };
+    assert_eq!(primary_for_the_third(SOUND), None);
+    assert_eq!(primary_for_the_third(Some(PlaneBug::EpochForgotten)), Some((1, "m1".into())));
+}
