@@ -98,7 +98,7 @@ impl Watch {
                 self.usage.add(&server, elapsed, quorate_backup::now());
                 self.unsaved.get_or_insert_with(Clock::start);
             }
-            let is_leaving = context.orders.lock().leave;
+            let is_leaving = context.published.report().is_leaving;
             if context.is_in_charge() && context.halt().is_none() && !is_leaving {
                 self.scale(&file, range, &serving, &draining)?;
             }

@@ -219,7 +219,7 @@ pub(crate) fn watch(context: &Context) {
         let current = own_epoch(context).map(|epoch| {
             (
                 epoch,
-                context.published.get().processes,
+                context.published.report().processes,
                 Requirements::received(&own_sockets(context)),
             )
         });

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use quorate_backup::HistoryReport;
 use quorate_plane::disk_history::{DiskHistory, Mark};
 use quorate_plane::register::Voter;
-use quorate_plane::tenure::Fitness;
 use serde::{Deserialize, Serialize};
 
 use crate::config::digest::SettingsDigest;
@@ -14,28 +13,10 @@ use crate::config::digest::SettingsDigest;
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(default)]
 pub(crate) struct Condition {
-    /// Whether PostgreSQL has recently failed to start there.
-    pub(crate) has_failed: bool,
-    /// Whether it has not started there since it last failed to.
-    pub(crate) last_start_failed: bool,
-    /// Whether none of the machines that it reaches can connect to it.
-    pub(crate) is_unreachable: bool,
-    /// Whether its runtime directory has no room for the state files of a server.
-    pub(crate) is_runtime_full: bool,
     /// What it lacks to run the database correctly.
     pub(crate) incompatibility: Option<String>,
     /// Whether that includes a version of a collation.
     pub(crate) sorts_differently: bool,
-    /// Whether the machines that it reaches have no write quorum of disks.
-    pub(crate) lacks_quorum: bool,
-    /// Whether its last write to its data directory has taken unusually long so far.
-    pub(crate) is_disk_slow: bool,
-    /// Whether it answers no request until that write completes.
-    pub(crate) has_withdrawn: bool,
-    /// Why its endpoints do not lead to the primary.
-    pub(crate) cut_off: Option<String>,
-    /// The epoch and the machine of the active writer, if it reaches that.
-    pub(crate) primary: Option<(u64, String)>,
     /// The histories of its disks.
     pub(crate) histories: BTreeMap<Voter, DiskHistory>,
     /// What it remembers of the other machines' disks.
@@ -50,24 +31,11 @@ pub(crate) struct Condition {
     pub(crate) free_space: Vec<u64>,
     /// What it has read from `quorate.toml`.
     pub(crate) settings: SettingsDigest,
-    /// How other machines' settings differ, if that has outlasted a rolling restart.
-    pub(crate) drift: Vec<String>,
 }
 
 impl Condition {
     /// Returns whether a node has under a mebibyte free. Its log may still take writes.
     pub(crate) fn is_disk_full(&self) -> bool {
         self.free_space.iter().any(|bytes| *bytes < 1 << 20)
-    }
-
-    pub(crate) const fn fitness(&self) -> Fitness {
-        match (
-            self.has_failed || self.is_unreachable || self.is_runtime_full,
-            &self.incompatibility,
-        ) {
-            (true, _) => Fitness::Failed,
-            (false, Some(_)) => Fitness::Incompatible,
-            (false, None) => Fitness::Fit,
-        }
     }
 }

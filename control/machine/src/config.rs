@@ -12,6 +12,7 @@ use quorate_cluster::database_settings::DatabaseSettings;
 use quorate_cluster::fault;
 use quorate_cluster::fault::Fault;
 use quorate_plane::healing::Grace;
+use quorate_plane::machine;
 use quorate_runtime::config_file;
 use quorate_runtime::hosts::{self, Host};
 use quorate_runtime::tls::{AUTHORITY_FILE, Credentials, Transport};
@@ -224,8 +225,9 @@ impl ClusterConfig {
     /// Returns the writer that every machine has files for, and its standby there, if any.
     pub(crate) fn writer_pair<'a>(&self, machine: &'a Machine) -> (Writer<'a>, Option<Writer<'a>>) {
         let name = if self.is_alone() { WRITER } else { &machine.name };
-        let standby = self.standby_port.map(|port| Writer { name: STANDBY, slot: STANDBY, port });
-        (Writer { name, slot: WRITER, port: self.ports.writer }, standby)
+        let standby =
+            self.standby_port.map(|port| Writer { name: STANDBY, slot: machine::STANDBY, port });
+        (Writer { name, slot: machine::WRITER, port: self.ports.writer }, standby)
     }
 
     pub(crate) fn writers_of<'a>(&self, machine: &'a Machine) -> Vec<Writer<'a>> {

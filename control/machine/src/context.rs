@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::Sender;
 use std::sync::{Arc, OnceLock};
 use std::thread::Thread;
 
@@ -15,7 +16,7 @@ use quorate_cluster::Result;
 use quorate_cluster::cluster::ReservedPort;
 use quorate_cluster::locate::ClusterDir;
 use quorate_local::backtrack;
-use quorate_plane::healing::Trouble;
+use quorate_plane::machine::{Input, Order};
 use quorate_plane::register::{Entry, Voters};
 use quorate_postgres::{SOCKETS, State};
 use quorate_runtime::clock::Timestamp;
@@ -33,42 +34,7 @@ use crate::metadata::{Metadata, Node};
 use crate::peers::{MachineState, Peer, Published};
 use crate::store::{Store, Update};
 use crate::stored;
-
-/// What other threads ask of the supervisor's loop.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Orders {
-    /// The machine that is to be the only standby, for a switchover.
-    pub(crate) successor: Option<String>,
-    /// The writer that is to stop, so that the standby takes over.
-    pub(crate) hand_over: Option<String>,
-    /// Restart the writer so that it fences the active one.
-    pub(crate) take_over: bool,
-    /// Shut down.
-    pub(crate) leave: bool,
-    /// Kill all processes.
-    pub(crate) abort: bool,
-    /// The writers that are not to be started.
-    pub(crate) withheld: Vec<&'static str>,
-    /// Whether the cluster is starting, so that nothing is repaired or taken over yet.
-    pub(crate) is_starting: bool,
-    /// The nodes that another process on this machine runs.
-    pub(crate) elsewhere: Vec<String>,
-    /// The node that a repair waits for. It starts even while restarts are paused.
-    pub(crate) awaited: Option<String>,
-    /// A running node whose log has been deleted.
-    pub(crate) missing_log: Option<String>,
-    /// Whether lost disks block writes.
-    pub(crate) is_blocked: bool,
-}
-
-impl Orders {
-    /// Makes `machine` the successor, unless there is one already. Returns that one.
-    pub(crate) fn choose_successor(&mut self, machine: &str) -> Option<String> {
-        let earlier = self.successor.clone();
-        self.successor.get_or_insert_with(|| machine.into());
-        earlier
-    }
-}
+use crate::supervisor::Message;
 
 /// A node or a writer that the supervisor runs.
 #[derive(Debug)]
@@ -93,9 +59,10 @@ pub(crate) struct Context {
     pub(crate) operations: Operations,
     pub(crate) directory: Mutex<Directory>,
     pub(crate) history: HistorySockets,
-    pub(crate) orders: Mutex<Orders>,
-    /// The nodes that a repair no longer waits for.
-    pub(crate) abandoned: Mutex<Vec<String>>,
+    /// The machine that is to be the only standby, for a switchover.
+    pub(crate) successor: Mutex<Option<String>>,
+    /// The nodes that another process on this machine runs.
+    pub(crate) elsewhere: Mutex<Vec<String>>,
     /// The position whose replacement node was last given up, and the machine of that.
     pub(crate) failed_placement: Mutex<Option<(usize, String)>>,
     pub(crate) condition: Mutex<Condition>,
@@ -112,8 +79,11 @@ pub(crate) struct Context {
     observer: Observer,
     /// Whether the last attempt to write the directory failed.
     is_stale: AtomicBool,
-    /// The thread of the supervisor's loop.
-    pub(crate) supervisor: OnceLock<Thread>,
+    /// Whether the directory had a cluster file after that attempt.
+    pub(crate) has_files: AtomicBool,
+    inbox: Sender<Message>,
+    /// The thread that runs the processes.
+    pub(crate) driver: OnceLock<Thread>,
 }
 
 /// Returns the directory of a machine's mounts, sockets and mirrors.
@@ -133,6 +103,7 @@ impl Context {
         directory: &Path,
         stored: Option<Metadata>,
         observer: Observer,
+        inbox: Sender<Message>,
     ) -> Result<Self> {
         let peers = Peer::all(&config, &own)?;
         let is_admitted = AtomicBool::new(stored.is_some());
@@ -158,9 +129,9 @@ impl Context {
             operations: Operations::new(&own.name, process),
             directory: Mutex::new(Directory::new(directory, &config, &own)),
             history: HistorySockets::default(),
-            orders: Mutex::default(),
+            successor: Mutex::default(),
+            elsewhere: Mutex::default(),
             failed_placement: Mutex::default(),
-            abandoned: Mutex::default(),
             condition: Mutex::new(Condition { settings: config.digest(), ..Condition::default() }),
             is_admitted,
             disk_polled: Mutex::default(),
@@ -169,7 +140,9 @@ impl Context {
             backtracks: backtrack::Shared::default(),
             observer,
             is_stale: AtomicBool::new(false),
-            supervisor: OnceLock::new(),
+            has_files: AtomicBool::new(false),
+            inbox,
+            driver: OnceLock::new(),
             config,
             own,
         })
@@ -180,7 +153,7 @@ impl Context {
         self.config.is_alone()
     }
 
-    pub(crate) fn report(&self, event: SupervisorEvent) {
+    pub(crate) fn emit(&self, event: SupervisorEvent) {
         (self.observer.0)(event);
     }
 
@@ -259,6 +232,7 @@ impl Context {
         {
             tracing::warn!(%error, "cannot update the machine's directory");
         }
+        self.has_files.store(ClusterFile::path(&self.dir.directory).exists(), Ordering::Relaxed);
         self.wake();
     }
 
@@ -283,21 +257,19 @@ impl Context {
         metadata.nodes.iter().filter(has_disk).collect()
     }
 
-    /// Returns whether the machine of `node` is reachable, and does not have the node's disk.
-    pub(crate) fn is_lost(&self, node: &Node) -> bool {
-        self.state_of(&node.machine).is_some_and(|state| match self.is_alone() {
-            true => state.troubles.get(&node.name) == Some(&Trouble::DiskLost),
-            false => state.disks.get(&node.name).map(|disk| disk.id) != Some(node.disk),
-        })
+    /// Passes `message` to the supervisor's loop, unless that has ended.
+    pub(crate) fn send(&self, message: Message) {
+        let _ = self.inbox.send(message);
     }
 
-    pub(crate) fn order(&self, change: impl FnOnce(&mut Orders)) {
-        change(&mut self.orders.lock());
-        self.wake();
+    pub(crate) fn order(&self, order: Order) {
+        self.send(Message::Input(Input::Order(order)));
     }
 
+    /// Has the loop and the driver look at the shared state again.
     pub(crate) fn wake(&self) {
-        self.supervisor.get().inspect(|thread| thread.unpark());
+        self.send(Message::Wake);
+        self.driver.get().inspect(|thread| thread.unpark());
     }
 
     pub(crate) fn peer(&self, name: &str) -> Option<&Peer> {

@@ -40,8 +40,8 @@ impl Disk {
     }
 }
 
-/// What other machines know about a disk.
-#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+/// A disk in brief.
+#[derive(Clone, Debug)]
 pub(crate) struct DiskState {
     pub(crate) id: Voter,
     pub(crate) accepted: Option<Version>,

@@ -9,6 +9,7 @@ use quorate_cluster::poll::{notify_if_slow, poll_until};
 use quorate_cluster::regions::{RegionReport, RegionRole};
 use quorate_cluster::{Result, bail, database, fault, waiting};
 use quorate_fs::timeouts;
+use quorate_plane::machine::Order;
 use quorate_postgres::shutdown::ShutdownWatch;
 use serde::{Deserialize, Serialize};
 
@@ -92,7 +93,7 @@ pub(crate) fn stop(owner: &Owner, task: &Task) -> Result<()> {
     let context = &*owner.context;
     if context.is_alone() {
         confirm(task)?;
-        context.order(|orders| orders.leave = true);
+        context.order(Order::Leave);
         return Ok(());
     }
     let file = context.dir.running()?;
@@ -109,7 +110,7 @@ pub(crate) fn stop(owner: &Owner, task: &Task) -> Result<()> {
     })?;
     let is_stopped = || {
         let mut states = context.config.machines.iter().filter_map(|it| context.state_of(&it.name));
-        states.all(|state| !state.writer.is_running() && state.servers.is_empty())
+        states.all(|state| !state.report.writer.is_running() && state.servers.is_empty())
     };
     let notify = &|message: &str| task.notify(message);
     // The writer forces a stalled shutdown first, which the verdict then explains.

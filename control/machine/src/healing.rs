@@ -1,9 +1,9 @@
-//! Starts the repairs that the [`Healer`] decides on, as ordinary operations. It waits for the
-//! writer, so it has a thread of its own.
+//! Carries out the queries and the repairs that the supervisor decides on. A repair is an ordinary
+//! operation. Both wait for the writer, so they have a thread of their own.
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::thread;
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
 use quorate_admin::repair::{is_short, left_behind};
@@ -12,137 +12,79 @@ use quorate_api::route::{Call, Route};
 use quorate_api::server::Service;
 use quorate_cluster::Result;
 use quorate_local::api::{OperationRequest, RepairOptions};
-use quorate_plane::SOUND;
-use quorate_plane::healing::{Healer, NodeView, Remedy, StorageView, Trouble, VolumeView};
+use quorate_plane::healing::VolumeView;
+use quorate_plane::machine::Input;
 use quorate_policy::replacement::in_flight;
-use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::env::real::random;
 use quorate_volume::cluster_file::ClusterFile;
 use quorate_wire::wire::members::GroupMembers;
 
-use crate::context::Context;
 use crate::events::{RepairProgress, SupervisorEvent};
-use crate::metadata::Node;
-use crate::nodes;
 use crate::operations::Operator;
-use crate::repairs::{self, AUTOMATIC, REPAIR};
+use crate::repairs::{AUTOMATIC, REPAIR};
+use crate::supervisor::Message;
 
+/// How often the progress of a repair is read.
 const INTERVAL: Duration = Duration::from_millis(100);
 
-/// How often the writer is asked for the members of its groups, while nothing changes.
-const MEMBERS_INTERVAL: Duration = Duration::from_secs(2);
-
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Debug)]
+pub(crate) enum HealingTask {
+    Query,
+    /// Replace this node, or else add the missing members.
+    Repair(Option<String>),
+    Cancel,
+}
 
 /// The automatic repair of a cluster.
 pub(crate) struct AutomaticRepair {
     operator: Operator,
-    healer: Healer<String>,
     repair: Option<Repair>,
-    /// The lost disks that were last reported to block writes.
-    blocked: Vec<String>,
 }
 
 struct Repair {
     id: String,
-    node: Option<String>,
     /// The number of the last step that was reported.
     reported: u64,
-}
-
-fn nodes(context: &Context) -> Vec<NodeView<String>> {
-    let Some(entry) = context.store.chosen() else { return Vec::new() };
-    let view = |node: &Node| {
-        let found = context.state_of(&node.machine);
-        let found = found.and_then(|state| state.troubles.get(&node.name).copied());
-        NodeView {
-            name: node.name.clone(),
-            trouble: context.is_lost(node).then_some(Trouble::DiskLost).or(found),
-            must_leave: entry.value.misplaced().any(|misplaced| misplaced == node),
-            has_room: nodes::choose(context, &entry.value, node.position).is_ok(),
-        }
-    };
-    entry.value.nodes.iter().map(view).collect()
-}
-
-fn is_paused(context: &Context) -> bool {
-    let orders = context.orders.lock().clone();
-    orders.is_starting
-        || (orders.leave && context.is_alone())
-        || context.store.chosen().is_none_or(|entry| entry.value.repairs_paused)
-}
-
-/// Returns whether a repair is running, or whether this machine is not the one to start any.
-fn is_busy(context: &Context) -> bool {
-    let is_leaving = context.orders.lock().leave;
-    is_leaving || !context.is_in_charge() || !repairs::running(context).is_empty()
+    is_cancelled: bool,
 }
 
 impl AutomaticRepair {
-    pub(crate) fn new(operator: Operator) -> Self {
-        let healer = Healer::new(operator.context.config.repair.grace);
-        Self { operator, healer, repair: None, blocked: Vec::new() }
+    pub(crate) const fn new(operator: Operator) -> Self {
+        Self { operator, repair: None }
     }
 
-    pub(crate) fn run(mut self) {
-        let clock = Clock::start();
-        let mut last = (Timestamp::default(), None);
+    pub(crate) fn run(mut self, tasks: &Receiver<HealingTask>) {
         loop {
-            self.follow(Route::Operation);
-            let context = &*self.operator.context;
-            let now = (clock.now(), Some((nodes(context), is_paused(context))));
-            let elapsed = now.0.since(last.0);
-            if now.1 != last.1 || elapsed >= MEMBERS_INTERVAL {
-                // The whole machine may have been frozen.
-                self.step(elapsed.min(2 * MEMBERS_INTERVAL));
-                last = now;
+            match tasks.recv_timeout(self.repair.as_ref().map_or(Duration::MAX, |_| INTERVAL)) {
+                Ok(HealingTask::Query) => self.query(),
+                Ok(HealingTask::Repair(node)) => {
+                    self.operator.context.emit(SupervisorEvent::Replacing(node.clone()));
+                    match self.begin(node) {
+                        Ok(id) => {
+                            self.repair = Some(Repair { id, reported: 0, is_cancelled: false })
+                        }
+                        Err(error) => self.end(Some(error.to_string())),
+                    }
+                }
+                Ok(HealingTask::Cancel) => self.follow(Route::CancelOperation),
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return,
             }
-            thread::sleep(INTERVAL);
+            self.follow(Route::Operation);
         }
     }
 
-    fn step(&mut self, elapsed: Duration) {
-        let context = &*self.operator.context.clone();
-        // A repair that ends during the query outdates its result.
-        let was_busy = is_busy(context);
-        let is_starting = context.orders.lock().is_starting;
-        let found = (!is_starting).then(|| query(&context.dir.directory));
-        let (volume, leaving) = found.flatten().unzip();
+    fn query(&self) {
+        let context = &*self.operator.context;
+        let (volume, leaving) = query(&context.dir.directory).unzip();
         // An operator may have interrupted any other repair on purpose.
         let records = context.records();
         let last = records.iter().rfind(|record| record.operation.kind == REPAIR);
         let is_automatic = last.is_some_and(|last| last.operation.id.starts_with(AUTOMATIC));
         let interrupted = leaving.flatten().filter(|_| is_automatic);
-        let is_busy = was_busy || is_busy(context) || self.repair.is_some();
-        let is_paused = is_starting || is_paused(context);
-        let mut nodes = nodes(context);
-        for node in &mut nodes {
-            node.must_leave |= interrupted.as_ref() == Some(&node.name);
-        }
-        let storage = StorageView { nodes, volume, is_paused, is_busy };
-        let remedy = self.healer.step(SOUND, elapsed, &storage);
-        *context.abandoned.lock() = self.healer.abandoned();
-        let blocked = if let Remedy::Escalate(lost) = &remedy { lost.clone() } else { Vec::new() };
-        context.orders.lock().is_blocked = !blocked.is_empty();
-        // The advice to declare disks lost waits for a repair that may be doing just that.
-        if blocked != self.blocked && !is_busy && !is_paused {
-            self.blocked.clone_from(&blocked);
-            if !blocked.is_empty() {
-                context.report(SupervisorEvent::QuorumLost(blocked));
-            }
-        }
-        let node = match remedy {
-            Remedy::Wait => return,
-            // The next repair resumes it.
-            Remedy::Cancel | Remedy::Escalate(_) => return self.follow(Route::CancelOperation),
-            Remedy::Refill => None,
-            Remedy::Replace(node) => Some(node),
-        };
-        context.report(SupervisorEvent::Replacing(node.clone()));
-        match self.begin(node.clone()) {
-            Ok(id) => self.repair = Some(Repair { id, node, reported: 0 }),
-            Err(error) => self.fail(node, error.to_string()),
-        }
+        context.send(Message::Input(Input::Queried { volume, interrupted }));
     }
 
     fn begin(&self, member: Option<String>) -> Result<String> {
@@ -156,13 +98,13 @@ impl AutomaticRepair {
     /// Reads or cancels the running repair, and reports its progress.
     fn follow(&mut self, route: Route) {
         let Some(mut repair) = self.repair.take() else { return };
-        let is_cancelled = route == Route::CancelOperation || is_paused(&self.operator.context);
+        repair.is_cancelled |= route == Route::CancelOperation;
         let response =
             self.operator.call(route, &Call { id: repair.id.clone(), ..Call::default() });
-        let Ok(Ok(OperationReport { operation, details, .. })) =
-            response.map(serde_json::from_value)
-        else {
-            return self.healer.fail(repair.node);
+        let read = || -> Result<OperationReport> { Ok(serde_json::from_value(response?)?) };
+        let OperationReport { operation, details, .. } = match read() {
+            Ok(report) => report,
+            Err(error) => return self.end(Some(error.to_string())),
         };
         let Operation { state, mut steps, .. } = operation;
         steps.retain(|step| step.number > repair.reported);
@@ -175,20 +117,24 @@ impl AutomaticRepair {
             State::Succeeded { result } => {
                 let reports: Vec<_> = serde_json::from_value(result).unwrap_or_default();
                 reports.into_iter().for_each(|group| self.report(RepairProgress::Finished(group)));
+                self.end(None);
             }
-            State::Failed { .. }
-                if is_cancelled || details.code.as_deref() == Some("cancelled") => {}
-            State::Failed { error } => self.fail(repair.node, error),
+            State::Failed { error } => {
+                let is_cancelled =
+                    repair.is_cancelled || details.code.as_deref() == Some("cancelled");
+                self.end((!is_cancelled).then_some(error));
+            }
         }
     }
 
-    fn fail(&mut self, node: Option<String>, error: String) {
-        self.healer.fail(node);
-        self.report(RepairProgress::Failed(error));
+    fn end(&self, failure: Option<String>) {
+        let repaired = Input::Repaired { has_failed: failure.is_some() };
+        failure.into_iter().for_each(|error| self.report(RepairProgress::Failed(error)));
+        self.operator.context.send(Message::Input(repaired));
     }
 
     fn report(&self, progress: RepairProgress) {
-        self.operator.context.report(SupervisorEvent::Repair(progress));
+        self.operator.context.emit(SupervisorEvent::Repair(progress));
     }
 }
 

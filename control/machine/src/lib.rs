@@ -25,7 +25,6 @@ pub mod events;
 mod growth;
 mod halt;
 mod healing;
-mod health;
 mod history;
 mod identity;
 mod inspection;
@@ -49,5 +48,7 @@ mod stored;
 mod supervisor;
 mod switchover;
 pub mod up;
+mod view;
+mod warnings;
 
 pub use preflight::{CheckVerdict, Finding, check_local, check_machine};

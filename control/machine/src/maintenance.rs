@@ -4,16 +4,14 @@ use std::collections::BTreeMap;
 use std::thread;
 use std::time::Duration;
 
-use quorate_admin::cluster_status::examine;
 use quorate_cluster::Result;
 use quorate_cluster::cluster::{has_no_log, is_locked};
 use quorate_cluster::poll::POLL_INTERVAL;
 use quorate_cluster::region_founding::RegionFounding;
 use quorate_cluster::regions::RegionList;
 use quorate_cluster::superseding::SupersedingRegions;
-use quorate_plane::SOUND;
+use quorate_plane::machine::Order;
 use quorate_plane::register::Voters;
-use quorate_plane::unattended::{PeerView, UnattendedWatch};
 use quorate_postgres::WalHistory;
 use quorate_postgres::restore_points::RestorePoints;
 use quorate_runtime::clock::{Clock, Timestamp};
@@ -22,18 +20,15 @@ use crate::context::Context;
 use crate::identity::is_foreign;
 use crate::metadata::{Metadata, Node, node_name, node_port};
 use crate::operations::Operator;
-use crate::peers::{MachineState, UNREACHABLE_AFTER};
+use crate::peers::UNREACHABLE_AFTER;
 use crate::restore_points::{self, Cursor};
 use crate::store::Update;
-use crate::{growth, nodes, repairs, replicas};
+use crate::{growth, nodes, replicas};
 
 const INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long an update may be accepted but not known to be chosen, before this machine finishes it.
 const UNFINISHED_MAX: Duration = Duration::from_secs(5);
-
-/// How long the active writer's supervisor may be unreachable before another writer takes over.
-const TAKE_OVER_AFTER: Duration = Duration::from_secs(10);
 
 /// How long a running node's log must be missing. Its directory may just be moved with it.
 const MISSING_LOG_AFTER: Duration = Duration::from_secs(1);
@@ -49,7 +44,6 @@ pub(crate) struct Maintenance {
     followed: (String, Cursor),
     /// The restore point file's inode and the epoch at the last search for discarded ranges.
     searched: Option<(u64, u64)>,
-    unattended: UnattendedWatch,
 }
 
 /// Adds what only this machine knows to the metadata, if there is any.
@@ -103,13 +97,7 @@ fn update_if_changed(context: &Context, change: &dyn Fn(&mut Metadata)) -> Resul
 impl Maintenance {
     pub(crate) fn new() -> Self {
         let (conditions, followed) = (BTreeMap::new(), Default::default());
-        Self {
-            clock: Clock::start(),
-            conditions,
-            followed,
-            searched: None,
-            unattended: UnattendedWatch::default(),
-        }
+        Self { clock: Clock::start(), conditions, followed, searched: None }
     }
 
     pub(crate) fn run(mut self, operator: &Operator) {
@@ -129,7 +117,6 @@ impl Maintenance {
                 results.push(nodes::record_logs(context));
                 context.write_directory();
                 context.dir.running().iter().for_each(quorate_cluster::clients::log_migration);
-                results.push(self.take_over(context));
                 results.push(share_local_state(context));
                 results.push(operator.take_over_orphans());
                 results.push(match context.is_alone() {
@@ -159,20 +146,18 @@ impl Maintenance {
 
     /// Finds the nodes that another process has stopped running, and one whose log is gone.
     fn inspect_nodes(&mut self, context: &Context) -> Result<()> {
-        let Metadata { nodes, repairs_paused, .. } = context.metadata()?;
+        let nodes = context.metadata()?.nodes;
         let home = |name: &str| context.dir.directory.join(name);
-        let mut elsewhere = context.orders.lock().elsewhere.clone();
+        let mut elsewhere = context.elsewhere.lock().clone();
         elsewhere.retain(|name| is_locked(&home(name)).unwrap_or(true));
+        *context.elsewhere.lock() = elsewhere;
         let is_running = |node: &&Node| context.processes.lock().contains_key(&node.name);
         let mut running = nodes.iter().filter(is_running);
         let missing = running.find(|node| !node.is_new && has_no_log(&home(&node.name)));
-        // A running repair may be copying from that node.
-        let may_stop = !repairs_paused && repairs::running(context).is_empty();
-        let has_lasted = self.has_held("log", missing.is_some() && may_stop, MISSING_LOG_AFTER);
-        context.order(|orders| {
-            orders.elsewhere = elsewhere;
-            orders.missing_log = missing.filter(|_| has_lasted).map(|node| node.name.clone());
-        });
+        let has_lasted = self.has_held("log", missing.is_some(), MISSING_LOG_AFTER);
+        if let Some(node) = missing.filter(|_| has_lasted) {
+            context.order(Order::LogMissing(node.name.clone()));
+        }
         Ok(())
     }
 
@@ -217,50 +202,6 @@ impl Maintenance {
         self.followed.1 = restore_points::pull(context, primary, &self.followed.1)?;
         Ok(())
     }
-
-    /// Fences an active writer whose supervisor no machine can reach, for example because it is
-    /// frozen. Its primary may be running, but no client can connect to it.
-    fn take_over(&mut self, context: &Context) -> Result<()> {
-        let is_open = context.last_writer().is_some_and(|(state, _)| state.is_open);
-        let unreachable = context.published.get().unreachable;
-        let is_standby = context.published.get().writer.is_running();
-        if context.peers.iter().any(|peer| peer.state().is_some()) {
-            self.unattended.meet_peer();
-        }
-        if !self.has_held(
-            "closed",
-            !is_open && is_standby && !unreachable.is_empty(),
-            TAKE_OVER_AFTER,
-        ) {
-            return Ok(());
-        }
-        let status = examine(&context.dir.running()?);
-        let has_quorum =
-            2 * status.nodes.iter().filter(|node| node.up).count() > status.nodes.len();
-        let active = status.writer;
-        let others: Vec<_> = context.peers.iter().filter_map(|peer| peer.state()).collect();
-        let is_agreed = others.iter().all(|other| other.unreachable.contains(&active.name));
-        // Of several standbys, one is enough.
-        let rank = |state: &MachineState| {
-            let priority = context.config.machine(&state.name).map(|machine| machine.priority);
-            (state.condition.fitness(), priority.ok(), state.name.clone())
-        };
-        let own = rank(&context.published.get());
-        let is_first = others.iter().all(|other| !other.writer.is_running() || rank(other) > own);
-        let peers = match (others.is_empty(), is_agreed && is_first) {
-            (true, _) => PeerView::Alone,
-            (false, true) => PeerView::Agreed,
-            (false, false) => PeerView::Opposed,
-        };
-        if active.up
-            && unreachable.contains(&active.name)
-            && self.unattended.step(SOUND, peers, has_quorum)
-        {
-            tracing::warn!(machine = active.name, "taking over from an unreachable machine");
-            context.order(|orders| orders.take_over = true);
-        }
-        Ok(())
-    }
 }
 
 /// Creates the directories of this machine's first nodes. The first storage machine then creates
@@ -284,7 +225,7 @@ fn found_cluster(context: &Context) -> Result<()> {
             context.wake();
         }
     }
-    let disk = |name: &str| states().find_map(|state| Some(state.disks.get(name)?.id));
+    let disk = |name: &str| states().find_map(|state| state.report.disks.get(name).copied());
     let initial = Metadata::initial(&context.config, disk);
     let initial = initial.ok_or_else(|| context.waiting_for_machines())?;
     if initial.nodes.first().is_some_and(|node| node.machine == context.own.name) {

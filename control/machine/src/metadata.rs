@@ -182,13 +182,6 @@ impl Metadata {
         self.nodes.iter().filter(move |node| self.misplaced.contains(&node.name) || is_third(node))
     }
 
-    /// Returns the zone of the node at `position`, unless that has two others. A repair by version
-    /// 0.1.0 could put a third node there.
-    pub(crate) fn successor_zone(&self, position: usize) -> Option<&String> {
-        let old = self.nodes.iter().find(|node| node.position == position)?;
-        self.voters_in(&old.zone).nth(NODES_PER_ZONE).is_none().then_some(&old.zone)
-    }
-
     pub(crate) fn voters_in(&self, zone: &str) -> impl Iterator<Item = &Node> {
         self.nodes.iter().filter(move |node| node.is_voter && node.zone == zone)
     }

@@ -1,6 +1,5 @@
 //! Provisions and retires storage nodes for a repair, through the cluster metadata.
 
-use std::cmp::Reverse;
 use std::time::Duration;
 
 use quorate_api::route::{Call, Route};
@@ -9,10 +8,11 @@ use quorate_cluster::cluster::{ClusterError, ReservedPort, unused_name};
 use quorate_cluster::poll::poll_until;
 use quorate_cluster::{Result, fault, logs};
 use quorate_core::id::SegmentId;
+use quorate_plane::SOUND;
 use quorate_plane::healing::Trouble;
-use quorate_volume::cluster_file::{NAMES, has_log};
+use quorate_plane::machine::{NoRoom, Order};
+use quorate_volume::cluster_file::has_log;
 
-use crate::config::Machine;
 use crate::context::Context;
 use crate::events::SupervisorEvent;
 use crate::metadata::{Metadata, NODES, Node};
@@ -66,7 +66,7 @@ fn retire(owner: &Owner, keep: &[SegmentId]) -> Result<()> {
     let is_used = |port: &ReservedPort| after.nodes.iter().any(|it| it.address() == port.address);
     context.ports.lock().retain(is_used);
     if !names.is_empty() {
-        context.report(SupervisorEvent::Retired(names));
+        context.emit(SupervisorEvent::Retired(names));
     }
     Ok(())
 }
@@ -79,10 +79,10 @@ fn provide(owner: &Owner, old: usize, new: SegmentId) -> Result<Node> {
         await_log(context, &node)?;
     } else {
         // Until the machine has published its new disk, the node would look lost.
-        poll_until(CREATE_TIMEOUT, || !context.is_lost(&node));
+        poll_until(CREATE_TIMEOUT, || !context.is_lost(&node.name));
     }
     if is_added {
-        context.report(SupervisorEvent::Provided(node.name.clone()));
+        context.emit(SupervisorEvent::Provided(node.name.clone()));
     }
     Ok(node)
 }
@@ -94,14 +94,14 @@ fn await_log(context: &Context, node: &Node) -> Result<()> {
         let is_recorded = |metadata: Metadata| {
             metadata.nodes.iter().any(|other| other.name == *name && !other.is_new)
         };
-        let is_starting = context.published.get().troubles.get(name) == Some(&Trouble::Unsteady);
+        let is_starting = context.published.report().troubles.get(name) == Some(&Trouble::Unsteady);
         let has_log = record_logs(context).is_ok() && context.metadata().is_ok_and(is_recorded);
         has_log && context.processes.lock().contains_key(name) && !(node.is_new && is_starting)
     };
-    context.order(|orders| orders.awaited = Some(name.clone()));
-    let has_ended = poll_until(PROCESS_TIMEOUT, || context.is_lost(node) || is_ready());
-    context.order(|orders| orders.awaited = None);
-    if context.is_lost(node) {
+    context.order(Order::Await(Some(name.clone())));
+    let has_ended = poll_until(PROCESS_TIMEOUT, || context.is_lost(name) || is_ready());
+    context.order(Order::Await(None));
+    if context.is_lost(name) {
         return Err(ClusterError::DiskLost { name: name.clone() }.into());
     }
     let output = || last_words(&context.dir.directory.join(name).join(logs::FILE));
@@ -115,25 +115,32 @@ fn enlist(owner: &Owner, old: usize, new: SegmentId) -> Result<(Node, bool)> {
     let find = |it: &Metadata| it.nodes.iter().find(|node| is_disk(node, new)).cloned();
     let is_unused = |it: &Metadata| it.incarnations.get(position) < Some(&incarnation);
     let metadata = context.metadata()?;
+    let view = context.view();
     if let Some(node) = find(&metadata) {
         let lost = ClusterError::DiskLost { name: node.name.clone() };
         // The interrupted repair of another zone may have left it.
-        let is_astray = node.position != old
-            && metadata.successor_zone(old).is_some_and(|zone| *zone != node.zone);
-        let is_abandoned = context.abandoned.lock().contains(&node.name);
+        let is_astray =
+            node.position != old && view.successor_zone(old).is_some_and(|zone| zone != node.zone);
+        let is_abandoned = view.own.abandoned.contains(&node.name);
         if is_abandoned {
             *context.failed_placement.lock() = Some((old, node.machine.clone()));
         }
-        let is_unusable = is_astray || is_abandoned || context.is_lost(&node);
+        let is_unusable = is_astray || is_abandoned || context.is_lost(&node.name);
         return if is_unusable { Err(lost.into()) } else { Ok((node, false)) };
     }
-    let (machine, zone) = choose(context, &metadata, old)?;
+    let failed = context.failed_placement.lock().clone().filter(|(position, _)| *position == old);
+    let failed = failed.as_ref().map(|(_, machine)| &**machine);
+    let (machine, zone) = view.place(SOUND, old, failed).map_err(|NoRoom(zone)| {
+        fault!(Unavailable, "no storage machine of zone `{zone}` is reachable, so the replacement \
+            node has nowhere to run"; "start `quorate serve` there. Its data directory may be empty")
+    })?;
+    let machine = context.config.machine(machine)?;
     let used = || ClusterError::DiskLost { name: new.to_string() };
     if !is_unused(&metadata) {
         return Err(used().into());
     }
     let next = metadata.next_node(&context.config, machine, (position, incarnation));
-    let node = create(context, &metadata, Node { zone, ..next.clone() })?;
+    let node = create(context, &metadata, Node { zone: zone.into(), ..next.clone() })?;
     let metadata = owner.update(&|metadata| {
         if is_unused(metadata) && metadata.next_node_name(&machine.name) == next.name {
             metadata.add_node(node.clone());
@@ -161,55 +168,5 @@ fn create(context: &Context, metadata: &Metadata, node: Node) -> Result<Node> {
         disk: stored::disk(node.position, node.incarnation),
         is_new: true,
         ..node
-    })
-}
-
-/// Chooses the machine and the zone for the successor of the node at position `old`.
-pub(crate) fn choose<'a>(
-    context: &'a Context,
-    metadata: &Metadata,
-    old: usize,
-) -> Result<(&'a Machine, String)> {
-    let others = || metadata.nodes.iter().filter(|it| it.position != old && !context.is_lost(it));
-    let storage = || {
-        context.config.machines.iter().filter(|machine| {
-            machine.nodes > 0 || context.config.repair.spares.contains(&machine.name)
-        })
-    };
-    // A cluster's only machine has all zones.
-    let zones = |machine: &'a Machine| match context.is_alone() {
-        true => Vec::from_iter(NAMES.iter().map(|(_, zone)| *zone)),
-        false => vec![&*machine.zone],
-    };
-    let emptiest = || {
-        let count = |zone: &&str| others().filter(|node| node.zone == *zone).count();
-        storage().flat_map(zones).min_by_key(count)
-    };
-    let zone = metadata.successor_zone(old).map(String::as_str);
-    let zone =
-        zone.or_else(emptiest).ok_or_else(|| fault!(Refused, "no machine has storage nodes"))?;
-    let is_up = |it: &Machine| context.state_of(&it.name).is_some_and(|state| !state.is_leaving);
-    let room = |machine: &Machine| {
-        let hosted = others().filter(|node| node.machine == machine.name).count();
-        (machine.nodes.saturating_sub(hosted), Reverse(hosted))
-    };
-    // Whatever makes a node crash may be its machine's fault.
-    let is_failing = |machine: &Machine| {
-        let node = metadata.nodes.iter().find(|node| node.position == old);
-        let state = context.state_of(&machine.name);
-        node.zip(state).is_some_and(|(node, state)| state.troubles.contains_key(&node.name))
-    };
-    let failed = context.failed_placement.lock().clone();
-    let rank = |machine: &&Machine| {
-        let is_full =
-            context.state_of(&machine.name).is_some_and(|state| state.condition.is_disk_full());
-        (!is_full, failed != Some((old, machine.name.clone())), !is_failing(machine), room(machine))
-    };
-    let best = storage().filter(|it| zones(it).contains(&zone) && is_up(it)).max_by_key(rank);
-    best.map(|machine| (machine, zone.into())).ok_or_else(|| {
-        fault!(Unavailable, "no storage machine of zone `{zone}` is reachable, so the replacement \
-            node has nowhere to run";
-            "start `quorate serve` there. Its data directory may be empty")
-        .into()
     })
 }

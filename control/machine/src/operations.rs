@@ -66,13 +66,13 @@ impl Operator {
     /// writer's machine.
     pub(crate) fn take_over_orphans(&self) -> Result<()> {
         let context = &*self.context;
-        let is_starting = context.orders.lock().is_starting;
+        let is_starting = context.published.report().is_starting;
         let is_in_charge = !is_starting && (context.is_in_charge() || context.halt().is_some());
         let records = context.records();
         for record in records.iter().filter(|record| record.operation.state == State::Running) {
             context.operations.settle(&record.operation.id);
             let state = context.state_of(&record.operation.machine);
-            let is_lost = state.is_none_or(|state| state.process != record.process);
+            let is_lost = state.is_none_or(|state| state.report.process != record.process);
             // Its own record has no task if the entry seemed to fail.
             if is_in_charge && (is_lost || record.process == context.process) {
                 let own = self.clone();

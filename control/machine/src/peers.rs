@@ -1,6 +1,5 @@
 //! What each machine publishes about itself, and the watch on the other machines.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -10,9 +9,8 @@ use quorate_api::client::Client;
 use quorate_api::route::{Call, Route};
 use quorate_api::tunnel::Tunnels;
 use quorate_plane::founding::Founding;
-use quorate_plane::healing::Trouble;
+use quorate_plane::machine::{Contact, MachineReport};
 use quorate_plane::register::{Entry, Version};
-use quorate_plane::standby::WriterState;
 use quorate_postgres::restore_points::now as wall_time;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_wire::identity::CertifiedRole;
@@ -20,7 +18,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::condition::Condition;
 use crate::config::{ClusterConfig, Machine};
-use crate::disks::DiskState;
 use crate::identity::{FOREIGN, is_foreign};
 use crate::metadata::Metadata;
 use crate::mirror::Servers;
@@ -52,21 +49,12 @@ const ABSENT_RETRY_DELAY: Duration = Duration::from_millis(1500);
 #[serde(default)]
 pub(crate) struct MachineState {
     pub(crate) name: String,
-    /// The random number of its supervisor.
-    pub(crate) process: u64,
+    /// What the decisions of supervision depend on.
+    pub(crate) report: MachineReport,
     /// Its version of Quorate.
     pub(crate) version: String,
-    /// Its usable node directories, by name.
-    pub(crate) disks: BTreeMap<String, DiskState>,
-    /// What is wrong with their nodes.
-    pub(crate) troubles: BTreeMap<String, Trouble>,
     /// The newest metadata that it knows to be chosen.
     pub(crate) metadata: Option<Version>,
-    pub(crate) writer: WriterState,
-    /// Whether its supervisor is shutting down.
-    pub(crate) is_leaving: bool,
-    /// The machine to which it is about to hand over the primary.
-    pub(crate) successor: Option<String>,
     /// The IDs of the repairs that it runs. The metadata has them only while it has a quorum.
     pub(crate) repairs: Vec<String>,
     /// Why it cannot run PostgreSQL servers, if so.
@@ -74,10 +62,6 @@ pub(crate) struct MachineState {
     /// Its CPUs, in thousandths, and its memory in MiB.
     pub(crate) capacity: Option<(u64, u64)>,
     pub(crate) servers: Servers,
-    /// The machines that it cannot reach.
-    pub(crate) unreachable: BTreeSet<String>,
-    /// The random numbers of the supervisors that it reaches, by machine.
-    pub(crate) processes: BTreeMap<String, u64>,
     pub(crate) founding: Option<Founding>,
     pub(crate) condition: Condition,
 }
@@ -119,17 +103,35 @@ impl Published {
         self.current.lock().1.clone()
     }
 
+    pub(crate) fn report(&self) -> MachineReport {
+        self.current.lock().1.report.clone()
+    }
+
+    /// Replaces all of it but the servers.
     pub(crate) fn set(&self, state: MachineState) {
-        let mut current = self.current.lock();
-        if current.1 != state {
-            *current = (current.0 + 1, state);
+        let (sequence, current) = &mut *self.current.lock();
+        let servers = std::mem::take(&mut current.servers);
+        if *current != state {
+            *sequence += 1;
             self.changed.notify_all();
         }
+        *current = MachineState { servers, ..state };
+    }
+
+    /// Returns whether that is a change.
+    pub(crate) fn set_servers(&self, servers: Servers) -> bool {
+        let (sequence, current) = &mut *self.current.lock();
+        let has_changed = std::mem::replace(&mut current.servers, servers) != current.servers;
+        if has_changed {
+            *sequence += 1;
+            self.changed.notify_all();
+        }
+        has_changed
     }
 
     /// Returns the state, after waiting briefly for one that the requester does not have.
     pub(crate) fn respond(&self, request: &StateRequest) -> StateResponse {
-        let is_known = |it: &mut (u64, MachineState)| (it.1.process, it.0) == request.after;
+        let is_known = |it: &mut (u64, MachineState)| (it.1.report.process, it.0) == request.after;
         let mut current = self.current.lock();
         self.changed.wait_while_for(&mut current, is_known, WAIT_MAX);
         let (sequence, state) = current.clone();
@@ -183,9 +185,11 @@ impl Peer {
         self.warning.lock().clone()
     }
 
-    /// Returns whether it runs with the data of another founding.
-    pub(crate) fn is_foreign(&self) -> bool {
-        self.foreign.lock().is_some_and(|seen| seen.now() < Timestamp::new(LOST_AFTER))
+    pub(crate) fn contact(&self) -> Contact {
+        if self.foreign.lock().is_some_and(|seen| seen.now() < Timestamp::new(LOST_AFTER)) {
+            return Contact::Foreign;
+        }
+        self.state().map_or(Contact::Silent, |state| Contact::Reachable(state.report.clone()))
     }
 
     /// Returns its state, if it is reachable.
@@ -221,7 +225,8 @@ impl Peer {
                 Ok((StateResponse { sequence, state, metadata, time }, path))
                     if state.name == *machine =>
                 {
-                    (after, heard, is_reported) = ((state.process, sequence), clock.now(), false);
+                    (after, heard, is_reported) =
+                        ((state.report.process, sequence), clock.now(), false);
                     *self.foreign.lock() = None;
                     self.tunnels.set_path(Some(path));
                     let skew = time.map_or(0, |time| skew(sent, time));
@@ -244,7 +249,7 @@ impl Peer {
                 Err(error) => error.error,
             };
             let silence = clock.now().since(heard);
-            let has_left = self.state().is_some_and(|state| state.is_leaving);
+            let has_left = self.state().is_some_and(|state| state.report.is_leaving);
             if (silence >= UNREACHABLE_AFTER || has_left)
                 && !std::mem::replace(&mut is_reported, true)
             {

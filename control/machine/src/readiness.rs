@@ -116,7 +116,7 @@ impl Readiness {
             if let Some(lack) = lack.filter(|_| !has_primary) {
                 bail!(Unavailable, "the machine cannot run the database: {lack}");
             }
-            let writer = context.published.get().writer;
+            let writer = context.published.report().writer;
             if context.own.is_writer && !matches!(writer, WriterState::Idle | WriterState::Ready) {
                 bail!(Unavailable, "the standby is starting");
             }

@@ -90,7 +90,7 @@ pub(crate) fn pause(owner: &Owner, is_paused: bool) -> Result<()> {
         let mut automatic = running.iter().filter(|id| is_paused && id.starts_with(AUTOMATIC));
         automatic.all(|id| context.operations.cancel(id).is_none())
     });
-    context.report(SupervisorEvent::Paused(is_paused));
+    context.emit(SupervisorEvent::Paused(is_paused));
     Ok(())
 }
 

@@ -64,7 +64,7 @@ pub(crate) fn remove(owner: &Owner, name: &str) -> Result<()> {
 
 /// Gives this machine as many replicas as its configuration asks for, as far as the limit allows.
 pub(crate) fn apply_configuration(context: &Context, metadata: &mut Metadata) {
-    if context.orders.lock().leave {
+    if context.published.report().is_leaving {
         return;
     }
     let (own, mut count) = (&context.own, 0);
@@ -125,7 +125,7 @@ pub(crate) fn push(
 pub(crate) fn choose<'a>(context: &'a Context, named: Option<&str>) -> Result<&'a Machine> {
     let metadata = context.metadata()?;
     let problem = |machine: &Machine| match context.state_of(&machine.name) {
-        Some(state) if !state.is_leaving => state.postgres_problem.clone().or_else(|| {
+        Some(state) if !state.report.is_leaving => state.postgres_problem.clone().or_else(|| {
             compatibility::forbids_replicas(context, &state.name)
                 .then(|| "its version of glibc or ICU differs from the primary's".into())
         }),

@@ -16,7 +16,7 @@ use quorate_runtime::config_file;
 use serde::{Deserialize, Serialize};
 
 use crate::config::{ClusterConfig, Machine};
-use crate::context::{Orders, runtime_directory};
+use crate::context::runtime_directory;
 use crate::endpoints::{self, ClientSockets};
 use crate::events::{Observer, SupervisorEvent};
 use crate::supervisor::{ChildLogs, Spec, Supervisor};
@@ -93,7 +93,9 @@ pub fn run(options: &ServeOptions) -> Result<()> {
         own,
         directory,
         stored: None,
-        orders: Orders { take_over: options.take_over, ..Orders::default() },
+        takes_over: options.take_over,
+        withholds_writers: false,
+        elsewhere: Vec::new(),
         postgres_problem,
         logs: ChildLogs { arguments: options.log_arguments.clone(), is_echoed: true },
         exit_with_parent: options.exit_with_parent,

@@ -16,6 +16,8 @@ use quorate_cluster::Result;
 use quorate_cluster::direct::{address, replica_offsets};
 use quorate_local::api::{OperationRequest, query, to_json};
 use quorate_local::read_logs;
+use quorate_plane::SOUND;
+use quorate_plane::machine::{HUNG_DISK, OUTNUMBERED};
 use quorate_plane::operation::RECORD_TIMEOUT;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -23,14 +25,13 @@ use serde_json::{Value, json};
 use crate::config::Machine;
 use crate::context::Context;
 use crate::halt::Halt;
-use crate::health::HUNG_DISK;
 use crate::inspection::Inspection;
 use crate::metadata::Metadata;
 use crate::mirror::TunnelRequest;
 use crate::operations::Operator;
 use crate::peers::{Peer, StateRequest};
 use crate::remote::{HALT, WithMachines};
-use crate::{history, identity, restore_points};
+use crate::{history, restore_points};
 
 /// How long another machine may take to respond to a forwarded request. It starts none after that.
 const FORWARD_TIMEOUT: Duration = RECORD_TIMEOUT;
@@ -49,7 +50,7 @@ fn no_other_machines() -> ApiError {
 impl Service for Operator {
     fn call(&self, route: Route, call: &Call) -> Result<Value, ApiError> {
         // Its state may be stale, so machines and commands must turn to the others.
-        if self.context.condition.lock().has_withdrawn && route != Route::Logs {
+        if self.context.published.report().has_withdrawn && route != Route::Logs {
             return Err(ErrorCode::Unavailable.error(HUNG_DISK));
         }
         Ok(self.respond(route, call)?)
@@ -87,7 +88,7 @@ impl Operator {
             Route::Version => Ok(json!({
                 "version": env!("CARGO_PKG_VERSION"),
                 "machine": context.own.name,
-                "is_cut_off": context.condition.lock().cut_off.is_some(),
+                "is_cut_off": context.published.report().cut_off.is_some(),
                 "is_stopped": context.halt().is_some(),
                 HALT: context.halt(),
                 HISTORY: history::roster(context).map(|roster| roster.keeper),
@@ -101,8 +102,8 @@ impl Operator {
             Route::Operations => to_json(self.reports()),
             Route::Logs => to_json(read_logs(&context.dir.directory, &call.parse()?)?),
             Route::CloneLease => to_json(context.backtracks.record_lease(call.parse()?)?),
-            Route::StartOperation if identity::is_outnumbered(context) => {
-                Err(ErrorCode::Unavailable.error(identity::OUTNUMBERED).into())
+            Route::StartOperation if context.view().is_outnumbered(SOUND) => {
+                Err(ErrorCode::Unavailable.error(OUTNUMBERED).into())
             }
             Route::StartOperation => {
                 let request = OperationRequest::of(call)?;
@@ -178,8 +179,8 @@ impl Operator {
             return query(&context.dir, route);
         }
         // The nodes and the writer that it would describe are not its own.
-        if identity::is_outnumbered(context) {
-            return Err(ErrorCode::Unavailable.error(identity::OUTNUMBERED).into());
+        if context.view().is_outnumbered(SOUND) {
+            return Err(ErrorCode::Unavailable.error(OUTNUMBERED).into());
         }
         let (metadata, response) = (context.metadata()?, query(&context.dir, route)?);
         let machines = context.summaries();

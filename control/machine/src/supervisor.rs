@@ -3,7 +3,7 @@
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use std::{fs, io, thread};
 
@@ -15,19 +15,20 @@ use quorate_cluster::cluster::doing;
 use quorate_cluster::locate::HOSTS_FILE;
 use quorate_cluster::{Result, logs, state_files};
 use quorate_local::api::ADDRESS_FILE;
-use quorate_local::signals::{self, Polled};
+use quorate_local::signals;
 use quorate_local::{mount, priority};
+use quorate_plane::{SOUND, machine};
+use quorate_postgres::instance::Capacity;
 use quorate_runtime::hosts;
 use quorate_wire::identity::CertifiedRole;
 
 use crate::autoscaler::Autoscaler;
 use crate::config::{ClusterConfig, Machine};
-use crate::context::{Context, Orders};
+use crate::context::Context;
 use crate::disk_watch::DiskWatch;
 use crate::endpoints::ClientSockets;
 use crate::events::Observer;
 use crate::healing::AutomaticRepair;
-use crate::health::HealthWatch;
 use crate::maintenance::Maintenance;
 use crate::metadata::Metadata;
 use crate::operations::Operator;
@@ -40,11 +41,13 @@ mod directory_watch;
 mod driver;
 mod host;
 mod launch;
+mod probes;
 mod servers;
-mod writer;
 
 pub(crate) use departure::Shutdown;
-use host::Host;
+use driver::Driver;
+pub(crate) use host::Message;
+use host::{Host, InboxWaker};
 pub(crate) use launch::{ChildLogs, own_executable};
 
 /// How often to check for killed writers that are stuck on their own mount.
@@ -58,8 +61,12 @@ pub(crate) struct Spec {
     pub(crate) directory: PathBuf,
     /// The metadata, if the cluster has no other machine to ask.
     pub(crate) stored: Option<Metadata>,
-    /// The first orders.
-    pub(crate) orders: Orders,
+    /// Whether the first writer fences any active one.
+    pub(crate) takes_over: bool,
+    /// Whether the writers, the replicas and repairs wait for an order.
+    pub(crate) withholds_writers: bool,
+    /// The nodes that another process on this machine runs.
+    pub(crate) elsewhere: Vec<String>,
     /// The listener of the admin API. A cluster without TLS gets a Unix socket instead.
     pub(crate) api: Option<TcpListener>,
     pub(crate) page: TcpListener,
@@ -79,6 +86,7 @@ pub(crate) struct Supervisor {
     pub(crate) api: ApiAddress,
     pub(crate) page: SocketAddr,
     host: Host,
+    driver: Driver,
     autoscaler: Option<Autoscaler>,
 }
 
@@ -111,22 +119,39 @@ impl Supervisor {
         state_files::record_format(&directory);
         logs::keep_in(&directory)?;
         hosts::remember_in(&directory.join(HOSTS_FILE));
-        let context = Arc::new(Context::open(config, own, &directory, stored, observer)?);
-        *context.orders.lock() = spec.orders;
-        let stop = signals::watch(spec.exit_with_parent, Polled)?;
+        let (sender, inbox) = mpsc::channel();
+        let stop = signals::watch(spec.exit_with_parent, InboxWaker(sender.clone()))?;
+        let context = Arc::new(Context::open(config, own, &directory, stored, observer, sender)?);
+        *context.elsewhere.lock() = spec.elsewhere;
         let disk_watch = (!context.is_alone()).then(|| DiskWatch::open(&context)).transpose()?;
         compatibility::check_own(&context);
-        let host = Host::new(&context, spec.logs, spec.postgres_problem, stop, directory_watch);
+        context.write_directory();
+        let driver = Driver::new(&context, spec.logs);
+        let Spec { takes_over, withholds_writers, .. } = spec;
+        let decided = machine::Spec { takes_over, withholds_writers, ..context.spec() };
+        let (healing, tasks) = mpsc::channel();
+        let mut host = Host {
+            context: Arc::clone(&context),
+            machine: machine::Machine::new(SOUND, decided),
+            inbox,
+            healing,
+            stop,
+            directory_watch,
+            endpoints: Vec::new(),
+            postgres_problem: spec.postgres_problem,
+            capacity: Capacity::of_machine(),
+            problem: Arc::new(Mutex::new(Some("starting".into()))),
+        };
+        host.publish();
 
         let operator = Operator { context: Arc::clone(&context) };
         // This starts the API's threads, which also carry the WAL of replicas.
         let address = priority::raised(|| serve_api(spec.api, &operator))?;
         fs::write(api.draft(), address).map_err(doing("writing the address of the admin API"))?;
-        let page = serve_page(spec.page, &operator, host.problem())?;
+        let page = serve_page(spec.page, &operator, Arc::clone(&host.problem))?;
         let mut autoscaler = None;
         if let Some(clients) = spec.clients {
-            let health = HealthWatch::new(&context, clients.serve(&context)?);
-            spawn("health", || health.run())?;
+            host.endpoints = clients.serve(&context)?;
             let volume = context.config.volume;
             spawn("stuck", move || {
                 loop {
@@ -140,16 +165,15 @@ impl Supervisor {
         let maintained = operator.clone();
         spawn("maintenance", move || Maintenance::new().run(&maintained))?;
         let repair = AutomaticRepair::new(operator.clone());
-        spawn("healing", || repair.run())?;
-        Ok(Self { operator, api, page, host, autoscaler })
+        spawn("healing", move || repair.run(&tasks))?;
+        Ok(Self { operator, api, page, host, driver, autoscaler })
     }
 
     /// Runs the processes until the machine has shut down. An error has killed them.
     pub(crate) fn run(self) -> Result<Shutdown> {
         let context = &*self.operator.context;
-        context.supervisor.get_or_init(thread::current);
         let _watching = quorate_local::mirror::watch_disk(&context.dir.directory);
-        let shutdown = self.host.run();
+        let shutdown = self.host.run(self.driver);
         drop(self.autoscaler);
         if shutdown.is_ok() {
             let _ = fs::remove_file(&self.api.0);
@@ -177,12 +201,12 @@ fn serve_page(
     let Context { config, dir, .. } = &*operator.context;
     let context = Arc::clone(&operator.context);
     let view = move || {
-        let cut_off = context.condition.lock().cut_off.clone();
+        let cut_off = context.published.report().cut_off;
         let problem = problem.lock().clone().or(cut_off);
         MachineView { name: context.own.name.clone(), problem, machines: context.summaries() }
     };
     let context = Arc::clone(&operator.context);
-    let refusal = move || context.condition.lock().cut_off.clone();
+    let refusal = move || context.published.report().cut_off;
     let context = Arc::clone(&operator.context);
     let readiness = Mutex::new(Readiness::default());
     let awaited = move || readiness.lock().check(&context).err().map(|error| error.to_string());

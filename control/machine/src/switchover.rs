@@ -8,6 +8,7 @@ use quorate_cluster::fault::Fault;
 use quorate_cluster::poll::{notify_if_slow, poll_until};
 use quorate_cluster::{Result, bail, database, fault, waiting};
 use quorate_local::switchover::{self, Switchover};
+use quorate_plane::machine::{Order, WRITER};
 use quorate_plane::standby::WriterState;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_volume::cluster_file::ClusterFile;
@@ -21,10 +22,13 @@ const STANDBY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Switches the primary over to the standby, whichever that is.
 pub(crate) fn to_standby(context: &Context, drain: Duration, task: &Task) -> Result<Switchover> {
     let stop_writer = |name: &str| {
-        if context.orders.lock().leave || !context.processes.lock().contains_key(name) {
+        let runs =
+            !context.published.report().is_leaving && context.processes.lock().contains_key(name);
+        let mut writers = context.config.writers_of(&context.own).into_iter();
+        let Some(writer) = writers.find(|writer| runs && writer.name == name) else {
             bail!(Refused, "this supervisor does not run it");
-        }
-        context.order(|orders| orders.hand_over = Some(name.into()));
+        };
+        context.order(Order::HandOver(writer.slot));
         Ok(())
     };
     let is_cancelled = &|| task.cancellation().load(Ordering::Relaxed);
@@ -89,14 +93,17 @@ fn switch_to(
     if let Some(problem) = &state.postgres_problem {
         return refuse(fault!(Refused, "{problem}"));
     }
-    if let Some(other) = context.orders.lock().choose_successor(to) {
+    let mut successor = context.successor.lock();
+    if let Some(other) = &*successor {
         let busy = fault!(Conflict, "a switchover to `{other}` is in progress"; "wait for it");
         return refuse(busy);
     }
+    *successor = Some(to.into());
+    drop(successor);
     context.wake();
     let is_alone = || {
         context.peers.iter().all(|peer| {
-            let writer = peer.state().map(|state| state.writer).unwrap_or_default();
+            let writer = peer.state().map(|state| state.report.writer).unwrap_or_default();
             if peer.name == to { writer == WriterState::Ready } else { !writer.is_running() }
         })
     };
@@ -107,7 +114,8 @@ fn switch_to(
         true if fails_here => move_failed_primary(context, &file, to, task),
         true => switch(),
     };
-    context.order(|orders| orders.successor = None);
+    *context.successor.lock() = None;
+    context.wake();
     result
 }
 
@@ -119,7 +127,7 @@ fn move_failed_primary(
     task: &Task,
 ) -> Result<Switchover> {
     let clock = Clock::start();
-    context.order(|orders| orders.hand_over = Some(context.own.name.clone()));
+    context.order(Order::HandOver(WRITER));
     let problem = || database::problems(file).remove(to);
     let is_over = || database::primary(file).is_some() || problem().is_some();
     waiting::for_primary(file, &|message| task.notify(message), is_over)?;

@@ -9,7 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use quorate_admin::http;
-use quorate_cluster::cluster::{Absent, Layout, LayoutOptions, Moved, STANDBY, WRITER};
+use quorate_cluster::cluster::{Absent, Layout, LayoutOptions, Moved};
 use quorate_cluster::database_settings::DatabaseSettings;
 use quorate_cluster::fault::Fault;
 use quorate_cluster::locate::ClusterDir;
@@ -18,16 +18,16 @@ use quorate_local::clone::REMOTE_ORIGIN;
 use quorate_local::shutdown::check_backup;
 use quorate_local::{HistoryLink, Renewal, warn_if_plain};
 use quorate_plane::healing::{Grace, REPLACE_AFTER};
+use quorate_plane::machine::Order;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::tls::{FOLDER, Transport};
 use quorate_volume::cluster_file::ClusterFile;
 
 use crate::config::{self, ClusterConfig, Machine, Ports, RepairSettings, Storage};
-use crate::context::Orders;
 use crate::events::{Observer, SupervisorEvent};
 use crate::metadata::NODES;
 use crate::stored;
-use crate::supervisor::{ChildLogs, Spec, Supervisor};
+use crate::supervisor::{ChildLogs, Message, Spec, Supervisor};
 
 mod database;
 mod endpoints;
@@ -112,7 +112,7 @@ pub fn run(
         Ok(findings) => findings,
         Err(error) if error.is::<Interrupted>() => return finish()??.check_all(),
         Err(error) => {
-            context.order(|orders| orders.abort = true);
+            context.send(Message::Abort);
             let _ = finish();
             return Err(revert(error));
         }
@@ -134,10 +134,11 @@ pub fn run(
             impaired: &findings.impaired,
         })
     });
-    context.order(|orders| {
-        orders.is_starting = false;
-        orders.abort = announced.is_err();
-    });
+    if announced.is_ok() {
+        context.order(Order::EndStart)
+    } else {
+        context.send(Message::Abort)
+    }
     follow(&events, &layout.file, on_event);
     let shutdown = finish();
     announced?;
@@ -199,12 +200,9 @@ fn prepare(
         config,
         own,
         directory,
-        orders: Orders {
-            withheld: vec![WRITER, STANDBY],
-            is_starting: true,
-            elsewhere: layout.elsewhere.clone(),
-            ..Orders::default()
-        },
+        takes_over: false,
+        withholds_writers: true,
+        elsewhere: layout.elsewhere.clone(),
         api,
         page,
         postgres_problem: None,

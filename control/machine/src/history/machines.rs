@@ -54,11 +54,13 @@ impl HistoryMachines for Machines {
 
     fn detour(&self, machine: &str) -> Option<String> {
         let mut others = self.0.others().into_iter();
-        others.find(|state| state.processes.contains_key(machine)).map(|state| state.name.clone())
+        others
+            .find(|state| state.report.processes.contains_key(machine))
+            .map(|state| state.name.clone())
     }
 
     fn lacks_quorum(&self, machine: &str) -> bool {
-        self.0.state_of(machine).is_some_and(|state| state.condition.lacks_quorum)
+        self.0.state_of(machine).is_some_and(|state| state.report.lacks_quorum)
     }
 
     /// Prefers the machine that is the last to become the primary's. One loss then interrupts the
@@ -68,8 +70,8 @@ impl HistoryMachines for Machines {
         let is_able = |machine: &&Machine| {
             placement.holders.contains_key(&machine.name)
                 && self.0.state_of(&machine.name).is_some_and(|state| {
-                    let condition = &state.condition;
-                    condition.can_copy_history && !condition.lacks_quorum && !state.is_leaving
+                    let report = &state.report;
+                    state.condition.can_copy_history && !report.lacks_quorum && !report.is_leaving
                 })
         };
         let able = self.0.config.machines.iter().filter(is_able);

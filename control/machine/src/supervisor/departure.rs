@@ -6,33 +6,25 @@ use std::time::Duration;
 
 use quorate_cluster::{Result, bail, process_work, waiting};
 use quorate_local::mount;
+use quorate_plane::machine::Input;
 use quorate_postgres::shutdown::ShutdownWatch;
-use quorate_runtime::clock::Timestamp;
-use quorate_runtime::stall::StallTimer;
 
+use super::Message;
 use super::child::STOP_TIMEOUT;
 use crate::compatibility;
 use crate::context::Context;
 use crate::events::SupervisorEvent;
-
-/// How long the other machines may take to learn that this one is shutting down.
-const NOTICE_TIME: Duration = Duration::from_millis(300);
-
-/// How long the storage nodes wait for the stalled shutdown of a primary on another machine.
-const LINGER_MAX: Duration = Duration::from_secs(60);
 
 /// How long the writes to a mounted volume may stall.
 const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A shutdown that has begun.
 pub(super) struct Departure {
-    since: Timestamp,
-    /// Whether the other machines reach another process under this one's name.
-    pub(super) is_duplicate: bool,
     /// A last check of what the database needs of its next machine.
     refresh: Option<JoinHandle<()>>,
-    /// Runs while the storage nodes may wait for a primary on another machine.
-    linger: Option<StallTimer>,
+    is_prepared: bool,
+    /// The last progress of the primary's shutdown.
+    progress: Option<String>,
 }
 
 /// How a machine has shut down.
@@ -53,38 +45,27 @@ pub(super) fn watch_primary(context: &Context) -> Option<ShutdownWatch> {
 }
 
 impl Departure {
-    pub(super) fn begin(
-        context: &Arc<Context>,
-        since: Timestamp,
-        is_duplicate: bool,
-        shutdown: &mut Shutdown,
-    ) -> Self {
+    pub(super) fn begin(context: &Arc<Context>, shutdown: &mut Shutdown) -> Self {
         // The volume stops with its only machine.
         if context.is_alone() {
             shutdown.has_unsynced_mount = !unmount(context);
             shutdown.primary = watch_primary(context).inspect(ShutdownWatch::set_final);
         }
-        context.report(SupervisorEvent::Stopping);
-        let linger = Some(StallTimer::new(LINGER_MAX));
-        Self { since, is_duplicate, refresh: compatibility::refresh(context), linger }
+        context.emit(SupervisorEvent::Stopping);
+        Self { refresh: compatibility::refresh(context), is_prepared: false, progress: None }
     }
 
-    /// Returns whether the other machines are prepared, so that the processes may stop.
-    pub(super) fn is_due(&mut self, context: &Context, now: Timestamp) -> bool {
-        if context.is_alone() {
-            return true;
+    /// Tells the loop how far the shutdown has come.
+    pub(super) fn poll(&mut self, context: &Context) {
+        if !self.is_prepared && self.refresh.iter().all(JoinHandle::is_finished) {
+            self.is_prepared = true;
+            context.send(Message::Input(Input::Prepared));
         }
         let progress = context.cluster_file().as_ref().and_then(waiting::primary_progress);
-        self.linger.take_if(|timer| timer.check(progress).is_err());
-        let is_refreshing = self.refresh.iter().any(|thread| !thread.is_finished());
-        let delay = if is_refreshing { compatibility::REFRESH_TIMEOUT } else { NOTICE_TIME };
-        now.since(self.since) > delay
-    }
-
-    /// Returns whether the storage nodes are to wait for a primary on another machine.
-    pub(super) fn lingers(&self, context: &Context) -> bool {
-        self.linger.is_some()
-            && context.others().iter().any(|other| other.is_leaving && other.writer.is_running())
+        if progress.is_some() && progress != self.progress {
+            self.progress = progress;
+            context.send(Message::Input(Input::Progress));
+        }
     }
 }
 
@@ -95,7 +76,7 @@ fn unmount(context: &Context) -> bool {
     let progress = || Some(process_work::writing("unmounting", nodes()));
     let mut is_synced = true;
     for (at, pid) in mount::user_mounts(&file) {
-        context.report(SupervisorEvent::Unmounting(at.clone()));
+        context.emit(SupervisorEvent::Unmounting(at.clone()));
         if let Err(error) = mount::unmount_process(&at, pid, UNMOUNT_TIMEOUT, true, &progress) {
             is_synced = false;
             let at = at.display();

@@ -1,439 +1,292 @@
-//! What the driver is to run, as the cluster metadata has it, and what becomes known of that.
+//! The supervisor's loop. It gives the [`Machine`] its inputs, publishes its report, and passes its
+//! effects on to other threads. It never writes a file or waits for one, so it runs beside a hung
+//! disk.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::thread::JoinHandle;
+use std::sync::mpsc::{self, Receiver, Sender};
+use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_cluster::cluster::{ClusterError, STANDBY, WRITER};
-use quorate_cluster::exit::ExitReason;
-use quorate_cluster::{Result, bail, free_space, logs, replicas, warnings};
+use quorate_admin::cluster_status::examine;
+use quorate_cluster::cluster::ClusterError;
+use quorate_cluster::exit::{ExitReason, may_be_fenced};
+use quorate_cluster::{Result, bail, logs};
 use quorate_local::signals::StopSignal;
-use quorate_plane::agent::{Agent, Intent, Phase, Role, Slot, Want};
-use quorate_plane::duty::Duty;
+use quorate_plane::agent::{Phase, Role, Slot};
 use quorate_plane::healing::Trouble;
+use quorate_plane::machine::{Effect, Ending, Event, Input, Machine, OUTNUMBERED, Order};
 use quorate_plane::standby::WriterState;
 use quorate_postgres::instance::Capacity;
-use quorate_postgres::shutdown::ShutdownWatch;
-use quorate_runtime::clock::{Clock, Timestamp};
-use quorate_volume::cluster_file::{self, ClusterFile};
-use rustix::process::{Pid, PidfdFlags, pidfd_open};
+use quorate_proxy::endpoint::Endpoint;
+use quorate_runtime::clock::since_boot;
+use quorate_runtime::env::Waker;
+use rustix::process::{Signal, pidfd_send_signal};
 
-use super::child::Launch;
-use super::departure::{self, Departure, Shutdown};
-use super::driver::{Directions, ProcessEvent, drive};
-use super::launch::{ChildLogs, config_path};
-use super::servers::LocalServers;
-use super::writer;
-use crate::context::{Context, Orders, Process};
+use super::departure::Shutdown;
+use super::driver::{Driver, ProcessEvent};
+use super::launch::{config_path, directory_of};
+use super::probes;
+use crate::context::{Context, Process};
 use crate::events::{ProcessExit, SupervisorEvent};
-use crate::metadata::{Metadata, Node};
+use crate::halt::Halt;
+use crate::healing::HealingTask;
 use crate::peers::MachineState;
 use crate::repairs::REPAIR;
-use crate::replicas::HOME;
-use crate::{compatibility, health, history, identity, stored};
 
-/// How long the other machines may take to find this process in place of its predecessor.
-const DISPUTED_MAX: Duration = Duration::from_secs(10);
+/// The longest time between two rounds.
+const INTERVAL: Duration = Duration::from_millis(100);
 
 /// A node that has run for this long counts as up.
 const READY_AFTER: Duration = Duration::from_secs(1);
 
-pub(super) struct Host {
-    context: Arc<Context>,
-    logs: ChildLogs,
-    stop: Arc<StopSignal>,
-    /// Finishes when the data directory is emptied or replaced.
-    directory_watch: JoinHandle<()>,
-    clock: Clock,
-    duty: Duty,
-    active_epoch: writer::ActiveEpoch,
-    /// How often each node and writer has been started, by slot and revision.
-    starts: BTreeMap<(String, u64), u32>,
-    /// The events of this round. They are reported once the cluster file has the new pids.
-    events: Vec<SupervisorEvent>,
-    has_new_pids: bool,
-    /// The node that this round stops for its missing log.
-    missing_log: Option<String>,
-    servers: LocalServers,
-    postgres_problem: Option<String>,
-    capacity: Capacity,
-    /// Why this machine is not ready, for `/ready`.
-    problem: Arc<Mutex<Option<String>>>,
-    /// When no machine last reached another process under this one's name.
-    undisputed: Timestamp,
-    departure: Option<Departure>,
-    shutdown: Shutdown,
+/// What other threads send to the loop.
+#[derive(Debug)]
+pub(crate) enum Message {
+    Input(Input),
+    Process(Slot, ProcessEvent),
+    /// The shared state has changed.
+    Wake,
+    /// Kill all processes, and end.
+    Abort,
 }
 
-/// A replacement node may have the name of a lost one whose directory was removed.
-fn node_slot(node: &Node, want: Want) -> Slot {
-    let revision = u64::from(node.revision) << 40 | stored::disk(node.position, node.incarnation);
-    Slot { revision, ..Slot::new(&node.name, Role::Node, want) }
+/// Wakes the loop for a signal.
+#[derive(Clone, Debug)]
+pub(super) struct InboxWaker(pub(super) Sender<Message>);
+
+impl Waker for InboxWaker {
+    fn wake(&self) {
+        let _ = self.0.send(Message::Wake);
+    }
+}
+
+pub(super) struct Host {
+    pub(super) context: Arc<Context>,
+    pub(super) machine: Machine,
+    pub(super) inbox: Receiver<Message>,
+    pub(super) healing: Sender<HealingTask>,
+    pub(super) stop: Arc<StopSignal<InboxWaker>>,
+    /// Finishes when the data directory is emptied or replaced.
+    pub(super) directory_watch: JoinHandle<()>,
+    pub(super) endpoints: Vec<Endpoint>,
+    pub(super) postgres_problem: Option<String>,
+    pub(super) capacity: Capacity,
+    /// Why this machine is not ready, for `/ready`.
+    pub(super) problem: Arc<Mutex<Option<String>>>,
 }
 
 impl Host {
-    pub(super) fn new(
-        context: &Arc<Context>,
-        logs: ChildLogs,
-        postgres_problem: Option<String>,
-        stop: Arc<StopSignal>,
-        directory_watch: JoinHandle<()>,
-    ) -> Self {
-        context.write_directory();
-        let takes_over = std::mem::take(&mut context.orders.lock().take_over);
-        let mut host = Self {
-            context: Arc::clone(context),
-            logs,
-            stop,
-            directory_watch,
-            clock: Clock::start(),
-            duty: Duty::new(takes_over),
-            active_epoch: writer::ActiveEpoch::default(),
-            starts: BTreeMap::new(),
-            events: Vec::new(),
-            has_new_pids: false,
-            missing_log: None,
-            servers: LocalServers::new(context),
-            postgres_problem,
-            capacity: Capacity::of_machine(),
-            problem: Arc::new(Mutex::new(Some("starting".into()))),
-            undisputed: Timestamp::default(),
-            departure: None,
-            shutdown: Shutdown::default(),
-        };
-        host.publish(&Agent::default());
-        host
-    }
-
-    pub(super) fn problem(&self) -> Arc<Mutex<Option<String>>> {
-        Arc::clone(&self.problem)
-    }
-
-    /// Runs the machine until it has shut down.
-    pub(super) fn run(mut self) -> Result<Shutdown> {
-        self.undisputed = self.clock.now();
-        drive(&mut self)?;
-        let context = &*self.context;
-        let volume = context.config.volume;
-        let _ = warnings::publish(volume, &[]);
-        let _ = free_space::publish(volume, Vec::new());
-        let _ = warnings::publish_history(volume, "");
-        context.history.close();
-        self.shutdown.is_brief = self.shutdown.primary.iter().any(ShutdownWatch::is_brief);
-        self.servers.stop(context);
-        if self.departure.is_some_and(|departure| departure.is_duplicate) {
-            bail!(Conflict, "the other machines reach another process as `{}`", context.own.name;
+    /// Runs the machine until it has shut down. After an error, its processes were killed.
+    pub(super) fn run(mut self, driver: Driver) -> Result<Shutdown> {
+        let (effects, queue) = mpsc::channel();
+        let driver =
+            thread::Builder::new().name("driver".into()).spawn(move || driver.run(&queue))?;
+        self.context.driver.get_or_init(|| driver.thread().clone());
+        let outcome = self.decide(&effects, &driver);
+        drop(effects);
+        driver.thread().unpark();
+        let shutdown =
+            driver.join().map_err(|_| "the thread that runs the processes has failed")?;
+        if outcome? {
+            bail!(Conflict, "the other machines reach another process as `{}`",
+                self.context.own.name;
                 "if this is a copy of that machine, give it its own name and an empty data \
                 directory. If it replaces that machine, stop the old one first");
         }
-        Ok(self.shutdown)
+        Ok(shutdown)
     }
 
-    /// Starts a round, `elapsed` after the last. An error kills all processes.
-    pub(super) fn direct(&mut self, agent: &Agent, elapsed: Duration) -> Result<Directions> {
+    /// Runs rounds until the last. Returns whether the machine has left for being a duplicate.
+    fn decide(&mut self, queue: &Sender<Effect>, driver: &JoinHandle<Shutdown>) -> Result<bool> {
         let context = &*Arc::clone(&self.context);
-        // An orderly stop would write to the directory.
-        if self.directory_watch.is_finished() {
-            bail!(Damaged,
-                "the data directory {} was emptied or replaced while the machine was running",
-                context.dir.directory.display();
-                "check its mount, and start the service again");
-        }
-        let orders = self.take_orders();
-        if orders.abort {
-            bail!(Cancelled, "the start was abandoned");
-        }
-        let intent = match context.store.chosen().filter(|_| context.is_admitted()) {
-            Some(entry) => self.intent(agent, elapsed, &entry.value, &orders),
-            None => Intent { is_leaving: orders.leave, ..Intent::default() },
-        };
-        let mut writers = context.config.writers_of(&context.own).into_iter();
-        let yielding = writers.find(|writer| orders.hand_over.as_deref() == Some(writer.name));
-        self.missing_log.clone_from(&orders.missing_log);
-        let hand_over = yielding.map(|writer| writer.slot.into());
-        Ok(Directions { intent, hand_over, missing_log: orders.missing_log })
-    }
-
-    /// Takes the orders of the other threads. The one to leave waits until the other machines know.
-    fn take_orders(&mut self) -> Orders {
-        let context = &self.context;
-        let now = self.clock.now();
-        if !identity::is_disputed(context, &context.others()) {
-            self.undisputed = now;
-        }
-        let is_duplicate = now.since(self.undisputed) > DISPUTED_MAX;
-        let mut shared = context.orders.lock();
-        shared.leave |= self.stop.is_over() || is_duplicate;
-        let mut orders = shared.clone();
-        shared.hand_over = None;
-        shared.missing_log = None;
-        shared.take_over = false;
-        drop(shared);
-        if orders.leave {
-            let begin = || Departure::begin(context, now, is_duplicate, &mut self.shutdown);
-            orders.leave = self.departure.get_or_insert_with(begin).is_due(context, now);
-        }
-        orders
-    }
-
-    fn intent(
-        &mut self,
-        agent: &Agent,
-        elapsed: Duration,
-        metadata: &Metadata,
-        orders: &Orders,
-    ) -> Intent {
-        let context = &*Arc::clone(&self.context);
-        // The metadata may be known before the files that the processes read are written.
-        let is_written = ClusterFile::path(&context.dir.directory).exists();
-        let is_outnumbered = identity::is_outnumbered(context);
-        let runs_replicas = !is_outnumbered
-            && metadata.halt(&context.config).is_none()
-            && !(orders.leave || orders.is_starting)
-            && !compatibility::forbids_replicas(context, &context.own.name);
-        let mut slots = self.servers.update(context, &metadata.replicas, agent, runs_replicas);
-        slots.extend(self.writer_slots(agent, elapsed, metadata, orders));
-        let lingers = self.departure.iter().any(|departure| departure.lingers(context));
-        let want = match (is_outnumbered, lingers) {
-            (true, _) => Want::Stop,
-            (false, true) => Want::Linger,
-            (false, false) => Want::Run,
-        };
-        // Without other machines, only a start finds out that a disk is lost, or has returned.
-        let own = match context.is_alone() {
-            true => metadata.nodes.iter().collect(),
-            false => context.usable_nodes(metadata),
-        };
-        let mut nodes_elsewhere = 0;
-        for slot in own.into_iter().map(|node| node_slot(node, want)) {
-            if orders.elsewhere.contains(&slot.name) {
-                nodes_elsewhere += 1;
-                self.starts.insert((slot.name, slot.revision), 1);
-            } else {
-                slots.push(slot);
+        let mut postmaster = probes::HangWatch::default();
+        let mut last = since_boot();
+        while !driver.is_finished() {
+            let mut effects = Vec::new();
+            let first = self.inbox.recv_timeout(INTERVAL).ok();
+            let messages = Vec::from_iter(first.into_iter().chain(self.inbox.try_iter()));
+            // An orderly stop would write to the directory.
+            if self.directory_watch.is_finished() {
+                bail!(Damaged,
+                    "the data directory {} was emptied or replaced while the machine was running",
+                    context.dir.directory.display();
+                    "check its mount, and start the service again");
             }
-        }
-        let holds_restarts = self.holds_restarts(metadata);
-        for slot in slots.iter_mut().filter(|slot| slot.want == Want::Run) {
-            let is_restart = self.starts.contains_key(&(slot.name.clone(), slot.revision));
-            let is_awaited = orders.awaited.as_ref() == Some(&slot.name);
-            if !is_written || (holds_restarts && is_restart && !is_awaited) {
-                slot.want = Want::Hold;
-            }
-        }
-        let runs_elsewhere = |node: &&Node| {
-            context.peer(&node.machine).and_then(|peer| peer.state()).is_some_and(|state| {
-                state.disks.contains_key(&node.name) && !state.troubles.contains_key(&node.name)
-            })
-        };
-        nodes_elsewhere += metadata.nodes.iter().filter(runs_elsewhere).count();
-        Intent { slots, is_leaving: orders.leave, nodes_elsewhere, is_blocked: orders.is_blocked }
-    }
-
-    /// On one machine, a pause lets an operator try failures.
-    fn holds_restarts(&self, metadata: &Metadata) -> bool {
-        metadata.repairs_paused && self.context.is_alone()
-    }
-
-    fn writer_slots(
-        &mut self,
-        agent: &Agent,
-        elapsed: Duration,
-        metadata: &Metadata,
-        orders: &Orders,
-    ) -> Vec<Slot> {
-        let state = self.writer_state(agent);
-        let Self { context, duty, active_epoch, .. } = self;
-        let Context { config, own, .. } = &**context;
-        if !own.is_writer {
-            return Vec::new();
-        }
-        if !context.is_alone() {
-            let want =
-                writer::decide(duty, active_epoch, elapsed, context, metadata, orders, state);
-            return vec![Slot::new(WRITER, Role::Writer, want)];
-        }
-        if orders.take_over {
-            *duty = Duty::new(true);
-        }
-        let slots = config.writers_of(own).into_iter().map(|writer| writer.slot);
-        let slot = |name| {
-            // With PostgreSQL both stop at once: the active one takes longer, whichever that is.
-            let stops_first = name == STANDBY && !config.has_postgres;
-            Slot::new(name, if stops_first { Role::Standby } else { Role::Writer }, Want::Run)
-        };
-        slots.filter(|name| !orders.withheld.contains(name)).map(slot).collect()
-    }
-
-    fn writer_state(&self, agent: &Agent) -> WriterState {
-        if self.context.own.is_writer {
-            agent.phase(WRITER).into()
-        } else {
-            WriterState::Unavailable
-        }
-    }
-
-    /// Returns the name of the directory of `slot`.
-    fn name_of(&self, slot: &Slot) -> String {
-        let writers = self.context.config.writers_of(&self.context.own);
-        let writer = writers.iter().find(|writer| writer.slot == slot.name);
-        writer.map_or(&*slot.name, |writer| writer.name).into()
-    }
-
-    /// Prepares the start of a process.
-    pub(super) fn launch(&mut self, slot: &Slot) -> Result<Launch, ClusterError> {
-        let name = self.name_of(slot);
-        if slot.role != Role::Replica {
-            let starts = self.starts.entry((slot.name.clone(), slot.revision)).or_default();
-            *starts = starts.saturating_add(1);
-        }
-        match slot.role {
-            Role::Replica => self.logs.replica(&self.context, &name),
-            Role::Node => self.logs.node(&self.context, &name),
-            Role::Standby | Role::Writer => {
-                self.logs.writer(&self.context, &name, self.duty.start())
-            }
-        }
-    }
-
-    /// Receives an event that the `agent` has handled.
-    pub(super) fn observe(&mut self, agent: &Agent, slot: &Slot, event: ProcessEvent) {
-        let context = &*Arc::clone(&self.context);
-        let name = slot.name.clone();
-        let is_replica = slot.role == Role::Replica;
-        let event = match event {
-            ProcessEvent::Spawned(pid) if !is_replica => {
-                let pidfd = Pid::from_raw(pid.cast_signed())
-                    .and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok());
-                context.processes.lock().insert(self.name_of(slot), Process { pid, pidfd });
-                self.has_new_pids = true;
-                return;
-            }
-            ProcessEvent::Ready if self.starts.get(&(name.clone(), slot.revision)) > Some(&1) => {
-                SupervisorEvent::Restarted(name)
-            }
-            ProcessEvent::Ready => SupervisorEvent::Started(name),
-            // Without a write quorum, a lost disk is tried again and again.
-            ProcessEvent::Failed(ClusterError::DiskLost { .. })
-                if context.published.get().troubles.get(&name) == Some(&Trouble::DiskLost) =>
-            {
-                return;
-            }
-            ProcessEvent::Failed(error) => SupervisorEvent::Failed(name, error),
-            ProcessEvent::Stopping if self.missing_log.as_ref() == Some(&name) => {
-                SupervisorEvent::LogLost(name)
-            }
-            ProcessEvent::Stopping if slot.role == Role::Writer && !context.is_alone() => {
-                self.shutdown.primary = self.watch_shutdown();
-                if context.metadata().is_ok_and(|metadata| metadata.is_stopped) {
-                    self.shutdown.primary.iter().for_each(ShutdownWatch::set_final);
+            // A machine is reachable only once its metadata is known, so that is read after it.
+            let peers =
+                context.peers.iter().map(|peer| Input::Peer(peer.name.clone(), peer.contact()));
+            let mut inputs = Vec::from_iter(peers);
+            let cluster = context.store.chosen().map(|entry| entry.value.state(&context.config));
+            inputs.extend(cluster.map(Input::Cluster));
+            inputs.push(Input::Probes(probes::measure(context, &mut postmaster)));
+            inputs.extend(self.stop.is_over().then_some(Input::Order(Order::Leave)));
+            inputs.into_iter().for_each(|input| self.machine.step(input, &mut effects));
+            for message in messages {
+                match message {
+                    Message::Input(input) => self.machine.step(input, &mut effects),
+                    Message::Process(slot, event) => self.observe(slot, event, &mut effects),
+                    Message::Wake => {}
+                    Message::Abort => bail!(Cancelled, "the start was abandoned"),
                 }
-                return;
             }
-            ProcessEvent::Stalled if self.departure.is_some() && !is_replica => {
-                return self.shutdown.killed.push(name);
+            let now = since_boot();
+            let elapsed = now.since(std::mem::replace(&mut last, now));
+            self.machine.step(Input::Elapsed(elapsed), &mut effects);
+            self.publish();
+            for effect in effects {
+                let exit = if let Effect::Exit { is_duplicate } = effect {
+                    Some(is_duplicate)
+                } else {
+                    None
+                };
+                if let Some(effect) = self.perform(effect) {
+                    let _ = queue.send(effect);
+                    driver.thread().unpark();
+                }
+                if let Some(is_duplicate) = exit {
+                    return Ok(is_duplicate);
+                }
             }
-            ProcessEvent::Spawned(_) | ProcessEvent::Stopping | ProcessEvent::Stalled => return,
-            ProcessEvent::Exited { status, reason, is_expected } => {
-                self.clean_up(slot, reason);
+        }
+        Ok(false)
+    }
+
+    /// Passes on what the driver has seen of the process of `slot`.
+    fn observe(&mut self, slot: Slot, event: ProcessEvent, effects: &mut Vec<Effect>) {
+        let name = slot.name.clone();
+        let event = match event {
+            ProcessEvent::Ready => return self.machine.step(Input::Ready(name), effects),
+            // From now on it is like any node that hangs, and is eventually replaced.
+            ProcessEvent::Stalled(words) => {
+                self.machine.step(Input::Ready(name.clone()), &mut Vec::new());
+                SupervisorEvent::Failed(name, ClusterError::Said { words })
+            }
+            ProcessEvent::Failed(error) => {
+                let is_lost = matches!(error, ClusterError::DiskLost { .. });
+                let was_lost =
+                    self.machine.report().troubles.get(&name) == Some(&Trouble::DiskLost);
+                let ending = if is_lost { Ending::DiskLost } else { Ending::Failed };
+                self.machine.step(Input::Exited(name.clone(), ending), effects);
+                // Without a write quorum, a lost disk is tried again and again.
+                if is_lost && was_lost {
+                    return;
+                }
+                SupervisorEvent::Failed(name, error)
+            }
+            ProcessEvent::Exited(status, reason) => {
+                let is_expected = matches!(self.machine.phase(&name), Phase::Stopping(_));
+                let ending = match reason {
+                    _ if status.success() => Ending::Clean,
+                    Some(ExitReason::DiskLost) => Ending::DiskLost,
+                    _ if may_be_fenced(status, reason) => Ending::MayBeFenced,
+                    _ => Ending::Failed,
+                };
+                self.machine.step(Input::Exited(name.clone(), ending), effects);
                 let kind = match slot.role {
                     Role::Node if is_expected => return,
                     Role::Node => "node",
                     Role::Replica | Role::Standby | Role::Writer => "writer",
                 };
-                let config = config_path(context, kind, &self.name_of(slot));
-                let is_held =
-                    context.store.chosen().is_some_and(|it| self.holds_restarts(&it.value));
-                let restart = match (agent.phase(&name), is_held) {
-                    (Phase::Waiting(delay), false) => Some(delay),
-                    _ => None,
-                };
+                let config = config_path(&self.context, kind, directory_of(&self.context, &name));
                 let again = format!("{kind} --config {}", config.display());
                 let log = config.with_file_name(logs::FILE);
+                let restart = self.machine.restart_delay(&name);
                 let exit = ProcessExit { name, status, reason, restart, again, is_expected, log };
                 SupervisorEvent::Exited(exit)
             }
         };
-        if is_replica { event.log() } else { self.events.push(event) }
+        if slot.role == Role::Replica { event.log() } else { self.context.emit(event) }
     }
 
-    fn clean_up(&mut self, slot: &Slot, reason: Option<ExitReason>) {
+    /// Carries `effect` out, or returns it if it is the driver's.
+    fn perform(&self, effect: Effect) -> Option<Effect> {
+        let context = &self.context;
+        match effect {
+            Effect::Spawn { .. }
+            | Effect::Stop(_)
+            | Effect::Kill(_)
+            | Effect::Depart
+            | Effect::Exit { .. } => {
+                return Some(effect);
+            }
+            Effect::Abort(slot, reason) => {
+                if let Some(Process { pidfd: Some(pidfd), .. }) =
+                    context.processes.lock().get(directory_of(context, slot))
+                {
+                    let _ = pidfd_send_signal(pidfd, Signal::KILL);
+                }
+                tracing::error!(?reason, "giving up the primary");
+            }
+            Effect::Examine => {
+                let context = Arc::clone(context);
+                // Without a thread, the machine asks again later.
+                let _ = thread::Builder::new()
+                    .name("examine".into())
+                    .spawn(move || find_active(&context));
+            }
+            Effect::Query => drop(self.healing.send(HealingTask::Query)),
+            Effect::Repair(node) => drop(self.healing.send(HealingTask::Repair(node))),
+            Effect::CancelRepair => drop(self.healing.send(HealingTask::Cancel)),
+            Effect::Event(event) => match event {
+                Event::Started(name) => context.emit(SupervisorEvent::Started(name)),
+                Event::Restarted(name) => context.emit(SupervisorEvent::Restarted(name)),
+                Event::LogLost(name) => context.emit(SupervisorEvent::LogLost(name)),
+                Event::QuorumLost(names) => context.emit(SupervisorEvent::QuorumLost(names)),
+                Event::HandingOver(reason) => tracing::error!(?reason, "giving up the primary"),
+                Event::TakingOver(machine) => {
+                    tracing::warn!(machine, "taking over from an unreachable machine");
+                }
+            },
+        }
+        None
+    }
+
+    /// Makes the machine's report known to the other threads and machines, and to clients.
+    pub(super) fn publish(&self) {
         let context = &*self.context;
-        let name = self.name_of(slot);
-        self.has_new_pids |= context.processes.lock().remove(&name).is_some();
-        match slot.role {
-            Role::Replica => replicas::clean_up(&context.runtime.join(HOME), &name),
-            Role::Node if reason == Some(ExitReason::DiskLost) => context.disks.forget(&name),
-            // A frozen writer on the same machine must still find the epoch of its successor.
-            Role::Writer if !context.is_alone() => {
-                quorate_postgres::tidy(&cluster_file::files(context.config.volume, &name));
-            }
-            Role::Node | Role::Standby | Role::Writer => {}
+        let report = self.machine.report();
+        if report.has_withdrawn {
+            // A backtrack is a writer within this process, and may be waiting for the disk.
+            context.backtracks.close_volume();
         }
-    }
-
-    /// Ends a round.
-    pub(super) fn publish(&mut self, agent: &Agent) {
-        let context = &*Arc::clone(&self.context);
-        // With other machines, this loop must go on beside a hung disk.
-        if std::mem::take(&mut self.has_new_pids) && context.is_alone() {
-            context.write_directory();
-        }
+        let elsewhere = report
+            .cut_off
+            .as_ref()
+            .map(|why| format!("{why}. Hint: connect through another machine"));
+        // The clients of a stopped database wait for its start.
+        let missing = context.halt().filter(|halt| *halt == Halt::NoDatabase);
+        let refusal = elsewhere.or(missing.map(|halt| halt.to_string()));
+        self.endpoints.iter().for_each(|endpoint| endpoint.set_cut_off(refusal.as_deref()));
         let chosen = context.store.chosen();
-        match &chosen {
-            Some(entry) if context.is_admitted() => {
-                self.record_idle_writers(&entry.value, agent);
-                *self.problem.lock() = self.find_problem(&entry.value, agent);
-            }
-            Some(_) => {}
-            None => *self.problem.lock() = Some(context.waiting_for_machines()),
+        if chosen.is_none() {
+            *self.problem.lock() = Some(context.waiting_for_machines());
+        } else if context.is_admitted() && self.machine.view().cluster.is_some() {
+            self.record_idle_writers();
+            *self.problem.lock() = self.find_problem();
         }
-        let successor = context.orders.lock().successor.clone();
-        let unreachable = context.peers.iter().filter(|peer| peer.state().is_none());
         let condition = context.condition.lock().clone();
         context.published.set(MachineState {
             name: context.own.name.clone(),
-            process: context.process,
+            report: report.clone(),
             version: env!("CARGO_PKG_VERSION").into(),
-            disks: context.disks.states(),
-            troubles: agent.troubles(),
             metadata: chosen.map(|entry| entry.version),
-            writer: self.writer_state(agent),
-            is_leaving: self.departure.is_some(),
-            successor,
             repairs: context.operations.running(REPAIR),
             postgres_problem: self.postgres_problem.clone(),
             capacity: Some((self.capacity.millicpus, self.capacity.mib)),
-            servers: self.servers.read(context, self.clock.now()),
-            unreachable: unreachable.map(|peer| peer.name.clone()).collect(),
-            processes: context
-                .others()
-                .iter()
-                .map(|state| (state.name.clone(), state.process))
-                .collect(),
+            servers: Default::default(),
             founding: context.store.founding(),
             condition,
         });
-        self.events.drain(..).for_each(|event| context.report(event));
-        // The status of one machine needs no help from its supervisor.
-        if context.is_alone() {
-            return;
-        }
-        // The next round tries again.
-        let _ = warnings::publish(context.config.volume, &health::warnings(context));
-        let _ = free_space::publish(context.config.volume, health::free_space(context));
-        let history = history::status(context).map(|status| status.line).unwrap_or_default();
-        let _ = warnings::publish_history(context.config.volume, &history);
     }
 
     /// Records in the directory which writers are meant to run, for status queries.
-    fn record_idle_writers(&self, metadata: &Metadata, agent: &Agent) {
+    fn record_idle_writers(&self) {
         let context = &*self.context;
-        let peers = context.peers.iter().filter_map(|it| Some((&it.name, it.state()?.writer)));
-        let writers = peers.chain([(&context.own.name, agent.phase(WRITER).into())]);
-        let is_halted = metadata.halt(&context.config).is_some();
+        let peers =
+            context.peers.iter().filter_map(|it| Some((&it.name, it.state()?.report.writer)));
+        let writers = peers.chain([(&context.own.name, self.machine.report().writer)]);
+        let is_halted = context.halt().is_some();
         let idle = writers.filter(|(_, it)| *it == WriterState::Idle && !is_halted);
         let absent = context.config.repair.optional.iter().filter(|name| context.is_absent(name));
         let idle: Vec<String> = idle.map(|(name, _)| name).chain(absent).cloned().collect();
@@ -443,23 +296,27 @@ impl Host {
         }
     }
 
-    fn find_problem(&self, metadata: &Metadata, agent: &Agent) -> Option<String> {
-        let is_up = |name| matches!(agent.phase(name), Phase::Up(uptime) if uptime >= READY_AFTER);
-        let mut own = metadata.nodes.iter().filter(|node| node.machine == self.context.own.name);
-        if self.departure.is_some() {
+    fn find_problem(&self) -> Option<String> {
+        let view = self.machine.view();
+        let is_up =
+            |name| matches!(self.machine.phase(name), Phase::Up(time) if time >= READY_AFTER);
+        let nodes = view.cluster.iter().flat_map(|cluster| &cluster.nodes);
+        let mut own = nodes.filter(|node| node.machine == view.spec.own);
+        if view.own.is_leaving {
             return Some("this machine is shutting down".into());
         }
-        if identity::is_outnumbered(&self.context) {
-            return Some(identity::OUTNUMBERED.into());
+        if view.own.is_outnumbered {
+            return Some(OUTNUMBERED.into());
         }
         own.find(|node| !is_up(&node.name)).map(|node| format!("node {} is not running", node.name))
     }
+}
 
-    pub(super) fn watch_shutdown(&self) -> Option<ShutdownWatch> {
-        departure::watch_primary(&self.context)
-    }
-
-    pub(super) fn has_standbys(&self) -> bool {
-        self.context.config.has_standbys()
-    }
+/// Answers [`Effect::Examine`].
+fn find_active(context: &Context) {
+    let Some(file) = context.cluster_file() else { return };
+    let status = examine(&file);
+    let has_quorum = 2 * status.nodes.iter().filter(|node| node.up).count() > status.nodes.len();
+    let active = status.writer.up.then_some(status.writer.name);
+    context.send(Message::Input(Input::Examined { active, has_quorum }));
 }

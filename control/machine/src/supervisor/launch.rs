@@ -37,6 +37,12 @@ pub(crate) fn own_executable() -> io::Result<PathBuf> {
     Ok(PATH.get_or_init(|| current).clone())
 }
 
+/// Returns the name of the directory of the process in `slot`.
+pub(super) fn directory_of<'a>(context: &'a Context, slot: &'a str) -> &'a str {
+    let mut writers = context.config.writers_of(&context.own).into_iter();
+    writers.find(|writer| writer.slot == slot).map_or(slot, |writer| writer.name)
+}
+
 /// Returns the configuration file of the process `name`, which is a `node` or a `writer`.
 pub(super) fn config_path(context: &Context, kind: &str, name: &str) -> PathBuf {
     context.dir.directory.join(name).join(format!("{kind}.toml"))

@@ -6,9 +6,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_cluster::replicas::{MOUNT_POINT, slots};
-use quorate_plane::agent::{Agent, Role, Slot, Want};
 use quorate_postgres::Programs;
-use quorate_runtime::clock::Timestamp;
+use quorate_runtime::clock::{Timestamp, since_boot};
 
 use crate::context::Context;
 use crate::metadata::Replica;
@@ -52,22 +51,20 @@ impl LocalServers {
         }
     }
 
-    /// Updates the mirrors, and returns the slots of this machine's `replicas` if it `may_run` any.
-    pub(super) fn update(
-        &mut self,
-        context: &Context,
-        replicas: &[Replica],
-        agent: &Agent,
-        may_run: bool,
-    ) -> Vec<Slot> {
-        let assigned =
-            replicas.iter().filter(|replica| may_run && replica.machine == context.own.name);
-        let assigned: Vec<String> = assigned.map(|replica| replica.name.clone()).collect();
+    /// Makes the replica `name` this machine's, in place of any mirror.
+    pub(super) fn claim(&mut self, context: &Context, name: &str) {
+        if !context.is_alone() {
+            self.own.insert(name.into());
+            self.update(context, |_| true);
+        }
+    }
+
+    /// Updates the mirrors. A replica stays this machine's while it `runs` or has files.
+    pub(super) fn update(&mut self, context: &Context, runs: impl Fn(&str) -> bool) {
+        let Some(entry) = context.store.chosen().filter(|_| context.is_admitted()) else { return };
+        let replicas = &entry.value.replicas;
         let home = context.runtime.join(HOME);
-        self.own.retain(|name| {
-            agent.phase(name).is_alive() || slots(&home, name).iter().any(|it| it.exists())
-        });
-        self.own.extend(assigned.clone());
+        self.own.retain(|name| runs(name) || slots(&home, name).iter().any(|it| it.exists()));
         let states: Vec<_> =
             context.peers.iter().filter_map(|it| Some((it, it.state()?))).collect();
         let mut mirrored = BTreeMap::new();
@@ -91,14 +88,11 @@ impl LocalServers {
         {
             tracing::warn!(%error, "cannot mirror the servers of other machines");
         }
-        assigned.iter().map(|name| Slot::new(name, Role::Replica, Want::Run)).collect()
     }
 
     /// Reads the state files of this machine's servers, for the other machines.
-    pub(super) fn read(&mut self, context: &Context, now: Timestamp) -> Servers {
-        if context.is_alone() {
-            return Servers::new();
-        }
+    pub(super) fn read(&mut self, context: &Context) -> Servers {
+        let now = since_boot();
         let replicas = self.own.iter().flat_map(|name| slots(HOME.as_ref(), name));
         let names =
             replicas.map(|slot| slot.display().to_string()).chain([context.own.name.clone()]);

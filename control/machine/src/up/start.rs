@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
-use quorate_cluster::cluster::{Absent, ClusterError, Layout, STANDBY, WRITER};
+use quorate_cluster::cluster::{Absent, ClusterError, Layout};
 use quorate_cluster::exit::ExitReason;
 use quorate_cluster::{Result, process_work, waiting};
 use quorate_core::id::Position;
 use quorate_core::quorum::QuorumSet;
+use quorate_plane::machine::{Order, STANDBY, WRITER};
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::stall::StallTimer;
 use quorate_volume::client::{Client, ClientError};
@@ -199,11 +200,8 @@ impl Start<'_> {
         self.findings.check()
     }
 
-    fn start_writer(&mut self, name: &str, takes_over: bool) -> Result<()> {
-        self.context.order(|orders| {
-            orders.withheld.retain(|withheld| *withheld != name);
-            orders.take_over = takes_over;
-        });
+    fn start_writer(&mut self, name: &'static str, takes_over: bool) -> Result<()> {
+        self.context.order(Order::Release { slot: name, takes_over });
         while !self.ready.contains(name) {
             self.receive()?;
         }

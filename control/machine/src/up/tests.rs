@@ -9,7 +9,8 @@ pub(crate) fn open(directory: &Path) -> (Arc<Context>, Layout) {
     let options = UpOptions { plain: true, ..UpOptions::default() };
     let observer = Observer(Box::new(drop));
     let (layout, spec) = prepare(directory, earlier.as_ref(), &options, observer).unwrap();
-    let context = Context::open(spec.config, spec.own, directory, spec.stored, spec.observer);
+    let Spec { config, own, stored, observer, .. } = spec;
+    let context = Context::open(config, own, directory, stored, observer, mpsc::channel().0);
     let context = Arc::new(context.unwrap());
     context.write_directory();
     (context, layout)
