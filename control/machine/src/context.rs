@@ -84,6 +84,8 @@ pub(crate) struct Context {
     inbox: Sender<Message>,
     /// The thread that runs the processes.
     pub(crate) driver: OnceLock<Thread>,
+    /// When that last looked for work.
+    pub(crate) driver_polled: Mutex<Timestamp>,
 }
 
 /// Returns the directory of a machine's mounts, sockets and mirrors.
@@ -143,6 +145,7 @@ impl Context {
             has_files: AtomicBool::new(false),
             inbox,
             driver: OnceLock::new(),
+            driver_polled: Mutex::default(),
             config,
             own,
         })

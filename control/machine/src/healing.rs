@@ -98,7 +98,9 @@ impl AutomaticRepair {
     /// Reads or cancels the running repair, and reports its progress.
     fn follow(&mut self, route: Route) {
         let Some(mut repair) = self.repair.take() else { return };
-        repair.is_cancelled |= route == Route::CancelOperation;
+        // A shutdown may make it fail before its cancellation arrives.
+        let is_leaving = self.operator.context.published.report().is_leaving;
+        repair.is_cancelled |= route == Route::CancelOperation || is_leaving;
         let response =
             self.operator.call(route, &Call { id: repair.id.clone(), ..Call::default() });
         let read = || -> Result<OperationReport> { Ok(serde_json::from_value(response?)?) };

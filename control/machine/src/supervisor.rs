@@ -142,7 +142,7 @@ impl Supervisor {
             capacity: Capacity::of_machine(),
             problem: Arc::new(Mutex::new(Some("starting".into()))),
         };
-        host.publish();
+        host.introduce();
 
         let operator = Operator { context: Arc::clone(&context) };
         // This starts the API's threads, which also carry the WAL of replicas.

@@ -133,6 +133,8 @@ pub enum PlaneBug {
     UnattendedKept,
     /// A machine forgets the epoch of a primary that it no longer reaches.
     EpochForgotten,
+    /// A spare standby is told to stop while the processes' thread waits for a disk.
+    StopsLate,
     /// A replacement node may go to any zone.
     ZoneIgnored,
     /// A cleanup leaves this check out.

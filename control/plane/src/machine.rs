@@ -1,7 +1,7 @@
 //! The decisions of one machine's supervisor, as one state machine: which processes run, when the
 //! machine gives up or takes over the primary, when it repairs a node, and how it shuts down.
 //!
-//! Facts arrive as whole values, and replace earlier ones. [`Input::Elapsed`] then decides on all of
+//! Facts arrive as whole values, and replace earlier ones. [`Input::Decide`] then decides on all of
 //! them. Whatever may block is an [`Effect`], whose result is a later input.
 
 use alloc::collections::BTreeMap;
@@ -48,8 +48,10 @@ const ELAPSED_MAX: Duration = Duration::from_secs(1);
 /// What a machine reacts to.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// This much time has passed since the last round. It starts the next.
+    /// This much time has passed. It precedes the inputs that have arrived meanwhile.
     Elapsed(Duration),
+    /// The inputs of this round are complete.
+    Decide,
     /// The newest metadata that is known to be chosen.
     Cluster(ClusterState),
     /// The state of another machine.
@@ -178,6 +180,8 @@ pub enum Event {
 #[derive(Clone, Debug)]
 pub struct Machine {
     bug: Seeded,
+    /// The time since the last decision.
+    elapsed: Duration,
     view: View,
     probes: Probes,
     /// The last known server of each machine's writer.
@@ -213,6 +217,7 @@ impl Machine {
         };
         Self {
             bug,
+            elapsed: Duration::ZERO,
             probes: Probes::default(),
             servers: BTreeMap::new(),
             agent: Agent::default(),
@@ -228,10 +233,11 @@ impl Machine {
     /// Handles one input.
     pub fn step(&mut self, input: Input, effects: &mut Vec<Effect>) {
         match input {
-            Input::Elapsed(elapsed) => self.round(elapsed, effects),
+            Input::Elapsed(elapsed) => self.pass(elapsed),
+            Input::Decide => self.decide(effects),
             Input::Cluster(cluster) => self.view.cluster = Some(cluster),
             Input::Peer(name, contact) => drop(self.view.peers.insert(name, contact)),
-            Input::Probes(probes) => self.probes = probes,
+            Input::Probes(probes) => self.set_probes(probes),
             Input::Order(order) => self.obey(order, effects),
             Input::Ready(name) => self.ready(name, effects),
             Input::Exited(name, ending) => self.exited(&name, ending),
@@ -254,10 +260,18 @@ impl Machine {
         }
     }
 
-    fn round(&mut self, elapsed: Duration, effects: &mut Vec<Effect>) {
+    fn pass(&mut self, elapsed: Duration) {
         let is_bounded = self.bug != Some(PlaneBug::FreezeCounts);
         let elapsed = if is_bounded { elapsed.min(ELAPSED_MAX) } else { elapsed };
-        self.act(agent::Input::Elapsed(elapsed), effects);
+        self.elapsed += elapsed;
+        self.agent.step(self.bug, agent::Input::Elapsed(elapsed));
+        if self.view.own.is_leaving {
+            self.departure.pass(elapsed);
+        }
+    }
+
+    fn decide(&mut self, effects: &mut Vec<Effect>) {
+        let elapsed = core::mem::take(&mut self.elapsed);
         self.update_report();
         self.remember_servers();
         self.watch_health(elapsed, effects);
@@ -273,7 +287,7 @@ impl Machine {
 
     /// Copies into the report what other parts of the state own.
     fn update_report(&mut self) {
-        let Self { view, probes, agent, .. } = self;
+        let Self { view, agent, .. } = self;
         let is_outnumbered = view.is_outnumbered(self.bug);
         let reached = view.others().map(|(name, report)| (name.into(), report.process));
         let processes: BTreeMap<String, u64> = reached.collect();
@@ -286,6 +300,11 @@ impl Machine {
         own.processes = processes;
         own.unreachable = unreachable;
         own.is_outnumbered = is_outnumbered;
+    }
+
+    /// The report shows them at once, because the first is published before any decision.
+    fn set_probes(&mut self, probes: Probes) {
+        let own = &mut self.view.own;
         own.has_data = probes.has_data;
         own.disks.clone_from(&probes.disks);
         own.server = probes.server;
@@ -294,6 +313,7 @@ impl Machine {
         own.is_disk_full = probes.is_disk_full;
         own.is_runtime_full = probes.is_runtime_full;
         own.is_incompatible = probes.is_incompatible;
+        self.probes = probes;
     }
 
     /// The server of an unreachable machine stays, as closed. Without its epoch, a fenced primary

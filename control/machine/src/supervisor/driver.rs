@@ -14,6 +14,7 @@ use quorate_cluster::replicas;
 use quorate_plane::agent::{Role, Slot};
 use quorate_plane::machine::Effect;
 use quorate_postgres::shutdown::ShutdownWatch;
+use quorate_runtime::clock::since_boot;
 use quorate_volume::cluster_file;
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 
@@ -73,6 +74,7 @@ impl Driver {
     /// Carries out `effects` up to the exit. If they end without one, it kills all processes.
     pub(super) fn run(mut self, effects: &Receiver<Effect>) -> Shutdown {
         loop {
+            *self.context.driver_polled.lock() = since_boot();
             match effects.try_recv() {
                 Ok(Effect::Spawn { slot, takes_over }) => self.spawn(slot, takes_over),
                 Ok(Effect::Stop(name)) => self.stop(&name),

@@ -77,6 +77,13 @@ pub(super) struct Host {
 }
 
 impl Host {
+    /// Publishes the first report. The other machines take a disk that it lacks for lost.
+    pub(super) fn introduce(&mut self) {
+        let probes = probes::measure(&self.context, &mut probes::HangWatch::default());
+        self.machine.step(Input::Probes(probes), &mut Vec::new());
+        self.publish();
+    }
+
     /// Runs the machine until it has shut down. After an error, its processes were killed.
     pub(super) fn run(mut self, driver: Driver) -> Result<Shutdown> {
         let (effects, queue) = mpsc::channel();
@@ -116,7 +123,9 @@ impl Host {
             // A machine is reachable only once its metadata is known, so that is read after it.
             let peers =
                 context.peers.iter().map(|peer| Input::Peer(peer.name.clone(), peer.contact()));
-            let mut inputs = Vec::from_iter(peers);
+            let now = since_boot();
+            let mut inputs = vec![Input::Elapsed(now.since(std::mem::replace(&mut last, now)))];
+            inputs.extend(peers);
             let cluster = context.store.chosen().map(|entry| entry.value.state(&context.config));
             inputs.extend(cluster.map(Input::Cluster));
             inputs.push(Input::Probes(probes::measure(context, &mut postmaster)));
@@ -130,9 +139,7 @@ impl Host {
                     Message::Abort => bail!(Cancelled, "the start was abandoned"),
                 }
             }
-            let now = since_boot();
-            let elapsed = now.since(std::mem::replace(&mut last, now));
-            self.machine.step(Input::Elapsed(elapsed), &mut effects);
+            self.machine.step(Input::Decide, &mut effects);
             self.publish();
             for effect in effects {
                 let exit = if let Effect::Exit { is_duplicate } = effect {
@@ -156,7 +163,12 @@ impl Host {
     fn observe(&mut self, slot: Slot, event: ProcessEvent, effects: &mut Vec<Effect>) {
         let name = slot.name.clone();
         let event = match event {
-            ProcessEvent::Ready => return self.machine.step(Input::Ready(name), effects),
+            // Its event must precede that of an exit in the same round.
+            ProcessEvent::Ready => {
+                let mut events = Vec::new();
+                self.machine.step(Input::Ready(name), &mut events);
+                return effects.extend(events.into_iter().filter_map(|event| self.perform(event)));
+            }
             // From now on it is like any node that hangs, and is eventually replaced.
             ProcessEvent::Stalled(words) => {
                 self.machine.step(Input::Ready(name.clone()), &mut Vec::new());
@@ -243,7 +255,7 @@ impl Host {
     }
 
     /// Makes the machine's report known to the other threads and machines, and to clients.
-    pub(super) fn publish(&self) {
+    fn publish(&self) {
         let context = &*self.context;
         let report = self.machine.report();
         if report.has_withdrawn {

@@ -20,6 +20,9 @@ const STATE_FILES_MAX: u64 = 32;
 /// How long a postmaster has to react between two checks, however frequent the rounds are.
 const HANG_INTERVAL: Duration = Duration::from_millis(100);
 
+/// How long one step of the driver may take before it counts as stalled.
+const STALLED_AFTER: Duration = Duration::from_millis(500);
+
 /// The operations that handle a failed start themselves.
 const RESTARTING: [&str; 3] = ["backtrack", "resize", "upgrade"];
 
@@ -74,6 +77,7 @@ pub(super) fn measure(context: &Context, watch: &mut HangWatch) -> Probes {
         (condition.is_disk_full(), condition.incompatibility.is_some());
     drop(condition);
     let disk_polled = *context.disk_polled.lock();
+    let driver_polled = *context.driver_polled.lock();
     let elsewhere = context.elsewhere.lock().clone();
     let successor = context.successor.lock().clone();
     Probes {
@@ -83,6 +87,7 @@ pub(super) fn measure(context: &Context, watch: &mut HangWatch) -> Probes {
         disks: context.disks.states().into_iter().map(|(name, disk)| (name, disk.id)).collect(),
         elsewhere,
         disk_wait: disk_polled.map(|polled| now.since(polled)).unwrap_or_default(),
+        is_driver_stalled: now.since(driver_polled) > STALLED_AFTER,
         is_disk_full,
         is_runtime_full,
         is_incompatible,

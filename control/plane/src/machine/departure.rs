@@ -30,6 +30,11 @@ pub(super) struct Departure {
 }
 
 impl Departure {
+    pub(super) fn pass(&mut self, elapsed: Duration) {
+        self.age = (self.age + elapsed).min(PREPARE_TIMEOUT);
+        self.stalled = (self.stalled + elapsed).min(LINGER_MAX);
+    }
+
     pub(super) const fn set_prepared(&mut self) {
         self.is_prepared = true;
     }
@@ -68,8 +73,6 @@ impl Machine {
             }
             return false;
         }
-        departure.age = (departure.age + elapsed).min(PREPARE_TIMEOUT);
-        departure.stalled = (departure.stalled + elapsed).min(LINGER_MAX);
         // A mount of the volume needs the nodes for as long as it takes to sync.
         if view.spec.is_alone() {
             return departure.is_prepared;

@@ -141,6 +141,8 @@ pub struct Probes {
     pub elsewhere: Vec<String>,
     /// For how long a write to its data directory has not completed.
     pub disk_wait: Duration,
+    /// Whether an effect on a process would have to wait.
+    pub is_driver_stalled: bool,
     /// Whether a node's disk is full.
     pub is_disk_full: bool,
     /// Whether its runtime directory has no room for the state files of a server.
@@ -172,6 +174,7 @@ impl Default for Probes {
             disks: BTreeMap::new(),
             elsewhere: Vec::new(),
             disk_wait: Duration::ZERO,
+            is_driver_stalled: false,
             is_disk_full: false,
             is_runtime_full: false,
             is_incompatible: false,

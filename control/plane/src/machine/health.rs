@@ -50,9 +50,8 @@ impl Machine {
         let primary = active.map(|(server, name)| (server.epoch, String::from(name)));
         let is_disk_slow =
             self.probes.disk_wait > DISK_SLOW_AFTER && self.bug != Some(PlaneBug::HungDiskKept);
-        let lacks_quorum = !self.view.spec.is_alone()
-            && self.admitted().is_some()
-            && self.view.lacks_majority(|node| !self.view.is_lost(node));
+        let lacks_quorum =
+            self.admitted().is_some() && self.view.lacks_majority(|node| !self.view.is_lost(node));
         let is_unreached = self.is_unreached();
         let is_unreachable =
             self.health.unreached.has_lasted(is_unreached, elapsed, UNREACHED_AFTER);

@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::{ClusterState, Effect, Ending, Event, Machine, NodeState, STANDBY, Spec, WRITER};
+use crate::PlaneBug;
 use crate::agent::{self, Exit, Intent, Phase, Role, Slot, Want};
 use crate::duty::{Circumstances, Duty};
 use crate::standby::{Candidate, Situation};
@@ -141,10 +142,12 @@ impl Machine {
         }
         foreign.iter().for_each(|slot| self.processes.record_start(slot));
         let holds_restarts = self.holds_restarts();
+        let is_ending = self.view.spec.is_alone() && self.view.own.is_leaving;
         for slot in intent.slots.iter_mut().filter(|slot| slot.want == Want::Run) {
             let is_awaited = self.processes.awaited.as_ref() == Some(&slot.name);
             let is_held = holds_restarts && self.processes.has_started(slot) && !is_awaited;
-            if is_held || !self.probes.has_files {
+            let is_late = is_ending && slot.role != Role::Node;
+            if is_held || is_late || !self.probes.has_files {
                 slot.want = Want::Hold;
             }
         }
@@ -250,6 +253,11 @@ impl Machine {
             has_other_writer: view.reports().any(|other| other.writer.is_running()),
             must_take_over: core::mem::take(&mut processes.must_take_over),
         };
-        processes.duty.step(self.bug, elapsed, &situation, &machine)
+        let want = processes.duty.step(self.bug, elapsed, &situation, &machine);
+        // A standby that is merely spare may be the primary by the time of a late stop.
+        let must_stop =
+            is_leaving || machine.is_stopped || machine.is_barred || machine.must_take_over;
+        let may_wait = self.probes.is_driver_stalled && self.bug != Some(PlaneBug::StopsLate);
+        if want == Want::Stop && !must_stop && may_wait { Want::Hold } else { want }
     }
 }

@@ -128,6 +128,7 @@ impl World {
                 || now - supervisor.started > UNREACHABLE_AFTER;
             supervisor.is_admitted |= is_informed && own.disk_hangs_since.is_none();
             probes.is_admitted = supervisor.is_admitted;
+            probes.is_driver_stalled = !supervisor.queue.is_empty();
             probes.is_repairing = supervisor.repair.is_some();
         }
         // A cluster's only machine has no watch on its disks.

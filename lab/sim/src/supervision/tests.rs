@@ -72,7 +72,7 @@ fn a_hung_postmaster_fails_over_on_one_machine() {
     insta::assert_snapshot!(trace, @"
     00.0 fault HungPostmaster
     12.1 m1: abort writer: HungPostmaster
-    12.3 m1: spawn writer
+    12.4 m1: spawn writer
     13.2 m1: the primary is open under standby
     ");
 }
@@ -83,8 +83,8 @@ fn a_hung_postmaster_without_a_standby_is_restarted() {
     insta::assert_snapshot!(trace, @"
     00.0 fault HungPostmaster
     12.1 m1: abort writer: HungPostmaster
-    12.3 m1: spawn writer
-    13.4 m1: the primary is open under writer
+    12.4 m1: spawn writer
+    13.5 m1: the primary is open under writer
     ");
 }
 
@@ -95,9 +95,9 @@ fn a_hung_postmaster_fails_over_on_three_machines() {
     00.0 fault HungPostmaster
     12.1 m1: abort writer: HungPostmaster
     12.2 m3: spawn writer
-    12.3 m1: spawn writer
+    12.4 m1: spawn writer
     13.1 m2: the primary is open under writer
-    13.3 m3: stop writer
+    13.5 m3: stop writer
     ");
 }
 
@@ -160,19 +160,19 @@ fn nodes_wait_for_the_primary_of_another_machine() {
     insta::assert_snapshot!(trace, @"
     00.0 fault StopAll
     00.1 m3: spawn writer
-    00.3 m1: stop writer
-    00.3 m2: stop writer
-    00.3 m3: stop reader1
-    00.3 m3: stop writer
-    01.4 m1: stop a1
-    01.4 m1: stop a2
-    01.4 m2: stop b1
-    01.4 m2: stop b2
-    01.4 m3: stop c1
-    01.4 m3: stop c2
-    01.6 m1: exit
-    01.6 m2: exit
-    01.6 m3: exit
+    00.4 m1: stop writer
+    00.4 m2: stop writer
+    00.4 m3: stop reader1
+    00.4 m3: stop writer
+    01.5 m1: stop a1
+    01.5 m1: stop a2
+    01.5 m2: stop b1
+    01.5 m2: stop b2
+    01.5 m3: stop c1
+    01.5 m3: stop c2
+    01.7 m1: exit
+    01.7 m2: exit
+    01.7 m3: exit
     ");
 }
 
@@ -223,4 +223,21 @@ fn a_fenced_primary_does_not_become_current_when_its_successor_is_cut_off() {
     };
     assert_eq!(primary_for_the_third(SOUND), None);
     assert_eq!(primary_for_the_third(Some(PlaneBug::EpochForgotten)), Some((1, "m1".into())));
+}
+
+/// The stop would wait behind the start of a node, and the standby may be the primary by then.
+#[test]
+fn a_spare_standby_is_not_stopped_while_its_machine_waits_for_a_disk() {
+    let is_stopped = |bug| {
+        let mut world = settled(Shape::Three, bug);
+        world.inject(Fault::PowerLoss(1));
+        world.advance(Duration::from_secs(5)).unwrap();
+        world.inject(Fault::HungDisk(2));
+        world.inject(Fault::KillNode(5));
+        world.heal(Fault::PowerLoss(1));
+        world.advance(Duration::from_secs(5)).unwrap();
+        world.take_trace().iter().any(|line| line.ends_with("m3: stop writer"))
+    };
+    assert!(!is_stopped(SOUND));
+    assert!(is_stopped(Some(PlaneBug::StopsLate)));
 }

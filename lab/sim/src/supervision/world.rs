@@ -232,7 +232,8 @@ impl World {
         let missing = missing.filter(|_| is_alone).map(|(name, _)| Order::LogMissing(name.clone()));
         inputs.extend(missing.map(Input::Order));
         let elapsed = self.now - std::mem::replace(&mut own.last_round, self.now);
-        inputs.push(Input::Elapsed(elapsed));
+        inputs.insert(0, Input::Elapsed(elapsed));
+        inputs.push(Input::Decide);
         let mut effects: Vec<Effect> = Vec::new();
         inputs.into_iter().for_each(|input| own.machine.step(input, &mut effects));
         self.observe_round(host, elapsed);
