@@ -74,7 +74,7 @@ impl MonitorArgs {
             // Without a certificate every process would appear to be down.
             file.transport.check()?;
             let mut status = monitor.observe(&file);
-            let mut overview = Overview::of(&status, monitor.directory());
+            let mut overview = Overview::of(&status, monitor.dir());
             if let Some(cluster) = &cluster {
                 complete(&mut overview, cluster, &cluster.session()?);
             }

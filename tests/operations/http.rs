@@ -9,6 +9,7 @@ use std::sync::Arc;
 use quorate_admin::http::{
     MachineProbes, MachineSummary, MachineView, StatusToken, TOKEN_FILE, serve_supervised,
 };
+use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::replicas::ReplicaSet;
 use quorate_postgres::restore_points::now;
 use serde_json::Value;
@@ -161,7 +162,7 @@ fn a_browser_renders_the_console_with_names_as_text() {
     let address = serve_supervised(
         std::net::TcpListener::bind("127.0.0.1:0").unwrap(),
         StatusToken::in_directories([]),
-        &copy,
+        &ClusterDir::new(&copy),
         Some(Arc::new(move || machine.clone())),
         Vec::new,
         MachineProbes::default(),

@@ -4,7 +4,8 @@
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 
-use quorate_cluster::{clones, database};
+use quorate_cluster::clones;
+use quorate_cluster::reports::Reports;
 
 use crate::support::cluster::Up;
 use crate::support::postgres::{kill_primary, query, reserved_ports, status};
@@ -52,7 +53,7 @@ fn a_clone_is_an_independent_snapshot() {
     assert!(printed.any(|line| line.contains("waiting for the clone to finish copying")));
     // A failover does not end the wait.
     let file = second.file();
-    let primary = database::primary(&file);
+    let primary = Reports::ask(&file).primary().map(|primary| primary.writer);
     let writer = file.writers().find(|writer| Some(&writer.name) == primary.as_ref());
     writer.iter().for_each(|writer| signal("-KILL", writer.pid));
     let printed = Vec::from_iter(printed);

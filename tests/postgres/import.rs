@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::{env, fs, thread};
 
+use quorate_cluster::reports::Reports;
 use quorate_postgres::{Programs, chown};
 use quorate_runtime::clock::Clock;
 use serde_json::Value;
@@ -397,7 +398,7 @@ fn an_import_survives_a_failover_in_every_phase() {
     let status = || answer(import(&up, &["status"]));
     wait_until("there is a standby", || has_standby(&up));
     let file = up.file();
-    let active = quorate_cluster::database::primary(&file).unwrap();
+    let active = Reports::ask(&file).primary().unwrap().writer;
     let mut start = Process(source.import(&up).spawn().unwrap());
     wait_until("the copy has begun", || status()["copied_bytes"].is_number());
     signal("-KILL", file.writers().find(|it| it.name == active).unwrap().pid);
@@ -430,7 +431,7 @@ fn an_import_survives_a_failover_in_every_phase() {
     let last = source.last_checkpoint();
     let mut finish = Process(import(&up, &["finish", "--last-checkpoint", &last]).spawn().unwrap());
     let file = up.file();
-    let active = quorate_cluster::database::primary(&file).unwrap();
+    let active = Reports::ask(&file).primary().unwrap().writer;
     wait_until("it is decided", || answer(import(&up, &["status"]))["phase"] != "following");
     signal("-KILL", file.writers().find(|it| it.name == active).unwrap().pid);
     assert!(finish.0.wait().unwrap().success());

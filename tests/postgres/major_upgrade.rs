@@ -6,12 +6,14 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::{env, thread};
 
-use quorate_cluster::database;
+use quorate_cluster::reports::Reports;
 use quorate_runtime::clock::{Clock, Timestamp};
 use serde_json::Value;
 
 use crate::support::cluster::{Up, has_standby};
-use crate::support::postgres::{kill_primary, query, query_replica, restore_point, status};
+use crate::support::postgres::{
+    OtherIcu, kill_primary, query, query_replica, restore_point, status,
+};
 use crate::support::{
     PROGRAM, Process, directory, fail, random, require, signal, succeed, text, wait_until,
 };
@@ -30,7 +32,10 @@ struct Database {
 }
 
 fn start(home: &Path) -> Up {
-    let mut command = Command::new(PROGRAM);
+    start_with(home, Command::new(PROGRAM))
+}
+
+fn start_with(home: &Path, mut command: Command) -> Up {
     command.env_remove("QUORATE_POSTGRES_BIN");
     command.args(["up", "--json", "--postgres=0", "--readers-port=0", "--dir", text(home)]);
     Up::spawn(home, command)
@@ -38,13 +43,17 @@ fn start(home: &Path) -> Up {
 
 impl Database {
     fn create(name: &str) -> Self {
+        Self::create_with(name, Command::new(PROGRAM))
+    }
+
+    fn create_with(name: &str, command: Command) -> Self {
         let bin = require::newer_postgres();
         require::postgres();
         let printed = Command::new(Path::new(&bin).join("postgres")).arg("-V").output().unwrap();
         let printed = String::from_utf8(printed.stdout).unwrap();
         let new = printed.split([' ', '.']).nth(2).unwrap().to_string();
         let home = directory(name);
-        let (up, old) = (start(&home), query(&home, VERSION));
+        let (up, old) = (start_with(&home, command), query(&home, VERSION));
         assert_eq!(old, "15", "this test needs PostgreSQL 15 as the system's version");
         let rows = "select n, md5(n::text) from generate_series(1, 20000) n";
         query(&home, &format!("create table rows as {rows}; alter table rows add primary key (n)"));
@@ -69,12 +78,12 @@ impl Database {
     }
 
     fn wait_for_primary(&self, after_epoch: u64) {
-        let primary = || database::primary_with_epoch(&self.up.file());
+        let primary = || Reports::ask(&self.up.file()).primary_with_epoch();
         wait_until("there is a primary", || primary().is_some_and(|(it, _)| it > after_epoch));
     }
 
     fn epoch(&self) -> u64 {
-        database::primary_with_epoch(&self.up.file()).unwrap().0
+        Reports::ask(&self.up.file()).primary_with_epoch().unwrap().0
     }
 
     /// Waits until the volume has no other data directory than `data`.
@@ -87,16 +96,16 @@ impl Database {
 #[test]
 #[ignore = "system: needs PostgreSQL 15 and 18, and FUSE"]
 fn an_upgrade_keeps_data_and_settings_and_can_be_backtracked() {
-    let db = Database::create("major-upgrade");
+    require::postgres();
+    // The two installations may have the same ICU.
+    let mut command = Command::new(PROGRAM);
+    let icu = OtherIcu::install(&mut command);
+    icu.enable();
+    let db = Database::create_with("major-upgrade", command);
+    drop(icu);
     let (home, dir) = (&db.home, text(&db.home));
     assert!(fail(&["pg", "upgrade", "--to", "99", "--dir", dir]).contains("99"));
     db.query(r#"create table tags (name text collate "und-x-icu" primary key)"#);
-    // The two installations may have the same ICU.
-    let file = db.up.file();
-    let sockets = database::sockets(&file, &database::primary(&file).unwrap());
-    let path = sockets.with_file_name(quorate_postgres::sort_versions::FILE);
-    let versions = std::fs::read_to_string(&path).unwrap();
-    std::fs::write(&path, versions.replace("libicu", "other-libicu")).unwrap();
     assert!(fail(&db.upgrade(&[])).contains("ICU collations"));
     db.query("drop table tags");
     db.query("alter system set work_mem = '7MB'");
@@ -187,7 +196,7 @@ fn an_upgrade_that_is_killed_leaves_one_complete_version() {
         wait_until("there is a standby", || has_standby(&db.up));
         point = db.restore_point();
         let (file, epoch) = (db.up.file(), db.epoch());
-        let active = database::primary(&file).unwrap();
+        let active = Reports::ask(&file).primary().unwrap().writer;
         let mut command = Command::new(PROGRAM);
         command.args(db.upgrade(&[])).stdout(Stdio::null()).stderr(Stdio::piped());
         let (mut upgrade, clock) = (Process(command.spawn().unwrap()), Clock::start());

@@ -6,9 +6,9 @@ use std::process::Command;
 use std::time::Duration;
 use std::{fs, thread};
 
-use quorate_cluster::database;
-use quorate_postgres::pause::{PauseState, is_paused};
-use quorate_postgres::{State, socket};
+use quorate_cluster::reports::Reports;
+use quorate_postgres::pause::{Hold, PauseState};
+use quorate_postgres::{ServerView, socket};
 
 use crate::support::cluster::{Up, has_standby};
 use crate::support::postgres::{
@@ -30,12 +30,16 @@ fn start(name: &str, options: &[&str]) -> Up {
     up
 }
 
+fn server(up: &Up) -> ServerView {
+    Reports::ask(&up.file()).last_server().unwrap()
+}
+
 fn sockets(up: &Up) -> PathBuf {
-    State::last(&database::all_sockets(&up.file())).unwrap().1.clone()
+    server(up).sockets
 }
 
 fn state(up: &Up) -> PauseState {
-    PauseState::load(&sockets(up)).unwrap()
+    server(up).report.pause.unwrap()
 }
 
 /// Counts the processes whose working directory is on one of the cluster's mounts.
@@ -101,7 +105,7 @@ fn only_clients_keep_the_servers_running() {
     assert_eq!(query_replica(home, "select count(*) from rows"), "0");
 
     // Neither of these comes through an endpoint.
-    let hold = database::hold(&sockets(&up)).unwrap();
+    let hold = Hold::acquire(&server(&up), &|| false).unwrap();
     let mut local = client(&up, "psql");
     local.env("PGHOST", sockets(&up)).arg("-qAtX");
     let mut local = Psql::spawn(local);
@@ -186,12 +190,14 @@ fn arrive_at_random(wanted: u64) {
     let mut random = random();
     let up = start(&format!("pause-arrivals-{wanted}"), &[]);
     let (sockets, mut commits, mut during_shutdown) = (sockets(&up), 0, 0);
+    let file = up.file();
+    let is_paused = || Reports::ask(&file).last_server().unwrap().report.is_paused();
     while state(&up).pauses < wanted {
         // The shutdown begins shortly after the idle time. The first client ends the pause.
         let first = random.u64(950..1500);
         let arrive = |(delay, mut psql): (u64, Command)| {
             thread::sleep(Duration::from_millis(delay));
-            let is_stopping = delay == first && is_paused(&sockets) && socket(&sockets).exists();
+            let is_stopping = delay == first && is_paused() && socket(&sockets).exists();
             let output = psql.args(["-Xc", "insert into rows values (1)"]).output().unwrap();
             assert!(output.status.success(), "{output:?}");
             usize::from(is_stopping)

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
@@ -131,4 +132,31 @@ pub(crate) fn client(up: &Up, name: &str) -> Command {
     command.env("PGPORT", up.file().postgres.unwrap().port().to_string());
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     command
+}
+
+/// Makes a cluster's servers appear to load another version of ICU. They report the first word of
+/// `ldd` that names it, so this puts an earlier library into a directory with such a name.
+pub(crate) struct OtherIcu(tempfile::TempDir);
+
+impl OtherIcu {
+    const DIRECTORY: &str = "with libicui18n-other";
+
+    pub(crate) fn install(command: &mut Command) -> Self {
+        let own = Self(tempfile::tempdir().unwrap());
+        fs::set_permissions(own.0.path(), PermissionsExt::from_mode(0o755)).unwrap();
+        command.env("LD_LIBRARY_PATH", own.0.path().join(Self::DIRECTORY));
+        own
+    }
+
+    /// Applies to the servers that start from now on.
+    pub(crate) fn enable(&self) {
+        let postgres = Programs::find().unwrap().directory().join("postgres");
+        let linked = Command::new("ldd").arg(postgres).output().unwrap().stdout;
+        let linked = String::from_utf8(linked).unwrap();
+        let first =
+            Path::new(linked.split_whitespace().find(|word| word.starts_with('/')).unwrap());
+        let directory = self.0.path().join(Self::DIRECTORY);
+        fs::create_dir(&directory).unwrap();
+        symlink(first, directory.join(first.file_name().unwrap())).unwrap();
+    }
 }

@@ -7,6 +7,7 @@ use clap::Args;
 use quorate_cluster::database::{self, PASSWORD_FILE};
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::replicas::ReplicaSet;
+use quorate_cluster::reports::Reports;
 use quorate_cluster::{Result, bail};
 use quorate_local::api::OperationRequest;
 use quorate_postgres::{USER, psql};
@@ -16,8 +17,7 @@ use serde_json::json;
 use crate::Outcome;
 use crate::commands::args::{Cluster, ClusterArgs};
 use crate::commands::operation;
-use crate::ui::notice;
-use crate::ui::print_result;
+use crate::ui::{notice, print_result};
 
 /// Connect to the database with psql, as the superuser.
 #[derive(Args, Debug)]
@@ -54,8 +54,8 @@ impl Psql {
                 "select the cluster with `--dir` alone, or run psql itself");
         }
         let (file, address) = database::running(dir)?;
-        if database::primary(&file).is_none() && !self.read_only {
-            for (writer, problem) in database::problems(&file) {
+        if Reports::ask(&file).primary().is_none() && !self.read_only {
+            for (writer, problem) in Reports::ask(&file).problems() {
                 notice(&format!("PostgreSQL does not start on `{writer}`: {problem}"));
                 notice("psql waits for a primary; press Ctrl-C to cancel");
             }

@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use quorate_cluster::database;
 use quorate_cluster::database_settings::DatabaseSettings;
 use quorate_cluster::direct::{address, replica_offsets, writer_offset};
-use quorate_cluster::replicas::{self, ReplicaSet};
-use quorate_postgres::USER;
-use quorate_postgres::direct::problem;
+use quorate_cluster::replicas::ReplicaSet;
+use quorate_cluster::reports::Reports;
+use quorate_postgres::{ServerView, USER};
 use quorate_proxy::certificate::host_name;
 use quorate_volume::cluster_file::ClusterFile;
 use serde::{Deserialize, Serialize};
@@ -26,7 +25,7 @@ pub struct DirectStatus {
 
 impl DirectStatus {
     /// Returns the status of the cluster in `directory`, if its direct path is on.
-    pub(crate) fn collect(file: &ClusterFile, directory: &Path) -> Option<Self> {
+    pub(crate) fn collect(file: &ClusterFile, reports: &Reports, directory: &Path) -> Option<Self> {
         let first = DatabaseSettings::active(directory).ok()?.direct?;
         let host = if first.ip().is_unspecified() {
             host_name().unwrap_or_else(|| "localhost".into())
@@ -38,13 +37,14 @@ impl DirectStatus {
         let writers = file.writers().filter_map(|writer| server(writer_offset(&writer.name)));
         let readers = names.iter().filter_map(|name| replica_offsets(name)).flatten();
         let [read_write, read_only] = connection_strings(writers, readers.filter_map(server));
+        let problem = |server: ServerView| server.report.direct_problem.clone();
         let mut problems = BTreeMap::new();
         for writer in file.writers() {
-            let found = problem(&database::sockets(file, &writer.name));
+            let found = reports.writer(&writer.name).and_then(problem);
             problems.extend(found.map(|found| (writer.name.clone(), found)));
         }
         for name in names {
-            let found = replicas::open(file, &name).and_then(|sockets| problem(&sockets));
+            let found = reports.open_replica(&name).and_then(problem);
             problems.extend(found.map(|found| (name, found)));
         }
         Some(Self { read_write, read_only, problems })

@@ -145,6 +145,11 @@ impl ServerHealth {
         Self::new(ServerState::Down, Some("the volume has no active writer".into()))
     }
 
+    /// The supervisor has the endpoints, so their clients wait too.
+    pub(crate) fn without_supervisor() -> Self {
+        Self::new(ServerState::Unresponsive, Some("its supervisor does not respond".into()))
+    }
+
     /// Returns the health of a server that its supervisor has not opened to clients.
     pub(crate) fn closed(start_error: Option<String>) -> Self {
         if start_error.is_none() {

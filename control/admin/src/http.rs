@@ -5,7 +5,6 @@
 //! number of connections, and with it of file descriptors, is bounded.
 
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -22,8 +21,11 @@ use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use machine::MachineSource;
+use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::{Result, fault};
 use quorate_volume::cluster_file::ClusterFile;
+use sampler::{START_INTERVAL, Sampler};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Mutex;
 use tokio::task::{self, JoinHandle};
@@ -39,9 +41,7 @@ mod machine;
 mod sampler;
 mod token;
 
-use machine::MachineSource;
 pub use machine::{MachineProbes, MachineSummary, MachineView};
-use sampler::{START_INTERVAL, Sampler};
 pub use token::{StatusToken, TOKEN_FILE};
 
 const PAGE: &str = include_str!("http/page.html");
@@ -91,13 +91,13 @@ type SharedSampler = Arc<Mutex<Sampler>>;
 pub fn serve_supervised(
     listener: std::net::TcpListener,
     token: StatusToken,
-    directory: &Path,
+    dir: &ClusterDir,
     machine: Option<MachineSource>,
     operations: impl Fn() -> Vec<OperationSummary> + Send + 'static,
     probes: MachineProbes,
 ) -> Result<SocketAddr> {
-    let monitor = Monitor::local(directory);
-    let directory = directory.to_path_buf();
+    let monitor = Monitor::local(dir);
+    let directory = dir.directory.clone();
     let locate = move || {
         ClusterFile::load(&directory)?.ok_or_else(|| fault!(Stopped, "no cluster yet").into())
     };
@@ -323,7 +323,8 @@ mod tests {
 
     fn start(locate: impl Fn() -> Result<ClusterFile> + Send + 'static) -> SocketAddr {
         let token = StatusToken::in_directories([]);
-        serve(([127, 0, 0, 1], 0).into(), token, Monitor::local(Path::new("")), locate).unwrap()
+        serve(([127, 0, 0, 1], 0).into(), token, Monitor::local(&ClusterDir::new("")), locate)
+            .unwrap()
     }
 
     fn send(address: SocketAddr, request: &str) -> TcpStream {
@@ -372,9 +373,15 @@ mod tests {
             || MachineView { name: "db1".into(), problem: Some("db2".into()), machines: vec![] };
         let (address, probes) = (([127, 0, 0, 1], 0).into(), MachineProbes::default());
         let machine: Option<MachineSource> = Some(Arc::new(machine));
-        let address =
-            serve_supervised(bind(address).unwrap(), token, home.path(), machine, Vec::new, probes)
-                .unwrap();
+        let address = serve_supervised(
+            bind(address).unwrap(),
+            token,
+            &ClusterDir::new(home.path()),
+            machine,
+            Vec::new,
+            probes,
+        )
+        .unwrap();
         let get = |path: &str, header: &str| {
             let request = format!("GET {path} HTTP/1.1\r\nHost: db1:7400\r\n{header}\r\n");
             response(send(address, &request))
@@ -440,7 +447,7 @@ mod tests {
             problem: is_first.swap(false, Ordering::Relaxed).then(|| "starting".into()),
             machines: Vec::new(),
         };
-        let (address, monitor) = (([127, 0, 0, 1], 0).into(), Monitor::local(Path::new("")));
+        let (address, monitor) = (([127, 0, 0, 1], 0).into(), Monitor::local(&ClusterDir::new("")));
         let sampler = Sampler::new(monitor, locate, Some(Arc::new(machine)));
         let token = StatusToken::in_directories([]);
         let address =

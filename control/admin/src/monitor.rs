@@ -4,21 +4,19 @@
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_cluster::locate::{self, ClusterDir};
 use quorate_cluster::regions::{RegionReport, RegionRole};
 use quorate_cluster::replicas::{self, ReplicaSet};
+use quorate_cluster::reports::Reports;
 use quorate_cluster::restore::{RESTORE_POINTS_FILE, RestorePoint};
-use quorate_cluster::{Result, archive, clones, database, warnings};
+use quorate_cluster::{Result, clones};
 use quorate_core::lsn::Lsn;
-use quorate_postgres::instance::{self, InstanceStatus};
-use quorate_postgres::pause::PauseState;
 use quorate_postgres::replica::Lag;
 use quorate_postgres::restore_points::RestorePoints;
-use quorate_postgres::server_notice::ServerNotice;
-use quorate_postgres::state::kept_since;
-use quorate_postgres::{State, explanation, text_order};
+use quorate_postgres::{ServerReport, ServerView};
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_volume::cluster_file::ClusterFile;
 use quorate_volume::config_file::WriterFile;
@@ -48,9 +46,9 @@ enum Deployment {
     /// No database is known.
     VolumeOnly,
     /// `quorate up` runs the cluster in this directory, with or without a database.
-    Local(PathBuf),
+    Local(ClusterDir),
     /// The same, but the cluster is described by a writer's configuration, without the database.
-    LocalByConfig(PathBuf),
+    LocalByConfig(ClusterDir),
     /// The writers listen for PostgreSQL clients at these addresses.
     Remote(Vec<SocketAddr>),
 }
@@ -103,7 +101,7 @@ impl Monitor {
             return Ok(Self::with(Deployment::Remote(postgres.to_vec())));
         }
         if target.own_cluster()?.is_some() {
-            return Ok(Self::local(&target.dir.directory));
+            return Ok(Self::local(&target.dir));
         }
         let config = target.writer_file();
         if !WriterFile::mount(&config)?.is_some_and(|mount| mount.postgres) {
@@ -113,23 +111,23 @@ impl Monitor {
         let directory = config.with_file_name("..");
         let cluster = ClusterFile::load(&directory).ok().flatten();
         if cluster.is_some_and(|it| it.postgres.is_some() && it.volume() == file.volume()) {
-            return Ok(Self::with(Deployment::LocalByConfig(directory)));
+            return Ok(Self::with(Deployment::LocalByConfig(ClusterDir::new(directory))));
         }
         let addresses = file.writers().map(|it| SocketAddr::new(it.address.ip(), DEFAULT_PORT));
         Ok(Self::with(Deployment::Remote(addresses.collect())))
     }
 
-    /// Returns a monitor for the cluster that `quorate up` runs in `directory`.
+    /// Returns a monitor for the cluster in `dir`.
     #[must_use]
-    pub fn local(directory: &Path) -> Self {
-        Self::with(Deployment::Local(directory.to_path_buf()))
+    pub fn local(dir: &ClusterDir) -> Self {
+        Self::with(Deployment::Local(dir.clone()))
     }
 
     /// Returns the cluster's directory on this machine, if it has one.
     #[must_use]
-    pub fn directory(&self) -> Option<&Path> {
+    pub const fn dir(&self) -> Option<&ClusterDir> {
         match &self.deployment {
-            Deployment::Local(directory) | Deployment::LocalByConfig(directory) => Some(directory),
+            Deployment::Local(dir) | Deployment::LocalByConfig(dir) => Some(dir),
             Deployment::VolumeOnly | Deployment::Remote(_) => None,
         }
     }
@@ -140,9 +138,9 @@ impl Monitor {
         let mut status = examine(file);
         let local = match &self.deployment {
             Deployment::VolumeOnly => None,
-            Deployment::Local(directory) => Some((file.clone(), directory.clone())),
-            Deployment::LocalByConfig(directory) => {
-                ClusterFile::load(directory).ok().flatten().map(|file| (file, directory.clone()))
+            Deployment::Local(dir) => Some((file.clone(), dir.clone())),
+            Deployment::LocalByConfig(dir) => {
+                ClusterFile::load(&dir.directory).ok().flatten().map(|file| (file, dir.clone()))
             }
             Deployment::Remote(addresses) => {
                 status.postgres = remote_database(&mut self.prober, addresses, &status.writer);
@@ -159,24 +157,25 @@ impl Monitor {
         {
             server_warnings.push("no standby writer is ready".into());
         }
-        if let Some((file, directory)) = local
+        if let Some((file, dir)) = local
             && let Some(address) = file.postgres
         {
-            let database = self.local_database(&file, &directory, address, &status.writer);
+            let (reports, directory) = (dir.reports(), &dir.directory);
+            let database = self.local_database(&dir, &reports, address, &status.writer);
             status.postgres = Some(database);
             oldest = base.and_then(|base| {
                 RestorePoints::since(&directory.join(RESTORE_POINTS_FILE), Lsn::new(base))
             });
-            let mut archive = archive::status(&file);
+            let mut archive = reports.archive();
             archive_warning = archive.as_mut().and_then(|archive| archive.warnings.pop());
             status.archive = archive.map(Into::into);
-            let writers = database::all_sockets(&file);
-            server_warnings.extend(text_order::load_warning(&writers));
+            let last = reports.last_server().map(|server| server.report).unwrap_or_default();
+            server_warnings.splice(..0, reports.findings.warnings.iter().cloned());
+            server_warnings.extend(last.order_warning.clone());
             server_warnings
-                .extend(ReplicaSet::read(&directory).err().map(|error| error.to_string()));
-            let notice = State::last(&writers).and_then(|(_, sockets)| ServerNotice::load(sockets));
-            server_warnings.extend(notice.iter().map(ToString::to_string));
-            status.region = RegionReport::load(&file).filter(|_| status.writer.up);
+                .extend(ReplicaSet::read(directory).err().map(|error| error.to_string()));
+            server_warnings.extend(last.notice.iter().map(ToString::to_string));
+            status.region = reports.region().filter(|_| status.writer.up);
         }
         let archived = status.archive.as_ref().and_then(|archive| archive.oldest);
         let points = oldest.map(RestorePoint::from).into_iter().chain(archived);
@@ -200,7 +199,7 @@ impl Monitor {
             status.verdict =
                 Verdict::new(Severity::Warn, format!("PostgreSQL is up, but {reason}"));
         }
-        for warnings in warnings::load(file.volume()).into_iter().chain(server_warnings) {
+        for warnings in server_warnings {
             let Verdict { severity, message } = status.verdict;
             let severity = if severity == Severity::Good { Severity::Warn } else { severity };
             status.verdict = Verdict::new(severity, format!("{message}; {warnings}"));
@@ -210,62 +209,61 @@ impl Monitor {
 
     fn local_database(
         &mut self,
-        file: &ClusterFile,
-        directory: &Path,
+        dir: &ClusterDir,
+        reports: &Reports,
         address: SocketAddr,
         writer: &ActiveWriter,
     ) -> DatabaseHealth {
-        let sockets = database::all_sockets(file);
-        // The state file of a killed or fenced writer may still say that its server is open.
+        let directory = &dir.directory;
+        // A frozen or partitioned writer may still report that its server is open.
         let epoch = writer.epoch.as_ref().map(|epoch| epoch.counter);
-        let current = State::last(&sockets).filter(|(it, _)| epoch.is_some_and(|e| it.epoch >= e));
-        let pause = || current.and_then(|(_, sockets)| PauseState::load(sockets));
-        let before = pause();
-        let was_paused = before.is_some_and(|it| it.is_paused);
-        let primary = current
-            .filter(|(state, _)| state.is_open && !was_paused)
-            .map(|(_, sockets)| Target::Local { sockets: sockets.clone(), proxy: Some(address) });
+        let current =
+            reports.last_server().filter(|last| epoch.is_some_and(|epoch| last.epoch() >= epoch));
+        let report = current.as_ref().map(|server| Arc::clone(&server.report)).unwrap_or_default();
+        let target = |server: &ServerView, proxy| Target::Local { server: server.address(), proxy };
+        let primary = current.as_ref().filter(|_| report.is_started && !report.is_paused());
+        let primary = primary.map(|server| target(server, Some(address)));
         let mut names = ReplicaSet::load(directory).map_or_else(Vec::new, |it| it.names);
         names.retain(|name| !replicas::is_draining(directory, name));
-        let open: Vec<_> =
-            names.iter().map(|name| replicas::open(file, name).filter(|_| !was_paused)).collect();
-        let replica = |sockets: &PathBuf| Target::Local { sockets: sockets.clone(), proxy: None };
+        let open =
+            names.iter().map(|name| reports.open_replica(name).filter(|_| !report.is_paused()));
+        let open = Vec::from_iter(open);
+        let replica = |server: &ServerView| target(server, None);
         let targets: Vec<_> = open.iter().flatten().map(replica).chain(primary.clone()).collect();
         let replies = self.prober.probe(&targets, epoch.unwrap_or_default());
         let probed = |target: Option<Target>| replies.get(&target?).map(ServerHealth::probed);
-        // A pause that has begun meanwhile may have failed the probes.
-        let pause = pause();
-        let is_paused = was_paused || pause.is_some_and(|it| it.is_paused);
-        let is_paused = is_paused || before.zip(pause).is_some_and(|(old, new)| old != new);
-        let probed = |target| if is_paused { Some(ServerHealth::paused()) } else { probed(target) };
 
+        // A pause that has begun meanwhile may have failed the probes.
+        let pause = report.pause.and_then(|_| dir.reports().last_server()?.report.pause);
+        let is_paused = report.is_paused() || pause.is_some_and(|now| Some(now) != report.pause);
+        let probed = |target| if is_paused { Some(ServerHealth::paused()) } else { probed(target) };
         let mut primary = probed(primary).unwrap_or_else(|| match epoch {
             None => ServerHealth::without_writer(),
-            Some(_) => ServerHealth::closed(current.and_then(|(_, it)| explanation(it))),
+            Some(_) if reports.is_unknown => ServerHealth::without_supervisor(),
+            Some(_) => ServerHealth::closed(report.problem.clone()),
         });
-        let running = current.filter(|(state, _)| state.is_open && !is_paused);
-        primary.instance = running.and_then(|(_, sockets)| InstanceStatus::load(sockets));
+        primary.instance = report.instance.clone().filter(|_| report.is_open() && !is_paused);
+
         self.backlogs.retain(|name, _| names.contains(name));
-        let replicas = names.into_iter().zip(&open).map(|(name, sockets)| {
-            let mut server = probed(sockets.as_ref().map(replica))
-                .unwrap_or_else(|| ServerHealth::closed(replicas::problem(file, &name)));
-            server.instance = sockets.as_deref().and_then(InstanceStatus::load);
+        let replicas = names.into_iter().zip(&open).map(|(name, open)| {
+            let mut server = probed(open.as_ref().map(replica))
+                .unwrap_or_else(|| ServerHealth::closed(reports.replica_problem(&name)));
+            let own = open.as_ref().map(|server| Arc::clone(&server.report)).unwrap_or_default();
+            server.instance.clone_from(&own.instance);
             // The report of an unresponsive replica is out of date.
-            let report = sockets.as_ref().filter(|_| server.up).and_then(|it| Lag::load(it));
-            let mut health = self.replica(name, server, report, primary.vitals);
-            health.healthy &= sockets.as_deref().and_then(ServerNotice::load).is_none();
+            let lag = own.lag.filter(|_| server.up);
+            let mut health = self.replica(name, server, lag, primary.vitals);
+            health.healthy &= own.notice.is_none();
             health
         });
         let replicas = replicas.collect();
-        let is_incomplete = current.is_some_and(|(_, it)| clones::progress(it).is_some());
         // A clone that is blocked during its start has not reported any progress yet.
         // One that reads the origin's archive reports no problem.
-        let is_blocked = current.is_some_and(|(_, sockets)| clones::problem(sockets).is_some());
-        let waits_for_origin =
-            ((is_incomplete && is_blocked) || !primary.up) && is_origin_down(directory);
-        let backtrack_epoch = current.map(|(_, sockets)| kept_since(sockets));
-        let [stored_bytes, mirror_bytes] = [instance::STORED_FILE, instance::MIRRORED_FILE]
-            .map(|file| current.and_then(|(_, sockets)| instance::published_bytes(sockets, file)));
+        let copy = current.as_ref().map(|_| reports.copy()).unwrap_or_default();
+        let is_blocked = copy.progress().is_some() && copy.problem.is_some();
+        let waits_for_origin = (is_blocked || !primary.up) && is_origin_down(directory);
+        let backtrack_epoch = current.map(|_| report.kept_since);
+        let ServerReport { stored_bytes, mirror_bytes, .. } = *report;
         DatabaseHealth {
             address,
             primary,
@@ -362,8 +360,8 @@ fn remote_database(
 
 /// Returns whether `directory` holds an incomplete clone whose origin is not running.
 fn is_origin_down(directory: &Path) -> bool {
-    let is_down = |directory| {
-        let dir = ClusterDir { directory };
+    let is_down = |directory: PathBuf| {
+        let dir = ClusterDir::new(directory);
         let responds = |file: ClusterFile| file.connect(ORIGIN_TIMEOUT).is_ok();
         let file = || ClusterFile::load(&dir.directory).ok().flatten();
         if dir.is_machine() { !file().is_some_and(responds) } else { dir.running().is_err() }

@@ -2,16 +2,14 @@
 
 use std::fmt;
 use std::net::SocketAddr;
-use std::path::Path;
 
 use quorate_backup::units;
 use quorate_cluster::database_settings::DatabaseSettings;
+use quorate_cluster::free_space;
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::restore::{rounded_age, wal_position};
-use quorate_cluster::{database, free_space, warnings};
 use quorate_core::quorum::QuorumSet;
-use quorate_postgres::state::major_version;
-use quorate_postgres::{State, USER};
+use quorate_postgres::USER;
 use quorate_runtime::hosts;
 use quorate_volume::cluster_file::ClusterFile;
 use quorate_wire::memory::Memory;
@@ -68,9 +66,9 @@ pub struct OperationSummary {
 }
 
 impl Overview {
-    /// Summarizes `status`. Some facts need the cluster's `directory` on this machine.
+    /// Summarizes `status`. Some facts need the cluster's `dir` on this machine.
     #[must_use]
-    pub fn of(status: &ClusterStatus, directory: Option<&Path>) -> Self {
+    pub fn of(status: &ClusterStatus, dir: Option<&ClusterDir>) -> Self {
         let database = status.postgres.as_ref();
         let vitals = database.and_then(|database| database.primary.vitals);
         let backup = status.archive.as_ref().filter(|archive| archive.is_backup);
@@ -95,28 +93,28 @@ impl Overview {
             }),
             ..Self::default()
         };
-        if let Some(directory) = directory
-            && let Ok(Some(file)) = ClusterFile::load(directory)
+        if let Some(dir) = dir
+            && let Ok(Some(file)) = ClusterFile::load(&dir.directory)
         {
-            overview.add_local_facts(directory, &file);
+            overview.add_local_facts(dir, &file);
         }
         overview
     }
 
-    fn add_local_facts(&mut self, directory: &Path, file: &ClusterFile) {
+    fn add_local_facts(&mut self, dir: &ClusterDir, file: &ClusterFile) {
         self.version = Some(env!("CARGO_PKG_VERSION").into());
-        self.free_bytes_per_node = free_space::per_node(&ClusterDir::new(directory), file);
+        self.free_bytes_per_node = free_space::per_node(dir, file);
         let Some(address) = file.postgres else { return };
         let hosts = file.all_writers().into_iter().map(|writer| host(writer.address));
         let mut hosts = Vec::from_iter(hosts);
         hosts.dedup();
         let hosts = hosts.join(",");
         self.connection = Some(format!("host={hosts} port={} user={USER}", address.port()));
-        let history = self.history.take().into_iter().chain(warnings::load_history(file.volume()));
+        let reports = dir.reports();
+        let history = self.history.take().into_iter().chain(reports.findings.history.clone());
         self.history = history.reduce(|state, place| format!("{state}, {place}"));
-        let writers = database::all_sockets(file);
-        self.postgres_version = State::last(&writers).and_then(|(_, last)| major_version(last));
-        self.backup.get_or_insert_with(|| match DatabaseSettings::active_backup(directory) {
+        self.postgres_version = reports.last_server().and_then(|server| server.report.major());
+        self.backup.get_or_insert_with(|| match DatabaseSettings::active_backup(&dir.directory) {
             Some(backup) => format!("not running ({})", backup.url),
             None => "none is configured".into(),
         });

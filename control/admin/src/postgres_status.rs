@@ -10,12 +10,12 @@ use quorate_cluster::database_settings::DatabaseSettings;
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::regions::RegionReport;
 use quorate_cluster::replicas::{self, ReplicaSet};
+use quorate_cluster::reports::Reports;
 use quorate_cluster::restore::{RestorePoint, WallTime};
 use quorate_cluster::usage::{UsageLog, UsageReport};
-use quorate_cluster::{Result, archive, clones, fault};
+use quorate_cluster::{Result, fault};
 use quorate_postgres::instance::InstanceStatus;
 use quorate_postgres::pause::PauseState;
-use quorate_postgres::state::is_importing;
 use quorate_runtime::hosts;
 use quorate_volume::cluster_file::ClusterFile;
 use serde::{Deserialize, Serialize};
@@ -186,13 +186,15 @@ impl PostgresStatus {
     pub fn collect(dir: &ClusterDir) -> Result<Self> {
         let (file, address) = database::running(dir)?;
         let directory = &dir.directory;
-        let status = Monitor::local(directory).observe(&file);
+        let status = Monitor::local(dir).observe(&file);
+        let reports = dir.reports();
         let health = status
             .postgres
             .as_ref()
             .ok_or_else(|| fault!(Refused, "this volume does not run PostgreSQL"))?;
-        let overview = Overview::of(&status, Some(directory));
-        let (server, storage) = (database::primary(&file), StorageReport::of(&status));
+        let overview = Overview::of(&status, Some(dir));
+        let server = reports.primary().map(|primary| primary.writer);
+        let storage = StorageReport::of(&status);
         let outage = match &server {
             Some(_) if !status.writer.takes_writes => Some(status.verdict.message),
             _ if health.waits_for_origin => Some(
@@ -211,23 +213,22 @@ impl PostgresStatus {
                 Some(format!("the primary on `{server}` {}{hint}", health.primary))
             }
         };
-        let sockets = server.as_ref().map(|server| database::sockets(&file, server));
-        let known = archive::status(&file).unwrap_or_default();
+        let known = reports.archive().unwrap_or_default();
         Ok(Self {
             address,
             password: directory.join(PASSWORD_FILE),
-            copied: sockets.as_deref().and_then(clones::progress),
-            is_importing: sockets.as_deref().is_some_and(is_importing),
+            copied: reports.copy().progress().filter(|_| server.is_some()),
+            is_importing: server.is_some() && reports.is_importing(),
             answers: server.is_some() && health.primary.up,
             server,
             takes_writes: status.writer.takes_writes,
-            problems: database::problems(&file),
-            copy_problem: database::all_sockets(&file).iter().find_map(|it| clones::problem(it)),
+            problems: reports.problems(),
+            copy_problem: reports.copy().problem,
             archive: status.archive,
             oldest: status.oldest,
             disk_bytes: disk_bytes(directory),
-            readers: ReplicaList::new(&file, directory, health),
-            direct: DirectStatus::collect(&file, directory),
+            readers: ReplicaList::new(&reports, directory, health),
+            direct: DirectStatus::collect(&file, &reports, directory),
             is_stopped: false,
             pause: health.pause,
             compute: DatabaseSettings::active(directory).map(|it| it.compute).unwrap_or_default(),
@@ -244,25 +245,27 @@ impl PostgresStatus {
 }
 
 impl ReplicaList {
-    /// Probes the replicas of the cluster in `directory`. Returns `None` if it cannot have any.
+    /// Probes the replicas of the cluster in `dir`. Returns `None` if it cannot have any.
     #[must_use]
-    pub fn collect(file: &ClusterFile, directory: &Path) -> Option<Self> {
-        Self::new(file, directory, &Monitor::local(directory).observe(file).postgres?)
+    pub fn collect(file: &ClusterFile, dir: &ClusterDir) -> Option<Self> {
+        let health = Monitor::local(dir).observe(file).postgres?;
+        Self::new(&dir.reports(), &dir.directory, &health)
     }
 
-    fn new(file: &ClusterFile, directory: &Path, database: &DatabaseHealth) -> Option<Self> {
+    fn new(reports: &Reports, directory: &Path, database: &DatabaseHealth) -> Option<Self> {
         let report = |replica: &ReplicaHealth| ReplicaReport {
             name: replica.name.clone(),
             machine: None,
-            is_open: replica.server.up || replicas::open(file, &replica.name).is_some(),
+            is_open: replica.server.up || reports.open_replica(&replica.name).is_some(),
             answers: replica.server.up,
             is_paused: replica.server.state == ServerState::Paused,
             is_following: replica.streaming,
             lag_bytes: replica.lag_bytes.unwrap_or_default(),
             lag_ms: replica.lag_ms.unwrap_or_default(),
-            problem: replicas::problem(file, &replica.name),
+            problem: reports.replica_problem(&replica.name),
             instance: replica.server.instance.clone(),
-            waiting: replicas::waiting(file, &replica.name)
+            waiting: reports
+                .replica_waiting(&replica.name)
                 .filter(|_| replica.server.state != ServerState::Paused)
                 .map(|waiting| WaitReport {
                     reason: waiting.reason().into(),

@@ -6,13 +6,12 @@
 use std::collections::HashMap;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
-use quorate_postgres::{PostgresError, USER, internal_role};
+use quorate_postgres::{PostgresError, ServerAddress, USER, internal_role};
 use quorate_proxy::remote::SSL_REQUEST;
 use quorate_proxy::server_tls::unverified_client;
 use quorate_runtime::clock::{Clock, Timestamp};
@@ -58,7 +57,7 @@ const QUERY: &str = "select pg_wal_lsn_diff(case when pg_is_in_recovery() then \
 pub(crate) enum Target {
     /// A server on this machine, which runs a query for Quorate's own role.
     Local {
-        sockets: PathBuf,
+        server: ServerAddress,
         /// The address at which clients reach the server, if that is to be checked too.
         proxy: Option<SocketAddr>,
     },
@@ -144,7 +143,7 @@ impl Probe {
         // If no thread starts, the channel disconnects, which `receive` reports.
         let _ = thread::Builder::new().name("probe".into()).spawn(move || {
             let reply = match &target {
-                Target::Local { sockets, proxy } => local(sockets, *proxy),
+                Target::Local { server, proxy } => local(server, *proxy),
                 Target::Remote(address) => remote(*address),
             };
             let reply = reply.unwrap_or_else(|error| {
@@ -186,18 +185,18 @@ impl Probe {
     }
 }
 
-fn local(sockets: &Path, proxy: Option<SocketAddr>) -> io::Result<Reply> {
+fn local(server: &ServerAddress, proxy: Option<SocketAddr>) -> io::Result<Reply> {
     let clock = Clock::start();
-    let reply =
-        match internal_role::probe(sockets, QUERY, &|| clock.now() > Timestamp::new(ABANDON_AFTER))
-        {
-            Ok(row) => Reply::Vitals(parse_row(&row).ok_or(ErrorKind::InvalidData)?),
-            Err(PostgresError::Ended) => Reply::Timeout,
-            Err(error) => match error.sqlstate() {
-                Some(code) => Reply::Error(code.into()),
-                None => Reply::Unreachable(error.to_string()),
-            },
-        };
+    let reply = match internal_role::probe(server, QUERY, &|| {
+        clock.now() > Timestamp::new(ABANDON_AFTER)
+    }) {
+        Ok(row) => Reply::Vitals(parse_row(&row).ok_or(ErrorKind::InvalidData)?),
+        Err(PostgresError::Ended) => Reply::Timeout,
+        Err(error) => match error.sqlstate() {
+            Some(code) => Reply::Error(code.into()),
+            None => Reply::Unreachable(error.to_string()),
+        },
+    };
     let Some(proxy) = proxy.filter(|_| matches!(reply, Reply::Vitals(_))) else { return Ok(reply) };
     // The endpoint closes such a connection itself, and logs nothing. It sends an error only if it
     // is overloaded.
@@ -309,7 +308,11 @@ mod tests {
         let temporary = tempfile::tempdir().unwrap();
         let sockets = temporary.path().to_path_buf();
         let listener = UnixListener::bind(quorate_postgres::socket(&sockets)).unwrap();
-        (listener, temporary, [Target::Local { sockets, proxy: None }])
+        (
+            listener,
+            temporary,
+            [Target::Local { server: ServerAddress::new(sockets, None), proxy: None }],
+        )
     }
 
     /// A connection per scrape would use up the slots of a stalled server.

@@ -5,9 +5,7 @@ use std::path::{Path, PathBuf};
 use quorate_backup::HISTORY_SOCKET;
 use quorate_backup::markers::SnapshotName;
 use quorate_backup::settings::{ArchivePolicy, BackupSettings, Location, RETENTION};
-use quorate_backup::status::ArchiveStatus;
 use quorate_backup::units::Period;
-use quorate_postgres::State;
 use quorate_runtime::config_file;
 use quorate_volume::cluster_file::ClusterFile;
 use serde::{Deserialize, Serialize};
@@ -15,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::database_settings::DatabaseSettings;
 use crate::locate::ClusterDir;
 use crate::restore::RestoreTarget;
-use crate::{Result, database, fault};
+use crate::{Result, fault};
 
 /// The default backtrack window.
 pub const BACKTRACK_WINDOW: Period = Period::days(1);
@@ -58,12 +56,6 @@ pub fn require_policy(dir: &ClusterDir) -> Result<ArchivePolicy> {
             "start it with `--backup`, or add `[backup]` to its quorate.toml")
         .into()
     })
-}
-
-/// Returns the status of the archiver of the writer that opened the volume last.
-#[must_use]
-pub fn status(file: &ClusterFile) -> Option<ArchiveStatus> {
-    ArchiveStatus::load(State::last(&database::all_sockets(file))?.1)
 }
 
 /// What a new volume is restored from.

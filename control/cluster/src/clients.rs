@@ -101,22 +101,13 @@ fn is_listening_remotely(port: u16) -> bool {
 
 /// Returns what the next start will change in `pg_hba.conf`, or `None` if no primary runs.
 pub fn preview_migration(directory: &Path, file: &ClusterFile) -> Result<Option<Vec<String>>> {
-    let primary = database::primary(file).filter(|_| !ClusterDir::new(directory).is_stopped());
-    let Some(primary) = primary else { return Ok(None) };
-    let sockets = database::sockets(file, &primary);
-    let _hold = database::hold(&sockets)?;
+    let dir = &ClusterDir::new(directory);
+    let Some(primary) = dir.reports().primary() else { return Ok(None) };
+    let _hold = database::hold(dir, &primary)?;
     let clock = Clock::start();
     let is_late = || clock.now() > Timestamp::new(PREVIEW_TIMEOUT);
     let is_remote = ClusterDir::new(directory).is_machine()
         || file.postgres.is_some_and(|endpoint| is_listening_remotely(endpoint.port()));
     let remote = limits(directory, &RuleChanges::default()).filter(|_| is_remote);
-    Ok(Some(hba::preview(&sockets, remote.as_ref(), &is_late)?))
-}
-
-/// Logs what a writer of this machine has just changed in `pg_hba.conf`.
-pub fn log_migration(file: &ClusterFile) {
-    for change in database::all_sockets(file).iter().flat_map(|sockets| hba::take_changes(sockets))
-    {
-        tracing::warn!(change, "pg_hba.conf migrated");
-    }
+    Ok(Some(hba::preview(&primary.server.address(), remote.as_ref(), &is_late)?))
 }

@@ -22,15 +22,6 @@ pub const ORIGIN_FILE: &str = "clone.json";
 /// The file in a cluster directory that lists the directories of its clones, one per line.
 const CLONES_FILE: &str = "clones.txt";
 
-/// The file next to a server's socket directory that holds the percentage of pages copied.
-const PROGRESS_FILE: &str = "copying";
-
-/// The file beside it that says why a restore cannot read its backup.
-const PROBLEM_FILE: &str = "copy-problem";
-
-/// The percentage of a fully copied clone.
-pub const COMPLETE: u64 = 100;
-
 /// A clone that still reads missing pages from its source.
 #[derive(Debug, Serialize)]
 pub struct IncompleteClone {
@@ -99,35 +90,4 @@ pub fn find_incomplete(file: &ClusterFile, directory: &Path) -> io::Result<Vec<I
 /// Returns the source of the cluster in `directory`, if it is a clone that is not fully copied.
 pub fn origin(directory: &Path) -> Result<Option<Origin>> {
     Ok(state_file::load_json(&directory.join(ORIGIN_FILE))?)
-}
-
-/// Returns the percentage copied, as published by the writer with the socket directory `sockets`.
-#[must_use]
-pub fn copied(sockets: &Path) -> Option<u64> {
-    fs::read_to_string(sockets.with_file_name(PROGRESS_FILE)).ok()?.trim().parse().ok()
-}
-
-/// Returns [`copied`] while the copy is in progress.
-#[must_use]
-pub fn progress(sockets: &Path) -> Option<u64> {
-    copied(sockets).filter(|copied| *copied < COMPLETE)
-}
-
-/// Atomically publishes the percentage that [`copied`] returns.
-pub fn publish_progress(sockets: &Path, percent: u64) -> io::Result<()> {
-    let path = sockets.with_file_name(PROGRESS_FILE);
-    state_file::publish(&path, percent.to_string())
-}
-
-/// Returns why the writer with the socket directory `sockets` cannot read the backup it restores.
-#[must_use]
-pub fn problem(sockets: &Path) -> Option<String> {
-    fs::read_to_string(sockets.with_file_name(PROBLEM_FILE)).ok().filter(|it| !it.is_empty())
-}
-
-/// Publishes what [`problem`] returns.
-pub fn publish_problem(sockets: &Path, problem: Option<&str>) {
-    let path = sockets.with_file_name(PROBLEM_FILE);
-    // The log has it too.
-    let _ = problem.map_or_else(|| fs::remove_file(&path), |problem| fs::write(&path, problem));
 }

@@ -1,14 +1,13 @@
 //! The state of a local cluster's PostgreSQL primary, and its superuser password.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
-use quorate_postgres::pause::{Hold, is_paused};
-use quorate_postgres::{Programs, SOCKETS, State, activity, explanation, internal_role, replica};
+use quorate_postgres::pause::Hold;
+use quorate_postgres::{SOCKETS, internal_role, replica};
 use quorate_runtime::env::real::random;
 use quorate_runtime::stall::StallTimer;
 use quorate_runtime::{state_file, user_file};
@@ -18,7 +17,8 @@ use quorate_wire::wire::HelloRefusal;
 
 use crate::locate::ClusterDir;
 use crate::poll::poll_until;
-use crate::{Result, bail, fault, waiting};
+use crate::reports::Primary;
+use crate::{Result, bail, fault};
 
 /// The file in a cluster directory that holds the password of the PostgreSQL superuser.
 pub const PASSWORD_FILE: &str = "postgres.password";
@@ -86,11 +86,11 @@ pub fn share_password(from: &Path, to: &Path, may_replace: bool) -> Result<()> {
 
 /// Sets the superuser's password to that of the password file, which is generated if missing.
 pub fn apply_password(dir: &ClusterDir) -> Result<()> {
-    let (file, _) = running(dir)?;
-    let sockets = sockets(&file, &require_primary(&file)?);
-    let _hold = hold(&sockets)?;
+    running(dir)?;
+    let primary = dir.reports().require_primary()?;
+    let _hold = hold(dir, &primary)?;
     create_password(&dir.directory)?;
-    Ok(internal_role::set_password(&sockets, &password(&dir.directory)?)?)
+    Ok(internal_role::set_password(&primary.server.address(), &password(&dir.directory)?)?)
 }
 
 /// Returns the socket directory of the PostgreSQL server on the writer `name`.
@@ -105,78 +105,37 @@ pub fn all_sockets(file: &ClusterFile) -> Vec<PathBuf> {
     file.all_writers().iter().map(|writer| sockets(file, &writer.name)).collect()
 }
 
-/// Returns, by writer name, why PostgreSQL failed to run there.
-#[must_use]
-pub fn problems(file: &ClusterFile) -> BTreeMap<String, String> {
-    let problem =
-        |writer: &Member| Some((writer.name.clone(), explanation(&sockets(file, &writer.name))?));
-    file.all_writers().iter().filter_map(problem).collect()
-}
-
-/// Returns an entry of [`problems`] that is not among the `earlier` ones.
-#[must_use]
-pub fn new_problem(
-    file: &ClusterFile,
-    earlier: &BTreeMap<String, String>,
-) -> Option<(String, String)> {
-    problems(file).into_iter().find(|(writer, why)| earlier.get(writer) != Some(why))
-}
-
-/// Returns the name of the writer that runs the primary, if the primary accepts connections.
-#[must_use]
-pub fn primary(file: &ClusterFile) -> Option<String> {
-    primary_with_epoch(file).map(|(_, writer)| writer)
-}
-
-/// [`primary`], or an error if there is none.
-pub fn require_primary(file: &ClusterFile) -> Result<String> {
-    primary(file).ok_or_else(|| fault!(Unavailable, "{NO_PRIMARY}").into())
-}
-
-/// Resumes the primary in `sockets` if it is paused, and keeps it running until the result is
-/// dropped.
-pub fn hold(sockets: &Path) -> Result<Option<Hold>> {
+/// Resumes the `primary` if it is paused, and keeps it running until the result is dropped.
+pub fn hold(dir: &ClusterDir, primary: &Primary) -> Result<Option<Hold>> {
+    let report = || dir.reports().writer(&primary.writer).map(|server| server.report);
     let timer = RefCell::new(StallTimer::new(START_TIMEOUT));
-    let check = || timer.borrow_mut().check(activity::load(sockets));
-    let hold = Hold::acquire(sockets, &|| check().is_err()).map_err(|error| match check() {
-        Ok(()) => fault!(Unavailable, "{error}"; "see `quorate pg status`"),
-        Err(stalled) => {
-            fault!(Timeout, "cannot resume the primary: {stalled}"; "see `quorate pg status`")
-        }
-    });
-    Ok(hold?)
+    let check = || timer.borrow_mut().check(report().and_then(|report| report.progress()));
+    let hold =
+        Hold::acquire(&primary.server, &|| check().is_err()).map_err(|error| match check() {
+            Ok(()) => fault!(Unavailable, "{error}"; "see `quorate pg status`"),
+            Err(stalled) => {
+                fault!(Timeout, "cannot resume the primary: {stalled}"; "see `quorate pg status`")
+            }
+        })?;
+    if hold.is_some() && !report().is_some_and(|report| report.is_open()) {
+        bail!(Unavailable, "resuming the primary: it does not start"; "see `quorate pg status`");
+    }
+    Ok(hold)
 }
 
-/// Makes sure that the primary in `sockets` has a recent checkpoint, which keeps the recovery of a
-/// copy short. A paused primary has one, and stays paused.
-pub fn prepare_copy(sockets: &Path, is_over: &dyn Fn() -> bool) -> Result<()> {
-    if is_paused(sockets) {
+/// Makes sure that the `primary` has a recent checkpoint, which keeps the recovery of a copy short.
+/// A paused primary has one, and stays paused.
+pub fn prepare_copy(dir: &ClusterDir, primary: &Primary, is_over: &dyn Fn() -> bool) -> Result<()> {
+    if dir.reports().writer(&primary.writer).is_some_and(|server| server.report.is_paused()) {
         return Ok(());
     }
-    let _hold = hold(sockets)?;
-    Ok(replica::prepare(&Programs::find()?, sockets, is_over)?)
-}
-
-pub(crate) const NO_PRIMARY: &str = "no primary accepts connections. Hint: see `quorate pg status`";
-
-/// Returns the epoch counter and the name of the writer that [`primary`] returns.
-#[must_use]
-pub fn primary_with_epoch(file: &ClusterFile) -> Option<(u64, String)> {
-    let states = file
-        .all_writers()
-        .into_iter()
-        .filter_map(|writer| Some((State::load(&sockets(file, &writer.name))?, writer.name)));
-    states.max().filter(|(state, _)| state.is_open).map(|(state, writer)| (state.epoch, writer))
+    let _hold = hold(dir, primary)?;
+    Ok(replica::prepare(&primary.server.address(), is_over)?)
 }
 
 /// Waits for `condition`, and fails with the message `otherwise` after [`START_TIMEOUT`].
 pub fn wait(condition: impl FnMut() -> bool, otherwise: &str) -> Result<()> {
     if poll_until(START_TIMEOUT, condition) { Ok(()) } else { bail!(Timeout, "{otherwise}") }
-}
-
-/// Waits until PostgreSQL accepts connections.
-pub fn wait_open(file: &ClusterFile) -> Result<()> {
-    waiting::until_open(file, &waiting::log)
 }
 
 /// Waits until there is a standby writer.

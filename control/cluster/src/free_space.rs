@@ -2,16 +2,10 @@
 
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
-use std::{fs, io};
 
 use quorate_volume::cluster_file::ClusterFile;
-use quorate_wire::config::VolumeId;
 
-use super::warnings::{machine_file, replace};
 use crate::locate::ClusterDir;
-
-/// The file in which a machine's supervisor publishes the space of all machines' nodes.
-const FILE: &str = "machine.space";
 
 /// How many nodes must take a write.
 const WRITE_QUORUM: usize = 4;
@@ -35,19 +29,12 @@ pub fn of_quorum(mut nodes: Vec<u64>) -> Option<u64> {
     nodes.into_iter().rev().nth(WRITE_QUORUM - 1)
 }
 
-/// Publishes the free bytes of the reachable machines' `nodes` for the commands on this one.
-pub fn publish(volume: VolumeId, nodes: Vec<u64>) -> io::Result<()> {
-    let text = of_quorum(nodes).map(|free| free.to_string());
-    replace(&machine_file(volume, FILE), &text.unwrap_or_default())
-}
-
 /// Returns how many bytes the cluster can write to each node.
 #[must_use]
 pub fn per_node(dir: &ClusterDir, file: &ClusterFile) -> Option<u64> {
-    if dir.is_machine() {
-        return fs::read_to_string(machine_file(file.volume(), FILE)).ok()?.parse().ok();
-    }
-    of_quorum(of_nodes(file.nodes.iter().map(|node| dir.directory.join(&node.name))))
+    let own = || of_quorum(of_nodes(file.nodes.iter().map(|node| dir.directory.join(&node.name))));
+    // The disks of other machines are known only to the supervisor.
+    dir.reports().findings.free_bytes.or_else(own)
 }
 
 #[cfg(test)]

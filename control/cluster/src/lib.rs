@@ -26,12 +26,12 @@ pub mod process_work;
 pub mod region_founding;
 pub mod regions;
 pub mod replicas;
+pub mod reports;
 pub mod restore;
 pub mod state_files;
 pub mod superseding;
 pub mod usage;
 pub mod waiting;
-pub mod warnings;
 
 /// The result of an operation on a cluster. The error's message is meant for the operator.
 pub type Result<T, E = Box<dyn std::error::Error>> = std::result::Result<T, E>;

@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_core::id::{PageId, PgId, Position, SegmentId, SegmentSet};
@@ -21,6 +22,7 @@ use quorate_wire::wire::HelloRefusal;
 use quorate_wire::wire::members::MemberView;
 
 use crate::cluster::{self, STANDBY, WRITER};
+use crate::reports::{Board, Reports};
 use crate::{Result, bail, fault};
 
 /// The default cluster directory.
@@ -82,12 +84,30 @@ fn connect_error(error: ClientError, hint: impl FnOnce(SocketAddr) -> String) ->
 pub struct ClusterDir {
     /// The path, as the user gave it.
     pub directory: PathBuf,
+    /// The reports, if this process is the supervisor.
+    board: Option<Arc<Board>>,
 }
 
 impl ClusterDir {
     /// Refers to the cluster in `directory`, which need not exist.
     pub fn new(directory: impl Into<PathBuf>) -> Self {
-        Self { directory: directory.into() }
+        Self { directory: directory.into(), board: None }
+    }
+
+    /// Refers to the cluster in `directory` from within its supervisor.
+    #[must_use]
+    pub fn supervised(directory: &Path, board: Arc<Board>) -> Self {
+        Self { directory: directory.into(), board: Some(board) }
+    }
+
+    /// Returns what the cluster's instances report now.
+    #[must_use]
+    pub fn reports(&self) -> Arc<Reports> {
+        let ask =
+            || ClusterFile::load(&self.directory).ok().flatten().map(|file| Reports::ask(&file));
+        self.board
+            .as_ref()
+            .map_or_else(|| ask().unwrap_or_default().into(), |board| board.reports())
     }
 
     /// Returns whether the directory belongs to a cluster of several machines.

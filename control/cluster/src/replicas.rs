@@ -5,9 +5,6 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use quorate_postgres::replica::Waiting;
-use quorate_postgres::server_notice::ServerNotice;
-use quorate_postgres::{SOCKETS, State, explanation};
 use quorate_runtime::state_file;
 use quorate_volume::cluster_file::ClusterFile;
 
@@ -18,6 +15,9 @@ const REPLICAS_FILE: &str = "readers.txt";
 
 /// The file in a replica's directory that makes it drain.
 const DRAINING_FILE: &str = "draining";
+
+/// The directory of all replicas' slots within the runtime directory.
+pub const HOME: &str = "readers";
 
 /// The name of the mount point in a replica's slot.
 pub const MOUNT_POINT: &str = "files";
@@ -92,7 +92,7 @@ pub fn set_draining(directory: &Path, name: &str, wanted: bool) -> io::Result<()
 /// Returns the directory that holds the [`slots`] of all replicas.
 #[must_use]
 pub fn home(file: &ClusterFile) -> PathBuf {
-    file.mounts().join("readers")
+    file.mounts().join(HOME)
 }
 
 /// Returns the two directories for the mount point and sockets of a replica. There are two because
@@ -102,31 +102,9 @@ pub fn slots(home: &Path, name: &str) -> [PathBuf; 2] {
     [name.to_string(), format!("{name}.next")].map(|slot| home.join(slot))
 }
 
-/// Removes the dead mounts and stale state files of a replica whose process has exited.
+/// Removes the dead mounts and runtime files of a replica whose process has exited.
 pub fn clean_up(home: &Path, name: &str) {
     slots(home, name).iter().for_each(|slot| quorate_postgres::tidy(&slot.join(MOUNT_POINT)));
-}
-
-/// Returns the socket directory of a replica, if it accepts connections.
-#[must_use]
-pub fn open(file: &ClusterFile, name: &str) -> Option<PathBuf> {
-    let mut sockets = slots(&home(file), name).into_iter().map(|slot| slot.join(SOCKETS));
-    sockets.find(|sockets| State::load(sockets).is_some_and(|state| state.is_open))
-}
-
-/// Returns what a replica is waiting for, if it or its replacement server is starting.
-#[must_use]
-pub fn waiting(file: &ClusterFile, name: &str) -> Option<Waiting> {
-    slots(&home(file), name).iter().find_map(|slot| Waiting::load(&slot.join(SOCKETS)))
-}
-
-/// Returns why a replica fails to start, gets no new clients or cannot keep its snapshot, if so.
-#[must_use]
-pub fn problem(file: &ClusterFile, name: &str) -> Option<String> {
-    let notice = open(file, name).and_then(|sockets| ServerNotice::load(&sockets));
-    let failure = slots(&home(file), name).iter().find_map(|slot| explanation(&slot.join(SOCKETS)));
-    let problems = Vec::from_iter(notice.iter().map(ToString::to_string).chain(failure));
-    (!problems.is_empty()).then(|| problems.join("; "))
 }
 
 #[cfg(test)]

@@ -5,13 +5,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_postgres::State;
 use quorate_postgres::instance::InstanceStatus;
 use quorate_runtime::state_file;
-use quorate_volume::cluster_file::ClusterFile;
 use serde::{Deserialize, Serialize};
 
-use crate::{database, replicas};
+use crate::reports::Reports;
 
 /// The file in a cluster directory.
 const FILE: &str = "usage.json";
@@ -61,11 +59,11 @@ pub struct UsageLog {
 
 /// Returns the status of the primary and of each replica of `names`, if it runs and has a size.
 #[must_use]
-pub fn instances(file: &ClusterFile, names: &[String]) -> Vec<InstanceStatus> {
-    let writers = database::all_sockets(file);
-    let primary = State::last(&writers).filter(|(it, _)| it.is_open).map(|(_, it)| it.clone());
-    let sockets = names.iter().filter_map(|name| replicas::open(file, name)).chain(primary);
-    sockets.filter_map(|it| InstanceStatus::load(&it)).filter(|it| it.size.is_some()).collect()
+pub fn instances(reports: &Reports, names: &[String]) -> Vec<InstanceStatus> {
+    let primary = reports.primary().map(|primary| primary.server);
+    let servers = names.iter().filter_map(|name| reports.open_replica(name)).chain(primary);
+    let all = servers.filter_map(|server| server.report.instance.clone());
+    all.filter(|status| status.size.is_some()).collect()
 }
 
 const fn hour(time_ms: i64) -> i64 {

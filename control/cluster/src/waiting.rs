@@ -3,14 +3,14 @@
 use std::thread;
 use std::time::Duration;
 
-use quorate_postgres::{State, activity};
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::stall::{StallTimer, Stalled};
-use quorate_volume::cluster_file::ClusterFile;
 
-use crate::database::{self, NO_PRIMARY, START_TIMEOUT};
+use crate::database::START_TIMEOUT;
 use crate::fault;
+use crate::locate::ClusterDir;
 use crate::poll::{IDLE_INTERVAL, Notify, POLL_INTERVAL};
+use crate::reports::NO_PRIMARY;
 
 #[cfg(test)]
 mod tests;
@@ -43,27 +43,19 @@ pub fn while_progressing(
     }
 }
 
-/// Returns the progress of the active writer in starting or stopping the primary.
-#[must_use]
-pub fn primary_progress(file: &ClusterFile) -> Option<String> {
-    activity::load(State::last(&database::all_sockets(file))?.1)
-}
-
 /// Polls until `is_done`, for as long as the primary makes progress in starting or stopping.
 pub fn for_primary(
-    file: &ClusterFile,
+    dir: &ClusterDir,
     notify: Notify<'_>,
     is_done: impl FnMut() -> bool,
 ) -> Result<(), Stalled> {
-    while_progressing(START_TIMEOUT, notify, || primary_progress(file), is_done)
+    while_progressing(START_TIMEOUT, notify, || dir.reports().progress(), is_done)
 }
 
 /// Waits until PostgreSQL accepts connections.
-pub fn until_open(file: &ClusterFile, notify: Notify<'_>) -> crate::Result<()> {
-    let writers = database::all_sockets(file);
-    let is_open =
-        || writers.iter().filter_map(|sockets| State::load(sockets)).any(|state| state.is_open);
-    Ok(for_primary(file, notify, is_open)
+pub fn until_open(dir: &ClusterDir, notify: Notify<'_>) -> crate::Result<()> {
+    let is_open = || dir.reports().primary().is_some();
+    Ok(for_primary(dir, notify, is_open)
         .map_err(|stalled| fault!(Timeout, "{stalled}: {NO_PRIMARY}"))?)
 }
 

@@ -39,13 +39,14 @@ use quorate_volume::volume::{
 use quorate_wire::consistency::Consistency;
 use serde::{Deserialize, Serialize};
 
-pub use self::attempt::{Attempt, resume};
 use self::undo::{FencedState, Undo};
 use crate::api::failure::fault_of;
 use crate::clone::lease::Leases;
 use crate::crash_point;
 use crate::progress::Percentage;
 use crate::target::{self, ArchivedPoint, Backtracks, Found, describe};
+
+pub use self::attempt::{Attempt, resume};
 
 mod attempt;
 mod room;
@@ -138,7 +139,7 @@ pub fn run(
     // Opening the volume disconnects all clients, so everything possible is checked first.
     let (found, undo) = prepare(dir, &file, request, leases, check_writers, is_cancelled, notify)
         .map_err(unchanged)?;
-    let earlier = database::problems(&file);
+    let earlier = dir.reports().problems();
     // This process is the active writer during the backtrack, and fences the cluster's writers.
     let home = dir.directory.join(&file.writer.name);
     let (config, _) = WriterFile::load(&home.join("writer.toml"))?;
@@ -258,7 +259,7 @@ pub fn run(
     if !has_standby {
         return Err(attempt.fail(&stopped));
     }
-    attempt.await_primary(dir, &file, &earlier, notify)
+    attempt.await_primary(dir, &earlier, notify)
 }
 
 /// Finds the target, and checks everything that can be checked while the database runs.
@@ -288,7 +289,7 @@ fn prepare(
     let lsn = found.lsn();
     check_clones(dir, file, leases, lsn)?;
     writable.as_ref().map_err(|text| fault!(Unavailable, "{text}"))?;
-    crate::import::check_backtrack(file, matches!(found, Found::OnNodes(_)).then_some(lsn))?;
+    crate::import::check_backtrack(dir, file, matches!(found, Found::OnNodes(_)).then_some(lsn))?;
     let undo = Undo::prepare(dir, file, request.no_undo, is_cancelled, notify)?;
     superblock.iter().try_for_each(|page| undo.check_complete(&page.bytes))?;
     let undo = undo.check(lsn, is_cancelled, notify)?;

@@ -16,8 +16,9 @@ use quorate_core::lsn::Lsn;
 use quorate_volume::cluster_file::ClusterFile;
 use serde::{Deserialize, Serialize};
 
-pub use self::verify::{Verified, VerifyOptions, verify};
 use crate::progress::Percentage;
+
+pub use self::verify::{Verified, VerifyOptions, verify};
 pub use crate::target::ArchivedPoint;
 
 mod verify;
@@ -106,12 +107,12 @@ pub fn create_snapshot(
 ) -> Result<SnapshotReport> {
     let (file, _) = database::running(dir)?;
     let policy = archive::require_policy(dir)?;
-    let sockets = database::sockets(&file, &database::require_primary(&file)?);
-    catch_up(&file, is_cancelled, notify)?;
+    let primary = dir.reports().require_primary()?;
+    catch_up(dir, &file, is_cancelled, notify)?;
     let repository = Repository::browse(&policy.settings)?;
     repository.check_unused(&name)?;
-    database::prepare_copy(&sockets, is_cancelled)?;
-    let lsn = catch_up(&file, is_cancelled, notify)?;
+    database::prepare_copy(dir, &primary, is_cancelled)?;
+    let lsn = catch_up(dir, &file, is_cancelled, notify)?;
     let mut outline = Outline::load(repository)?;
     let point = outline.at_lsn(lsn)?;
     record(point.point.lsn)?;
@@ -131,6 +132,7 @@ pub fn delete_snapshot(settings: &BackupSettings, name: &SnapshotName) -> Result
 
 /// Waits until the archive has a restore point with all commits so far, and returns its LSN.
 pub(crate) fn catch_up(
+    dir: &ClusterDir,
     file: &ClusterFile,
     is_cancelled: &dyn Fn() -> bool,
     notify: Notify<'_>,
@@ -139,7 +141,9 @@ pub(crate) fn catch_up(
     let mut shown = Percentage::new("archiving", notify);
     notify_if_slow(notify, "waiting for the archive to catch up", || {
         loop {
-            let status = archive::status(file)
+            let status = dir
+                .reports()
+                .archive()
                 .ok_or_else(|| fault!(Unavailable, "the archiver is not running yet"))?;
             match (status.newest, status.problem) {
                 (Some((_, lsn)), _) if lsn >= wanted => return Ok(lsn),

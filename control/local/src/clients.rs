@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use quorate_cluster::database_settings::{DatabaseSettings, RuleChanges};
 use quorate_cluster::{Result, clients};
-use quorate_postgres::direct;
 use quorate_postgres::handoff::ClientAccess;
 use quorate_postgres::watchdog::Watchdog;
+use quorate_postgres::{Reporter, direct};
 use quorate_wire::config::VolumeId;
 
 use crate::priority;
@@ -24,7 +24,7 @@ pub(crate) struct ServerSite<'a> {
     pub(crate) offset: Option<u64>,
     /// The address rules of its process, if that accepts remote clients itself.
     pub(crate) own_listener: Option<&'a RuleChanges>,
-    pub(crate) sockets: &'a Path,
+    pub(crate) reporter: &'a Reporter,
     pub(crate) watchdog: Option<&'a Watchdog>,
 }
 
@@ -38,7 +38,7 @@ impl ServerSite<'_> {
         let certificate =
             clients::certificate(self.settings, self.certificates, self.volume, false)?;
         let direct = self.direct_address(confirm);
-        direct::report(self.sockets, direct.as_ref().err().map(ToString::to_string).as_deref());
+        direct::report(self.reporter, direct.as_ref().err().map(ToString::to_string).as_deref());
         Ok(ClientAccess {
             certificate: Arc::new(certificate),
             direct: direct.ok().flatten(),

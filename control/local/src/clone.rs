@@ -9,17 +9,18 @@ use quorate_backup::Outline;
 use quorate_backup::repository::Repository;
 use quorate_backup::settings::BackupSettings;
 use quorate_cluster::archive::{self, RESTORE_FILE};
-use quorate_cluster::clones::{self, COMPLETE, ORIGIN_FILE};
+use quorate_cluster::clones::{self, ORIGIN_FILE};
 use quorate_cluster::database::{self, PASSWORD_FILE};
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::{Notify, POLL_INTERVAL};
+use quorate_cluster::reports::{CopyReport, Reports, SupervisorLink};
 use quorate_cluster::restore::{RESTORE_POINTS_FILE, RestoreTarget};
 use quorate_cluster::{Result, bail, fault};
 use quorate_core::lsn::Lsn;
 use quorate_fs::layout::Origin;
 use quorate_fs::mounting::Mounting;
 use quorate_fs::pinned::Pinned;
-use quorate_postgres::{activity, explain, explanation};
+use quorate_postgres::Reporter;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_volume::cluster_file::{ClusterFile, Member};
 use serde::{Deserialize, Serialize};
@@ -96,18 +97,18 @@ pub fn prepare(
         };
         notify(&format!("cloning the state of {point}"));
     } else {
-        let sockets = database::sockets(&file, &database::require_primary(&file)?);
-        if let Some(copied) = clones::progress(&sockets) {
+        let primary = source.reports().require_primary()?;
+        if let Some(copied) = source.reports().copy().progress() {
             bail!(Conflict,
                 "the source is itself a clone, and has copied only {copied} % of its pages";
                 "wait until it has finished");
         }
-        database::prepare_copy(&sockets, &|| false)?;
+        database::prepare_copy(source, &primary, &|| false)?;
         // Only a restore point of the archive can become the clone's snapshot.
         if archive::policy(&source.directory)?.is_some() {
             let clock = Clock::start();
             let is_late = || clock.now() > Timestamp::new(ARCHIVE_TIMEOUT);
-            lsn = crate::backup::catch_up(&file, &is_late, notify).ok();
+            lsn = crate::backup::catch_up(source, &file, &is_late, notify).ok();
         }
     }
     Ok(CloneSource { lsn: lsn.map(Lsn::get), archive, writers: file.all_writers(), cluster: file })
@@ -215,18 +216,20 @@ pub fn watch(
         loop {
             let file = ClusterFile::load(&directory).ok().flatten().unwrap_or_else(|| file.clone());
             // After a failover, another writer finishes the copy.
-            let sockets = database::all_sockets(&file);
-            let copied = sockets.iter().filter_map(|sockets| clones::copied(sockets)).max();
-            if held.is_some() && database::primary(&file).is_some() {
+            let reports = Reports::ask(&file);
+            let copied =
+                reports.instances.values().filter_map(|instance| instance.copy.percent).max();
+            if held.is_some() && reports.primary().is_some() {
                 held = None;
                 observe(CloneEvent::Open, &file);
             }
             match copied {
-                Some(COMPLETE) if held.is_none() => return observe(CloneEvent::Copied, &file),
+                Some(CopyReport::COMPLETE) if held.is_none() => {
+                    return observe(CloneEvent::Copied, &file);
+                }
                 copied => copied.into_iter().filter(|it| *it > 0).for_each(|it| shown.show(it)),
             }
-            let found =
-                sockets.iter().find_map(|it| clones::problem(it).or_else(|| explanation(it)));
+            let found = reports.copy().problem.or_else(|| reports.problems().into_values().next());
             if let Some(found) = found.filter(|found| problem.as_ref() != Some(found)) {
                 notify(&format!("error: {found}"));
                 problem = Some(found);
@@ -248,6 +251,7 @@ pub(crate) struct CopySource {
 #[derive(Debug)]
 pub(crate) struct CopyMonitor<'a> {
     cluster: &'a Path,
+    link: &'a SupervisorLink,
     /// Whether the completion of a copy is still to be published.
     is_clone: bool,
     clock: Clock,
@@ -261,32 +265,31 @@ pub(crate) struct CopyMonitor<'a> {
 impl<'a> CopyMonitor<'a> {
     pub(crate) fn new(
         cluster: &'a Path,
-        sockets: &Path,
+        link: &'a SupervisorLink,
         is_clone: bool,
         source: CopySource,
     ) -> Self {
         if let Some(restore) = &source.restore {
             // In a thread of its own, because a start that waits for the backup blocks the writer.
-            let (snapshot, sockets) = (Arc::downgrade(&restore.snapshot), sockets.to_path_buf());
+            let (snapshot, link) = (Arc::downgrade(&restore.snapshot), link.clone());
             let outline = restore.outline.clone();
             thread::spawn(move || {
                 let mut published = None;
                 while let Some(problem) = snapshot.upgrade().map(|snapshot| snapshot.problem()) {
                     if problem != published {
-                        clones::publish_problem(
-                            &sockets,
-                            problem.as_ref().map(ToString::to_string).as_deref(),
-                        );
+                        link.update(|report| {
+                            report.copy.problem = problem.as_ref().map(ToString::to_string)
+                        });
                         problem.iter().for_each(|error| outline.report_shared_damage(error));
                         published = problem;
                     }
                     thread::sleep(PROGRESS_INTERVAL);
                 }
-                clones::publish_problem(&sockets, None);
+                link.update(|report| report.copy.problem = None);
             });
         }
         let (clock, due) = (Clock::start(), Timestamp::default());
-        Self { cluster, is_clone, clock, due, problem: None, source }
+        Self { cluster, link, is_clone, clock, due, problem: None, source }
     }
 
     /// Returns whether a commit would survive any interruption of the copy.
@@ -295,7 +298,7 @@ impl<'a> CopyMonitor<'a> {
     }
 
     /// Returns whether the volume has all its pages. Fails if the copy can never finish.
-    pub(crate) fn poll(&mut self, mounting: &Mounting, sockets: &Path) -> Result<bool> {
+    pub(crate) fn poll(&mut self, mounting: &Mounting, reporter: &Reporter) -> Result<bool> {
         let pages = mounting.files().pages();
         let (Some(source), Some((copied, all))) = (pages.source(), pages.progress()) else {
             if std::mem::take(&mut self.is_clone) {
@@ -304,8 +307,8 @@ impl<'a> CopyMonitor<'a> {
                 // The repository may be slow to respond.
                 restore.map(|restore| thread::spawn(|| restore.lease.release()));
                 safeguard.into_iter().for_each(Safeguard::release);
-                activity::withdraw(sockets);
-                clones::publish_progress(sockets, COMPLETE)?;
+                reporter.update(|report| report.activity = None);
+                self.link.update(|report| report.copy.percent = Some(CopyReport::COMPLETE));
                 forget_source(self.cluster);
             }
             return Ok(true);
@@ -316,24 +319,23 @@ impl<'a> CopyMonitor<'a> {
         }
         self.due = self.clock.now().after(PROGRESS_INTERVAL);
         self.source.restore.iter_mut().for_each(|restore| restore.lease.renew());
-        let percent = copied.saturating_mul(COMPLETE) / all.max(1);
-        clones::publish_progress(sockets, percent.min(COMPLETE - 1))?;
-        // One percent of a large volume takes longer than a shutdown waits for progress.
-        let _ = fs::write(sockets.with_file_name(activity::COPIED_PAGES_FILE), copied.to_string());
+        let percent = copied.saturating_mul(CopyReport::COMPLETE) / all.max(1);
+        self.link.update(|report| {
+            report.copy.percent = Some(percent.min(CopyReport::COMPLETE - 1));
+            report.copy.pages = copied;
+        });
         if !self.may_commit() {
-            activity::publish(
-                sockets,
-                &format!("copying before the start: {copied} of {all} pages"),
-            );
+            let activity = format!("copying before the start: {copied} of {all} pages");
+            reporter.update(|report| report.activity = Some(activity));
         }
         let problem = source.problem();
         if let Some(problem) = problem.as_ref().filter(|problem| problem.is_final()) {
-            explain(sockets, Some(&problem.to_string()));
+            reporter.explain(Some(&problem.to_string()));
             return Err(problem.to_string().into());
         }
         let problem = problem.map(|problem| problem.to_string());
         if problem != self.problem {
-            explain(sockets, problem.as_deref());
+            reporter.explain(problem.as_deref());
             problem.iter().for_each(|problem| tracing::warn!(%problem, "the copy is stalled"));
             self.problem = problem;
         }

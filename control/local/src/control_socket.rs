@@ -16,9 +16,7 @@ use quorate_cluster::poll::{Notify, POLL_INTERVAL, retry};
 use quorate_cluster::{Result, bail, database, fault};
 use quorate_plane::SOUND;
 use quorate_plane::attendance::{Permit, SILENCE_MAX};
-use quorate_postgres::pause::Hold;
-use quorate_postgres::{CONTROL_SOCKET, State};
-use quorate_volume::cluster_file::ClusterFile;
+use quorate_postgres::CONTROL_SOCKET;
 use rustix::io::Errno;
 use rustix::net::Shutdown;
 use serde::de::DeserializeOwned;
@@ -161,10 +159,9 @@ impl Drop for ControlListener {
 }
 
 /// Returns the epoch of the active writer, and a connection to its `socket`.
-fn connect(file: &ClusterFile, socket: &str) -> io::Result<(u64, UnixStream)> {
-    let writers = database::all_sockets(file);
-    let (state, sockets) = State::last(&writers).ok_or(ErrorKind::NotFound)?;
-    Ok((state.epoch, UnixStream::connect(sockets.with_file_name(socket))?))
+fn connect(dir: &ClusterDir, socket: &str) -> io::Result<(u64, UnixStream)> {
+    let server = dir.reports().last_server().ok_or(ErrorKind::NotFound)?;
+    Ok((server.epoch(), UnixStream::connect(server.sockets.with_file_name(socket))?))
 }
 
 /// Sends `request` to the active writer. Returns `None` if that exits or is fenced before it has
@@ -176,36 +173,33 @@ pub(crate) fn call<T: DeserializeOwned>(
     notify: Notify<'_>,
 ) -> Result<Option<T>> {
     // Once the operation runs, it keeps the primary from pausing itself.
-    let hold = |file: &ClusterFile| {
-        let is_start = matches!(request, Request::StartImport(_) | Request::Upgrade(_));
-        let primary = database::primary(file).filter(|_| is_start);
-        primary.map_or(Ok(None), |writer| database::hold(&database::sockets(file, &writer)))
-    };
-    call_at(dir, CONTROL_SOCKET, request, &hold, confirm, notify)
+    let resumes = matches!(request, Request::StartImport(_) | Request::Upgrade(_));
+    call_at(dir, CONTROL_SOCKET, request, resumes, confirm, notify)
 }
 
-/// The same at any `socket` of the active writer. `hold` may resume a paused primary.
+/// The same at any `socket` of the active writer. If it `resumes` a paused primary, that keeps
+/// running until the answer.
 pub(crate) fn call_at<T: DeserializeOwned>(
     dir: &ClusterDir,
     socket: &str,
     request: &impl Serialize,
-    hold: &dyn Fn(&ClusterFile) -> Result<Option<Hold>>,
+    resumes: bool,
     confirm: Confirm<'_>,
     notify: Notify<'_>,
 ) -> Result<Option<T>> {
-    let (file, _) = database::running(dir)?;
-    let connected = retry(WRITER_TIMEOUT, |_| !dir.is_stopped(), || connect(&file, socket));
+    database::running(dir)?;
+    let connected = retry(WRITER_TIMEOUT, |_| !dir.is_stopped(), || connect(dir, socket));
     let (epoch, stream) = connected.map_err(|error| {
         fault!(Unavailable, "cannot reach an active writer on this machine: {error}";
             "see `{}`, and run this command again", dir.command("pg status"))
     })?;
-    let _hold = hold(&file)?;
+    let primary = dir.reports().primary().filter(|_| resumes);
+    let _hold = primary.map(|primary| database::hold(dir, &primary)).transpose()?;
     stream.set_read_timeout(Some(CHECK_INTERVAL))?;
     if send(&stream, request).is_err() {
         return Ok(None);
     }
-    let writers = database::all_sockets(&file);
-    let is_active = || State::last(&writers).is_some_and(|(state, _)| state.epoch == epoch);
+    let is_active = || dir.reports().state().is_some_and(|state| state.epoch == epoch);
     let (mut replies, mut line) = (BufReader::new(stream), Vec::new());
     loop {
         match replies.read_until(b'\n', &mut line) {

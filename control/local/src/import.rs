@@ -14,7 +14,6 @@ use quorate_core::lsn::Lsn;
 use quorate_fs::overlay::Snapshot;
 use quorate_fs::pinned::Pinned;
 use quorate_postgres::import::{ReplayReport, is_in_progress_at};
-use quorate_postgres::{State, state};
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_volume::cluster_file::ClusterFile;
 use schemars::JsonSchema;
@@ -304,7 +303,8 @@ fn await_copy(
     mut status: ImportStatus,
     notify: Notify<'_>,
 ) -> Result<ImportStatus> {
-    let (mut notices, (file, _)) = (Notices::new(notify), database::running(dir)?);
+    database::running(dir)?;
+    let mut notices = Notices::new(notify);
     let mut polls_left = STREAM_POLLS;
     loop {
         match status.phase {
@@ -315,7 +315,7 @@ fn await_copy(
             }
             ImportPhase::Following if status.source_status.is_none() && polls_left > 0 => {
                 polls_left -= u32::from(status.problem.is_some());
-                if let Some(problem) = database::problems(&file).into_values().next() {
+                if let Some(problem) = dir.reports().problems().into_values().next() {
                     let hint = format!("`{}` gives up", dir.command("pg import cancel"));
                     bail!(Failed, "the copy does not start: {problem}\nHint: {hint}");
                 }
@@ -426,7 +426,7 @@ pub fn cancel(
         let status: ImportStatus = ask(dir, &Request::CancelImport, confirm, notify)?;
         match status.phase {
             ImportPhase::Idle => {
-                waiting::until_open(&database::running(dir)?.0, notify)?;
+                waiting::until_open(dir, notify)?;
                 if was_in_progress {
                     notify("the import is cancelled, and the previous database runs again");
                 }
@@ -445,8 +445,8 @@ pub fn cancel(
 }
 
 /// Fails if an import is in progress, or was at `target`. A backtrack does not rewind the source.
-pub fn check_backtrack(file: &ClusterFile, target: Option<Lsn>) -> Result<()> {
-    if State::last(&database::all_sockets(file)).is_some_and(|(_, it)| state::is_importing(it)) {
+pub fn check_backtrack(dir: &ClusterDir, file: &ClusterFile, target: Option<Lsn>) -> Result<()> {
+    if dir.reports().is_importing() {
         bail!(Conflict, "cannot backtrack during an import"; "finish or cancel it");
     }
     let Some(target) = target else { return Ok(()) };

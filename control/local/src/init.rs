@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 
 use quorate_cluster::locate::ClusterDir;
-use quorate_cluster::{Result, bail, database};
+use quorate_cluster::{Result, bail, waiting};
 use quorate_volume::cluster_file::ClusterFile;
 
 /// Starts a new cluster in a child process, waits until PostgreSQL accepts connections, and stops
@@ -25,7 +25,7 @@ pub fn create(dir: &ClusterDir, port: Option<u16>, read_only_port: Option<u16>) 
     events.read_line(&mut first)?;
     let first: serde_json::Value = serde_json::from_str(&first).unwrap_or_default();
     let opened = match ClusterFile::load(directory)? {
-        Some(file) if first.get("event").is_some() => database::wait_open(&file),
+        Some(_) if first.get("event").is_some() => waiting::until_open(dir, &waiting::log),
         _ => bail!(Failed, "cannot create the database: the cluster did not start"),
     };
     // Waiting closes the child's standard input, which shuts it down.

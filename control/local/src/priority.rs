@@ -1,10 +1,9 @@
 //! CPU scheduling priority. Storage runs ahead of other work, as far as the user's limits allow.
 
-use std::path::PathBuf;
 use std::{fs, panic, thread};
 
 use procfs::process::{Process, Stat};
-use quorate_postgres::{Programs, internal_role};
+use quorate_postgres::{Programs, ServerAddress, internal_role};
 use rustix::process::{self, Pid, Signal, setpriority_process};
 
 /// The nice value of threads that other processes wait for.
@@ -82,14 +81,14 @@ pub(crate) fn raise_process(process: Pid) {
 }
 
 /// Raises, in the background, the priority of the processes that receive and replay WAL in the
-/// replica with this socket directory, which must run on this machine.
-pub(crate) fn raise_replay(programs: &Programs, sockets: PathBuf) {
+/// replica `server`, which must run on this machine.
+pub(crate) fn raise_replay(programs: &Programs, server: ServerAddress) {
     let user = programs.owner().user;
     let query = "select pid from pg_stat_activity where backend_type in ('startup', 'walreceiver')";
     let _ = thread::Builder::new().name("priority".into()).spawn(move || {
         // A server is trusted only about processes of its own user.
         let is_own = |pid: &i32| Process::new(*pid).and_then(|it| it.uid()).ok() == Some(user);
-        let rows = internal_role::query(&sockets, query).unwrap_or_default();
+        let rows = internal_role::query(&server, query).unwrap_or_default();
         let pids = rows.lines().flat_map(str::parse).filter(|pid| *pid > 0 && is_own(pid));
         pids.filter_map(Pid::from_raw).for_each(raise_process);
     });

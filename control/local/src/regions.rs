@@ -25,11 +25,12 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_with::{DeserializeFromStr, SerializeDisplay};
 
+use crate::control_socket::{self, Confirm, unconfirmed};
+use crate::switchover;
+
 pub use self::adding::{AddOptions, add, wait_until_seeded};
 pub(crate) use self::failover::FailoverAttempt;
 pub use self::failover::{FailoverOperator, fail_over, resume_failover};
-use crate::control_socket::{self, Confirm, unconfirmed};
-use crate::switchover;
 
 mod adding;
 mod failover;
@@ -191,8 +192,8 @@ pub fn status(dir: &ClusterDir) -> Result<Option<RegionReport>> {
     let is_listed = !RegionList::load(&dir.directory)?.regions.is_empty();
     let mut report = None;
     let is_known = poll_until(STATUS_TIMEOUT, || {
-        report = RegionReport::load(&file);
-        report.is_some() || (!is_listed && database::primary(&file).is_some())
+        report = dir.reports().region();
+        report.is_some() || (!is_listed && dir.reports().primary().is_some())
     });
     if is_known && file.connect(STATUS_TIMEOUT).is_ok() {
         return Ok(report);
@@ -203,7 +204,7 @@ pub fn status(dir: &ClusterDir) -> Result<Option<RegionReport>> {
 
 /// Fails if the cluster is a region that accepts no writes.
 pub fn require_primary(dir: &ClusterDir) -> Result<()> {
-    let report = dir.running().ok().and_then(|file| RegionReport::load(&file));
+    let report = dir.reports().region();
     match report.filter(|report| report.role != RegionRole::Primary) {
         Some(report) => bail!(Refused, "{report}"; "run this command in the primary region"),
         None => Ok(()),
@@ -275,8 +276,7 @@ pub fn request(
 ) -> Result<RegionFacts> {
     let mut reply = Ok(None);
     poll_until(ROLE_CHANGE_TIMEOUT, || {
-        reply =
-            control_socket::call_at(dir, REGION_SOCKET, request, &|_| Ok(None), confirm, &|_| ());
+        reply = control_socket::call_at(dir, REGION_SOCKET, request, false, confirm, &|_| ());
         !matches!(reply, Ok(Some(RegionReply::ChangingRole)))
     });
     let cause = match reply? {
@@ -304,9 +304,9 @@ pub fn switch_over(
     let is_started = before.primary.as_deref() == Some(to);
     if !is_started {
         require_primary(dir)?;
-        wait_for_catch_up(&file, to, is_cancelled, notify)?;
-        switchover::prepare_shutdown(&file, &database::require_primary(&file)?, drain, notify)?;
-        wait_for_catch_up(&file, to, is_cancelled, notify)?;
+        wait_for_catch_up(dir, to, is_cancelled, notify)?;
+        switchover::prepare_shutdown(dir, &file, &dir.reports().require_primary()?, drain, notify)?;
+        wait_for_catch_up(dir, to, is_cancelled, notify)?;
     }
     let clock = Clock::start();
     if !is_started {
@@ -314,7 +314,7 @@ pub fn switch_over(
     }
     let has_ended = |it: &RegionReport| it.epoch > before.epoch || is_started;
     let step = format!("waiting for `{to}` to take over");
-    let report = notify_if_slow(notify, &step, || wait_until_open(dir, &file, notify, has_ended));
+    let report = notify_if_slow(notify, &step, || wait_until_open(dir, notify, has_ended));
     let primary = report.and_then(|report| report.primary).ok_or_else(|| {
         let (status, failover) = (dir.command("region status"), dir.command("region failover"));
         fault!(Timeout, "`{to}` does not accept connections yet. No commit is lost";
@@ -336,12 +336,12 @@ pub fn switch_over(
 }
 
 fn wait_for_catch_up(
-    file: &ClusterFile,
+    dir: &ClusterDir,
     name: &str,
     is_cancelled: &dyn Fn() -> bool,
     notify: Notify<'_>,
 ) -> Result<()> {
-    let peer = || RegionReport::load(file)?.peer(name).cloned();
+    let peer = || dir.reports().region()?.peer(name).cloned();
     let is_close = || {
         peer().is_some_and(|it| {
             it.state == Some(PeerState::Streaming)
@@ -376,14 +376,13 @@ fn wait_for_catch_up(
 /// Waits until PostgreSQL is open through this region with a status that `is_final`.
 fn wait_until_open(
     dir: &ClusterDir,
-    file: &ClusterFile,
     notify: Notify<'_>,
     is_final: impl Fn(&RegionReport) -> bool,
 ) -> Option<RegionReport> {
     let mut report = None;
-    waiting::for_primary(file, notify, || {
-        let epoch = database::primary_with_epoch(file).map(|(epoch, _)| epoch);
-        report = RegionReport::load(file).filter(|it| Some(it.epoch) == epoch && is_final(it));
+    waiting::for_primary(dir, notify, || {
+        let epoch = dir.reports().primary_with_epoch().map(|(epoch, _)| epoch);
+        report = dir.reports().region().filter(|it| Some(it.epoch) == epoch && is_final(it));
         report.is_some() || dir.is_stopped()
     })
     .unwrap_or_else(|stalled| notify(&stalled.to_string()));

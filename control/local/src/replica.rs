@@ -6,7 +6,7 @@
 //! its sessions have finished their transactions.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::Path;
 use std::time::Duration;
 use std::{fs, thread};
 
@@ -28,20 +28,17 @@ use quorate_fs::mounting::{MountOptions, Mounting};
 use quorate_fs::overlay::{Overlay, Snapshot};
 use quorate_fs::pinned::Pinned;
 use quorate_fs::source::Source;
-use quorate_postgres::pause::{Hold, is_paused};
-use quorate_postgres::replica::{self, ReadReplica, ReplicaOptions, Upstream, Waiting};
-use quorate_postgres::state::{self, is_importing};
+use quorate_postgres::pause::Hold;
+use quorate_postgres::replica::{self, ReadReplica, ReplicaOptions, Waiting};
 use quorate_postgres::wal_relay::RelayGroup;
-use quorate_postgres::{
-    PostgresError, Programs, SOCKETS, ServerPaths, State, activity, explain, ownership,
-    replica_refusal,
-};
+use quorate_postgres::{PostgresError, Programs, ServerPaths, activity, ownership};
 use quorate_regions::stored_role;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::tls::FOLDER;
 use quorate_volume::cluster_file::ClusterFile;
 
-use self::server::{PrimaryLink, ReplicaServer, is_outdated};
+use self::reports::SlotReports;
+use self::server::{PrimaryLink, ReplicaServer, is_outdated, is_running};
 use self::slots::Slots;
 use self::working_set::Publisher;
 use crate::caches::MountCaches;
@@ -49,10 +46,15 @@ use crate::clients::ServerSite;
 use crate::signals::{self, Polled, StopSignal};
 use crate::{mount, priority, switchover};
 
+mod reports;
 mod server;
 mod slots;
 mod snapshot;
 mod working_set;
+
+/// The only refusal of a primary that lets a running replica continue: it was checked when it
+/// started.
+pub(crate) const UNCHECKED: &str = "the primary region has not sent its collation versions yet";
 
 /// The timeout of requests to the writer.
 const WRITER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -82,9 +84,8 @@ pub fn configured(dir: &ClusterDir) -> Result<(ClusterFile, ReplicaSet)> {
 
 /// Fails during an import, or if the autoscaler would remove a further replica at once.
 pub fn check_room(dir: &ClusterDir) -> Result<()> {
-    let (directory, (file, set)) = (&dir.directory, configured(dir)?);
-    if State::last(&database::all_sockets(&file)).is_some_and(|(_, sockets)| is_importing(sockets))
-    {
+    let (directory, (_, set)) = (&dir.directory, configured(dir)?);
+    if dir.reports().is_importing() {
         bail!(Conflict, "cannot add a replica during an import"; "finish or cancel it");
     }
     let count = set.names.iter().filter(|name| !replicas::is_draining(directory, name)).count();
@@ -106,16 +107,15 @@ pub fn wait_until_open(
     notify: Notify<'_>,
 ) -> Result<(String, SocketAddr)> {
     let (file, set) = configured(dir)?;
-    let is_open = || replicas::open(&file, &name).is_some();
+    let is_open = || dir.reports().open_replica(&name).is_some();
     // A replica starts only while the primary runs.
-    let primary = database::primary(&file).map(|writer| database::sockets(&file, &writer));
-    let _hold = primary.map(|sockets| Hold::request(&sockets));
+    let _hold = dir.reports().primary().map(|primary| Hold::request(&primary.server));
     let (clock, mut reported) = (Clock::start(), None);
-    let progress = || start_progress(&file, &name);
+    let progress = || start_progress(dir, &file, &name);
     let waited = waiting::while_progressing(START_TIMEOUT, notify, progress, || {
         if clock.now() > Timestamp::new(NOTICE_DELAY)
-            && replicas::problem(&file, &name).is_none()
-            && let Some(waiting) = replicas::waiting(&file, &name)
+            && dir.reports().replica_problem(&name).is_none()
+            && let Some(waiting) = dir.reports().replica_waiting(&name)
             && reported.as_ref() != Some(&waiting)
         {
             notify(&format!("{name} is {waiting}"));
@@ -132,7 +132,7 @@ pub fn wait_until_open(
     }
     waited.unwrap_or_else(|stalled| notify(&stalled.to_string()));
     let hint = format!("Hint: see `{}`", dir.command("pg status"));
-    let state = match (replicas::problem(&file, &name), replicas::waiting(&file, &name)) {
+    let state = match (dir.reports().replica_problem(&name), dir.reports().replica_waiting(&name)) {
         (Some(problem), _) => format!("retrying: {problem}. {hint}"),
         (None, Some(waiting)) => waiting.to_string(),
         (None, None) => format!("starting. {hint}"),
@@ -141,13 +141,16 @@ pub fn wait_until_open(
 }
 
 /// Returns the progress of the work that the starting replica `name` waits for.
-fn start_progress(file: &ClusterFile, name: &str) -> Option<String> {
-    match replicas::waiting(file, name).filter(|_| replicas::problem(file, name).is_none())? {
-        Waiting::Primary => waiting::primary_progress(file),
-        Waiting::Checkpoint => switchover::checkpoint_progress(file),
+fn start_progress(dir: &ClusterDir, file: &ClusterFile, name: &str) -> Option<String> {
+    match dir
+        .reports()
+        .replica_waiting(name)
+        .filter(|_| dir.reports().replica_problem(name).is_none())?
+    {
+        Waiting::Primary => dir.reports().progress(),
+        Waiting::Checkpoint => switchover::checkpoint_progress(dir, file),
         Waiting::Replay => {
-            let slots = replicas::slots(&replicas::home(file), name);
-            slots.iter().find_map(|slot| activity::load(&slot.join(SOCKETS)))
+            dir.reports().replica_servers(name).iter().find_map(|server| server.report.progress())
         }
         Waiting::Transactions(_) => None,
     }
@@ -161,14 +164,11 @@ pub fn unknown(dir: &ClusterDir, name: &str) -> String {
 
 /// Waits until the replica `name`, which has just been removed, has stopped.
 pub fn wait_until_stopped(dir: &ClusterDir, name: &str) -> Result<()> {
-    let (file, _) = configured(dir)?;
-    database::wait(|| has_no_slots(&file, name), "the replica has not stopped. Hint: see its log")
-}
-
-/// Returns whether no server of a replica called `name` is running or stopping.
-#[must_use]
-pub fn has_no_slots(file: &ClusterFile, name: &str) -> bool {
-    replicas::slots(&replicas::home(file), name).iter().all(|slot| !slot.exists())
+    configured(dir)?;
+    database::wait(
+        || dir.reports().replica_servers(name).is_empty(),
+        "the replica has not stopped. Hint: see its log",
+    )
 }
 
 /// The process that runs one read replica.
@@ -203,6 +203,7 @@ impl ReplicaProcess<'_> {
             priority::start_session();
         }
         let programs = Programs::find()?;
+        let reports = &SlotReports::connect(&self.dir.running()?, self.name)?;
         let slots = Mutex::new(Slots::new(self.dir.directory.clone()));
         let publisher = Publisher::new(self.dir.directory.join(self.name));
         thread::scope(|scope| {
@@ -220,17 +221,17 @@ impl ReplicaProcess<'_> {
                 let is_draining = self.is_draining();
                 if is_draining && slots.lock().is_empty() {
                     // This shows the autoscaler that the replica can be removed.
-                    let _ = self.clean_up();
+                    reports.clean_up();
                 }
                 let vacancy = slots.lock().vacancy().filter(|_| !is_draining);
                 let Some(slot) = vacancy else {
                     thread::sleep(POLL_INTERVAL);
                     continue;
                 };
-                match self.replace(&programs, &stop, &slots, &publisher, slot) {
+                match self.replace(&programs, &stop, &slots, &publisher, reports, slot) {
                     Ok(()) => {
                         logged = None;
-                        (0..2).for_each(|slot| self.publish_problem(slot, None));
+                        reports.clear_problems();
                     }
                     Err(_) if stop.is_over() || self.is_draining() => {}
                     Err(error) => {
@@ -238,7 +239,7 @@ impl ReplicaProcess<'_> {
                         if problem != logged {
                             tracing::warn!(%error, "cannot start the replica");
                         }
-                        self.publish_problem(slot, problem.as_deref());
+                        reports.fail(slot, problem.as_deref());
                         logged = problem;
                         thread::sleep(RETRY_DELAY);
                     }
@@ -246,18 +247,12 @@ impl ReplicaProcess<'_> {
             }
         });
         drop(slots);
-        self.clean_up()
+        reports.clean_up();
+        Ok(())
     }
 
     fn is_draining(&self) -> bool {
         replicas::is_draining(&self.dir.directory, self.name)
-    }
-
-    fn clean_up(&self) -> Result<()> {
-        if let Some(file) = ClusterFile::load(&self.dir.directory)? {
-            replicas::clean_up(&replicas::home(&file), self.name);
-        }
-        Ok(())
     }
 
     /// Starts a server in `slot`, and moves new connections to it.
@@ -267,10 +262,11 @@ impl ReplicaProcess<'_> {
         stop: &StopSignal,
         slots: &Mutex<Slots>,
         publisher: &Publisher,
+        reports: &SlotReports,
         slot: usize,
     ) -> Result<()> {
         let relays = slots.lock().relays.clone();
-        let (mut next, _hold) = self.start(programs, stop, publisher, &relays, slot)?;
+        let (mut next, _hold) = self.start(programs, stop, publisher, reports, &relays, slot)?;
         // Close the old server first, so that no client sees data that the new one lacks.
         slots.lock().close_current();
         if let Err(error) = next.open(stop) {
@@ -281,23 +277,6 @@ impl ReplicaProcess<'_> {
         Ok(())
     }
 
-    fn slot(&self, file: &ClusterFile, index: usize) -> PathBuf {
-        let [first, second] = replicas::slots(&replicas::home(file), self.name);
-        if index == 0 { first } else { second }
-    }
-
-    /// Publishes why the server in a slot is not running, or clears that.
-    fn publish_problem(&self, slot: usize, problem: Option<&str>) {
-        let Ok(Some(file)) = ClusterFile::load(&self.dir.directory) else { return };
-        let slot = self.slot(&file, slot);
-        if problem.is_some() {
-            // The start may have failed before it created the directory.
-            let _ = fs::create_dir_all(&slot);
-        }
-        Waiting::clear(&slot.join(SOCKETS));
-        explain(&slot.join(SOCKETS), problem);
-    }
-
     /// Starts a server on a fresh snapshot, in the slot with this `index`. The primary must not
     /// pause until that is open.
     fn start(
@@ -305,24 +284,22 @@ impl ReplicaProcess<'_> {
         programs: &Programs,
         stop: &StopSignal,
         publisher: &Publisher,
+        reports: &SlotReports,
         relays: &RelayGroup,
         index: usize,
     ) -> Result<(ReplicaServer, Option<Hold>)> {
         let (file, _) = database::running(self.dir)?;
-        let (writers, slot) = (database::all_sockets(&file), self.slot(&file, index));
-        let primary = || match State::last(&writers)? {
-            (_, sockets) if is_importing(sockets) || is_paused(sockets) => None,
-            (State { epoch, is_open: true }, sockets) => {
-                Some(Upstream { sockets: sockets.clone(), epoch })
-            }
-            (State { is_open: false, .. }, _) => None,
-        };
-        Waiting::Primary.publish(&slot.join(SOCKETS));
+        let writers = database::all_sockets(&file);
+        let (link, reporter) = (&reports.link, reports.reporter(index));
+        let slot = reporter.sockets().parent().unwrap_or(Path::new("")).to_path_buf();
+        fs::create_dir_all(&slot)?;
+        Waiting::Primary.publish(reporter);
         let leader = loop {
-            let open = primary();
+            let last = link.primary();
             // A writer publishes this before it opens.
-            let refusal = replica_refusal::load(&writers);
-            if let Some(reason) = refusal.clone().filter(|why| why != replica_refusal::UNCHECKED) {
+            let refusal = last.as_ref().and_then(|last| last.report.replica_refusal.clone());
+            let open = last.filter(|last| is_running(last) && !last.report.is_importing());
+            if let Some(reason) = refusal.clone().filter(|why| why != UNCHECKED) {
                 return Err(reason.into());
             }
             match open.filter(|_| refusal.is_none()) {
@@ -333,21 +310,20 @@ impl ReplicaProcess<'_> {
                 None => thread::sleep(POLL_INTERVAL),
             }
         };
-        Waiting::Checkpoint.publish(&slot.join(SOCKETS));
-        let (clock, lineage) = (Clock::start(), state::lineage(&leader.sockets));
+        Waiting::Checkpoint.publish(reporter);
+        let (clock, lineage) = (Clock::start(), leader.report.lineage.clone());
         let directory = self.dir.directory.canonicalize()?;
-        let has_failed_over =
-            || State::last(&writers).is_some_and(|(state, _)| state.epoch != leader.epoch);
+        let has_failed_over = || link.primary().is_some_and(|last| last.epoch() != leader.epoch());
         let is_abandoned = &|| stop.is_over() || has_failed_over();
-        let hold = Hold::acquire(&leader.sockets, is_abandoned)?;
-        replica::prepare(programs, &leader.sockets, is_abandoned)?;
-        Waiting::Replay.publish(&slot.join(SOCKETS));
+        let hold = Hold::acquire(&leader, is_abandoned)?;
+        replica::prepare(&leader.address(), is_abandoned)?;
+        Waiting::Replay.publish(reporter);
         let borrowed = Mirror::borrow(&directory.join(MIRROR_DIRECTORY), file.volume());
         // The thread that reads the snapshot inherits the priority, here and after a failover.
         let pin = || Pinned::new(file.connect(WRITER_TIMEOUT)?, &file.access(), WRITER_TIMEOUT);
         let pinned = priority::raised(pin)?;
         let (epoch, home) = (pinned.epoch(), directory.join(self.name));
-        if epoch.counter() != leader.epoch {
+        if epoch.counter() != leader.epoch() {
             bail!(Conflict, "a failover is in progress");
         }
         let role = stored_role(region_of(file.volume()), &pinned.read(&[SUPERBLOCK])?.concat())?;
@@ -370,12 +346,12 @@ impl ReplicaProcess<'_> {
         let source = Source::follow(pinned, file.volume(), directory.clone());
         let overlay = Overlay::new(source, &home)?;
         let progress = activity::reading("mounting the snapshot");
-        let mounting = activity::publish_during(&slot.join(SOCKETS), progress, || {
+        let mounting = activity::publish_during(reporter, progress, || {
             priority::raised(|| Mounting::over(overlay, epoch, &options))
         })?;
         let places = ServerPaths {
             files: mounting.at().to_path_buf(),
-            sockets: slot.join(SOCKETS),
+            reporter: reporter.clone(),
             log: home.join("postgres.log"),
             password: directory.join(PASSWORD_FILE),
         };
@@ -385,15 +361,16 @@ impl ReplicaProcess<'_> {
         }
         ownership::adopt(programs, files)?;
         publisher.watch(files, &memory);
-        priority::raised(|| snapshot::keep_pinned(files, writers.clone()))?;
-        snapshot::keep_sliding(files, &home, &places.sockets)?;
+        priority::raised(|| snapshot::keep_pinned(files, link.clone()))?;
+        snapshot::keep_sliding(files, &home, reporter)?;
         let relay = priority::raised(|| relays.listen(programs, &slot))?;
         let is_over = || {
             stop.is_over()
                 || is_outdated(files.pages().snapshot(), &leader)
                 || relay.refusal().is_some()
+                || link.primary().is_some_and(|last| reporter.report().is_replaced_by(&last.report))
         };
-        let watchdog = mount::start_watchdog(&mounting, &places.sockets, &writers);
+        let watchdog = mount::start_watchdog(&mounting, places.sockets(), &writers);
         let offset = replica_offsets(self.name).and_then(|offsets| offsets.get(index).copied());
         let site = ServerSite {
             settings: &directory,
@@ -401,7 +378,7 @@ impl ReplicaProcess<'_> {
             volume: file.volume(),
             offset,
             own_listener: None,
-            sockets: &places.sockets,
+            reporter,
             watchdog: watchdog.as_ref(),
         };
         // A replica serves without a writer. Its lease shows that this process is running.
@@ -422,8 +399,15 @@ impl ReplicaProcess<'_> {
             ReadReplica::launch(programs, &places, files, leader.clone(), &replica, &is_over)
                 .map_err(|error| relay.refusal().unwrap_or_else(|| error.to_string()))?;
         follower.scale(scaling);
-        let link = PrimaryLink { relay, writers, lineage, is_remote };
-        let server = ReplicaServer::new(follower, watchdog, mounting, index, link, clock);
+        let link = PrimaryLink { relay, supervisor: link.clone(), lineage, is_remote };
+        let server = ReplicaServer::new(
+            follower,
+            watchdog,
+            mounting,
+            (index, reporter.clone()),
+            link,
+            clock,
+        );
         Ok((server, hold))
     }
 }

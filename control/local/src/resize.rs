@@ -11,7 +11,6 @@ use quorate_cluster::poll::poll_until;
 use quorate_cluster::replicas::ReplicaSet;
 use quorate_cluster::{Result, bail, database, fault};
 use quorate_postgres::instance::{InstanceStatus, SizeRange};
-use quorate_postgres::pause::is_paused;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -100,9 +99,9 @@ pub fn run(
     let applied = || {
         let mut status = None;
         let is_applied = poll_until(APPLY_TIMEOUT, || {
-            let sockets = database::primary(&file).map(|it| database::sockets(&file, &it));
-            let running = sockets.filter(|sockets| !is_paused(sockets));
-            status = running.as_deref().and_then(InstanceStatus::load);
+            let primary = dir.reports().primary().map(|primary| primary.server.report);
+            let running = primary.filter(|report| !report.is_paused());
+            status = running.as_ref().and_then(|report| report.instance.clone());
             running.is_none() || status.as_ref().and_then(|it| it.size) == compute.size.0
         });
         let late = "the size is saved, but the primary has not applied it. Hint: see its log";

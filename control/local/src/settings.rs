@@ -10,9 +10,10 @@ use std::path::Path;
 use std::process::Stdio;
 
 use quorate_cluster::locate::ClusterDir;
+use quorate_cluster::reports::Primary;
 use quorate_cluster::{Result, bail, database, fault, waiting};
 use quorate_postgres::settings::SettingReset;
-use quorate_postgres::{Programs, State, internal_role};
+use quorate_postgres::{Programs, internal_role};
 use quorate_runtime::state_file;
 use serde::{Deserialize, Serialize};
 
@@ -93,23 +94,22 @@ pub fn append(directory: &Path, lines: &str) -> Result<()> {
     Ok(state_file::sync_parent(&path)?)
 }
 
-/// Returns the value that the configuration files of the server in `sockets` give to `setting`,
+/// Returns the value that the configuration files of the `primary` give to `setting`,
 /// which [`parse_name`] has checked.
-fn configured(sockets: &Path, setting: &str) -> Result<Option<String>> {
+fn configured(primary: &Primary, setting: &str) -> Result<Option<String>> {
     let query = format!(
         "select '=' || setting from pg_file_settings where lower(name) = '{setting}' order by \
          seqno desc limit 1"
     );
-    Ok(internal_role::query(sockets, &query)?.strip_prefix('=').map(Into::into))
+    Ok(internal_role::query(&primary.server.address(), &query)?.strip_prefix('=').map(Into::into))
 }
 
 /// Returns whether the running primary is configured as a reset of `setting` to `value` leaves it.
 pub fn is_in_effect(dir: &ClusterDir, setting: &str, value: Option<&str>) -> Result<bool> {
-    let file = dir.running()?;
-    let Some(primary) = database::primary(&file) else { return Ok(false) };
-    let sockets = database::sockets(&file, &primary);
-    let _hold = database::hold(&sockets)?;
-    Ok(configured(&sockets, &parse_name(setting)?)?.as_deref() == value)
+    dir.running()?;
+    let Some(primary) = dir.reports().primary() else { return Ok(false) };
+    let _hold = database::hold(dir, &primary)?;
+    Ok(configured(&primary, &parse_name(setting)?)?.as_deref() == value)
 }
 
 /// The result of [`reset`].
@@ -131,17 +131,15 @@ pub fn reset(
     submit: &dyn Fn(&str) -> Result<()>,
 ) -> Result<ResetOutcome> {
     let (setting, value) = (parse_name(setting)?, value.map(parse_value).transpose()?);
-    let (file, _) = database::running(dir)?;
-    let sockets = database::all_sockets(&file);
-    let last = State::last(&sockets).map(|(_, sockets)| Programs::of_server(sockets));
+    database::running(dir)?;
+    let last = dir.reports().last_server().map(|server| Programs::of_server(&server.report));
     check(&last.unwrap_or_else(Programs::find)?, &setting, value.as_deref())?;
-    let primary = database::primary(&file);
-    let _hold =
-        primary.as_ref().map(|it| database::hold(&database::sockets(&file, it))).transpose()?;
+    let primary = dir.reports().primary();
+    let _hold = primary.as_ref().map(|primary| database::hold(dir, primary)).transpose()?;
     if let Some(primary) = &primary
         && value.is_none()
         && !pending(&dir.directory).iter().any(|other| other.name == setting)
-        && configured(&database::sockets(&file, primary), &setting)?.is_none()
+        && configured(primary, &setting)?.is_none()
     {
         bail!(Invalid, "`{setting}` is not set, so there is nothing to reset");
     }
@@ -150,15 +148,15 @@ pub fn reset(
     if primary.is_some() {
         return Ok(ResetOutcome::Pending);
     }
-    let is_open = || database::primary(&file).is_some();
-    waiting::for_primary(&file, &waiting::log, || {
-        pending(&dir.directory).is_empty() && (is_open() || !database::problems(&file).is_empty())
+    let is_open = || dir.reports().primary().is_some();
+    waiting::for_primary(dir, &waiting::log, || {
+        pending(&dir.directory).is_empty() && (is_open() || !dir.reports().problems().is_empty())
     })
     .map_err(
         |stalled| fault!(Timeout, "PostgreSQL has not started: {stalled}"; "see `quorate status`"),
     )?;
     if !is_open() {
-        let problems = database::problems(&file).into_values().collect::<Vec<_>>().join("; ");
+        let problems = dir.reports().problems().into_values().collect::<Vec<_>>().join("; ");
         bail!(Failed, "PostgreSQL still does not start after the reset: {problems}");
     }
     Ok(ResetOutcome::Started)

@@ -1,6 +1,5 @@
 //! Stops a running cluster from another process.
 
-use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
@@ -13,10 +12,10 @@ use quorate_cluster::database_settings::DatabaseSettings;
 use quorate_cluster::fault::Fault;
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::{IDLE_INTERVAL, Notify, notify_if_slow, poll_until};
-use quorate_cluster::{Result, bail, database, fault, process_work, waiting};
+use quorate_cluster::reports::CopyReport;
+use quorate_cluster::{Result, bail, fault, process_work, waiting};
 use quorate_plane::attendance::SILENCE_MAX;
 use quorate_postgres::shutdown::ShutdownWatch;
-use quorate_postgres::{State, activity, explanation};
 use quorate_runtime::stall::StallTimer;
 use quorate_volume::cluster_file::ClusterFile;
 use rustix::process::{Pid, test_kill_process};
@@ -50,21 +49,26 @@ pub struct StoppedCluster {
 /// and a backup gets the last commits. Fails if it does not, or if the shutdown of PostgreSQL had
 /// to be forced.
 pub fn stop(directory: &Path, now: bool, notify: Notify<'_>) -> Result<StoppedCluster> {
+    let dir = &ClusterDir::new(directory);
     let file = ClusterFile::load(directory).ok().flatten();
+    let step = format!("cannot stop the cluster in {}", directory.display());
+    // A stop that is already waiting may end as soon as it is made brief.
+    let supervisor = cluster::running(directory).ok().flatten();
+    supervisor
+        .map_or(Ok(()), |pid| await_running(pid, notify))
+        .map_err(|error| fault_of(&*error).context(&step))?;
     // A restore resumes later, because a snapshot protects its backup.
-    if let Some(file) = file.as_ref().filter(|_| !now && !directory.join(RESTORE_FILE).exists()) {
-        wait_until_copied(file, directory, notify)?;
+    if !now && !directory.join(RESTORE_FILE).exists() {
+        wait_until_copied(dir, notify)?;
     }
     clones::incomplete_notice(directory).iter().for_each(|notice| notify(notice));
     for (at, _) in file.iter().flat_map(mount::user_mounts) {
         notify(&format!("unmounting {} first: programs that use it will get errors", at.display()));
     }
-    let mut shutdown = file.as_ref().map(|it| ShutdownWatch::new(it, directory));
-    // A stop that is already waiting may end as soon as it is made brief.
-    let supervisor = cluster::running(directory).ok().flatten();
+    let mut shutdown =
+        file.as_ref().map(|it| ShutdownWatch::new(it, directory, dir.reports().state()));
     shutdown.iter().for_each(|watch| watch.set_brief(now));
-    let step = format!("cannot stop the cluster in {}", directory.display());
-    let request = |pid| Ok(request_stop(&ClusterDir::new(directory), pid, notify)?.then_some(pid));
+    let request = |pid| Ok(request_stop(dir, pid, notify)?.then_some(pid));
     let requested: Result<_> = supervisor.map_or(Ok(None), request);
     let mut requested = requested.map_err(|error| {
         shutdown.iter().for_each(|watch| watch.set_brief(false));
@@ -84,7 +88,9 @@ pub fn stop(directory: &Path, now: bool, notify: Notify<'_>) -> Result<StoppedCl
             Ok(Stopped::NotRunning) => break supervisor,
             Ok(Stopped::StillRunning(pid)) => {
                 requested = Some(pid);
-                let Err(stalled) = timer.check(file.as_ref().and_then(stop_progress)) else {
+                let Err(stalled) =
+                    timer.check(file.as_ref().and_then(|file| stop_progress(dir, file)))
+                else {
                     timer.take_report().into_iter().for_each(notify);
                     continue;
                 };
@@ -122,9 +128,9 @@ pub fn check_backup(watch: &ShutdownWatch, directory: &Path, is_brief: bool) -> 
 
 /// Returns the progress of a cluster's shutdown. While a writer runs, the nodes' writes may be
 /// those of clients.
-fn stop_progress(file: &ClusterFile) -> Option<String> {
+fn stop_progress(dir: &ClusterDir, file: &ClusterFile) -> Option<String> {
     let mut writers = file.writers().filter_map(|writer| Pid::from_raw(writer.pid?.cast_signed()));
-    waiting::primary_progress(file).or_else(|| {
+    dir.reports().progress().or_else(|| {
         let nodes = file.nodes.iter().filter_map(|node| node.pid);
         writers.all(|pid| test_kill_process(pid).is_err()).then(|| process_work::node_stop(nodes))
     })
@@ -138,7 +144,6 @@ fn request_stop(dir: &ClusterDir, pid: i32, notify: Notify<'_>) -> Result<bool> 
         session.start(&id, &OperationRequest::Stop {})?;
         session.follow::<()>(&id, &|_| ())
     };
-    await_running(pid, notify)?;
     let session = (!dir.is_machine()).then(|| Session::with_supervisor(dir)).flatten();
     // The supervisor may exit before it has answered.
     if session.is_some_and(|session| stop(session).is_ok()) || dir.is_stopped() {
@@ -163,32 +168,27 @@ fn await_running(pid: i32, notify: Notify<'_>) -> Result<()> {
 }
 
 /// Waits until the cluster, if it is a running clone, has copied all pages.
-fn wait_until_copied(file: &ClusterFile, directory: &Path, notify: Notify<'_>) -> Result<()> {
+fn wait_until_copied(dir: &ClusterDir, notify: Notify<'_>) -> Result<()> {
+    let directory = &dir.directory;
     let is_incomplete = || directory.join(clones::ORIGIN_FILE).exists();
     if !is_incomplete() || cluster::running(directory)?.is_none() {
         return Ok(());
     }
-    let writers = database::all_sockets(file);
-    let sockets = || State::last(&writers).map(|(_, sockets)| sockets);
-    let problem = sockets().and_then(|sockets| explanation(sockets));
-    if let Some(problem) = problem.filter(|_| database::primary(file).is_none()) {
+    let reports = dir.reports();
+    let failed = reports.last_server().filter(|server| !server.report.is_open());
+    if let Some(problem) = failed.and_then(|server| server.report.problem.clone()) {
         bail!(Unavailable, "the clone in {} is not fully copied, and was not stopped: {problem}",
             directory.display(); "`--now` stops it anyway");
     }
-    let copied = || clones::copied(sockets()?);
-    let first = copied().unwrap_or_default();
+    let first = reports.copy().percent.unwrap_or_default();
     notify(&format!("waiting for the clone to finish copying: {first} % of its pages are copied"));
     let progress = || {
-        if database::primary(file).is_none() {
-            return waiting::primary_progress(file);
+        let reports = dir.reports();
+        if reports.primary().is_none() {
+            return reports.progress();
         }
-        let pages = match fs::read_to_string(sockets()?.with_file_name(activity::COPIED_PAGES_FILE))
-        {
-            // The file is empty while it is rewritten.
-            Ok(pages) => format!(", {} pages", pages.parse::<u64>().ok()?),
-            Err(_) => String::new(),
-        };
-        Some(format!("copying: {} %{pages}", copied()?))
+        let CopyReport { percent, pages, .. } = reports.copy();
+        Some(format!("copying: {} %, {pages} pages", percent?))
     };
     let waited = waiting::while_progressing(COPY_TIMEOUT, notify, progress, || !is_incomplete());
     let Err(stalled) = waited else { return Ok(()) };

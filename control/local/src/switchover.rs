@@ -1,7 +1,6 @@
 //! Planned switchover of the PostgreSQL primary to the standby writer.
 
 use std::cell::{Cell, RefCell};
-use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
@@ -11,10 +10,11 @@ use quorate_cluster::database::{self, START_TIMEOUT};
 use quorate_cluster::fault::Fault;
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::{IDLE_INTERVAL, Notify, notify_if_slow, poll_until};
+use quorate_cluster::reports::Primary;
 use quorate_cluster::{Result, bail, fault, process_work, waiting};
 use quorate_fs::timeouts;
 use quorate_postgres::shutdown::ShutdownWatch;
-use quorate_postgres::{PostgresError, internal_role};
+use quorate_postgres::{PostgresError, ServerAddress, internal_role};
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::stall::StallTimer;
 use quorate_volume::cluster_file::ClusterFile;
@@ -65,22 +65,23 @@ pub fn run(
 ) -> Result<Switchover> {
     timeouts::check()?;
     let (file, _) = database::running(dir)?;
-    let from = database::require_primary(&file)?;
+    let primary = dir.reports().require_primary()?;
+    let from = primary.writer.clone();
     let pid = writer_pid(&file, &from)?;
-    let _hold = database::hold(&database::sockets(&file, &from))?;
+    let _hold = database::hold(dir, &primary)?;
     check_standby(&file, notify)?;
-    prepare_shutdown(&file, &from, drain, notify)?;
-    let current = database::primary_with_epoch(&file).filter(|(_, writer)| *writer == from);
+    prepare_shutdown(dir, &file, &primary, drain, notify)?;
+    let current = dir.reports().primary_with_epoch().filter(|(_, writer)| *writer == from);
     let (epoch, _) = current.ok_or_else(|| fault!(Conflict, "{FAILED_OVER}"))?;
     if is_cancelled() {
         bail!(Cancelled, "the switchover was cancelled, and the primary is unchanged");
     }
-    let earlier = database::problems(&file);
+    let earlier = dir.reports().problems();
     // This fails if the standby is on another machine. It then detects the exit as a failure.
     let standby = file.writers().find(|writer| writer.name != from);
     let _notice = standby.map(|it| SwitchoverNotice::post(&dir.directory.join(&it.name), epoch));
     let clock = Clock::start();
-    let mut shutdown = ShutdownWatch::new(&file, &dir.directory);
+    let mut shutdown = ShutdownWatch::new(&file, &dir.directory, dir.reports().state());
     stop_writer(&from).map_err(|error| fault_of(&*error).context(format!("cannot stop {from}")))?;
     notify_if_slow(notify, "waiting for PostgreSQL to shut down", || {
         while !shutdown.is_finished()
@@ -90,10 +91,10 @@ pub fn run(
         }
     });
     shutdown.verdict()?;
-    let next = || database::primary_with_epoch(&file).filter(|(next, _)| *next > epoch);
-    let problem = || database::new_problem(&file, &earlier);
+    let next = || dir.reports().primary_with_epoch().filter(|(next, _)| *next > epoch);
+    let problem = || dir.reports().new_problem(&earlier);
     let is_over = || next().is_some() || problem().is_some() || dir.is_stopped();
-    waiting::for_primary(&file, notify, is_over).map_err(
+    waiting::for_primary(dir, notify, is_over).map_err(
         |stalled| fault!(Timeout, "no new primary has started: {stalled}"; "see `quorate status`"),
     )?;
     let (_, to) = next().ok_or_else(|| match problem() {
@@ -124,19 +125,20 @@ fn check_standby(file: &ClusterFile, notify: Notify<'_>) -> Result<()> {
     notify_if_slow(notify, &step, || database::wait_standby(file))
 }
 
-/// Performs the steps during which the primary on the writer `name` keeps running.
+/// Performs the steps during which the `primary` keeps running.
 pub(crate) fn prepare_shutdown(
+    dir: &ClusterDir,
     file: &ClusterFile,
-    name: &str,
+    primary: &Primary,
     drain: Duration,
     notify: Notify<'_>,
 ) -> Result<()> {
     check_openings_left(file)?;
-    let pid = writer_pid(file, name)?;
+    let pid = writer_pid(file, &primary.writer)?;
     // This keeps the shutdown checkpoint short.
-    let sockets = database::sockets(file, name);
+    let server = primary.server.address();
     let step = "writing a checkpoint while clients continue";
-    notify_if_slow(notify, step, || checkpoint(file, &sockets, notify)).map_err(|error| {
+    notify_if_slow(notify, step, || checkpoint(dir, file, &server, notify)).map_err(|error| {
         if test_kill_process(pid).is_err() {
             return fault!(Conflict, "{FAILED_OVER}");
         }
@@ -145,21 +147,21 @@ pub(crate) fn prepare_shutdown(
         Fault { code: Fault::of(&*error).code, cause, hint }
     })?;
     let step = format!("waiting up to {drain:?} for open transactions");
-    if !notify_if_slow(notify, &step, || drain_transactions(&sockets, drain))? {
+    if !notify_if_slow(notify, &step, || drain_transactions(&server, drain))? {
         notify(&format!("transactions still open after {drain:?} are rolled back"));
     }
     Ok(())
 }
 
 /// Waits for the transactions that are open now. Returns whether all finished within `timeout`.
-fn drain_transactions(sockets: &Path, timeout: Duration) -> Result<bool, PostgresError> {
-    let now = internal_role::query(sockets, "select extract(epoch from now())")?;
+fn drain_transactions(server: &ServerAddress, timeout: Duration) -> Result<bool, PostgresError> {
+    let now = internal_role::query(server, "select extract(epoch from now())")?;
     let older = format!(
         "select count(*) from pg_stat_activity where backend_type = 'client backend' and \
          xact_start < to_timestamp({now})"
     );
     let clock = Clock::start();
-    while internal_role::query(sockets, &older)? != "0" {
+    while internal_role::query(server, &older)? != "0" {
         if clock.now() > Timestamp::new(timeout) {
             return Ok(false);
         }
@@ -169,32 +171,37 @@ fn drain_transactions(sockets: &Path, timeout: Duration) -> Result<bool, Postgre
 }
 
 /// Runs a checkpoint, and gives up if it makes no progress for the shutdown timeout.
-fn checkpoint(file: &ClusterFile, sockets: &Path, notify: Notify<'_>) -> Result<()> {
+fn checkpoint(
+    dir: &ClusterDir,
+    file: &ClusterFile,
+    server: &ServerAddress,
+    notify: Notify<'_>,
+) -> Result<()> {
     let timer = RefCell::new(StallTimer::new(timeouts::shutdown()));
     let sampled = Cell::new(Clock::start());
     let stalled = RefCell::new(None);
     let is_stalled = || {
         if sampled.get().now() >= Timestamp::new(IDLE_INTERVAL) {
             let mut timer = timer.borrow_mut();
-            stalled.replace(timer.check(checkpoint_progress(file)).err());
+            stalled.replace(timer.check(checkpoint_progress(dir, file)).err());
             timer.take_report().into_iter().for_each(notify);
             sampled.set(Clock::start());
         }
         stalled.borrow().is_some()
     };
-    match (internal_role::query_while(sockets, "checkpoint", &is_stalled), stalled.take()) {
+    match (internal_role::query_while(server, "checkpoint", &is_stalled), stalled.take()) {
         (Err(PostgresError::Ended), Some(stalled)) => Err(stalled.into()),
         (outcome, _) => Ok(outcome.map(drop)?),
     }
 }
 
 /// Returns the progress of a checkpoint on the primary, which must run on this machine.
-pub(crate) fn checkpoint_progress(file: &ClusterFile) -> Option<String> {
-    let sockets = database::sockets(file, &database::primary(file)?);
+pub(crate) fn checkpoint_progress(dir: &ClusterDir, file: &ClusterFile) -> Option<String> {
+    let server = dir.reports().primary()?.server.address();
     let clock = Clock::start();
     let is_late = || clock.now() > Timestamp::new(QUERY_TIMEOUT);
     // A server that is too busy to respond is judged by all of its writes.
-    if let Ok(row) = internal_role::query_while(&sockets, CHECKPOINTER, &is_late)
+    if let Ok(row) = internal_role::query_while(&server, CHECKPOINTER, &is_late)
         && let Some((pid, "f")) = row.split_once('|')
         && let Some(bytes) = pid.parse().ok().and_then(process_work::bytes_submitted)
     {

@@ -7,8 +7,6 @@ use std::path::PathBuf;
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::Notify;
 use quorate_cluster::{Result, bail, database, fault, waiting};
-use quorate_postgres::state::major_version;
-use quorate_volume::cluster_file::ClusterFile;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -50,9 +48,9 @@ pub fn run(
     confirm: Confirm<'_>,
     notify: Notify<'_>,
 ) -> Result<UpgradeOutcome> {
-    let (file, _) = database::running(dir)?;
-    database::require_primary(&file)?;
-    let (epoch, from) = running_version(&file).unwrap_or_default();
+    database::running(dir)?;
+    dir.reports().require_primary()?;
+    let (epoch, from) = running_version(dir).unwrap_or_default();
     let request = Request::Upgrade(request.clone());
     if let Some(outcome) = control_socket::call(dir, &request, confirm, notify)? {
         return Ok(outcome);
@@ -66,9 +64,9 @@ pub fn run(
 }
 
 /// Returns the epoch and the major version of the primary.
-fn running_version(file: &ClusterFile) -> Option<(u64, u32)> {
-    let (epoch, writer) = database::primary_with_epoch(file)?;
-    Some((epoch, major_version(&database::sockets(file, &writer))?))
+fn running_version(dir: &ClusterDir) -> Option<(u64, u32)> {
+    let server = dir.reports().primary()?.server;
+    Some((server.epoch(), server.report.major()?))
 }
 
 /// Waits for a primary after `epoch`, whose start completes an interrupted upgrade or rolls it
@@ -79,10 +77,9 @@ pub fn await_outcome(
     from: u32,
     notify: Notify<'_>,
 ) -> Result<Option<UpgradeOutcome>> {
-    let file = dir.running()?;
-    let next = || running_version(&file).filter(|(next, _)| *next > epoch);
-    if let Err(stalled) =
-        waiting::for_primary(&file, notify, || next().is_some() || dir.is_stopped())
+    dir.running()?;
+    let next = || running_version(dir).filter(|(next, _)| *next > epoch);
+    if let Err(stalled) = waiting::for_primary(dir, notify, || next().is_some() || dir.is_stopped())
     {
         notify(&stalled.to_string());
     }

@@ -6,15 +6,16 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use quorate_cluster::database_settings::RuleChanges;
+use quorate_cluster::reports::SupervisorLink;
 use quorate_cluster::{Result, bail};
 use quorate_core::rules::{Bug, Rules};
-use quorate_postgres::SOCKETS;
 use quorate_proxy::remote;
 use quorate_runtime::env::Environment;
 use quorate_runtime::env::real::RealEnvironment;
 use quorate_runtime::hosts;
 use quorate_runtime::tls::FOLDER;
-use quorate_volume::config_file::WriterFile;
+use quorate_volume::cluster_file::ClusterFile;
+use quorate_volume::config_file::{MountFile, WriterFile};
 use quorate_volume::volume::{Opened, VolumeConfig, VolumeError};
 use quorate_volume::writer::{WriterError, WriterProcess};
 
@@ -86,12 +87,25 @@ pub fn run(options: &WriterOptions) -> Result<()> {
     let Some(mount) = mount else {
         return with_rules!(options.mutant, serve(config, listen, options));
     };
+    let link = connect(options, &mount)?;
+    let reporter = link.writer(&mount.at);
     if let Some(address) = options.postgres {
-        let sockets = mount.at.with_file_name(SOCKETS);
         let access = options.rules.clone().watch(&options.home().join(".."))?;
-        remote::serve_while_primary(address, sockets, options.certificates()?, access)?;
+        remote::serve_while_primary(address, reporter.clone(), options.certificates()?, access)?;
     }
-    mounted::serve(config, listen, &mount, options)
+    mounted::serve(config, listen, &mount, options, &link, &reporter)
+}
+
+/// Connects to the supervisor, if the `mount` is that of a cluster's writer.
+fn connect(options: &WriterOptions, mount: &MountFile) -> Result<SupervisorLink> {
+    let file = ClusterFile::load(&options.home().join(".."))?;
+    let name = mount.at.parent().and_then(Path::file_name).and_then(|name| name.to_str());
+    let own =
+        file.zip(name).filter(|(file, name)| mount.postgres && file.files_of(name) == mount.at);
+    Ok(own.map_or_else(
+        || Ok(SupervisorLink::detached()),
+        |(file, name)| SupervisorLink::connect(&file.mounts(), name),
+    )?)
 }
 
 /// Returns whether an error of [`run`] means that the volume's epoch history is full.

@@ -10,12 +10,9 @@ use std::time::Duration;
 use quorate_cluster::Result;
 use quorate_cluster::compute::CountRange;
 use quorate_cluster::database_settings::ComputeWatch;
-use quorate_cluster::replicas;
+use quorate_cluster::reports::Reports;
 use quorate_cluster::usage::{self, UsageLog};
-use quorate_local::replica::has_no_slots;
-use quorate_postgres::instance::InstanceStatus;
 use quorate_runtime::clock::{Clock, Timestamp};
-use quorate_volume::cluster_file::ClusterFile;
 
 use self::policy::{Change, CountPolicy};
 use crate::context::Context;
@@ -82,7 +79,6 @@ struct Watch {
 impl Watch {
     fn step(&mut self, elapsed: Duration) -> Result<()> {
         let context = &*Arc::clone(&self.context);
-        let directory = &context.dir.directory;
         let all = context.metadata().map(|metadata| metadata.replicas).unwrap_or_default();
         let named = |is_draining: bool| {
             let chosen = all.iter().filter(|replica| replica.is_draining == is_draining);
@@ -91,16 +87,15 @@ impl Watch {
         let (draining, serving) = (named(true), named(false));
         let settings = self.settings.get();
         let (range, is_sized) = (settings.replica_count.0, !settings.is_empty());
-        if (is_sized || !draining.is_empty())
-            && let Some(file) = ClusterFile::load(directory)?
-        {
-            for server in usage::instances(&file, &serving) {
+        if is_sized || !draining.is_empty() {
+            let reports = context.dir.reports();
+            for server in usage::instances(&reports, &serving) {
                 self.usage.add(&server, elapsed, quorate_backup::now());
                 self.unsaved.get_or_insert_with(Clock::start);
             }
             let is_leaving = context.published.report().is_leaving;
             if context.is_in_charge() && context.halt().is_none() && !is_leaving {
-                self.scale(&file, range, &serving, &draining)?;
+                self.scale(&reports, range, &serving, &draining)?;
             }
         }
         if self.unsaved.take_if(|age| age.now() >= Timestamp::new(SAVE_INTERVAL)).is_some() {
@@ -111,19 +106,19 @@ impl Watch {
 
     fn scale(
         &mut self,
-        file: &ClusterFile,
+        reports: &Reports,
         range: Option<CountRange>,
         serving: &[String],
         draining: &[String],
     ) -> Result<()> {
-        if let Some(name) = draining.iter().find(|name| has_no_slots(file, name)) {
+        if let Some(name) = draining.iter().find(|name| reports.replica_servers(name).is_empty()) {
             tracing::info!(name, "removing a drained replica");
             let is_kept = |replica: &Replica| replica.name != *name || !replica.is_draining;
             self.context.update(&|metadata| metadata.replicas.retain(is_kept))?;
             return Ok(());
         }
         let load = |name: &String| {
-            let status = InstanceStatus::load(&replicas::open(file, name)?)?;
+            let status = reports.open_replica(name)?.report.instance.clone()?;
             Some(status.used_cpus / status.size?.max().cpus())
         };
         let loads: Vec<_> = serving.iter().map(load).collect();

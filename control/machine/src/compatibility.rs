@@ -2,16 +2,15 @@
 //! metadata, and each machine checks itself.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_cluster::poll::poll_until;
-use quorate_cluster::regions::{RegionReport, RegionRole};
+use quorate_cluster::regions::RegionRole;
 use quorate_cluster::{Result, fault};
-use quorate_postgres::pause::{PauseState, is_paused};
+use quorate_postgres::ServerReport;
 use quorate_postgres::requirements::{CHECK_INTERVAL, Requirements, pause_after};
 use quorate_runtime::clock::{Clock, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -82,28 +81,33 @@ fn is_stale(context: &Context) -> bool {
     load_record(context).is_some_and(|record| record.epoch < epoch)
 }
 
-fn own_sockets(context: &Context) -> PathBuf {
-    context.sockets(context.own_writer())
+/// Returns the report of this machine's last primary.
+fn own_report(context: &Context) -> Arc<ServerReport> {
+    context.own_writer().1.map(|server| server.report).unwrap_or_default()
 }
 
 fn gather(context: &Context) -> Result<Requirements> {
-    let sockets = own_sockets(context);
-    let report = RegionReport::load(&context.dir.running()?);
+    let server =
+        context.own_writer().1.ok_or_else(|| fault!(Unavailable, "no primary runs here"))?;
+    let report = context.dir.reports().region();
     if report.is_some_and(|report| report.role != RegionRole::Primary) {
-        return Ok(Requirements::received(&sockets)
+        return Ok(server
+            .report
+            .received_needs
+            .clone()
             .ok_or_else(|| fault!(Unavailable, "the primary region has not sent that yet"))?);
     }
-    match Requirements::gather(&sockets) {
+    match Requirements::gather(&server) {
         Ok(found) if found.require_complete().is_ok() => Ok(found),
         // A query may have timed out on cold catalogs, and an older record may lack a need.
-        first => Ok(Requirements::gather(&sockets).or(first)?),
+        first => Ok(Requirements::gather(&server).or(first)?),
     }
 }
 
 /// Records the needs that were `found` in the metadata, and returns the record.
 fn record(context: &Context, found: Requirements) -> Result<Requirements> {
     let mut met = vec![found.check().0];
-    met.extend(Requirements::received(&own_sockets(context)));
+    met.extend(own_report(context).received_needs.clone());
     met.extend(writers(context).filter_map(|peer| Some(ask(peer, &found)?.met)));
     let earlier = recorded(context);
     let requirements = found.confirmed(&met, earlier.as_ref());
@@ -147,8 +151,8 @@ pub(crate) fn check(context: &Context) -> Result<BTreeMap<&str, Option<String>>>
 /// Returns the epoch of the primary, if it runs on this machine and is not paused.
 fn own_epoch(context: &Context) -> Option<u64> {
     let (state, machine) = context.last_writer()?;
-    let sockets = own_sockets(context);
-    (machine == context.own.name && state.is_open && !is_paused(&sockets)).then_some(state.epoch)
+    (machine == context.own.name && state.is_open && !own_report(context).is_paused())
+        .then_some(state.epoch)
 }
 
 /// Records the latest needs of this machine's primary, if it has one. The thread ends once the
@@ -197,8 +201,7 @@ pub(crate) fn forbids_replicas(context: &Context, machine: &str) -> bool {
     let mut writers = context.config.machines.iter().filter(|other| other.is_writer);
     match differs(machine) {
         Some(true) => writers.any(|other| differs(&other.name) == Some(false)),
-        // It sorts as the last primary did, and the current one does not. The guard spares each
-        // round of the supervisor from reading every writer's files for every machine.
+        // It sorts as the last primary did, and the current one does not.
         Some(false) if writers.any(|other| differs(&other.name) == Some(true)) => {
             let primary = context.last_writer().filter(|(state, _)| state.is_open);
             primary.is_some_and(|(_, name)| differs(name) == Some(true)) && is_stale(context)
@@ -220,7 +223,7 @@ pub(crate) fn watch(context: &Context) {
             (
                 epoch,
                 context.published.report().processes,
-                Requirements::received(&own_sockets(context)),
+                own_report(context).received_needs.clone(),
             )
         });
         let started = clock.now();
@@ -235,7 +238,7 @@ pub(crate) fn watch(context: &Context) {
                 RECHECK_INTERVAL + duration * RECHECK_FACTOR
             };
             // One check must fall between the last client and a pause of the primary.
-            let idle = PauseState::load(&own_sockets(context)).map(|state| state.idle_seconds);
+            let idle = own_report(context).pause.map(|state| state.idle_seconds);
             let limit = idle.map_or(Duration::MAX, Duration::from_secs) / 2;
             gather_due = clock.now().after(pause.min(limit));
             gathered = current;

@@ -15,10 +15,11 @@ use quorate_api::{ApiError, ErrorCode};
 use quorate_cluster::Result;
 use quorate_cluster::cluster::ReservedPort;
 use quorate_cluster::locate::ClusterDir;
+use quorate_cluster::reports::Board;
 use quorate_local::backtrack;
 use quorate_plane::machine::{Input, Order};
 use quorate_plane::register::{Entry, Voters};
-use quorate_postgres::{SOCKETS, State};
+use quorate_postgres::{ServerView, State};
 use quorate_runtime::clock::Timestamp;
 use quorate_runtime::env::real::random;
 use quorate_volume::cluster_file::{self, ClusterFile};
@@ -52,6 +53,7 @@ pub(crate) struct Context {
     pub(crate) runtime: PathBuf,
     /// The random number of this process.
     pub(crate) process: u64,
+    pub(crate) board: Arc<Board>,
     pub(crate) disks: Arc<Disks>,
     pub(crate) store: Store,
     pub(crate) peers: Vec<Peer>,
@@ -88,7 +90,7 @@ pub(crate) struct Context {
     pub(crate) driver_polled: Mutex<Timestamp>,
 }
 
-/// Returns the directory of a machine's mounts, sockets and mirrors.
+/// Returns the directory of a machine's mounts and sockets.
 pub(crate) fn runtime_directory(config: &ClusterConfig) -> PathBuf {
     let mut runtime = cluster_file::files(config.volume, "any");
     runtime.pop();
@@ -120,8 +122,10 @@ impl Context {
         };
         let process = random()?;
         let runtime = runtime_directory(&config);
+        let board = Arc::new(Board::new(&runtime));
         Ok(Self {
-            dir: ClusterDir::new(directory),
+            dir: ClusterDir::supervised(directory, Arc::clone(&board)),
+            board,
             runtime,
             process,
             disks,
@@ -321,22 +325,20 @@ impl Context {
     }
 
     /// Returns the machine whose writer has opened the volume last, and its server's state.
-    pub(crate) fn last_writer<'a>(&'a self) -> Option<(State, &'a str)> {
-        let state = |(machine, writer): (&'a Machine, Writer<'_>)| {
-            Some((State::load(&self.sockets(writer))?, &*machine.name))
-        };
-        self.config.writers().filter_map(state).max()
+    pub(crate) fn last_writer(&self) -> Option<(State, &str)> {
+        let reports = self.board.reports();
+        let (name, instance) = reports.active()?;
+        let (machine, _) = self.config.writers().find(|(_, writer)| writer.name == name)?;
+        Some((instance.state()?, &machine.name))
     }
 
-    pub(crate) fn sockets(&self, writer: Writer<'_>) -> PathBuf {
-        self.runtime.join(writer.name).join(SOCKETS)
-    }
-
-    /// Returns the writer of this machine that has opened the volume last.
-    pub(crate) fn own_writer(&self) -> Writer<'_> {
+    /// Returns the writer of this machine that has opened the volume last, and its server.
+    pub(crate) fn own_writer(&self) -> (Writer<'_>, Option<ServerView>) {
+        let reports = self.board.reports();
         let (first, standby) = self.config.writer_pair(&self.own);
-        let state = |writer| State::load(&self.sockets(writer));
-        standby.filter(|standby| state(*standby) > state(first)).unwrap_or(first)
+        let state = |writer: Writer<'_>| reports.instances.get(writer.name)?.state();
+        let writer = standby.filter(|standby| state(*standby) > state(first)).unwrap_or(first);
+        (writer, reports.writer(writer.name))
     }
 
     /// Returns whether this machine decides for the cluster: the primary's does.

@@ -2,6 +2,7 @@
 
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::net::UnixListener;
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_cluster::database::PASSWORD_FILE;
@@ -10,12 +11,11 @@ use quorate_cluster::poll::retry;
 use quorate_cluster::{Result, fault};
 use quorate_proxy::certificate::ServerCertificate;
 use quorate_proxy::endpoint::Endpoint;
-use quorate_proxy::owner;
+use quorate_proxy::{EndpointKind, owner};
 use quorate_runtime::hosts;
 
 use crate::config::{ClusterConfig, Machine};
 use crate::context::Context;
-use crate::replicas::HOME;
 
 /// How long a killed supervisor may take to release its ports.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -73,16 +73,16 @@ impl ClientSockets {
 
     /// Starts to lead clients to the servers of all machines.
     pub(crate) fn serve(self, context: &Context) -> Result<Vec<Endpoint>> {
-        let Context { config, dir, runtime, .. } = context;
-        let sockets = Vec::from_iter(config.writers().map(|(_, writer)| context.sockets(writer)));
+        let Context { board, dir, .. } = context;
         let access = RuleChanges::default().watch(&dir.directory)?;
         let password = dir.directory.join(PASSWORD_FILE);
         let mut endpoints = Vec::new();
-        for (Listeners { local, remote, owner }, replicas) in
-            [(self.read_write, None), (self.read_only, Some(runtime.join(HOME)))]
+        for (Listeners { local, remote, owner }, kind) in
+            [(self.read_write, EndpointKind::ReadWrite), (self.read_only, EndpointKind::ReadOnly)]
         {
             let certificate = self.certificate.clone();
-            let endpoint = Endpoint::new(sockets.clone(), replicas, certificate, access.clone())?;
+            let endpoint =
+                Endpoint::new(Arc::clone(board) as _, kind, certificate, access.clone())?;
             local.map(|listener| endpoint.serve_local(listener)).transpose()?;
             remote.map(|listener| endpoint.serve_remote(listener)).transpose()?;
             owner.map(|listener| endpoint.serve_owner(listener, &password)).transpose()?;

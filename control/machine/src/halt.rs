@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_api::operation::Task;
 use quorate_cluster::fault::{Fault, FaultCode};
 use quorate_cluster::poll::{notify_if_slow, poll_until};
-use quorate_cluster::regions::{RegionReport, RegionRole};
+use quorate_cluster::regions::RegionRole;
 use quorate_cluster::{Result, bail, database, fault, waiting};
 use quorate_fs::timeouts;
 use quorate_plane::machine::Order;
@@ -67,21 +67,22 @@ impl fmt::Display for Halt {
 pub(crate) fn init(owner: &Owner, task: &Task) -> Result<()> {
     let context = &*owner.context;
     let notify = &|step: &str| task.notify(step);
-    let (file, _) = database::running(&context.dir)?;
+    let dir = &context.dir;
+    database::running(dir)?;
     if context.halt() != Some(Halt::NoDatabase) {
-        return waiting::until_open(&file, notify);
+        return waiting::until_open(dir, notify);
     }
-    let earlier = database::problems(&file);
+    let earlier = dir.reports().problems();
     owner.update_attended(task, |metadata| !metadata.awaits_init, &|metadata| {
         metadata.awaits_init = false;
     })?;
-    let is_open = || database::primary(&file).is_some();
-    let is_over = || is_open() || database::new_problem(&file, &earlier).is_some();
-    let waited = waiting::for_primary(&file, notify, is_over);
+    let is_open = || dir.reports().primary().is_some();
+    let is_over = || is_open() || dir.reports().new_problem(&earlier).is_some();
+    let waited = waiting::for_primary(dir, notify, is_over);
     if is_open() {
         return Ok(());
     }
-    let problem = database::problems(&file).pop_first().map(|(_, problem)| problem);
+    let problem = dir.reports().problems().pop_first().map(|(_, problem)| problem);
     let cause = problem.or(waited.err().map(|stalled| stalled.to_string()));
     // The writers would keep trying, and could succeed long after this failure was reported.
     owner.update(&|metadata| metadata.awaits_init = true)?;
@@ -96,13 +97,14 @@ pub(crate) fn stop(owner: &Owner, task: &Task) -> Result<()> {
         context.order(Order::Leave);
         return Ok(());
     }
-    let file = context.dir.running()?;
+    let dir = &context.dir;
+    let file = dir.running()?;
     if let Some(refresh) = compatibility::refresh(&owner.context) {
         poll_until(compatibility::REFRESH_TIMEOUT, || refresh.is_finished());
     }
-    let shutdown = ShutdownWatch::new(&file, &context.dir.directory);
+    let shutdown = ShutdownWatch::new(&file, &dir.directory, dir.reports().state());
     let is_secondary =
-        RegionReport::load(&file).is_some_and(|report| report.role != RegionRole::Primary);
+        dir.reports().region().is_some_and(|report| report.role != RegionRole::Primary);
     let has_backup = context.config.backup().is_ok() && !is_secondary;
     owner.update_attended(task, |metadata| metadata.is_stopped, &|metadata| {
         metadata.is_stopped = true;
@@ -110,13 +112,13 @@ pub(crate) fn stop(owner: &Owner, task: &Task) -> Result<()> {
     })?;
     let is_stopped = || {
         let mut states = context.config.machines.iter().filter_map(|it| context.state_of(&it.name));
-        states.all(|state| !state.report.writer.is_running() && state.servers.is_empty())
+        states.all(|state| !state.report.writer.is_running() && state.instances.is_empty())
     };
     let notify = &|message: &str| task.notify(message);
     // The writer forces a stalled shutdown first, which the verdict then explains.
     let timeout = timeouts::shutdown().saturating_add(STOP_MARGIN);
     let waited = notify_if_slow(notify, "waiting for PostgreSQL to shut down", || {
-        waiting::while_progressing(timeout, notify, || waiting::primary_progress(&file), is_stopped)
+        waiting::while_progressing(timeout, notify, || dir.reports().progress(), is_stopped)
     });
     shutdown.verdict()?;
     waited.map_err(|stalled| fault!(Timeout, "a server has not stopped yet: {stalled}"))?;

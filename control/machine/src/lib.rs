@@ -4,7 +4,7 @@
 //!   The cluster of `up` has one machine.
 //! - [`config`] is the file that lists several machines, and [`configure`] generates it.
 //! - What changes at run time is in the cluster metadata. With several machines, that is a register
-//!   on the storage nodes' disks, and the others' servers appear as mirrored socket directories.
+//!   on the storage nodes' disks, and the others' servers are reached through tunnels.
 //! - [`events`] are what the supervisor reports, and [`remote`] is what a command on any machine
 //!   needs.
 #![forbid(unsafe_code)]
@@ -30,7 +30,6 @@ mod identity;
 mod inspection;
 mod maintenance;
 mod metadata;
-mod mirror;
 mod nodes;
 mod operations;
 mod ownership;
@@ -47,6 +46,7 @@ mod store;
 mod stored;
 mod supervisor;
 mod switchover;
+mod tunnels;
 pub mod up;
 mod view;
 mod warnings;

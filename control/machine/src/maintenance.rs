@@ -44,6 +44,8 @@ pub(crate) struct Maintenance {
     followed: (String, Cursor),
     /// The restore point file's inode and the epoch at the last search for discarded ranges.
     searched: Option<(u64, u64)>,
+    /// The changes of `pg_hba.conf` that have been logged.
+    hba_changes: Vec<String>,
 }
 
 /// Adds what only this machine knows to the metadata, if there is any.
@@ -97,7 +99,13 @@ fn update_if_changed(context: &Context, change: &dyn Fn(&mut Metadata)) -> Resul
 impl Maintenance {
     pub(crate) fn new() -> Self {
         let (conditions, followed) = (BTreeMap::new(), Default::default());
-        Self { clock: Clock::start(), conditions, followed, searched: None }
+        Self {
+            clock: Clock::start(),
+            conditions,
+            followed,
+            searched: None,
+            hba_changes: Vec::new(),
+        }
     }
 
     pub(crate) fn run(mut self, operator: &Operator) {
@@ -116,7 +124,7 @@ impl Maintenance {
             } else {
                 results.push(nodes::record_logs(context));
                 context.write_directory();
-                context.dir.running().iter().for_each(quorate_cluster::clients::log_migration);
+                self.log_hba_changes(context);
                 results.push(share_local_state(context));
                 results.push(operator.take_over_orphans());
                 results.push(match context.is_alone() {
@@ -131,6 +139,16 @@ impl Maintenance {
             }
             logged = problems;
             thread::sleep(INTERVAL);
+        }
+    }
+
+    /// Logs what a writer of this machine has changed in `pg_hba.conf`.
+    fn log_hba_changes(&mut self, context: &Context) {
+        let servers = context.board.local().into_values().filter_map(|instance| instance.writer);
+        let changes = Vec::from_iter(servers.flat_map(|server| server.hba_changes));
+        if changes != self.hba_changes {
+            changes.iter().for_each(|change| tracing::warn!(change, "pg_hba.conf migrated"));
+            self.hba_changes = changes;
         }
     }
 

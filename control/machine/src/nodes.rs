@@ -132,7 +132,8 @@ fn enlist(owner: &Owner, old: usize, new: SegmentId) -> Result<(Node, bool)> {
     let failed = failed.as_ref().map(|(_, machine)| &**machine);
     let (machine, zone) = view.place(SOUND, old, failed).map_err(|NoRoom(zone)| {
         fault!(Unavailable, "no storage machine of zone `{zone}` is reachable, so the replacement \
-            node has nowhere to run"; "start `quorate serve` there. Its data directory may be empty")
+            node has nowhere to run";
+            "start `quorate serve` there. Its data directory may be empty")
     })?;
     let machine = context.config.machine(machine)?;
     let used = || ClusterError::DiskLost { name: new.to_string() };

@@ -20,8 +20,8 @@ use crate::condition::Condition;
 use crate::config::{ClusterConfig, Machine};
 use crate::identity::{FOREIGN, is_foreign};
 use crate::metadata::Metadata;
-use crate::mirror::Servers;
 use crate::store::Store;
+use crate::tunnels::Instances;
 
 /// How long a request for a machine's state waits for a change.
 const WAIT_MAX: Duration = Duration::from_millis(500);
@@ -57,11 +57,11 @@ pub(crate) struct MachineState {
     pub(crate) metadata: Option<Version>,
     /// The IDs of the repairs that it runs. The metadata has them only while it has a quorum.
     pub(crate) repairs: Vec<String>,
-    /// Why it cannot run PostgreSQL servers, if so.
+    /// Why it cannot run PostgreSQL instances, if so.
     pub(crate) postgres_problem: Option<String>,
     /// Its CPUs, in thousandths, and its memory in MiB.
     pub(crate) capacity: Option<(u64, u64)>,
-    pub(crate) servers: Servers,
+    pub(crate) instances: Instances,
     pub(crate) founding: Option<Founding>,
     pub(crate) condition: Condition,
 }
@@ -107,21 +107,21 @@ impl Published {
         self.current.lock().1.report.clone()
     }
 
-    /// Replaces all of it but the servers.
+    /// Replaces all of it but the instances.
     pub(crate) fn set(&self, state: MachineState) {
         let (sequence, current) = &mut *self.current.lock();
-        let servers = std::mem::take(&mut current.servers);
+        let instances = std::mem::take(&mut current.instances);
         if *current != state {
             *sequence += 1;
             self.changed.notify_all();
         }
-        *current = MachineState { servers, ..state };
+        *current = MachineState { instances, ..state };
     }
 
     /// Returns whether that is a change.
-    pub(crate) fn set_servers(&self, servers: Servers) -> bool {
+    pub(crate) fn set_instances(&self, instances: Instances) -> bool {
         let (sequence, current) = &mut *self.current.lock();
-        let has_changed = std::mem::replace(&mut current.servers, servers) != current.servers;
+        let has_changed = std::mem::replace(&mut current.instances, instances) != current.instances;
         if has_changed {
             *sequence += 1;
             self.changed.notify_all();

@@ -4,12 +4,10 @@ use std::collections::BTreeMap;
 use std::thread;
 use std::time::Duration;
 
-use quorate_cluster::{Result, bail, database, replicas};
+use quorate_cluster::{Result, bail};
 use quorate_core::id::PgId;
 use quorate_core::lsn::Lsn;
 use quorate_plane::standby::WriterState;
-use quorate_postgres::State;
-use quorate_postgres::pause::is_paused;
 use quorate_runtime::clock::{Timestamp, since_boot};
 use quorate_volume::client::Client;
 use quorate_volume::cluster_file::ClusterFile;
@@ -55,7 +53,7 @@ impl Readiness {
         // A secondary region has no server until it is added.
         let is_empty = context.config.database.secondary && metadata.regions.is_none();
         if context.own.runs_postgres() && !is_empty {
-            self.check_servers(context, &metadata, &file)?;
+            self.check_servers(context, &metadata)?;
         }
         Ok(())
     }
@@ -94,12 +92,7 @@ impl Readiness {
         }
     }
 
-    fn check_servers(
-        &mut self,
-        context: &Context,
-        metadata: &Metadata,
-        file: &ClusterFile,
-    ) -> Result<()> {
+    fn check_servers(&mut self, context: &Context, metadata: &Metadata) -> Result<()> {
         let now = since_boot();
         if !context.last_writer().is_some_and(|(state, _)| state.is_open) {
             if self.served.is_some_and(|at| now.since(at) < FAILOVER_GRACE) {
@@ -122,10 +115,10 @@ impl Readiness {
             }
             let own =
                 metadata.replicas.iter().filter(|replica| replica.machine == context.own.name);
-            let open = own.filter_map(|replica| replicas::open(file, &replica.name));
+            let reports = context.dir.reports();
+            let open = own.filter_map(|replica| reports.open_replica(&replica.name));
             // No replica starts before a client has resumed the primary.
-            let writers = database::all_sockets(file);
-            let is_paused = State::last(&writers).is_some_and(|(_, sockets)| is_paused(sockets));
+            let is_paused = reports.last_server().is_some_and(|server| server.report.is_paused());
             if open.count() < context.own.replicas && !is_paused {
                 bail!(Unavailable, "a read replica is starting");
             }

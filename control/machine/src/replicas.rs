@@ -15,9 +15,6 @@ use crate::context::Context;
 use crate::metadata::{Metadata, Replica};
 use crate::ownership::Owner;
 
-/// The directory of all replicas' slots within the runtime directory.
-pub(crate) const HOME: &str = "readers";
-
 /// Adds a replica on the machine `named`, or on the best one, and waits until it is open.
 pub(crate) fn add(owner: &Owner, named: Option<&str>, task: &Task) -> Result<AddedReplica> {
     let context = &owner.context;
@@ -107,10 +104,9 @@ pub(crate) fn push(
     let earlier = earlier.filter(|_| operation.is_none()).map(|(name, _)| name.clone());
     // A replica that is being removed still occupies its slots.
     let is_free = |name: &String| {
-        let slots = quorate_cluster::replicas::slots(&context.runtime.join(HOME), name);
         metadata.replicas.iter().all(|it| it.name != *name)
             && !metadata.withdrawn.contains_key(name)
-            && !slots.iter().any(|it| it.exists())
+            && context.dir.reports().replica_servers(name).is_empty()
     };
     let name = earlier.or_else(|| (1_u64..).map(|number| format!("reader{number}")).find(is_free));
     let name = name.filter(|_| context.is_alone() || metadata.replicas.len() < REPLICAS_MAX);

@@ -27,10 +27,10 @@ use crate::context::Context;
 use crate::halt::Halt;
 use crate::inspection::Inspection;
 use crate::metadata::Metadata;
-use crate::mirror::TunnelRequest;
 use crate::operations::Operator;
 use crate::peers::{Peer, StateRequest};
 use crate::remote::{HALT, WithMachines};
+use crate::tunnels::{TunnelRequest, servers_of};
 use crate::{history, restore_points};
 
 /// How long another machine may take to respond to a forwarded request. It starts none after that.
@@ -65,7 +65,9 @@ impl Service for Operator {
             return history::destination(context);
         }
         let request: TunnelRequest = call.parse()?;
-        if !context.published.get().servers.contains_key(&request.server) {
+        let instances = context.published.get().instances;
+        let mut servers = instances.iter().flat_map(|(name, report)| servers_of(name, report));
+        if !servers.any(|(directory, _)| directory == request.server) {
             return Err(ErrorCode::NotFound.error("no such server runs here"));
         }
         let origin = context.peer(&request.origin).map(|peer| peer.tunnels.watch());

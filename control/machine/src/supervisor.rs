@@ -7,6 +7,8 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use std::{fs, io, thread};
 
+use driver::Driver;
+use host::{Host, InboxWaker};
 use parking_lot::Mutex;
 use quorate_admin::http::{self, MachineProbes, MachineView, StatusToken};
 use quorate_api::route::{Call, Route};
@@ -15,8 +17,7 @@ use quorate_cluster::cluster::doing;
 use quorate_cluster::locate::HOSTS_FILE;
 use quorate_cluster::{Result, logs, state_files};
 use quorate_local::api::ADDRESS_FILE;
-use quorate_local::signals;
-use quorate_local::{mount, priority};
+use quorate_local::{mount, priority, signals};
 use quorate_plane::{SOUND, machine};
 use quorate_postgres::instance::Capacity;
 use quorate_runtime::hosts;
@@ -45,9 +46,7 @@ mod probes;
 mod servers;
 
 pub(crate) use departure::Shutdown;
-use driver::Driver;
 pub(crate) use host::Message;
-use host::{Host, InboxWaker};
 pub(crate) use launch::{ChildLogs, own_executable};
 
 /// How often to check for killed writers that are stuck on their own mount.
@@ -151,6 +150,7 @@ impl Supervisor {
         let page = serve_page(spec.page, &operator, Arc::clone(&host.problem))?;
         let mut autoscaler = None;
         if let Some(clients) = spec.clients {
+            serve_board(&context)?;
             host.endpoints = clients.serve(&context)?;
             let volume = context.config.volume;
             spawn("stuck", move || {
@@ -178,6 +178,7 @@ impl Supervisor {
         if shutdown.is_ok() {
             let _ = fs::remove_file(&self.api.0);
         }
+        context.board.close();
         shutdown
     }
 }
@@ -191,6 +192,19 @@ fn serve_api(listener: Option<TcpListener>, operator: &Operator) -> io::Result<S
     };
     let credentials = config.credentials(CertifiedRole::Writer).map_err(io::Error::other)?;
     Ok(own.local(server::serve(listener, credentials, service)?.port()).to_string())
+}
+
+/// Starts to take the reports of this machine's instances.
+fn serve_board(context: &Arc<Context>) -> io::Result<()> {
+    // The storage nodes must run even so, and the board tries again.
+    let listener = context.board.listen();
+    let listener = listener
+        .inspect_err(|error| tracing::warn!(%error, "cannot create the socket for reports"));
+    let context = Arc::clone(context);
+    spawn("reports", move || {
+        priority::raise();
+        context.board.serve(listener.ok(), || context.wake());
+    })
 }
 
 fn serve_page(
@@ -221,7 +235,7 @@ fn serve_page(
     token.provide_or_warn();
     let view = (!config.is_alone()).then(|| Arc::new(view) as _);
     let probes = MachineProbes { refusal: Arc::new(refusal), awaited: Arc::new(awaited) };
-    http::serve_supervised(listener, token, &dir.directory, view, operations, probes)
+    http::serve_supervised(listener, token, dir, view, operations, probes)
 }
 
 /// Starts the threads that watch the other machines, and share state with them.

@@ -11,7 +11,6 @@ use quorate_local::switchover::{self, Switchover};
 use quorate_plane::machine::{Order, WRITER};
 use quorate_plane::standby::WriterState;
 use quorate_runtime::clock::{Clock, Timestamp};
-use quorate_volume::cluster_file::ClusterFile;
 
 use crate::compatibility;
 use crate::context::Context;
@@ -80,11 +79,12 @@ fn switch_to(
     if !machine.map_err(|text| fault!(NotFound, "{text}"))?.is_writer {
         return refuse(fault!(Refused, "it has `writer = false`"));
     }
-    let (file, _) = database::running(&context.dir)?;
-    let fails_here = database::problems(&file).contains_key(&context.own.name)
-        && database::primary(&file).is_none()
+    let dir = &context.dir;
+    database::running(dir)?;
+    let fails_here = dir.reports().problems().contains_key(&context.own.name)
+        && dir.reports().primary().is_none()
         && to != context.own.name;
-    if !fails_here && database::require_primary(&file)? == to {
+    if !fails_here && dir.reports().require_primary()?.writer == to {
         return Ok(Switchover { from: to.into(), to: to.into(), downtime_seconds: 0.0 });
     }
     let Some(state) = context.state_of(to) else {
@@ -111,7 +111,7 @@ fn switch_to(
     let wait = || poll_until(STANDBY_TIMEOUT, is_alone);
     let result = match notify_if_slow(&|message| task.notify(message), &step, wait) {
         false => refuse(fault!(Timeout, "it has not become the only standby"; "see its log")),
-        true if fails_here => move_failed_primary(context, &file, to, task),
+        true if fails_here => move_failed_primary(context, to, task),
         true => switch(),
     };
     *context.successor.lock() = None;
@@ -120,23 +120,18 @@ fn switch_to(
 }
 
 /// Leaves the volume to the standby on `to`, while PostgreSQL does not start here.
-fn move_failed_primary(
-    context: &Context,
-    file: &ClusterFile,
-    to: &str,
-    task: &Task,
-) -> Result<Switchover> {
-    let clock = Clock::start();
+fn move_failed_primary(context: &Context, to: &str, task: &Task) -> Result<Switchover> {
+    let (clock, dir) = (Clock::start(), &context.dir);
     context.order(Order::HandOver(WRITER));
-    let problem = || database::problems(file).remove(to);
-    let is_over = || database::primary(file).is_some() || problem().is_some();
-    waiting::for_primary(file, &|message| task.notify(message), is_over)?;
+    let problem = || dir.reports().problems().remove(to);
+    let is_over = || dir.reports().primary().is_some() || problem().is_some();
+    waiting::for_primary(dir, &|message| task.notify(message), is_over)?;
     if let Some(problem) = problem() {
         bail!(Failed, "PostgreSQL does not start on `{to}` either: {problem}");
     }
     Ok(Switchover {
         from: context.own.name.clone(),
-        to: database::require_primary(file)?,
+        to: dir.reports().require_primary()?.writer,
         downtime_seconds: clock.now().since(Timestamp::default()).as_secs_f64(),
     })
 }

@@ -22,6 +22,7 @@ use quorate_plane::machine::Order;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::tls::{FOLDER, Transport};
 use quorate_volume::cluster_file::ClusterFile;
+use start::{Events, Findings, Interrupted, Start};
 
 use crate::config::{self, ClusterConfig, Machine, Ports, RepairSettings, Storage};
 use crate::events::{Observer, SupervisorEvent};
@@ -37,7 +38,6 @@ mod start;
 pub(crate) mod tests;
 
 pub use options::UpOptions;
-use start::{Events, Findings, Interrupted, Start};
 
 /// A lost disk has no other machine to wait for.
 const GRACE: Grace = Grace { lost: Duration::ZERO, unreachable: REPLACE_AFTER };
@@ -139,7 +139,7 @@ pub fn run(
     } else {
         context.send(Message::Abort)
     }
-    follow(&events, &layout.file, on_event);
+    follow(&events, &context.dir, on_event);
     let shutdown = finish();
     announced?;
     let shutdown = shutdown??;
@@ -260,7 +260,7 @@ fn describe(
 
 /// Passes the `events` on until the last, and logs what the primary waits for.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the others leave no line in the log")]
-fn follow(events: &Events, file: &ClusterFile, on_event: &dyn Fn(SupervisorEvent) -> Result<()>) {
+fn follow(events: &Events, dir: &ClusterDir, on_event: &dyn Fn(SupervisorEvent) -> Result<()>) {
     let mut is_stopping = false;
     let mut progress = None;
     let mut has_problem = false;
@@ -269,9 +269,9 @@ fn follow(events: &Events, file: &ClusterFile, on_event: &dyn Fn(SupervisorEvent
             Ok(Some(event)) => event,
             Ok(None) | Err(RecvTimeoutError::Disconnected) => return,
             Err(RecvTimeoutError::Timeout) => {
-                let earlier = std::mem::replace(&mut progress, waiting::primary_progress(file));
+                let earlier = std::mem::replace(&mut progress, dir.reports().progress());
                 progress.iter().filter(|_| progress != earlier).for_each(|text| waiting::log(text));
-                let found = quorate_cluster::database::problems(file).pop_first();
+                let found = dir.reports().problems().pop_first();
                 let is_logged = std::mem::replace(&mut has_problem, found.is_some());
                 if let Some((writer, problem)) = found.filter(|_| !is_logged) {
                     tracing::warn!(writer, problem, "PostgreSQL has a problem");

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_cluster::{free_space, warnings};
+use quorate_cluster::free_space;
+use quorate_cluster::reports::MachineFindings;
 use quorate_runtime::clock::{Timestamp, since_boot};
 
 use crate::context::Context;
@@ -14,7 +15,7 @@ use crate::{compatibility, history};
 /// restart.
 const DRIFT_AFTER: Duration = Duration::from_secs(120);
 
-/// Publishes them in the runtime directory, for the status.
+/// Collects them for the status.
 #[derive(Debug, Default)]
 pub(crate) struct Warnings {
     /// Since when each other machine has had other settings.
@@ -22,9 +23,7 @@ pub(crate) struct Warnings {
 }
 
 impl Warnings {
-    /// After a failure, the next call tries again.
     pub(crate) fn publish(&mut self, context: &Context) {
-        let volume = context.config.volume;
         let machines = context.config.machines.iter();
         let states = Vec::from_iter(machines.filter_map(|machine| context.state_of(&machine.name)));
         let free = states.iter().flat_map(|state| state.condition.free_space.clone()).collect();
@@ -38,19 +37,11 @@ impl Warnings {
             all.push(format!("{misplaced} of the copies have yet to move to other machines"));
         }
         all.extend(states.iter().flat_map(|state| of_machine(context, state)));
-        let _ = warnings::publish(volume, &all);
-        let _ = free_space::publish(volume, free);
-        let _ = warnings::publish_history(
-            volume,
-            &history.map(|status| status.line).unwrap_or_default(),
-        );
-    }
-
-    pub(crate) fn withdraw(context: &Context) {
-        let volume = context.config.volume;
-        let _ = warnings::publish(volume, &[]);
-        let _ = free_space::publish(volume, Vec::new());
-        let _ = warnings::publish_history(volume, "");
+        context.board.set_findings(MachineFindings {
+            warnings: all,
+            history: history.map(|status| status.line),
+            free_bytes: free_space::of_quorum(free),
+        });
     }
 
     fn lasting_drift(&mut self, context: &Context, other: &MachineState) -> Option<String> {

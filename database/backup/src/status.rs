@@ -1,16 +1,9 @@
 //! What an archiver reports about itself.
 
-use std::path::Path;
-use std::{fs, io};
-
 use quorate_core::lsn::Lsn;
-use quorate_runtime::state_file;
 use serde::{Deserialize, Serialize};
 
 use crate::settings::ArchivePolicy;
-
-/// The file next to a primary's socket directory that holds the status.
-pub const STATUS_FILE: &str = "archive";
 
 /// The status of the active writer's archiver. Times are in Unix milliseconds.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -79,21 +72,5 @@ impl ArchiveStatus {
             retention_seconds: policy.retention.0,
             ..Self::default()
         }
-    }
-
-    /// Reads the status that the writer with the socket directory `sockets` has published.
-    #[must_use]
-    pub fn load(sockets: &Path) -> Option<Self> {
-        serde_json::from_slice(&fs::read(sockets.with_file_name(STATUS_FILE)).ok()?).ok()
-    }
-
-    /// Atomically publishes the status that [`Self::load`] returns.
-    pub fn publish(&self, sockets: &Path) -> io::Result<()> {
-        state_file::publish(&sockets.with_file_name(STATUS_FILE), serde_json::to_vec(self)?)
-    }
-
-    /// Removes the status of an earlier writer.
-    pub fn withdraw(sockets: &Path) {
-        let _ = fs::remove_file(sockets.with_file_name(STATUS_FILE));
     }
 }

@@ -1,9 +1,6 @@
-//! The progress of a server's start or shutdown, published next to its socket directory for the
-//! processes that wait for it.
+//! The progress of a server's start or shutdown, for the processes that wait for it.
 
 use std::collections::HashSet;
-use std::fs;
-use std::path::Path;
 
 use parking_lot::Mutex;
 use quorate_core::id::PageId;
@@ -11,46 +8,24 @@ use quorate_fs::files::{Files, Gate};
 use quorate_fs::pages::Pages;
 use quorate_fs::read_count::pages_read;
 use quorate_runtime::stall::report_during;
-use quorate_runtime::state_file;
 use rustix::io::Errno;
 
-use crate::explanation;
+use crate::Reporter;
 use crate::wal::WalFile;
-
-/// The file that holds the progress message.
-pub const FILE: &str = "progress";
-
-pub(crate) const NEW_FILE: &str = "progress.new";
-
-/// The file that holds the number of pages that a clone has copied.
-pub const COPIED_PAGES_FILE: &str = "copied-pages";
-
-/// Returns the progress of the server whose sockets are in `sockets`. A server that has failed has
-/// none, because its retries repeat the same work.
-#[must_use]
-pub fn load(sockets: &Path) -> Option<String> {
-    fs::read_to_string(sockets.with_file_name(FILE)).ok().filter(|_| explanation(sockets).is_none())
-}
 
 /// Runs `work`, and meanwhile logs and publishes its `progress`.
 pub fn publish_during<T>(
-    sockets: &Path,
+    reporter: &Reporter,
     progress: impl Fn() -> String + Send,
     work: impl FnOnce() -> T,
 ) -> T {
     let report = |progress: &str| {
         tracing::info!(progress, "still working");
-        publish(sockets, progress);
+        reporter.update(|report| report.activity = Some(progress.into()));
     };
     let outcome = report_during(move || Some(progress()), report, work);
-    withdraw(sockets);
+    reporter.update(|report| report.activity = None);
     outcome
-}
-
-/// Publishes `progress` until it is withdrawn.
-pub fn publish(sockets: &Path, progress: &str) {
-    // A full disk must not keep the database down.
-    let _ = state_file::publish(&sockets.with_file_name(FILE), progress);
 }
 
 /// Returns the progress of a `phase` that begins now, as the number of pages that it has read.
@@ -78,9 +53,4 @@ impl<P: Pages> Gate<P> for WalProgress {
         }
         Ok(())
     }
-}
-
-/// Removes the published progress.
-pub fn withdraw(sockets: &Path) {
-    let _ = fs::remove_file(sockets.with_file_name(FILE));
 }

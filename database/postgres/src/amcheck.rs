@@ -1,7 +1,6 @@
 //! Checks the tables and indexes of a running server with `pg_amcheck`.
 
 use std::io;
-use std::path::Path;
 use std::time::Duration;
 
 use quorate_fs::files::Files;
@@ -9,7 +8,7 @@ use quorate_fs::pages::Pages;
 use quorate_runtime::clock::{Clock, Timestamp};
 
 use crate::sql::Session;
-use crate::{PORT, PostgresError, Programs, datadir, doing, internal_role, job, session_options};
+use crate::{PORT, PostgresError, Programs, ServerAddress, datadir, doing, internal_role, job};
 
 /// Lists the databases with a prepared transaction, as JSON.
 const WITH_PREPARED: &str =
@@ -33,25 +32,28 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(120);
 pub fn run<P: Pages>(
     programs: &Programs,
     files: &Files<P>,
-    sockets: &Path,
+    server: &ServerAddress,
     is_over: &dyn Fn() -> bool,
     on_line: &mut dyn FnMut(&str),
 ) -> Result<(), PostgresError> {
-    roll_back_prepared(sockets, is_over)?;
-    let options = format!("{} {LOCK_TIMEOUT}", session_options(sockets));
+    roll_back_prepared(server, is_over)?;
+    let options = format!("{} {LOCK_TIMEOUT}", server.session_options());
     let mut command = datadir::programs_for(programs, files)?.job("pg_amcheck");
-    command.env("PGOPTIONS", options).arg("--host").arg(sockets);
+    command.env("PGOPTIONS", options).arg("--host").arg(&server.sockets);
     command.args(["--port", &PORT.to_string(), "--username", internal_role::ROLE, "--no-password"]);
     command.args(["--all", "--install-missing", "--heapallindexed", "--progress"]);
     job::run("pg_amcheck", command, is_over, on_line).map(drop)
 }
 
-fn roll_back_prepared(sockets: &Path, is_over: &dyn Fn() -> bool) -> Result<(), PostgresError> {
+fn roll_back_prepared(
+    server: &ServerAddress,
+    is_over: &dyn Fn() -> bool,
+) -> Result<(), PostgresError> {
     let connect = |database: &str| {
         // The lock on a catalog may keep this session out too.
         let clock = Clock::start();
         let is_late = || clock.now() > Timestamp::new(CONNECT_TIMEOUT);
-        Session::connect_to(sockets, database, &|| is_over() || is_late()).map_err(|error| {
+        Session::connect_to(server, database, &|| is_over() || is_late()).map_err(|error| {
             let locked = format!("a prepared transaction keeps sessions out of {database:?}");
             if is_late() { doing("checking the database")(io::Error::other(locked)) } else { error }
         })

@@ -6,9 +6,8 @@ use std::{fs, io};
 use quorate_fs::mounting;
 
 use crate::{
-    CONTROL_SOCKET, REGION_FILE, REGION_SOCKET, activity, datadir, direct, fail_stop, handoff, hba,
-    import, instance, pause, replica, replica_refusal, requirements, server_notice, shutdown,
-    sort_versions, state, temporary, text_order,
+    CONTROL_SOCKET, REGION_SOCKET, datadir, direct, fail_stop, handoff, import, instance, pause,
+    replica, shutdown, temporary, watchdog,
 };
 
 /// Removes the runtime files next to the mount point `files` after the server's process has exited.
@@ -26,33 +25,28 @@ pub fn tidy(files: &Path) {
         fail_stop::kill(&home.join("sockets"));
         let _ = fs::remove_dir_all(home.join("sockets"));
         let _ = fs::remove_file(crate::socket(home));
-        let progress = ["copying", "copying.new", "kept", "lag", "lag.new", "leader", "leader.new"];
-        let others = ["password", "problem", "state", "state.new", datadir::MEMORY_FILE];
-        let newer = [shutdown::HEARTBEAT, state::VERSION, replica::WAITING_FILE, "waiting.new"];
-        let writer = [state::PROGRAMS, "version.new", CONTROL_SOCKET, import::password::FILE];
-        let backup = ["archive", "archive.new", "copy-problem", shutdown::FINAL, shutdown::BRIEF];
-        let names = progress.into_iter().chain(others).chain(newer).chain(writer).chain(backup);
-        let names = names.chain([activity::FILE, activity::NEW_FILE, activity::COPIED_PAGES_FILE]);
-        let pause = [pause::HOLD_SOCKET, pause::STATE_FILE, "pause.new"];
-        let sized =
-            [instance::STATUS_FILE, instance::STORED_FILE, instance::KILLED_FILE, "instance.new"];
-        let region = [REGION_FILE, "region.new", REGION_SOCKET, state::LINEAGE];
-        let needs = [requirements::RECEIVED_FILE, sort_versions::FILE, replica_refusal::FILE];
-        for name in needs.into_iter().chain([
-            text_order::WARNING_FILE,
-            server_notice::FILE,
-            hba::CHANGES_FILE,
-            instance::MIRRORED_FILE,
-        ]) {
-            let _ = fs::remove_file(home.join(name));
-            let _ = fs::remove_file(home.join(name).with_extension("new"));
-        }
-        for name in
-            names.chain(pause).chain(sized).chain(region).chain(direct::FILES).chain(handoff::FILES)
-        {
-            let _ = fs::remove_file(home.join(name));
+        for entry in fs::read_dir(home).into_iter().flatten().flatten() {
+            let path = entry.path();
+            let name = if path.extension() == Some("new".as_ref()) {
+                path.file_stem()
+            } else {
+                path.file_name()
+            };
+            if name.is_some_and(|name| own_files().any(|own| name == own)) {
+                let _ = fs::remove_file(path);
+            }
         }
         // The last server also removes the volume's runtime directory.
         let _ = fs::remove_dir(home).and_then(|()| home.parent().map_or(Ok(()), fs::remove_dir));
     }
+}
+
+/// Returns the names of the files that a server's process keeps next to its mount point.
+fn own_files() -> impl Iterator<Item = &'static str> {
+    let sockets = [CONTROL_SOCKET, REGION_SOCKET, pause::HOLD_SOCKET, replica::LEADER];
+    let shutdown = [shutdown::HEARTBEAT, shutdown::FINAL, shutdown::BRIEF];
+    let settings =
+        [datadir::MEMORY_FILE, direct::DEFAULTS_FILE, import::password::FILE, "password"];
+    let others = [watchdog::EPOCHS_FILE, instance::KILLED_FILE];
+    sockets.into_iter().chain(shutdown).chain(settings).chain(others).chain(handoff::FILES)
 }

@@ -221,7 +221,7 @@ fn create(programs: &Programs, places: &ServerPaths, data: &Path) -> Result<(), 
         .map_err(doing("changing the volume's owner to the server's user"))?;
     FileAccess::OWN.remove(&[&new]).map_err(doing("removing a partial database"))?;
     // The server's user reads the password once, from a private copy.
-    let password = places.sockets.with_file_name("password");
+    let password = places.sockets().with_file_name("password");
     quorate_runtime::user_file::read_password(&places.password)
         .and_then(|text| crate::host::replace(&password, &text, 0o600))
         .map_err(doing("reading the password"))?;

@@ -162,16 +162,14 @@ impl Consumers {
 
 /// Publishes a warning while a synchronous standby of `primary` is missing, or its archiving fails.
 pub fn check_consumers(primary: &Server) {
-    let sockets = &primary.places.sockets;
     let settings = ["synchronous_standby_names", "archive_mode"];
     let mut stuck = Ok(String::new());
     if primary.storage.upgrade().is_some_and(|storage| datadir::may_set(&*storage, &settings)) {
-        stuck = internal_role::query_while(sockets, STUCK, &after(CHECK_TIMEOUT));
+        stuck = internal_role::query_while(&primary.places.address(), STUCK, &after(CHECK_TIMEOUT));
     }
     if let Ok(stuck) = stuck {
         let notice = (!stuck.is_empty()).then_some(ServerNotice::Warning(stuck));
-        // The next check repeats a failure.
-        let _ = ServerNotice::publish(notice.as_ref(), sockets);
+        primary.places.reporter.update(|report| report.notice = notice);
     }
 }
 

@@ -4,17 +4,13 @@
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
-use std::path::Path;
 
 use crate::storage::Storage;
-use crate::{DATA, PostgresError, Programs, ServerPaths, datadir, doing, prepend, replace};
+use crate::{
+    DATA, PostgresError, Programs, Reporter, ServerPaths, datadir, doing, prepend, replace,
+};
 
-const DEFAULTS_FILE: &str = "quorate-direct.conf";
-
-const PROBLEM_FILE: &str = "direct-problem";
-
-/// The files that this module keeps next to a server's sockets.
-pub(crate) const FILES: [&str; 2] = [DEFAULTS_FILE, PROBLEM_FILE];
+pub(crate) const DEFAULTS_FILE: &str = "quorate-direct.conf";
 
 /// pg_cron stores `port` in each job, and the next primary has another port.
 const DEFAULTS: &str = "cron.use_background_workers = on\n";
@@ -59,20 +55,12 @@ pub(super) fn prepare(
             "cannot listen at {address}: {error}. Hint: free the port, and restart the server"
         ))
     });
-    report(&places.sockets, problem.as_deref());
+    report(&places.reporter, problem.as_deref());
     problem.is_none().then_some(address)
 }
 
-/// Publishes why the server with these `sockets` accepts no direct connections, or clears that.
-pub fn report(sockets: &Path, problem: Option<&str>) {
-    let path = sockets.with_file_name(PROBLEM_FILE);
-    // Best effort: the problem is also logged.
-    let _ = problem.map_or_else(|| fs::remove_file(&path), |problem| fs::write(&path, problem));
+/// Reports why a server accepts no direct connections, or clears that.
+pub fn report(reporter: &Reporter, problem: Option<&str>) {
+    reporter.update(|report| report.direct_problem = problem.map(Into::into));
     problem.inspect(|problem| tracing::error!(problem, "direct connections are unavailable"));
-}
-
-/// Returns what [`report`] published.
-#[must_use]
-pub fn problem(sockets: &Path) -> Option<String> {
-    fs::read_to_string(sockets.with_file_name(PROBLEM_FILE)).ok()
 }

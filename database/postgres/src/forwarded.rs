@@ -1,6 +1,6 @@
 //! Makes the primary of another region appear as the server of this region's active writer.
 //!
-//! The endpoints, the read replicas and the monitor find its state files and its sockets in the
+//! The endpoints, the read replicas and the monitor find its report and its sockets in the
 //! usual place, and need not know that it is remote.
 
 use std::net::IpAddr;
@@ -11,32 +11,31 @@ use std::sync::Arc;
 use std::{fs, io, thread};
 
 use quorate_preload::message::Offer;
-use quorate_runtime::state_file;
 use rustix::io::Errno;
 use rustix::net::{Shutdown, sockopt};
 use serde::{Deserialize, Serialize};
 
 use crate::sort_versions::SortVersions;
-use crate::{Programs, SERVER_POLL, State, handoff, internal_role, socket, state};
+use crate::{
+    DatabaseIdentity, Programs, Reporter, SERVER_POLL, ServerReport, handoff, internal_role, socket,
+};
 
 /// What another region needs to know about an open primary.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct RemotePrimary {
-    /// Its [`state::lineage`].
+    /// Its [lineage](crate::ServerReport::lineage).
     pub lineage: String,
-    /// The description of its database.
-    database: String,
+    database: DatabaseIdentity,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     versions: Option<SortVersions>,
 }
 
 impl RemotePrimary {
-    /// Describes the server whose sockets are in `sockets`, if it is open.
+    /// Describes the server of `report`, if it is open.
     #[must_use]
-    pub fn describe(sockets: &Path, lineage: String) -> Option<Self> {
-        State::load(sockets).filter(|state| state.is_open)?;
-        let database = fs::read_to_string(sockets.with_file_name(state::VERSION)).ok()?;
-        Some(Self { lineage, database, versions: SortVersions::load(sockets) })
+    pub fn describe(report: &ServerReport, lineage: String) -> Option<Self> {
+        let database = report.database.clone().filter(|_| report.is_open())?;
+        Some(Self { lineage, database, versions: report.versions.clone() })
     }
 
     /// Returns whether a replica of `other` may replay its WAL without a check.
@@ -60,30 +59,28 @@ impl RemotePrimary {
 /// The local sockets of a remote primary. Dropping this closes them.
 #[derive(Debug)]
 pub struct ForwardedPrimary {
-    sockets: PathBuf,
-    epoch: u64,
+    reporter: Reporter,
     listeners: Vec<UnixListener>,
-    published: Option<RemotePrimary>,
 }
 
 impl ForwardedPrimary {
-    /// Listens in `sockets` like the server of `epoch`, and passes each connection to `forward`.
+    /// Listens like the server of `reporter` in `epoch`, and passes each connection to `forward`.
     ///
     /// The primary trusts these connections as it does its own writer. So only root, this process's
     /// user and the user of `programs` are admitted.
     pub fn listen(
         programs: &Programs,
-        sockets: &Path,
+        reporter: &Reporter,
         epoch: u64,
         forward: &Arc<dyn Fn(UnixStream) + Send + Sync>,
     ) -> io::Result<Self> {
+        let sockets = reporter.sockets();
         // An earlier directory belongs to the server's user, who could redirect its entries.
         let _ = fs::remove_dir_all(sockets);
-        handoff::withdraw(sockets);
+        handoff::withdraw(reporter);
         let own = internal_role::address(sockets, epoch);
         let users = [0, rustix::process::geteuid().as_raw(), programs.owner().user];
-        let mut forwarded =
-            Self { sockets: sockets.into(), epoch, listeners: Vec::new(), published: None };
+        let mut forwarded = Self { reporter: reporter.clone(), listeners: Vec::new() };
         for directory in [sockets, &own] {
             fs::create_dir(directory)?;
             fs::set_permissions(directory, PermissionsExt::from_mode(0o755))?;
@@ -98,26 +95,22 @@ impl ForwardedPrimary {
         Ok(forwarded)
     }
 
-    /// Publishes the `primary`, or that there is no open one.
-    pub fn publish(&mut self, primary: Option<RemotePrimary>) -> io::Result<()> {
-        if primary == self.published {
-            return Ok(());
-        }
-        if let Some(RemotePrimary { lineage, database, versions }) = &primary {
-            versions.iter().for_each(|versions| versions.publish(&self.sockets));
-            state::save_lineage(&self.sockets, lineage)?;
-            state_file::publish(&self.sockets.with_file_name(state::VERSION), database)?;
-        }
-        let state = State { epoch: self.epoch, is_open: primary.is_some() };
-        state.save(&self.sockets).map_err(io::Error::other)?;
-        self.published = primary;
-        Ok(())
+    /// Reports the `primary`, or that there is no open one.
+    pub fn publish(&self, primary: Option<RemotePrimary>) {
+        self.reporter.update(|report| {
+            report.is_started = primary.is_some();
+            if let Some(RemotePrimary { lineage, database, versions }) = primary {
+                report.versions = versions.or(report.versions.take());
+                report.lineage = lineage;
+                report.database = Some(database);
+            }
+        });
     }
 }
 
 impl Drop for ForwardedPrimary {
     fn drop(&mut self) {
-        let _ = self.publish(None);
+        self.publish(None);
         self.listeners.iter().for_each(|it| _ = rustix::net::shutdown(it, Shutdown::Both));
     }
 }

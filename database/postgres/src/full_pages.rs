@@ -20,7 +20,7 @@ use crate::datadir::{self, DEFAULTS_FILE};
 use crate::offline::Offline;
 use crate::sql::{ROLE, Session, after};
 use crate::storage::Storage;
-use crate::{PostgresError, Programs, SERVER_POLL, Server, ServerPaths, put, state};
+use crate::{PostgresError, Programs, SERVER_POLL, Server, ServerPaths, put};
 
 /// The line that overrides the earlier default in [`DEFAULTS_FILE`].
 const ON: &str = "full_page_writes = on";
@@ -92,7 +92,7 @@ impl BaseBackupGate {
     fn settle(&self, storage: &dyn Storage) -> Result<bool, PostgresError> {
         require(&self.programs, &self.places.files, storage, "a base backup is taken")?;
         let is_over = &|| storage.failure().is_some();
-        let session = Session::connect(&self.places.sockets, is_over)?;
+        let session = Session::connect(&self.places.address(), is_over)?;
         for _ in 0..CHECKPOINTS_MAX {
             if session.ask(IS_SETTLED, is_over)? == "t" {
                 return Ok(true);
@@ -132,9 +132,9 @@ impl Server {
     /// When the server does not respond, or its configuration cannot be read or written.
     pub fn protect_standbys(&self, programs: &Programs) -> Result<(), PostgresError> {
         let Some(storage) = self.storage.upgrade() else { return Ok(()) };
-        let sockets = &self.places.sockets;
+        let server = &self.places.address();
         // During an import, the read replicas connect as another role.
-        if is_on(&*storage)? || state::is_importing(sockets) {
+        if is_on(&*storage)? || self.places.reporter.report().is_importing() {
             return Ok(());
         }
         let has_standby = format!(
@@ -142,7 +142,7 @@ impl Server {
              where backend_type = 'walsender' and datid is null and usename <> '{ROLE}')"
         );
         let is_over = &after(QUERY_TIMEOUT);
-        if Session::connect(sockets, is_over)?.ask(&has_standby, is_over)? == "t" {
+        if Session::connect(server, is_over)?.ask(&has_standby, is_over)? == "t" {
             turn_on(programs, &self.places.files, "an external standby is connected")?;
             self.signal(Signal::HUP);
         }

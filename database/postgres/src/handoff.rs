@@ -12,20 +12,18 @@ use std::sync::Arc;
 use std::{fmt, fs};
 
 use quorate_preload::message::{DIRECTORY, LINK, LOADED, PROBE_VARIABLE};
-use quorate_runtime::state_file;
 
 use crate::hba::AddressLimits;
 use crate::mounted::refusal;
 use crate::storage::Storage;
-use crate::{DATA, PostgresError, Programs, SOCKETS, ServerPaths, chown, datadir, doing, replace};
+use crate::{
+    DATA, PostgresError, Programs, Reporter, SOCKETS, ServerPaths, chown, datadir, doing, replace,
+};
 
 const CERTIFICATE_FILE: &str = "server.pem";
 
-/// The file next to a server's sockets that has the [`fingerprint`] of its certificate.
-pub const FINGERPRINT_FILE: &str = "fingerprint";
-
 /// The files that this module keeps next to a server's sockets.
-pub(crate) const FILES: [&str; 4] = [CERTIFICATE_FILE, FINGERPRINT_FILE, "fingerprint.new", LINK];
+pub(crate) const FILES: [&str; 2] = [CERTIFICATE_FILE, LINK];
 
 /// A certificate for PostgreSQL's clients.
 #[derive(Eq, PartialEq)]
@@ -66,16 +64,10 @@ pub fn socket(sockets: &Path) -> PathBuf {
     sockets.with_file_name(LINK)
 }
 
-/// Returns the fingerprint of the certificate that the server with these `sockets` presents. There
-/// is none for the primary of another region, which cannot be sent a client's socket.
-#[must_use]
-pub fn fingerprint(sockets: &Path) -> Option<String> {
-    fs::read_to_string(sockets.with_file_name(FINGERPRINT_FILE)).ok()
-}
-
-/// Removes what an earlier server with these `sockets` has left.
-pub(crate) fn withdraw(sockets: &Path) {
-    FILES.iter().for_each(|name| _ = fs::remove_file(sockets.with_file_name(name)));
+/// Removes what an earlier server has left.
+pub(crate) fn withdraw(reporter: &Reporter) {
+    reporter.update(|report| report.fingerprint = None);
+    FILES.iter().for_each(|name| _ = fs::remove_file(reporter.sockets().with_file_name(name)));
 }
 
 /// Checks that PostgreSQL loads the library, and has TLS. The dynamic loader only warns of a
@@ -110,7 +102,7 @@ pub fn check(programs: &Programs) -> Result<(), PostgresError> {
 #[derive(Debug)]
 pub(crate) struct Intake {
     programs: Programs,
-    sockets: PathBuf,
+    reporter: Reporter,
     source: Arc<dyn CertificateSource>,
     /// What is in the certificate's file. `None` if the server has the user's own certificate.
     installed: Option<Arc<Certificate>>,
@@ -128,7 +120,7 @@ impl Intake {
         let data = places.files.join(DATA);
         let mut intake = Self {
             programs: programs.clone(),
-            sockets: places.sockets.clone(),
+            reporter: places.reporter.clone(),
             source: Arc::clone(&access.certificate),
             installed: None,
         };
@@ -146,14 +138,14 @@ impl Intake {
 
     /// Returns the settings for the server's command line.
     pub(crate) fn settings(&self) -> Vec<String> {
-        let path = self.sockets.with_file_name(CERTIFICATE_FILE);
+        let path = self.reporter.sockets().with_file_name(CERTIFICATE_FILE);
         let names = ["ssl_cert_file", "ssl_key_file"].iter().filter(|_| self.installed.is_some());
         names.map(|name| format!("{name}={}", path.display())).chain(["ssl=on".into()]).collect()
     }
 
     /// Creates the directory that the server needs in its `unix_socket_directories`.
     pub(crate) fn directory(&self) -> Result<PathBuf, PostgresError> {
-        let directory = self.sockets.join(DIRECTORY);
+        let directory = self.reporter.sockets().join(DIRECTORY);
         let created = self.programs.files().create_directory(&directory, 0o700);
         created.map(|()| directory).map_err(doing("creating the server's socket directory"))
     }
@@ -162,14 +154,14 @@ impl Intake {
     pub(crate) fn open(&self, port: u16) -> Result<(), PostgresError> {
         self.close();
         let target = Path::new(SOCKETS).join(DIRECTORY).join(format!(".s.PGSQL.{port}"));
-        std::os::unix::fs::symlink(target, socket(&self.sockets))
+        std::os::unix::fs::symlink(target, socket(self.reporter.sockets()))
             .map_err(doing("opening the server to clients"))
     }
 
     /// Makes the server decline clients, which then stay with their endpoints. Otherwise it would
     /// send them the error of a server that is shutting down.
     pub(crate) fn close(&self) {
-        let _ = fs::remove_file(socket(&self.sockets));
+        let _ = fs::remove_file(socket(self.reporter.sockets()));
     }
 
     /// Installs the endpoints' certificate if that has changed, and then calls `reload`.
@@ -187,15 +179,12 @@ impl Intake {
         reload: impl FnOnce(),
     ) -> Result<(), PostgresError> {
         let failed = || doing("writing the server's certificate");
-        let published = self.sockets.with_file_name(FINGERPRINT_FILE);
-        let _ = fs::remove_file(&published);
-        let path = self.sockets.with_file_name(CERTIFICATE_FILE);
+        self.reporter.update(|report| report.fingerprint = None);
+        let path = self.reporter.sockets().with_file_name(CERTIFICATE_FILE);
         replace(&path, &certificate.pem, 0o600).map_err(failed())?;
         chown(&path, self.programs.owner())?;
         reload();
-        if let Some(fingerprint) = &certificate.fingerprint {
-            state_file::publish(&published, fingerprint).map_err(failed())?;
-        }
+        self.reporter.update(|report| report.fingerprint.clone_from(&certificate.fingerprint));
         self.installed = Some(certificate);
         Ok(())
     }

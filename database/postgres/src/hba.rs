@@ -4,15 +4,15 @@ use std::path::{Component, Path, PathBuf};
 use std::{fs, io};
 
 use postgres_protocol::escape::escape_literal;
-use quorate_runtime::state_file;
 
-pub use self::migration::AddressLimits;
 use self::migration::{Exposure, Migration};
-pub(crate) use self::syntax::{Configuration, Source};
 use crate::mounted::refusal;
 use crate::sql::Session;
 use crate::storage::Storage;
-use crate::{DATA, PostgresError, Programs, ServerPaths, datadir, doing, store};
+use crate::{DATA, PostgresError, Programs, ServerAddress, ServerPaths, datadir, doing, store};
+
+pub use self::migration::AddressLimits;
+pub(crate) use self::syntax::{Configuration, Source};
 
 mod migration;
 mod rule;
@@ -28,9 +28,6 @@ hostssl replication     all             all                     scram-sha-256
 /// The file in the volume's root that shows that the rules are meant for real client addresses. A
 /// mark within them would be lost when a user replaces the file.
 pub(crate) const MIGRATED: &str = "host-rules-apply";
-
-/// The file next to a primary's sockets that has the changes of the migration, for its supervisor.
-pub(crate) const CHANGES_FILE: &str = "rule-changes";
 
 const MIGRATING: &str = "migrating pg_hba.conf";
 
@@ -172,32 +169,20 @@ pub(crate) fn migrate(
     for change in &changes {
         tracing::warn!(change, "pg_hba.conf migrated");
     }
-    if !changes.is_empty() {
-        // Best effort: they are also logged.
-        let _ =
-            state_file::publish(&places.sockets.with_file_name(CHANGES_FILE), changes.join("\n"));
-    }
+    places.reporter.update(|report| report.hba_changes = changes);
     store(programs, &mount.join(MIGRATED), "")
 }
 
-/// Returns the changes of a migration by the writer with these `sockets`, once.
-#[must_use]
-pub fn take_changes(sockets: &Path) -> Vec<String> {
-    let path = sockets.with_file_name(CHANGES_FILE);
-    let text = fs::read_to_string(&path).ok().filter(|_| fs::remove_file(&path).is_ok());
-    text.unwrap_or_default().lines().map(String::from).collect()
-}
-
-/// Returns what the migration would change for the running server with these `sockets`.
+/// Returns what the migration would change for the running `server`.
 ///
 /// # Errors
 /// The rules cannot be read, or a start would refuse to migrate them.
 pub fn preview(
-    sockets: &Path,
+    server: &ServerAddress,
     remote: Option<&AddressLimits>,
     is_over: &dyn Fn() -> bool,
 ) -> Result<Vec<String>, PostgresError> {
-    let session = Session::connect(sockets, is_over)?;
+    let session = Session::connect(server, is_over)?;
     let source = Running(&|query| session.ask(query, is_over));
     let data = source.path("data_directory")?;
     let mount = data.parent().unwrap_or(&data);

@@ -18,27 +18,28 @@ use quorate_core::id::PageId;
 use quorate_decisions::cutover::Fence;
 use quorate_fs::files::{Files, Gate};
 use quorate_fs::overlay::Snapshot;
-use quorate_fs::pages::PAGES_MAX;
-use quorate_fs::pages::Pages;
+use quorate_fs::pages::{PAGES_MAX, Pages};
 use quorate_fs::tree::Tree;
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
 use self::configuration::{ClusterSettings, Setting};
-pub use self::conninfo::ConnectionString;
-pub use self::cutover::CutoverHost;
 use self::logical::LogicalImport;
 use self::password::SealedPassword;
 use self::source::Source;
-pub use self::source::SourceState;
-pub use self::watch::{ReplayReport, SourceWatch};
 use crate::control::ControlFile;
 use crate::mounted::{OLD, refusal};
 use crate::sql::{MAKE, ROLE, Session};
 use crate::storage::Storage;
 use crate::{
-    DATA, MountedDatabase, PostgresError, USER, datadir, doing, full_pages, overrides, state,
+    DATA, DatabaseIdentity, MountedDatabase, PostgresError, USER, datadir, doing, full_pages,
+    overrides,
 };
+
+pub use self::conninfo::ConnectionString;
+pub use self::cutover::CutoverHost;
+pub use self::source::SourceState;
+pub use self::watch::{ReplayReport, SourceWatch};
 
 pub(crate) mod access;
 mod comparison;
@@ -336,8 +337,8 @@ impl ImportRecord {
         database: &MountedDatabase,
         is_over: &dyn Fn() -> bool,
     ) -> Result<(), PostgresError> {
-        let sockets = &database.places.sockets;
-        let session = Session::connect(sockets, is_over)?;
+        let server = &database.places.address();
+        let session = Session::connect(server, is_over)?;
         session.ask("select pg_promote(true, 600) where pg_is_in_recovery()", is_over)?;
         self.unsubscribe(database, is_over)?;
         for (role, create) in [(ROLE, MAKE), (USER, "create role postgres superuser login")] {
@@ -351,9 +352,11 @@ impl ImportRecord {
             && let Ok(password) =
                 quorate_runtime::user_file::read_password(&database.places.password)
         {
-            crate::internal_role::set_password(sockets, &password)?;
+            crate::internal_role::set_password(server, &password)?;
         }
-        state::save_database(sockets, database.programs()?.major(), self.system, None);
+        let major = database.programs()?.major();
+        let own = DatabaseIdentity { major, system: self.system, import_role: None };
+        database.places.reporter.update(|report| report.database = Some(own));
         configuration::dismiss(database)?;
         session.ask("select pg_reload_conf()", is_over)?;
         let notes = [self.notes.clone(), self.final_notes(database, is_over)?].concat();
@@ -389,7 +392,7 @@ impl ImportRecord {
              where error is not null and name <> all('{{{}}}')",
             Vec::from_iter(overrides::names()).join(",")
         );
-        let session = Session::connect(&database.places.sockets, is_over)?;
+        let session = Session::connect(&database.places.address(), is_over)?;
         notes.extend((session.ask(IS_READ_ONLY, is_over)? == "t").then(|| {
             "default_transaction_read_only is on, as on the source. Reset it to allow writes".into()
         }));

@@ -4,9 +4,6 @@
 //! a capacity, and applies that to the caches and to a cgroup. Only PostgreSQL is in that cgroup:
 //! throttling the file system with its clients would stall every commit and the writer's heartbeat.
 
-use std::fs;
-use std::path::Path;
-
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::cgroup::Cgroup;
@@ -22,20 +19,11 @@ mod scaler;
 mod settings;
 mod size;
 
-/// The file next to a server's socket directory that has its [`InstanceStatus`].
-pub const STATUS_FILE: &str = "instance";
-
-/// The file next to it with the bytes that the database occupies in one copy of the volume. It
-/// outlasts a pause.
-pub const STORED_FILE: &str = "stored";
-
-/// The same with the size of the server's mirror.
-pub const MIRRORED_FILE: &str = "mirrored";
-
-/// The file next to it that tells the next server that this one has run out of memory.
+/// The file next to a server's sockets that tells the next server that this one has run out of
+/// memory.
 pub(crate) const KILLED_FILE: &str = "out-of-memory";
 
-/// What a running server publishes if it has a size, or was started with one.
+/// What a running server reports if it has a size, or was started with one.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub struct InstanceStatus {
     /// The configured size. Without one, the server has the whole machine.
@@ -54,22 +42,4 @@ pub struct InstanceStatus {
     pub needs_restart: bool,
     /// Why the size does not apply as configured, if so.
     pub problem: Option<String>,
-}
-
-impl InstanceStatus {
-    /// Reads the status of the server with the socket directory `sockets`.
-    #[must_use]
-    pub fn load(sockets: &Path) -> Option<Self> {
-        serde_json::from_slice(&fs::read(sockets.with_file_name(STATUS_FILE)).ok()?).ok()
-    }
-
-    pub(crate) fn withdraw(sockets: &Path) {
-        let _ = fs::remove_file(sockets.with_file_name(STATUS_FILE));
-    }
-}
-
-/// Returns the size in the [`STORED_FILE`] or [`MIRRORED_FILE`] of the server with these `sockets`.
-#[must_use]
-pub fn published_bytes(sockets: &Path, file: &str) -> Option<u64> {
-    fs::read_to_string(sockets.with_file_name(file)).ok()?.parse().ok()
 }

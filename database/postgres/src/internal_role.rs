@@ -10,7 +10,9 @@ use std::path::{Path, PathBuf};
 use crate::file_access::LineEdit;
 use crate::offline::Offline;
 use crate::sql::{MAKE, Session};
-use crate::{PORT, PostgresError, Programs, USER, datadir, doing, prepend, put, socket};
+use crate::{
+    PORT, PostgresError, Programs, ServerAddress, USER, datadir, doing, prepend, put, socket,
+};
 
 pub use crate::sql::ROLE;
 
@@ -112,21 +114,13 @@ pub(super) fn make_address(
     Ok(own)
 }
 
-/// Runs SQL on the server whose sockets are in `sockets`. Returns a line for each row, with `|`
+/// Runs SQL on `server`. Returns a line for each row, with `|`
 /// between its columns.
 ///
 /// # Errors
 /// [`PostgresError::Io`] with the server's message and SQLSTATE.
-pub fn query(sockets: &Path, statement: &str) -> Result<String, PostgresError> {
-    query_while(sockets, statement, &|| false)
-}
-
-/// Another name for [`query`], which needs no programs.
-///
-/// # Errors
-/// As [`query`].
-pub fn ask(_: &Programs, sockets: &Path, question: &str) -> Result<String, PostgresError> {
-    query(sockets, question)
+pub fn query(server: &ServerAddress, statement: &str) -> Result<String, PostgresError> {
+    query_while(server, statement, &|| false)
 }
 
 /// Runs SQL as [`query`] does, but returns [`PostgresError::Ended`] once `is_over`.
@@ -134,11 +128,11 @@ pub fn ask(_: &Programs, sockets: &Path, question: &str) -> Result<String, Postg
 /// # Errors
 /// As [`query`].
 pub fn query_while(
-    sockets: &Path,
+    server: &ServerAddress,
     statement: &str,
     is_over: &dyn Fn() -> bool,
 ) -> Result<String, PostgresError> {
-    Session::connect(sockets, is_over)?.ask(statement, is_over)
+    Session::connect(server, is_over)?.ask(statement, is_over)
 }
 
 /// Runs SQL as [`query_while`] does, in a session that fails to start if those of clients do.
@@ -146,19 +140,19 @@ pub fn query_while(
 /// # Errors
 /// As [`query`].
 pub fn probe(
-    sockets: &Path,
+    server: &ServerAddress,
     statement: &str,
     is_over: &dyn Fn() -> bool,
 ) -> Result<String, PostgresError> {
-    Session::probe(sockets, is_over)?.ask(statement, is_over)
+    Session::probe(server, is_over)?.ask(statement, is_over)
 }
 
 /// Sets the password of the database's first user. Only its SCRAM verifier is sent to the server.
 ///
 /// # Errors
 /// As [`query`].
-pub fn set_password(sockets: &Path, password: &str) -> Result<(), PostgresError> {
+pub fn set_password(server: &ServerAddress, password: &str) -> Result<(), PostgresError> {
     // A verifier consists of base64, `$` and `:`, so it needs no quoting.
     let verifier = postgres_protocol::password::scram_sha_256(password.as_bytes());
-    query(sockets, &format!("alter role {USER} password '{verifier}'")).map(drop)
+    query(server, &format!("alter role {USER} password '{verifier}'")).map(drop)
 }

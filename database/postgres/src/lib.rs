@@ -47,8 +47,8 @@ mod programs;
 pub mod psql;
 pub mod recovery_budget;
 pub mod replica;
-pub mod replica_refusal;
 pub mod replication_settings;
+mod report;
 pub mod requirements;
 pub mod restore_points;
 mod server;
@@ -58,7 +58,6 @@ pub mod shutdown;
 mod side_server;
 pub mod sort_versions;
 mod sql;
-pub mod state;
 mod storage;
 pub mod temporary;
 pub mod text_order;
@@ -79,19 +78,17 @@ pub use history::{handled_backtrack, raise_high_water};
 pub use host::{READY, SERVER_POLL, chown, progress, signal};
 use host::{prepend, put, replace, store};
 pub use mounted::MountedDatabase;
-pub use paths::{
-    CONTROL_SOCKET, DATA, PORT, REGION_FILE, REGION_SOCKET, SOCKETS, ServerPaths, socket,
-};
+pub use paths::{CONTROL_SOCKET, DATA, PORT, REGION_SOCKET, SOCKETS, ServerPaths, socket};
 use paths::{PROCESS, STANDBY};
 pub use primary::Launch;
 pub use programs::Programs;
 pub use replica::primary_watch::PrimaryReport;
+pub use report::{DatabaseIdentity, Reporter, ServerReport, ServerView, State};
 pub use restore_points::ambiguity::{Ambiguity, ambiguity};
 pub use restore_points::coverage::point_covers;
 pub use restore_points::last_seen::{load_last_seen, store_last_seen};
 pub use server::Server;
-pub use sql::session_options;
-pub use state::{State, expect, explain, explanation};
+pub use sql::ServerAddress;
 pub use working_set::primary::PrimaryWorkingSet;
 
 /// The name of the database superuser. The server also runs as this operating system user if this

@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use crate::{Reporter, ServerAddress};
+
 /// The data directory in the mounted volume.
 pub const DATA: &str = "data";
 
@@ -14,9 +16,6 @@ pub const CONTROL_SOCKET: &str = "control";
 /// The socket next to it at which the active writer accepts changes of its regions.
 pub const REGION_SOCKET: &str = "region-control";
 
-/// The file next to it in which the active writer publishes the status of its region.
-pub const REGION_FILE: &str = "region";
-
 /// The file in which a server records its pid and status.
 pub(crate) const PROCESS: &str = "postmaster.pid";
 
@@ -28,12 +27,12 @@ pub(crate) const STANDBY: &str = "standby.signal";
 pub const PORT: u16 = 5432;
 
 /// The paths that a server uses.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug)]
 pub struct ServerPaths {
     /// Where the volume is mounted.
     pub files: PathBuf,
-    /// The directory of the server's socket.
-    pub sockets: PathBuf,
+    /// The server's report, with the directory of its sockets.
+    pub reporter: Reporter,
     /// The server's log file.
     pub log: PathBuf,
     /// The file with the superuser password for a new database.
@@ -44,7 +43,19 @@ impl ServerPaths {
     /// Returns the server's socket.
     #[must_use]
     pub fn socket(&self) -> PathBuf {
-        socket(&self.sockets)
+        socket(self.sockets())
+    }
+
+    /// Returns the directory of that socket.
+    #[must_use]
+    pub fn sockets(&self) -> &Path {
+        self.reporter.sockets()
+    }
+
+    /// Returns how Quorate's sessions reach the server now.
+    #[must_use]
+    pub fn address(&self) -> ServerAddress {
+        self.reporter.address()
     }
 }
 

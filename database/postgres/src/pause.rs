@@ -5,20 +5,19 @@
 //! with one byte. One thread both grants holds and decides to pause, so a client with a granted
 //! hold never meets a server that is shutting down for a pause.
 
+use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use std::{fs, io};
 
 use nix::poll::{PollFd, PollFlags, PollTimeout};
-use quorate_runtime::state_file;
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, RecvFlags, SocketAddrUnix, SocketFlags, SocketType};
 use serde::{Deserialize, Serialize};
 
+use crate::{PostgresError, SERVER_POLL, ServerView, doing};
+
 pub use self::pauser::Pauser;
-use crate::{PostgresError, SERVER_POLL, State, doing};
 
 mod idleness;
 mod pauser;
@@ -26,10 +25,7 @@ mod pauser;
 /// The socket next to a primary's socket directory, at which its writer accepts holds.
 pub const HOLD_SOCKET: &str = "hold";
 
-/// The file next to it that has the [`PauseState`]. A writer that never pauses has none.
-pub const STATE_FILE: &str = "pause";
-
-/// What a writer that may pause publishes.
+/// What a writer that may pause reports.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct PauseState {
     /// The configured idle time.
@@ -38,30 +34,6 @@ pub struct PauseState {
     pub is_paused: bool,
     /// How often this writer has paused since it opened the volume.
     pub pauses: u64,
-}
-
-impl PauseState {
-    /// Reads the state of the writer with the socket directory `sockets`, if it may pause.
-    #[must_use]
-    pub fn load(sockets: &Path) -> Option<Self> {
-        serde_json::from_slice(&fs::read(sockets.with_file_name(STATE_FILE)).ok()?).ok()
-    }
-
-    fn publish(self, sockets: &Path) -> io::Result<()> {
-        let path = sockets.with_file_name(STATE_FILE);
-        state_file::publish(&path, serde_json::to_vec(&self)?)
-    }
-
-    /// Removes the state, so that the server counts as stopped and not as paused.
-    pub fn withdraw(sockets: &Path) {
-        let _ = fs::remove_file(sockets.with_file_name(STATE_FILE));
-    }
-}
-
-/// Returns whether the primary with the socket directory `sockets` is paused.
-#[must_use]
-pub fn is_paused(sockets: &Path) -> bool {
-    PauseState::load(sockets).is_some_and(|state| state.is_paused)
 }
 
 /// A request to keep a primary running, which lasts until this is dropped.
@@ -84,8 +56,9 @@ pub enum HoldStatus {
 
 impl Hold {
     /// Requests a hold, without waiting. Returns `None` if the writer never pauses.
-    pub fn request(sockets: &Path) -> io::Result<Option<Self>> {
-        if PauseState::load(sockets).is_none() {
+    pub fn request(primary: &ServerView) -> io::Result<Option<Self>> {
+        let ServerView { sockets, report } = primary;
+        if report.pause.is_none() {
             return Ok(None);
         }
         let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
@@ -95,13 +68,14 @@ impl Hold {
         Ok(Some(Self { socket, is_granted: AtomicBool::new(false) }))
     }
 
-    /// Resumes the primary if it is paused, and waits for the hold until `is_over`.
+    /// Resumes the primary if it is paused, and waits for the hold until `is_over`. The hold is
+    /// also granted if the server fails to start.
     pub fn acquire(
-        sockets: &Path,
+        primary: &ServerView,
         is_over: &dyn Fn() -> bool,
     ) -> Result<Option<Self>, PostgresError> {
         let failed = doing("resuming the primary");
-        let hold = match Self::request(sockets) {
+        let hold = match Self::request(primary) {
             Ok(Some(hold)) => hold,
             other => return other.map_err(failed),
         };
@@ -109,10 +83,7 @@ impl Hold {
             match hold.wait(SERVER_POLL) {
                 HoldStatus::Pending if is_over() => return Err(PostgresError::Ended),
                 HoldStatus::Pending => {}
-                HoldStatus::Granted if State::load(sockets).is_some_and(|it| it.is_open) => {
-                    return Ok(Some(hold));
-                }
-                HoldStatus::Granted => return Err(failed(io::Error::other("it does not start"))),
+                HoldStatus::Granted => return Ok(Some(hold)),
                 HoldStatus::Lost => return Err(failed(io::Error::other("its writer was lost"))),
             }
         }

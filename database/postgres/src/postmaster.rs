@@ -53,7 +53,7 @@ pub fn lockout(server: &Server) -> Option<&'static str> {
         |line: &str| line.contains("/dev/shm/PostgreSQL.") && line.ends_with("(deleted)");
     if is_stopping(&places.files.join(DATA)) {
         Some("another process has asked it to shut down")
-    } else if matches!(socket(&places.sockets).try_exists(), Ok(false)) {
+    } else if matches!(socket(places.sockets()).try_exists(), Ok(false)) {
         Some("its socket has been removed")
     } else {
         maps.lines().any(is_removed).then_some("its shared memory has been removed")

@@ -1,7 +1,7 @@
 //! Starts a primary: recovery, promotion, and opening it to clients.
 
 use std::sync::Arc;
-use std::{fs, thread};
+use std::thread;
 
 use quorate_fs::files::Files;
 use quorate_fs::pages::Pages;
@@ -21,9 +21,9 @@ use crate::server::{self, Spawn};
 use crate::sort_versions::SortVersions;
 use crate::storage::Storage;
 use crate::{
-    DATA, MountedDatabase, PORT, PostgresError, Programs, READY, SERVER_POLL, STANDBY, Server,
-    ServerPaths, activity, datadir, hba, internal_role, orphans, prefetch, put,
-    replication_settings, state, text_order, timelines,
+    DATA, DatabaseIdentity, MountedDatabase, PORT, PostgresError, Programs, READY, SERVER_POLL,
+    STANDBY, Server, ServerPaths, activity, datadir, hba, internal_role, orphans, prefetch, put,
+    replication_settings, text_order, timelines,
 };
 
 /// How a primary is started.
@@ -137,7 +137,7 @@ impl Server {
         };
         let base_backup_gate = files.install(BaseBackupGate::new(programs, places));
         let run = |launch: &Launch| {
-            activity::publish_during(&places.sockets, progress, || {
+            activity::publish_during(&places.reporter, progress, || {
                 Self::run(programs, places, files, launch, is_over)
             })
         };
@@ -161,7 +161,7 @@ impl Server {
         launch: &Launch,
         is_over: &dyn Fn() -> bool,
     ) -> Result<Self, PostgresError> {
-        server::claim(programs, &places.sockets, launch.epoch)?;
+        server::claim(programs, &places.reporter, launch.epoch)?;
         orphans::end()?;
         files.take_fault();
         let database = MountedDatabase::new(programs, places, files);
@@ -171,10 +171,12 @@ impl Server {
         let (import_role, standby) =
             import.as_ref().map_or(Ok((None, None)), |import| import.prepare(&database))?;
         let system = ControlFile::read(&**files)?.system;
-        state::save_database(&places.sockets, programs.major(), system, import_role);
-        // Only commands read it, and they also look in the usual places.
-        let used = programs.directory().as_os_str().as_encoded_bytes();
-        let _ = fs::write(places.sockets.with_file_name(state::PROGRAMS), used);
+        let import_role = import_role.map(Into::into);
+        places.reporter.update(|report| {
+            report.database =
+                Some(DatabaseIdentity { major: programs.major(), system, import_role });
+            report.programs = programs.directory().display().to_string();
+        });
         if datadir::has_standard_pages(&**files) {
             files.expect_standard_pages();
         }
@@ -190,7 +192,7 @@ impl Server {
         let offline = Offline { programs, places, data, storage, begin_recovery, is_over };
         let startup = Startup { offline: &offline, files, launch };
         let versions = SortVersions::installed(programs);
-        versions.publish(&places.sockets);
+        places.reporter.update(|report| report.versions = Some(versions.clone()));
         text_order::prepare(programs, places, storage, &versions)?;
         let checked = |mut server: Self| {
             server.order_watch = text_order::check(programs, places, storage, &versions);

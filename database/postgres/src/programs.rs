@@ -11,7 +11,7 @@ use nix::unistd::{User, geteuid};
 use quorate_fs::tree::Ownership;
 
 use crate::file_access::FileAccess;
-use crate::{PostgresError, USER, doing, state};
+use crate::{PostgresError, ServerReport, USER, doing};
 
 /// The environment variable that names the directory of the programs for a new database.
 const BIN: &str = "QUORATE_POSTGRES_BIN";
@@ -164,16 +164,15 @@ impl Programs {
         Ok(Self { directory, version, user, names, home, setpriv: setpriv(), is_untrusted: false })
     }
 
-    /// Finds the binaries that match the version of the server whose sockets are in `sockets`, if
+    /// Finds the binaries that match the version of the server of `report`, if
     /// that version is known.
     ///
     /// # Errors
     /// [`PostgresError`] says what is missing.
-    pub fn of_server(sockets: &Path) -> Result<Self, PostgresError> {
+    pub fn of_server(report: &ServerReport) -> Result<Self, PostgresError> {
         let programs = Self::find()?;
-        let used = fs::read_to_string(sockets.with_file_name(state::PROGRAMS)).unwrap_or_default();
-        match state::major_version(sockets) {
-            Some(major) => programs.of_version(&major.to_string(), Path::new(&used)),
+        match report.major() {
+            Some(major) => programs.of_version(&major.to_string(), Path::new(&report.programs)),
             None => Ok(programs),
         }
     }
@@ -228,7 +227,9 @@ impl Programs {
         }
     }
 
-    pub(super) fn directory(&self) -> &Path {
+    /// Returns the directory that has them.
+    #[must_use]
+    pub fn directory(&self) -> &Path {
         &self.directory
     }
 

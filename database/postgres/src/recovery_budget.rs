@@ -5,7 +5,6 @@
 //! change a hundred times as many. This restores the limit: half of `max_wal_size`, in pages.
 
 use std::collections::HashMap;
-use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Duration;
@@ -15,7 +14,7 @@ use crate::sql::Session;
 use crate::storage::Storage;
 use crate::wal::{Position, WalReader};
 use crate::wal_blocks::Block;
-use crate::{PostgresError, Programs, Server};
+use crate::{PostgresError, Programs, Server, ServerAddress};
 
 const POLL: Duration = Duration::from_secs(1);
 
@@ -34,13 +33,13 @@ const BUDGET_QUERY: &str = "select pg_size_bytes(current_setting('max_wal_size')
 /// Enforces the budget in the background, until `server` is dropped.
 pub fn enforce(server: &mut Server, programs: &Programs) {
     let running = Arc::downgrade(server.budget.insert(Arc::default()));
-    let (storage, sockets) = (Weak::clone(&server.storage), server.places.sockets.clone());
+    let (storage, reporter) = (Weak::clone(&server.storage), server.places.reporter.clone());
     let mut changed = ChangedPages::new(programs.major());
     let _ = thread::Builder::new().name("recovery-budget".into()).spawn(move || {
         let is_over = || running.strong_count() == 0;
         let mut failures = 0_u32;
         while !is_over() {
-            if let Err(error) = changed.check(&storage, &sockets, &is_over) {
+            if let Err(error) = changed.check(&storage, &reporter.address(), &is_over) {
                 failures = failures.saturating_add(1);
                 if failures == WARNING_FAILURES {
                     tracing::warn!(%error, "cannot request checkpoints; a failover may be slow");
@@ -74,11 +73,11 @@ impl ChangedPages {
     fn check(
         &mut self,
         storage: &Weak<dyn Storage>,
-        sockets: &Path,
+        server: &ServerAddress,
         is_over: &dyn Fn() -> bool,
     ) -> Result<(), PostgresError> {
         while self.exceeds_budget(&*storage.upgrade().ok_or(PostgresError::Ended)?, is_over)? {
-            let session = Session::connect(sockets, is_over)?;
+            let session = Session::connect(server, is_over)?;
             let budget = session.ask(BUDGET_QUERY, is_over)?.parse().unwrap_or(PAGES_MAX);
             self.budget = budget.clamp(PAGES_MIN, PAGES_MAX);
             if self.pages.len() > self.budget {

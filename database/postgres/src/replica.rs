@@ -14,14 +14,12 @@ use quorate_fs::files::Files;
 use quorate_fs::pages::Pages;
 use quorate_runtime::clock::Timestamp;
 use quorate_runtime::stall::StallTimer;
-use quorate_runtime::state_file;
+use serde::{Deserialize, Serialize};
 
 use self::configuration::ReplicaFiles;
 use self::monitor::{Monitor, Sample};
 use self::primary_watch::{PrimaryReport, PrimaryWatch};
 use self::waiting::Diagnosis;
-pub(crate) use self::waiting::WAITING_FILE;
-pub use self::waiting::Waiting;
 use crate::control::ControlFile;
 use crate::file_access::FileAccess;
 use crate::guard::NoLastingState;
@@ -36,10 +34,12 @@ use crate::sql::Session;
 use crate::storage::Storage;
 use crate::wal::{self, Position};
 use crate::{
-    DATA, PORT, PROCESS, PostgresError, Programs, READY, SERVER_POLL, STANDBY, Server, ServerPaths,
-    State, activity, datadir, doing, hba, internal_role, orphans, prefetch, put,
-    replication_settings, state,
+    DATA, DatabaseIdentity, PORT, PROCESS, PostgresError, Programs, READY, SERVER_POLL, STANDBY,
+    Server, ServerAddress, ServerPaths, ServerView, activity, datadir, doing, hba, internal_role,
+    orphans, prefetch, put, replication_settings,
 };
+
+pub use self::waiting::Waiting;
 
 mod configuration;
 mod monitor;
@@ -73,7 +73,7 @@ fn configured() -> String {
 }
 
 /// The replication lag of a read replica.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Lag {
     /// Whether the replica is streaming WAL.
     pub is_following: bool,
@@ -86,22 +86,7 @@ pub struct Lag {
 }
 
 impl Lag {
-    /// Reads the lag of the replica whose sockets are in `directory`, or `None` if none is
-    /// recorded.
-    #[must_use]
-    pub fn load(directory: &Path) -> Option<Self> {
-        Self::parse(&fs::read_to_string(directory.with_file_name("lag")).ok()?)
-    }
-
-    /// Publishes the lag in `directory`, where the endpoint reads it.
-    pub fn save(self, directory: &Path) -> std::io::Result<()> {
-        let Self { is_following, bytes, milliseconds, applied } = self;
-        let is_following = u8::from(is_following);
-        let text = format!("{is_following}|{bytes}|{milliseconds}|{applied}");
-        state_file::publish(&directory.with_file_name("lag"), text)
-    }
-
-    /// Parses the first columns of the monitor's query, or a published lag.
+    /// Parses the first columns of the monitor's query.
     fn parse(row: &str) -> Option<Self> {
         let mut columns = row.trim().split('|');
         let is_following = columns.next()? == "1";
@@ -134,9 +119,7 @@ pub struct ReadReplica {
     server: Server,
     _gate: Arc<NoLastingState>,
     _memory: Option<Arc<MemoryShare>>,
-    leader: Upstream,
-    /// The lag that was last published.
-    published: Option<Lag>,
+    leader: ServerView,
 }
 
 /// How a replica is started.
@@ -212,47 +195,32 @@ fn quoted(value: &str) -> String {
     format!("'{}'", value.replace('\\', "\\\\").replace('\'', "\\'"))
 }
 
-/// The primary that a read replica follows.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Upstream {
-    /// The directory of its socket.
-    pub sockets: PathBuf,
-    /// The epoch in which it is the active writer.
-    pub epoch: u64,
+/// Points the replica whose sockets are in `sockets` at `primary`.
+///
+/// The replica connects through a symlink, which can be changed while it runs. The target is unique
+/// to the epoch, because a primary of another epoch may have a different WAL history.
+fn point_at(primary: &ServerView, sockets: &Path) -> Result<PathBuf, PostgresError> {
+    let (link, new) = (sockets.with_file_name(LEADER), sockets.with_file_name("leader.new"));
+    let _ = fs::remove_file(&new);
+    std::os::unix::fs::symlink(internal_role::address(&primary.sockets, primary.epoch()), &new)
+        .and_then(|()| fs::rename(new, &link))
+        .map_err(doing("linking the replica to the primary's socket"))?;
+    Ok(link)
 }
 
-impl Upstream {
-    /// Points the replica whose sockets are in `sockets` at this primary.
-    ///
-    /// The replica connects through a symlink, which can be changed while it runs. The target is
-    /// unique to the epoch, because a primary of another epoch may have a different WAL history.
-    fn point(&self, sockets: &Path) -> Result<PathBuf, PostgresError> {
-        let (link, new) = (sockets.with_file_name(LEADER), sockets.with_file_name("leader.new"));
-        let _ = fs::remove_file(&new);
-        std::os::unix::fs::symlink(internal_role::address(&self.sockets, self.epoch), &new)
-            .and_then(|()| fs::rename(new, &link))
-            .map_err(doing("linking the replica to the primary's socket"))?;
-        Ok(link)
-    }
-}
-
-/// Prepares the primary, so that a replica can start from a snapshot taken now with little WAL to
-/// recover. `sockets` is the primary's socket directory. Stops waiting once `is_over` returns true.
+/// Prepares the `primary`, so that a replica can start from a snapshot taken now with little WAL to
+/// recover. Stops waiting once `is_over` returns true.
 ///
 /// # Errors
 /// Returns [`PostgresError`] if the primary cannot be queried.
-pub fn prepare(
-    _programs: &Programs,
-    sockets: &Path,
-    is_over: &dyn Fn() -> bool,
-) -> Result<(), PostgresError> {
+pub fn prepare(primary: &ServerAddress, is_over: &dyn Fn() -> bool) -> Result<(), PostgresError> {
     // After a recovery, a replica's consistency point is known only after a checkpoint.
     let is_ready = format!(
         "select min_recovery_end_lsn = '0/0' and pg_wal_lsn_diff(pg_current_wal_lsn(), redo_lsn) \
          < {RECOVERY_BYTES_MAX} from pg_control_checkpoint(), pg_control_recovery()"
     );
-    if internal_role::query_while(sockets, &is_ready, is_over)? != "t" {
-        internal_role::query_while(sockets, "checkpoint", is_over)?;
+    if internal_role::query_while(primary, &is_ready, is_over)? != "t" {
+        internal_role::query_while(primary, "checkpoint", is_over)?;
     }
     Ok(())
 }
@@ -269,7 +237,7 @@ impl ReadReplica {
         programs: &Programs,
         places: &ServerPaths,
         files: &Arc<Files<P>>,
-        leader: Upstream,
+        leader: ServerView,
         name: &str,
         is_over: &dyn Fn() -> bool,
     ) -> Result<Self, PostgresError> {
@@ -284,24 +252,24 @@ impl ReadReplica {
         programs: &Programs,
         places: &ServerPaths,
         files: &Arc<Files<P>>,
-        leader: Upstream,
+        leader: ServerView,
         options: &ReplicaOptions,
         is_over: &dyn Fn() -> bool,
     ) -> Result<Self, PostgresError> {
-        let epoch = leader.epoch;
-        server::claim(programs, &places.sockets, epoch)?;
-        // An earlier replica's may belong to another history.
-        let _ = fs::remove_file(places.sockets.with_file_name("lag"));
+        let (epoch, reporter) = (leader.epoch(), &places.reporter);
+        server::claim(programs, reporter, epoch)?;
         let programs = &datadir::programs_for(programs, &**files)?;
         let system = ControlFile::read(&**files)?.system;
-        state::save_database(&places.sockets, programs.major(), system, None);
-        SortVersions::installed(programs).publish(&places.sockets);
+        let database = DatabaseIdentity { major: programs.major(), system, import_role: None };
+        let versions = SortVersions::installed(programs);
+        reporter.update(|report| {
+            report.database = Some(database);
+            report.versions = Some(versions);
+        });
         if let Some(cluster) = &options.cluster {
-            sort_versions::check_replica(&places.sockets, &leader.sockets, cluster)
+            sort_versions::check_replica(&reporter.report(), &leader.report, cluster)
                 .map_err(|cause| refusal("cannot start the replica", cause))?;
         }
-        let upstream = leader.sockets.clone();
-        let is_over = &|| is_over() || state::is_replaced(&places.sockets, &upstream);
         let has_old_rules = options.access.is_some() && !files.exists(hba::MIGRATED);
         if has_old_rules || !has_checkpoint(&**files)? {
             return Err(PostgresError::Early);
@@ -317,7 +285,7 @@ impl ReadReplica {
             datadir::size_memory(programs, &places.files, &**files, settings)?;
         }
         let mut settings = options.settings.clone();
-        let link = leader.point(&places.sockets)?;
+        let link = point_at(&leader, places.sockets())?;
         settings.push(format!(
             "primary_conninfo=host={} port={PORT} user={} application_name={} options={}",
             quoted(&options.relay.as_ref().unwrap_or(&link).to_string_lossy()),
@@ -326,7 +294,7 @@ impl ReadReplica {
             quoted(if programs.major() >= 14 { "-c idle_session_timeout=0" } else { "" }),
         ));
         let _gate = files.install(NoLastingState);
-        Waiting::Replay.publish(&places.sockets);
+        Waiting::Replay.publish(reporter);
         let mut diagnosis = Diagnosis::new(programs.major(), &leader, &options.name);
         let (port, access) = (options.port, options.access.as_ref());
         let has_size = options.size.is_some();
@@ -339,23 +307,15 @@ impl ReadReplica {
             if is_ready() {
                 return Ok(Progress::Done);
             }
-            Ok(diagnosis.poll(&places.sockets, &|| is_over() || is_ready()))
+            Ok(diagnosis.poll(reporter, &|| is_over() || is_ready()))
         })?;
-        Waiting::Replay.publish(&places.sockets);
+        Waiting::Replay.publish(reporter);
         let storage = Arc::<Files<P>>::downgrade(files);
         let own = ReplicaFiles { programs: programs.clone(), mount: places.files.clone(), storage };
         let primary_watch = PrimaryWatch::start(&server, &options.name, own)
             .map_err(doing("watching the primary"))?;
-        let mut follower = Self {
-            primary_watch,
-            monitor: None,
-            is_open: false,
-            server,
-            _gate,
-            _memory,
-            leader,
-            published: None,
-        };
+        let mut follower =
+            Self { primary_watch, monitor: None, is_open: false, server, _gate, _memory, leader };
         // Do most of the catching up before any client waits for it.
         follower.catch_up(files, is_over)?;
         Ok(follower)
@@ -372,8 +332,8 @@ impl ReadReplica {
         is_over: &dyn Fn() -> bool,
     ) -> Result<(), PostgresError> {
         self.catch_up(files, is_over)?;
-        self.monitor = Some(Monitor::start(&self.server.places.sockets)?);
-        Waiting::clear(&self.server.places.sockets);
+        self.monitor = Some(Monitor::start(self.server.places.address())?);
+        self.server.places.reporter.update(|report| report.waiting = None);
         self.reopen()?;
         // Warm the cache last, because that delays other reads.
         prefetch::warm(Arc::downgrade(files));
@@ -388,8 +348,8 @@ impl ReadReplica {
         let Self { server, leader, .. } = self;
         // A WAL message follows everything committed so far, and is sent at once.
         let end = "select pg_logical_emit_message(true, 'quorate', '')";
-        let end = Position::parse(&internal_role::query_while(&leader.sockets, end, is_over)?);
-        let session = Session::connect(&server.places.sockets, is_over)?;
+        let end = Position::parse(&internal_role::query_while(&leader.address(), end, is_over)?);
+        let session = Session::connect(&server.places.address(), is_over)?;
         wait(server, files, is_over, &mut || {
             let replayed =
                 Position::parse(&session.ask("select pg_last_wal_replay_lsn()", is_over)?);
@@ -418,7 +378,7 @@ impl ReadReplica {
 
     /// Returns the primary that it follows.
     #[must_use]
-    pub const fn leader(&self) -> &Upstream {
+    pub const fn leader(&self) -> &ServerView {
         &self.leader
     }
 
@@ -432,15 +392,15 @@ impl ReadReplica {
             return Ok(());
         }
         self.server.epoch = epoch;
-        State { epoch, is_open: self.is_open }.save(&self.server.places.sockets)
+        self.server.places.reporter.join(epoch, self.is_open)
     }
 
     /// Switches to another primary, which must have all WAL that the previous one sent.
     ///
     /// # Errors
     /// Returns [`PostgresError::Io`] if the link to the primary cannot be replaced.
-    pub fn follow(&mut self, leader: Upstream) -> Result<(), PostgresError> {
-        leader.point(&self.server.places.sockets)?;
+    pub fn follow(&mut self, leader: ServerView) -> Result<(), PostgresError> {
+        point_at(&leader, self.server.places.sockets())?;
         self.leader = leader;
         // A frozen or partitioned primary would hold the WAL receiver for a minute.
         orphans::terminate(self.server.pid(), orphans::WAL_RECEIVER);
@@ -451,8 +411,8 @@ impl ReadReplica {
     /// with new ones. Stops waiting for either once `is_over` returns true.
     pub fn is_configured_alike(&self, is_over: &dyn Fn() -> bool) -> bool {
         let question = configured();
-        let ask = |sockets| internal_role::query_while(sockets, &question, is_over).ok();
-        let (own, other) = (ask(&self.server.places.sockets), ask(&self.leader.sockets));
+        let ask = |server| internal_role::query_while(&server, &question, is_over).ok();
+        let (own, other) = (ask(self.server.places.address()), ask(self.leader.address()));
         // An unresponsive server is detected elsewhere.
         own.is_none() || other.is_none() || own == other
     }
@@ -476,11 +436,7 @@ impl ReadReplica {
     pub fn publish_lag(&mut self, is_refused: bool) -> Lag {
         let (Sample { mut lag, .. }, age) = self.sample();
         lag.is_following &= age < LAG_AGE_MAX && !is_refused;
-        if self.published != Some(lag) {
-            // Best effort: a full disk here is no reason to stop a server.
-            let _ = lag.save(&self.server.places.sockets);
-            self.published = Some(lag);
-        }
+        self.server.places.reporter.update(|report| report.lag = Some(lag));
         lag
     }
 
@@ -578,14 +534,14 @@ fn wait<P: Pages>(
     poll: &mut dyn FnMut() -> Result<Progress, PostgresError>,
 ) -> Result<(), PostgresError> {
     let mut stall = StallTimer::new(STALL_MAX);
-    let sockets = server.places.sockets.clone();
+    let reporter = server.places.reporter.clone();
     let position = AtomicU64::new(0);
     let reading = activity::reading("starting a replica");
     let progress = || match position.load(Ordering::Relaxed) {
         0 => reading(),
         replayed => format!("{}, WAL replayed to {}", reading(), Position(replayed)),
     };
-    activity::publish_during(&sockets, progress, || {
+    activity::publish_during(&reporter, progress, || {
         loop {
             server.check_running()?;
             if is_over() {

@@ -83,7 +83,7 @@ pub(super) fn detach_subscriptions(
     }
     let detach = "set lock_timeout = '1s'; \
                   update pg_subscription set subenabled = false, subslotname = null";
-    match internal_role::query_while(&places.sockets, detach, &|| storage.failure().is_some()) {
+    match internal_role::query_while(&places.address(), detach, &|| storage.failure().is_some()) {
         // A prepared transaction holds the lock, and only a client can end that.
         Err(error) if error.sqlstate() == Some(SqlState::LOCK_NOT_AVAILABLE.code()) => {
             tracing::warn!(%error, "the clone's subscriptions still name its original's slots");

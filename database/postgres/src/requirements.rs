@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::sort_versions::SortVersions;
 use super::text_order::{self, Family, OrderRecord};
 use crate::sql::Session;
-use crate::{PostgresError, Programs};
+use crate::{PostgresError, Programs, ServerAddress, ServerView};
 
 /// How long one database may take to respond.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -27,9 +27,6 @@ const PAUSE_FACTOR: u32 = 100;
 
 /// A check may also have been slow for another reason.
 const PAUSE_MAX: Duration = Duration::from_secs(300);
-
-/// The file next to the sockets of a secondary region's writer that has the primary's needs.
-pub(crate) const RECEIVED_FILE: &str = "requirements";
 
 /// The file in a cluster directory that has the last known needs.
 const STORED_FILE: &str = "requirements.json";
@@ -240,7 +237,7 @@ impl Installation {
 }
 
 pub(super) fn query<T: serde::de::DeserializeOwned>(
-    sockets: &Path,
+    server: &ServerAddress,
     database: &str,
     statement: &str,
 ) -> Result<T, PostgresError> {
@@ -249,7 +246,7 @@ pub(super) fn query<T: serde::de::DeserializeOwned>(
     // A backend that waits for a lock does not notice that its client is gone.
     let timeout = QUERY_TIMEOUT.as_millis();
     let limit = format!("select set_config('statement_timeout', '{timeout}', false)");
-    let answer = Session::connect_to(sockets, database, is_late).and_then(|session| {
+    let answer = Session::connect_to(server, database, is_late).and_then(|session| {
         session.ask(&limit, is_late)?;
         session.json(statement, is_late)
     });
@@ -260,28 +257,32 @@ pub(super) fn query<T: serde::de::DeserializeOwned>(
 }
 
 /// Returns the databases that admit connections, with or without the templates.
-pub(crate) fn databases(sockets: &Path, has_templates: bool) -> Result<Vec<String>, PostgresError> {
+pub(crate) fn databases(
+    server: &ServerAddress,
+    has_templates: bool,
+) -> Result<Vec<String>, PostgresError> {
     let statement = format!("{DATABASES} and ({has_templates} or not datistemplate)");
-    let names: Vec<Vec<u8>> = query(sockets, "postgres", &statement)?;
+    let names: Vec<Vec<u8>> = query(server, "postgres", &statement)?;
     // The client library cannot connect to the others.
     Ok(names.into_iter().flat_map(String::from_utf8).collect())
 }
 
 impl Requirements {
-    /// Asks each database of the primary on this machine, whose sockets are in `sockets`.
-    pub fn gather(sockets: &Path) -> Result<Self, PostgresError> {
-        let programs = Programs::of_server(sockets)?;
+    /// Asks each database of the `primary`, which must run on this machine.
+    pub fn gather(primary: &ServerView) -> Result<Self, PostgresError> {
+        let server = &primary.address();
+        let programs = Programs::of_server(&primary.report)?;
         let own = SortVersions::installed(&programs);
         let mut needs = BTreeSet::new();
-        let loaded = SortVersions::load(sockets).unwrap_or_else(|| own.clone());
+        let loaded = primary.report.versions.clone().unwrap_or_else(|| own.clone());
         let order = loaded.c_utf8.map_or_else(|| text_order::installed(&programs), Ok)?;
         // The first index with the default locale may be created at any time.
         let mut sorting = BTreeSet::from([Need::CUtf8(order.clone())]);
-        let orders = OrderRecord::of_server(sockets, &order)?;
-        for database in databases(sockets, false)? {
+        let orders = OrderRecord::of_server(server, &order)?;
+        for database in databases(server, false)? {
             let listed =
-                query::<Vec<(String, String)>>(sockets, &database, NEEDS).and_then(|rows| {
-                    Ok((rows, text_order::indexes(Family::CUtf8, sockets, &database)?))
+                query::<Vec<(String, String)>>(server, &database, NEEDS).and_then(|rows| {
+                    Ok((rows, text_order::indexes(Family::CUtf8, server, &database)?))
                 });
             let (rows, indexes) = listed.unwrap_or_else(|error| {
                 tracing::warn!(database, %error, "cannot list what a database needs");
@@ -311,12 +312,6 @@ impl Requirements {
         Ok(Self { major: programs.major(), programs: programs.directory().into(), needs, sorting })
     }
 
-    /// Publishes the needs that a secondary region has received. It cannot gather them itself,
-    /// because some are those of the primary's machine.
-    pub fn publish(&self, sockets: &Path) -> io::Result<()> {
-        write(&sockets.with_file_name(RECEIVED_FILE), self)
-    }
-
     /// Keeps the needs in a cluster's `directory`, for a start without the primary region.
     pub fn store(&self, directory: &Path) -> io::Result<()> {
         if Self::stored(directory).as_ref() == Some(self) {
@@ -329,17 +324,6 @@ impl Requirements {
     #[must_use]
     pub fn stored(directory: &Path) -> Option<Self> {
         read(&directory.join(STORED_FILE))
-    }
-
-    /// Removes what an earlier epoch has published.
-    pub fn withdraw(sockets: &Path) {
-        let _ = fs::remove_file(sockets.with_file_name(RECEIVED_FILE));
-    }
-
-    /// Returns what [`Self::publish`] has written.
-    #[must_use]
-    pub fn received(sockets: &Path) -> Option<Self> {
-        read(&sockets.with_file_name(RECEIVED_FILE))
     }
 
     /// Fails if a database has not responded.

@@ -14,21 +14,20 @@ use quorate_fs::pages::Pages;
 use quorate_runtime::clock::{Clock, Timestamp};
 use rustix::process::{Pid, Signal};
 
-use crate::fail_stop::StopOnFailedWriteback;
+use crate::fail_stop::{self, StopOnFailedWriteback};
 use crate::full_pages::BaseBackupGate;
 use crate::handoff::{self, ClientAccess, Intake};
 use crate::import::NoEarlyPromotion;
-use crate::instance::{Cgroup, InstanceStatus, MemorySettings, Scaler, Scaling};
+use crate::instance::{Cgroup, MemorySettings, Scaler, Scaling};
 use crate::logs::ServerLog;
 use crate::overrides::{self, Role};
-use crate::server_notice::ServerNotice;
 use crate::sql::{Session, after};
 use crate::storage::Storage;
 use crate::temporary::Temporary;
 use crate::text_order::OrderWatch;
 use crate::{
-    DATA, PostgresError, Programs, SERVER_POLL, ServerPaths, State, chown, direct, doing,
-    fail_stop, hba, internal_role, orphans, prepend,
+    DATA, PostgresError, Programs, Reporter, SERVER_POLL, ServerPaths, chown, direct, doing, hba,
+    internal_role, orphans, prepend,
 };
 
 mod stop;
@@ -89,18 +88,26 @@ pub(super) struct Spawn<'a> {
     pub(super) has_size: bool,
 }
 
-/// Takes over the socket directory `sockets` for a server of `epoch`.
-pub(super) fn claim(programs: &Programs, sockets: &Path, epoch: u64) -> Result<(), PostgresError> {
+/// Takes over the socket directory of `reporter` for a server of `epoch`.
+pub(super) fn claim(
+    programs: &Programs,
+    reporter: &Reporter,
+    epoch: u64,
+) -> Result<(), PostgresError> {
+    let sockets = reporter.sockets();
     // Other users of the machine would bypass the address rules, and match the `local` lines.
     fs::create_dir_all(sockets)
         .and_then(|()| fs::set_permissions(sockets, PermissionsExt::from_mode(0o700)))
         .map_err(doing("making the socket directory"))?;
     chown(sockets, programs.owner())?;
     fail_stop::end_earlier(sockets);
-    handoff::withdraw(sockets);
-    InstanceStatus::withdraw(sockets);
-    let _ = ServerNotice::publish(None, sockets);
-    State { epoch, is_open: false }.save(sockets)
+    handoff::withdraw(reporter);
+    reporter.update(|report| {
+        report.instance = None;
+        report.notice = None;
+        report.lag = None;
+    });
+    reporter.join(epoch, false)
 }
 
 impl Server {
@@ -129,8 +136,8 @@ impl Server {
         let (log, logging) = ServerLog::configure(programs, &places.log, (&data, &**files), role)?;
         let temporary = Temporary::new(programs, &places.files, &data)?;
         orphans::adopt()?;
-        let own = internal_role::make_address(programs, &places.sockets, epoch, port)?;
-        let mut sockets = format!("{}, {}", places.sockets.display(), own.display());
+        let own = internal_role::make_address(programs, places.sockets(), epoch, port)?;
+        let mut sockets = format!("{}, {}", places.sockets().display(), own.display());
         let mut command = programs.server();
         if let Some(intake) = &intake {
             sockets += &format!(", {}", intake.directory()?.display());
@@ -159,7 +166,7 @@ impl Server {
         // recovery. The scaler repeats a failure, and reports it.
         let cgroup = has_size.then(|| Cgroup::enclose(child.id().cast_signed()).ok()).flatten();
         let storage: Weak<Files<P>> = Arc::downgrade(files);
-        let (sockets, postmaster) = (places.sockets.clone(), child.id());
+        let (sockets, postmaster) = (places.sockets().into(), child.id());
         Ok(Self {
             _gate: files.install(StopOnFailedWriteback { sockets, postmaster }),
             child,
@@ -218,14 +225,15 @@ impl Server {
     /// Publishes that it accepts connections.
     pub(super) fn open(&self) -> Result<(), PostgresError> {
         self.intake.iter().try_for_each(|intake| intake.open(self.port))?;
-        State { epoch: self.epoch, is_open: true }.save(&self.places.sockets)
+        self.places.reporter.update(|report| report.is_started = true);
+        Ok(())
     }
 
-    /// Publishes that it accepts no connections. The state is kept, because its epoch supersedes
+    /// Publishes that it accepts no connections. Its epoch is kept, because it supersedes
     /// that of an earlier server that may still claim to be open.
     pub(super) fn close(&self) {
         self.intake.iter().for_each(Intake::close);
-        let _ = State { epoch: self.epoch, is_open: false }.save(&self.places.sockets);
+        self.places.reporter.update(|report| report.is_started = false);
     }
 
     /// Gives it the endpoints' certificate, if that has changed. Call this about once a second.
@@ -272,7 +280,7 @@ impl Server {
             return false;
         }
         self.last_login = Clock::start();
-        match Session::connect(&self.places.sockets, &after(LOGIN_TIMEOUT)) {
+        match Session::connect(&self.places.address(), &after(LOGIN_TIMEOUT)) {
             Ok(_) | Err(PostgresError::Ended) => false,
             // The client library itself refuses a request for a password.
             Err(error) => error.sqlstate().is_none_or(|code| code.starts_with("28")),

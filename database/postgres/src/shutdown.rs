@@ -19,7 +19,7 @@ use quorate_runtime::state_file;
 use quorate_volume::cluster_file::ClusterFile;
 use quorate_volume::volume::VolumeError;
 
-use crate::{SOCKETS, State, activity};
+use crate::{Reporter, SOCKETS, State};
 
 pub(super) const HEARTBEAT: &str = "stopping";
 
@@ -47,19 +47,19 @@ pub(super) fn progress(durable_writes: u64) -> String {
 pub struct ShutdownReport {
     /// The writer's directory.
     home: PathBuf,
-    sockets: PathBuf,
+    reporter: Reporter,
     epoch: u64,
     /// Whether the volume is closed, and the last commits are being archived.
     is_archiving: Arc<AtomicBool>,
 }
 
 impl ShutdownReport {
-    /// Returns the report of the writer of `epoch`, with the directory `home` and the server whose
-    /// sockets are in `sockets`.
+    /// Returns the report of the writer of `epoch`, with the directory `home` and the server of
+    /// `reporter`.
     #[must_use]
-    pub fn new(home: &Path, sockets: &Path, epoch: u64) -> Self {
+    pub fn new(home: &Path, reporter: &Reporter, epoch: u64) -> Self {
         let is_archiving = Arc::default();
-        Self { home: home.to_path_buf(), sockets: sockets.to_path_buf(), epoch, is_archiving }
+        Self { home: home.to_path_buf(), reporter: reporter.clone(), epoch, is_archiving }
     }
 
     /// Removes the requests for an earlier shutdown of the server at `sockets`.
@@ -79,7 +79,8 @@ impl ShutdownReport {
     /// Returns whether no writer follows, and the requester wants everything delivered.
     #[must_use]
     pub fn is_final(&self) -> bool {
-        self.sockets.with_file_name(FINAL).exists() && !self.sockets.with_file_name(BRIEF).exists()
+        self.reporter.sockets().with_file_name(FINAL).exists()
+            && !self.reporter.sockets().with_file_name(BRIEF).exists()
     }
 
     /// Records that the shutdown was clean, but that the backup or a consumer lacks commits.
@@ -89,7 +90,8 @@ impl ShutdownReport {
 
     /// Records that the shutdown was clean, or else the reason.
     pub fn finish(&self, forced: Option<&str>) {
-        let clean = if self.sockets.with_file_name(FINAL).exists() { "clean" } else { HANDOVER };
+        let clean =
+            if self.reporter.sockets().with_file_name(FINAL).exists() { "clean" } else { HANDOVER };
         self.record(&forced.map_or_else(|| clean.into(), |reason| format!("forced {reason}")));
     }
 
@@ -110,7 +112,7 @@ pub fn supervise<P: Pages>(files: &Weak<Files<P>>, report: Option<&ShutdownRepor
             stall.restart();
         }
         // Sending WAL to consumers writes nothing.
-        let now = report.and_then(|report| activity::load(&report.sockets));
+        let now = report.and_then(|report| report.reporter.report().progress());
         if std::mem::replace(&mut published, now).is_some_and(|last| Some(last) != published) {
             stall.restart();
         }
@@ -121,7 +123,8 @@ pub fn supervise<P: Pages>(files: &Weak<Files<P>>, report: Option<&ShutdownRepor
         }
         drop(files);
         if let Some(report) = report {
-            let _ = fs::write(report.sockets.with_file_name(HEARTBEAT), beat.to_string());
+            let _ =
+                fs::write(report.reporter.sockets().with_file_name(HEARTBEAT), beat.to_string());
         }
         thread::sleep(POLL);
     }
@@ -149,17 +152,16 @@ pub struct ShutdownWatch {
 }
 
 impl ShutdownWatch {
-    /// Starts watching the writers of the cluster in `directory`.
+    /// Starts watching the writers of the cluster in `directory`, whose `last` primary has this
+    /// state.
     #[must_use]
-    pub fn new(file: &ClusterFile, directory: &Path) -> Self {
+    pub fn new(file: &ClusterFile, directory: &Path, last: Option<State>) -> Self {
         let writers = file.writers().map(|writer| {
             (directory.join(&writer.name), file.files_of(&writer.name).with_file_name(SOCKETS))
         });
-        let (homes, sockets): (Vec<_>, Vec<_>) = writers.unzip();
-        let last = State::last(&sockets);
-        let epoch = last.map_or(u64::MAX, |(state, _)| state.epoch);
-        let expects_outcome = last.is_some_and(|(state, _)| state.is_open);
-        let writers = homes.into_iter().zip(sockets).collect();
+        let epoch = last.map_or(u64::MAX, |state| state.epoch);
+        let expects_outcome = last.is_some_and(|state| state.is_open);
+        let writers = writers.collect();
         let mut watch = Self { writers, epoch, expects_outcome, heartbeats: Vec::new() };
         watch.is_progressing();
         watch

@@ -9,7 +9,8 @@ use rustix::process::Signal;
 use crate::logs::ServerLog;
 use crate::sql::Session;
 use crate::{
-    MountedDatabase, PORT, PostgresError, Programs, READY, SERVER_POLL, doing, orphans, signal,
+    MountedDatabase, PORT, PostgresError, Programs, READY, SERVER_POLL, ServerAddress, doing,
+    orphans, signal,
 };
 
 /// The options of such a server: it reaches no other system, and logs to standard error.
@@ -40,7 +41,7 @@ impl<'a> SideServer<'a> {
         is_over: &'a dyn Fn() -> bool,
     ) -> Result<Self, PostgresError> {
         let places = &database.places;
-        let sockets = places.sockets.join("side");
+        let sockets = places.sockets().join("side");
         programs
             .files()
             .create_directory(&sockets, 0o700)
@@ -63,8 +64,12 @@ impl<'a> SideServer<'a> {
         Ok(server)
     }
 
+    pub(super) fn address(&self) -> ServerAddress {
+        ServerAddress::new(self.sockets.clone(), None)
+    }
+
     pub(super) fn connect(&self, database: &str) -> Result<Session, PostgresError> {
-        Session::connect_to(&self.sockets, database, self.is_over)
+        Session::connect_to(&self.address(), database, self.is_over)
     }
 
     /// Shuts it down cleanly.

@@ -1,18 +1,14 @@
 //! The libraries with which a server sorts text. It keeps them when packages are upgraded, so each
-//! server publishes them at its start.
+//! server reports them at its start.
 
-use std::fs;
 use std::path::Path;
 use std::process::Command;
 
 use serde::{Deserialize, Serialize};
 
-use super::requirements::{Requirements, output, read, write};
+use super::requirements::{Requirements, output};
 use super::text_order;
-use crate::Programs;
-
-/// The file next to a server's sockets.
-pub const FILE: &str = "loaded-versions";
+use crate::{Programs, ServerReport};
 
 /// A probe that fails this often counts as another version, because it may hide one.
 const PROBE_ATTEMPTS: usize = 3;
@@ -21,8 +17,9 @@ fn probe(command: &mut Command) -> String {
     (0..PROBE_ATTEMPTS).map(|_| output(command)).find(|text| !text.is_empty()).unwrap_or_default()
 }
 
+/// The versions of a server's collation libraries.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) struct SortVersions {
+pub struct SortVersions {
     pub(super) libc: String,
     pub(crate) icu: String,
     /// Unknown if the probe has failed.
@@ -41,27 +38,16 @@ impl SortVersions {
             c_utf8: text_order::installed(programs).ok(),
         }
     }
-
-    pub(crate) fn publish(&self, sockets: &Path) {
-        if let Err(error) = write(&sockets.with_file_name(FILE), self) {
-            tracing::warn!(%error, "cannot publish the server's collation versions");
-            Self::withdraw(sockets);
-        }
-    }
-
-    pub(crate) fn withdraw(sockets: &Path) {
-        let _ = fs::remove_file(sockets.with_file_name(FILE));
-    }
-
-    pub(crate) fn load(sockets: &Path) -> Option<Self> {
-        read(&sockets.with_file_name(FILE))
-    }
 }
 
-/// Fails if the server at the sockets `replica` would misread indexes that the one at `primary`
+/// Fails if the `replica` would misread indexes that the `primary`
 /// writes. The `cluster` directory records which libraries the database uses.
-pub fn check_replica(replica: &Path, primary: &Path, cluster: &Path) -> Result<(), String> {
-    let both = SortVersions::load(replica).zip(SortVersions::load(primary));
+pub fn check_replica(
+    replica: &ServerReport,
+    primary: &ServerReport,
+    cluster: &Path,
+) -> Result<(), String> {
+    let both = replica.versions.clone().zip(primary.versions.clone());
     let Some((own, other)) = both.filter(|(own, other)| own != other) else { return Ok(()) };
     let needs = Requirements::stored(cluster);
     let used = [

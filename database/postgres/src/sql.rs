@@ -2,7 +2,7 @@
 
 use std::error::Error;
 use std::io;
-use std::path::Path;
+use std::path::PathBuf;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
 
-use crate::{PORT, PostgresError, SERVER_POLL, doing, state};
+use crate::{DatabaseIdentity, PORT, PostgresError, SERVER_POLL, doing};
 
 /// The internal role: a superuser without a password.
 pub const ROLE: &str = "quorate";
@@ -54,11 +54,31 @@ pub(super) fn settings(major: u32) -> impl Iterator<Item = String> {
     probe_settings(major).chain(NO_LIBRARIES.map(String::from))
 }
 
-/// Returns the startup parameter `options` for a session of the internal role with the server whose
-/// sockets are in `sockets`.
-#[must_use]
-pub fn session_options(sockets: &Path) -> String {
-    command_line(settings(state::major_version(sockets).unwrap_or_default()))
+/// How Quorate's sessions reach a server.
+#[derive(Clone, Debug, Eq, Hash, PartialEq)]
+pub struct ServerAddress {
+    /// The directory of its sockets.
+    pub sockets: PathBuf,
+    /// Zero if it is unknown. Sessions then use only the settings that all versions have.
+    major: u32,
+    /// An imported database lacks Quorate's role until the cut-over.
+    stand_in: Option<String>,
+}
+
+impl ServerAddress {
+    /// Returns that of a server of `database`, if that is known.
+    #[must_use]
+    pub fn new(sockets: PathBuf, database: Option<&DatabaseIdentity>) -> Self {
+        let role = database.and_then(|database| database.import_role.clone());
+        let major = database.map_or(0, |database| database.major);
+        Self { sockets, major, stand_in: role.filter(|role| role != ROLE) }
+    }
+
+    /// Returns the startup parameter `options` for a session of the internal role.
+    #[must_use]
+    pub fn session_options(&self) -> String {
+        command_line(settings(self.major))
+    }
 }
 
 pub(super) fn command_line(settings: impl Iterator<Item = String>) -> String {
@@ -95,33 +115,33 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    /// Connects to the server whose sockets are in `sockets`. Nothing is read from the environment.
+    /// Connects to `server`. Nothing is read from the environment.
     pub(super) fn connect(
-        sockets: &Path,
+        server: &ServerAddress,
         is_over: &dyn Fn() -> bool,
     ) -> Result<Self, PostgresError> {
-        let major = state::major_version(sockets).unwrap_or_default();
-        Self::open(sockets, None, settings(major), is_over)
+        Self::open(server, None, settings(server.major), is_over)
     }
 
     /// Connects as [`Self::connect`] does, to another database than `postgres`.
     pub(super) fn connect_to(
-        sockets: &Path,
+        server: &ServerAddress,
         database: &str,
         is_over: &dyn Fn() -> bool,
     ) -> Result<Self, PostgresError> {
-        let major = state::major_version(sockets).unwrap_or_default();
-        Self::open(sockets, Some(database), settings(major), is_over)
+        Self::open(server, Some(database), settings(server.major), is_over)
     }
 
     /// Connects as [`Self::connect`] does, but loads the libraries that clients' sessions load.
-    pub(super) fn probe(sockets: &Path, is_over: &dyn Fn() -> bool) -> Result<Self, PostgresError> {
-        let major = state::major_version(sockets).unwrap_or_default();
-        Self::open(sockets, None, probe_settings(major), is_over)
+    pub(super) fn probe(
+        server: &ServerAddress,
+        is_over: &dyn Fn() -> bool,
+    ) -> Result<Self, PostgresError> {
+        Self::open(server, None, probe_settings(server.major), is_over)
     }
 
     fn open(
-        sockets: &Path,
+        server: &ServerAddress,
         database: Option<&str>,
         options: impl Iterator<Item = String>,
         is_over: &dyn Fn() -> bool,
@@ -129,10 +149,9 @@ impl Session {
         let runtime = Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(doing("connecting to PostgreSQL"))?;
         let mut config = Config::new();
-        // An imported database lacks Quorate's role until the cut-over.
-        let stand_in = state::import_role(sockets).filter(|role| role != ROLE);
+        let stand_in = &server.stand_in;
         let usual = if stand_in.is_some() { "template1" } else { "postgres" };
-        config.host_path(sockets).port(PORT).user(stand_in.as_deref().unwrap_or(ROLE));
+        config.host_path(&server.sockets).port(PORT).user(stand_in.as_deref().unwrap_or(ROLE));
         config.dbname(database.unwrap_or(usual));
         config.application_name("quorate").options(command_line(options));
         let connected = wait(&runtime, config.connect(NoTls), is_over)?;

@@ -6,22 +6,21 @@
 //! one that belongs to their indexes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::time::Duration;
-use std::{fs, io, iter, thread};
+use std::{io, iter, thread};
 
-use quorate_runtime::state_file;
 use serde::{Deserialize, Serialize};
 
 use super::requirements::{databases, output, query};
 use super::sort_versions::SortVersions;
 use crate::mounted::refusal;
 use crate::storage::Storage;
-use crate::{PostgresError, Programs, ServerPaths, State, datadir, doing, state, store};
-
-/// The file next to a primary's sockets that names the databases with indexes to rebuild.
-pub const WARNING_FILE: &str = "order-warning";
+use crate::{
+    PostgresError, Programs, Reporter, ServerAddress, ServerPaths, ServerView, datadir, doing,
+    store,
+};
 
 /// How often a primary that has such indexes checks whether they have been rebuilt.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -157,13 +156,13 @@ impl OrderRecord {
     }
 
     /// Reads the record of `C.UTF-8` through the primary at `sockets`, which sorts in `order`.
-    pub(super) fn of_server(sockets: &Path, order: &str) -> Result<Self, PostgresError> {
+    pub(super) fn of_server(server: &ServerAddress, order: &str) -> Result<Self, PostgresError> {
         let path = format!("'../{}'", Family::CUtf8.record_file());
         let read = format!(
             "select coalesce(
                 pg_read_file({path}, 0, (pg_stat_file({path}, true)).size, true), 'null')"
         );
-        let record: Option<Self> = query(sockets, "postgres", &read)?;
+        let record: Option<Self> = query(server, "postgres", &read)?;
         Ok(record.unwrap_or_else(|| Self::new(order)))
     }
 
@@ -244,10 +243,10 @@ pub(super) fn installed(programs: &Programs) -> Result<String, PostgresError> {
 /// Returns the indexes of `database` that depend on the order of `family`.
 pub(super) fn indexes(
     family: Family,
-    sockets: &Path,
+    server: &ServerAddress,
     database: &str,
 ) -> Result<Vec<Index>, PostgresError> {
-    query(sockets, database, &family.statement(INDEXES))
+    query(server, database, &family.statement(INDEXES))
 }
 
 /// Returns the statement that names a collation in use with the locale `C.UTF-8`, as JSON.
@@ -313,7 +312,7 @@ pub(crate) fn check(
     let records: Result<Vec<_>, PostgresError> = Family::ALL.into_iter().map(updated).collect();
     let report = |error: &PostgresError| {
         let warning = format!("it is unknown whether indexes miss rows: {error}");
-        publish(&places.sockets, Some(&warning));
+        publish(&places.reporter, Some(&warning));
     };
     let mut records = records.inspect_err(report).ok()?;
     if !recheck(&mut records, programs, places) {
@@ -337,13 +336,13 @@ fn recheck(
     programs: &Programs,
     places: &ServerPaths,
 ) -> bool {
-    let sockets = &places.sockets;
+    let server = &places.address();
     let mut warnings = Vec::new();
     for (family, record) in records.iter_mut().filter(|(_, record)| record.has_suspects()) {
         // A closed database may be opened at any time.
-        let are_all_open = || closed_files(sockets).is_ok_and(|files| files.is_empty());
+        let are_all_open = || closed_files(server).is_ok_and(|files| files.is_empty());
         let were_all_open = are_all_open();
-        let found = all_indexes(*family, sockets).ok();
+        let found = all_indexes(*family, server).ok();
         let mut next = record.clone();
         next.track(found.iter().flat_map(BTreeMap::values).flatten());
         let warning = warning(*family, found, &next);
@@ -356,7 +355,10 @@ fn recheck(
         }
         warnings.extend(warning);
     }
-    publish(sockets, warnings.into_iter().reduce(|all, next| all + ". Also, " + &next).as_deref());
+    publish(
+        &places.reporter,
+        warnings.into_iter().reduce(|all, next| all + ". Also, " + &next).as_deref(),
+    );
     records.iter().any(|(_, record)| record.has_suspects())
 }
 
@@ -376,12 +378,12 @@ fn update(
     let mut record: OrderRecord =
         serde_json::from_str(&stored).map_err(|error| failure(error.into()))?;
     // During an import, more indexes with the source's order will arrive.
-    if !record.is_unlisted || state::is_importing(&places.sockets) {
+    if !record.is_unlisted || places.reporter.report().is_importing() {
         return Ok(record);
     }
     for _ in 0..ATTEMPTS {
-        let sockets = &places.sockets;
-        match all_indexes(family, sockets).and_then(|open| Ok((open, closed_files(sockets)?))) {
+        let server = &places.address();
+        match all_indexes(family, server).and_then(|open| Ok((open, closed_files(server)?))) {
             Ok((open, closed)) => {
                 record.track(open.values().flatten());
                 let files = open.values().flatten().map(|index| index.file);
@@ -395,10 +397,13 @@ fn update(
 }
 
 /// Fails if the `new` programs would misread indexes of the primary at `sockets`.
-pub(crate) fn check_upgrade(sockets: &Path, new: &Programs) -> Result<(), PostgresError> {
+pub(crate) fn check_upgrade(primary: &ServerView, new: &Programs) -> Result<(), PostgresError> {
     let new = SortVersions::installed(new).icu;
-    let Some(old) = SortVersions::load(sockets).filter(|old| old.icu != new) else { return Ok(()) };
-    let found = all_indexes(Family::Icu, sockets)?.into_iter().find(|(_, all)| !all.is_empty());
+    let Some(old) = primary.report.versions.as_ref().filter(|old| old.icu != new) else {
+        return Ok(());
+    };
+    let found =
+        all_indexes(Family::Icu, &primary.address())?.into_iter().find(|(_, all)| !all.is_empty());
     let Some((database, _)) = found else { return Ok(()) };
     let cause = format!(
         "database {database:?} has indexes or partitions with ICU collations, which were built \
@@ -409,17 +414,17 @@ pub(crate) fn check_upgrade(sockets: &Path, new: &Programs) -> Result<(), Postgr
     Err(refusal("cannot upgrade", cause))
 }
 
-fn closed_files(sockets: &Path) -> Result<Vec<u32>, PostgresError> {
-    query(sockets, "postgres", CLOSED_FILES)
+fn closed_files(server: &ServerAddress) -> Result<Vec<u32>, PostgresError> {
+    query(server, "postgres", CLOSED_FILES)
 }
 
 /// Includes templates, whose indexes new databases copy.
 fn all_indexes(
     family: Family,
-    sockets: &Path,
+    server: &ServerAddress,
 ) -> Result<BTreeMap<String, Vec<Index>>, PostgresError> {
-    let listed = |name: String| Ok((name.clone(), indexes(family, sockets, &name)?));
-    databases(sockets, true)?.into_iter().map(listed).collect()
+    let listed = |name: String| Ok((name.clone(), indexes(family, server, &name)?));
+    databases(server, true)?.into_iter().map(listed).collect()
 }
 
 fn warning(
@@ -448,27 +453,11 @@ fn warning(
     ))
 }
 
-fn publish(sockets: &Path, warning: Option<&str>) {
-    let path = sockets.with_file_name(WARNING_FILE);
-    if fs::read_to_string(&path).ok().as_deref() == warning {
-        return;
+fn publish(reporter: &Reporter, warning: Option<&str>) {
+    if reporter.report().order_warning.as_deref() != warning {
+        warning.inspect(|warning| tracing::warn!(warning, "the indexes need attention"));
+        reporter.update(|report| report.order_warning = warning.map(Into::into));
     }
-    let published = warning.map_or_else(
-        || fs::remove_file(&path),
-        |warning| {
-            tracing::warn!(warning, "the indexes need attention");
-            state_file::publish(&path, warning)
-        },
-    );
-    if let Err(error) = published {
-        tracing::warn!(%error, "cannot publish the warning about the indexes");
-    }
-}
-
-/// Returns the warning of the latest writer among those whose sockets are in `writers`.
-#[must_use]
-pub fn load_warning(writers: &[PathBuf]) -> Option<String> {
-    fs::read_to_string(State::last(writers)?.1.with_file_name(WARNING_FILE)).ok()
 }
 
 #[cfg(test)]

@@ -168,7 +168,7 @@ impl<'a> Upgrade<'a> {
         if found < from {
             return Err(refused(format!("{found} is older than the database's {from}")));
         }
-        let session = Session::connect(&database.places.sockets, is_over)?;
+        let session = Session::connect(&database.places.address(), is_over)?;
         let layout = session.json(LAYOUT, is_over)?;
         let defaults = vec![session.json(Defaults::QUERY, is_over)?];
         let (own_files, committed) = (Vec::new(), None);
@@ -216,8 +216,8 @@ impl<'a> Upgrade<'a> {
                 self.layout.idle_slots.join(", ")
             )));
         }
-        ReplicationState::read(&self.database.places.sockets, self.old.major(), self.is_over)?;
-        text_order::check_upgrade(&self.database.places.sockets, &self.new)?;
+        ReplicationState::read(&self.database.places.address(), self.old.major(), self.is_over)?;
+        text_order::check_upgrade(&self.database.places.reporter.view(), &self.new)?;
         (self.notify)(&format!("creating a data directory for PostgreSQL {}", self.new.major()));
         self.database.create_directory(WORK)?;
         self.database.write(&format!("{WORK}/hba.conf"), "local all all trust\n")?;
@@ -237,7 +237,7 @@ impl<'a> Upgrade<'a> {
         // pg_upgrade must act as the role that `initdb` created, under one name in both servers.
         // Quorate has no password for that role in the old one, so its own role stands in.
         let owner = &self.layout.owner;
-        let session = Session::connect(&self.database.places.sockets, self.is_over)?;
+        let session = Session::connect(&self.database.places.address(), self.is_over)?;
         let assume = format!("alter role {ROLE} set role = {}", escape_identifier(owner));
         session.ask(&assume, self.is_over)?;
         let checked = self.pg_upgrade(ROLE, &["--check"], is_over, &mut |_| {});
@@ -251,13 +251,14 @@ impl<'a> Upgrade<'a> {
     /// # Errors
     /// When one of the servers fails.
     pub fn ready(&self) -> Result<(), PostgresError> {
-        let (sockets, owner) = (&self.database.places.sockets, escape_literal(&self.layout.owner));
+        let owner = escape_literal(&self.layout.owner);
         let rename = format!("update pg_authid set rolname = {owner} where oid = 10");
         let server = self.start_new()?;
         server.connect("template1")?.ask(&rename, self.is_over)?;
         server.stop()?;
-        Session::connect(sockets, self.is_over)?.ask("checkpoint", self.is_over)?;
-        text_order::check_upgrade(sockets, &self.new)
+        Session::connect(&self.database.places.address(), self.is_over)?
+            .ask("checkpoint", self.is_over)?;
+        text_order::check_upgrade(&self.database.places.reporter.view(), &self.new)
     }
 
     /// Returns what the shutdown of the old version must deliver. No consumer can read its WAL from
@@ -408,7 +409,7 @@ impl<'a> Upgrade<'a> {
         let options = format!("-b -c shared_buffers=128MB {}", self.no_archive_library());
         let server = SideServer::start(self.database, &self.old, DATA, &options, self.is_over)?;
         let layout = server.connect("postgres").and_then(|main| main.json(LAYOUT, self.is_over));
-        let state = ReplicationState::read(&server.sockets, self.old.major(), self.is_over);
+        let state = ReplicationState::read(&server.address(), self.old.major(), self.is_over);
         // Also after a refusal, because a crash would empty the unlogged tables.
         server.stop()?;
         self.layout = layout?;
@@ -431,7 +432,7 @@ impl<'a> Upgrade<'a> {
         command.arg("--old-datadir").arg(self.database.path(DATA));
         command.arg("--new-datadir").arg(self.database.path(NEW));
         // The watchdog finds a server by its socket there.
-        command.arg("--socketdir").arg(&self.database.places.sockets);
+        command.arg("--socketdir").arg(self.database.places.sockets());
         let old_port = if arguments.is_empty() { PORT.into() } else { crate::PORT.to_string() };
         command.args(["--old-port", &old_port, "--new-port", PORT]);
         let library = self.no_archive_library();

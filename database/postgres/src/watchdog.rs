@@ -19,16 +19,45 @@ use std::thread;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-pub use quorate_fs::files::LEASE;
 use quorate_fs::files::{RENEW_INTERVAL, lease_clock};
 use quorate_fs::mounting::Mounting;
 use quorate_fs::pages::Pages;
 use quorate_fs::stuck::release_if_stuck;
+use quorate_runtime::state_file;
 
-use crate::{State, fail_stop, state};
+use crate::fail_stop;
+
+pub use quorate_fs::files::LEASE;
 
 /// How often a watchdog with a lease looks for a successor of its server.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The file next to a server's sockets that has its [`Epochs`].
+pub(crate) const EPOCHS_FILE: &str = "epochs";
+
+/// What watchdogs must know of a server. It is in a file, because they must work while the server's
+/// process and its supervisor are frozen.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub struct Epochs {
+    /// The server's epoch.
+    pub epoch: u64,
+    /// As in its [report](crate::ServerReport::kept_since).
+    pub kept_since: u64,
+}
+
+impl Epochs {
+    /// Replaces the file of the server with these `sockets`.
+    pub fn save(self, sockets: &Path) -> io::Result<()> {
+        let text = format!("{} {}", self.epoch, self.kept_since);
+        state_file::publish(&sockets.with_file_name(EPOCHS_FILE), text)
+    }
+
+    fn load(sockets: &Path) -> Option<Self> {
+        let text = std::fs::read_to_string(sockets.with_file_name(EPOCHS_FILE)).ok()?;
+        let (epoch, kept_since) = text.split_once(' ')?;
+        Some(Self { epoch: epoch.parse().ok()?, kept_since: kept_since.parse().ok()? })
+    }
+}
 
 /// A running watchdog. Dropping it ends the watchdog and leaves the server alone.
 #[derive(Debug)]
@@ -167,12 +196,10 @@ pub fn run(sockets: &Path, writers: &[PathBuf]) {
 
 /// Returns whether a primary has a successor, or the volume of a read replica was backtracked.
 fn is_superseded(sockets: &Path, writers: &[PathBuf]) -> bool {
-    let Some(State { epoch, .. }) = State::load(sockets) else { return false };
-    if writers.iter().any(|writer| writer == sockets) {
-        State::last(writers).is_some_and(|(last, _)| last.epoch > epoch)
-    } else {
-        state::is_backtracked_since(writers, epoch)
-    }
+    let Some(own) = Epochs::load(sockets) else { return false };
+    let is_primary = writers.iter().any(|writer| writer == sockets);
+    let last = writers.iter().filter_map(|writer| Epochs::load(writer)).max();
+    last.is_some_and(|last| own.epoch < if is_primary { last.epoch } else { last.kept_since })
 }
 
 /// Stops the server whose sockets are in `sockets`, before it can see that its files are gone.

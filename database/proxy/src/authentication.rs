@@ -5,8 +5,8 @@ use std::mem;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_postgres::USER;
 use quorate_postgres::internal_role::ROLE;
+use quorate_postgres::{ServerAddress, USER};
 
 use crate::protocol::{
     MESSAGE_BYTES_MAX, Message, Packet, Refusal, SASL, SASL_CONTINUE, SASL_FINAL, StartupError,
@@ -44,8 +44,7 @@ pub(crate) enum Binding<'a> {
 pub(crate) struct Login<'a> {
     pub(crate) client: &'a mut Stream,
     pub(crate) server: Stream,
-    /// The server's socket directory.
-    pub(crate) directory: &'a Path,
+    pub(crate) address: &'a ServerAddress,
     pub(crate) packet: &'a Packet,
     pub(crate) verifiers: &'a Verifiers,
     pub(crate) binding: Binding<'a>,
@@ -185,7 +184,7 @@ impl Login<'_> {
     fn matching_verifier(&mut self, proof: &Proof) -> Result<Option<Verifier>, Refusal> {
         let matches = |verifier: &Verifier| proof.matches(verifier);
         let mut wait = ClientWait::new(self.client, Deadline::after(LOOKUP_TIMEOUT));
-        self.verifiers.find(self.directory, self.packet.user(), matches, &mut wait).map_err(|_| {
+        self.verifiers.find(self.address, self.packet.user(), matches, &mut wait).map_err(|_| {
             let message = "cannot check the password: the server did not answer the proxy. Hint: \
                 connect again";
             Refusal::new("57P03", message)
@@ -195,7 +194,7 @@ impl Login<'_> {
     /// Gives the owner a session of the superuser, whose password is no longer that of the file.
     /// The restore of a `pg_dumpall` changes it, and then connects to each database.
     fn admit_owner(&mut self) -> Result<(), StartupError> {
-        self.server = Stream::connect(&quorate_postgres::socket(self.directory))?;
+        self.server = Stream::connect(&quorate_postgres::socket(&self.address.sockets))?;
         self.server.send(&self.packet.with_user(ROLE).encode())?;
         let first = self.next()?;
         self.relay(first)?;

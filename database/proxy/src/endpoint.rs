@@ -13,7 +13,7 @@
 
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::net::{UnixListener, UnixStream};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -29,7 +29,7 @@ use crate::forwarder::Forwarder;
 use crate::lobby::{Arrival, Lobby};
 use crate::owner;
 use crate::protocol::{Message, Refusal};
-use crate::routing::Router;
+use crate::routing::{EndpointKind, RouteSource, Router};
 use crate::sessions::Sessions;
 use crate::startup::{Origin, Shared, Startup};
 use crate::stream::Stream;
@@ -68,16 +68,15 @@ fn too_many_clients() -> Refusal {
 }
 
 impl Endpoint {
-    /// Creates an endpoint for the primary, whose sockets are in one of `directories`. If `readers`
-    /// is given, it prefers the read replicas in that directory. Raises this process's soft limit
-    /// of open files.
+    /// Creates an endpoint for the servers of `source`. Raises this process's soft limit of open
+    /// files.
     pub fn new(
-        directories: Vec<PathBuf>,
-        readers: Option<PathBuf>,
+        source: Arc<dyn RouteSource>,
+        kind: EndpointKind,
         certificate: ServerCertificate,
         access: AccessControl,
     ) -> io::Result<Self> {
-        let router = Router::new(directories, readers);
+        let router = Router::new(source, kind);
         Self::with_capacity(router, certificate, access, Capacity::of_process())
     }
 

@@ -5,9 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
+use quorate_postgres::ServerView;
 use quorate_postgres::pause::{Hold, HoldStatus};
-
-use crate::routing::Route;
 
 /// The one hold that all clients of an endpoint share, and the epoch of its writer.
 #[derive(Debug, Default)]
@@ -15,13 +14,13 @@ pub(crate) struct SharedHold(Mutex<Option<(u64, Arc<Hold>)>>);
 
 impl SharedHold {
     /// Returns a hold on `primary`, which may be pending. There is none if it never pauses.
-    pub(crate) fn share(&self, (state, sockets): &Route) -> io::Result<Option<Arc<Hold>>> {
+    pub(crate) fn share(&self, primary: &ServerView) -> io::Result<Option<Arc<Hold>>> {
         let mut current = self.lock();
         current.take_if(|(epoch, hold)| {
-            *epoch != state.epoch || hold.wait(Duration::ZERO) == HoldStatus::Lost
+            *epoch != primary.epoch() || hold.wait(Duration::ZERO) == HoldStatus::Lost
         });
         if current.is_none() {
-            *current = Hold::request(sockets)?.map(|hold| (state.epoch, Arc::new(hold)));
+            *current = Hold::request(primary)?.map(|hold| (primary.epoch(), Arc::new(hold)));
         }
         Ok(current.as_ref().map(|(_, hold)| Arc::clone(hold)))
     }

@@ -17,6 +17,8 @@ mod forwarder;
 mod handoff;
 mod holds;
 mod lobby;
+#[cfg(test)]
+mod mock;
 pub mod owner;
 mod protocol;
 mod read_only;
@@ -30,3 +32,5 @@ mod startup;
 mod stream;
 mod verifiers;
 mod watched;
+
+pub use routing::{EndpointKind, RouteSource, Routes};

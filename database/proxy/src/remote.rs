@@ -3,11 +3,13 @@
 use std::error::Error;
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 use std::{io, thread};
 
-use quorate_postgres::State;
+use quorate_postgres::Reporter;
 
+use crate::EndpointKind;
 use crate::access::AccessControl;
 use crate::certificate::ServerCertificate;
 use crate::endpoint::Endpoint;
@@ -40,23 +42,22 @@ fn accept_while(
     Ok(())
 }
 
-/// Listens at `address` while the server with the socket directory `sockets` accepts connections,
+/// Listens at `address` while the server of `reporter` accepts connections,
 /// with the certificate in `folder`.
 ///
 /// At other times the port is closed, so that clients with several hosts try the next one.
 pub fn serve_while_primary(
     address: SocketAddr,
-    sockets: PathBuf,
+    reporter: Reporter,
     folder: PathBuf,
     access: AccessControl,
 ) -> Result<(), Box<dyn Error>> {
     let certificate = ServerCertificate::load(folder)?;
     // Fail now rather than at a failover if the address is unusable.
     drop(listen(address, "--postgres")?);
-    // A killed server may have left a state file that says it accepts connections.
-    quorate_postgres::expect(&sockets, 0, 0);
-    let endpoint = Endpoint::new(vec![sockets.clone()], None, certificate, access)?;
-    let is_open = move || State::load(&sockets).is_some_and(|state| state.is_open);
+    let source = Arc::new(reporter.clone());
+    let endpoint = Endpoint::new(source, EndpointKind::ReadWrite, certificate, access)?;
+    let is_open = move || reporter.report().is_open();
     let run = move || {
         let mut is_logged = false;
         loop {

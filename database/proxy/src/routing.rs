@@ -6,13 +6,11 @@ use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fs, thread};
+use std::{fmt, thread};
 
 use parking_lot::Mutex;
 use quorate_decisions::handoff;
-use quorate_postgres::replica::Lag;
-use quorate_postgres::state::kept_since;
-use quorate_postgres::{SOCKETS, State, server_notice};
+use quorate_postgres::{Reporter, ServerView};
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::hosts;
 use rustix::net::Shutdown;
@@ -37,16 +35,49 @@ const REPLICA_WAIT: Duration = Duration::from_secs(10);
 /// How long a client with a minimum LSN waits for a read replica before it goes to the primary.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(1);
 
-/// A server's published state and its socket directory.
-pub(crate) type Route = (State, PathBuf);
+/// The servers of a database.
+#[derive(Clone, Debug, Default)]
+pub struct Routes {
+    /// The server of the writer that has opened the volume last, whether or not it is open.
+    pub primary: Option<ServerView>,
+    /// The servers of the read replicas that have an epoch.
+    pub replicas: Vec<ServerView>,
+}
+
+/// Supplies the endpoints with their routing table.
+pub trait RouteSource: fmt::Debug + Send + Sync {
+    /// Returns the current one, without blocking.
+    fn routes(&self) -> Routes;
+}
+
+/// The server of one process, without replicas.
+impl RouteSource for Reporter {
+    fn routes(&self) -> Routes {
+        Routes { primary: Some(self.view()), replicas: Vec::new() }
+    }
+}
+
+/// What the clients of an endpoint may do.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum EndpointKind {
+    /// They get the primary.
+    ReadWrite,
+    /// They get a read replica if there is one.
+    ReadOnly,
+}
+
+/// The server that was chosen for a client.
+#[derive(Clone, Debug)]
+pub(crate) struct Route {
+    pub(crate) server: ServerView,
+    pub(crate) is_replica: bool,
+}
 
 /// All candidate servers of an endpoint, and the clients that they serve.
 #[derive(Debug)]
 pub(crate) struct Router {
-    /// The socket directories of the servers that may be the primary.
-    writers: Vec<PathBuf>,
-    /// The parent of the read replicas' directories, if this is a read-only endpoint.
-    readers: Option<PathBuf>,
+    source: Arc<dyn RouteSource>,
+    kind: EndpointKind,
     clock: Clock,
     /// When a read replica was last available.
     replica_seen: Mutex<Option<Timestamp>>,
@@ -81,11 +112,11 @@ impl Drop for Registration {
 }
 
 impl Router {
-    pub(crate) fn new(writers: Vec<PathBuf>, readers: Option<PathBuf>) -> Self {
+    pub(crate) fn new(source: Arc<dyn RouteSource>, kind: EndpointKind) -> Self {
         let (replica_seen, unresponsive, clients, hold, cut_off) = Default::default();
         Self {
-            writers,
-            readers,
+            source,
+            kind,
             clock: Clock::start(),
             replica_seen,
             unresponsive,
@@ -103,7 +134,7 @@ impl Router {
         *self.cut_off.lock() = reason.map(String::from);
         if reason.is_some() {
             let clients = self.clients.lock();
-            for client in clients.values().filter(|client| !self.is_replica(&client.route)) {
+            for client in clients.values().filter(|client| !client.route.is_replica) {
                 let _ = rustix::net::shutdown(&client.socket, Shutdown::Both);
             }
         }
@@ -115,16 +146,12 @@ impl Router {
     }
 
     pub(crate) const fn is_read_only(&self) -> bool {
-        self.readers.is_some()
-    }
-
-    pub(crate) fn is_replica(&self, (_, directory): &Route) -> bool {
-        !self.writers.contains(directory)
+        matches!(self.kind, EndpointKind::ReadOnly)
     }
 
     /// Returns whether the server of `route` would accept writes that this endpoint must refuse.
-    pub(crate) fn needs_write_guard(&self, route: &Route) -> bool {
-        self.is_read_only() && !self.is_replica(route)
+    pub(crate) const fn needs_write_guard(&self, route: &Route) -> bool {
+        self.is_read_only() && !route.is_replica
     }
 
     /// Registers client `number`, so that [`Self::watch`] can disconnect it.
@@ -140,61 +167,62 @@ impl Router {
     }
 
     /// Records that a replica did not respond.
-    pub(crate) fn penalize(&self, (_, directory): Route) {
-        self.unresponsive.lock().insert(directory, self.clock.now());
+    pub(crate) fn penalize(&self, route: Route) {
+        self.unresponsive.lock().insert(route.server.sockets, self.clock.now());
     }
 
-    pub(crate) fn primary(&self) -> Option<Route> {
-        State::last(&self.writers).map(|(state, sockets)| (state, sockets.clone()))
+    /// Returns the servers that this endpoint may use.
+    pub(crate) fn routes(&self) -> Routes {
+        let mut routes = self.source.routes();
+        routes.replicas.retain(|_| self.is_read_only());
+        routes
     }
 
-    pub(crate) fn replicas(&self) -> impl Iterator<Item = Route> {
-        let found = self.readers.iter().flat_map(fs::read_dir).flatten().flatten();
-        let sockets = found.map(|entry| entry.path().join(SOCKETS));
-        sockets.filter_map(|sockets| Some((State::load(&sockets)?, sockets)))
+    pub(crate) fn primary(&self) -> Option<ServerView> {
+        self.source.routes().primary
     }
 
     /// Returns the servers to try for client `number`, best first. On a read-only endpoint, these
     /// are the replicas that have replayed up to `lsn`. The primary comes first if no replica is
     /// responsive, or if the client has `waited` too long.
     pub(crate) fn candidates(&self, number: u64, lsn: Option<u64>, waited: Duration) -> Vec<Route> {
-        let Some(primary) = self.primary() else { return Vec::new() };
-        let mut open: Vec<Route> = self.replicas().collect();
+        let Routes { primary: Some(primary), replicas: mut open } = self.routes() else {
+            return Vec::new();
+        };
         let mut is_expected = !open.is_empty();
         // A replica of an earlier epoch may have data that was never committed.
-        open.retain(|(state, _)| state.is_open && state.epoch == primary.0.epoch);
+        open.retain(|replica| replica.report.is_open() && replica.epoch() == primary.epoch());
         is_expected &= open.is_empty();
         // A replica cannot tell a primary that is down from one that commits out of its reach.
         let is_cut_off = self.cut_off().is_some();
-        let is_following = |sockets: &_| Lag::load(sockets).is_some_and(|lag| lag.is_following);
-        open.retain(|(_, sockets)| {
-            !server_notice::is_stale(sockets) && (!is_cut_off || is_following(sockets))
+        open.retain(|ServerView { report, .. }| {
+            !report.is_stale() && (!is_cut_off || report.lag.is_some_and(|lag| lag.is_following))
         });
         let now = self.clock.now();
         let mut seen = self.replica_seen.lock();
         if !open.is_empty() {
             *seen = Some(now);
         } else if is_expected && seen.is_some_and(|at| now.since(at) < REPLICA_WAIT) {
-            return open;
+            return Vec::new();
         }
         drop(seen);
-        open.sort();
         let turn = number.checked_rem(open.len() as u64).unwrap_or_default();
         open.rotate_left(usize::try_from(turn).unwrap_or_default());
         let mut unresponsive = self.unresponsive.lock();
         unresponsive.retain(|_, since| now.since(*since) < UNRESPONSIVE_PENALTY);
-        let has_replicas = open.iter().any(|(_, it)| !unresponsive.contains_key(it));
-        open.sort_by_key(|(_, it)| unresponsive.contains_key(it));
+        let has_replicas = open.iter().any(|replica| !unresponsive.contains_key(&replica.sockets));
+        open.sort_by_key(|replica| unresponsive.contains_key(&replica.sockets));
         drop(unresponsive);
         let mut timeout = REPLICA_WAIT;
         if let Some(lsn) = lsn {
             timeout = CATCH_UP_WAIT;
-            open.retain(|(_, it)| Lag::load(it).is_some_and(|lag| lag.applied >= lsn));
+            open.retain(|replica| replica.report.lag.is_some_and(|lag| lag.applied >= lsn));
         }
-        if primary.0.is_open && !is_cut_off && (!has_replicas || waited >= timeout) {
-            open.insert(0, primary);
-        }
-        open
+        let is_due =
+            primary.report.is_open() && !is_cut_off && (!has_replicas || waited >= timeout);
+        let first = is_due.then_some(Route { server: primary, is_replica: false });
+        let replicas = open.into_iter().map(|server| Route { server, is_replica: true });
+        first.into_iter().chain(replicas).collect()
     }
 
     /// Closes connections to fenced servers, which may never close them themselves. Read replicas
@@ -214,7 +242,7 @@ impl Router {
             });
             self.close_lost_addresses(&mut missing);
             let Some(primary) = self.primary() else { continue };
-            let (epoch, kept_since) = (primary.0.epoch, kept_since(&primary.1));
+            let (epoch, kept_since) = (primary.epoch(), primary.report.kept_since);
             let now = self.clock.now();
             if latest != epoch {
                 (latest, since) = (epoch, now);
@@ -230,14 +258,14 @@ impl Router {
                 // The sessions of a replica outlive a writer. The next round repeats a failure.
                 let _ = self.hold.share(&primary);
             }
-            let replicas: HashMap<PathBuf, u64> =
-                self.replicas().map(|(state, sockets)| (sockets, state.epoch)).collect();
+            let replicas = self.routes().replicas;
             let required = if now.since(since) > REPLICA_WAIT { epoch } else { kept_since };
             for Client { route, socket, .. } in clients.values() {
-                let is_fenced = if self.is_replica(route) {
-                    replicas.get(&route.1).is_none_or(|joined| *joined < required)
+                let is_fenced = if route.is_replica {
+                    let current = replicas.iter().find(|now| now.sockets == route.server.sockets);
+                    current.is_none_or(|current| current.epoch() < required)
                 } else {
-                    handoff::is_fenced(route.0.epoch, epoch)
+                    handoff::is_fenced(route.server.epoch(), epoch)
                 };
                 if is_fenced {
                     let _ = rustix::net::shutdown(socket, Shutdown::Both);
@@ -262,26 +290,25 @@ impl Router {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
+    use quorate_postgres::replica::Lag;
+    use quorate_postgres::server_notice::ServerNotice;
+
     use super::*;
+    use crate::mock::Table;
 
     /// Connections to a replica that is gone would fail, and those to a replica of an earlier
     /// writer could see data that was never committed.
     #[test]
     fn read_only_clients_are_routed_to_replicas() {
-        let temporary = tempfile::tempdir().unwrap();
-        let home = temporary.path();
-        let directory = |name: &str| home.join(name).join(SOCKETS);
-        let publish = |name: &str, epoch, is_open| {
-            fs::create_dir_all(directory(name)).unwrap();
-            State { epoch, is_open }.save(&directory(name)).unwrap();
-        };
-        let servers =
-            |readers| Router::new(vec![directory("writer"), directory("standby")], readers);
-        let (writing, reading) = (servers(None), servers(Some(home.join("readers"))));
+        let table = Arc::new(Table::default());
+        let publish = |name: &str, epoch, is_open| table.publish(name.into(), epoch, is_open);
+        let servers = |kind| Router::new(Arc::clone(&table) as _, kind);
+        let (writing, reading) =
+            (servers(EndpointKind::ReadWrite), servers(EndpointKind::ReadOnly));
         let tried = |servers: &Router, number, wanted, waited| -> Vec<String> {
-            let name = |path: PathBuf| path.parent().unwrap().file_name().unwrap().to_owned();
+            let name = |path: PathBuf| path.file_name().unwrap().display().to_string();
             let open = servers.candidates(number, wanted, waited).into_iter();
-            open.map(|(_, path)| name(path).into_string().unwrap()).collect()
+            open.map(|route| name(route.server.sockets)).collect()
         };
         let order = |servers, number| tried(servers, number, None, Duration::ZERO);
         assert_eq!(order(&reading, 0), [""; 0]);
@@ -300,15 +327,13 @@ mod tests {
         publish("readers/b", 3, false);
         assert_eq!(order(&reading, 0), [""; 0]);
         // No replacement is starting.
-        let gone = home.join("gone");
-        fs::rename(home.join("readers"), &gone).unwrap();
+        table.remove_replicas();
         assert_eq!(order(&reading, 0), ["writer"]);
-        fs::rename(gone, home.join("readers")).unwrap();
         publish("readers/c", 3, true);
         assert_eq!(order(&reading, 0), ["c"]);
         let fresh = |lsn, waited| tried(&reading, 0, Some(lsn), waited);
         let lag = Lag { applied: 7, ..Lag::default() };
-        lag.save(&home.join("readers/c").join(SOCKETS)).unwrap();
+        table.update("readers/c".into(), |report| report.lag = Some(lag));
         assert_eq!(fresh(7, Duration::ZERO), ["c"]);
         assert_eq!(fresh(8, Duration::ZERO), [""; 0]);
         assert_eq!(fresh(8, CATCH_UP_WAIT), ["writer"]);
@@ -318,11 +343,10 @@ mod tests {
         assert_eq!(order(&reading, 0), [""; 0], "clients wait for the replicas to follow");
         publish("readers/c", 4, true);
         assert_eq!(order(&reading, 0), ["c"]);
-        let stale = server_notice::ServerNotice::Stale(String::new());
-        let notify = |notice| server_notice::ServerNotice::publish(notice, &directory("readers/c"));
-        notify(Some(&stale)).unwrap();
+        let notify = |notice| table.update("readers/c".into(), |report| report.notice = notice);
+        notify(Some(ServerNotice::Stale(String::new())));
         assert_eq!(order(&reading, 0), ["standby"]);
-        notify(None).unwrap();
+        notify(None);
         reading.set_cut_off(Some(""));
         assert_eq!(order(&reading, 0), [""; 0], "it does not follow");
     }

@@ -9,10 +9,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_postgres::ServerView;
 use quorate_preload::message::Offer;
 use rustls::ServerConnection;
 
 use self::search::{Found, Response, Search};
+use crate::Routes;
 use crate::access::AccessControl;
 use crate::authentication::{Binding, LOGIN_TIMEOUT, Login};
 use crate::capacity::{Capacity, Permit};
@@ -253,12 +255,12 @@ impl Startup {
     fn cancel(&self, packet: &Packet) {
         // Send it to every server. Only the right one knows the secret key, and it may no longer
         // accept new clients.
-        let send = |(_, directory): Route| {
-            let mut server = Stream::connect(&quorate_postgres::socket(&directory)).ok()?;
+        let send = |server: ServerView| {
+            let mut server = Stream::connect(&quorate_postgres::socket(&server.sockets)).ok()?;
             server.send(&packet.encode()).ok().map(|()| server)
         };
-        let router = &self.shared.router;
-        let servers = router.primary().into_iter().chain(router.replicas());
+        let Routes { primary, replicas } = self.shared.router.routes();
+        let servers = primary.into_iter().chain(replicas);
         let servers: Vec<Stream> = servers.filter_map(send).collect();
         let deadline = Deadline::after(RESPONSE_TIMEOUT);
         for mut server in servers {
@@ -334,7 +336,7 @@ impl Startup {
         let mut login = Login {
             client: &mut self.client,
             server,
-            directory: &route.1,
+            address: &route.server.address(),
             packet: &packet,
             verifiers: &self.shared.verifiers,
             binding: own.filter(|_| !is_shared).map_or(Binding::Server, Binding::Endpoint),

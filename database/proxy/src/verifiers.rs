@@ -7,14 +7,14 @@
 
 use std::collections::{HashMap, HashSet};
 use std::io::{self, ErrorKind};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use parking_lot::Mutex;
+use quorate_postgres::ServerAddress;
 use quorate_postgres::internal_role::ROLE;
-use quorate_postgres::session_options;
 
 use crate::protocol::{Message, Packet, VERSION_3};
 use crate::scram::Verifier;
@@ -43,7 +43,7 @@ impl Verifiers {
     /// from `server`, because the password may have changed. A server has one lookup at a time.
     pub(crate) fn find(
         &self,
-        server: &Path,
+        server: &ServerAddress,
         role: &[u8],
         matches: impl Fn(&Verifier) -> bool,
         wait: &mut ClientWait<'_>,
@@ -53,7 +53,7 @@ impl Verifiers {
             if let Some(cached) = cache.verifiers.get(role).filter(|cached| matches(cached)) {
                 return Ok(Some(cached.clone()));
             }
-            if cache.busy.insert(server.to_path_buf()) {
+            if cache.busy.insert(server.sockets.clone()) {
                 break;
             }
             drop(cache);
@@ -67,7 +67,7 @@ impl Verifiers {
         );
         let found = query(server, &sql, wait);
         let mut cache = self.0.lock();
-        cache.busy.remove(server);
+        cache.busy.remove(&server.sockets);
         let verifier = Verifier::parse(&found?);
         if cache.verifiers.len() >= ROLES_MAX {
             cache.verifiers.clear();
@@ -78,7 +78,7 @@ impl Verifiers {
 }
 
 /// Returns the single value that `sql` selects, or an empty string.
-fn query(server: &Path, sql: &str, wait: &mut ClientWait<'_>) -> io::Result<String> {
+fn query(server: &ServerAddress, sql: &str, wait: &mut ClientWait<'_>) -> io::Result<String> {
     match run(server, "database", sql, wait) {
         // `max_wal_senders` may be used up.
         Err(error) if error.kind() == ErrorKind::ConnectionRefused => {
@@ -88,8 +88,13 @@ fn query(server: &Path, sql: &str, wait: &mut ClientWait<'_>) -> io::Result<Stri
     }
 }
 
-fn run(path: &Path, replication: &str, sql: &str, wait: &mut ClientWait<'_>) -> io::Result<String> {
-    let options = session_options(path);
+fn run(
+    address: &ServerAddress,
+    replication: &str,
+    sql: &str,
+    wait: &mut ClientWait<'_>,
+) -> io::Result<String> {
+    let options = address.session_options();
     let parameters = [
         ("user", ROLE),
         ("database", "postgres"),
@@ -100,7 +105,7 @@ fn run(path: &Path, replication: &str, sql: &str, wait: &mut ClientWait<'_>) -> 
     ];
     let parameters = parameters.map(|(name, value)| (name.as_bytes(), value.as_bytes()));
     let startup = Packet::new(VERSION_3, parameters).encode();
-    let mut server = Stream::connect(&quorate_postgres::socket(path))?;
+    let mut server = Stream::connect(&quorate_postgres::socket(&address.sockets))?;
     server.send(
         &[startup, Message::query(sql).encode(), Message::new(b'X', &[]).encode()].concat(),
     )?;

@@ -12,7 +12,7 @@ use quorate_backup::settings::{BackupSettings, Location};
 use quorate_backup::snapshot::Reader;
 use quorate_backup::status::Task;
 use quorate_backup::upload::Upload;
-use quorate_cluster::archive;
+use quorate_cluster::reports::Reports;
 use quorate_cluster::restore::WallTime;
 use quorate_core::lsn::Lsn;
 use quorate_postgres::restore_points::RestorePoints;
@@ -267,7 +267,7 @@ fn kill_during_backtrack(database: &Database, target: &str) -> Option<String> {
     let arguments = ["pg", "backtrack", "--to", target, "--dir", text(&database.home)];
     let (file, mut command) = (database.up.file(), Process::start(&arguments));
     let is_rewriting = || {
-        let progress = archive::status(&file).and_then(|status| status.progress);
+        let progress = Reports::ask(&file).archive().and_then(|status| status.progress);
         progress.is_some_and(|it| it.task == Task::Backtrack && it.percent > 10)
     };
     wait_long_until("pages are being rewritten", || {

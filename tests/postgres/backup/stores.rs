@@ -7,7 +7,7 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use quorate_backup::status::Task;
-use quorate_cluster::waiting;
+use quorate_cluster::reports::Reports;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_volume::cluster_file::ClusterFile;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
@@ -107,7 +107,7 @@ fn a_bucket_that_hangs_holds_up_neither_a_takeover_nor_an_immediate_stop() {
     let waiting = thread::spawn(move || fail(&["down", "--dir", text(&home)]));
     let file = database.up.file();
     wait_long_until("the stop waits for the bucket", || {
-        waiting::primary_progress(&file).is_some_and(|text| text.contains("archiving"))
+        Reports::ask(&file).progress().is_some_and(|text| text.contains("archiving"))
     });
     fail(&["down", "--now", "--dir", text(&database.home)]);
     let printed = waiting.join().unwrap();
@@ -266,7 +266,7 @@ fn slow_requests_leave_no_gap_and_the_backup_is_read_back() {
     let mut worst = 0;
     for _ in 0..200 {
         session.query("insert into orders select 1 from pg_sleep(0.2) returning 1").unwrap();
-        let pending = quorate_cluster::archive::status(&file).unwrap().pending_since;
+        let pending = Reports::ask(&file).archive().unwrap().pending_since;
         worst = worst.max(pending.map_or(0, |since| quorate_backup::now() - since));
     }
     println!("highest lag: {worst} ms");
@@ -296,7 +296,7 @@ fn slow_requests_leave_no_gap_and_the_backup_is_read_back() {
 }
 
 fn rewritten_percent(home: &Path) -> Option<u64> {
-    let status = quorate_cluster::archive::status(&ClusterFile::load(home).ok()??)?;
+    let status = Reports::ask(&ClusterFile::load(home).ok()??).archive()?;
     status
         .progress
         .filter(|progress| progress.task == Task::Backtrack)

@@ -4,6 +4,8 @@ use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use quorate_cluster::reports::{Reports, SupervisorLink};
+
 use super::{CHECKSUM, Database};
 use crate::support::cluster::Up;
 use crate::support::postgres::{kill_primary, restore_point};
@@ -187,11 +189,13 @@ fn a_stop_without_a_primary_does_not_claim_a_complete_backup() {
     let options = ["--backup", text(&backup), "--no-standby", "--no-repair"];
     let mut database = Database::start("unconfirmed", &options);
     database.query("create table last ()");
-    let sockets = quorate_cluster::database::all_sockets(&database.up.file());
-    let (last, sockets) = quorate_postgres::State::last(&sockets).unwrap();
+    let file = database.up.file();
+    let last = Reports::ask(&file).state().unwrap();
     kill_primary(&database.up);
-    // A successor publishes this before it mounts the volume.
-    quorate_postgres::expect(sockets, last.epoch + 1, 0);
+    // A successor reports this before it mounts the volume.
+    let successor = SupervisorLink::connect(&file.mounts(), "writer").unwrap();
+    successor.writer(&file.files_of("writer")).expect(last.epoch + 1, 0);
+    wait_long_until("it is known", || Reports::ask(&file).state().unwrap().epoch > last.epoch);
     let printed = fail(&["down", "--dir", text(&database.home)]);
     assert!(printed.contains("no primary has confirmed"), "{printed}");
     assert!(!database.up.process.0.wait().unwrap().success());

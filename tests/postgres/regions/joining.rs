@@ -3,13 +3,13 @@
 use std::fs;
 use std::process::Command;
 
-use quorate_cluster::database::all_sockets;
 use quorate_cluster::regions::{REGIONS_FILE, RegionList};
-use quorate_postgres::{State, sort_versions};
+use quorate_cluster::reports::Reports;
 
 use super::{ROWS, Region};
-use crate::support::postgres::client;
-use crate::support::{require, signal, text, wait_for_copy, wait_long_until};
+use crate::support::cluster::Up;
+use crate::support::postgres::{OtherIcu, client};
+use crate::support::{PROGRAM, directory, require, signal, text, wait_for_copy, wait_long_until};
 
 const CHECKSUM: &str = "select count(*), sum(hashtext(a::text)::bigint) from pgbench_accounts a";
 
@@ -154,20 +154,25 @@ fn a_region_joins_a_database_of_two_gigabytes() {
 #[ignore = "system: needs PostgreSQL and FUSE"]
 fn the_replicas_of_a_region_learn_how_the_primary_sorts_text() {
     require::postgres();
-    let east = Region::primary("versions-east", &[]);
+    let home = directory("regions-versions-east");
+    let mut up = Command::new(PROGRAM);
+    up.args(["up", "--json", "--postgres=0", "--readers-port=0", "--dir", text(&home)]);
+    let icu = OtherIcu::install(&mut up);
+    let east = Region { up: Up::spawn(&home, up), home };
+    east.query("create table t(n int)");
     let west = Region::empty("versions-west", &[]);
     east.add("west", &west, &[]);
-    let published = |region: &Region| {
-        let writers = all_sockets(&region.up.file());
-        let (state, sockets) = State::last(&writers).unwrap();
-        (state.epoch, sockets.with_file_name(sort_versions::FILE))
-    };
-    let versions = |region| fs::read_to_string(published(region).1).unwrap_or_default();
+    let server = |region: &Region| Reports::ask(&region.up.file()).last_server().unwrap();
+    let versions = |region| server(region).report.versions.clone();
     wait_long_until("west has the versions", || versions(&west) == versions(&east));
-    let epoch = published(&west).0;
-    fs::write(published(&east).1, versions(&east).replace("order of", "order of other")).unwrap();
-    wait_long_until("west has the new versions", || versions(&west).contains("order of other"));
-    assert!(published(&west).0 > epoch, "a replica could reconnect before it has compared them");
+    let epoch = server(&west).epoch();
+    icu.enable();
+    // The server restarts within its epoch.
+    let lock = server(&east).sockets.with_file_name("files").join("data/postmaster.pid");
+    signal("-QUIT", fs::read_to_string(lock).unwrap().lines().next().unwrap().parse().ok());
+    let is_other = || format!("{:?}", versions(&west)).contains("-other");
+    wait_long_until("west has the new versions", is_other);
+    assert!(server(&west).epoch() > epoch, "a replica could reconnect before it has compared them");
 }
 
 #[test]

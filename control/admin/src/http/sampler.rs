@@ -62,7 +62,7 @@ impl Sampler {
         Self {
             clock: Clock::start(),
             locate: Box::new(locate),
-            disks: monitor.directory().map(DiskMeter::new),
+            disks: monitor.dir().map(|dir| DiskMeter::new(&dir.directory)),
             monitor,
             machine,
             operations: Box::new(Vec::new),
@@ -93,7 +93,7 @@ impl Sampler {
     pub(super) fn console(&mut self, window: Duration) -> Result<String> {
         let status = self.status()?;
         let time_ms = restore_points::now();
-        let mut overview = Overview::of(&status, self.monitor.directory());
+        let mut overview = Overview::of(&status, self.monitor.dir());
         overview.set_operations((self.operations)());
         Ok(serde_json::to_string(&Console {
             facts: overview.facts(),

@@ -1,16 +1,11 @@
-//! The status of a region, which its active writer publishes in a file.
+//! The status of a region, which its active writer reports.
 
-use std::path::Path;
-use std::{fmt, fs, io};
+use std::fmt;
 
 use quorate_backup::units::Period;
-use quorate_postgres::{REGION_FILE, State};
-use quorate_runtime::state_file;
-use quorate_volume::cluster_file::ClusterFile;
 use serde::{Deserialize, Serialize};
 
 use super::LostCommits;
-use crate::database;
 use crate::restore::WallTime;
 
 /// A region that is further behind degrades the cluster's status.
@@ -105,23 +100,6 @@ pub struct RegionReport {
 }
 
 impl RegionReport {
-    /// Reads the report of the writer that opened the volume last. A cluster without regions has
-    /// none, and neither has one whose writer is only starting.
-    #[must_use]
-    pub fn load(file: &ClusterFile) -> Option<Self> {
-        let writers = database::all_sockets(file);
-        let (state, sockets) = State::last(&writers)?;
-        let bytes = fs::read(sockets.with_file_name(REGION_FILE)).ok()?;
-        serde_json::from_slice(&bytes).ok().filter(|it: &Self| it.epoch == state.epoch)
-    }
-
-    /// Publishes `report`, or that there is none, next to `sockets`.
-    pub fn publish(report: Option<&Self>, sockets: &Path) -> io::Result<()> {
-        let path = sockets.with_file_name(REGION_FILE);
-        let Some(report) = report else { return fs::remove_file(path) };
-        state_file::publish(&path, serde_json::to_vec(report)?)
-    }
-
     /// Returns the other region called `name`.
     #[must_use]
     pub fn peer(&self, name: &str) -> Option<&PeerReport> {

@@ -40,7 +40,6 @@ pub fn repair_step(request: &RepairRequest, event: RepairEvent) -> Step {
 /// Answers a route from the cluster in `dir`.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the supervisor has the other routes")]
 pub fn query(dir: &ClusterDir, route: Route) -> Result<Value> {
-    let directory = &dir.directory;
     let target = Target::new(dir.clone(), None);
     match route {
         Route::Version => Ok(json!({"version": env!("CARGO_PKG_VERSION")})),
@@ -48,7 +47,7 @@ pub fn query(dir: &ClusterDir, route: Route) -> Result<Value> {
         Route::Status => {
             let mut status = Monitor::new(&target, &[])?.observe(&target.cluster()?);
             status.postgres.iter_mut().for_each(DatabaseHealth::reveal_start_errors);
-            status.overview = Some(Overview::of(&status, Some(directory)));
+            status.overview = Some(Overview::of(&status, Some(dir)));
             to_json(status)
         }
         Route::Members => to_json(members::list(&target)?),
@@ -56,7 +55,7 @@ pub fn query(dir: &ClusterDir, route: Route) -> Result<Value> {
         Route::Import => to_json(import::status(dir, &import::StatusRequest {}, &|_| ())?),
         Route::Regions => to_json(regions::status(dir)?),
         Route::Replicas => {
-            let list = ReplicaList::collect(&replica::configured(dir)?.0, directory);
+            let list = ReplicaList::collect(&replica::configured(dir)?.0, dir);
             to_json(list.ok_or_else(|| fault!(Damaged, "cannot read the list of replicas"))?)
         }
         _ => Err(ErrorCode::NotFound.error("a local cluster has no other machines").into()),

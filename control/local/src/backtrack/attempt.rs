@@ -5,19 +5,17 @@ use std::collections::BTreeMap;
 use std::error::Error;
 
 use quorate_backup::status::Task;
-use quorate_cluster::database::{self, START_TIMEOUT};
+use quorate_cluster::database::START_TIMEOUT;
 use quorate_cluster::fault::{Fault, FaultCode};
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::Notify;
 use quorate_cluster::restore::RESTORE_POINTS_FILE;
-use quorate_cluster::{Result, archive, bail, fault, waiting};
+use quorate_cluster::{Result, bail, fault, waiting};
 use quorate_core::lsn::Lsn;
 use quorate_fs::layout::SUPERBLOCK;
 use quorate_plane::SOUND;
 use quorate_plane::operation::{Phase, Verdict, VolumeMark, judge};
-use quorate_postgres::State;
 use quorate_postgres::restore_points::{DiscardedRange, RestorePoints};
-use quorate_postgres::state::kept_since;
 use quorate_volume::cluster_file::ClusterFile;
 use quorate_wire::consistency::Consistency;
 use serde::{Deserialize, Serialize};
@@ -52,9 +50,10 @@ pub fn resume(
 ) -> Result<Option<Backtracked>> {
     let file = dir.running()?;
     let mut verdict = Verdict::Pending;
-    let waited = waiting::for_primary(&file, notify, || {
+    let waited = waiting::for_primary(dir, notify, || {
         let is_archived = attempt.on_nodes.is_none();
-        let judged = observe(&file).map(|now| judge(SOUND, phase, is_archived, attempt.mark, now));
+        let judged =
+            observe(dir, &file).map(|now| judge(SOUND, phase, is_archived, attempt.mark, now));
         verdict = judged.unwrap_or(Verdict::Pending);
         verdict != Verdict::Pending
     });
@@ -75,19 +74,17 @@ pub fn resume(
         Verdict::Applied => {
             attempt.record_discarded(dir)?;
             notify(CONSEQUENCES);
-            attempt.await_primary(dir, &file, &BTreeMap::new(), notify).map(Some)
+            attempt.await_primary(dir, &BTreeMap::new(), notify).map(Some)
         }
     }
 }
 
 /// Returns the volume as the active writer has opened it.
-fn observe(file: &ClusterFile) -> Option<VolumeMark> {
-    let writers = database::all_sockets(file);
-    let (state, sockets) = State::last(&writers)?;
-    let kept_since = kept_since(sockets);
+fn observe(dir: &ClusterDir, file: &ClusterFile) -> Option<VolumeMark> {
+    let server = dir.reports().last_server()?;
     let mut client = file.connect(PAGE_TIMEOUT).ok()?;
     let superblock = client.read_now(SUPERBLOCK, Consistency::Snapshot).ok()?.lsn?.get();
-    Some(VolumeMark { epoch: state.epoch, kept_since, superblock })
+    Some(VolumeMark { epoch: server.epoch(), kept_since: server.report.kept_since, superblock })
 }
 
 impl Attempt {
@@ -116,19 +113,19 @@ impl Attempt {
     pub(super) fn await_primary(
         &self,
         dir: &ClusterDir,
-        file: &ClusterFile,
         earlier: &BTreeMap<String, String>,
         notify: Notify<'_>,
     ) -> Result<Backtracked> {
         let failed = |failure: Fault| Err(self.fail(&failure));
-        let sockets = database::all_sockets(file);
         let is_open = || {
-            State::last(&sockets).is_some_and(|(it, _)| it.epoch > self.mark.epoch && it.is_open)
+            dir.reports()
+                .state()
+                .is_some_and(|state| state.epoch > self.mark.epoch && state.is_open)
         };
-        let problem = || database::new_problem(file, earlier);
+        let problem = || dir.reports().new_problem(earlier);
         let obstacle = RefCell::new(None);
         let is_over = || {
-            let rewinding = archive::status(file).filter(|status| {
+            let rewinding = dir.reports().archive().filter(|status| {
                 status.progress.is_some_and(|progress| progress.task == Task::Backtrack)
             });
             if let Some(cause) = rewinding.and_then(|status| status.problem) {
@@ -136,12 +133,13 @@ impl Attempt {
             }
             is_open() || dir.is_stopped() || problem().is_some()
         };
-        let kept_since = || State::last(&sockets).map_or(0, |(_, sockets)| kept_since(sockets));
+        let kept_since =
+            || dir.reports().last_server().map_or(0, |server| server.report.kept_since);
         let progress = || {
-            let rewriting = archive::status(file).and_then(|status| status.progress);
+            let rewriting = dir.reports().archive().and_then(|status| status.progress);
             let rewriting = rewriting.map(|done| format!("rewriting pages: {} %", done.percent));
             let parts = rewriting.into_iter().chain(obstacle.borrow().clone());
-            let parts = parts.chain(waiting::primary_progress(file));
+            let parts = parts.chain(dir.reports().progress());
             parts.reduce(|percentage, detail| format!("{percentage} ({detail})"))
         };
         if let Err(stalled) = waiting::while_progressing(START_TIMEOUT, notify, progress, is_over) {

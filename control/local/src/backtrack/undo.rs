@@ -59,9 +59,11 @@ impl Undo {
             bail!(Refused, "the backtrack could not be undone: the cluster has neither a backup \
                 nor a backtrack history"; "add `--no-undo` to discard the later commits for good");
         };
-        let is_archiving = archive::status(file)
+        let is_archiving = dir
+            .reports()
+            .archive()
             .is_some_and(|status| status.progress.is_none_or(|it| it.task != Task::Backtrack));
-        match is_archiving.then(|| backup::catch_up(file, is_cancelled, notify)) {
+        match is_archiving.then(|| backup::catch_up(dir, file, is_cancelled, notify)) {
             Some(Err(error)) if is_cancelled() => Err(error),
             Some(Err(error)) if policy.budget.is_none() => Err(refusal(&policy, &*error)),
             // The failure may be the writer's, or over. `check` and `save` try the history again.

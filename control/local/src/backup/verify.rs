@@ -24,7 +24,8 @@ use quorate_fs::mounting::{self, MountOptions, Mounting};
 use quorate_fs::overlay::Overlay;
 use quorate_postgres::memory::MemoryShare;
 use quorate_postgres::{
-    Launch, Programs, SOCKETS, Server, ServerPaths, amcheck, ownership, replication_settings,
+    Launch, Programs, Reporter, SOCKETS, Server, ServerPaths, amcheck, ownership,
+    replication_settings,
 };
 use quorate_runtime::env::real::random;
 use quorate_volume::cluster_file;
@@ -180,11 +181,11 @@ impl Sandbox<'_> {
         let mounting = Mounting::over(Overlay::new(snapshot, home)?, VolumeEpoch::ZERO, &options)?;
         let places = ServerPaths {
             files: mounting.at().into(),
-            sockets: files.with_file_name(SOCKETS),
+            reporter: Reporter::detached(files.with_file_name(SOCKETS)),
             log: home.join("postgres.log"),
             password: home.join("password"),
         };
-        let _watchdog = mount::start_watchdog(&mounting, &places.sockets, &[]);
+        let _watchdog = mount::start_watchdog(&mounting, places.sockets(), &[]);
         let files = Arc::clone(mounting.files());
         let problem = || files.pages().snapshot().problem();
         // The file system would retry for as long as the repository is unavailable.
@@ -199,7 +200,9 @@ impl Sandbox<'_> {
             let launch = Launch::new(1).with_memory(memory);
             let _server = Server::launch(programs, &places, &files, &launch, is_over)?;
             notify("checking tables and indexes with pg_amcheck");
-            Ok(amcheck::run(programs, &files, &places.sockets, is_over, &mut |line| notify(line))?)
+            Ok(amcheck::run(programs, &files, &places.address(), is_over, &mut |line| {
+                notify(line)
+            })?)
         };
         let outcome = run();
         let outcome = problem().map_or(outcome, |cause| Err(cause.into()));

@@ -10,7 +10,6 @@ use quorate_cluster::restore::WallTime;
 use quorate_cluster::{Result, bail, database, fault, waiting};
 use quorate_plane::region_failover::Failover;
 use quorate_runtime::clock::{Clock, Timestamp};
-use quorate_volume::cluster_file::ClusterFile;
 use serde::{Deserialize, Serialize};
 
 use super::{CATCH_UP_TIMEOUT, Promotion, RegionRequest, request, seconds, status};
@@ -45,17 +44,18 @@ pub fn fail_over(
     is_loss_allowed: bool,
     operator: &FailoverOperator<'_>,
 ) -> Result<Promotion> {
-    let (clock, (file, _)) = (Clock::start(), database::running(dir)?);
+    database::running(dir)?;
+    let clock = Clock::start();
     let notify = operator.notify;
     let before =
         status(dir)?.ok_or_else(|| fault!(Refused, "this cluster is not a secondary region"))?;
     let failover = Failover { is_loss_allowed, has_answered: false };
-    let take_over = || take_over(dir, &file, &before, failover, operator);
+    let take_over = || take_over(dir, &before, failover, operator);
     let outcome = notify_if_slow(notify, "making this region the primary", take_over)?;
     let last_commit = outcome.last_commit;
     let is_open = || {
         let is_new = |(epoch, _)| epoch > before.epoch || before.role == RegionRole::Primary;
-        database::primary_with_epoch(&file).is_some_and(is_new)
+        dir.reports().primary_with_epoch().is_some_and(is_new)
     };
     let was_primary = before.role == RegionRole::Primary && !outcome.was_switchover;
     if was_primary {
@@ -71,10 +71,10 @@ pub fn fail_over(
             peer.name
         ));
     }
-    let problem = || database::problems(&file).into_values().next();
+    let problem = || dir.reports().problems().into_values().next();
     let is_over = || is_open() || problem().is_some() || dir.is_stopped();
     let waited = notify_if_slow(notify, "waiting for PostgreSQL to start", || {
-        waiting::for_primary(&file, notify, is_over)
+        waiting::for_primary(dir, notify, is_over)
     });
     if is_open() {
         return Ok(Promotion { primary: before.name, seconds: seconds(clock), ..outcome });
@@ -93,9 +93,9 @@ pub fn resume_failover(
     is_switchover: bool,
     notify: Notify<'_>,
 ) -> Result<Option<Promotion>> {
-    let file = dir.running()?;
+    dir.running()?;
     if is_switchover {
-        await_handover(dir, &file, generation, notify)?;
+        await_handover(dir, generation, notify)?;
     }
     // The writer answers after a promotion that is in progress.
     let now = request(dir, &RegionRequest::Describe, &unconfirmed)?.generation;
@@ -104,7 +104,7 @@ pub fn resume_failover(
     if !is_primary || Some(now) <= generation || generation.is_none() {
         return Ok(None);
     }
-    waiting::until_open(&file, notify)?;
+    waiting::until_open(dir, notify)?;
     let primary = report.and_then(|report| report.name);
     Ok(Some(Promotion { primary, was_switchover: is_switchover, ..Promotion::default() }))
 }
@@ -112,7 +112,6 @@ pub fn resume_failover(
 /// Changes the region's role, and returns how.
 fn take_over(
     dir: &ClusterDir,
-    file: &ClusterFile,
     before: &RegionReport,
     mut failover: Failover,
     operator: &FailoverOperator<'_>,
@@ -121,7 +120,7 @@ fn take_over(
     let (clock, generation) = (Clock::start(), Some(before.generation));
     let mut shown = None;
     // An interrupted switchover may complete meanwhile.
-    while !is_promoted(file, generation) {
+    while !is_promoted(dir, generation) {
         let attempt = request(dir, &RegionRequest::Promote(failover), confirm)?.failover;
         let cause = match attempt.ok_or("the writer has not attempted the failover")? {
             FailoverAttempt::Promoted(last_commit) => {
@@ -131,7 +130,7 @@ fn take_over(
                 record()?;
                 request(dir, &RegionRequest::TakeOver(primary.clone()), confirm)?;
                 notify(&format!("the primary region `{primary}` answers, and is handing over"));
-                await_handover(dir, file, generation, notify)?;
+                await_handover(dir, generation, notify)?;
                 break;
             }
             FailoverAttempt::Waiting(next, cause) => {
@@ -156,20 +155,15 @@ fn take_over(
 }
 
 /// Returns whether the region has become the primary since it had this `generation`.
-fn is_promoted(file: &ClusterFile, generation: Option<u64>) -> bool {
-    RegionReport::load(file).is_some_and(|report| {
+fn is_promoted(dir: &ClusterDir, generation: Option<u64>) -> bool {
+    dir.reports().region().is_some_and(|report| {
         report.role == RegionRole::Primary && Some(report.generation) > generation
     })
 }
 
-fn await_handover(
-    dir: &ClusterDir,
-    file: &ClusterFile,
-    generation: Option<u64>,
-    notify: Notify<'_>,
-) -> Result<()> {
-    let is_over = || is_promoted(file, generation) || dir.is_stopped();
-    if waiting::for_primary(file, notify, is_over).is_ok() && !dir.is_stopped() {
+fn await_handover(dir: &ClusterDir, generation: Option<u64>, notify: Notify<'_>) -> Result<()> {
+    let is_over = || is_promoted(dir, generation) || dir.is_stopped();
+    if waiting::for_primary(dir, notify, is_over).is_ok() && !dir.is_stopped() {
         return Ok(());
     }
     bail!(Timeout, "the primary region has not handed over yet, and may still do so. No commit is \

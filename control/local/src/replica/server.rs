@@ -1,24 +1,25 @@
 //! One server of a read replica: following the primary, and deciding when it must be replaced.
 
 use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_cluster::reports::SupervisorLink;
 use quorate_fs::mounting::Mounting;
 use quorate_fs::overlay::Overlay;
 use quorate_fs::source::{Source, SourceError};
-use quorate_postgres::replica::{Lag, ReadReplica, Upstream};
+use quorate_postgres::replica::{Lag, ReadReplica};
 use quorate_postgres::server_notice::ServerNotice;
-use quorate_postgres::state::{is_backtracked_since, is_replaced, lineage};
 use quorate_postgres::wal_relay::WalRelay;
 use quorate_postgres::watchdog::Watchdog;
 use quorate_postgres::{
-    PostgresError, Programs, SOCKETS, State, pause, replica_refusal, sort_versions,
+    PostgresError, Programs, Reporter, ServerReport, ServerView, sort_versions,
 };
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_volume::volume::VolumeError;
 
-use super::{ReplicaLimits, WRITER_TIMEOUT};
+use super::{ReplicaLimits, UNCHECKED, WRITER_TIMEOUT};
 use crate::priority;
 use crate::signals::StopSignal;
 
@@ -38,8 +39,7 @@ const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// How a server finds its primary.
 pub(super) struct PrimaryLink {
     pub(super) relay: WalRelay,
-    /// The socket directories of all writers.
-    pub(super) writers: Vec<PathBuf>,
+    pub(super) supervisor: SupervisorLink,
     /// The lineage of the primary that it started with.
     pub(super) lineage: String,
     /// Whether that is in another region.
@@ -54,6 +54,7 @@ pub(super) struct ReplicaServer {
     mounting: Mounting<Overlay<Source>>,
     /// The index of its slot.
     pub(super) slot: usize,
+    pub(super) reporter: Reporter,
     link: PrimaryLink,
     /// Measures the time since the server began to start.
     clock: Clock,
@@ -73,8 +74,13 @@ pub(super) struct ReplicaServer {
 }
 
 /// Returns whether the snapshot is unavailable, or the volume has a newer writer than `leader`.
-pub(super) fn is_outdated(source: &Source, leader: &Upstream) -> bool {
-    source.problem().is_some() || source.epoch().counter() > leader.epoch
+pub(super) fn is_outdated(source: &Source, leader: &ServerView) -> bool {
+    source.problem().is_some() || source.epoch().counter() > leader.epoch()
+}
+
+/// Returns whether the `primary` accepts connections.
+pub(super) fn is_running(primary: &ServerView) -> bool {
+    primary.report.is_started && !primary.report.is_paused()
 }
 
 impl ReplicaServer {
@@ -82,7 +88,7 @@ impl ReplicaServer {
         replica: ReadReplica,
         watchdog: Option<Watchdog>,
         mounting: Mounting<Overlay<Source>>,
-        slot: usize,
+        (slot, reporter): (usize, Reporter),
         link: PrimaryLink,
         clock: Clock,
     ) -> Self {
@@ -91,6 +97,7 @@ impl ReplicaServer {
             _watchdog: watchdog,
             mounting,
             slot,
+            reporter,
             link,
             clock,
             streamed: clock.now(),
@@ -102,10 +109,6 @@ impl ReplicaServer {
             configured: clock.now(),
             notice: None,
         }
-    }
-
-    pub(super) fn sockets(&self) -> PathBuf {
-        self.mounting.at().with_file_name(SOCKETS)
     }
 
     fn source(&self) -> &Source {
@@ -145,7 +148,7 @@ impl ReplicaServer {
     }
 
     /// Returns why the server's data is no longer valid, if so.
-    fn invalidated(&self) -> Option<String> {
+    fn invalidated(&self, last: &ServerReport) -> Option<String> {
         if self.is_disk_full() {
             let problem = "cannot store changed pages: the disk of the replica's directory is \
                            full. Hint: free disk space";
@@ -154,14 +157,14 @@ impl ReplicaServer {
         if let Some(error) = self.mounting.files().failed() {
             return Some(format!("its file system failed: {error}"));
         }
-        let refusal = replica_refusal::load(&self.link.writers);
-        if let Some(reason) = refusal.filter(|reason| reason != replica_refusal::UNCHECKED) {
+        let refusal = last.replica_refusal.clone();
+        if let Some(reason) = refusal.filter(|reason| reason != UNCHECKED) {
             return Some(reason);
         }
-        if is_backtracked_since(&self.link.writers, self.source().epoch().counter()) {
+        if last.kept_since > self.source().epoch().counter() {
             return Some(SourceError::Left.to_string());
         }
-        if State::last(&self.link.writers).is_some_and(|(_, it)| is_replaced(&self.sockets(), it)) {
+        if self.reporter.report().is_replaced_by(last) {
             return Some("an import or an upgrade has replaced the database".into());
         }
         let problem = self.source().problem().filter(|problem| problem.is_final())?;
@@ -175,7 +178,9 @@ impl ReplicaServer {
     /// Follows the primary, also across a failover. Fails with the reason if the server is lost.
     pub(super) fn follow(&mut self, programs: &Programs, cluster: &Path) -> Result<(), String> {
         let exit = self.replica.failed().map_err(|error| error.to_string())?;
-        if let Some(reason) = self.invalidated().or(exit) {
+        let last = self.link.supervisor.primary();
+        let report = last.as_ref().map(|last| Arc::clone(&last.report)).unwrap_or_default();
+        if let Some(reason) = self.invalidated(&report).or(exit) {
             return Err(reason);
         }
         self.replica.renew_certificate();
@@ -190,26 +195,26 @@ impl ReplicaServer {
             self.replayed = applied;
             self.streamed = now;
         }
-        let followed = self.replica.leader().epoch;
+        let followed = self.replica.leader().epoch();
         let streaming = is_following.then_some(followed);
         if std::mem::replace(&mut self.streaming, streaming) != streaming && is_following {
-            priority::raise_replay(programs, self.sockets());
+            priority::raise_replay(programs, self.reporter.address());
         }
-        let primary = self.primary();
-        if primary.as_ref().is_some_and(|it| lineage(&it.sockets) != self.link.lineage) {
+        let primary = last.filter(is_running);
+        if primary.as_ref().is_some_and(|it| it.report.lineage != self.link.lineage) {
             return Err("the primary region has changed, or was backtracked".into());
         }
         // A primary publishes its versions before it starts.
-        if let Some((_, sockets)) = State::last(&self.link.writers) {
-            sort_versions::check_replica(&self.sockets(), sockets, cluster)?;
-        }
+        sort_versions::check_replica(&self.reporter.report(), &report, cluster)?;
         // Without a primary there is no WAL to receive.
-        if primary.as_ref().is_none_or(|it| streaming == Some(it.epoch)) {
+        if primary.as_ref().is_none_or(|it| streaming == Some(it.epoch())) {
             self.streamed = now;
         }
         self.check_freshness(primary.is_some())?;
         self.is_comparison_due |= primary.is_none() || followed != epoch;
-        let Some(primary) = primary.filter(|primary| primary.epoch == epoch) else { return Ok(()) };
+        let Some(primary) = primary.filter(|primary| primary.epoch() == epoch) else {
+            return Ok(());
+        };
         if followed != epoch {
             tracing::info!(epoch, "following a new primary");
             self.replica.follow(primary).map_err(|error| error.to_string())?;
@@ -255,22 +260,17 @@ impl ReplicaServer {
         if notice != self.notice {
             notice.iter().for_each(|notice| tracing::warn!(%notice, "the replica has a problem"));
             // Without its notice, a stale server would keep getting clients.
-            ServerNotice::publish(notice.as_ref(), &self.sockets())
-                .map_err(|error| format!("cannot publish its state: {error}"))?;
+            let is_delivered = self.reporter.try_update(|report| report.notice.clone_from(&notice));
+            if !is_delivered && self.reporter.report().is_stale() {
+                return Err("it is stale, and cannot report that to its supervisor".into());
+            }
             self.notice = notice;
         }
         Ok(())
     }
 
-    /// Returns the primary, if it accepts connections.
-    fn primary(&self) -> Option<Upstream> {
-        let (State { epoch, is_open }, sockets) = State::last(&self.link.writers)?;
-        (is_open && !pause::is_paused(sockets))
-            .then(|| Upstream { sockets: sockets.clone(), epoch })
-    }
-
     pub(super) fn is_primary_paused(&self) -> bool {
-        State::last(&self.link.writers).is_some_and(|(_, sockets)| pause::is_paused(sockets))
+        self.link.supervisor.primary().is_some_and(|primary| primary.report.is_paused())
     }
 
     fn compare_settings(&mut self) {

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use quorate_postgres::wal_relay::RelayGroup;
-use quorate_postgres::{PostgresError, Programs, explain};
+use quorate_postgres::{PostgresError, Programs};
 use quorate_runtime::clock::{Clock, Timestamp};
 
 use super::ReplicaLimits;
@@ -53,7 +53,7 @@ impl Slots {
                     tracing::warn!(reason, "reinitializing the replica");
                     let delay = self.delay.after_crash(now.since(*since));
                     if !delay.is_zero() || server.is_disk_full() {
-                        explain(&server.sockets(), Some(&reason));
+                        server.reporter.explain(Some(&reason));
                     }
                     (self.current, self.outdated, self.due) = (None, None, now.after(delay));
                 }

@@ -1,17 +1,18 @@
 //! Keeps the snapshot of a replica's server readable for as long as the server runs.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{io, thread};
 
 use quorate_cluster::Result;
 use quorate_cluster::poll::POLL_INTERVAL;
+use quorate_cluster::reports::SupervisorLink;
 use quorate_fs::SLIDE_LSNS;
 use quorate_fs::files::Files;
 use quorate_fs::overlay::Overlay;
 use quorate_fs::source::Source;
-use quorate_postgres::{State, explain};
+use quorate_postgres::Reporter;
 use quorate_runtime::clock::{Clock, Timestamp};
 
 /// How many pages are copied at once. The server's file operations wait while they are stored.
@@ -25,12 +26,12 @@ const SLIDE_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(super) type ReplicaFiles = Files<Overlay<Source>>;
 
-/// Pins the snapshot with each new writer, whose sockets are among `writers`.
-pub(super) fn keep_pinned(files: &Arc<ReplicaFiles>, writers: Vec<PathBuf>) -> io::Result<()> {
+/// Pins the snapshot with each new writer.
+pub(super) fn keep_pinned(files: &Arc<ReplicaFiles>, supervisor: SupervisorLink) -> io::Result<()> {
     let files = Arc::downgrade(files);
     let keep = move || {
         while let Some(files) = files.upgrade() {
-            let latest = State::last(&writers).map_or(0, |(state, _)| state.epoch);
+            let latest = supervisor.primary().map_or(0, |primary| primary.epoch());
             files.pages().snapshot().keep(latest);
             drop(files);
             thread::sleep(POLL_INTERVAL);
@@ -43,16 +44,16 @@ pub(super) fn keep_pinned(files: &Arc<ReplicaFiles>, writers: Vec<PathBuf>) -> i
 pub(super) fn keep_sliding(
     files: &Arc<ReplicaFiles>,
     home: &Path,
-    sockets: &Path,
+    reporter: &Reporter,
 ) -> io::Result<()> {
-    let (files, home, sockets) = (Arc::downgrade(files), home.to_owned(), sockets.to_owned());
+    let (files, home, reporter) = (Arc::downgrade(files), home.to_owned(), reporter.clone());
     let run = move || {
         let (mut is_reported, mut last) = (false, Clock::start());
         while let Some((outcome, age)) =
             files.upgrade().map(|it| (slide(&it, &mut last), it.pages().snapshot().age()))
         {
             match outcome {
-                Ok(()) if std::mem::take(&mut is_reported) => explain(&sockets, None),
+                Ok(()) if std::mem::take(&mut is_reported) => reporter.explain(None),
                 // A single failure is normal during a failover.
                 Err(error) if age > 2 * SLIDE_LSNS && !is_reported => {
                     let problem = format!(
@@ -61,7 +62,7 @@ pub(super) fn keep_sliding(
                         home.display()
                     );
                     tracing::warn!(%problem, "the snapshot is ageing");
-                    explain(&sockets, Some(&problem));
+                    reporter.explain(Some(&problem));
                     is_reported = true;
                 }
                 Ok(()) | Err(_) => {}

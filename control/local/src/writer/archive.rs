@@ -18,11 +18,12 @@ use quorate_cluster::database_settings::DatabaseSettings;
 use quorate_cluster::fault::Fault;
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::poll_until;
+use quorate_cluster::reports::SupervisorLink;
 use quorate_cluster::{Result, bail, process_work};
 use quorate_core::lsn::Lsn;
 use quorate_fs::layout::{self, LayoutError, Origin, SUPERBLOCK};
 use quorate_fs::pages::{MountedVolume, Pages};
-use quorate_postgres::{activity, explain};
+use quorate_postgres::{Reporter, activity};
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_volume::volume::VolumeError;
 use quorate_wire::config::VolumeId;
@@ -77,7 +78,8 @@ pub(super) struct Unmounted<'a> {
     pub(super) policy: Option<&'a ArchivePolicy>,
     pub(super) cluster: &'a Path,
     pub(super) settings: &'a Path,
-    pub(super) sockets: &'a Path,
+    pub(super) link: &'a SupervisorLink,
+    pub(super) reporter: &'a Reporter,
     pub(super) is_over: &'a dyn Fn() -> bool,
 }
 
@@ -98,18 +100,18 @@ impl Unmounted<'_> {
             let loading = || process_work::loading("writer", std::process::id());
             let progress = || format!("{}; {}", reading(), loading().unwrap_or_default());
             let failure = match Rewind::pending(&superblock) {
-                None => match activity::publish_during(self.sockets, progress, || {
+                None => match activity::publish_during(self.reporter, progress, || {
                     self.restore(&superblock)
                 }) {
                     Ok(source) => {
-                        reported.inspect(|_| explain(self.sockets, None));
+                        reported.inspect(|_| self.reporter.explain(None));
                         return Ok(Settled::Ready(Box::new(source)));
                     }
                     Err(error) => Some(error.to_string()),
                 },
                 Some(rewind) => {
                     let rewritten = || self.rewind(rewind, &mut stall);
-                    let Err(error) = activity::publish_during(self.sockets, progress, rewritten)
+                    let Err(error) = activity::publish_during(self.reporter, progress, rewritten)
                     else {
                         continue;
                     };
@@ -131,7 +133,7 @@ impl Unmounted<'_> {
             if let Some(problem) = failure.filter(|_| !(self.is_over)()) {
                 if reported.as_ref() != Some(&problem) {
                     tracing::error!(%problem, "the database cannot start");
-                    explain(self.sockets, Some(&problem));
+                    self.reporter.explain(Some(&problem));
                 }
                 reported = Some(problem);
             }
@@ -210,7 +212,7 @@ impl Unmounted<'_> {
                 let percent = (done * 100 / total) as u64;
                 if published.replace(percent) != Some(percent) {
                     lease.renew();
-                    explain(self.sockets, None);
+                    self.reporter.explain(None);
                     self.publish(percent, None);
                 }
                 if (self.is_over)() { Err(BackupError::Interrupted) } else { Ok(()) }
@@ -219,14 +221,15 @@ impl Unmounted<'_> {
         rewritten?;
         // The repository may be slow to respond.
         thread::spawn(|| lease.release());
-        ArchiveStatus::withdraw(self.sockets);
+        self.link.update(|report| report.archive = None);
         Ok(())
     }
 
     fn publish(&self, percent: u64, problem: Option<String>) {
         let progress = Some(Progress { task: Task::Backtrack, percent });
         let status = self.policy.map(ArchiveStatus::of).unwrap_or_default();
-        let _ = ArchiveStatus { progress, problem, ..status }.publish(self.sockets);
+        self.link
+            .update(|report| report.archive = Some(ArchiveStatus { progress, problem, ..status }));
     }
 
     /// Backtracks the volume to before the superblock of `rewind` was written.

@@ -9,12 +9,12 @@ use std::time::Duration;
 use quorate_backup::archiver::{Archiver, LiveVolume};
 use quorate_backup::repository::KnownRepository;
 use quorate_backup::settings::ArchivePolicy;
-use quorate_backup::status::ArchiveStatus;
+use quorate_cluster::reports::SupervisorLink;
 use quorate_cluster::restore::RESTORE_POINTS_FILE;
 use quorate_core::lsn::Lsn;
 use quorate_fs::mounting::Mounting;
 use quorate_postgres::file_access::FileAccess;
-use quorate_postgres::{ServerPaths, activity, load_last_seen};
+use quorate_postgres::{Reporter, activity, load_last_seen};
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::tls::Access;
 use quorate_wire::config::VolumeId;
@@ -36,8 +36,10 @@ pub(super) struct Archiving<'a> {
     /// The latest time that the previous writer's clock may have shown.
     previous_clock: i64,
     archiver: Option<Archiver>,
-    sockets: &'a Path,
-    published: (Clock, Option<ArchiveStatus>),
+    link: &'a SupervisorLink,
+    reporter: &'a Reporter,
+    /// Measures the age of the reported status.
+    published: Option<Clock>,
     /// The file that identifies the backup's repository. It is on the volume, so that a machine
     /// without the repository's share notices that.
     identity: String,
@@ -51,7 +53,7 @@ impl<'a> Archiving<'a> {
         setup: Option<(ArchivePolicy, Access, SocketAddr)>,
         start: Option<(Lsn, i64)>,
         volume: VolumeId,
-        places: &'a ServerPaths,
+        (link, reporter): (&'a SupervisorLink, &'a Reporter),
         cluster: &Path,
     ) -> Self {
         Self {
@@ -59,8 +61,9 @@ impl<'a> Archiving<'a> {
             start,
             previous_clock: load_last_seen(&cluster.join(RESTORE_POINTS_FILE)).unwrap_or_default(),
             archiver: None,
-            sockets: &places.sockets,
-            published: (Clock::start(), None),
+            link,
+            reporter,
+            published: None,
             // A clone and another region have the files of this volume too.
             identity: format!("backup-{volume}"),
             known: None,
@@ -108,20 +111,17 @@ impl<'a> Archiving<'a> {
                 .inspect_err(|error| tracing::error!(%error, "cannot start the archiver"))
                 .ok();
         }
-        let (since, published) = &mut self.published;
         if let Some(archiver) = &self.archiver
-            && (published.is_none() || since.now() >= Timestamp::new(PUBLISH_INTERVAL))
+            && self.published.is_none_or(|age| age.now() >= Timestamp::new(PUBLISH_INTERVAL))
         {
-            *since = Clock::start();
+            self.published = Some(Clock::start());
             let mut status = archiver.status();
             status.warnings.extend(self.rollback.iter().filter_map(Rollback::warning));
             let attached = archiver.known_repository();
             if *known != attached && store(&path, attached.as_ref()).is_ok() {
                 *known = attached;
             }
-            if published.as_ref() != Some(&status) && status.publish(self.sockets).is_ok() {
-                *published = Some(status);
-            }
+            self.link.update(|report| report.archive = Some(status));
         }
     }
 
@@ -138,7 +138,7 @@ impl<'a> Archiving<'a> {
         };
         let started = Clock::start();
         let progress = || format!("archiving the last commits, for {}", started.now());
-        let lack = activity::publish_during(self.sockets, progress, || archiver.drain(is_wanted))?;
+        let lack = activity::publish_during(self.reporter, progress, || archiver.drain(is_wanted))?;
         tracing::warn!(lack, "the archive is incomplete");
         archiver.status().is_backup.then_some(lack)
     }

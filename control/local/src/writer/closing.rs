@@ -3,12 +3,10 @@
 use std::sync::{Arc, Weak};
 use std::thread;
 
-use quorate_backup::status::ArchiveStatus;
 use quorate_cluster::poll::IDLE_INTERVAL;
 use quorate_cluster::{Result, fault};
 use quorate_fs::files::Files;
 use quorate_fs::mounting::{Mounting, WritableVolume};
-use quorate_postgres::explain;
 use quorate_postgres::shutdown::{self, ShutdownReport};
 use quorate_volume::volume::VolumeError;
 
@@ -36,14 +34,14 @@ impl Epoch<'_> {
         archiving: Archiving<'_>,
         primary: Option<Primary<'_>>,
     ) -> Result<Ending> {
-        let Self { stop, sockets, policy, report, .. } = self;
+        let Self { stop, link, reporter, policy, report, .. } = self;
         let files = Arc::clone(mounting.files());
         match regions.change().filter(|_| !stop.is_over()) {
             Some(change @ (Change::StepDown(_) | Change::Contested)) => {
                 files.fail(VolumeError::Closed);
                 drop((primary, archiving));
                 let _ = mounting.end();
-                ArchiveStatus::withdraw(sockets);
+                link.update(|report| report.archive = None);
                 let Change::StepDown(offer) = change else { return Ok(regions.ending()) };
                 return Ok(regions::step_down(regions, &offer, &files, policy.as_ref(), stop));
             }
@@ -69,7 +67,7 @@ impl Epoch<'_> {
             // Kill PostgreSQL first: its buffers may be stale.
             drop(primary);
             // The next writer reports its own problems.
-            explain(sockets, None);
+            reporter.explain(None);
             if stop.is_over() {
                 // The requested shutdown was not clean, so this process must not exit with success.
                 return Err(error.into());

@@ -2,9 +2,10 @@
 
 use std::cell::Cell;
 use std::ops::RangeInclusive;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use quorate_backup::status::ArchiveStatus;
+use quorate_cluster::reports::SupervisorLink;
 use quorate_core::lsn::Lsn;
 use quorate_postgres::restore_points::{self, RestorePoints};
 
@@ -13,7 +14,7 @@ const FIRST_COPY_MS: i64 = 10_000;
 
 /// Follows the status that the archiver publishes.
 pub(super) struct ArchiveCoverage {
-    sockets: PathBuf,
+    link: SupervisorLink,
     points: PathBuf,
     /// The time since which the archive is complete, and its LSN. The restore points are many.
     known: Cell<Option<(i64, Lsn)>>,
@@ -21,13 +22,13 @@ pub(super) struct ArchiveCoverage {
 
 impl ArchiveCoverage {
     /// `points` is the file of the database's restore points.
-    pub(super) fn new(sockets: &Path, points: PathBuf) -> Self {
-        Self { sockets: sockets.into(), points, known: Cell::default() }
+    pub(super) fn new(link: &SupervisorLink, points: PathBuf) -> Self {
+        Self { link: link.clone(), points, known: Cell::default() }
     }
 
     /// Returns the LSNs between which the archive has every state that is within its retention.
     pub(super) fn range(&self) -> Option<RangeInclusive<Lsn>> {
-        let status = ArchiveStatus::load(&self.sockets)?;
+        let status = self.link.report().archive?;
         self.range_at(&status, restore_points::now())
     }
 
@@ -64,7 +65,7 @@ mod tests {
         let points = directory.path().join("points");
         let lines = [(0, 10), (100, 20), (200, 30), (300, 40)];
         fs::write(&points, lines.map(|(at, lsn)| format!("{} {lsn}\n", time(at))).concat())?;
-        let coverage = ArchiveCoverage::new(directory.path(), points);
+        let coverage = ArchiveCoverage::new(&SupervisorLink::detached(), points);
         let start = |oldest, gap_end: Option<i64>, now| {
             let status = ArchiveStatus {
                 retention_seconds: 1000,

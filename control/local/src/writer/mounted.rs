@@ -7,8 +7,9 @@ use procfs::ProcError;
 use procfs::process::Process;
 use quorate_cluster::Result;
 use quorate_cluster::poll::POLL_INTERVAL;
+use quorate_cluster::reports::SupervisorLink;
 use quorate_fs::mounting;
-use quorate_postgres::{Programs, temporary};
+use quorate_postgres::{Programs, Reporter, temporary};
 use quorate_runtime::allocator;
 use quorate_volume::config_file::MountFile;
 use quorate_volume::volume::{VolumeConfig, VolumeError};
@@ -39,6 +40,8 @@ pub(super) fn serve(
     listen: SocketAddr,
     mount: &MountFile,
     options: &WriterOptions,
+    link: &SupervisorLink,
+    reporter: &Reporter,
 ) -> Result<()> {
     quorate_fs::timeouts::check()?;
     quorate_fs::mirror::check_size()?;
@@ -70,8 +73,16 @@ pub(super) fn serve(
             Ok(Some(volume)) => {
                 log_opened(&config, listen, volume.opened());
                 retries = LISTEN_RETRIES;
-                Epoch::begin((&config, listen), &volume, mount, options, programs.as_ref(), &stop)?
-                    .serve(volume)?
+                Epoch::begin(
+                    (&config, listen),
+                    &volume,
+                    mount,
+                    options,
+                    programs.as_ref(),
+                    (link, reporter),
+                    &stop,
+                )?
+                .serve(volume)?
             }
             Err(WriterError::Volume(error)) => Ending::Lost(error),
             Err(WriterError::Listen { .. }) if retries > 0 => {

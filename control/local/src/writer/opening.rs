@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quorate_backup::settings::ArchivePolicy;
-use quorate_backup::status::ArchiveStatus;
 use quorate_cluster::direct::writer_offset;
+use quorate_cluster::reports::SupervisorLink;
 use quorate_cluster::{Result, archive, clones, database_settings};
 use quorate_fs::copying::{CloneError, Copying};
 use quorate_fs::files::{FilesError, Reads, Syncs};
@@ -16,7 +16,7 @@ use quorate_fs::mounting::{self, MountError, MountOptions, Mounting};
 use quorate_fs::pages::MountedVolume;
 use quorate_fs::source::{Source, SourceError};
 use quorate_postgres::shutdown::ShutdownReport;
-use quorate_postgres::{Programs, SOCKETS, activity, explain};
+use quorate_postgres::{Programs, Reporter, activity};
 use quorate_volume::config_file::MountFile;
 use quorate_volume::volume::{Opened, Volume, VolumeConfig, VolumeError};
 use quorate_wire::config::VolumeId;
@@ -42,7 +42,8 @@ pub(super) struct Epoch<'a> {
     /// In Unix milliseconds.
     pub(super) opened_at: i64,
     pub(super) cluster: PathBuf,
-    pub(super) sockets: PathBuf,
+    pub(super) link: &'a SupervisorLink,
+    pub(super) reporter: &'a Reporter,
     /// The directory of the database's settings.
     pub(super) settings: PathBuf,
     /// The offset of this writer's direct port.
@@ -60,6 +61,7 @@ impl<'a> Epoch<'a> {
         mount: &'a MountFile,
         writer: &'a WriterOptions,
         programs: Option<&'a Programs>,
+        (link, reporter): (&'a SupervisorLink, &'a Reporter),
         stop: &'a Arc<StopSignal>,
     ) -> Result<Self> {
         let opened_at = quorate_backup::now();
@@ -67,19 +69,17 @@ impl<'a> Epoch<'a> {
         let epoch = opened.epoch.counter();
         let cluster = writer.home().join("..");
         let origin = clones::origin(&cluster)?;
-        let sockets = mount.at.with_file_name(SOCKETS);
+        link.update(|report| report.archive = None);
         if mount.postgres {
-            // A killed server may have left a state file that says it accepts connections.
-            quorate_postgres::expect(&sockets, epoch, opened.kept_since.counter());
+            reporter.expect(epoch, opened.kept_since.counter());
         }
         let (settings, offset) = find_settings(writer)?;
         // A mistake in the settings must not prevent a failover.
         let policy = archive::policy(&settings)
             .inspect_err(|error| tracing::error!(%error, "cannot archive"));
         let policy = policy.ok().flatten().filter(|_| mount.postgres);
-        ArchiveStatus::withdraw(&sockets);
-        ShutdownReport::reset(&sockets);
-        let report = programs.map(|_| ShutdownReport::new(writer.home(), &sockets, epoch));
+        ShutdownReport::reset(reporter.sockets());
+        let report = programs.map(|_| ShutdownReport::new(writer.home(), reporter, epoch));
         Ok(Self {
             config,
             listen,
@@ -90,7 +90,8 @@ impl<'a> Epoch<'a> {
             opened,
             opened_at,
             cluster,
-            sockets,
+            link,
+            reporter,
             settings,
             offset,
             origin,
@@ -101,8 +102,9 @@ impl<'a> Epoch<'a> {
 
     /// Serves the open `volume` until the epoch ends.
     pub(super) fn serve(&self, volume: Volume) -> Result<Ending> {
-        let Self { config, listen, mount, programs, stop, opened, offset, .. } = *self;
-        let Self { cluster, sockets, settings, origin, policy, report, .. } = self;
+        let Self { config, listen, mount, programs, stop, opened, offset, link, reporter, .. } =
+            *self;
+        let Self { cluster, settings, origin, policy, report, .. } = self;
         let volume = MountedVolume::new(volume);
         let is_over = &|| stop.is_over();
         let unmounted = Unmounted {
@@ -111,7 +113,8 @@ impl<'a> Epoch<'a> {
             policy: policy.as_ref(),
             cluster,
             settings,
-            sockets,
+            link,
+            reporter,
             is_over,
         };
         let mut source = match unmounted.settle() {
@@ -127,14 +130,15 @@ impl<'a> Epoch<'a> {
             listen,
             offset,
             directory: settings.clone(),
-            sockets: sockets.clone(),
+            link: link.clone(),
+            reporter: reporter.clone(),
             has_postgres: mount.postgres,
         };
         let regions = match Regions::start(setup, &volume) {
             Err(_) if let Some(lost) = volume.volume().handle().fenced() => {
                 return Ok(Ending::Lost(lost));
             }
-            started => started.inspect_err(|error| explain(sockets, Some(&error.to_string())))?,
+            started => started.inspect_err(|error| reporter.explain(Some(&error.to_string())))?,
         };
         if !regions.is_primary() {
             let volume = Arc::new(volume);
@@ -152,11 +156,11 @@ impl<'a> Epoch<'a> {
         }
         let open = || mount_volume(volume, (cluster, origin.as_ref()), &mut source, &options);
         let progress = activity::reading("mounting the volume");
-        let mounting = match activity::publish_during(sockets, progress, || priority::raised(open))
+        let mounting = match activity::publish_during(reporter, progress, || priority::raised(open))
         {
             // Another writer may have opened the volume in the meantime.
             Err(error) if let Some(lost) = lost_volume(&error) => return Ok(Ending::Lost(lost)),
-            mounted => mounted.inspect_err(|error| explain(sockets, Some(&error.to_string())))?,
+            mounted => mounted.inspect_err(|error| reporter.explain(Some(&error.to_string())))?,
         };
         self.serve_mounted(mounting, &regions, source, is_rewound)
     }

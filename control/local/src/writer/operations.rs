@@ -49,7 +49,7 @@ impl Operations {
     pub(super) fn start(database: MountedDatabase, volume: VolumeId, places: &ServerPaths) -> Self {
         let (server, importer, turn, is_closed) = Default::default();
         let context = Arc::new(Context { database, volume, server, importer, turn, is_closed });
-        let socket = places.sockets.with_file_name(CONTROL_SOCKET);
+        let socket = places.sockets().with_file_name(CONTROL_SOCKET);
         let (shared, (listener, connections)) =
             (Arc::clone(&context), ControlListener::bind(socket));
         let thread = Some(thread::spawn(move || shared.run(connections)));

@@ -14,10 +14,9 @@ use quorate_postgres::delivery::{self, Delivery};
 use quorate_postgres::instance::Caches;
 use quorate_postgres::pause::Pauser;
 use quorate_postgres::settings::{self, SettingReset};
-use quorate_postgres::state::is_importing;
 use quorate_postgres::wal_senders::WalSenders;
 use quorate_postgres::{
-    Launch, PostgresError, PrimaryWorkingSet, Programs, Server, ServerPaths, explain, postmaster,
+    Launch, PostgresError, PrimaryWorkingSet, Programs, Server, ServerPaths, postmaster,
     recovery_budget,
 };
 use quorate_runtime::allocator;
@@ -108,7 +107,7 @@ impl<'a> Primary<'a> {
         operations: Operations,
     ) -> Self {
         let (clock, due, delay) = (Clock::start(), Timestamp::default(), RestartDelay::default());
-        explain(&places.sockets, None);
+        places.reporter.explain(None);
         Self {
             programs,
             places,
@@ -169,7 +168,7 @@ impl<'a> Primary<'a> {
                     }
                     Some(Err(error)) => Err(error.to_string()),
                 };
-            explain(&self.places.sockets, None);
+            self.places.reporter.explain(None);
             (self.due, self.delay) = (self.clock.now(), RestartDelay::default());
             self.operations.server().report_stop(stopped);
         }
@@ -229,7 +228,7 @@ impl<'a> Primary<'a> {
         {
             return Ok(());
         }
-        let resets = take_pending(self.cluster, || explain(&self.places.sockets, None));
+        let resets = take_pending(self.cluster, || self.places.reporter.explain(None));
         if resets.is_empty() && self.clock.now() < self.due {
             return Ok(());
         }
@@ -244,7 +243,7 @@ impl<'a> Primary<'a> {
         match started {
             Ok(server) => {
                 tracing::info!("PostgreSQL accepts connections");
-                explain(&self.places.sockets, None);
+                self.places.reporter.explain(None);
                 self.due = self.clock.now();
                 // Only once: should the reads stop a server, they must not stop the next one.
                 self.working_set.get_or_insert_with(|| {
@@ -295,7 +294,7 @@ impl<'a> Primary<'a> {
 
     fn pause_if_idle<P: Pages>(&mut self, files: &Files<P>) {
         let Some(pauser) = self.pauser.as_mut().filter(|_| self.server.is_some()) else { return };
-        if self.operations.is_busy() || is_importing(&self.places.sockets) {
+        if self.operations.is_busy() || self.places.reporter.report().is_importing() {
             pauser.reset();
         } else if let Some((server, _)) = self.server.take_if(|_| pauser.try_pause()) {
             match server.end_delivering(&|| Delivery::Complete) {
@@ -353,7 +352,7 @@ impl<'a> Primary<'a> {
         };
         let problem = format!("{error}{advice}");
         tracing::error!(retry_seconds = delay.as_secs(), %problem, "PostgreSQL is down");
-        explain(&self.places.sockets, Some(&problem));
+        self.places.reporter.explain(Some(&problem));
     }
 
     /// Shuts the server down with a checkpoint. Fails if the shutdown had to be forced.

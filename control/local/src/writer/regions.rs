@@ -18,6 +18,7 @@ use quorate_backup::settings::ArchivePolicy;
 use quorate_cluster::database_settings::DatabaseSettings;
 use quorate_cluster::region_founding::RegionFounding;
 use quorate_cluster::regions::{PeerState, RegionList, RegionMember, region_of};
+use quorate_cluster::reports::SupervisorLink;
 use quorate_cluster::superseding::SupersedingRegions;
 use quorate_cluster::{Result, bail};
 use quorate_core::global::{Offer, Role};
@@ -25,8 +26,7 @@ use quorate_core::id::RegionId;
 use quorate_fs::layout::SUPERBLOCK;
 use quorate_fs::pages::{MountedVolume, Pages};
 use quorate_postgres::forwarded::RemotePrimary;
-use quorate_postgres::requirements::Requirements;
-use quorate_postgres::{REGION_SOCKET, replica_refusal, state};
+use quorate_postgres::{REGION_SOCKET, Reporter};
 use quorate_regions::{Channels, LagGate, LocalRegion, stored_role};
 use quorate_runtime::tls::{Access, Settings, Transport};
 use quorate_volume::volume::{Opened, VolumeError, VolumeHandle};
@@ -64,7 +64,8 @@ pub(super) struct RegionSetup {
     pub(super) offset: u64,
     /// The cluster directory.
     pub(super) directory: PathBuf,
-    pub(super) sockets: PathBuf,
+    pub(super) link: SupervisorLink,
+    pub(super) reporter: Reporter,
     /// Whether it runs PostgreSQL. Without that, no region can be added.
     pub(super) has_postgres: bool,
 }
@@ -162,7 +163,7 @@ impl Regions {
         let role = stored.or(is_empty.then_some(Role::Empty));
         let is_primary = matches!(role, None | Some(Role::Primary { .. }));
         let (socket, has_regions) =
-            (setup.sockets.with_file_name(REGION_SOCKET), !list.regions.is_empty());
+            (setup.reporter.sockets().with_file_name(REGION_SOCKET), !list.regions.is_empty());
         let shared = Arc::new(Shared {
             id,
             is_primary,
@@ -181,10 +182,10 @@ impl Regions {
         if is_primary {
             let promotions = Some(shared.generation()).filter(|count| *count > 0);
             let lineage = promotions.map(|count| count.to_string()).unwrap_or_default();
-            state::save_lineage(&shared.setup.sockets, &lineage)?;
+            shared.setup.reporter.update(|report| report.lineage = lineage);
         }
         shared.state().superseding = SupersedingRegions::load(&shared.setup.directory)?;
-        Requirements::withdraw(&shared.setup.sockets);
+        shared.setup.reporter.update(|report| report.received_needs = None);
         shared.activate(list);
         if !is_primary {
             shared.check_stored_needs();
@@ -290,13 +291,12 @@ impl Shared {
 
     /// Returns whether PostgreSQL accepts connections through this writer.
     fn is_open(&self) -> bool {
-        state::State::load(&self.setup.sockets).is_some_and(|server| server.is_open)
+        self.setup.reporter.report().is_open()
     }
 
     /// Stops this region's replicas for `reason`, or lets them run.
     fn refuse_replicas(&self, reason: Option<&str>) {
-        // The caller repeats this in each round.
-        let _ = replica_refusal::publish(&self.setup.sockets, reason);
+        self.setup.reporter.update(|report| report.replica_refusal = reason.map(Into::into));
     }
 
     /// Returns the region. Only one thread at a time may call this.

@@ -6,11 +6,11 @@ use std::thread;
 use std::time::Duration;
 
 use quorate_cluster::database::{self, PASSWORD_FILE};
-use quorate_cluster::database_settings::DatabaseSettings;
+use quorate_cluster::database_settings::{self, DatabaseSettings};
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::POLL_INTERVAL;
 use quorate_cluster::restore::RESTORE_POINTS_FILE;
-use quorate_cluster::{Result, database_settings, logs};
+use quorate_cluster::{Result, logs};
 use quorate_fs::Reclaimer;
 use quorate_fs::layout::SUPERBLOCK;
 use quorate_fs::mounting::Mounting;
@@ -21,7 +21,8 @@ use quorate_postgres::pause::{Hold, Pauser};
 use quorate_postgres::restore_points::RestorePoints;
 use quorate_postgres::watchdog::{LEASE, Watchdog};
 use quorate_postgres::{
-    Launch, MountedDatabase, PORT, ServerPaths, WalHistory, ownership, replication_settings,
+    Launch, MountedDatabase, PORT, Reporter, ServerPaths, WalHistory, ownership,
+    replication_settings,
 };
 use quorate_runtime::clock::{Timestamp, since_boot};
 use quorate_volume::cluster_file::ClusterFile;
@@ -50,25 +51,26 @@ impl Epoch<'_> {
         source: CopySource,
         is_rewound: bool,
     ) -> Result<Ending> {
-        let Self { config, listen, programs, stop, opened, opened_at, .. } = *self;
-        let Self { cluster, sockets, origin, policy, .. } = self;
+        let Self { config, listen, programs, stop, opened, opened_at, link, reporter, .. } = *self;
+        let Self { cluster, origin, policy, .. } = self;
         let id = config.volume;
         let file = ClusterFile::load(cluster)?.filter(|it| it.volume() == id);
         let writers = file.as_ref().map(database::all_sockets).unwrap_or_default();
-        let watchdog = programs.and_then(|_| mount::start_watchdog(&mounting, sockets, &writers));
+        let watchdog =
+            programs.and_then(|_| mount::start_watchdog(&mounting, reporter.sockets(), &writers));
         self.watch_shutdown(&mounting, regions);
         self.start_mirror(&mounting);
         self.start_reclaimer(&mounting);
         let places = ServerPaths {
             files: mounting.at().to_path_buf(),
-            sockets: sockets.clone(),
+            reporter: reporter.clone(),
             log: self.writer.home().join(logs::POSTGRES_FILE),
             password: cluster.join(PASSWORD_FILE),
         };
         let is_over =
             || stop.is_over() || mounting.failed().is_some() || regions.change().is_some();
         let is_copy = origin.is_some() || source.restore.is_some();
-        let mut copy = CopyMonitor::new(cluster, &places.sockets, is_copy, source);
+        let mut copy = CopyMonitor::new(cluster, link, is_copy, source);
         let isolate =
             if is_copy { replication_settings::cut } else { replication_settings::upgrade };
         if let Some(programs) = programs
@@ -85,7 +87,7 @@ impl Epoch<'_> {
         let start = (start, reached.map_or(opened_at, |(time, _)| time));
         let setup = policy.clone().map(|policy| (policy, config.access(), listen));
         let start = (!is_copy && !is_rewound).then_some(start);
-        let mut archiving = Archiving::new(setup, start, id, &places, cluster);
+        let mut archiving = Archiving::new(setup, start, id, (link, reporter), cluster);
         // A search by WAL position needs restore points whose positions only rise.
         let history = self.wal_history();
         let mut has_old_wal = programs.is_some() && history.is_restart_due(mounting.files());
@@ -97,7 +99,7 @@ impl Epoch<'_> {
         };
         let start = start.filter(|_| !has_old_wal || reached.is_some_and(is_recorded));
         let mut primary = self.primary(&mounting, regions, &places, file, watchdog.as_ref())?;
-        copy.poll(&mounting, &places.sockets)?;
+        copy.poll(&mounting, reporter)?;
         let mut awake = None;
         let mut has_points = false;
         // On this clock, the time before the first poll counts as a stall.
@@ -105,7 +107,10 @@ impl Epoch<'_> {
         let mut guard = StallGuard::default();
         while !is_over() {
             // The replicas of other regions cannot resume a paused primary.
-            awake = regions.has_others().then(|| awake.or_else(|| hold(&places.sockets))).flatten();
+            awake = regions
+                .has_others()
+                .then(|| awake.or_else(|| Hold::request(&reporter.view()).ok().flatten()))
+                .flatten();
             if let Some(primary) = primary.as_mut().filter(|_| copy.may_commit())
                 && let Err(error) = primary.poll(mounting.files(), &is_over)
             {
@@ -118,7 +123,7 @@ impl Epoch<'_> {
             has_old_wal = has_old_wal && history.is_restart_due(mounting.files());
             // A clone has restore points only once it is fully copied. A failure to record one,
             // such as a full disk, leaves a gap and must not stop the database.
-            if copy.poll(&mounting, &places.sockets)? && !has_old_wal {
+            if copy.poll(&mounting, reporter)? && !has_old_wal {
                 let volume = mounting.files().pages().own().volume();
                 let start = start.filter(|_| !has_points);
                 has_points = true;
@@ -154,7 +159,7 @@ impl Epoch<'_> {
 
     /// Empties freed pages once the archive has the states that need them.
     fn start_reclaimer(&self, mounting: &Mounting) {
-        let coverage = ArchiveCoverage::new(&self.sockets, self.cluster.join(RESTORE_POINTS_FILE));
+        let coverage = ArchiveCoverage::new(self.link, self.cluster.join(RESTORE_POINTS_FILE));
         let seconds = self.policy.as_ref().map_or(0, |policy| policy.retention.0);
         Reclaimer {
             files: Arc::downgrade(mounting.files()),
@@ -177,7 +182,7 @@ impl Epoch<'_> {
         let Self { writer, cluster, settings, opened, .. } = self;
         let Some(programs) = self.programs else { return Ok(None) };
         let id = self.config.volume;
-        // The writers of a local cluster see each other's state files.
+        // The writers of a local cluster see each other's epochs.
         let needs_lease = file.is_none() || ClusterDir::new(cluster).is_machine();
         // Without an endpoint, the server is reached only through its socket.
         let port = writer.postgres.or(file.and_then(|it| it.postgres)).map_or(PORT, |it| it.port());
@@ -194,7 +199,7 @@ impl Epoch<'_> {
         });
         let primary =
             Primary::new(programs, places, [cluster, settings], id, launch, caches, operations);
-        Ok(Some(primary.with_pauser(start_pauser(settings, &places.sockets))))
+        Ok(Some(primary.with_pauser(start_pauser(settings, self.reporter))))
     }
 
     /// Starts the primary's lease too, if it has a direct port or `needs_lease` anyway.
@@ -204,7 +209,7 @@ impl Epoch<'_> {
         watchdog: Option<&Watchdog>,
         needs_lease: bool,
     ) -> Result<ClientAccess> {
-        let Self { writer, ref settings, ref sockets, offset, .. } = *self;
+        let Self { writer, ref settings, reporter, offset, .. } = *self;
         let volume = self.config.volume;
         let certificates = &writer.certificates()?;
         let files = Arc::downgrade(mounting.files());
@@ -222,7 +227,7 @@ impl Epoch<'_> {
             volume,
             offset: Some(offset),
             own_listener: writer.postgres.map(|_| &writer.rules),
-            sockets,
+            reporter,
             watchdog,
         };
         let access = site.set_up(confirm.clone())?;
@@ -234,15 +239,11 @@ impl Epoch<'_> {
     }
 }
 
-fn hold(sockets: &Path) -> Option<Hold> {
-    Hold::request(sockets).ok().flatten()
-}
-
 /// Returns the pauser of a primary that is to pause. A failure only keeps the primary running.
-fn start_pauser(settings: &Path, sockets: &Path) -> Option<Pauser> {
+fn start_pauser(settings: &Path, reporter: &Reporter) -> Option<Pauser> {
     let start = || -> Result<Option<Pauser>> {
         let idle = DatabaseSettings::active(settings)?.idle_time()?;
-        Ok(idle.map(|idle| Pauser::start(sockets, idle)).transpose()?)
+        Ok(idle.map(|idle| Pauser::start(reporter, idle)).transpose()?)
     };
     start().inspect_err(|error| tracing::warn!(%error, "the primary will not pause")).ok()?
 }

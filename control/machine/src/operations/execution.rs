@@ -126,7 +126,8 @@ impl Operator {
             OperationRequest::Init {} => to_json(halt::init(owner, task)?),
             OperationRequest::Start {} => {
                 owner.update(&|metadata| metadata.is_stopped = false)?;
-                to_json(waiting::until_open(&database::running(dir)?.0, notify)?)
+                database::running(dir)?;
+                to_json(waiting::until_open(dir, notify)?)
             }
         }
     }

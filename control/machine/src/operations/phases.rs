@@ -5,16 +5,14 @@ use quorate_admin::volume_state::segments;
 use quorate_api::operation::{Task, Unconfirmed};
 use quorate_cluster::fault::Fault;
 use quorate_cluster::locate::ClusterDir;
-use quorate_cluster::regions::RegionReport;
 use quorate_cluster::replicas::ReplicaSet;
-use quorate_cluster::{Result, database, fault};
+use quorate_cluster::{Result, fault};
 use quorate_core::lsn::Lsn;
 use quorate_local::api::OperationRequest;
 use quorate_local::crash_point;
 use quorate_local::import::StartRequest;
 use quorate_plane::attendance::{Permit, SILENCE_MAX};
 use quorate_plane::operation::Phase;
-use quorate_postgres::state::major_version;
 use quorate_volume::cluster_file::ClusterFile;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -41,7 +39,7 @@ pub(super) struct Observation {
 impl Observation {
     pub(super) fn of(dir: &ClusterDir, request: &OperationRequest) -> Self {
         let Ok(Some(file)) = ClusterFile::load(&dir.directory) else { return Self::default() };
-        let primary = database::primary(&file);
+        let primary = dir.reports().primary();
         let member = if let OperationRequest::Repair(repair) = request {
             repair.member.as_deref()
         } else {
@@ -49,11 +47,11 @@ impl Observation {
         };
         Self {
             time: quorate_backup::now(),
-            version: primary.as_ref().and_then(|it| major_version(&database::sockets(&file, it))),
-            primary,
+            version: primary.as_ref().and_then(|primary| primary.server.report.major()),
+            primary: primary.map(|primary| primary.writer),
             segments: segments(&file, member),
             replicas: ReplicaSet::load(&dir.directory).map(|list| list.names).unwrap_or_default(),
-            generation: RegionReport::load(&file).map(|report| report.generation),
+            generation: dir.reports().region().map(|report| report.generation),
             ..Self::default()
         }
     }

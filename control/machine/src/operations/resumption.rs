@@ -14,11 +14,11 @@ use quorate_cluster::database_settings::DatabaseSettings;
 use quorate_cluster::fault::{Fault, FaultCode};
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::{IDLE_INTERVAL, Notify};
-use quorate_cluster::{Result, bail, database, fault, waiting};
+use quorate_cluster::{Result, bail, fault, waiting};
 use quorate_local::api::{AddedReplica, OperationRequest as Request, RepairOptions, to_json};
-use quorate_local::regions::Promotion;
+use quorate_local::regions::{self, Promotion};
 use quorate_local::switchover::Switchover;
-use quorate_local::{backtrack, backup, fault_of, import, regions, replica, settings, upgrade};
+use quorate_local::{backtrack, backup, fault_of, import, replica, settings, upgrade};
 use quorate_plane::SOUND;
 use quorate_plane::attendance::takeover_delay;
 use quorate_plane::operation::Phase;
@@ -220,8 +220,8 @@ fn await_writer(dir: &ClusterDir, task: &Task) -> Result<()> {
 
 /// Returns the writer of the primary, or `None` if PostgreSQL does not start.
 fn await_primary(dir: &ClusterDir, notify: Notify<'_>) -> Result<Option<String>> {
-    let file = dir.running()?;
-    let is_over = || database::primary(&file).is_some() || !database::problems(&file).is_empty();
-    waiting::for_primary(&file, notify, is_over)?;
-    Ok(database::primary(&file))
+    dir.running()?;
+    let is_over = || dir.reports().primary().is_some() || !dir.reports().problems().is_empty();
+    waiting::for_primary(dir, notify, is_over)?;
+    Ok(dir.reports().primary().map(|primary| primary.writer))
 }

@@ -1,5 +1,5 @@
 //! Keeps two machines of a cluster out of one runtime directory. Each would take the other's
-//! servers for its own mirrors, and remove them.
+//! servers for its own tunnels, and remove them.
 
 use std::fs::{self, File};
 use std::io;

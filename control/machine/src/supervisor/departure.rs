@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use quorate_cluster::{Result, bail, process_work, waiting};
+use quorate_cluster::{Result, bail, process_work};
 use quorate_local::mount;
 use quorate_plane::machine::Input;
 use quorate_postgres::shutdown::ShutdownWatch;
@@ -41,7 +41,11 @@ pub(crate) struct Shutdown {
 
 /// Returns a watch on the heartbeats of a primary that is about to shut down.
 pub(super) fn watch_primary(context: &Context) -> Option<ShutdownWatch> {
-    Some(ShutdownWatch::new(&context.cluster_file()?, &context.dir.directory))
+    Some(ShutdownWatch::new(
+        &context.cluster_file()?,
+        &context.dir.directory,
+        context.dir.reports().state(),
+    ))
 }
 
 impl Departure {
@@ -61,7 +65,7 @@ impl Departure {
             self.is_prepared = true;
             context.send(Message::Input(Input::Prepared));
         }
-        let progress = context.cluster_file().as_ref().and_then(waiting::primary_progress);
+        let progress = context.dir.reports().progress();
         if progress.is_some() && progress != self.progress {
             self.progress = progress;
             context.send(Message::Input(Input::Progress));

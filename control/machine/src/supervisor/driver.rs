@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use quorate_cluster::cluster::{ClusterError, doing};
 use quorate_cluster::exit::ExitReason;
-use quorate_cluster::replicas;
+use quorate_cluster::replicas::{self, HOME};
 use quorate_plane::agent::{Role, Slot};
 use quorate_plane::machine::Effect;
 use quorate_postgres::shutdown::ShutdownWatch;
@@ -24,7 +24,6 @@ use super::departure::{self, Departure, Shutdown};
 use super::launch::{ChildLogs, directory_of};
 use super::servers::LocalServers;
 use crate::context::{Context, Process};
-use crate::replicas::HOME;
 use crate::warnings::Warnings;
 
 /// How often the processes are polled, unless the thread is unparked.
@@ -101,7 +100,6 @@ impl Driver {
 
     fn finish(mut self) -> Shutdown {
         let context = &*self.context;
-        Warnings::withdraw(context);
         context.history.close();
         self.shutdown.is_brief = self.shutdown.primary.iter().any(ShutdownWatch::is_brief);
         self.servers.stop(context);
@@ -168,14 +166,14 @@ impl Driver {
             };
             self.events.push((slot, event));
         }
-        // With other machines, the mirrors must stay current beside a hung disk.
+        // With other machines, the tunnels must stay current beside a hung disk.
         if std::mem::take(&mut self.has_new_pids) && context.is_alone() {
             context.write_directory();
         }
         // The status of one machine needs no help from its supervisor.
         if !context.is_alone() {
             self.servers.update(context, |name| self.children.contains_key(name));
-            if context.published.set_servers(self.servers.read(context)) {
+            if context.published.set_instances(self.servers.read(context)) {
                 context.send(Message::Wake);
             }
             self.warnings.publish(context);
@@ -196,6 +194,7 @@ impl Driver {
             Role::Node if reason == Some(ExitReason::DiskLost) => context.disks.forget(name),
             // A frozen writer on the same machine must still find the epoch of its successor.
             Role::Writer if !context.is_alone() => {
+                context.board.forget(name);
                 quorate_postgres::tidy(&cluster_file::files(context.config.volume, name));
             }
             Role::Node | Role::Standby | Role::Writer => {}

@@ -286,7 +286,7 @@ impl Host {
             repairs: context.operations.running(REPAIR),
             postgres_problem: self.postgres_problem.clone(),
             capacity: Some((self.capacity.millicpus, self.capacity.mib)),
-            servers: Default::default(),
+            instances: Default::default(),
             founding: context.store.founding(),
             condition,
         });

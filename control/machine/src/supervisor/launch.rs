@@ -7,14 +7,13 @@ use std::{fs, io};
 
 use quorate_cluster::cluster::{ClusterError, doing};
 use quorate_cluster::locate::HOSTS_FILE;
-use quorate_cluster::replicas;
+use quorate_cluster::replicas::{self, HOME};
 use quorate_core::id::Position;
 use quorate_runtime::hosts;
 use quorate_runtime::tls::Access;
 
 use super::child::Launch;
 use crate::context::Context;
-use crate::replicas::HOME;
 
 /// Makes glibc return large buffers to the system. Each start of a replica's server allocates
 /// several, and the process would otherwise keep hundreds of megabytes of freed ones.

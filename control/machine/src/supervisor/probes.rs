@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use quorate_plane::machine::{Postmaster, Probes, ServerState};
 use quorate_postgres::postmaster::{self, PostmasterWatch};
-use quorate_postgres::state::is_importing;
-use quorate_postgres::{State, explanation};
+use quorate_postgres::{ServerView, State};
 use quorate_runtime::clock::{Timestamp, since_boot};
 
 use crate::compatibility;
@@ -59,18 +58,19 @@ impl HangWatch {
 
 pub(super) fn measure(context: &Context, watch: &mut HangWatch) -> Probes {
     let now = since_boot();
-    let writer = context.own_writer();
-    let sockets = &context.sockets(writer);
-    let state = State::load(sockets).filter(|_| context.own.is_writer);
+    let (writer, own) = context.own_writer();
+    let own = own.filter(|_| context.own.is_writer);
+    let state = own.as_ref().and_then(|own| own.report.state());
     let is_running = |kind: &&str| !context.operations.running(kind).is_empty();
     // Only a primary that has lost its lease is suspended.
     let is_connected = context.peers.iter().all(|peer| peer.state().is_some());
-    let postmaster = state.map(|state| Postmaster {
-        is_running: (state.is_open && is_connected) || postmaster::is_running(sockets),
-        is_hung: watch.is_hung(sockets, now),
-        has_problem: !state.is_open && explanation(sockets).is_some(),
-        is_attended: is_importing(sockets) || RESTARTING.iter().any(is_running),
-    });
+    let postmaster =
+        own.as_ref().zip(state).map(|(ServerView { sockets, report }, state)| Postmaster {
+            is_running: (state.is_open && is_connected) || postmaster::is_running(sockets),
+            is_hung: watch.is_hung(sockets, now),
+            has_problem: !state.is_open && report.problem.is_some(),
+            is_attended: report.is_importing() || RESTARTING.iter().any(is_running),
+        });
     let is_runtime_full = is_full(&context.runtime);
     let condition = context.condition.lock();
     let (is_disk_full, is_incompatible) =

@@ -1,29 +1,29 @@
-//! The PostgreSQL servers in a machine's runtime directory: its own, and the mirrors of others.
+//! The PostgreSQL servers in a machine's runtime directory: its own, and the tunnels to others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_cluster::replicas::{MOUNT_POINT, slots};
+use quorate_cluster::replicas::{HOME, MOUNT_POINT, slots};
+use quorate_cluster::reports::InstanceReport;
 use quorate_postgres::Programs;
 use quorate_runtime::clock::{Timestamp, since_boot};
 
 use crate::context::Context;
 use crate::metadata::Replica;
-use crate::mirror::{self, LAG, Mirrors, Servers};
-use crate::replicas::HOME;
+use crate::tunnels::{Instances, RemoteInstances};
 
 /// How often the lag of a replica is published. Other changes are published at once.
 const LAG_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 pub(super) struct LocalServers {
-    mirrors: Mirrors,
+    remote: RemoteInstances,
     /// This machine's replicas, including those that are still stopping.
     own: BTreeSet<String>,
-    published: (Servers, Timestamp),
-    /// Whether the last update of the mirrors has failed.
+    published: (Instances, Timestamp),
+    /// Whether the last update of the tunnels has failed.
     has_failed: bool,
 }
 
@@ -37,21 +37,21 @@ impl LocalServers {
     pub(super) fn new(context: &Context) -> Self {
         let runtime = &context.runtime;
         let mut user = 0;
-        // A supervisor that was killed leaves its mirrors and its servers' state files. A cluster's
+        // A supervisor that was killed leaves its tunnels and its servers' files. A cluster's
         // only machine keeps them for a writer that was started by hand.
         if !context.is_alone() {
             [&runtime.join(HOME), runtime].into_iter().for_each(|directory| tidy_all(directory));
             user = Programs::find().map_or(0, |programs| programs.owner().user);
         }
         Self {
-            mirrors: Mirrors::new(&context.own.name, runtime, user),
+            remote: RemoteInstances::new(&context.own.name, runtime, user),
             own: BTreeSet::new(),
             published: Default::default(),
             has_failed: false,
         }
     }
 
-    /// Makes the replica `name` this machine's, in place of any mirror.
+    /// Makes the replica `name` this machine's, in place of any tunnel.
     pub(super) fn claim(&mut self, context: &Context, name: &str) {
         if !context.is_alone() {
             self.own.insert(name.into());
@@ -59,7 +59,7 @@ impl LocalServers {
         }
     }
 
-    /// Updates the mirrors. A replica stays this machine's while it `runs` or has files.
+    /// Updates the tunnels. A replica stays this machine's while it `runs` or has files.
     pub(super) fn update(&mut self, context: &Context, runs: impl Fn(&str) -> bool) {
         let Some(entry) = context.store.chosen().filter(|_| context.is_admitted()) else { return };
         let replicas = &entry.value.replicas;
@@ -67,41 +67,39 @@ impl LocalServers {
         self.own.retain(|name| runs(name) || slots(&home, name).iter().any(|it| it.exists()));
         let states: Vec<_> =
             context.peers.iter().filter_map(|it| Some((it, it.state()?))).collect();
-        let mut mirrored = BTreeMap::new();
+        let mut wanted = BTreeMap::new();
         for (peer, state) in &states {
             // A machine that was cut off may still run a replica whose name has been reused.
-            let is_theirs = |server: &str| match server.split_once('/') {
-                None => server == peer.name,
-                Some((_, slot)) => {
-                    let name = slot.split('.').next().unwrap_or_default();
-                    let is_elsewhere = |it: &Replica| it.name == name && it.machine != peer.name;
-                    !self.own.contains(name) && !replicas.iter().any(is_elsewhere)
+            let is_theirs = |name: &str, instance: &InstanceReport| {
+                let is_elsewhere = |it: &Replica| it.name == name && it.machine != peer.name;
+                match instance.writer {
+                    Some(_) => name == peer.name,
+                    None => !self.own.contains(name) && !replicas.iter().any(is_elsewhere),
                 }
             };
-            let servers = state.servers.iter().filter(|(server, _)| is_theirs(server));
-            mirrored.extend(servers.map(|(server, files)| (&**server, (*peer, files))));
+            let instances = state.instances.iter().filter(|(name, report)| is_theirs(name, report));
+            wanted.extend(instances.map(|(name, report)| (&**name, (*peer, report))));
         }
         let updated =
-            self.mirrors.update(&mirrored, |name| states.iter().all(|(it, _)| it.name != name));
+            self.remote.update(&wanted, |name| states.iter().all(|(it, _)| it.name != name));
+        context.board.set_remote(self.remote.reports());
         if let (false, Err(error)) =
             (std::mem::replace(&mut self.has_failed, updated.is_err()), updated)
         {
-            tracing::warn!(%error, "cannot mirror the servers of other machines");
+            tracing::warn!(%error, "cannot open tunnels to the servers of other machines");
         }
     }
 
-    /// Reads the state files of this machine's servers, for the other machines.
-    pub(super) fn read(&mut self, context: &Context) -> Servers {
+    /// Returns the reports of this machine's instances, for the other machines.
+    pub(super) fn read(&mut self, context: &Context) -> Instances {
         let now = since_boot();
-        let replicas = self.own.iter().flat_map(|name| slots(HOME.as_ref(), name));
-        let names =
-            replicas.map(|slot| slot.display().to_string()).chain([context.own.name.clone()]);
-        let read = |name: String| mirror::read(&context.runtime.join(&name)).map(|it| (name, it));
-        let servers: Servers = names.filter_map(read).collect();
-        let without_lag = |servers: &Servers| {
-            let mut servers = servers.clone();
-            servers.values_mut().for_each(|files| drop(files.remove(LAG)));
-            servers
+        let mut servers = context.board.local();
+        servers.retain(|name, _| *name == context.own.name || self.own.contains(name));
+        let without_lag = |instances: &Instances| {
+            let mut instances = instances.clone();
+            let replicas = instances.values_mut().flat_map(|instance| &mut instance.replicas);
+            replicas.flatten().for_each(|server| server.lag = None);
+            instances
         };
         let (before, at) = &self.published;
         if now.since(*at) >= LAG_INTERVAL || without_lag(&servers) != without_lag(before) {
@@ -116,6 +114,7 @@ impl LocalServers {
         for writer in context.config.writers_of(&context.own) {
             quorate_postgres::tidy(&context.runtime.join(writer.name).join(MOUNT_POINT));
         }
-        self.mirrors.clear();
+        context.board.close();
+        self.remote.clear();
     }
 }

@@ -12,7 +12,7 @@ use rustix::process::Signal;
 use super::rig::{CLEAN, CRASHED, CRASHED_MINIMAL, Primary, Rig, require_postgres, wait_until};
 use super::volume::{Faulty, Image, Injector, Memory, STALL};
 use super::{Cell, Class, FailedWrites, Fault, Operation, Phase};
-use crate::replica::{self, ReadReplica, ReplicaOptions, Upstream};
+use crate::replica::{self, ReadReplica, ReplicaOptions};
 use crate::sql::Session;
 use crate::{PORT, PostgresError, internal_role};
 
@@ -129,7 +129,7 @@ fn shut_down(cell: Cell) {
     let primary = rig.restart(primary);
     rig.verify("primary");
     let unlogged =
-        internal_role::query(&rig.places("primary").sockets, "table public.scratch").unwrap();
+        internal_role::query(&rig.places("primary").address(), "table public.scratch").unwrap();
     assert!(!is_clean || unlogged == "1", "a shutdown that reported success was a crash");
     primary.crash();
 }
@@ -147,7 +147,7 @@ impl Replica {
         let mounting = rig.mount_pages("replica", pages, KernelCache::All);
         let (files, places) = (mounting.files(), rig.places("replica"));
         let _injector = files.install(Injector(Arc::clone(&rig.plan)));
-        let leader = Upstream { sockets: rig.places("primary").sockets, epoch: 1 };
+        let leader = rig.places("primary").reporter.view();
         let mut options = ReplicaOptions::new("replica", PORT);
         options.settings = settings.iter().map(ToString::to_string).collect();
         let is_over = || files.failed().is_some();
@@ -175,16 +175,16 @@ fn replicate(cell: Cell) {
     rig.start(&mut primary).unwrap();
     let session = rig.session().unwrap();
     rig.commit(&session, 8).unwrap();
-    replica::prepare(rig.programs, &rig.places("primary").sockets, &|| false).unwrap();
+    replica::prepare(&rig.places("primary").address(), &|| false).unwrap();
     rig.plan.arm(cell);
     // A replica normally syncs nothing.
     let settings: &[&str] = if cell.operation == Operation::Sync { &["fsync=on"] } else { &[] };
     let mut replica = Replica::start(&rig, &primary, settings);
     rig.commit(&session, 4).unwrap();
     session.ask("checkpoint", &|| false).unwrap();
-    let sockets = rig.places("replica").sockets;
+    let server = rig.places("replica").address();
     check_client(
-        replica.catch_up().and_then(|()| internal_role::query(&sockets, "checkpoint").map(drop)),
+        replica.catch_up().and_then(|()| internal_role::query(&server, "checkpoint").map(drop)),
     );
     // The kernel would write its cache back within half a minute.
     let _ = rustix::fs::syncfs(File::open(replica.mounting.at()).unwrap());
@@ -213,10 +213,10 @@ fn a_failed_writeback_stops_a_replica_before_it_is_reported() {
     let rig = Rig::new();
     let mut primary = rig.mount(CLEAN.clone());
     rig.start(&mut primary).unwrap();
-    replica::prepare(rig.programs, &rig.places("primary").sockets, &|| false).unwrap();
+    replica::prepare(&rig.places("primary").address(), &|| false).unwrap();
     let mut replica = Replica::start(&rig, &primary, &[]);
     replica.catch_up().unwrap();
-    let session = Session::connect(&rig.places("replica").sockets, &|| false).unwrap();
+    let session = Session::connect(&rig.places("replica").address(), &|| false).unwrap();
     // From now on the query needs no file.
     session.ask("select 1", &|| false).unwrap();
     let _gate = replica.mounting.files().install(FailedWrites("cached".into()));

@@ -1,5 +1,6 @@
 //! A real PostgreSQL on a FUSE mount of a volume in memory, and the checks of what it stored.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, LazyLock};
@@ -20,8 +21,8 @@ use quorate_wire::config::VolumeId;
 use super::volume::{Faulty, Image, Injector, Memory, Plan};
 use crate::sql::Session;
 use crate::{
-    DATA, Launch, PORT, PROCESS, PostgresError, Programs, Server, ServerPaths, WalHistory,
-    internal_role,
+    DATA, Launch, PORT, PROCESS, PostgresError, Programs, Reporter, Server, ServerPaths,
+    WalHistory, internal_role,
 };
 
 pub(super) const VOLUME: VolumeId = VolumeId::new(1);
@@ -135,6 +136,8 @@ impl Primary {
 /// The directories and the expectations of one run.
 pub(super) struct Rig {
     directory: PathBuf,
+    /// By the name of the server.
+    reporters: parking_lot::Mutex<BTreeMap<String, Reporter>>,
     pub(super) programs: &'static Programs,
     pub(super) plan: Arc<Plan>,
     /// [`Users::Programs`] lets I/O errors reach PostgreSQL.
@@ -157,6 +160,7 @@ impl Rig {
         fs::create_dir_all(directory.join("primary")).unwrap();
         fs::write(directory.join("password"), "secret").unwrap();
         Self {
+            reporters: Default::default(),
             directory,
             programs: &PROGRAMS,
             plan: Arc::default(),
@@ -176,9 +180,10 @@ impl Rig {
     }
 
     pub(super) fn places(&self, name: &str) -> ServerPaths {
+        let new = || Reporter::detached(self.directory.join(name).join("sockets"));
         ServerPaths {
             files: self.directory.join(name).join("files"),
-            sockets: self.directory.join(name).join("sockets"),
+            reporter: self.reporters.lock().entry(name.into()).or_insert_with(new).clone(),
             log: self.directory.join("postgres.log"),
             password: self.directory.join("password"),
         }
@@ -244,7 +249,7 @@ impl Rig {
     }
 
     pub(super) fn session(&self) -> Result<Session, PostgresError> {
-        Session::connect(&self.places("primary").sockets, &|| false)
+        Session::connect(&self.places("primary").address(), &|| false)
     }
 
     fn configure(&self, settings: &[&str]) {
@@ -270,7 +275,7 @@ impl Rig {
     pub(super) fn lost(&self, name: &str) -> Vec<u32> {
         let complete =
             format!("select batch from public.ledger group by 1 having count(*) = {ROWS}");
-        let found = internal_role::query(&self.places(name).sockets, &complete).unwrap();
+        let found = internal_role::query(&self.places(name).address(), &complete).unwrap();
         let found: Vec<u32> = found.lines().map(|batch| batch.parse().unwrap()).collect();
         self.acknowledged.iter().copied().filter(|batch| !found.contains(batch)).collect()
     }
@@ -287,7 +292,8 @@ impl Rig {
             "--username",
             internal_role::ROLE,
         ]);
-        let checked = amcheck.arg("--host").arg(self.places(name).sockets).arg("postgres").output();
+        let checked =
+            amcheck.arg("--host").arg(self.places(name).sockets()).arg("postgres").output();
         let checked = checked.unwrap();
         assert!(checked.status.success(), "pg_amcheck failed: {checked:?}");
         if self.users == Users::Server {

@@ -67,7 +67,7 @@ impl ImportRecord {
         }
         let plan = || logical::checks::plan(&server, &omissions.databases);
         let system: i64 = if is_superuser { server.query(None, &[SYSTEM])? } else { 0 };
-        let session = Session::connect(&database.places.sockets, is_over)?;
+        let session = Session::connect(&database.places.address(), is_over)?;
         let mut record = Self {
             version: VERSION,
             logical: (!is_superuser).then(plan).transpose()?,
@@ -139,7 +139,7 @@ impl ImportRecord {
         self.accept(findings);
         if serde_json::to_string(self).ok() != before {
             self.save(database, RECORD)?;
-            let session = Session::connect(&database.places.sockets, is_over)?;
+            let session = Session::connect(&database.places.address(), is_over)?;
             session.ask("select pg_reload_conf()", is_over)?;
         }
         Ok(())

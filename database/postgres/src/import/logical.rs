@@ -99,7 +99,7 @@ impl ImportRecord {
                  set subenabled = false, subslotname = null where subname = '{slot}'; \
                  drop subscription if exists {slot}; alter role {ROLE} reset all"
             );
-            let session = Session::connect_to(&database.places.sockets, name, is_over)?;
+            let session = Session::connect_to(&database.places.address(), name, is_over)?;
             for statement in [&*statements].into_iter().chain(write_guard::REMOVE) {
                 session.ask(statement, is_over)?;
             }

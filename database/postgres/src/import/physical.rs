@@ -4,12 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 
-use super::access;
 use super::configuration::{self, Setting};
 use super::findings::{Attachments, Findings};
 use super::source::Source;
 use super::target::{Collation, Target};
-use super::{COPY, ImportRecord, REFUSED, standby_signal};
+use super::{COPY, ImportRecord, REFUSED, access, standby_signal};
 use crate::control::ControlFile;
 use crate::mounted::refusal;
 use crate::requirements::databases;
@@ -288,10 +287,10 @@ pub(super) fn late_obstacles(
     database: &MountedDatabase,
     is_over: &dyn Fn() -> bool,
 ) -> Result<BTreeSet<String>, PostgresError> {
-    let sockets = &database.places.sockets;
+    let server = &database.places.address();
     let mut target = Target::connect(database, is_over)?;
-    for name in databases(sockets, true)? {
-        let session = Session::connect_to(sockets, &name, is_over)?;
+    for name in databases(server, true)? {
+        let session = Session::connect_to(server, &name, is_over)?;
         session.json::<DatabaseFacts>(DATABASE, is_over)?.check(&mut target)?;
     }
     Ok(target.findings.obstacles)

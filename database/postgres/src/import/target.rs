@@ -37,7 +37,7 @@ pub(super) fn require_empty(
     is_over: &dyn Fn() -> bool,
 ) -> Result<(), PostgresError> {
     for name in ["postgres", "template1"] {
-        let session = Session::connect_to(&database.places.sockets, name, is_over)?;
+        let session = Session::connect_to(&database.places.address(), name, is_over)?;
         let found = session.ask(USER_OBJECTS, is_over)?;
         if !found.is_empty() {
             let found = list(&found.lines().collect::<Vec<_>>());
@@ -63,7 +63,7 @@ impl<'a> Target<'a> {
         database: &MountedDatabase,
         is_over: &'a dyn Fn() -> bool,
     ) -> Result<Self, PostgresError> {
-        let session = Session::connect(&database.places.sockets, is_over)?;
+        let session = Session::connect(&database.places.address(), is_over)?;
         Ok(Self { session, is_over, findings: Findings::default() })
     }
 

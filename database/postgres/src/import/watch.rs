@@ -146,8 +146,8 @@ impl<'a> SourceWatch<'a> {
     /// # Errors
     /// When the standby cannot be queried.
     pub fn poll(&mut self, is_over: &dyn Fn() -> bool) -> Result<ReplayReport, PostgresError> {
-        let sockets = &self.database.places.sockets;
-        let session = self.session.take().map_or_else(|| Session::connect(sockets, is_over), Ok)?;
+        let server = &self.database.places.address();
+        let session = self.session.take().map_or_else(|| Session::connect(server, is_over), Ok)?;
         if self.record.is_logical() {
             // A repeated start may have changed the password, which only a new session needs.
             let record = ImportRecord::load(self.database)?.ok_or(PostgresError::Ended)?;

@@ -7,17 +7,14 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 use std::{fs, io};
 
+use quorate_runtime::allocator;
 use quorate_runtime::clock::{Clock, Timestamp};
-use quorate_runtime::{allocator, state_file};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 use super::cgroup::Cgroup;
 use super::meter::Meter;
 use super::policy::{Load, Policy, TICK, with_headroom};
-use super::{
-    Capacity, InstanceStatus, KILLED_FILE, MIRRORED_FILE, MemorySettings, STATUS_FILE, STORED_FILE,
-    SizeRange,
-};
+use super::{Capacity, InstanceStatus, KILLED_FILE, MemorySettings, SizeRange};
 use crate::datadir::MEMORY_FILE;
 use crate::{ServerPaths, internal_role};
 
@@ -82,7 +79,6 @@ impl Scaler {
             scaling,
             flags: Arc::clone(&flags),
             cgroup,
-            sizes: [None; 2],
         };
         let thread = thread::Builder::new().name("scaler".into()).spawn(|| instance.run())?;
         Ok(Self { flags, thread: Some(thread) })
@@ -112,8 +108,6 @@ struct Instance {
     scaling: Scaling,
     flags: Arc<Flags>,
     cgroup: Option<Cgroup>,
-    /// The size of the database that was last published.
-    sizes: [Option<u64>; 2],
 }
 
 /// The scaling of a server under one configured size.
@@ -151,8 +145,7 @@ impl Instance {
             }
             period.iter_mut().for_each(|period| self.step(period));
             if step == 0 {
-                // A full disk is no reason to stop scaling.
-                let _ = self.publish(period.as_mut());
+                self.publish(period.as_mut());
             }
             thread::park_timeout(TICK);
             if self.is_over() {
@@ -162,9 +155,9 @@ impl Instance {
         if self.cgroup.as_ref().is_some_and(Cgroup::has_oom_kills) {
             let limit_mib = period.map(|period| period.hard_mib);
             tracing::warn!(limit_mib, "the kernel killed a PostgreSQL process for lack of memory");
-            let _ = self.write(KILLED_FILE, b"");
+            let _ = fs::write(self.places.sockets().with_file_name(KILLED_FILE), "");
         }
-        InstanceStatus::withdraw(&self.places.sockets);
+        self.places.reporter.update(|report| report.instance = None);
     }
 
     /// Applies the settings of a new size that need no restart.
@@ -188,7 +181,8 @@ impl Instance {
         );
         let clock = Clock::start();
         let is_over = || self.is_over() || clock.now() > Timestamp::new(QUERY_TIMEOUT);
-        internal_role::query_while(&self.places.sockets, &query, &is_over).is_ok_and(|it| it == "t")
+        internal_role::query_while(&self.places.address(), &query, &is_over)
+            .is_ok_and(|it| it == "t")
     }
 
     /// Starts to apply the configured size, from the capacity of the `previous` one.
@@ -211,7 +205,8 @@ impl Instance {
             applied: None,
             cached: 0,
             unenforced,
-            follows_kill: fs::remove_file(self.places.sockets.with_file_name(KILLED_FILE)).is_ok(),
+            follows_kill: fs::remove_file(self.places.sockets().with_file_name(KILLED_FILE))
+                .is_ok(),
             loads: Vec::new(),
         })
     }
@@ -258,18 +253,21 @@ impl Instance {
         }
     }
 
-    fn publish(&mut self, period: Option<&mut Period>) -> io::Result<()> {
-        let sizes = [self.scaling.caches.stored_bytes(), self.scaling.caches.mirror_bytes()];
-        if sizes != self.sizes {
-            for (file, bytes) in [STORED_FILE, MIRRORED_FILE].into_iter().zip(sizes) {
-                bytes.map_or(Ok(()), |bytes| self.write(file, bytes.to_string().as_bytes()))?;
-            }
-            self.sizes = sizes;
-        }
+    fn publish(&self, period: Option<&mut Period>) {
+        let stored_bytes = self.scaling.caches.stored_bytes();
+        let mirror_bytes = self.scaling.caches.mirror_bytes();
+        let status = self.status(period);
+        self.places.reporter.update(|report| {
+            report.stored_bytes = stored_bytes.or(report.stored_bytes);
+            report.mirror_bytes = mirror_bytes.or(report.mirror_bytes);
+            report.instance = status;
+        });
+    }
+
+    fn status(&self, period: Option<&mut Period>) -> Option<InstanceStatus> {
         let needs_restart = self.flags.needs_restart.load(Ordering::Relaxed);
         if period.is_none() && !needs_restart {
-            InstanceStatus::withdraw(&self.places.sockets);
-            return Ok(());
+            return None;
         }
         let (size, is_enforced) =
             (self.settings.size, period.as_ref().is_some_and(|it| it.unenforced.is_none()));
@@ -281,7 +279,7 @@ impl Instance {
         let millicpus =
             loads.iter().map(|it| it.millicpus).sum::<u64>() / loads.len().max(1) as u64;
         let used_mib = loads.last().map_or(0, |it| it.used_mib.unwrap_or(it.pinned_mib));
-        let status = InstanceStatus {
+        Some(InstanceStatus {
             size,
             cpus: capacity.cpus(),
             memory_bytes: capacity.mib << 20,
@@ -290,12 +288,7 @@ impl Instance {
             is_enforced,
             needs_restart,
             problem,
-        };
-        self.write(STATUS_FILE, &serde_json::to_vec(&status)?)
-    }
-
-    fn write(&self, name: &str, contents: &[u8]) -> io::Result<()> {
-        state_file::publish(&self.places.sockets.with_file_name(name), contents)
+        })
     }
 }
 

@@ -1,13 +1,12 @@
 //! Finds out whether a primary without clients has work left, and does what a pause would starve.
 
-use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
-use crate::PostgresError;
 use crate::delivery::IS_ARCHIVING;
 use crate::requirements::databases;
 use crate::sql::Session;
+use crate::{PostgresError, ServerAddress};
 
 /// How often the archiver's backlog is checked.
 const ARCHIVE_POLL: Duration = Duration::from_millis(100);
@@ -58,15 +57,18 @@ select to_json(array(
 
 /// Returns whether the server may pause. If so, it has just written a checkpoint, which keeps the
 /// shutdown short and shows that the volume accepts writes, and has archived all commits.
-pub(super) fn prepare(sockets: &Path, is_over: &dyn Fn() -> bool) -> Result<bool, PostgresError> {
-    let session = Session::connect(sockets, is_over)?;
+pub(super) fn prepare(
+    server: &ServerAddress,
+    is_over: &dyn Fn() -> bool,
+) -> Result<bool, PostgresError> {
+    let session = Session::connect(server, is_over)?;
     let ask = |statement: &str| session.ask(statement, is_over);
     if ask(IS_WORKING)? == "t" {
         return Ok(false);
     }
     // A table that stays due, as behind a replication slot, must not prevent every pause.
     let (is_young, is_wrapping): (bool, bool) = session.json(AUTOVACUUM, is_over)?;
-    if (vacuum_small_tables(sockets, is_over)? || is_wrapping) && is_young {
+    if (vacuum_small_tables(server, is_over)? || is_wrapping) && is_young {
         return Ok(false);
     }
     ask("checkpoint")?;
@@ -84,10 +86,13 @@ pub(super) fn prepare(sockets: &Path, is_over: &dyn Fn() -> bool) -> Result<bool
 }
 
 /// Vacuums and analyzes the small tables that are due. Returns whether others are.
-fn vacuum_small_tables(sockets: &Path, is_over: &dyn Fn() -> bool) -> Result<bool, PostgresError> {
+fn vacuum_small_tables(
+    server: &ServerAddress,
+    is_over: &dyn Fn() -> bool,
+) -> Result<bool, PostgresError> {
     let mut has_more = false;
-    for database in databases(sockets, true)? {
-        let session = Session::connect_to(sockets, &database, is_over)?;
+    for database in databases(server, true)? {
+        let session = Session::connect_to(server, &database, is_over)?;
         // A name in an SQL_ASCII database may not be valid UTF-8.
         let due = session.json::<Vec<(String, u64)>>(DUE, is_over);
         has_more |= due.is_err();

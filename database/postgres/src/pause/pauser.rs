@@ -2,7 +2,6 @@
 
 use std::os::fd::AsFd;
 use std::os::unix::net::{UnixListener, UnixStream};
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, TryRecvError};
 use std::time::Duration;
@@ -13,7 +12,7 @@ use rustix::net::SendFlags;
 
 use super::idleness::prepare;
 use super::{HOLD_SOCKET, PauseState, poll_input};
-use crate::PostgresError;
+use crate::{PostgresError, Reporter};
 
 /// The pause after a failed `accept` or `poll`: the process may be out of file descriptors.
 const FAILURE_DELAY: Duration = Duration::from_millis(20);
@@ -21,7 +20,7 @@ const FAILURE_DELAY: Duration = Duration::from_millis(20);
 /// Decides when the primary of one epoch pauses and resumes. The caller stops and starts it.
 #[derive(Debug)]
 pub struct Pauser {
-    sockets: PathBuf,
+    reporter: Reporter,
     listener: UnixListener,
     /// The holds, and whether each has been granted.
     holds: Vec<(UnixStream, bool)>,
@@ -34,16 +33,23 @@ pub struct Pauser {
 }
 
 impl Pauser {
-    /// Accepts holds for the primary in `sockets`, which pauses after this `idle` time.
-    pub fn start(sockets: &Path, idle: Duration) -> io::Result<Self> {
-        let socket = sockets.with_file_name(HOLD_SOCKET);
+    /// Accepts holds for the primary of `reporter`, which pauses after this `idle` time.
+    pub fn start(reporter: &Reporter, idle: Duration) -> io::Result<Self> {
+        let socket = reporter.sockets().with_file_name(HOLD_SOCKET);
         let _ = fs::remove_file(&socket);
         let listener = UnixListener::bind(socket)?;
         listener.set_nonblocking(true)?;
         let state = PauseState { idle_seconds: idle.as_secs(), is_paused: false, pauses: 0 };
-        state.publish(sockets)?;
-        let (clock, used, sockets) = (Clock::start(), Timestamp::default(), sockets.into());
-        Ok(Self { sockets, listener, holds: Vec::new(), state, clock, used, preparation: None })
+        reporter.update(|report| report.pause = Some(state));
+        Ok(Self {
+            reporter: reporter.clone(),
+            listener,
+            holds: Vec::new(),
+            state,
+            clock: Clock::start(),
+            used: Timestamp::default(),
+            preparation: None,
+        })
     }
 
     /// Waits for up to `timeout`, or until a hold is requested or released.
@@ -91,8 +97,8 @@ impl Pauser {
         }
         let (result, _) = self.preparation.get_or_insert_with(|| {
             let ((sender, receiver), token) = (mpsc::channel(), Arc::new(()));
-            let (sockets, wanted) = (self.sockets.clone(), Arc::downgrade(&token));
-            let run = move || match prepare(&sockets, &|| wanted.strong_count() == 0) {
+            let (server, wanted) = (self.reporter.address(), Arc::downgrade(&token));
+            let run = move || match prepare(&server, &|| wanted.strong_count() == 0) {
                 Ok(is_idle) => drop(sender.send(is_idle)),
                 Err(PostgresError::Ended) => {}
                 Err(error) => tracing::warn!(%error, "cannot pause the primary"),
@@ -106,8 +112,11 @@ impl Pauser {
             result => result == Ok(true),
         };
         self.reset();
-        let paused = PauseState { is_paused: true, pauses: self.state.pauses + 1, ..self.state };
-        is_idle && self.publish(paused)
+        if is_idle {
+            self.state.pauses += 1;
+            self.set_paused(true);
+        }
+        is_idle
     }
 
     /// Returns whether the server is paused, and no client waits for it.
@@ -119,24 +128,20 @@ impl Pauser {
     /// Ends a pause, once the server has started or has failed to.
     pub fn end_pause(&mut self) {
         self.reset();
-        if std::mem::take(&mut self.state.is_paused) && !self.publish(self.state) {
-            // Without a state, clients take no holds, so this writer must not pause again.
-            PauseState::withdraw(&self.sockets);
-            self.state.idle_seconds = u64::MAX;
-        }
+        self.set_paused(false);
         self.grant();
     }
 
-    fn publish(&mut self, state: PauseState) -> bool {
-        let published = state.publish(&self.sockets).map(|()| self.state = state);
-        published.inspect_err(|error| tracing::warn!(%error, "cannot publish a pause")).is_ok()
+    fn set_paused(&mut self, is_paused: bool) {
+        self.state.is_paused = is_paused;
+        self.reporter.update(|report| report.pause = Some(self.state));
     }
 }
 
 impl Drop for Pauser {
     fn drop(&mut self) {
-        PauseState::withdraw(&self.sockets);
-        let _ = fs::remove_file(self.sockets.with_file_name(HOLD_SOCKET));
+        self.reporter.update(|report| report.pause = None);
+        let _ = fs::remove_file(self.reporter.sockets().with_file_name(HOLD_SOCKET));
     }
 }
 
@@ -145,8 +150,8 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
-    use crate::pause::{Hold, HoldStatus, is_paused};
-    use crate::{SOCKETS, State};
+    use crate::SOCKETS;
+    use crate::pause::{Hold, HoldStatus};
 
     /// Makes the next decision find a server without work.
     fn pauses(pauser: &mut Pauser) -> bool {
@@ -160,11 +165,11 @@ mod tests {
     fn a_hold_is_never_granted_during_a_pause() {
         let temporary = tempfile::tempdir().unwrap();
         let home = temporary.path();
-        let (sockets, now) = (home.join(SOCKETS), Duration::ZERO);
-        crate::expect(&sockets, 1, 0);
-        assert!(Hold::request(&sockets).unwrap().is_none());
-        let mut pauser = Pauser::start(&sockets, now).unwrap();
-        let first = Hold::request(&sockets).unwrap().unwrap();
+        let (reporter, now) = (Reporter::detached(home.join(SOCKETS)), Duration::ZERO);
+        reporter.expect(1, 0);
+        assert!(Hold::request(&reporter.view()).unwrap().is_none());
+        let mut pauser = Pauser::start(&reporter, now).unwrap();
+        let first = Hold::request(&reporter.view()).unwrap().unwrap();
         pauser.wait(now);
         assert_eq!(first.wait(now), HoldStatus::Granted);
         assert!(!pauses(&mut pauser));
@@ -175,15 +180,15 @@ mod tests {
         }
 
         // This one is requested before the decision, and accepted after it.
-        let late = Hold::request(&sockets).unwrap().unwrap();
-        assert!(pauses(&mut pauser) && pauser.stays_paused() && is_paused(&sockets));
-        assert!(State::load(&sockets).unwrap().is_open);
+        let late = Hold::request(&reporter.view()).unwrap().unwrap();
+        assert!(pauses(&mut pauser) && pauser.stays_paused() && reporter.report().is_paused());
+        assert!(reporter.report().is_open());
         pauser.wait(now);
         assert_eq!((late.wait(now), pauser.stays_paused()), (HoldStatus::Pending, false));
         pauser.end_pause();
-        assert_eq!((late.wait(now), is_paused(&sockets)), (HoldStatus::Granted, false));
+        assert_eq!((late.wait(now), reporter.report().is_paused()), (HoldStatus::Granted, false));
         drop(pauser);
         while late.wait(now) != HoldStatus::Lost {}
-        assert_eq!(PauseState::load(&sockets), None);
+        assert_eq!(reporter.report().pause, None);
     }
 }

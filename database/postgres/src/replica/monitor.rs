@@ -1,6 +1,5 @@
 //! Quorate's persistent session on a read replica. It samples the lag, and drains the server.
 
-use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Duration;
@@ -10,7 +9,7 @@ use quorate_runtime::clock::{Clock, Timestamp};
 
 use super::Lag;
 use crate::sql::{ROLE, Session};
-use crate::{PostgresError, doing};
+use crate::{PostgresError, ServerAddress, doing};
 
 /// How often the replica is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -82,13 +81,11 @@ pub(super) struct Monitor {
 }
 
 impl Monitor {
-    pub(super) fn start(sockets: &Path) -> Result<Self, PostgresError> {
+    pub(super) fn start(server: ServerAddress) -> Result<Self, PostgresError> {
         let (clock, shared) = (Clock::start(), Arc::default());
-        let (sockets, weak) = (sockets.to_path_buf(), Arc::downgrade(&shared));
+        let weak = Arc::downgrade(&shared);
         let spawned = thread::Builder::new().name("lag".into());
-        spawned
-            .spawn(move || run(&sockets, clock, &weak))
-            .map_err(doing("starting the monitor"))?;
+        spawned.spawn(move || run(&server, clock, &weak)).map_err(doing("starting the monitor"))?;
         Ok(Self { clock, shared })
     }
 
@@ -109,12 +106,12 @@ impl Monitor {
     }
 }
 
-fn run(sockets: &Path, clock: Clock, shared: &Weak<Mutex<Shared>>) {
+fn run(server: &ServerAddress, clock: Clock, shared: &Weak<Mutex<Shared>>) {
     let is_over = || shared.strong_count() == 0;
     let (mut session, mut caught_up) = (None, None);
     while let Some(drain) = shared.upgrade().map(|shared| shared.lock().drain.clone()) {
         // A user may have terminated the session.
-        session = session.or_else(|| Session::connect(sockets, &is_over).ok());
+        session = session.or_else(|| Session::connect(server, &is_over).ok());
         shared.upgrade().inspect(|shared| shared.lock().is_disconnected = session.is_none());
         match session.as_ref().map(|session| poll(session, drain.as_deref(), &is_over)) {
             Some(Ok(Some(mut sample))) => {

@@ -4,7 +4,6 @@
 
 use std::collections::VecDeque;
 use std::os::fd::OwnedFd;
-use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use std::{io, thread};
@@ -19,7 +18,7 @@ use super::LEADER;
 use super::configuration::ReplicaFiles;
 use super::monitor::Sample;
 use crate::sql::{Session, after};
-use crate::{PostgresError, Server, doing};
+use crate::{PostgresError, Server, ServerAddress, doing};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -81,7 +80,10 @@ impl PrimaryWatch {
         let pid = Pid::from_raw(server.pid().cast_signed()).ok_or(io::ErrorKind::NotFound)?;
         let poller = Poller {
             shared: Arc::downgrade(&shared),
-            primary: server.places.sockets.with_file_name(LEADER),
+            primary: ServerAddress::new(
+                server.places.sockets().with_file_name(LEADER),
+                server.places.reporter.report().database.as_ref(),
+            ),
             postmaster: pidfd_open(pid, PidfdFlags::empty())?,
             name: escape_literal(name),
             files,
@@ -104,7 +106,7 @@ impl PrimaryWatch {
 
 struct Poller {
     shared: Weak<Mutex<Shared>>,
-    primary: PathBuf,
+    primary: ServerAddress,
     postmaster: OwnedFd,
     /// The replica's name, as a literal.
     name: String,

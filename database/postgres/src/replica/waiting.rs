@@ -1,20 +1,16 @@
 //! What a starting read replica is waiting for.
 
-use std::path::Path;
+use std::fmt;
 use std::time::Duration;
-use std::{fmt, fs};
 
 use quorate_runtime::clock::{Clock, Timestamp};
-use quorate_runtime::state_file;
+use serde::{Deserialize, Serialize};
 use tokio_postgres::error::SqlState;
 
-use super::{Progress, Upstream};
+use super::Progress;
 use crate::sql::{ROLE, Session};
 use crate::wal::Position;
-use crate::{PostgresError, explain};
-
-/// The file next to a replica's sockets that holds a [`Waiting::reason`] and its pids.
-pub(crate) const WAITING_FILE: &str = "waiting";
+use crate::{PostgresError, Reporter, ServerView};
 
 /// How often the primary is asked about a replica that does not accept connections yet.
 const DIAGNOSIS_INTERVAL: Duration = Duration::from_secs(1);
@@ -29,7 +25,8 @@ const PIDS_MAX: usize = 20;
 const SUBXACT_SINCE: u32 = 16;
 
 /// What a starting replica is waiting for.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Waiting {
     /// No primary accepts connections.
     Primary,
@@ -60,28 +57,9 @@ impl Waiting {
         if let Self::Transactions(pids) = self { pids } else { &[] }
     }
 
-    /// Reads what the replica whose sockets are in `sockets` is waiting for, if it is starting.
-    #[must_use]
-    pub fn load(sockets: &Path) -> Option<Self> {
-        let text = fs::read_to_string(sockets.with_file_name(WAITING_FILE)).ok()?;
-        let mut fields = text.split(' ');
-        let reason = fields.next()?;
-        let transactions = Self::Transactions(fields.flat_map(str::parse).collect());
-        let all = [Self::Primary, Self::Checkpoint, Self::Replay, transactions];
-        all.into_iter().find(|waiting| waiting.reason() == reason)
-    }
-
-    /// Publishes this for [`Self::load`]. A failure is no reason not to start.
-    pub fn publish(&self, sockets: &Path) {
-        let path = sockets.with_file_name(WAITING_FILE);
-        let pids: String = self.pids().iter().map(|pid| format!(" {pid}")).collect();
-        let _ = sockets.parent().map(fs::create_dir_all);
-        let _ = state_file::publish(&path, [self.reason(), &pids].concat());
-    }
-
-    /// Publishes that the replica is not waiting.
-    pub fn clear(sockets: &Path) {
-        let _ = fs::remove_file(sockets.with_file_name(WAITING_FILE));
+    /// Reports this.
+    pub fn publish(&self, reporter: &Reporter) {
+        reporter.update(|report| report.waiting = Some(self.clone()));
     }
 }
 
@@ -116,7 +94,7 @@ impl fmt::Display for Waiting {
 #[derive(Debug)]
 pub(super) struct Diagnosis<'a> {
     major: u32,
-    primary: &'a Upstream,
+    primary: &'a ServerView,
     name: &'a str,
     /// Measures the time since the replica's start.
     clock: Clock,
@@ -129,14 +107,14 @@ pub(super) struct Diagnosis<'a> {
 
 impl<'a> Diagnosis<'a> {
     /// Call this just before the replica `name` is started.
-    pub(super) fn new(major: u32, primary: &'a Upstream, name: &'a str) -> Self {
+    pub(super) fn new(major: u32, primary: &'a ServerView, name: &'a str) -> Self {
         let (clock, due) = (Clock::start(), Timestamp::new(DIAGNOSIS_INTERVAL));
         let (replayed, waiting) = (Position::default(), Waiting::Replay);
         Self { major, primary, name, clock, due, target: None, replayed, waiting }
     }
 
-    /// Publishes what the replica with these `sockets` is waiting for, and returns its progress.
-    pub(super) fn poll(&mut self, sockets: &Path, is_over: &dyn Fn() -> bool) -> Progress {
+    /// Reports what the replica is waiting for, and returns its progress.
+    pub(super) fn poll(&mut self, reporter: &Reporter, is_over: &dyn Fn() -> bool) -> Progress {
         let clock = self.clock;
         if clock.now() >= self.due {
             let deadline = clock.now().after(ANSWER_TIMEOUT);
@@ -147,9 +125,9 @@ impl<'a> Diagnosis<'a> {
             };
             if waiting != self.waiting {
                 tracing::info!(%waiting, "the replica does not accept connections yet");
-                waiting.publish(sockets);
+                waiting.publish(reporter);
                 // The failure of an earlier start is no longer the cause.
-                explain(sockets, None);
+                reporter.explain(None);
                 self.waiting = waiting;
             }
             self.due = clock.now().after(DIAGNOSIS_INTERVAL);
@@ -161,7 +139,7 @@ impl<'a> Diagnosis<'a> {
     }
 
     fn ask(&mut self, is_over: &dyn Fn() -> bool) -> Result<Waiting, PostgresError> {
-        let session = Session::connect(&self.primary.sockets, is_over)?;
+        let session = Session::connect(&self.primary.address(), is_over)?;
         let ask = |query: &str| session.ask(query, is_over);
         if self.target.is_none() {
             self.target = Position::parse(&ask("select pg_current_wal_flush_lsn()")?);

@@ -67,13 +67,13 @@ impl Server {
         delivery: &dyn Fn() -> Delivery,
     ) -> Result<Option<String>, PostgresError> {
         let storage = &*self.storage.upgrade().ok_or(PostgresError::Ended)?;
-        let sockets = self.places.sockets.clone();
+        let reporter = self.places.reporter.clone();
         let sending = delivery::progress(self.pid(), storage);
         let progress = &|| shutdown::progress(storage.durable_writes()) + &sending();
         let (consumers, undelivered) = Default::default();
         let mut stop =
             Stop { storage, timeout, delivery, progress, consumers, undelivered, confirmed: None };
-        activity::publish_during(&sockets, progress, || {
+        activity::publish_during(&reporter, progress, || {
             self.close();
             if self.ended()?.is_none() {
                 stop.begin(&self);
@@ -112,7 +112,7 @@ impl Stop<'_> {
 
     fn prepare(&mut self, server: &Server, delivery: Delivery) -> Result<(), PostgresError> {
         let is_late = &after(QUERY_TIMEOUT.min(self.timeout / 4));
-        let session = Session::connect(&server.places.sockets, is_late)?;
+        let session = Session::connect(&server.places.address(), is_late)?;
         let consumers = Consumers::of(&session, is_late)?;
         if delivery == Delivery::Confirmed {
             // A smart shutdown admits no new session, and waits for this one.

@@ -1,11 +1,10 @@
 //! Carries over the state of logical replication, which `pg_upgrade` keeps only from version 17 on.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 
-use crate::PostgresError;
 use crate::side_server::SideServer;
 use crate::sql::Session;
+use crate::{PostgresError, ServerAddress};
 
 /// The first version from which `pg_upgrade` keeps logical slots and the state of subscriptions.
 pub(super) const KEPT_SINCE: u32 = 17;
@@ -52,9 +51,9 @@ select to_json(array(
 pub(super) struct ReplicationState(BTreeMap<String, Vec<String>>);
 
 impl ReplicationState {
-    /// Reads the state of the server with the sockets `old`. Fails if it cannot be carried over.
+    /// Reads the state of the `old` server. Fails if it cannot be carried over.
     pub(super) fn read(
-        old: &Path,
+        old: &ServerAddress,
         major: u32,
         is_over: &dyn Fn() -> bool,
     ) -> Result<Self, PostgresError> {

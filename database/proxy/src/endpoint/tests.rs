@@ -5,13 +5,13 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::os::fd::OwnedFd;
 
-use quorate_postgres::handoff::{self, FINGERPRINT_FILE};
-use quorate_postgres::{SOCKETS, State, socket};
+use quorate_postgres::{SOCKETS, handoff, socket};
 use quorate_preload::message::Acceptance;
 
 use super::*;
 use crate::access::AddressRules;
 use crate::capacity::Quota;
+use crate::mock::Table;
 use crate::protocol::{CANCEL_REQUEST, GSSENC_REQUEST, Packet};
 use crate::remote::SSL_REQUEST;
 use crate::stream::Deadline;
@@ -54,6 +54,7 @@ struct Stage {
     address: SocketAddr,
     capacity: Capacity,
     endpoint: Endpoint,
+    table: Arc<Table>,
 }
 
 /// A server that does nothing by itself, as if frozen.
@@ -95,20 +96,20 @@ fn is_ended(mut stream: &TcpStream) -> bool {
 
 impl Stage {
     fn new() -> Self {
-        Self::start(Some("readers"))
+        Self::start(EndpointKind::ReadOnly)
     }
 
     fn read_write() -> Self {
-        Self::start(None)
+        Self::start(EndpointKind::ReadWrite)
     }
 
-    fn start(readers: Option<&str>) -> Self {
+    fn start(kind: EndpointKind) -> Self {
         let temporary = tempfile::tempdir().unwrap();
         let home = temporary.path();
         let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
         let address = listener.local_addr().unwrap();
-        let writers = ["writer", "standby"].map(|name| home.join(name).join(SOCKETS));
-        let router = Router::new(writers.into(), readers.map(|name| home.join(name)));
+        let table = Arc::new(Table::default());
+        let router = Router::new(Arc::clone(&table) as _, kind);
         let certificate = ServerCertificate::self_signed(home.into(), vec!["db".into()]).unwrap();
         let denied = home.join("deny");
         let access = AccessControl::watch(denied.clone(), AddressRules::default(), move || {
@@ -119,7 +120,7 @@ impl Stage {
         let endpoint =
             Endpoint::with_capacity(router, certificate, access, capacity.clone()).unwrap();
         endpoint.serve_local(listener).unwrap();
-        Self { home: temporary, address, capacity, endpoint }
+        Self { home: temporary, address, capacity, endpoint, table }
     }
 
     /// Publishes an open server that has the endpoint's certificate.
@@ -127,11 +128,11 @@ impl Stage {
         let directory = self.home.path().join(name).join(SOCKETS);
         fs::create_dir_all(&directory).unwrap();
         let identity = self.endpoint.shared.certificate.current();
-        let fingerprint = identity.certificate.fingerprint.as_ref().unwrap();
-        fs::write(directory.with_file_name(FINGERPRINT_FILE), fingerprint).unwrap();
+        let fingerprint = identity.certificate.fingerprint.clone();
+        self.table.update(directory.clone(), |report| report.fingerprint = fingerprint);
         let [local, offers] =
             [socket, handoff::socket].map(|path| UnixListener::bind(path(&directory)).unwrap());
-        State { epoch, is_open: true }.save(&directory).unwrap();
+        self.table.publish(directory, epoch, true);
         Mock { local, offers }
     }
 
@@ -226,7 +227,7 @@ fn a_cancel_request_reaches_every_server_that_may_have_clients() {
     let stage = Stage::new();
     let servers = ["readers/a", "readers/b", "writer"].map(|name| stage.server(name, 1).local);
     let closed = stage.home.path().join("readers/b").join(SOCKETS);
-    State { epoch: 1, is_open: false }.save(&closed).unwrap();
+    stage.table.publish(closed, 1, false);
     assert_eq!(stage.exchange(&[&CANCEL[..], &[7; 8]].concat()), b"");
     assert_eq!(servers.each_ref().map(callers), [1; 3]);
 }
@@ -322,7 +323,8 @@ fn the_clients_of_a_fenced_server_are_disconnected() {
 fn the_endpoint_answers_tls_itself_for_a_server_with_another_certificate() {
     let stage = Stage::read_write();
     let server = stage.server("writer", 1);
-    fs::write(stage.home.path().join("writer").join(FINGERPRINT_FILE), "00").unwrap();
+    let sockets = stage.home.path().join("writer").join(SOCKETS);
+    stage.table.update(sockets, |report| report.fingerprint = Some("00".into()));
     assert_eq!(&read(&stage.tls_client()), b"S");
     assert_eq!(callers(&server.offers), 0);
 }

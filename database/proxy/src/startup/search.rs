@@ -5,9 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_decisions::handoff::is_fenced;
-use quorate_postgres::handoff::fingerprint;
-use quorate_postgres::pause::{self, Hold, HoldStatus, PauseState};
-use quorate_postgres::state::major_version;
+use quorate_postgres::ServerView;
+use quorate_postgres::pause::{Hold, HoldStatus};
 
 use super::{Opening, Origin, RESPONSE_TIMEOUT, Startup};
 use crate::handoff::{self, Transfer};
@@ -71,7 +70,7 @@ impl Search {
     }
 
     /// Updates the hold, and waits briefly for it. Returns whether the primary cannot pause.
-    fn hold_primary(&mut self, router: &Router, primary: Option<&Route>) -> bool {
+    fn hold_primary(&mut self, router: &Router, primary: Option<&ServerView>) -> bool {
         let shared = primary.map_or(Ok(None), |primary| router.hold.share(primary));
         let is_reachable = shared.is_ok();
         self.hold = shared.ok().flatten();
@@ -99,7 +98,7 @@ impl Startup {
         while let Ok(left) = search.deadline.left() {
             let waited = search.deadline.elapsed();
             let primary = router.primary();
-            let pause = primary.as_ref().and_then(|(_, sockets)| PauseState::load(sockets));
+            let pause = primary.as_ref().and_then(|primary| primary.report.pause);
             let is_held = match packet {
                 None if pause.is_some() => {
                     // A health check must not keep it running.
@@ -112,10 +111,9 @@ impl Startup {
                 }
                 Some(_) | None => search.hold_primary(&router, primary.as_ref()),
             };
-            let is_paused =
-                || primary.as_ref().is_some_and(|(_, sockets)| pause::is_paused(sockets));
+            let is_paused = || router.primary().is_some_and(|primary| primary.report.is_paused());
             for route in router.candidates(self.number, lsn, waited) {
-                let is_replica = router.is_replica(&route);
+                let is_replica = route.is_replica;
                 // A replica serves without a writer, but stops when the primary pauses.
                 if !is_held && (!is_replica || is_paused()) {
                     continue;
@@ -151,15 +149,15 @@ impl Startup {
     }
 
     /// Returns whether the server of `route` can be sent the client's socket.
-    fn can_hand_over(&mut self, route @ (_, directory): &Route, opening: &Opening) -> bool {
-        let presented = fingerprint(directory);
+    fn can_hand_over(&mut self, route: &Route, opening: &Opening) -> bool {
+        let presented = &route.server.report.fingerprint;
         let Opening::Encryption { is_direct } = *opening else {
             return presented.is_some() && !self.shared.router.needs_write_guard(route);
         };
         let own = self.shared.certificate.current();
-        self.termination = if presented.is_none() || presented != own.certificate.fingerprint {
+        self.termination = if presented.is_none() || *presented != own.certificate.fingerprint {
             "the server is in another region, or does not have this endpoint's certificate"
-        } else if is_direct && major_version(directory) < Some(DIRECT_TLS_SINCE) {
+        } else if is_direct && route.server.report.major() < Some(DIRECT_TLS_SINCE) {
             "direct TLS negotiation needs PostgreSQL 17"
         } else {
             return true;
@@ -170,7 +168,7 @@ impl Startup {
     /// Offers the client to a server. Fails after the timeout, or if a new primary takes over.
     fn try_server(
         &mut self,
-        route @ (state, directory): &Route,
+        route: &Route,
         opening: &Opening,
         timeout: Duration,
     ) -> Result<Found, StartupError> {
@@ -180,12 +178,13 @@ impl Startup {
         }
         let router = &self.shared.router;
         let is_superseded = &|| {
-            router.primary().is_some_and(|(last, _)| is_fenced(state.epoch, last.epoch))
-                || (!router.is_replica(route) && router.cut_off().is_some())
+            router.primary().is_some_and(|last| is_fenced(route.server.epoch(), last.epoch()))
+                || (!route.is_replica && router.cut_off().is_some())
         };
         let deadline = Deadline::after(timeout);
         let mut wait = ClientWait { client: &mut self.client, deadline, is_superseded };
         let transfer = if hands_over { Transfer::Socket } else { Transfer::Relay };
+        let directory = &route.server.sockets;
         let mut server = match &self.origin {
             Origin::Network(offer) => handoff::offer(directory, offer, transfer, &mut wait)?,
             Origin::Owner(_) => Stream::connect(&quorate_postgres::socket(directory))?,

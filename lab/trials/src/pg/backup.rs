@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fs, thread};
 
-use quorate_cluster::{archive, clones, database};
+use quorate_cluster::reports::{CopyReport, Reports};
 use quorate_postgres::{Programs, chown};
 use quorate_runtime::clock::Clock;
 use rustix::process::Signal;
@@ -18,9 +18,8 @@ use super::files::size;
 use super::sql::Host;
 use super::stock::Stock;
 use super::{Result, Site, stock_home};
-use crate::process;
-use crate::scratch;
 use crate::timing::{elapsed, retry};
+use crate::{process, scratch};
 
 const CLIENTS: u32 = 8;
 
@@ -92,7 +91,8 @@ pub fn run(site: &Site, scale: u32, seconds: u32) -> Result<BackupComparison> {
     let [tps_without, tps] = rates;
     // The writer is killed with its WAL as the load has left it, and the standby recovers.
     wait_until_archived(&cluster)?;
-    let end = archive::status(&cluster.file).and_then(|it| it.newest).ok_or("no restore point")?.1;
+    let end =
+        Reports::ask(&cluster.file).archive().and_then(|it| it.newest).ok_or("no restore point")?.1;
     let bytes = size(&repository)?;
     rustix::process::kill_process(cluster.primary_process()?, Signal::KILL)?;
     let expected = retry(TIMEOUT, || cluster.host.query(CHECKSUMS))?;
@@ -105,8 +105,9 @@ pub fn run(site: &Site, scale: u32, seconds: u32) -> Result<BackupComparison> {
     let restored = Database::restore(&place("restored"), &repository, end, &password)?;
     retry(TIMEOUT, || first_query(&restored.host))?;
     let first_query = elapsed(clock).as_secs_f64();
-    let sockets = database::all_sockets(&restored.file);
-    wait("the restore", || sockets.iter().any(|it| clones::copied(it) == Some(clones::COMPLETE)))?;
+    wait("the restore", || {
+        Reports::ask(&restored.file).copy().percent == Some(CopyReport::COMPLETE)
+    })?;
     let copied = elapsed(clock).as_secs_f64();
     check(&restored.host, &expected)?;
     drop(restored);
@@ -205,7 +206,7 @@ fn check(host: &Host, expected: &str) -> Result {
 
 fn wait_until_archived(cluster: &Database) -> Result {
     let vdl = cluster.file.connect(TIMEOUT)?.status()?.vdl.lsn();
-    let newest = || archive::status(&cluster.file)?.newest;
+    let newest = || Reports::ask(&cluster.file).archive()?.newest;
     wait("the backup", || newest().is_some_and(|(_, lsn)| lsn >= vdl))
 }
 

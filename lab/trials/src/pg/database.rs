@@ -7,9 +7,11 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 use std::{fs, thread};
 
-use quorate_cluster::cluster;
 use quorate_cluster::database::{self, PASSWORD_FILE};
-use quorate_cluster::replicas::{self, ReplicaSet};
+use quorate_cluster::locate::ClusterDir;
+use quorate_cluster::replicas::ReplicaSet;
+use quorate_cluster::reports::Reports;
+use quorate_cluster::{cluster, waiting};
 use quorate_core::lsn::Lsn;
 use quorate_postgres::Programs;
 use quorate_postgres::instance::SizeRange;
@@ -130,14 +132,18 @@ impl Database {
     /// Starts a new cluster and waits until PostgreSQL accepts connections.
     pub(super) fn start(site: &Site, options: ClusterOptions) -> Result<Self> {
         let started = Self::launch(&mut options.command(site), site)?;
-        database::wait_open(&started.file)?;
+        started.wait_open()?;
         Ok(started)
     }
 
-    /// The same with the default options, and with the supervisor's messages in `log`.
+    pub(super) fn wait_open(&self) -> Result {
+        waiting::until_open(&ClusterDir::new(&self.site.directory), &waiting::log)
+    }
+
+    /// Like [`Self::start`], with the default options, and with the supervisor's messages in `log`.
     pub(super) fn start_with_log(site: &Site, log: fs::File) -> Result<Self> {
         let started = Self::launch(ClusterOptions::default().command(site).stderr(log), site)?;
-        database::wait_open(&started.file).map(|()| started)
+        started.wait_open().map(|()| started)
     }
 
     /// Starts a new cluster that waits to become a secondary region.
@@ -195,7 +201,7 @@ impl Database {
         self.supervisor.0 = Supervisor::spawn(command)?;
         let (file, address) = self.supervisor.wait_ready()?;
         (self.file, self.host) = (file, Host::tcp(&self.programs, &[address], &self.password));
-        database::wait_open(&self.file)
+        self.wait_open()
     }
 
     /// Starts a clone, in `directory`, of this database as it was `seconds` ago.
@@ -249,7 +255,10 @@ impl Database {
     /// Returns the writer process that runs the primary.
     pub(super) fn primary_process(&self) -> Result<Pid> {
         let file = ClusterFile::load(&self.site.directory)?.ok_or("the cluster file is missing")?;
-        let name = database::primary(&file).ok_or("no primary accepts connections")?;
+        let name = Reports::ask(&file)
+            .primary()
+            .map(|primary| primary.writer)
+            .ok_or("no primary accepts connections")?;
         let writer = file.writers().find(|writer| writer.name == name);
         Ok(writer.and_then(|it| process::pid(it.pid?)).ok_or("the primary's PID is unknown")?)
     }
@@ -275,7 +284,8 @@ impl Database {
         let (set, endpoint) = self.replicas()?;
         let mut sockets = None;
         let is_open = || {
-            sockets = set.names.iter().find_map(|name| replicas::open(&self.file, name));
+            let reports = Reports::ask(&self.file);
+            sockets = set.names.iter().find_map(|name| Some(reports.open_replica(name)?.sockets));
             sockets.is_some()
         };
         database::wait(is_open, "the read replica does not accept connections")?;

@@ -5,6 +5,7 @@ use std::thread;
 use std::time::Duration;
 
 use quorate_cluster::database;
+use quorate_cluster::reports::Reports;
 use quorate_postgres::Programs;
 use rustix::process::{Signal, kill_process};
 
@@ -63,10 +64,13 @@ fn fail_over(cluster: &Database, narrator: &mut Narrator<'_>) -> Result {
     host.query("create table orders (id bigint primary key)")?;
     cluster.prepare_takeover()?;
     insert(host, 1..=COMMITS)?;
-    let before = database::primary_with_epoch(file);
+    let before = Reports::ask(file).primary_with_epoch();
     kill_process(cluster.primary_process()?, Signal::KILL)?;
     let (time, ()) = timed(|| {
-        database::wait(|| database::primary_with_epoch(file) > before, "no standby took over")?;
+        database::wait(
+            || Reports::ask(file).primary_with_epoch() > before,
+            "no standby took over",
+        )?;
         check_orders(host, COMMITS)
     })?;
     insert(host, COMMITS + 1..=2 * COMMITS)?;

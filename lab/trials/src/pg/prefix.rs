@@ -8,7 +8,7 @@ use quorate_fs::fuse::{KernelCache, Users};
 use quorate_fs::mounting::{MountOptions, Mounting};
 use quorate_fs::overlay::Overlay;
 use quorate_fs::pinned::Pinned;
-use quorate_postgres::{Server, ServerPaths};
+use quorate_postgres::{Reporter, Server, ServerPaths};
 
 use super::Result;
 use super::database::Database;
@@ -44,11 +44,11 @@ impl Prefix {
         let mounting = Mounting::over(Overlay::new(pinned, directory)?, epoch, &options)?;
         let places = ServerPaths {
             files: mounting.at().to_path_buf(),
-            sockets: at.with_file_name("sockets"),
+            reporter: Reporter::detached(at.with_file_name("sockets")),
             log: directory.join(name).with_extension("log"),
             password: directory.join(PASSWORD_FILE),
         };
-        let sockets = places.sockets.clone();
+        let sockets = places.sockets().to_path_buf();
         let is_lost = || mounting.files().pages().snapshot().lost().is_some();
         let server = Server::start(programs, places, mounting.files(), epoch.counter(), &is_lost)?;
         Ok(Self { sockets, server: Some((server, mounting)) })

@@ -8,16 +8,18 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_cluster::database::wait;
-use quorate_cluster::regions::{PeerState, RegionList, RegionReport};
+use quorate_cluster::regions::{PeerState, RegionList};
+use quorate_cluster::reports::Reports;
 use serde::Serialize;
 
-pub use self::promotions::{Failovers, Switchovers};
 use super::database::{ClusterOptions, Database};
 use super::sql::Host;
 use super::stock::Stock;
 use super::{Lag, Result, Site, lag, stock_home};
 use crate::scratch;
 use crate::torture::proxy::{Condition, LinkId, Proxy, Way};
+
+pub use self::promotions::{Failovers, Switchovers};
 
 mod promotions;
 
@@ -129,7 +131,7 @@ impl Pair {
     fn wait_until_streaming(&self) -> Result {
         let [(_, primary), (name, _)] = &self.regions;
         let is_streaming = || {
-            let peer = RegionReport::load(&primary.file).and_then(|it| it.peer(name).cloned());
+            let peer = Reports::ask(&primary.file).region().and_then(|it| it.peer(name).cloned());
             peer.is_some_and(|it| {
                 it.state == Some(PeerState::Streaming)
                     && it.is_bounded == it.max_loss_seconds.is_some()

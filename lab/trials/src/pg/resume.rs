@@ -3,8 +3,8 @@
 use std::time::Duration;
 use std::{fs, thread};
 
-use quorate_cluster::database;
-use quorate_postgres::{Programs, pause};
+use quorate_cluster::reports::Reports;
+use quorate_postgres::Programs;
 use quorate_volume::cluster_file::ClusterFile;
 use serde::Serialize;
 
@@ -83,9 +83,10 @@ fn row(host: &Host) -> Result {
 }
 
 fn wait_until_paused(file: &ClusterFile) -> Result {
-    let sockets = database::sockets(file, &database::require_primary(file)?);
     retry(TIMEOUT, || {
-        let is_paused = pause::is_paused(&sockets) && !quorate_postgres::socket(&sockets).exists();
+        let is_paused = Reports::ask(file).last_server().is_some_and(|server| {
+            server.report.is_paused() && !quorate_postgres::socket(&server.sockets).exists()
+        });
         is_paused.ok_or("the database does not pause")
     })?;
     // The postmaster removes its socket shortly before it exits.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use parking_lot::Mutex;
-use quorate_cluster::database;
+use quorate_cluster::reports::Reports;
 use quorate_postgres::instance::{InstanceStatus, SizeRange};
 use serde::Serialize;
 
@@ -175,8 +175,8 @@ impl Pair {
 }
 
 fn status(cluster: &Database) -> Result<InstanceStatus> {
-    let sockets = database::sockets(&cluster.file, &database::require_primary(&cluster.file)?);
-    Ok(InstanceStatus::load(&sockets).ok_or("the primary has published no capacity")?)
+    let primary = Reports::ask(&cluster.file).require_primary()?;
+    Ok(primary.server.report.instance.clone().ok_or("the primary has published no capacity")?)
 }
 
 /// Runs `pgbench`, and returns the end and the latency of each transaction in seconds.

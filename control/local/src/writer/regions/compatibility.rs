@@ -10,7 +10,6 @@ use quorate_cluster::regions::{PeerState, RegionMember};
 use quorate_core::id::{PageId, RegionId};
 use quorate_fs::layout::BLOCK_BYTES;
 use quorate_fs::pages::capacity_pages;
-use quorate_postgres::replica_refusal;
 use quorate_postgres::requirements::{Requirements, pause_after};
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_volume::client::Client;
@@ -52,7 +51,7 @@ impl Compatibility {
                  scans could miss rows. Hint: install the same version",
             );
         }
-        (self.is_promised && !self.is_current).then_some(replica_refusal::UNCHECKED)
+        (self.is_promised && !self.is_current).then_some(crate::replica::UNCHECKED)
     }
 }
 
@@ -74,7 +73,7 @@ pub(super) fn watch(shared: &Weak<Shared>) {
             continue;
         }
         if sessions != asked || started >= due {
-            let found = Requirements::gather(&shared.setup.sockets);
+            let found = Requirements::gather(&shared.setup.reporter.view());
             let pause = pause_after(clock.now().since(started));
             let found = found.inspect_err(|error| {
                 tracing::warn!(%error, "cannot list what the database needs");
@@ -148,9 +147,7 @@ impl Shared {
 
     /// Checks this secondary region against the needs that the primary has `sent`.
     pub(super) fn receive_needs(&self, sent: &Requirements) {
-        if let Err(error) = sent.publish(&self.setup.sockets) {
-            tracing::warn!(%error, "cannot publish what the database needs");
-        }
+        self.setup.reporter.update(|report| report.received_needs = Some(sent.clone()));
         let needs = sent.clone().completed_by(self.state().compatibility.needs.as_ref());
         self.store_needs(&needs);
         self.check_own(needs);

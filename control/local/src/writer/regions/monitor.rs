@@ -77,7 +77,7 @@ pub(super) fn run(shared: &Arc<Shared>) {
         let role = |it: &Option<RegionReport>| it.as_ref().map(|it| (it.role, it.regions.len()));
         let is_due = now.since(*at) >= PUBLISH_INTERVAL || role(before) != role(&report);
         if report != *before && is_due {
-            let _ = RegionReport::publish(report.as_ref(), &shared.setup.sockets);
+            shared.setup.link.update(|own| own.region.clone_from(&report));
             published = (report, now);
         }
         thread::park_timeout(if published.0.is_some() { INTERVAL } else { IDLE_INTERVAL });
@@ -160,9 +160,9 @@ impl Shared {
     }
 
     pub(super) fn refresh_notice(&self) {
-        let RegionSetup { sockets, opened, .. } = &self.setup;
+        let RegionSetup { reporter, opened, .. } = &self.setup;
         let lineage = format!("{}.{}", self.generation(), opened.kept_since.counter());
-        let primary = RemotePrimary::describe(sockets, lineage);
+        let primary = RemotePrimary::describe(&reporter.report(), lineage);
         let founding = self.founding();
         let promotions = self.promotions();
         let mut state = self.state();

@@ -71,7 +71,7 @@ impl SessionHost for Session<'_> {
     }
 
     fn destination(&self) -> Option<Destination> {
-        let sockets = self.0.setup.sockets.clone();
+        let sockets = self.0.setup.reporter.sockets().to_path_buf();
         let epoch = self.0.setup.opened.epoch.counter();
         let addresses = self.1.addresses.iter().filter_map(|text| hosts::parse(text).ok());
         let address = addresses.flat_map(hosts::resolve).flatten().next();

@@ -185,7 +185,7 @@ impl Handler<'_> {
     fn hand_over(&self, name: &str) -> Result<()> {
         self.require_primary()?;
         let region = self.named(name)?;
-        let found = Requirements::gather(&self.shared.setup.sockets)?;
+        let found = Requirements::gather(&self.shared.setup.reporter.view())?;
         found.require_complete()?;
         let requirements = Some(found.check().0);
         let standing =

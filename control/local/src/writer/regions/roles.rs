@@ -15,8 +15,8 @@ use quorate_core::id::RegionId;
 use quorate_fs::files::Files;
 use quorate_fs::mounting::WritableVolume;
 use quorate_fs::pages::MountedVolume;
+use quorate_postgres::Programs;
 use quorate_postgres::forwarded::ForwardedPrimary;
-use quorate_postgres::{Programs, explain};
 
 use super::{Change, Link, RegionSetup, Regions, Shared};
 use crate::signals::StopSignal;
@@ -37,15 +37,15 @@ pub(in crate::writer) fn follow(
     stop: &StopSignal,
 ) -> Result<Ending> {
     let (shared, own) = (&regions.shared, Arc::clone(&regions.shared));
-    let RegionSetup { volume, opened, sockets, .. } = &shared.setup;
+    let RegionSetup { volume, opened, reporter, .. } = &shared.setup;
     let forward = Arc::new(move |stream: UnixStream| {
         if let Some(following) = own.state().following.as_ref().filter(|it| it.primary.is_some()) {
             following.channels.open(stream);
         }
     });
-    let mut forwarded =
-        ForwardedPrimary::listen(programs, sockets, opened.epoch.counter(), &(forward as _))?;
-    explain(sockets, None);
+    let forwarded =
+        ForwardedPrimary::listen(programs, reporter, opened.epoch.counter(), &(forward as _))?;
+    reporter.explain(None);
     let region = shared.open_region()?;
     *shared.unmounted.lock() = (Arc::downgrade(unmounted), policy);
     let own = Arc::clone(shared);
@@ -72,7 +72,7 @@ pub(in crate::writer) fn follow(
         }
         shared.refuse_replicas(refusal);
         // Clients wait for the next round.
-        let _ = forwarded.publish(primary);
+        forwarded.publish(primary);
     }
     Ok(Ending::Stopped)
 }

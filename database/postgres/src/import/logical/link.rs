@@ -86,7 +86,7 @@ impl Link {
     ) -> Result<Self, PostgresError> {
         let is_over = server.is_over;
         let mut source = connect(server, name)?;
-        let copy = Session::connect_to(&database.places.sockets, name, is_over)?;
+        let copy = Session::connect_to(&database.places.address(), name, is_over)?;
         rows::prepare(&mut source, &copy, is_over)?;
         // A scan ends with an interrupted cut-over, and no event trigger fires.
         copy.ask(

@@ -49,7 +49,7 @@ impl<'a> ApplyWatch<'a> {
                 STALL_TIMEOUT.as_secs() / 2,
                 escape_literal(slots)
             );
-            let session = Session::connect(&self.database.places.sockets, is_over)?;
+            let session = Session::connect(&self.database.places.address(), is_over)?;
             self.applied = session.ask(&query, is_over)?;
             self.polled = Clock::start();
         }

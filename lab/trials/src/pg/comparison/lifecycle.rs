@@ -7,7 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use procfs::process::Process;
-use quorate_cluster::archive;
+use quorate_cluster::reports::Reports;
 use quorate_postgres::Programs;
 use quorate_volume::cluster_file::{ClusterFile, Member};
 use quorate_wire::payload::PAGE_BYTES_MAX;
@@ -168,7 +168,7 @@ impl Run<'_> {
 pub(super) fn history_lag(file: &ClusterFile) -> Result<f64> {
     let vdl = file.connect(HISTORY_TIMEOUT)?.status()?.vdl.lsn();
     let is_archived =
-        || archive::status(file).and_then(|it| it.newest).is_some_and(|it| it.1 >= vdl);
+        || Reports::ask(file).archive().and_then(|it| it.newest).is_some_and(|it| it.1 >= vdl);
     seconds(|| {
         retry(HISTORY_TIMEOUT, || {
             let is_over = is_archived() || children::check_interrupt().is_err();

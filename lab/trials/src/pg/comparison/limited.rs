@@ -1,6 +1,5 @@
 //! The run in which the database is four times the memory of each side.
 
-use quorate_cluster::database;
 use quorate_postgres::memory::MemorySize;
 use rustix::process::{Signal, getpid, kill_process};
 
@@ -82,7 +81,7 @@ impl Run<'_> {
                 ..systems.cluster_options
             })?;
             ours.enclose(cluster.supervisor_process(), || restart_writer(cluster))?;
-            database::wait_open(&cluster.file)?;
+            cluster.wait_open()?;
             let settings = MemorySettings::read(&cluster.host)?;
             self.limited_memory.get_or_init(|| settings);
         }
