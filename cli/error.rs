@@ -7,11 +7,15 @@ use std::io::{self, Write};
 
 use clap::ArgMatches;
 use quorate_admin::repair::ReplacementError;
+use quorate_api::ApiError;
+use quorate_backup::BackupError;
 use quorate_cluster::cluster::ClusterError;
+use quorate_cluster::fault::{Cause, Condition, Fault};
 use quorate_fs::layout::LayoutError;
-use quorate_local::fault_of;
+use quorate_runtime::config_file::ConfigFileError;
 use quorate_runtime::recording::RecordingError;
 use quorate_runtime::redaction::redact;
+use quorate_volume::client::ClientError;
 use serde_json::{Map, Value, json};
 
 use crate::ui::hints;
@@ -48,7 +52,7 @@ pub(crate) fn wants_json(matches: &ArgMatches) -> bool {
 /// Prints the error of a failed command.
 pub(crate) fn report(error: &(dyn Error + 'static), is_json: bool) {
     // The consumer of the output, such as `head`, has exited.
-    if is_broken_pipe(error) {
+    if fault_of(error).is(Condition::BrokenPipe) {
         return;
     }
     if is_json {
@@ -71,24 +75,36 @@ pub(crate) fn exit_with_usage(error: &clap::Error) -> ! {
 /// Returns the message of an error. Library errors do not name flags, so this adds the flag that
 /// their hint refers to.
 pub(crate) fn message(error: &(dyn Error + 'static)) -> String {
-    let flag = match (error.downcast_ref(), error.downcast_ref()) {
-        (
-            Some(ClusterError::Copy { .. } | ClusterError::Live { .. } | ClusterError::Lost { .. }),
-            _,
-        ) => "--dir",
-        (_, Some(ReplacementError::IsMember { .. } | ReplacementError::NoNewcomer)) => "--by",
-        (_, Some(ReplacementError::TimedOut(_))) => "--revert",
-        _ if matches!(error.downcast_ref(), Some(LayoutError::Foreign)) => "--dir",
-        _ if matches!(
-            error.downcast_ref(),
-            Some(RecordingError::Empty | RecordingError::Line { .. })
-        ) =>
-        {
-            "--record and --trace"
-        }
+    let is_recording =
+        matches!(error.downcast_ref(), Some(RecordingError::Empty | RecordingError::Line { .. }));
+    let flag = match fault_of(error).condition {
+        Some(Condition::WrongDirectory) => "--dir",
+        Some(Condition::WrongReplacement) => "--by",
+        Some(Condition::RepairStalled) => "--revert",
+        _ if is_recording => "--record and --trace",
         _ => return for_user(&error.to_string()),
     };
     for_user(&format!("{error} (see {flag})"))
+}
+
+/// Returns the error of any command as a fault. Some commands call the data path's libraries.
+pub(crate) fn fault_of(error: &(dyn Error + 'static)) -> Fault {
+    fn of<E: Cause + Error + 'static>(error: &(dyn Error + 'static)) -> Option<Fault> {
+        error.downcast_ref::<E>().map(Fault::of)
+    }
+    let known = [
+        of::<ApiError>,
+        of::<BackupError>,
+        of::<ClientError>,
+        of::<ClusterError>,
+        of::<ConfigFileError>,
+        of::<io::Error>,
+        of::<LayoutError>,
+        of::<ReplacementError>,
+    ];
+    let own = error.downcast_ref().cloned();
+    own.or_else(|| known.iter().find_map(|of| of(error)))
+        .unwrap_or_else(|| error.to_string().into())
 }
 
 /// Returns `text` without secrets, and with the cluster in the commands that it suggests.
@@ -105,11 +121,6 @@ fn object(error: &(dyn Error + 'static)) -> Value {
     object.extend(fault.hint.map(|hint| ("hint".into(), for_user(&hint).into())));
     object.insert("error".to_owned(), message(error).into());
     Value::Object(object)
-}
-
-fn is_broken_pipe(error: &(dyn Error + 'static)) -> bool {
-    let error = error.downcast_ref::<io::Error>();
-    error.is_some_and(|error| error.kind() == io::ErrorKind::BrokenPipe)
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 use clap::FromArgMatches;
+use quorate_cluster::exit::ExitReason;
 
 use crate::commands::{Quorate, selection};
 use crate::error::exit_with_usage;
@@ -36,7 +37,7 @@ fn main() {
             Some(_) => tracing::error!("{}", error::message(&*error)),
             None => error::report(&*error, error::wants_json(&matches)),
         }
-        quorate_local::exit::report(&*error);
+        ExitReason::of(&error::fault_of(&*error)).report();
         ExitCode::FAILURE
     });
     quorate_cluster::logs::flush();

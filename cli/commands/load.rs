@@ -4,13 +4,14 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use quorate_cluster::fault::Condition;
 use quorate_runtime::clock::{Clock, Timestamp};
-use quorate_volume::client::ClientError;
 use quorate_volume::stored_file::{self, LoadedFile};
 use serde::Serialize;
 
 use super::args::TargetArgs;
 use crate::Outcome;
+use crate::error::fault_of;
 use crate::ui::{print_json, progress};
 
 /// Store a file in the volume, replacing the previous one.
@@ -50,10 +51,14 @@ impl Load {
             let rate = megabytes / elapsed();
             line.set_message(format!("{megabytes:.1} MB durable, {rate:.1} MB/s"));
         };
-        let loaded =
-            stored_file::load(file, &|| target.connect_to_write(), &|| target.connect(), &show);
+        let loaded = stored_file::load(
+            file,
+            &|| Ok(target.connect_to_write()?),
+            &|| Ok(target.connect()?),
+            &show,
+        );
         let LoadedFile { bytes, sha256, lsn } = loaded.map_err(|error| {
-            if !matches!(error.downcast_ref(), Some(ClientError::TimedOut(_))) {
+            if !fault_of(&*error).is(Condition::WriterTimedOut) {
                 return error;
             }
             let status = target.command("status");

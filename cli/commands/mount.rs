@@ -96,6 +96,6 @@ pub(crate) struct Umount {
 
 impl Umount {
     pub(crate) fn execute(self) -> Outcome {
-        mount::unmount(&self.at, self.force)
+        Ok(mount::unmount(&self.at, self.force)?)
     }
 }

@@ -48,6 +48,6 @@ pub(crate) struct NodeArguments {
 impl NodeArguments {
     pub(crate) fn execute(self) -> Outcome {
         self.mutant.into_iter().for_each(mutant::warn);
-        run_node(&self.config, self.leashed, self.mutant)
+        Ok(run_node(&self.config, self.leashed, self.mutant)?)
     }
 }

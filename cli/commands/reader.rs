@@ -41,6 +41,6 @@ pub(crate) struct ReaderArguments {
 impl ReaderArguments {
     pub(crate) fn execute(self) -> Outcome {
         self.mutant.into_iter().for_each(mutant::warn);
-        run_reader(&self.config, self.leashed, self.mutant)
+        Ok(run_reader(&self.config, self.leashed, self.mutant)?)
     }
 }

@@ -6,9 +6,9 @@ use std::path::{self, Path, PathBuf};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 use quorate_backup::settings::Location;
+use quorate_cluster::bail;
 use quorate_cluster::locate::Target;
 use quorate_cluster::regions::RegionList;
-use quorate_cluster::{Result, bail};
 use quorate_machine::config::ClusterConfig;
 use quorate_volume::cluster_file::ClusterFile;
 use quorate_volume::config_file::WriterFile;
@@ -61,7 +61,7 @@ struct Invocation<'a> {
 
 /// Refuses a command that cannot act on the selected cluster, makes hints name that cluster, and
 /// prints it to stderr unless the command is harmless.
-pub(crate) fn prepare(definition: &Command, matches: &ArgMatches) -> Result<()> {
+pub(crate) fn prepare(definition: &Command, matches: &ArgMatches) -> crate::Outcome {
     let invocation = Invocation::of(definition, matches);
     let Invocation { name, definition, matches } = &invocation;
     let is = |list: &[&str]| list.contains(&&**name);

@@ -46,13 +46,13 @@ impl Serve {
     pub(crate) fn execute(self) -> Outcome {
         let Self { config, machine, directory, take_over, leashed: exit_with_parent, log } = self;
         let log_arguments = log.arguments();
-        serve::run(&ServeOptions {
+        Ok(serve::run(&ServeOptions {
             config,
             machine,
             directory,
             take_over,
             exit_with_parent,
             log_arguments,
-        })
+        })?)
     }
 }

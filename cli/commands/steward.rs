@@ -43,6 +43,6 @@ pub(crate) struct Steward {
 
 impl Steward {
     pub(crate) fn execute(self) -> Outcome {
-        repair_controller::run(&self.config, &self.provide, Duration::from_secs(self.after))
+        Ok(repair_controller::run(&self.config, &self.provide, Duration::from_secs(self.after))?)
     }
 }

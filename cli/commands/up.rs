@@ -7,8 +7,6 @@ use std::os::unix::process::ExitStatusExt;
 use clap::{Args, value_parser};
 use quorate_backup::repository::Repository;
 use quorate_backup::units::{Budget, Period};
-use quorate_cluster::archive;
-use quorate_cluster::clones;
 use quorate_cluster::cluster::{Absent, Moved};
 use quorate_cluster::compute::Optional;
 use quorate_cluster::database_settings::{
@@ -18,6 +16,7 @@ use quorate_cluster::exit::ExitReason;
 use quorate_cluster::listen::{parse_address, parse_ip};
 use quorate_cluster::locate::{ClusterDir, program};
 use quorate_cluster::replicas::ReplicaSet;
+use quorate_cluster::{archive, clones};
 use quorate_core::quorum::QuorumSet;
 use quorate_machine::events::{ProcessExit, SupervisorEvent};
 use quorate_machine::up::{self, Startup, UpOptions};
@@ -36,6 +35,7 @@ use super::compute::ReplicaSizeArgs;
 use super::repair::print_automatic;
 use super::rules::RuleArgs;
 use crate::Outcome;
+use crate::error::fault_of;
 use crate::ui::{print_json, table};
 
 /// A flag's value that may also unset its setting. The alias keeps clap from making the value
@@ -219,15 +219,17 @@ pub(crate) fn supervise(
 ) -> Outcome {
     let on_start = |startup: &Startup<'_>| {
         if is_json {
-            print_startup_as_json(startup)?;
+            print_startup_as_json(startup).map_err(|error| fault_of(&*error))?;
         } else {
             print_startup(&mut io::stdout().lock(), dir, options, startup)?;
         }
         after_startup();
         Ok(())
     };
-    let on_event =
-        |event| if is_json { print_event_as_json(event) } else { print_event(dir, event) };
+    let on_event = |event| {
+        let printed = if is_json { print_event_as_json(event) } else { print_event(dir, event) };
+        printed.map_err(|error| fault_of(&*error))
+    };
     up::run(&dir.directory, options, &on_start, &on_event)?;
     if is_json {
         return Ok(());

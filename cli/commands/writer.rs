@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::{ArgGroup, Args};
+use quorate_cluster::fault::Condition;
 use quorate_core::rules::Bug;
 use quorate_local::writer::{self, WriterOptions};
 
@@ -75,8 +76,8 @@ impl WriterArguments {
         let options =
             WriterOptions { config, exit_with_parent, postgres, rules, take_over, mutant };
         writer::run(&options).map_err(|error| {
-            if take_over || !writer::is_history_full(&*error) {
-                return error;
+            if take_over || !error.is(Condition::HistoryFull) {
+                return error.into();
             }
             format!("{error}. Hint: `--take-over` opens the volume from that reserve").into()
         })

@@ -123,7 +123,7 @@ impl PgReader {
                     snapshot_age: *snapshot_age,
                     drain_grace: Duration::from_secs((*drain_grace).into()),
                 };
-                ReplicaProcess { dir, name, exit_with_parent: *leashed, limits }.run()
+                Ok(ReplicaProcess { dir, name, exit_with_parent: *leashed, limits }.run()?)
             }
         }
     }

@@ -98,9 +98,8 @@ pub fn serve_supervised(
 ) -> Result<SocketAddr> {
     let monitor = Monitor::local(dir);
     let directory = dir.directory.clone();
-    let locate = move || {
-        ClusterFile::load(&directory)?.ok_or_else(|| fault!(Stopped, "no cluster yet").into())
-    };
+    let locate =
+        move || ClusterFile::load(&directory)?.ok_or_else(|| fault!(Stopped, "no cluster yet"));
     let mut sampler = Sampler::new(monitor, locate, machine);
     sampler.operations = Box::new(operations);
     listen(listener, token, sampler, probes)
@@ -125,9 +124,9 @@ pub fn serve(
 /// # Errors
 /// The address is in use, or is not one of this machine.
 pub fn bind(address: SocketAddr) -> Result<std::net::TcpListener> {
-    Ok(std::net::TcpListener::bind(address).map_err(|error| {
+    std::net::TcpListener::bind(address).map_err(|error| {
         fault!(Conflict, "cannot serve the status page at {address}: {error}. Try another port")
-    })?)
+    })
 }
 
 fn listen(

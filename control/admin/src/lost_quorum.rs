@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate_cluster::fault::{Fault, FaultCode};
+use quorate_cluster::fault::Fault;
 use quorate_cluster::locate::{REQUEST_TIMEOUT, Target, missing_members};
 use quorate_cluster::{Result, bail, fault};
 use quorate_core::id::{Incarnation, Position, SegmentId, SegmentSet};
@@ -66,7 +66,7 @@ pub(crate) fn open_without(
                  replaced lost nodes, that repair is complete"
             );
         }
-        return Err(Fault::parse(FaultCode::Refused, &unneeded_message(target, named)).into());
+        return Err(unneeded(target, named));
     }
     let mut lost: Vec<&Member> = Vec::new();
     for text in named {
@@ -150,16 +150,17 @@ pub(crate) fn open_without(
         && !is_short(&newest)
         && gone.iter().any(|id| newest.knows(id.position, id.incarnation))
     {
-        return Err(Fault::parse(FaultCode::Refused, &unneeded_message(target, named)).into());
+        return Err(unneeded(target, named));
     }
     Ok(true)
 }
 
 /// Returns the error message for a volume that can continue without the `named` nodes.
-fn unneeded_message(target: &Target, named: &[String]) -> String {
+fn unneeded(target: &Target, named: &[String]) -> Fault {
     let first = named.first().map_or("", String::as_str);
     let command = target.command(&format!("repair {first}"));
-    format!(
+    fault!(
+        Refused,
         "the volume has a write quorum, so no node has to be discarded. Replace a node with \
          `{command}`"
     )

@@ -9,7 +9,9 @@ use std::net::SocketAddr;
 use std::thread;
 use std::time::Duration;
 
+use backlog::Backlog;
 use quorate_cluster::cluster::ClusterError;
+use quorate_cluster::fault::{Cause, Condition, FaultCode};
 use quorate_core::formula::Half;
 use quorate_core::id::{PgId, Position, SegmentId};
 use quorate_core::lsn::Lsn;
@@ -34,7 +36,6 @@ mod rebuilding;
 #[cfg(test)]
 mod tests;
 
-use backlog::Backlog;
 pub use planner::{left_behind, run_all};
 pub use rebuilding::is_short;
 
@@ -126,6 +127,27 @@ pub enum ReplacementError {
     /// The provisioner did not supply a replacement node.
     #[error("cannot provision a replacement node: {0}")]
     Unprovided(String),
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "the others are plain failures")]
+impl Cause for ReplacementError {
+    fn code(&self) -> FaultCode {
+        match self {
+            Self::Cluster(cause) => cause.code(),
+            Self::NoGroup | Self::NoMember { .. } => FaultCode::NotFound,
+            Self::NobodyDead | Self::SeveralDead { .. } => FaultCode::Refused,
+            Self::TimedOut(_) => FaultCode::Timeout,
+            _ => FaultCode::Failed,
+        }
+    }
+
+    fn condition(&self) -> Option<Condition> {
+        match self {
+            Self::IsMember { .. } | Self::NoNewcomer => Some(Condition::WrongReplacement),
+            Self::TimedOut(_) => Some(Condition::RepairStalled),
+            _ => None,
+        }
+    }
 }
 
 /// A node provisioner: connects the repair controller to the writer, and starts and stops nodes.

@@ -115,7 +115,7 @@ impl Sources {
         let opened = rebuild::open(forced, Arc::<Guard>::clone(&guard)).map(drop);
         let mut checks = guard.0.lock();
         if let (Err(_), Some(problem)) = (opened, checks.problem.take()) {
-            return Err(problem.into());
+            return Err(problem);
         }
         opened?;
         for GroupRebuild { group, survivors, .. } in &checks.approved {
@@ -185,7 +185,7 @@ impl Checks {
         }
         let disks = Vec::from_iter(survivors.iter().map(|(disk, _)| *disk));
         let checked = self.sources.check(*group, membership, &disks);
-        checked.map_err(|error| (RebuildVerdict::Refuse, Fault::of(&*error)))?;
+        checked.map_err(|error| (RebuildVerdict::Refuse, error))?;
         self.approved.push(rebuild.clone());
         Ok(())
     }

@@ -39,8 +39,6 @@ const IDLE_MAX: usize = 4;
 /// How long they are kept. After a change of address, a request on one would only time out.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
-type Failure = Box<dyn Error + Send + Sync>;
-
 /// The local and the remote IP address of a connection. It cannot outlive a change of either.
 pub type Path = (IpAddr, IpAddr);
 
@@ -101,7 +99,7 @@ impl Client {
         call: &Call,
         limit: Duration,
     ) -> Result<(T, Path), ApiError> {
-        let exchange = || -> Result<_, Failure> {
+        let exchange = || -> io::Result<_> {
             loop {
                 let is_recent = |it: &Connection| self.clock.now().since(it.used) < IDLE_TIMEOUT;
                 let kept = self.idle.lock().pop().filter(is_recent);
@@ -120,7 +118,7 @@ impl Client {
         };
         let (response, connection) = exchange().map_err(|error| {
             self.idle.lock().clear();
-            self.unreachable(&*error)
+            self.unreachable(&error)
         })?;
         let (path, mut idle) = (connection.path, self.idle.lock());
         idle.truncate(IDLE_MAX - 1);
@@ -134,17 +132,17 @@ impl Client {
     }
 
     /// Opens a stream to the PostgreSQL server that `call` selects.
-    pub(crate) fn tunnel(&self, call: &Call) -> Result<(Upgraded, Path), Failure> {
+    pub(crate) fn tunnel(&self, call: &Call) -> io::Result<(Upgraded, Path)> {
         let mut connection = self.connect(CONNECT_TIMEOUT)?;
         let upgrade = async {
             let route = if call.id == HISTORY { HISTORY_PATH } else { Route::PeerTunnel.path() };
             let response = connection.send(&Method::POST, route, call).await?;
-            Ok::<_, Failure>(hyper::upgrade::on(response).await?)
+            hyper::upgrade::on(response).await.map_err(io::Error::other)
         };
         Ok((within(CONNECT_TIMEOUT, upgrade)??, connection.path))
     }
 
-    fn connect(&self, limit: Duration) -> Result<Connection, Failure> {
+    fn connect(&self, limit: Duration) -> io::Result<Connection> {
         let limit = limit.min(CONNECT_TIMEOUT);
         let (address, credentials) = match &self.server {
             Server::Tls(address, credentials) => (*address, credentials),
@@ -168,7 +166,7 @@ impl Client {
                 != Some(Identity { volume, role: CertifiedRole::Writer })
             {
                 let problem = format!("the server has no writer certificate of volume {volume}");
-                return Err(ErrorCode::Denied.error(problem).into());
+                return Err(io::Error::other(ErrorCode::Denied.error(problem)));
             }
             self.handshake(stream, path).await
         })?
@@ -178,24 +176,27 @@ impl Client {
         &self,
         stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
         path: Path,
-    ) -> Result<Connection, Failure> {
-        let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+    ) -> io::Result<Connection> {
+        let (sender, connection) =
+            http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
         tokio::spawn(connection.with_upgrades());
         Ok(Connection { sender, path, used: self.clock.now() })
     }
 
     /// Describes a failed connection. A refused certificate is permanent, unlike other causes.
-    fn unreachable(&self, error: &(dyn Error + 'static)) -> ApiError {
-        let causes = || std::iter::successors(Some(error), |error| (*error).source());
-        let distrust = causes().find_map(|cause| {
-            cause.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref().map(TlsError::of)
-        });
-        let cause = causes().last().unwrap_or(error).to_string();
-        let (code, cause) = match (distrust, error.downcast_ref::<ApiError>()) {
-            (Some(distrust), _) => (ErrorCode::Denied, distrust.to_string()),
-            (None, Some(own)) => (own.code, cause),
-            (None, None) => (ErrorCode::Unavailable, cause),
-        };
+    fn unreachable(&self, error: &io::Error) -> ApiError {
+        let sources = || std::iter::successors(error.source(), |&source| source.source());
+        let mut wrappers =
+            std::iter::once(error).chain(sources().filter_map(|source| source.downcast_ref()));
+        let distrust =
+            wrappers.find_map(|wrapper| wrapper.get_ref()?.downcast_ref().map(TlsError::of));
+        let cause = sources().last().map_or_else(|| error.to_string(), ToString::to_string);
+        let (code, cause) =
+            match (distrust, error.get_ref().and_then(|own| own.downcast_ref::<ApiError>())) {
+                (Some(distrust), _) => (ErrorCode::Denied, distrust.to_string()),
+                (None, Some(own)) => (own.code, cause),
+                (None, None) => (ErrorCode::Unavailable, cause),
+            };
         match &self.server {
             Server::Tls(address, _) => code.error(format!("{}: {cause}", hosts::display(*address))),
             Server::Local(name) => code.error(format!("{name}: {cause}")),
@@ -209,7 +210,7 @@ impl Connection {
         method: &Method,
         route: &str,
         call: &Call,
-    ) -> Result<Response<Incoming>, Failure> {
+    ) -> io::Result<Response<Incoming>> {
         let query = call.after.map(|step| format!("?after={step}")).unwrap_or_default();
         let mut request = Request::builder()
             .method(method)
@@ -230,19 +231,24 @@ impl Connection {
         if [Route::PeerTunnel.path(), HISTORY_PATH].contains(&route) {
             request = request.header(CONNECTION, "upgrade").header(UPGRADE, tunnel::PROTOCOL);
         }
-        self.sender.ready().await?;
-        let response = self.sender.send_request(request.body(call.body.clone().into())?).await?;
+        self.sender.ready().await.map_err(io::Error::other)?;
+        let request = request.body(call.body.clone().into()).map_err(io::Error::other)?;
+        let response = self.sender.send_request(request).await.map_err(io::Error::other)?;
         if is_peer_path(route) && response.status().as_u16() < 400 {
-            transport::check_peer_version(response.headers())?;
+            transport::check_peer_version(response.headers()).map_err(io::Error::other)?;
         }
         Ok(response)
     }
 }
 
 /// Returns the body of a successful response, or the server's error.
-async fn read(response: Response<Incoming>) -> Result<Result<Bytes, ApiError>, Failure> {
+async fn read(response: Response<Incoming>) -> io::Result<Result<Bytes, ApiError>> {
     let status = response.status();
-    let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await?.to_bytes();
+    let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX)
+        .collect()
+        .await
+        .map_err(io::Error::other)?
+        .to_bytes();
     if status.is_success() {
         return Ok(Ok(body));
     }
@@ -251,9 +257,9 @@ async fn read(response: Response<Incoming>) -> Result<Result<Bytes, ApiError>, F
 }
 
 /// Runs `work` on this thread, for up to `limit`.
-fn within<T>(limit: Duration, work: impl Future<Output = T>) -> Result<T, Failure> {
+fn within<T>(limit: Duration, work: impl Future<Output = T>) -> io::Result<T> {
     let outcome = transport::runtime()?.block_on(async { timeout(limit, work).await });
-    outcome.map_err(|_| format!("no response within {limit:?}").into())
+    outcome.map_err(|_| io::Error::other(format!("no response within {limit:?}")))
 }
 
 fn is_peer_path(path: &str) -> bool {

@@ -1,5 +1,6 @@
 //! The error that every route returns.
 
+use quorate_cluster::fault::{Cause, Condition, Fault, FaultCode};
 use quorate_runtime::redaction::redact;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -61,8 +62,35 @@ pub struct ApiError {
     pub error: String,
 }
 
-impl From<Box<dyn std::error::Error>> for ApiError {
-    fn from(error: Box<dyn std::error::Error>) -> Self {
-        error.downcast().map_or_else(|other| ErrorCode::Failed.error(other), |own| *own)
+impl Cause for ApiError {
+    fn code(&self) -> FaultCode {
+        match self.code {
+            ErrorCode::Invalid => FaultCode::Invalid,
+            ErrorCode::Denied => FaultCode::Denied,
+            ErrorCode::NotFound => FaultCode::NotFound,
+            ErrorCode::Timeout => FaultCode::Timeout,
+            ErrorCode::Conflict => FaultCode::Conflict,
+            ErrorCode::Unavailable => FaultCode::Unavailable,
+            ErrorCode::MethodNotAllowed | ErrorCode::TooLarge | ErrorCode::Failed => {
+                FaultCode::Failed
+            }
+        }
+    }
+
+    fn condition(&self) -> Option<Condition> {
+        Some(Condition::Response(self.code.status()))
+    }
+}
+
+/// A refusal keeps its status. Any other fault means that the request was attempted.
+impl From<Fault> for ApiError {
+    fn from(fault: Fault) -> Self {
+        use ErrorCode::{
+            Conflict, Denied, Invalid, MethodNotAllowed, NotFound, Timeout, TooLarge, Unavailable,
+        };
+        let refusals =
+            [Invalid, Denied, NotFound, MethodNotAllowed, Timeout, Conflict, TooLarge, Unavailable];
+        let own = refusals.into_iter().find(|code| fault.is(Condition::Response(code.status())));
+        own.unwrap_or(ErrorCode::Failed).error(fault)
     }
 }

@@ -54,7 +54,6 @@ pub fn require_policy(dir: &ClusterDir) -> Result<ArchivePolicy> {
         let shown = dir.directory.display();
         fault!(Refused, "there is no cluster with a backup or a backtrack history in {shown}";
             "start it with `--backup`, or add `[backup]` to its quorate.toml")
-        .into()
     })
 }
 

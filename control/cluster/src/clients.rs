@@ -65,6 +65,7 @@ pub fn certificate(
         }
         result => result,
     }
+    .map_err(|error| error.to_string().into())
 }
 
 /// Returns which other machines the endpoints of the database with its settings in `directory`

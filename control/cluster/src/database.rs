@@ -49,7 +49,7 @@ pub fn password(directory: &Path) -> Result<String> {
             false => "correct or remove the file. `quorate pg password` then sets the password",
         };
         let path = path.display();
-        fault!(Denied, "cannot read the password from {path}: {error}"; "{hint}").into()
+        fault!(Denied, "cannot read the password from {path}: {error}"; "{hint}")
     })
 }
 

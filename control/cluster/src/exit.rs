@@ -10,6 +10,8 @@ use std::process::{ChildStdout, ExitStatus};
 
 use serde::{Deserialize, Serialize};
 
+use crate::fault::{Condition, Fault};
+
 /// The environment variable by which a parent requests the report.
 pub const REQUEST_VARIABLE: &str = "QUORATE_REPORT_EXIT";
 
@@ -30,6 +32,12 @@ pub enum ExitReason {
 }
 
 impl ExitReason {
+    /// Returns that of a process that fails with `fault`.
+    #[must_use]
+    pub const fn of(fault: &Fault) -> Self {
+        if let Some(Condition::Exit(reason)) = fault.condition { reason } else { Self::Other }
+    }
+
     /// Sends this reason to the parent process, if there is a supervising one. Call it after the
     /// last message.
     pub fn report(self) {

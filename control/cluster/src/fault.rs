@@ -1,14 +1,13 @@
-//! The error of an operation: a code for programs, a cause, and a hint for people.
+//! The error of the control plane: a code for programs, a cause, and a hint for people.
 
 use std::error::Error;
-use std::{fmt, io};
+use std::fmt;
 
-use quorate_backup::BackupError;
-use quorate_runtime::config_file::ConfigFileError;
-use quorate_runtime::stall::Stalled;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::ClusterError;
+use crate::exit::ExitReason;
+
+mod causes;
 
 /// What precedes the hint in a message.
 const HINT: &str = ". Hint: ";
@@ -60,6 +59,49 @@ pub struct Fault {
     pub cause: String,
     /// What to do about it.
     pub hint: Option<String>,
+    /// What the code that receives it in this process may have to react to.
+    #[serde(skip)]
+    pub condition: Option<Condition>,
+}
+
+/// A cause that some caller handles. Unlike a [`FaultCode`], it is no interface.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Condition {
+    /// A node or a writer must exit for this reason.
+    Exit(ExitReason),
+    /// The reader of an output has exited.
+    BrokenPipe,
+    /// The volume's epoch history is full.
+    HistoryFull,
+    /// This process has closed its volume.
+    VolumeClosed,
+    /// The writer has not answered in time.
+    WriterTimedOut,
+    /// The archive does not exist.
+    NoRepository,
+    /// Another region runs an incompatible version.
+    OtherRegionVersion,
+    /// A request of the admin API was refused with this status.
+    Response(u16),
+    /// The directory holds something else, so the user has to choose another.
+    WrongDirectory,
+    /// A repair needs another replacement node from the user.
+    WrongReplacement,
+    /// A repair has stalled, and can be reverted.
+    RepairStalled,
+}
+
+/// An error of a library, which `?` turns into a [`Fault`].
+pub trait Cause: fmt::Display {
+    /// Returns the code of that fault.
+    fn code(&self) -> FaultCode {
+        FaultCode::Failed
+    }
+
+    /// Returns its condition.
+    fn condition(&self) -> Option<Condition> {
+        None
+    }
 }
 
 /// Returns a [`Fault`]: `fault!(NotFound, "there is no {name}"; "see {}", command)`. Each part is
@@ -67,7 +109,7 @@ pub struct Fault {
 #[macro_export]
 macro_rules! fault {
     ($code:ident, $($message:expr),+) => {
-        $crate::fault::Fault::parse(
+        $crate::fault::Fault::new(
             $crate::fault::FaultCode::$code,
             &format!($($message),+),
         )
@@ -77,6 +119,7 @@ macro_rules! fault {
             code: $crate::fault::FaultCode::$code,
             cause: format!($($cause),+),
             hint: Some(format!($($hint),+)),
+            condition: None,
         }
     };
 }
@@ -85,56 +128,47 @@ macro_rules! fault {
 #[macro_export]
 macro_rules! bail {
     ($($parts:tt)+) => {
-        return Err($crate::fault!($($parts)+).into())
+        return Err(::core::convert::From::from($crate::fault!($($parts)+)))
     };
 }
 
 impl Fault {
-    /// Returns any error as a fault.
+    /// Returns the error of a library as a fault.
     #[must_use]
-    pub fn of(error: &(dyn Error + 'static)) -> Self {
-        if let Some(own) = error.downcast_ref::<Self>() {
-            return own.clone();
-        }
-        let mut causes = std::iter::successors(Some(error), |&error| error.source());
-        Self::parse(causes.find_map(classify).unwrap_or_default(), &error.to_string())
+    pub fn of(error: &impl Cause) -> Self {
+        Self { condition: error.condition(), ..Self::new(error.code(), &error.to_string()) }
     }
 
     /// Returns the fault with this `message`. The errors of libraries have their hints only there.
     #[must_use]
-    pub fn parse(code: FaultCode, message: &str) -> Self {
+    pub fn new(code: FaultCode, message: &str) -> Self {
         let parts = message.split_once(HINT);
         let cause = parts.map_or(message, |(cause, _)| cause).into();
-        Self { code, cause, hint: parts.map(|(_, hint)| hint.into()) }
+        Self { code, cause, hint: parts.map(|(_, hint)| hint.into()), condition: None }
     }
 
     /// Puts the `step` that has failed before the cause, and keeps the code and the hint.
     #[must_use]
     pub fn context(self, step: impl fmt::Display) -> Self {
-        Self { cause: format!("{step}: {}", self.cause), ..self }
+        Self { cause: format!("{step}: {}", self.cause), condition: None, ..self }
+    }
+
+    /// Adds a sentence with the `outcome` of the failed operation after the cause.
+    #[must_use]
+    pub fn with_outcome(self, outcome: &str) -> Self {
+        Self { cause: format!("{}. {outcome}", self.cause), condition: None, ..self }
+    }
+
+    /// Returns whether it has this `condition`.
+    #[must_use]
+    pub fn is(&self, condition: Condition) -> bool {
+        self.condition == Some(condition)
     }
 }
 
-#[expect(clippy::wildcard_enum_match_arm, reason = "the others have no code of their own")]
-fn classify(error: &(dyn Error + 'static)) -> Option<FaultCode> {
-    if let Some(error) = error.downcast_ref::<BackupError>() {
-        return match error {
-            BackupError::NoPoint(_) => Some(FaultCode::OutOfRange),
-            BackupError::NoRepository(_) => Some(FaultCode::NotFound),
-            BackupError::DiskFull(_) => Some(FaultCode::DiskFull),
-            BackupError::Interrupted => Some(FaultCode::Cancelled),
-            _ => error.is_loss().then_some(FaultCode::Damaged),
-        };
-    }
-    if let Some(ConfigFileError::Read { error, .. }) = error.downcast_ref() {
-        return classify(error);
-    }
-    match (error.downcast_ref(), error.downcast_ref().map(io::Error::kind)) {
-        (Some(ClusterError::Live { .. }), _) => Some(FaultCode::Conflict),
-        (_, Some(io::ErrorKind::StorageFull)) => Some(FaultCode::DiskFull),
-        (_, Some(io::ErrorKind::InvalidData)) => Some(FaultCode::Damaged),
-        (_, Some(io::ErrorKind::PermissionDenied)) => Some(FaultCode::Denied),
-        _ => error.is::<Stalled>().then_some(FaultCode::Timeout),
+impl<E: Cause> From<E> for Fault {
+    fn from(error: E) -> Self {
+        Self::of(&error)
     }
 }
 

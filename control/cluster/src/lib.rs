@@ -34,4 +34,4 @@ pub mod usage;
 pub mod waiting;
 
 /// The result of an operation on a cluster. The error's message is meant for the operator.
-pub type Result<T, E = Box<dyn std::error::Error>> = std::result::Result<T, E>;
+pub type Result<T, E = fault::Fault> = std::result::Result<T, E>;

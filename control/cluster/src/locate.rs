@@ -1,6 +1,5 @@
 //! Locates a cluster, by its directory or by a writer's configuration file, and connects to it.
 
-use std::error::Error;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,6 +21,7 @@ use quorate_wire::wire::HelloRefusal;
 use quorate_wire::wire::members::MemberView;
 
 use crate::cluster::{self, STANDBY, WRITER};
+use crate::fault::Fault;
 use crate::reports::{Board, Reports};
 use crate::{Result, bail, fault};
 
@@ -69,11 +69,11 @@ fn with_option(words: &str, option: &str) -> String {
 }
 
 /// Explains a failed connection to the writer. `hint` says how to start the one at an address.
-fn connect_error(error: ClientError, hint: impl FnOnce(SocketAddr) -> String) -> Box<dyn Error> {
+fn connect_error(error: ClientError, hint: impl FnOnce(SocketAddr) -> String) -> Fault {
     if let ClientError::Connect { address, .. } = error {
-        fault!(Unavailable, "{error}"; "{}", hint(address)).into()
+        fault!(Unavailable, "{error}"; "{}", hint(address))
     } else if matches!(error, ClientError::Hello(HelloRefusal::Standby)) {
-        fault!(Unavailable, "{NO_ACTIVE_WRITER}").into()
+        fault!(Unavailable, "{NO_ACTIVE_WRITER}")
     } else {
         error.into()
     }
@@ -300,7 +300,6 @@ impl Target {
             fault!(Unavailable, "cannot connect to a reader at {reader}: {error}";
                 "start one with `quorate reader --config FILE`, and use the `listen` address of \
                 that file")
-            .into()
         })
     }
 

@@ -167,7 +167,7 @@ impl Reports {
 
     /// [`Self::primary`], or an error if there is none.
     pub fn require_primary(&self) -> Result<Primary> {
-        self.primary().ok_or_else(|| fault!(Unavailable, "{NO_PRIMARY}").into())
+        self.primary().ok_or_else(|| fault!(Unavailable, "{NO_PRIMARY}"))
     }
 
     /// Returns the epoch and the writer of [`Self::primary`].

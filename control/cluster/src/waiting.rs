@@ -55,8 +55,7 @@ pub fn for_primary(
 /// Waits until PostgreSQL accepts connections.
 pub fn until_open(dir: &ClusterDir, notify: Notify<'_>) -> crate::Result<()> {
     let is_open = || dir.reports().primary().is_some();
-    Ok(for_primary(dir, notify, is_open)
-        .map_err(|stalled| fault!(Timeout, "{stalled}: {NO_PRIMARY}"))?)
+    for_primary(dir, notify, is_open).map_err(|stalled| fault!(Timeout, "{stalled}: {NO_PRIMARY}"))
 }
 
 /// Logs the `progress` of a wait that has no user to notify.

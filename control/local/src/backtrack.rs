@@ -40,7 +40,6 @@ use quorate_wire::consistency::Consistency;
 use serde::{Deserialize, Serialize};
 
 use self::undo::{FencedState, Undo};
-use crate::api::failure::fault_of;
 use crate::clone::lease::Leases;
 use crate::crash_point;
 use crate::progress::Percentage;
@@ -161,11 +160,9 @@ pub fn run(
     shared.replace_volume(Some(volume.handle().clone()));
     let stopped = fault!(Stopped, "that fenced the writer, and the cluster has no standby";
         "{restart}");
-    let unchanged = |error: Box<dyn std::error::Error>| {
-        let fault = fault_of(&*error);
-        let cause = format!("{}. {ONLY_FENCED}", fault.cause);
-        let hint = stopped.hint.clone().filter(|_| !has_standby).or(fault.hint);
-        Box::<dyn std::error::Error>::from(Fault { cause, hint, ..fault })
+    let unchanged = |fault: Fault| {
+        let hint = stopped.hint.clone().filter(|_| !has_standby).or(fault.hint.clone());
+        Fault { hint, ..fault.with_outcome(ONLY_FENCED) }
     };
     // An unfinished rewind must still be able to roll back.
     volume.handle().keep_versions(true);
@@ -182,7 +179,7 @@ pub fn run(
     // A clone may have started during the checks.
     check_clones(dir, &file, leases, found.lsn()).map_err(unchanged)?;
     if is_cancelled() {
-        return Err(unchanged(fault!(Cancelled, "the backtrack was cancelled").into()));
+        return Err(unchanged(fault!(Cancelled, "the backtrack was cancelled")));
     }
     // This process may be lost before it reports the outcome.
     left.inspect(|point| notify(&format!("the current state is saved as LSN {}", point.lsn)));
@@ -245,7 +242,7 @@ pub fn run(
                 Ok(())
             };
             rewind().map_err(|error| {
-                let cause = fault_of(&*error).cause;
+                let cause = error.cause;
                 fault!(Interrupted,
                     "the backtrack may have taken effect: {cause}. The following may apply even if \
                     the data is unchanged.\n{CONSEQUENCES}";
@@ -403,8 +400,6 @@ fn free_address() -> Result<SocketAddr> {
 }
 
 /// Adds to an error that nothing has changed, before its hint.
-#[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
-fn unchanged(error: Box<dyn std::error::Error>) -> Box<dyn std::error::Error> {
-    let fault = fault_of(&*error);
-    Fault { cause: format!("{}. {UNCHANGED}", fault.cause), ..fault }.into()
+fn unchanged(fault: Fault) -> Fault {
+    fault.with_outcome(UNCHANGED)
 }

@@ -80,7 +80,7 @@ pub(crate) fn send(mut stream: &UnixStream, message: &impl Serialize) -> io::Res
 
 /// Sends the last reply.
 pub(crate) fn conclude(stream: &UnixStream, outcome: Result<impl Serialize>) -> io::Result<()> {
-    send(stream, &outcome.map_or_else(|error| Reply::Failed(Fault::of(&*error)), Reply::Done))
+    send(stream, &outcome.map_or_else(Reply::Failed, Reply::Done))
 }
 
 /// Reads the request of a client, which must be this process's user or root.
@@ -212,7 +212,7 @@ pub(crate) fn call_at<T: DeserializeOwned>(
             // The next read notices a writer that has exited.
             Reply::Confirm => drop(send(replies.get_ref(), &confirm()?)),
             Reply::Done(outcome) => return Ok(Some(outcome)),
-            Reply::Failed(fault) => return Err(fault.into()),
+            Reply::Failed(fault) => return Err(fault),
         }
     }
 }

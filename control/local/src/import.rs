@@ -454,7 +454,7 @@ pub fn check_backtrack(dir: &ClusterDir, file: &ClusterFile, target: Option<Lsn>
     let pin = |client| Pinned::near(client, target, &file.access(), READ_TIMEOUT);
     let pinned = file.connect(READ_TIMEOUT).and_then(pin);
     if pinned.is_ok_and(|pinned| is_in_progress_at(&pinned).unwrap_or(false)) {
-        return Err(inside_import(target).into());
+        return Err(inside_import(target));
     }
     Ok(())
 }
@@ -466,7 +466,7 @@ pub fn check_clone(snapshot: &Pinned) -> Result<()> {
 
 /// The same for any `snapshot`, which is of the LSN `point`.
 pub(crate) fn check_archived(snapshot: &impl Snapshot, point: Lsn) -> Result<()> {
-    if is_in_progress_at(snapshot)? { Err(inside_import(point).into()) } else { Ok(()) }
+    if is_in_progress_at(snapshot)? { Err(inside_import(point)) } else { Ok(()) }
 }
 
 fn inside_import(point: Lsn) -> Fault {

@@ -5,7 +5,7 @@
 //! - Operations on a cluster: [`init`], [`shutdown`], [`switchover`], [`backtrack`], [`clone`],
 //!   [`backup`], [`settings`], [`import`], [`upgrade`] and [`regions`].
 //! - [`api`] has the requests for those operations, and the session that sends them.
-//! - Support for server processes: [`signals`], [`priority`] and [`exit`].
+//! - Support for server processes: [`signals`] and [`priority`].
 #![forbid(unsafe_code)]
 
 use quorate_runtime::tls::Transport;
@@ -18,7 +18,6 @@ mod clients;
 pub mod clone;
 mod control_socket;
 mod crash_point;
-pub mod exit;
 pub mod import;
 pub mod init;
 pub mod mirror;
@@ -39,7 +38,6 @@ mod target;
 pub mod upgrade;
 pub mod writer;
 
-pub use api::failure::fault_of;
 pub use api::logs::read_logs;
 pub use clone::history::HistoryLink;
 pub use clone::lease::{API_PORT_FILE, LeaseRequest, Renewal};

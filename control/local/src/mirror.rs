@@ -1,7 +1,6 @@
 //! The mirror of a cluster directory, for the processes that do not run the primary: the standby
 //! writer keeps it warm, read replicas borrow from it, and the supervisor watches its disk.
 
-use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::thread;
@@ -9,6 +8,7 @@ use std::time::Duration;
 
 use quorate_backup::archiver::has_continued_from;
 use quorate_backup::layer::Point;
+use quorate_cluster::fault::Fault;
 use quorate_cluster::locate::ClusterDir;
 use quorate_core::epoch::VolumeEpoch;
 use quorate_core::lsn::Lsn;
@@ -49,7 +49,7 @@ pub(crate) fn changes_since(
     (epoch, end): (VolumeEpoch, Lsn),
     writer: &mut Client,
     access: &Access,
-) -> Result<Option<PageSet>, Box<dyn Error>> {
+) -> Result<Option<PageSet>, Fault> {
     let members = &writer.members()?;
     (writer.status()?.epoch == epoch).ok_or("the volume has a new writer")?;
     let log = VolumeLog { access, epoch, members };
@@ -67,7 +67,7 @@ fn confirm(
     stamp: Stamp,
     at: (VolumeEpoch, Lsn),
     file: &ClusterFile,
-) -> Result<(), Box<dyn Error>> {
+) -> Result<(), Fault> {
     let changed = changes_since(stamp, at, &mut file.connect(REQUEST_TIMEOUT)?, &file.access())?;
     mirror.confirm(changed.as_ref());
     Ok(())
@@ -136,11 +136,7 @@ pub(crate) fn keep_warm(cluster: PathBuf) -> Option<Arc<()>> {
 
 /// Brings the mirror to the volume's current point, unless it is already `warm_at` that. Returns
 /// the point, or `None` if there is more to fetch at once.
-fn warm(
-    cluster: &Path,
-    warm_at: Option<Lsn>,
-    is_running: &Weak<()>,
-) -> Result<Option<Lsn>, Box<dyn Error>> {
+fn warm(cluster: &Path, warm_at: Option<Lsn>, is_running: &Weak<()>) -> Result<Option<Lsn>, Fault> {
     let file = ClusterFile::load(cluster)?.ok_or("the cluster file is missing")?;
     // This precedes the pin, so that its stamp is not the later of the two.
     let (mirror, stamp) = Mirror::open(&cluster.join(DIRECTORY), file.volume())?;

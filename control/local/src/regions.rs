@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use quorate_backup::units::Period;
 use quorate_cluster::cluster::{STANDBY, WRITER};
-use quorate_cluster::fault::Fault;
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::{Notify, notify_if_slow, poll_until};
 use quorate_cluster::region_founding::RegionFounding;
@@ -263,9 +262,9 @@ fn free_ports() -> Result<u16> {
     let is_free = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
     let first = LOCAL_PORTS.start + random()? % (LOCAL_PORTS.end - LOCAL_PORTS.start);
     let mut ports = (first..=LOCAL_PORTS.end).chain(LOCAL_PORTS).flat_map(u16::try_from);
-    Ok(ports
+    ports
         .find(|port| is_free(*port) && is_free(port + 1))
-        .ok_or_else(|| fault!(Conflict, "no port is free"))?)
+        .ok_or_else(|| fault!(Conflict, "no port is free"))
 }
 
 /// Has the active writer carry out `request`.
@@ -370,7 +369,7 @@ fn wait_for_catch_up(
         }
         (Err(stalled), None) => fault!(Timeout, "region `{name}` has not caught up: {stalled}"),
     };
-    Err(Fault::parse(cause.code, &format!("{cause}. The primary is unchanged")).into())
+    Err(cause.with_outcome("The primary is unchanged"))
 }
 
 /// Waits until PostgreSQL is open through this region with a status that `is_final`.

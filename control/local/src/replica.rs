@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use quorate_cluster::database::{self, PASSWORD_FILE};
 use quorate_cluster::database_settings::{ComputeWatch, memory_share};
 use quorate_cluster::direct::replica_offsets;
+use quorate_cluster::fault::Fault;
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::{Notify, POLL_INTERVAL};
 use quorate_cluster::regions::region_of;
@@ -158,8 +159,8 @@ fn start_progress(dir: &ClusterDir, file: &ClusterFile, name: &str) -> Option<St
 
 /// Returns the error for a replica `name` that does not exist.
 #[must_use]
-pub fn unknown(dir: &ClusterDir, name: &str) -> String {
-    format!("there is no replica `{name}`. Hint: `{}` lists them", dir.command("pg status"))
+pub fn unknown(dir: &ClusterDir, name: &str) -> Fault {
+    fault!(NotFound, "there is no replica `{name}`"; "`{}` lists them", dir.command("pg status"))
 }
 
 /// Waits until the replica `name`, which has just been removed, has stopped.

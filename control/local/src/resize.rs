@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_cluster::compute::{ComputeChanges, ComputeSettings, CountRange, Optional};
 use quorate_cluster::database_settings::DatabaseSettings;
-use quorate_cluster::fault::{Fault, FaultCode};
+use quorate_cluster::fault::Fault;
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::poll::poll_until;
 use quorate_cluster::replicas::ReplicaSet;
@@ -14,7 +14,6 @@ use quorate_postgres::instance::{InstanceStatus, SizeRange};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::api::failure::fault_of;
 use crate::replica;
 use crate::switchover::Switchover;
 
@@ -91,10 +90,10 @@ pub fn run(
     let names = ReplicaSet::load(&dir.directory).map_or_else(Vec::new, |it| it.names);
     let mut sized = request.replica_sizes.iter().filter(|(_, size)| size.0.is_some());
     if let Some((name, _)) = sized.find(|(name, _)| !names.contains(name)) {
-        return Err(Fault::parse(FaultCode::NotFound, &replica::unknown(dir, name)).into());
+        return Err(replica::unknown(dir, name));
     }
     let compute = request.changes()?.apply_to(&DatabaseSettings::active(&dir.directory)?.compute);
-    store(&compute).map_err(|error| fault_of(&*error).context("cannot resize"))?;
+    store(&compute).map_err(|error| error.context("cannot resize"))?;
     // A primary that is down or paused gets the size when it starts.
     let applied = || {
         let mut status = None;
@@ -112,7 +111,7 @@ pub fn run(
     if may_restart && primary.as_ref().is_some_and(|it| it.needs_restart) {
         switchover = Some(switch().map_err(|error| {
             let step = "the size is saved, but the switchover for its shared_buffers failed";
-            fault_of(&*error).context(step)
+            error.context(step)
         })?);
         primary = applied()?;
     }

@@ -21,7 +21,6 @@ use quorate_volume::cluster_file::ClusterFile;
 use rustix::process::{Pid, test_kill_process};
 use serde::Serialize;
 
-use crate::api::failure::fault_of;
 use crate::api::{OperationRequest, Session};
 use crate::mount;
 
@@ -56,7 +55,7 @@ pub fn stop(directory: &Path, now: bool, notify: Notify<'_>) -> Result<StoppedCl
     let supervisor = cluster::running(directory).ok().flatten();
     supervisor
         .map_or(Ok(()), |pid| await_running(pid, notify))
-        .map_err(|error| fault_of(&*error).context(&step))?;
+        .map_err(|error| error.context(&step))?;
     // A restore resumes later, because a snapshot protects its backup.
     if !now && !directory.join(RESTORE_FILE).exists() {
         wait_until_copied(dir, notify)?;
@@ -72,7 +71,7 @@ pub fn stop(directory: &Path, now: bool, notify: Notify<'_>) -> Result<StoppedCl
     let requested: Result<_> = supervisor.map_or(Ok(None), request);
     let mut requested = requested.map_err(|error| {
         shutdown.iter().for_each(|watch| watch.set_brief(false));
-        fault_of(&*error).context(&step)
+        error.context(&step)
     })?;
     let mut timer = StallTimer::new(STOP_TIMEOUT);
     let pid = loop {
@@ -102,7 +101,7 @@ pub fn stop(directory: &Path, now: bool, notify: Notify<'_>) -> Result<StoppedCl
             }
             Err(error) => Fault::of(&error),
         };
-        return Err(cause.context(step).into());
+        return Err(cause.context(step));
     };
     let mut clones = Vec::new();
     if let Some(file) = file.filter(|file| pid.is_some() && file.postgres.is_some()) {

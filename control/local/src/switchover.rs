@@ -22,8 +22,6 @@ use quorate_volume::switchover_notice::SwitchoverNotice;
 use rustix::process::{Pid, test_kill_process};
 use serde::{Deserialize, Serialize};
 
-use crate::api::failure::fault_of;
-
 /// How often open transactions are counted.
 const DRAIN_POLL: Duration = Duration::from_millis(100);
 
@@ -82,7 +80,7 @@ pub fn run(
     let _notice = standby.map(|it| SwitchoverNotice::post(&dir.directory.join(&it.name), epoch));
     let clock = Clock::start();
     let mut shutdown = ShutdownWatch::new(&file, &dir.directory, dir.reports().state());
-    stop_writer(&from).map_err(|error| fault_of(&*error).context(format!("cannot stop {from}")))?;
+    stop_writer(&from).map_err(|error| error.context(format!("cannot stop {from}")))?;
     notify_if_slow(notify, "waiting for PostgreSQL to shut down", || {
         while !shutdown.is_finished()
             && test_kill_process(pid).is_ok()
@@ -111,7 +109,7 @@ pub fn run(
 fn writer_pid(file: &ClusterFile, name: &str) -> Result<Pid> {
     let pid = file.writers().find(|writer| writer.name == name).and_then(|writer| writer.pid);
     let pid = pid.and_then(|pid| Pid::from_raw(pid.cast_signed()));
-    Ok(pid.ok_or_else(|| fault!(Unavailable, "the pid of the active writer is unknown"))?)
+    pid.ok_or_else(|| fault!(Unavailable, "the pid of the active writer is unknown"))
 }
 
 /// Fails unless a standby writer can take over.
@@ -144,7 +142,7 @@ pub(crate) fn prepare_shutdown(
         }
         let cause = format!("the checkpoint failed, and the primary is unchanged: {error}");
         let hint = Some(format!("if it hangs, `kill -KILL {pid}` forces a failover"));
-        Fault { code: Fault::of(&*error).code, cause, hint }
+        Fault { cause, hint, ..error }
     })?;
     let step = format!("waiting up to {drain:?} for open transactions");
     if !notify_if_slow(notify, &step, || drain_transactions(&server, drain))? {

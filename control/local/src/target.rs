@@ -13,7 +13,7 @@ use quorate_backup::repository::Repository;
 use quorate_backup::settings::BackupSettings;
 use quorate_backup::snapshot::BackupSnapshot;
 use quorate_backup::{BackupError, Outline, catalog};
-use quorate_cluster::fault::Fault;
+use quorate_cluster::fault::{Condition, Fault};
 use quorate_cluster::poll::poll_until;
 use quorate_cluster::restore::{RESTORE_POINTS_FILE, RestorePoint, RestoreTarget, WallTime};
 use quorate_cluster::{Result, archive, bail, fault};
@@ -66,6 +66,25 @@ pub struct ArchivedPoint {
     pub(crate) point: catalog::RestorePoint,
 }
 
+/// Why no restore point was chosen.
+enum Unchosen {
+    /// The archive may be damaged.
+    Archive(BackupError),
+    Target(Fault),
+}
+
+impl From<BackupError> for Unchosen {
+    fn from(error: BackupError) -> Self {
+        Self::Archive(error)
+    }
+}
+
+impl From<Fault> for Unchosen {
+    fn from(fault: Fault) -> Self {
+        Self::Target(fault)
+    }
+}
+
 impl ArchivedPoint {
     /// Finds `target`, or the newest restore point, in the repository of `settings`.
     pub fn find(settings: &BackupSettings, target: Option<&RestoreTarget>) -> Result<Self> {
@@ -81,8 +100,12 @@ impl ArchivedPoint {
         mut outline: Outline,
         target: Option<&RestoreTarget>,
     ) -> Result<Self> {
-        let point = Self::choose(&mut outline, target).inspect_err(|error| {
-            error.downcast_ref().into_iter().for_each(|error| outline.report_shared_damage(error));
+        let point = Self::choose(&mut outline, target).map_err(|error| match error {
+            Unchosen::Archive(error) => {
+                outline.report_shared_damage(&error);
+                error.into()
+            }
+            Unchosen::Target(fault) => fault,
         })?;
         Ok(Self { settings: settings.clone(), outline, point })
     }
@@ -90,7 +113,7 @@ impl ArchivedPoint {
     fn choose(
         outline: &mut Outline,
         target: Option<&RestoreTarget>,
-    ) -> Result<catalog::RestorePoint> {
+    ) -> Result<catalog::RestorePoint, Unchosen> {
         let repository = Arc::clone(outline.repository());
         match target {
             // It has the time of its restore point too.
@@ -121,7 +144,7 @@ impl ArchivedPoint {
 
     /// Returns the point for `time`, once the archive is confirmed up to there. A catalog
     /// allows for a heartbeat that is due, but uploads may have failed with it.
-    fn confirmed_at(outline: &mut Outline, time: i64) -> Result<catalog::RestorePoint> {
+    fn confirmed_at(outline: &mut Outline, time: i64) -> Result<catalog::RestorePoint, Unchosen> {
         loop {
             let point = outline.at_time(time)?;
             let catalog = outline.catalog();
@@ -227,13 +250,13 @@ pub(crate) fn find(
         (Ok(lsn), Err(_)) => return Ok(Found::OnNodes(lsn)),
         (Err(on_nodes), Err(error)) => (on_nodes, error),
     };
-    Err(match error.downcast_ref() {
-        Some(BackupError::NoRepository(_)) => on_nodes,
+    Err(match error.condition {
+        Some(Condition::NoRepository) => on_nodes,
         _ if matches!(target, RestoreTarget::Snapshot(_) | RestoreTarget::Wal(_)) => error,
         _ => {
             let archive = if policy.budget.is_some() { "backtrack history" } else { "backup" };
             let message = format!("{on_nodes}.\nThe {archive} cannot provide it either: {error}");
-            Fault::parse(Fault::of(&*error).code, &message).into()
+            Fault::new(error.code, &message)
         }
     })
 }
@@ -296,7 +319,7 @@ impl<'a> Window<'a> {
             RestoreTarget::Time(WallTime(time)) => self.at_time(*time)?,
             RestoreTarget::Lsn(lsn) => {
                 if let Some(range) = self.discarded.iter().find(|range| range.has_lsn(*lsn)) {
-                    return Err(abandoned(target, range).into());
+                    return Err(abandoned(target, range));
                 }
                 if RestorePoints::first(&self.points).is_none_or(|first| *lsn < first) {
                     bail!(OutOfRange, "there is no restore point at or before {target}");
@@ -326,7 +349,7 @@ impl<'a> Window<'a> {
         let shown = WallTime(time);
         // If backtracks overlap, the most recent one applies.
         if let Some(range) = self.discarded.iter().rfind(|range| range.has_time(time)) {
-            return Err(abandoned(&shown, range).into());
+            return Err(abandoned(&shown, range));
         }
         let point = RestorePoints::at(&self.points, time).ok_or_else(|| {
             let first = RestorePoints::since(&self.points, Lsn::ZERO).map(RestorePoint::from);
@@ -375,7 +398,7 @@ impl<'a> Window<'a> {
             .rfind(|it| *lsn <= it.above && next.is_some_and(|next| it.above < *next))
         {
             _ if is_exact => Ok(*lsn),
-            Some(range) => Err(abandoned(target, range).into()),
+            Some(range) => Err(abandoned(target, range)),
             None => {
                 next.map(|next| backtracks.check_continuous(target, *lsn..*next)).transpose()?;
                 let point = |lsn: &Lsn| RestorePoints::of(&self.points, *lsn);
@@ -411,7 +434,7 @@ fn before_wal<'a, T>(
             }
         }
     }
-    found.ok_or_else(|| too_old(target).into())
+    found.ok_or_else(|| too_old(target))
 }
 
 fn too_old(target: &RestoreTarget) -> Fault {

@@ -59,7 +59,6 @@ pub fn run(
     await_outcome(dir, epoch, from, notify)?.ok_or_else(|| {
         fault!(RolledBack, "the upgrade was interrupted, and PostgreSQL {from} runs again";
             "repeat it")
-        .into()
     })
 }
 

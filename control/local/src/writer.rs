@@ -1,7 +1,6 @@
 //! The writer process: it serves a volume and, if configured, mounts it and runs the PostgreSQL
 //! primary.
 
-use std::error::Error;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -91,7 +90,8 @@ pub fn run(options: &WriterOptions) -> Result<()> {
     let reporter = link.writer(&mount.at);
     if let Some(address) = options.postgres {
         let access = options.rules.clone().watch(&options.home().join(".."))?;
-        remote::serve_while_primary(address, reporter.clone(), options.certificates()?, access)?;
+        remote::serve_while_primary(address, reporter.clone(), options.certificates()?, access)
+            .map_err(|error| error.to_string())?;
     }
     mounted::serve(config, listen, &mount, options, &link, &reporter)
 }
@@ -106,13 +106,6 @@ fn connect(options: &WriterOptions, mount: &MountFile) -> Result<SupervisorLink>
         || Ok(SupervisorLink::detached()),
         |(file, name)| SupervisorLink::connect(&file.mounts(), name),
     )?)
-}
-
-/// Returns whether an error of [`run`] means that the volume's epoch history is full.
-#[must_use]
-pub fn is_history_full(error: &(dyn Error + 'static)) -> bool {
-    matches!(error.downcast_ref(), Some(VolumeError::HistoryFull))
-        || matches!(error.downcast_ref(), Some(WriterError::Volume(VolumeError::HistoryFull)))
 }
 
 /// Serves a volume without mounting it.

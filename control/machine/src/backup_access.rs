@@ -33,7 +33,6 @@ pub(crate) fn check(context: &Context) -> Result<()> {
                 "`{}` may have to finish the backtrack, and cannot open the backup: {cause}",
                 peer.name;
                 "give it this machine's version, mounts and key files, or stop its service")
-            .into()
         })
     })
 }

@@ -91,11 +91,11 @@ fn gather(context: &Context) -> Result<Requirements> {
         context.own_writer().1.ok_or_else(|| fault!(Unavailable, "no primary runs here"))?;
     let report = context.dir.reports().region();
     if report.is_some_and(|report| report.role != RegionRole::Primary) {
-        return Ok(server
+        return server
             .report
             .received_needs
             .clone()
-            .ok_or_else(|| fault!(Unavailable, "the primary region has not sent that yet"))?);
+            .ok_or_else(|| fault!(Unavailable, "the primary region has not sent that yet"));
     }
     match Requirements::gather(&server) {
         Ok(found) if found.require_complete().is_ok() => Ok(found),

@@ -10,7 +10,7 @@ use quorate_cluster::cluster::{STANDBY, WRITER};
 use quorate_cluster::database::PASSWORD_FILE;
 use quorate_cluster::database_settings::DatabaseSettings;
 use quorate_cluster::fault;
-use quorate_cluster::fault::Fault;
+use quorate_cluster::fault::{Cause, Fault};
 use quorate_plane::healing::Grace;
 use quorate_plane::machine;
 use quorate_runtime::config_file;
@@ -37,6 +37,8 @@ pub const REPLICAS_MAX: usize = quorate_cluster::compute::REPLICAS_MAX;
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct ConfigError(String);
+
+impl Cause for ConfigError {}
 
 /// A valid configuration.
 #[derive(Clone, Debug)]

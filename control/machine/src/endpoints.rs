@@ -32,7 +32,6 @@ pub(crate) fn bind(own: &Machine, key: &str, port: u16) -> Result<TcpListener> {
         fault!(Conflict, "cannot listen at {address}: {error}";
             "stop the program that uses the port{usual}, or change `{key}` under [ports] on all \
             machines")
-        .into()
     })
 }
 
@@ -65,7 +64,8 @@ impl ClientSockets {
             })
         };
         Ok(Self {
-            certificate: ServerCertificate::load(config.certificates.clone())?,
+            certificate: ServerCertificate::load(config.certificates.clone())
+                .map_err(|error| error.to_string())?,
             read_write: listen("postgres", config.ports.postgres)?,
             read_only: listen("read_only", config.ports.read_only)?,
         })

@@ -10,7 +10,6 @@ use quorate_cluster::archive::{HISTORY, RESTORE_FILE};
 use quorate_cluster::cluster::{STANDBY, WRITER, has_no_log};
 use quorate_cluster::database::{self, PASSWORD_FILE};
 use quorate_cluster::database_settings::DatabaseSettings;
-use quorate_cluster::fault::Fault;
 use quorate_cluster::regions::RegionList;
 use quorate_cluster::replicas::ReplicaSet;
 use quorate_cluster::{Result, bail, clones, fault, state_files};
@@ -65,7 +64,7 @@ pub(crate) fn check(directory: &Path, file: &ClusterFile) -> Result<()> {
     } else {
         return Ok(());
     };
-    Err(fault.context(format!("cannot grow the cluster in {}", directory.display())).into())
+    Err(fault.context(format!("cannot grow the cluster in {}", directory.display())))
 }
 
 /// Stops the local cluster in `directory`, once nothing is known to keep `own` from running it.
@@ -110,7 +109,7 @@ pub(crate) fn take_over(
     others.iter().filter(|(_, port)| !is_held(*port)).try_for_each(bind)?;
     let stopped = shutdown::stop(directory, false, &|step| tracing::info!(step, "stopping"))?;
     others.iter().try_for_each(bind).map_err(|error| {
-        Fault::of(&*error).context("the local cluster is stopped, and `quorate up` still starts it")
+        error.context("the local cluster is stopped, and `quorate up` still starts it")
     })?;
     tracing::info!(was_running = stopped.was_running, "taking over the local cluster");
     Ok(())

@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use quorate_api::operation::Task;
-use quorate_cluster::fault::{Fault, FaultCode};
+use quorate_cluster::fault::Fault;
 use quorate_cluster::poll::{notify_if_slow, poll_until};
 use quorate_cluster::regions::RegionRole;
 use quorate_cluster::{Result, bail, database, fault, waiting};
@@ -53,7 +53,7 @@ impl Halt {
     }
 
     pub(crate) fn fault(self) -> Fault {
-        Fault::parse(FaultCode::Stopped, &self.to_string())
+        fault!(Stopped, "{}", self.reason(); "{}", self.advice())
     }
 }
 

@@ -76,7 +76,7 @@ pub(crate) fn check_installed(context: &Context, upgrade: &UpgradeRequest) -> Re
             Err(error) => fault!(Unavailable, "does not respond: {error}"; "start it"),
         };
         let message = format!("cannot upgrade: machine `{}` {cause}", peer.name);
-        return Err(Fault::parse(cause.code, &message).into());
+        return Err(Fault::new(cause.code, &message));
     }
     Ok(())
 }

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use quorate_api::route::{Call, Route};
 use quorate_cluster::cluster::process::last_words;
-use quorate_cluster::cluster::{ClusterError, ReservedPort, unused_name};
+use quorate_cluster::cluster::{ReservedPort, unused_name};
+use quorate_cluster::fault::Fault;
 use quorate_cluster::poll::poll_until;
 use quorate_cluster::{Result, fault, logs};
 use quorate_core::id::SegmentId;
@@ -30,6 +31,20 @@ const CREATE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long the supervisor's loop may take to start a new node, or to remove one.
 const PROCESS_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Why there is no replacement node.
+#[derive(Debug)]
+enum Unprovided {
+    /// The disk with this name is lost or used, so the repair needs another.
+    Lost(String),
+    Failed(Fault),
+}
+
+impl<E: Into<Fault>> From<E> for Unprovided {
+    fn from(error: E) -> Self {
+        Self::Failed(error.into())
+    }
+}
 
 fn is_disk(node: &Node, disk: SegmentId) -> bool {
     (node.position, node.incarnation) == (disk.position.index(), disk.incarnation.get())
@@ -72,7 +87,7 @@ fn retire(owner: &Owner, keep: &[SegmentId]) -> Result<()> {
 }
 
 /// Returns the node with the disk `new` once it may be proposed in place of position `old`.
-fn provide(owner: &Owner, old: usize, new: SegmentId) -> Result<Node> {
+fn provide(owner: &Owner, old: usize, new: SegmentId) -> Result<Node, Unprovided> {
     let context = &*owner.context;
     let (node, is_added) = enlist(owner, old, new)?;
     if context.is_alone() {
@@ -88,7 +103,7 @@ fn provide(owner: &Owner, old: usize, new: SegmentId) -> Result<Node> {
 }
 
 /// Waits until `node` runs, and its log is recorded. Otherwise a later start could treat it as new.
-fn await_log(context: &Context, node: &Node) -> Result<()> {
+fn await_log(context: &Context, node: &Node) -> Result<(), Unprovided> {
     let Node { name, .. } = node;
     let is_ready = || {
         let is_recorded = |metadata: Metadata| {
@@ -102,14 +117,14 @@ fn await_log(context: &Context, node: &Node) -> Result<()> {
     let has_ended = poll_until(PROCESS_TIMEOUT, || context.is_lost(name) || is_ready());
     context.order(Order::Await(None));
     if context.is_lost(name) {
-        return Err(ClusterError::DiskLost { name: name.clone() }.into());
+        return Err(Unprovided::Lost(name.clone()));
     }
     let output = || last_words(&context.dir.directory.join(name).join(logs::FILE));
     if has_ended { Ok(()) } else { Err(format!("{name} does not start: {}", output()).into()) }
 }
 
 /// Returns the node with the disk `new`, and whether it had to be added.
-fn enlist(owner: &Owner, old: usize, new: SegmentId) -> Result<(Node, bool)> {
+fn enlist(owner: &Owner, old: usize, new: SegmentId) -> Result<(Node, bool), Unprovided> {
     let context = &*owner.context;
     let (position, incarnation) = (new.position.index(), new.incarnation.get());
     let find = |it: &Metadata| it.nodes.iter().find(|node| is_disk(node, new)).cloned();
@@ -117,7 +132,7 @@ fn enlist(owner: &Owner, old: usize, new: SegmentId) -> Result<(Node, bool)> {
     let metadata = context.metadata()?;
     let view = context.view();
     if let Some(node) = find(&metadata) {
-        let lost = ClusterError::DiskLost { name: node.name.clone() };
+        let lost = Unprovided::Lost(node.name.clone());
         // The interrupted repair of another zone may have left it.
         let is_astray =
             node.position != old && view.successor_zone(old).is_some_and(|zone| zone != node.zone);
@@ -126,7 +141,7 @@ fn enlist(owner: &Owner, old: usize, new: SegmentId) -> Result<(Node, bool)> {
             *context.failed_placement.lock() = Some((old, node.machine.clone()));
         }
         let is_unusable = is_astray || is_abandoned || context.is_lost(&node.name);
-        return if is_unusable { Err(lost.into()) } else { Ok((node, false)) };
+        return if is_unusable { Err(lost) } else { Ok((node, false)) };
     }
     let failed = context.failed_placement.lock().clone().filter(|(position, _)| *position == old);
     let failed = failed.as_ref().map(|(_, machine)| &**machine);
@@ -136,9 +151,9 @@ fn enlist(owner: &Owner, old: usize, new: SegmentId) -> Result<(Node, bool)> {
             "start `quorate serve` there. Its data directory may be empty")
     })?;
     let machine = context.config.machine(machine)?;
-    let used = || ClusterError::DiskLost { name: new.to_string() };
+    let used = || Unprovided::Lost(new.to_string());
     if !is_unused(&metadata) {
-        return Err(used().into());
+        return Err(used());
     }
     let next = metadata.next_node(&context.config, machine, (position, incarnation));
     let node = create(context, &metadata, Node { zone: zone.into(), ..next.clone() })?;

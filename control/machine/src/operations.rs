@@ -94,7 +94,7 @@ impl Operator {
 }
 
 fn run(task: &Task, work: impl FnOnce() -> Result<Value>) -> Result<Value, ApiError> {
-    let result = work().map_err(|error| fail(task, &*error));
+    let result = work().map_err(|error| fail(task, &error));
     let (kind, ..) = task.recorded();
     let error = result.as_ref().err().map(|error| format!(" error={:?}", error.error));
     let id = task.id();

@@ -65,7 +65,7 @@ pub enum CheckVerdict {
 
 impl Finding {
     fn new(check: &'static str, outcome: Result<CheckVerdict>) -> Self {
-        let verdict = outcome.unwrap_or_else(|error| CheckVerdict::Failed(Fault::of(&*error)));
+        let verdict = outcome.unwrap_or_else(CheckVerdict::Failed);
         Self { check, verdict }
     }
 
@@ -149,7 +149,7 @@ pub(crate) fn enforce(
     let problem = servers.iter().find_map(Finding::failure).map(ToString::to_string);
     findings.extend(servers.into_iter().filter(|_| own.runs_postgres()));
     if let Some(fault) = findings.iter().find_map(Finding::failure) {
-        return Err(fault.clone().into());
+        return Err(fault.clone());
     }
     for Finding { check, verdict } in findings {
         if let CheckVerdict::Warning(problem) = verdict {
@@ -181,7 +181,7 @@ fn certificates(config: &ClusterConfig) -> Result<CheckVerdict> {
     for role in roles {
         config.credentials(role).map_err(|text| fault!(Denied, "{text}"))?;
     }
-    ServerCertificate::load(config.certificates.clone())?;
+    ServerCertificate::load(config.certificates.clone()).map_err(|error| error.to_string())?;
     // The machine's nodes and its writer can do without it.
     if let Err(text) = config.credentials(CertifiedRole::Reader) {
         return Ok(CheckVerdict::Warning(fault!(Denied, "no read replica can run: {text}")));
@@ -212,7 +212,7 @@ fn settings(config: &ClusterConfig, own: &Machine) -> Result<CheckVerdict> {
         let fault = fault!(Denied, "cannot read {}: {error}", path.display(); "{hint}");
         // An existing database runs despite this and the next warning.
         let is_readable = path.is_file() && error.kind() == std::io::ErrorKind::InvalidData;
-        return if is_readable { Ok(CheckVerdict::Warning(fault)) } else { Err(fault.into()) };
+        return if is_readable { Ok(CheckVerdict::Warning(fault)) } else { Err(fault) };
     }
     if let Some(Err(error)) = config.database.backup.as_ref().map(Repository::check_secrets) {
         let mut fault = Fault::of(&error).context("the backup cannot run here");

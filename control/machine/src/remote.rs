@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use backon::{BlockingRetryable, ConstantBuilder};
 use quorate_admin::http::MachineSummary;
+use quorate_api::ApiError;
 use quorate_api::client::Client;
 use quorate_api::logs::{LogQuery, LogTail};
 use quorate_api::route::{Call, HISTORY, Route};
-use quorate_api::{ApiError, ErrorCode};
 use quorate_backup::settings::BackupSettings;
+use quorate_cluster::fault::{Fault, FaultCode};
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::{Result, fault};
 use quorate_local::api::Session;
@@ -59,7 +60,7 @@ pub struct WithMachines<T> {
 fn check_not_halted(session: &Session) -> Result<()> {
     let version: Value = session.query(Route::Version)?;
     let halt = version.get(HALT).and_then(|halt| Halt::deserialize(halt).ok());
-    halt.map_or(Ok(()), |halt| Err(halt.fault().into()))
+    halt.map_or(Ok(()), |halt| Err(halt.fault()))
 }
 
 impl ClusterConfig {
@@ -90,13 +91,11 @@ impl ClusterConfig {
     /// Waits until a machine responds.
     pub fn wait_until_started(&self) -> Result<()> {
         let clock = Clock::start();
-        let is_unavailable = |error: &ApiError| error.code == ErrorCode::Unavailable;
-        let may_retry = |error: &(dyn std::error::Error + 'static)| {
-            error.downcast_ref().is_some_and(is_unavailable)
-                && clock.now() < Timestamp::new(START_TIMEOUT)
+        let may_retry = |fault: &Fault| {
+            fault.code == FaultCode::Unavailable && clock.now() < Timestamp::new(START_TIMEOUT)
         };
         let pauses = ConstantBuilder::new().with_delay(RETRY_DELAY).without_max_times();
-        (|| self.session()).retry(pauses).when(|error| may_retry(&**error)).call().map(drop)
+        (|| self.session()).retry(pauses).when(may_retry).call().map(drop)
     }
 
     /// Returns a libpq connection string for the read-write endpoints of all machines that are not

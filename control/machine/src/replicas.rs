@@ -47,8 +47,7 @@ pub(crate) fn remove(owner: &Owner, name: &str) -> Result<()> {
     let context = &*owner.context;
     replica::configured(&context.dir)?;
     let found = context.metadata()?.replicas.into_iter().find(|replica| replica.name == name);
-    let found = found
-        .ok_or_else(|| Fault::parse(FaultCode::NotFound, &replica::unknown(&context.dir, name)))?;
+    let found = found.ok_or_else(|| replica::unknown(&context.dir, name))?;
     let is_gone = context.config.machine(&found.machine).is_err()
         || (context.is_optional(&found.machine) && !context.is_reachable(&found.machine));
     if found.operation.is_none() && !is_gone {
@@ -135,7 +134,7 @@ pub(crate) fn choose<'a>(context: &'a Context, named: Option<&str>) -> Result<&'
             FaultCode::Unavailable
         };
         let failed = |problem| {
-            Err(Fault::parse(code, &format!("cannot add a replica on `{name}`: {problem}")).into())
+            Err(Fault::new(code, &format!("cannot add a replica on `{name}`: {problem}")))
         };
         return problem(machine).map_or(Ok(machine), failed);
     }
@@ -145,7 +144,7 @@ pub(crate) fn choose<'a>(context: &'a Context, named: Option<&str>) -> Result<&'
     };
     let usable =
         context.config.machines.iter().filter(|it| it.runs_postgres() && problem(it).is_none());
-    Ok(usable
+    usable
         .min_by_key(load)
-        .ok_or_else(|| fault!(Unavailable, "no reachable machine can run a replica"))?)
+        .ok_or_else(|| fault!(Unavailable, "no reachable machine can run a replica"))
 }

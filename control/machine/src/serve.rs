@@ -8,11 +8,12 @@ use std::sync::Arc;
 
 use quorate_admin::http;
 use quorate_cluster::cluster::lock::ClusterLock;
-use quorate_cluster::fault::{Fault, FaultCode};
+use quorate_cluster::fault::FaultCode;
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::{Result, bail, fault, privacy, state_files};
 use quorate_local::priority;
 use quorate_runtime::config_file;
+use runtime_lock::RuntimeLock;
 use serde::{Deserialize, Serialize};
 
 use crate::config::{ClusterConfig, Machine};
@@ -23,8 +24,6 @@ use crate::supervisor::{ChildLogs, Spec, Supervisor};
 use crate::{directory, growth, preflight, replicas};
 
 mod runtime_lock;
-
-use runtime_lock::RuntimeLock;
 
 /// The file that ties a directory to its machine.
 const OWNER_FILE: &str = "machine.toml";
@@ -69,7 +68,7 @@ pub fn run(options: &ServeOptions) -> Result<()> {
     let runtime = runtime_directory(&config);
     let postgres_problem = preflight::enforce(&config, &own, &directory).or_else(|error| {
         // Another machine on this host is the better explanation for a port in use.
-        if Fault::of(&*error).code == FaultCode::Conflict {
+        if error.code == FaultCode::Conflict {
             RuntimeLock::take(&runtime)?;
         }
         Err(error)

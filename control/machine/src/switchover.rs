@@ -74,7 +74,7 @@ fn switch_to(
     switch: &dyn Fn() -> Result<Switchover>,
     task: &Task,
 ) -> Result<Switchover> {
-    let refuse = |fault: Fault| Err(fault.context(format!("cannot switch to `{to}`")).into());
+    let refuse = |fault: Fault| Err(fault.context(format!("cannot switch to `{to}`")));
     let machine = context.config.machine(to);
     if !machine.map_err(|text| fault!(NotFound, "{text}"))?.is_writer {
         return refuse(fault!(Refused, "it has `writer = false`"));

@@ -11,7 +11,7 @@ use std::time::Duration;
 use quorate_admin::http;
 use quorate_cluster::cluster::{Absent, Layout, LayoutOptions, Moved};
 use quorate_cluster::database_settings::DatabaseSettings;
-use quorate_cluster::fault::Fault;
+use quorate_cluster::fault::FaultCode;
 use quorate_cluster::locate::ClusterDir;
 use quorate_cluster::{Result, bail, logs, state_files, waiting};
 use quorate_local::clone::REMOTE_ORIGIN;
@@ -22,7 +22,7 @@ use quorate_plane::machine::Order;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::tls::{FOLDER, Transport};
 use quorate_volume::cluster_file::ClusterFile;
-use start::{Events, Findings, Interrupted, Start};
+use start::{Events, Findings, Start};
 
 use crate::config::{self, ClusterConfig, Machine, Ports, RepairSettings, Storage};
 use crate::events::{Observer, SupervisorEvent};
@@ -96,7 +96,7 @@ pub fn run(
     let Supervisor { operator, api, page, .. } = &supervisor;
     let (context, api, page) = (Arc::clone(&operator.context), api.clone(), *page);
     let running = thread::Builder::new().name("supervisor".into()).spawn(move || {
-        let shutdown = supervisor.run().map_err(|error| Fault::of(&*error));
+        let shutdown = supervisor.run();
         let _ = sender.send(None);
         shutdown
     })?;
@@ -110,7 +110,7 @@ pub fn run(
         Start { context: &context, layout: &layout, events: &events, findings, ready }.run();
     let findings = match started {
         Ok(findings) => findings,
-        Err(error) if error.is::<Interrupted>() => return finish()??.check_all(),
+        Err(error) if error.code == FaultCode::Cancelled => return finish()??.check_all(),
         Err(error) => {
             context.send(Message::Abort);
             let _ = finish();

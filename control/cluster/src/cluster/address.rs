@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reserved_port_is_free_for_its_process_alone() -> Result<(), Box<dyn std::error::Error>> {
+    fn a_reserved_port_is_free_for_its_process_alone() -> crate::Result<()> {
         let port = ReservedPort::any()?;
         assert!(ReservedPort::at(port.address).is_err());
         let _process = TcpListener::bind(port.address)?;

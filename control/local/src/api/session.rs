@@ -167,7 +167,7 @@ impl Session {
                 State::Running => {}
                 State::Succeeded { result } => return Ok(serde_json::from_value(result)?),
                 State::Failed { error } => {
-                    return Err(Fault::parse(code_named(details.code.into()), &error).into());
+                    return Err(Fault::new(code_named(details.code.into()), &error));
                 }
             }
         }

@@ -2,7 +2,6 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::error::Error;
 
 use quorate_backup::status::Task;
 use quorate_cluster::database::START_TIMEOUT;
@@ -100,13 +99,13 @@ impl Attempt {
     }
 
     /// Returns the error of a backtrack that has taken effect.
-    pub(super) fn fail(&self, failure: &Fault) -> Box<dyn Error> {
+    pub(super) fn fail(&self, failure: &Fault) -> Fault {
         let Backtracked { point, undo_lsn, .. } = &self.result;
         let undo = undo_lsn.map(|lsn| format!("\nThe state before the backtrack is LSN {lsn}."));
         let undo = undo.unwrap_or_default();
         let caveat = if self.on_nodes.is_none() { UNFINISHED } else { "" };
         let message = format!("backtracked to {point}, but {failure}{undo}{caveat}");
-        Fault::parse(failure.code, &message).into()
+        Fault::new(failure.code, &message)
     }
 
     /// Waits until the next writer has started PostgreSQL. The `earlier` problems do not count.
@@ -152,7 +151,7 @@ impl Attempt {
             )
         } else if is_open() && self.on_nodes.is_none() && kept_since() > self.mark.epoch {
             let cause = obstacle.take().unwrap_or_else(|| "the writer's log has the cause".into());
-            let cause = Fault::parse(FaultCode::Failed, &cause).cause;
+            let cause = Fault::new(FaultCode::Failed, &cause).cause;
             let outcome = match self.was_rewinding {
                 true => "an earlier backtrack was unfinished too: see `quorate pg status`",
                 false => "the database runs with all its earlier commits",

@@ -1,7 +1,6 @@
 //! Archives the state that a backtrack leaves. A backtrack that cannot do so is refused, unless its
 //! request waives the undo.
 
-use std::error::Error;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -65,7 +64,7 @@ impl Undo {
             .is_some_and(|status| status.progress.is_none_or(|it| it.task != Task::Backtrack));
         match is_archiving.then(|| backup::catch_up(dir, file, is_cancelled, notify)) {
             Some(Err(error)) if is_cancelled() => Err(error),
-            Some(Err(error)) if policy.budget.is_none() => Err(refusal(&policy, &*error)),
+            Some(Err(error)) if policy.budget.is_none() => Err(refusal(&policy, error)),
             // The failure may be the writer's, or over. `check` and `save` try the history again.
             Some(_) | None => Ok(Self(Some(policy))),
         }
@@ -106,7 +105,7 @@ impl Undo {
                     after it, or add `--no-undo`")
             }
             Err(error @ BackupError::Interrupted) => Err(error.into()),
-            Err(error) => Err(refusal(policy, &error)),
+            Err(error) => Err(refusal(policy, error.into())),
         }
     }
 
@@ -156,17 +155,17 @@ impl Undo {
         let step = "archiving the current state, so that the backtrack can be undone";
         match notify_if_slow(notify, step, || archiver::flush(policy.clone(), live)) {
             Ok(point) => Ok(Some(point)),
-            Err(error) => Err(refusal(&policy, &error)),
+            Err(error) => Err(refusal(&policy, error.into())),
         }
     }
 }
 
 /// Returns the error for a current state that cannot be archived.
-fn refusal(policy: &ArchivePolicy, error: &(dyn Error + 'static)) -> Box<dyn Error> {
+fn refusal(policy: &ArchivePolicy, error: Fault) -> Fault {
     let archive = if policy.budget.is_some() { "backtrack history" } else { "backup" };
     let step = format!(
         "cannot save the current state in the {archive}, so the backtrack could not be undone"
     );
     let hint = Some(format!("repair the {archive}, or add `--no-undo`"));
-    Fault { hint, ..Fault::of(error).context(step) }.into()
+    Fault { hint, ..error.context(step) }
 }

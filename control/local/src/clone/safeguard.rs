@@ -42,7 +42,7 @@ impl Safeguard {
 
     /// Creates or finds the snapshot of the volume `copy`, which is restored from `point`.
     pub(crate) fn of_restore(point: &ArchivedPoint, copy: VolumeId) -> Option<Self> {
-        Self::create(point.clone(), copy).inspect_err(|error| log_absence(&**error)).ok()
+        Self::create(point.clone(), copy).inspect_err(log_absence).ok()
     }
 
     /// Does the same for the clone of `origin` in `directory`.
@@ -56,7 +56,7 @@ impl Safeguard {
             }
             Self::create(ArchivedPoint::resume(&settings, repository, origin.at)?, copy)
         };
-        create().inspect_err(|error| log_absence(&**error)).ok()
+        create().inspect_err(log_absence).ok()
     }
 
     fn create(mut point: ArchivedPoint, copy: VolumeId) -> Result<Self> {
@@ -84,6 +84,6 @@ impl Safeguard {
     }
 }
 
-fn log_absence(error: &dyn std::error::Error) {
+fn log_absence(error: &impl std::fmt::Display) {
     tracing::warn!(%error, "no snapshot protects the copy; PostgreSQL starts when it is complete");
 }

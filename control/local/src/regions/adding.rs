@@ -13,7 +13,6 @@ use quorate_runtime::clock::{Clock, Timestamp};
 use serde::de::DeserializeOwned;
 
 use super::{AddRegion, MaxLoss, RegionDescription};
-use crate::api::failure::fault_of;
 use crate::api::{OperationRequest, Session};
 
 /// How often the progress of the first copy is polled.
@@ -55,7 +54,7 @@ pub fn add(primary: &Session, secondary: &Session, options: &AddOptions) -> Resu
     let name = options.primary_name.as_deref();
     let mut old = describe(primary, name.unwrap_or("main"), options.primary_port)?;
     let mut new = describe(secondary, &options.name, options.port)
-        .map_err(|error| fault_of(&*error).context("cannot use the secondary cluster"))?;
+        .map_err(|error| error.context("cannot use the secondary cluster"))?;
     if old.region.volume == new.region.volume {
         bail!(Invalid, "the primary and the secondary are the same cluster");
     }

@@ -76,7 +76,9 @@ pub(super) fn keep_sliding(
 fn slide(files: &ReplicaFiles, last: &mut Clock) -> Result<()> {
     let age = if last.now() < Timestamp::new(SLIDE_INTERVAL) { SLIDE_LSNS } else { 0 };
     let overlay = files.pages();
-    let Some(slide) = overlay.snapshot().slide(age)? else { return Ok(()) };
+    let Some(slide) = overlay.snapshot().slide(age).map_err(|error| error.to_string())? else {
+        return Ok(());
+    };
     *last = Clock::start();
     // Any other page is written before it is read.
     let used = files.look(|tree| Ok(tree.used()))?;

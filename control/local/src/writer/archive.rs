@@ -151,7 +151,7 @@ impl Unmounted<'_> {
             Ok(_) | Err(_) => return Ok(CopySource::default()),
         };
         let restore = self.open_restore(origin);
-        restore.map_err(|error| Fault::of(&*error).context("cannot restore from the backup").into())
+        restore.map_err(|error| error.context("cannot restore from the backup"))
     }
 
     /// Fails if this empty volume has a backup, which means that its real disks are missing. An
@@ -172,7 +172,7 @@ impl Unmounted<'_> {
             Err(BackupError::NoRepository(_)) => false,
             // A repeated restore would serve old data, which is harder to notice than none.
             Err(error) if source.is_some() => {
-                return Err(Fault::of(&error).context("cannot rule out a newer backup").into());
+                return Err(Fault::of(&error).context("cannot rule out a newer backup"));
             }
             Err(_) => false,
         };

@@ -110,7 +110,6 @@ impl Epoch<'_> {
         let outcome = outcome.map_err(|error| match regions.awaited() {
             Some(name) => {
                 fault!(Unavailable, "region `{name}` has a bound on loss, and is not streaming")
-                    .into()
             }
             None => error,
         });

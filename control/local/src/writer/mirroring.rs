@@ -1,10 +1,10 @@
 //! Opens the mirror of the active writer, proves its contents current, and records them.
 
-use std::error::Error;
 use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Duration;
 
+use quorate_cluster::fault::Fault;
 use quorate_core::page_set::PageSet;
 use quorate_fs::files::Files;
 use quorate_fs::mirror::{DIRECTORY, Mirror, Stamp};
@@ -62,7 +62,7 @@ fn open(files: &Weak<WriterFiles>) -> Option<Arc<WriterFiles>> {
 /// Keeps those of the mirror's earlier contents that `scan` proves current.
 fn confirm(
     files: &Weak<WriterFiles>,
-    scan: impl Fn() -> Result<Option<PageSet>, Box<dyn Error>>,
+    scan: impl Fn() -> Result<Option<PageSet>, Fault>,
 ) -> Option<()> {
     let mut scanned = scan();
     for _ in 1..SCANS_MAX {

@@ -25,7 +25,7 @@ pub(super) struct Rollback {
 impl Rollback {
     /// Records that the backtrack to `target` has been rolled back now.
     pub(super) fn record(cluster: &Path, target: Lsn, cause: &str) {
-        let cause = Fault::parse(FaultCode::Failed, cause).cause;
+        let cause = Fault::new(FaultCode::Failed, cause).cause;
         let record = Self { target, time: quorate_backup::now(), cause };
         let json = serde_json::to_vec(&record).unwrap_or_default();
         if let Err(error) = state_file::store(&cluster.join(FILE), json) {

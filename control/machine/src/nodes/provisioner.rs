@@ -1,12 +1,12 @@
 //! Supplies the repair controller with the nodes of this supervisor's cluster.
 
-use std::error::Error;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quorate_admin::repair::{NodeProvisioner, ReplacementError};
 use quorate_cluster::cluster::ClusterError;
+use quorate_cluster::fault::Fault;
 use quorate_core::id::{Incarnation, Position, SEGMENTS_MAX, SegmentId};
 use quorate_plane::register::Voters;
 use quorate_runtime::tls::Access;
@@ -15,6 +15,7 @@ use quorate_volume::cluster_file::{ClusterFile, Member};
 use quorate_wire::placement::Place;
 use quorate_wire::wire::members::VolumeMembers;
 
+use super::Unprovided;
 use crate::metadata::Metadata;
 use crate::ownership::Owner;
 use crate::store::Update;
@@ -38,9 +39,8 @@ pub(crate) struct Provisioner {
     chosen: Option<SegmentId>,
 }
 
-fn replacement_error(error: Box<dyn Error>) -> ReplacementError {
-    let said = |other: Box<dyn Error>| ClusterError::Said { words: other.to_string() };
-    error.downcast().map_or_else(said, |own| *own).into()
+fn replacement_error(fault: Fault) -> ReplacementError {
+    ClusterError::Said { words: fault.to_string() }.into()
 }
 
 impl Provisioner {
@@ -108,8 +108,11 @@ impl NodeProvisioner for Provisioner {
     }
 
     fn provide(&mut self, old: Position, new: SegmentId) -> Result<Place, ReplacementError> {
-        let node = super::provide(&self.owner, old.index(), new);
-        let node = node.inspect_err(|_| self.chosen = None).map_err(replacement_error)?;
+        let node = super::provide(&self.owner, old.index(), new).map_err(|error| match error {
+            Unprovided::Lost(name) => ClusterError::DiskLost { name }.into(),
+            Unprovided::Failed(fault) => replacement_error(fault),
+        });
+        let node = node.inspect_err(|_| self.chosen = None)?;
         Ok(Place { incarnation: new.incarnation, revision: node.revision, address: node.address() })
     }
 

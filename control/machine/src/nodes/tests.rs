@@ -10,8 +10,8 @@ fn disk(position: usize, incarnation: u32) -> SegmentId {
     SegmentId { position, incarnation: Incarnation::new(incarnation) }
 }
 
-fn is_lost(outcome: Result<(Node, bool)>) -> bool {
-    matches!(outcome.unwrap_err().downcast_ref(), Some(ClusterError::DiskLost { .. }))
+fn is_lost(outcome: Result<(Node, bool), Unprovided>) -> bool {
+    matches!(outcome, Err(Unprovided::Lost(_)))
 }
 
 /// An empty disk with a reused identity would be counted as holding the old disk's records.

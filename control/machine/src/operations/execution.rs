@@ -6,6 +6,7 @@ use std::time::Duration;
 use quorate_admin::scrub;
 use quorate_api::operation::Task;
 use quorate_cluster::compute::ComputeSettings;
+use quorate_cluster::fault::Condition;
 use quorate_cluster::locate::Target;
 use quorate_cluster::{Result, bail, database, waiting};
 use quorate_local::api::{BacktrackOptions, OperationRequest, to_json};
@@ -13,7 +14,6 @@ use quorate_local::regions::{self, FailoverOperator, RegionRequest};
 use quorate_local::resize::{self, ResizeRequest};
 use quorate_local::{backtrack, backup, clone, import, settings, upgrade};
 use quorate_plane::operation::Phase;
-use quorate_volume::volume::VolumeError;
 use serde_json::Value;
 
 use super::Operator;
@@ -45,7 +45,7 @@ impl Operator {
         if let Some(halt) = context.metadata()?.halt(&context.config)
             && !self.is_possible(&request, halt)
         {
-            return Err(halt.fault().into());
+            return Err(halt.fault());
         }
         if request.needs_primary_region() {
             regions::require_primary(dir)?;
@@ -149,9 +149,7 @@ fn backtrack(context: &Context, options: &BacktrackOptions, task: &Task) -> Resu
         if phase == Phase::Rewinding { Ok(()) } else { confirm(task).map(drop) }
     };
     let outcome = backtrack::run(dir, request, shared, check_writers, record, is_cancelled, notify);
-    if let Err(error) = &outcome
-        && let Some(VolumeError::Closed) = error.downcast_ref()
-    {
+    if outcome.as_ref().is_err_and(|fault| fault.is(Condition::VolumeClosed)) {
         bail!(Interrupted,
                 "the data disk hung or failed, so the backtrack left the volume to another \
                 machine. It may have taken effect";

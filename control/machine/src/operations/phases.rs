@@ -96,7 +96,7 @@ pub(crate) fn confirm(task: &Task) -> Result<Permit> {
             fault!(Conflict, "another supervisor has taken the operation over")
         }
     };
-    Err(fault.into())
+    Err(fault)
 }
 
 /// Returns the error of an operation of this `kind` that was taken over before it took effect.

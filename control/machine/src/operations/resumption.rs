@@ -3,7 +3,6 @@
 //! A change that has begun is finished. One that has not is rolled back, because the cluster may
 //! have run without it for a long time. Only changes of a setting are repeated.
 
-use std::error::Error;
 use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::Duration;
@@ -18,7 +17,7 @@ use quorate_cluster::{Result, bail, fault, waiting};
 use quorate_local::api::{AddedReplica, OperationRequest as Request, RepairOptions, to_json};
 use quorate_local::regions::{self, Promotion};
 use quorate_local::switchover::Switchover;
-use quorate_local::{backtrack, backup, fault_of, import, replica, settings, upgrade};
+use quorate_local::{backtrack, backup, import, replica, settings, upgrade};
 use quorate_plane::SOUND;
 use quorate_plane::attendance::takeover_delay;
 use quorate_plane::operation::Phase;
@@ -43,7 +42,7 @@ pub(super) fn run(operator: &Operator, task: &Task) -> Result<Value> {
             "check `quorate status`, and repeat the command if necessary")
     };
     let result = match phase {
-        Phase::Unknown => return Err(unknown().into()),
+        Phase::Unknown => return Err(unknown()),
         Phase::Checking | Phase::Fencing => None,
         Phase::Applying | Phase::Rewinding if kind == "backtrack" => {
             await_writer(dir, task)?;
@@ -52,15 +51,14 @@ pub(super) fn run(operator: &Operator, task: &Task) -> Result<Value> {
         }
         Phase::Applying | Phase::Rewinding => {
             let (request, before) = serde_json::from_value(facts).map_err(|_| unknown())?;
-            finish(operator, request, &before, task).map_err(|error| undecided(&*error))?
+            finish(operator, request, &before, task).map_err(undecided)?
         }
     };
-    result.ok_or_else(|| rolled_back(&kind).into())
+    result.ok_or_else(|| rolled_back(&kind))
 }
 
 /// An error of the takeover does not show what the lost supervisor has achieved.
-fn undecided(error: &(dyn Error + 'static)) -> Fault {
-    let fault = fault_of(error);
+fn undecided(fault: Fault) -> Fault {
     if matches!(fault.code, FaultCode::RolledBack | FaultCode::Interrupted | FaultCode::Cancelled) {
         return fault;
     }
@@ -170,9 +168,7 @@ fn finish(
     };
     let is_removal = matches!(request, Request::RemoveRegion { .. });
     match has_begun.then(|| operator.execute(request, task)).transpose() {
-        Err(error) if is_removal && Fault::of(&*error).code == FaultCode::NotFound => {
-            Ok(Some(Value::Null))
-        }
+        Err(error) if is_removal && error.code == FaultCode::NotFound => Ok(Some(Value::Null)),
         outcome => outcome,
     }
 }

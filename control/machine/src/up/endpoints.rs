@@ -77,7 +77,6 @@ fn listen(
         let owner = port_owner(address.port()).unwrap_or_default();
         fault!(Conflict, "cannot listen at {address} for PostgreSQL clients: {error}{owner}";
             "free the port, or choose another with `{option}=PORT` and reconfigure the clients")
-        .into()
     })
 }
 
@@ -87,7 +86,6 @@ fn listen_for_owner(local: &TcpListener) -> Result<UnixListener> {
     retry(RELEASE_TIMEOUT, |_| true, || owner::listen(port)).map_err(|error| {
         fault!(Conflict, "cannot create the Unix socket for port {port}: {error}";
             "`ss -xlp` shows the process that holds it")
-        .into()
     })
 }
 

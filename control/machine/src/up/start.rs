@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quorate_cluster::cluster::{Absent, ClusterError, Layout};
 use quorate_cluster::exit::ExitReason;
-use quorate_cluster::{Result, process_work, waiting};
+use quorate_cluster::{Result, bail, process_work, waiting};
 use quorate_core::id::Position;
 use quorate_core::quorum::QuorumSet;
 use quorate_plane::machine::{Order, STANDBY, WRITER};
@@ -32,11 +32,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The supervisor's events. `None` follows the last.
 pub(super) type Events = Receiver<Option<SupervisorEvent>>;
-
-/// The supervisor has begun to stop.
-#[derive(Debug, thiserror::Error)]
-#[error("the cluster was stopped during its start")]
-pub(super) struct Interrupted;
 
 /// What a start has found.
 #[derive(Debug, Default)]
@@ -141,7 +136,9 @@ impl Start<'_> {
             event => event.ok().flatten().unwrap_or(SupervisorEvent::Stopping),
         };
         let (name, why) = match event {
-            SupervisorEvent::Stopping | SupervisorEvent::Unmounting(_) => Err(Interrupted)?,
+            SupervisorEvent::Stopping | SupervisorEvent::Unmounting(_) => {
+                bail!(Cancelled, "the cluster was stopped during its start")
+            }
             SupervisorEvent::Started(name) | SupervisorEvent::Restarted(name) => {
                 self.findings.absent.remove(&name);
                 self.findings.lost.remove(&name);

@@ -137,7 +137,7 @@ impl Database {
     }
 
     pub(super) fn wait_open(&self) -> Result {
-        waiting::until_open(&ClusterDir::new(&self.site.directory), &waiting::log)
+        Ok(waiting::until_open(&ClusterDir::new(&self.site.directory), &waiting::log)?)
     }
 
     /// Like [`Self::start`], with the default options, and with the supervisor's messages in `log`.

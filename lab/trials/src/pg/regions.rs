@@ -137,7 +137,7 @@ impl Pair {
                     && it.is_bounded == it.max_loss_seconds.is_some()
             })
         };
-        wait(is_streaming, "the secondary region does not catch up")
+        Ok(wait(is_streaming, "the secondary region does not catch up")?)
     }
 }
 

@@ -264,7 +264,7 @@ impl Torture {
         };
         let outage = outage.map_err(|error| format!("after {signal:?}: {error}"))?;
         outages.push(outage.as_millis().try_into()?);
-        wait_standby(&self.cluster.file)
+        Ok(wait_standby(&self.cluster.file)?)
     }
 
     fn switch_over(&mut self) -> Result {
@@ -273,7 +273,7 @@ impl Torture {
         self.inserter.wait_for_commit().map_err(|error| format!("after a switchover: {error}"))?;
         let outage = self.inserter.history().longest_gap;
         self.findings.switches_ms.push(outage.as_millis().try_into()?);
-        wait_standby(&self.cluster.file)
+        Ok(wait_standby(&self.cluster.file)?)
     }
 
     /// Backtracks to a random mini-transaction of the last three seconds.

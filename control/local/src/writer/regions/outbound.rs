@@ -7,6 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use quorate_api::peering;
+use quorate_cluster::fault::Condition;
 use quorate_cluster::regions::{PeerState, RegionMember};
 use quorate_cluster::{Result, bail};
 use quorate_core::global::RegionRefusal;
@@ -16,7 +17,7 @@ use quorate_regions::{Destination, RegionError, SessionHost, SessionProgress};
 use quorate_runtime::hosts;
 
 use super::Shared;
-use super::survey::{Standing, is_other_version};
+use super::survey::Standing;
 
 /// The first pause before a connection is retried. The other region may only be reopening its
 /// volume, while commits wait for it.
@@ -137,7 +138,7 @@ impl Shared {
             let handshake = Standing::of_handshake(generation);
             let rival = match &standing {
                 Ok(standing) => Some(standing),
-                Err(error) => is_other_version(&**error).then_some(&handshake),
+                Err(error) => error.is(Condition::OtherRegionVersion).then_some(&handshake),
             };
             if let Some(rival) = rival.filter(|_| generation > own_generation) {
                 self.note_rival(own_generation, id, rival);

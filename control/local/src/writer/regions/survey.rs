@@ -1,12 +1,12 @@
 //! The questions that regions ask each other outside a session.
 
-use std::error::Error;
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
 
 use quorate_cluster::Result;
+use quorate_cluster::fault::{Condition, Fault};
 use quorate_cluster::poll::retry;
 use quorate_cluster::region_founding::RegionFounding;
 use quorate_cluster::regions::RegionMember;
@@ -15,7 +15,7 @@ use quorate_core::id::RegionId;
 use quorate_fs::pages::capacity_pages;
 use quorate_plane::region_failover::PrimaryAnswer;
 use quorate_postgres::requirements::Requirements;
-use quorate_regions::{RegionError, ask};
+use quorate_regions::ask;
 use serde::{Deserialize, Serialize};
 
 use super::{Promotions, Shared};
@@ -86,13 +86,9 @@ pub(super) fn ask_on(stream: UnixStream, question: &Question) -> Result<Standing
     Ok(serde_json::from_str(&ask(stream, serde_json::to_string(question)?)?)?)
 }
 
-pub(super) fn is_other_version(error: &(dyn Error + 'static)) -> bool {
-    matches!(error.downcast_ref(), Some(RegionError::Version))
-}
-
 /// A region of another version is running, and may be a primary that commits.
-fn unless_silent(error: Box<dyn Error>) -> Result<Standing> {
-    if !is_other_version(&*error) {
+fn unless_silent(error: Fault) -> Result<Standing> {
+    if !error.is(Condition::OtherRegionVersion) {
         return Err(error);
     }
     let primary = Some(PrimaryAnswer { can_write: true, lag: None });
