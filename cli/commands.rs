@@ -179,7 +179,7 @@ impl Command {
         // Other commands keep the caller's umask: what root writes for another user's cluster must
         // stay readable to that user.
         if self.stores_data() {
-            quorate_cluster::privacy::restrict_umask();
+            quorate_spec::privacy::restrict_umask();
         }
         #[cfg(feature = "trials")]
         replay::record_if_asked(matches!(self, Self::Simulate(_)))?;

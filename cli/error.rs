@@ -6,15 +6,15 @@ use std::fmt;
 use std::io::{self, Write};
 
 use clap::ArgMatches;
-use quorate_admin::repair::ReplacementError;
 use quorate_api::ApiError;
 use quorate_backup::BackupError;
-use quorate_cluster::cluster::ClusterError;
-use quorate_cluster::fault::{Cause, Condition, Fault};
 use quorate_fs::layout::LayoutError;
+use quorate_operations::repair::ReplacementError;
 use quorate_runtime::config_file::ConfigFileError;
 use quorate_runtime::recording::RecordingError;
 use quorate_runtime::redaction::redact;
+use quorate_spec::cluster::ClusterError;
+use quorate_spec::fault::{Cause, Condition, Fault};
 use quorate_volume::client::ClientError;
 use serde_json::{Map, Value, json};
 
@@ -135,7 +135,7 @@ mod tests {
 
     #[test]
     fn the_json_object_has_the_message_and_additional_fields() {
-        let fault = quorate_cluster::fault!(Stopped, "down"; "start it");
+        let fault = quorate_spec::fault!(Stopped, "down"; "start it");
         let fields =
             json!({"error": "down. Hint: start it", "code": "stopped", "hint": "start it"});
         assert_eq!(object(&fault), fields);

@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 use clap::FromArgMatches;
-use quorate_cluster::exit::ExitReason;
+use quorate_spec::exit::ExitReason;
 
 use crate::commands::{Quorate, selection};
 use crate::error::exit_with_usage;
@@ -40,7 +40,7 @@ fn main() {
         ExitReason::of(&error::fault_of(&*error)).report();
         ExitCode::FAILURE
     });
-    quorate_cluster::logs::flush();
+    quorate_spec::logs::flush();
     let _ = io::stdout().flush();
     // A normal exit frees the random generator of the TLS library. A thread that is accepting a
     // connection just then would abort the process.

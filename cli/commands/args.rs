@@ -6,11 +6,11 @@ use std::sync::LazyLock;
 
 use clap::builder::TypedValueParser;
 use clap::{Args, ValueHint};
-use quorate_cluster::Result;
-use quorate_cluster::database::PASSWORD_FILE;
-use quorate_cluster::locate::{ClusterDir, DEFAULT_DIRECTORY, Target};
-use quorate_local::api::Session;
-use quorate_machine::config::ClusterConfig;
+use quorate_operations::api::Session;
+use quorate_spec::Result;
+use quorate_spec::database::PASSWORD_FILE;
+use quorate_spec::locate::{ClusterDir, DEFAULT_DIRECTORY, Target};
+use quorate_supervisor::config::ClusterConfig;
 
 use super::values;
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use quorate_admin::certificates;
+use quorate_operations::certificates;
 use quorate_proxy::certificate::parse_name;
 use quorate_runtime::tls::{AUTHORITY_FILE, FOLDER};
 use quorate_volume::cluster_file::ClusterFile;

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 
 use clap::Args;
 use indicatif::HumanBytes;
-use quorate_admin::cleanup;
+use quorate_operations::cleanup;
 
 use super::args::DirArgs;
 use crate::Outcome;

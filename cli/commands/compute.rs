@@ -1,8 +1,8 @@
 //! The flags for the sizes and the number of read replicas.
 
 use clap::Args;
-use quorate_cluster::compute::{ComputeChanges, CountRange, Optional};
 use quorate_postgres::instance::SizeRange;
+use quorate_spec::compute::{ComputeChanges, CountRange, Optional};
 
 type Size = Optional<SizeRange>;
 

@@ -4,8 +4,8 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 
 use clap::Args;
-use quorate_machine::configure::{self, Configured, NewMachine};
 use quorate_proxy::certificate::parse_name;
+use quorate_supervisor::configure::{self, Configured, NewMachine};
 
 use crate::Outcome;
 use crate::ui::table;

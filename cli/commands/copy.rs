@@ -4,12 +4,12 @@ use std::io::{self, Write};
 use std::sync::{Arc, OnceLock};
 
 use clap::Args;
-use quorate_cluster::database_settings::parse_memory;
-use quorate_cluster::locate::ClusterDir;
-use quorate_local::clone::{self, CloneEvent};
-use quorate_machine::up::UpOptions;
+use quorate_operations::clone::{self, CloneEvent};
 use quorate_postgres::memory::MemorySize;
 use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_spec::database_settings::parse_memory;
+use quorate_spec::locate::ClusterDir;
+use quorate_supervisor::up::UpOptions;
 use quorate_volume::cluster_file::ClusterFile;
 use serde_json::json;
 

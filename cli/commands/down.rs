@@ -3,8 +3,8 @@
 use std::io::{self, Write};
 
 use clap::Args;
-use quorate_cluster::locate::ClusterDir;
-use quorate_local::shutdown;
+use quorate_operations::shutdown;
+use quorate_spec::locate::ClusterDir;
 
 use super::args::DirArgs;
 use crate::Outcome;

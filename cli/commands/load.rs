@@ -4,8 +4,8 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use quorate_cluster::fault::Condition;
 use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_spec::fault::Condition;
 use quorate_volume::stored_file::{self, LoadedFile};
 use serde::Serialize;
 

@@ -4,9 +4,9 @@ use std::io::{self, Write};
 
 use clap::{Args, value_parser};
 use quorate_api::logs::{LOG_LINES_MAX, LogQuery, LogTail};
-use quorate_cluster::bail;
-use quorate_cluster::fault::{Fault, FaultCode};
-use quorate_local::read_logs;
+use quorate_operations::read_logs;
+use quorate_spec::bail;
+use quorate_spec::fault::{Fault, FaultCode};
 use quorate_volume::cluster_file::ClusterFile;
 use serde_json::json;
 

@@ -3,9 +3,9 @@
 use std::io::{self, Write};
 
 use clap::Args;
-use quorate_admin::members::{self, GroupReport, MemberReport};
 use quorate_api::route::Route;
 use quorate_runtime::hosts;
+use quorate_status::members::{self, GroupReport, MemberReport};
 use quorate_wire::wire::members::MemberRole;
 
 use super::args::{Cluster, TargetArgs};

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 use quorate_fs::files::{Reads, Syncs};
-use quorate_local::mount::{self, UserMount};
+use quorate_instance::mount::{self, UserMount};
 use quorate_volume::config_file::CACHE_MIB;
 
 use super::args::TargetArgs;

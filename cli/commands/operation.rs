@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::{io, thread};
 
 use quorate_api::operation::Step;
-use quorate_cluster::Result;
-use quorate_local::api::{OperationRequest, Session};
+use quorate_operations::api::{OperationRequest, Session};
+use quorate_spec::Result;
 use serde::de::DeserializeOwned;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;

@@ -4,9 +4,9 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 
 use clap::Args;
-use quorate_cluster::locate::DEFAULT_DIRECTORY;
-use quorate_machine::config::ClusterConfig;
-use quorate_machine::{CheckVerdict, Finding, check_local, check_machine};
+use quorate_spec::locate::DEFAULT_DIRECTORY;
+use quorate_supervisor::config::ClusterConfig;
+use quorate_supervisor::{CheckVerdict, Finding, check_local, check_machine};
 use serde_json::json;
 
 use super::args::CONFIG_VARIABLE;

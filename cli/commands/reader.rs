@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use quorate_core::rules::Bug;
-use quorate_local::servers::run_reader;
+use quorate_instance::servers::run_reader;
 
 use super::mutant;
 use crate::Outcome;

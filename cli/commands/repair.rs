@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use clap::Args;
 use indicatif::ProgressBar;
-use quorate_admin::manual_repair::{
+use quorate_api::operation::Step;
+use quorate_core::id::PgId;
+use quorate_operations::api::{OperationRequest, RepairOptions, repair_step};
+use quorate_operations::manual_repair::{
     self, RepairReport, RepairRequest, RepairResult, RunningNodes, group_prefix,
 };
-use quorate_api::operation::Step;
-use quorate_cluster::locate::Target;
-use quorate_core::id::PgId;
-use quorate_local::api::{OperationRequest, RepairOptions, repair_step};
-use quorate_machine::events::RepairProgress;
 use quorate_runtime::hosts;
+use quorate_spec::locate::Target;
+use quorate_supervisor::events::RepairProgress;
 
 use super::args::{Cluster, DirArgs};
 use super::operation::{self, Interruption};

@@ -1,8 +1,8 @@
 //! The flags for the addresses from which PostgreSQL clients may connect.
 
 use clap::Args;
-use quorate_cluster::database_settings::RuleChanges;
 use quorate_proxy::access::AddressRange;
+use quorate_spec::database_settings::RuleChanges;
 
 use super::up::Resettable;
 

@@ -3,8 +3,8 @@
 use std::io::{self, Write};
 
 use clap::Args;
-use quorate_admin::scrub::{self, ScrubReport};
-use quorate_local::api::OperationRequest;
+use quorate_operations::api::OperationRequest;
+use quorate_operations::scrub::{self, ScrubReport};
 
 use super::args::{Cluster, TargetArgs};
 use super::operation;

@@ -6,10 +6,10 @@ use std::path::{self, Path, PathBuf};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 use quorate_backup::settings::Location;
-use quorate_cluster::bail;
-use quorate_cluster::locate::Target;
-use quorate_cluster::regions::RegionList;
-use quorate_machine::config::ClusterConfig;
+use quorate_spec::bail;
+use quorate_spec::locate::Target;
+use quorate_spec::regions::RegionList;
+use quorate_supervisor::config::ClusterConfig;
 use quorate_volume::cluster_file::ClusterFile;
 use quorate_volume::config_file::WriterFile;
 

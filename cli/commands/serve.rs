@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use quorate_machine::serve::{self, ServeOptions};
+use quorate_supervisor::serve::{self, ServeOptions};
 
 use super::args::CONFIG_VARIABLE;
 use crate::Outcome;

@@ -6,17 +6,17 @@ use std::thread;
 use std::time::Duration;
 
 use clap::Args;
-use quorate_admin::Overview;
-use quorate_admin::cluster_status::{
+use quorate_api::route::Route;
+use quorate_operations::api::Session;
+use quorate_runtime::hosts;
+use quorate_spec::Result;
+use quorate_status::Overview;
+use quorate_status::cluster_status::{
     ClusterStatus, Epoch, GroupSummary, NodeStatus, OtherWriter, RepairStatus,
 };
-use quorate_admin::http::{self, MachineSummary, StatusToken};
-use quorate_admin::monitor::Monitor;
-use quorate_api::route::Route;
-use quorate_cluster::Result;
-use quorate_local::api::Session;
-use quorate_machine::remote::WithMachines;
-use quorate_runtime::hosts;
+use quorate_status::http::{self, MachineSummary, StatusToken};
+use quorate_status::monitor::Monitor;
+use quorate_supervisor::remote::WithMachines;
 use quorate_wire::memory::Memory;
 
 use super::args::{Cluster, TargetArgs};
@@ -107,7 +107,7 @@ pub(crate) struct StatusArguments {
     /// For all but /health, other machines need the token in status.token. That file is next to the
     /// configuration file, or in the cluster directory.
     #[arg(long, value_name = "[ADDRESS:]PORT", conflicts_with = "watch")]
-    #[arg(value_parser = quorate_cluster::listen::parse_address)]
+    #[arg(value_parser = quorate_spec::listen::parse_address)]
     serve: Option<SocketAddr>,
     #[command(flatten)]
     options: MonitorArgs,

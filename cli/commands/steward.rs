@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use quorate_admin::repair_controller;
+use quorate_operations::repair_controller;
 
 use crate::Outcome;
 use crate::log::Log;

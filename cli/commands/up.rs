@@ -7,23 +7,23 @@ use std::os::unix::process::ExitStatusExt;
 use clap::{Args, value_parser};
 use quorate_backup::repository::Repository;
 use quorate_backup::units::{Budget, Period};
-use quorate_cluster::cluster::{Absent, Moved};
-use quorate_cluster::compute::Optional;
-use quorate_cluster::database_settings::{
-    DatabaseSettings, parse_backtrack_window, parse_direct, parse_memory, parse_pause_after,
-};
-use quorate_cluster::exit::ExitReason;
-use quorate_cluster::listen::{parse_address, parse_ip};
-use quorate_cluster::locate::{ClusterDir, program};
-use quorate_cluster::replicas::ReplicaSet;
-use quorate_cluster::{archive, clones};
 use quorate_core::quorum::QuorumSet;
-use quorate_machine::events::{ProcessExit, SupervisorEvent};
-use quorate_machine::up::{self, Startup, UpOptions};
 use quorate_postgres::instance::SizeRange;
 use quorate_postgres::memory::MemorySize;
 use quorate_proxy::certificate::CERTIFICATE_FILE;
 use quorate_runtime::tls::{AUTHORITY_FILE, FOLDER};
+use quorate_spec::cluster::{Absent, Moved};
+use quorate_spec::compute::Optional;
+use quorate_spec::database_settings::{
+    DatabaseSettings, parse_backtrack_window, parse_direct, parse_memory, parse_pause_after,
+};
+use quorate_spec::exit::ExitReason;
+use quorate_spec::listen::{parse_address, parse_ip};
+use quorate_spec::locate::{ClusterDir, program};
+use quorate_spec::replicas::ReplicaSet;
+use quorate_spec::{archive, clones};
+use quorate_supervisor::events::{ProcessExit, SupervisorEvent};
+use quorate_supervisor::up::{self, Startup, UpOptions};
 use quorate_volume::config_file::WINDOW_LSNS_MAX;
 use serde::Serialize;
 use serde_json::{Value, json};

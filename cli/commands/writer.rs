@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::{ArgGroup, Args};
-use quorate_cluster::fault::Condition;
 use quorate_core::rules::Bug;
-use quorate_local::writer::{self, WriterOptions};
+use quorate_instance::writer::{self, WriterOptions};
+use quorate_spec::fault::Condition;
 
 use super::mutant;
 use super::rules::RuleArgs;
@@ -54,7 +54,7 @@ pub(crate) struct WriterArguments {
     /// The server certificate is `postgres.pem` in the directory of the certificates. Address rules
     /// are read from `database.toml`, one directory above the configuration file. `--allow` and
     /// `--deny` override them, and are not saved.
-    #[arg(long, value_name = "ADDRESS", value_parser = quorate_cluster::listen::parse_address)]
+    #[arg(long, value_name = "ADDRESS", value_parser = quorate_spec::listen::parse_address)]
     postgres: Option<SocketAddr>,
     #[command(flatten)]
     addresses: RuleArgs,

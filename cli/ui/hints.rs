@@ -6,7 +6,7 @@
 
 use std::sync::OnceLock;
 
-use quorate_cluster::locate::Target;
+use quorate_spec::locate::Target;
 
 /// The commands that hints suggest for the selected cluster.
 const OWN: [&str; 8] =

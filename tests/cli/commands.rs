@@ -8,8 +8,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use quorate_cluster::cluster;
 use quorate_core::id::PageId;
+use quorate_spec::cluster;
 use quorate_volume::client::{Client, ClientError};
 use quorate_volume::cluster_file::{self, ClusterFile};
 use quorate_volume::config_file::WriterFile;

@@ -4,7 +4,7 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 
-use quorate_cluster::cluster::has_no_log;
+use quorate_spec::cluster::has_no_log;
 
 use crate::support::cluster::Up;
 use crate::support::{directory, fail, http, signal, succeed, text, wait_long_until};

@@ -3,13 +3,13 @@
 
 use std::path::Path;
 
-use quorate_admin::cluster_status::examine;
 use quorate_core::epoch::VolumeEpoch;
 use quorate_core::geometry::Limits;
 use quorate_core::id::{InstanceId, PageId, PgId};
 use quorate_core::lsn::Lsn;
 use quorate_core::message::{Install, ToSegment};
 use quorate_core::truncation::{History, TruncationRange};
+use quorate_status::cluster_status::examine;
 use quorate_trials::launcher::Cluster;
 use quorate_volume::client::Client;
 use quorate_volume::cluster_file::ClusterFile;

@@ -7,11 +7,11 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 use std::{fs, thread};
 
-use quorate_admin::repair::NodeProvisioner;
 use quorate_core::formula::Half;
 use quorate_core::id::{Incarnation, PageId, PgId, Position, SegmentId};
 use quorate_core::lsn::Lsn;
 use quorate_core::membership::Step;
+use quorate_operations::repair::NodeProvisioner;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_trials::launcher::Cluster;
 use quorate_volume::client::{Client, ClientError};

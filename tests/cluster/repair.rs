@@ -6,14 +6,14 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use quorate_admin::repair::{Goal, NodeProvisioner, ReplacementError, Task, run_all};
-use quorate_cluster::cluster::ClusterError;
-use quorate_cluster::locate::ClusterDir;
 use quorate_core::formula::Half;
 use quorate_core::id::{Incarnation, PgId, Position, SegmentId};
 use quorate_core::membership::{Step, StepRefusal};
-use quorate_local::api::{OperationRequest, RepairOptions, Session};
+use quorate_operations::api::{OperationRequest, RepairOptions, Session};
+use quorate_operations::repair::{Goal, NodeProvisioner, ReplacementError, Task, run_all};
 use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_spec::cluster::ClusterError;
+use quorate_spec::locate::ClusterDir;
 use quorate_trials::bench::repair::{Fault, Foreground, Options, run};
 use quorate_trials::launcher::Cluster;
 use quorate_volume::client::{Client, ClientError};

@@ -6,11 +6,11 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fs, thread};
 
-use quorate_admin::repair::NodeProvisioner;
-use quorate_cluster::locate::ClusterDir;
 use quorate_core::id::{Incarnation, SegmentId};
 use quorate_core::membership::Step;
-use quorate_local::api::{OperationRequest, Session};
+use quorate_operations::api::{OperationRequest, Session};
+use quorate_operations::repair::NodeProvisioner;
+use quorate_spec::locate::ClusterDir;
 use quorate_trials::launcher::Cluster;
 use quorate_volume::config_file::WriterFile;
 use quorate_wire::config::FIRST;

@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::{Command, Output};
 
-use quorate_admin::http::TOKEN_FILE;
+use quorate_status::http::TOKEN_FILE;
 use serde_json::Value;
 
 use super::read;

@@ -6,12 +6,12 @@ use std::os::unix::fs::{MetadataExt, symlink};
 use std::process::Command;
 use std::sync::Arc;
 
-use quorate_admin::http::{
+use quorate_postgres::restore_points::now;
+use quorate_spec::locate::ClusterDir;
+use quorate_spec::replicas::ReplicaSet;
+use quorate_status::http::{
     MachineProbes, MachineSummary, MachineView, StatusToken, TOKEN_FILE, serve_supervised,
 };
-use quorate_cluster::locate::ClusterDir;
-use quorate_cluster::replicas::ReplicaSet;
-use quorate_postgres::restore_points::now;
 use serde_json::Value;
 
 use crate::support::cluster::Up;

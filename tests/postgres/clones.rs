@@ -4,8 +4,8 @@
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 
-use quorate_cluster::clones;
-use quorate_cluster::reports::Reports;
+use quorate_spec::clones;
+use quorate_spec::reports::Reports;
 
 use crate::support::cluster::Up;
 use crate::support::postgres::{kill_primary, query, reserved_ports, status};

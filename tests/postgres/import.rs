@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::{env, fs, thread};
 
-use quorate_cluster::reports::Reports;
 use quorate_postgres::{Programs, chown};
 use quorate_runtime::clock::Clock;
+use quorate_spec::reports::Reports;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-use quorate_cluster::cluster;
 use quorate_postgres::postmaster;
+use quorate_spec::cluster;
 use quorate_volume::cluster_file;
 use serde_json::Value;
 
@@ -122,7 +122,7 @@ fn committed_rows_survive_failovers() {
         let name = active_writer(&home).unwrap();
         let file = up.file();
         let writer = file.writers().find(|writer| writer.name == name).unwrap().pid;
-        let sockets = quorate_cluster::database::sockets(&file, &name);
+        let sockets = quorate_spec::database::sockets(&file, &name);
         assert!(postmaster::is_running(&sockets));
         signal(how, writer);
         wait_until("the primary has failed over", || {

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::{env, thread};
 
-use quorate_cluster::reports::Reports;
 use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_spec::reports::Reports;
 use serde_json::Value;
 
 use crate::support::cluster::{Up, has_standby};

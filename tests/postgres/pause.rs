@@ -6,9 +6,9 @@ use std::process::Command;
 use std::time::Duration;
 use std::{fs, thread};
 
-use quorate_cluster::reports::Reports;
 use quorate_postgres::pause::{Hold, PauseState};
 use quorate_postgres::{ServerView, socket};
+use quorate_spec::reports::Reports;
 
 use crate::support::cluster::{Up, has_standby};
 use crate::support::postgres::{

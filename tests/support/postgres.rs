@@ -7,8 +7,8 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
-use quorate_cluster::regions::RegionReport;
 use quorate_postgres::Programs;
+use quorate_spec::regions::RegionReport;
 use serde_json::Value;
 
 use super::cluster::Up;

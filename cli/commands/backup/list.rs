@@ -4,7 +4,7 @@ use std::io::{self, Write};
 
 use clap::Args;
 use quorate_backup::units;
-use quorate_local::backup::{self, Listing};
+use quorate_operations::backup::{self, Listing};
 
 use super::repository::RepositoryArgs;
 use crate::Outcome;

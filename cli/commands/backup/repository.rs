@@ -9,8 +9,8 @@ use clap::error::ErrorKind;
 use clap::{Arg, Args, Command};
 use quorate_backup::settings::{BackupSettings, Endpoint, Location};
 use quorate_backup::units::Period;
-use quorate_cluster::database_settings::BackupChanges;
-use quorate_cluster::{Result, archive, fault};
+use quorate_spec::database_settings::BackupChanges;
+use quorate_spec::{Result, archive, fault};
 
 use crate::commands::args::{Cluster, ClusterArgs};
 

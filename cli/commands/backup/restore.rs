@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use quorate_cluster::locate::ClusterDir;
-use quorate_local::backup::{self, ArchivedPoint};
-use quorate_local::clone;
+use quorate_operations::backup::{self, ArchivedPoint};
+use quorate_operations::clone;
 use quorate_runtime::clock::Clock;
+use quorate_spec::locate::ClusterDir;
 
 use super::repository::RepositoryArgs;
 use crate::Outcome;

@@ -4,8 +4,8 @@ use std::io::{self, Write};
 
 use clap::Args;
 use quorate_backup::markers::SnapshotName;
-use quorate_local::api::OperationRequest;
-use quorate_local::backup::{self, SnapshotReport};
+use quorate_operations::api::OperationRequest;
+use quorate_operations::backup::{self, SnapshotReport};
 
 use super::repository::RepositoryArgs;
 use crate::Outcome;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use quorate_backup::units;
-use quorate_local::backup::{self, ArchivedPoint, Verified, VerifyOptions};
+use quorate_operations::backup::{self, ArchivedPoint, Verified, VerifyOptions};
 
 use super::repository::RepositoryArgs;
 use crate::Outcome;

@@ -33,7 +33,7 @@ impl Blips {
     pub(super) fn execute(self) -> Outcome {
         let Self { seconds, loss, blip_ms, common } = self;
         // This process is the network, which must not wait for a CPU.
-        quorate_local::priority::raise();
+        quorate_instance::priority::raise();
         let (_scratch, executable, directory) = common.prepare()?;
         let span = Duration::from_secs(seconds.into());
         let blip_max = Duration::from_millis(blip_ms.into());

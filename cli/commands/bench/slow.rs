@@ -32,7 +32,7 @@ impl Slow {
     pub(super) fn execute(self) -> Outcome {
         let Self { in_flight, turns, seconds, common } = self;
         // This process is the writer, which always runs at raised priority.
-        quorate_local::priority::raise();
+        quorate_instance::priority::raise();
         let span = Duration::try_from_secs_f64(seconds)?;
         let (_scratch, executable, directory) = common.prepare()?;
         let options = Options { executable, directory, in_flight, bytes: 1024, turns, span };

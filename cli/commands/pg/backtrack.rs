@@ -2,9 +2,9 @@
 
 use clap::{ArgGroup, Args};
 use quorate_backup::markers::SnapshotName;
-use quorate_cluster::restore::RestoreTarget;
-use quorate_local::api::{BacktrackOptions, OperationRequest};
-use quorate_local::backtrack::Backtracked;
+use quorate_operations::api::{BacktrackOptions, OperationRequest};
+use quorate_operations::backtrack::Backtracked;
+use quorate_spec::restore::RestoreTarget;
 
 use crate::Outcome;
 use crate::commands::args::ClusterArgs;

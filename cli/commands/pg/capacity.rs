@@ -2,11 +2,11 @@
 
 use std::io::{self, Write};
 
-use quorate_admin::postgres_status::StorageReport;
 use quorate_backup::units::size;
-use quorate_cluster::compute::ComputeSettings;
-use quorate_cluster::usage::{Usage, UsageReport};
 use quorate_postgres::instance::InstanceStatus;
+use quorate_spec::compute::ComputeSettings;
+use quorate_spec::usage::{Usage, UsageReport};
+use quorate_status::postgres_status::StorageReport;
 
 use crate::ui::table;
 

@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use quorate_cluster::archive;
-use quorate_cluster::locate::ClusterDir;
-use quorate_local::api::OperationRequest;
-use quorate_local::clone::{self, CloneSource, REMOTE_ORIGIN};
+use quorate_operations::api::OperationRequest;
+use quorate_operations::clone::{self, CloneSource, REMOTE_ORIGIN};
 use quorate_runtime::clock::Clock;
+use quorate_spec::archive;
+use quorate_spec::locate::ClusterDir;
 
 use super::backtrack::RestoreArgs;
 use crate::Outcome;

@@ -5,8 +5,8 @@ use std::io::{self, Write};
 
 use clap::{Args, Subcommand};
 use quorate_api::route::Route;
-use quorate_local::api::OperationRequest::{CancelImport, FinishImport, StartImport};
-use quorate_local::import::{
+use quorate_operations::api::OperationRequest::{CancelImport, FinishImport, StartImport};
+use quorate_operations::import::{
     CancelRequest, FinishRequest, ImportPhase, ImportStatus, StartRequest,
 };
 

@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 
 use clap::Args;
-use quorate_local::api::OperationRequest;
+use quorate_operations::api::OperationRequest;
 
 use crate::Outcome;
 use crate::commands::args::{Cluster, ClusterArgs};
@@ -39,7 +39,7 @@ impl PgInit {
                 return Ok(writeln!(io::stdout(), "PostgreSQL accepts connections")?);
             }
         };
-        quorate_local::init::create(&dir, self.port, self.readers_port)?;
+        quorate_operations::init::create(&dir, self.port, self.readers_port)?;
         let (directory, start) = (dir.directory.display(), dir.command("pg start"));
         Ok(writeln!(io::stdout(), "created a database in {directory}; start it with `{start}`")?)
     }

@@ -4,14 +4,14 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use clap::Args;
-use quorate_cluster::database::{self, PASSWORD_FILE};
-use quorate_cluster::locate::ClusterDir;
-use quorate_cluster::replicas::ReplicaSet;
-use quorate_cluster::reports::Reports;
-use quorate_cluster::{Result, bail};
-use quorate_local::api::OperationRequest;
+use quorate_operations::api::OperationRequest;
 use quorate_postgres::{USER, psql};
 use quorate_proxy::owner;
+use quorate_spec::database::{self, PASSWORD_FILE};
+use quorate_spec::locate::ClusterDir;
+use quorate_spec::replicas::ReplicaSet;
+use quorate_spec::reports::Reports;
+use quorate_spec::{Result, bail};
 use serde_json::json;
 
 use crate::Outcome;

@@ -4,10 +4,10 @@ use std::io;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use quorate_admin::postgres_status::ReplicaList;
 use quorate_api::route::Route;
-use quorate_local::api::{AddedReplica, OperationRequest};
-use quorate_local::replica::{self, ReplicaLimits, ReplicaProcess};
+use quorate_instance::replica::{self, ReplicaLimits, ReplicaProcess};
+use quorate_operations::api::{AddedReplica, OperationRequest};
+use quorate_status::postgres_status::ReplicaList;
 use serde_json::json;
 
 use super::status::print_replicas;

@@ -1,8 +1,8 @@
 //! `quorate pg reset`.
 
 use clap::Args;
-use quorate_local::api::OperationRequest;
-use quorate_local::settings::{self, ResetOutcome};
+use quorate_operations::api::OperationRequest;
+use quorate_operations::settings::{self, ResetOutcome};
 use serde_json::json;
 
 use crate::Outcome;

@@ -3,11 +3,11 @@
 use std::io::{self, Write};
 
 use clap::Args;
-use quorate_cluster::compute::{ComputeChanges, Optional};
-use quorate_local::api::OperationRequest;
-use quorate_local::resize::{ResizeRequest, Resized};
-use quorate_local::switchover::Switchover;
+use quorate_operations::api::OperationRequest;
+use quorate_operations::resize::{ResizeRequest, Resized};
+use quorate_operations::switchover::Switchover;
 use quorate_postgres::instance::SizeRange;
+use quorate_spec::compute::{ComputeChanges, Optional};
 
 use super::capacity;
 use crate::Outcome;

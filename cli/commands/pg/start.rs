@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Command, Id};
-use quorate_local::api::OperationRequest;
+use quorate_operations::api::OperationRequest;
 use serde_json::json;
 
 use crate::Outcome;

@@ -3,12 +3,12 @@
 use std::io::{self, Write};
 
 use clap::Args;
-use quorate_admin::postgres_status::{PostgresStatus, ReplicaList};
 use quorate_api::route::Route;
 use quorate_backup::units::Period;
-use quorate_cluster::regions::RegionRole;
-use quorate_machine::remote::WithMachines;
 use quorate_postgres::USER;
+use quorate_spec::regions::RegionRole;
+use quorate_status::postgres_status::{PostgresStatus, ReplicaList};
+use quorate_supervisor::remote::WithMachines;
 
 use super::capacity;
 use crate::Outcome;

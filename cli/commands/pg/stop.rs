@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 
 use clap::Args;
-use quorate_local::api::OperationRequest;
+use quorate_operations::api::OperationRequest;
 
 use crate::Outcome;
 use crate::commands::args::{Cluster, ClusterArgs};

@@ -1,9 +1,9 @@
 //! `quorate pg switch`.
 
 use clap::Args;
-use quorate_cluster::bail;
-use quorate_local::api::OperationRequest;
-use quorate_local::switchover::Switchover;
+use quorate_operations::api::OperationRequest;
+use quorate_operations::switchover::Switchover;
+use quorate_spec::bail;
 
 use crate::Outcome;
 use crate::commands::args::ClusterArgs;

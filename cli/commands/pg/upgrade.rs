@@ -4,8 +4,8 @@ use std::io::{self, Write};
 use std::path::{self, PathBuf};
 
 use clap::Args;
-use quorate_local::api::OperationRequest;
-use quorate_local::upgrade::{UpgradeOutcome, UpgradeRequest};
+use quorate_operations::api::OperationRequest;
+use quorate_operations::upgrade::{UpgradeOutcome, UpgradeRequest};
 
 use crate::Outcome;
 use crate::commands::args::ClusterArgs;

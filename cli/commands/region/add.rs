@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 
 use clap::{Args, value_parser};
-use quorate_cluster::database;
-use quorate_cluster::locate::ClusterDir;
-use quorate_cluster::regions::parse_name;
-use quorate_local::regions::{self, AddOptions, MaxLoss};
-use quorate_machine::config::ClusterConfig;
+use quorate_operations::regions::{self, AddOptions, MaxLoss};
+use quorate_spec::database;
+use quorate_spec::locate::ClusterDir;
+use quorate_spec::regions::parse_name;
+use quorate_supervisor::config::ClusterConfig;
 use quorate_volume::cluster_file::ClusterFile;
 use serde_json::json;
 

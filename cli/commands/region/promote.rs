@@ -3,9 +3,9 @@
 use std::io::{self, Write};
 
 use clap::Args;
-use quorate_cluster::regions::parse_name;
-use quorate_local::api::OperationRequest;
-use quorate_local::regions::Promotion;
+use quorate_operations::api::OperationRequest;
+use quorate_operations::regions::Promotion;
+use quorate_spec::regions::parse_name;
 
 use crate::Outcome;
 use crate::commands::args::ClusterArgs;

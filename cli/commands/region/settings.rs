@@ -1,9 +1,9 @@
 //! `quorate region set` and `quorate region remove`.
 
 use clap::{ArgGroup, Args};
-use quorate_cluster::regions::parse_name;
-use quorate_local::api::OperationRequest;
-use quorate_local::regions::{MaxLoss, SetRegion};
+use quorate_operations::api::OperationRequest;
+use quorate_operations::regions::{MaxLoss, SetRegion};
+use quorate_spec::regions::parse_name;
 use serde_json::json;
 
 use crate::Outcome;

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use clap::Args;
 use quorate_api::route::Route;
 use quorate_backup::units::{self, Period};
-use quorate_cluster::regions::{LostCommits, PeerReport, PeerState, RegionReport, RegionRole};
+use quorate_spec::regions::{LostCommits, PeerReport, PeerState, RegionReport, RegionRole};
 
 use crate::Outcome;
 use crate::commands::args::ClusterArgs;

@@ -2,12 +2,14 @@
 
 use std::collections::VecDeque;
 
-use quorate_admin::Overview;
-use quorate_admin::cluster_status::{ActiveWriter, ClusterStatus, Epoch, NodeStatus, RepairStatus};
-use quorate_admin::health::{DatabaseHealth, Severity};
-use quorate_machine::remote::WithMachines;
 use quorate_runtime::clock::Timestamp;
 use quorate_runtime::hosts;
+use quorate_status::Overview;
+use quorate_status::cluster_status::{
+    ActiveWriter, ClusterStatus, Epoch, NodeStatus, RepairStatus,
+};
+use quorate_status::health::{DatabaseHealth, Severity};
+use quorate_supervisor::remote::WithMachines;
 use quorate_wire::wire::client::Totals;
 use ratatui::Frame;
 use ratatui::layout::{Alignment, Constraint, Layout, Rect};

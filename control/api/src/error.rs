@@ -1,7 +1,7 @@
 //! The error that every route returns.
 
-use quorate_cluster::fault::{Cause, Condition, Fault, FaultCode};
 use quorate_runtime::redaction::redact;
+use quorate_spec::fault::{Cause, Condition, Fault, FaultCode};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -17,12 +17,12 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use quorate_cluster::cluster::free_addresses;
 use quorate_core::id::{Incarnation, PageId, Position};
 use quorate_runtime::env::real::RealEnvironment;
 use quorate_runtime::tls::{self, Access, Credentials, Transport};
 use quorate_server::config::{CHECKPOINT_BYTES, NodeConfig, SCRUB_PERIOD};
 use quorate_server::driver::Node;
+use quorate_spec::cluster::free_addresses;
 use quorate_volume::client::{Client, Outcome};
 use quorate_volume::volume::{PageImage, VolumeConfig};
 use quorate_volume::writer::WriterProcess;

@@ -6,13 +6,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_admin::repair::ReplacementError;
-use quorate_cluster::cluster::ClusterError;
+use file::Source;
 use quorate_core::epoch::VolumeEpoch;
 use quorate_core::id::{PageId, Position};
 use quorate_core::lsn::Lsn;
 use quorate_core::rules::Bug;
+use quorate_operations::repair::ReplacementError;
 use quorate_runtime::clock::Clock;
+use quorate_spec::cluster::ClusterError;
 use quorate_volume::client::{Client, ClientError};
 use quorate_volume::cluster_file::NAMES;
 use quorate_wire::consistency::Consistency;
@@ -35,7 +36,6 @@ mod repair;
 mod takeover;
 
 pub use file::Digest;
-use file::Source;
 pub use narrator::{Colour, Narrator};
 
 /// The timeout for a request, and for restarted nodes to catch up. It outlasts a disk stall.
@@ -505,7 +505,7 @@ fn is_disposable(directory: &Path, input: Option<&Path>) -> io::Result<bool> {
 fn prepare(directory: &Path, input: Option<&Path>) -> Result<(), DemoError> {
     let io = at(directory);
     // Never delete the files of a demo that is still running.
-    if quorate_cluster::cluster::running(directory).map_err(&io)?.is_some() {
+    if quorate_spec::cluster::running(directory).map_err(&io)?.is_some() {
         return Err(ClusterError::Live { directory: directory.to_path_buf() }.into());
     }
     if is_disposable(directory, input).map_err(&io)? {

@@ -7,20 +7,21 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, thread};
 
-use quorate_cluster::restore::WallTime;
 use quorate_postgres::restore_points;
 use quorate_runtime::clock::Clock;
+use quorate_spec::restore::WallTime;
 use serde::Serialize;
 
 use self::cluster::Cluster;
 use self::history::Lists;
 use self::round::Round;
-pub use self::schedule::Schedule;
 use self::schedule::{Fault, Kind};
 use self::timeline::Timeline;
 use crate::pg::{Result, Site};
 use crate::scratch;
 use crate::timing::elapsed;
+
+pub use self::schedule::Schedule;
 
 mod clients;
 mod cluster;

@@ -8,14 +8,14 @@ use std::process::Command;
 use std::time::Duration;
 use std::{fs, io};
 
-use quorate_cluster::cluster::process::{Running, last_words};
-use quorate_cluster::cluster::{ClusterError, Layout, LayoutOptions, ReservedPort, WRITER, doing};
-use quorate_cluster::logs;
-use quorate_cluster::process_files::{node_file, writer_file};
 use quorate_core::id::Position;
 use quorate_core::rules::Bug;
 use quorate_runtime::config_file;
 use quorate_runtime::tls::Access;
+use quorate_spec::cluster::process::{Running, last_words};
+use quorate_spec::cluster::{ClusterError, Layout, LayoutOptions, ReservedPort, WRITER, doing};
+use quorate_spec::logs;
+use quorate_spec::process_files::{node_file, writer_file};
 use quorate_volume::backoff;
 use quorate_volume::cluster_file::Member;
 use quorate_wire::config::VolumeId;

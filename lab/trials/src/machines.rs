@@ -17,8 +17,8 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_cluster::poll::poll_until;
 use quorate_postgres::Programs;
+use quorate_spec::poll::poll_until;
 
 /// The machine `db1` is `db1.example.com`. The DNS server forwards no query.
 pub const DOMAIN: &str = "example.com";

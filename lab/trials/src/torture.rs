@@ -11,9 +11,21 @@ use std::path::PathBuf;
 use std::process::ExitStatus;
 use std::time::Duration;
 
+use oracle::{Oracle, Violation};
+use proxy::{Condition, Way};
 use quorate_core::id::{PageId, Position};
 use quorate_core::rules::Bug;
+use quorate_runtime::clock::Clock;
+use quorate_runtime::config_file::ConfigFileError;
+use quorate_runtime::tls::IssueError;
+use quorate_spec::cluster::ClusterError;
+use quorate_volume::cluster_file::NAMES;
+use quorate_wire::config::GROUPS_MAX;
 use serde::{Deserialize, Serialize};
+use session::{Session, Step};
+use testbed::{Process, Slot, Testbed};
+
+use crate::timing::elapsed;
 
 pub mod blips;
 mod fault;
@@ -23,19 +35,6 @@ pub(crate) mod session;
 mod testbed;
 
 pub use fault::{Fault, Fired};
-
-use quorate_cluster::cluster::ClusterError;
-use quorate_runtime::clock::Clock;
-use quorate_runtime::config_file::ConfigFileError;
-use quorate_runtime::tls::IssueError;
-use quorate_volume::cluster_file::NAMES;
-use quorate_wire::config::GROUPS_MAX;
-
-use crate::timing::elapsed;
-use oracle::{Oracle, Violation};
-use proxy::{Condition, Way};
-use session::{Session, Step};
-use testbed::{Process, Slot, Testbed};
 
 /// The number of pages that the load cycles through.
 const PAGES: u64 = 1 << 18;

@@ -12,12 +12,12 @@ use quorate_backup::settings::{BackupSettings, Location};
 use quorate_backup::snapshot::Reader;
 use quorate_backup::status::Task;
 use quorate_backup::upload::Upload;
-use quorate_cluster::reports::Reports;
-use quorate_cluster::restore::WallTime;
 use quorate_core::lsn::Lsn;
 use quorate_postgres::restore_points::RestorePoints;
 use quorate_postgres::store_last_seen;
 use quorate_runtime::clock::Clock;
+use quorate_spec::reports::Reports;
+use quorate_spec::restore::WallTime;
 use quorate_trials::bench::full::SmallDisk;
 
 use super::{CHECKSUM, Database};

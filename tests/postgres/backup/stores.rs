@@ -7,8 +7,8 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use quorate_backup::status::Task;
-use quorate_cluster::reports::Reports;
 use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_spec::reports::Reports;
 use quorate_volume::cluster_file::ClusterFile;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 

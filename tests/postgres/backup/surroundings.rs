@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use quorate_cluster::reports::{Reports, SupervisorLink};
+use quorate_spec::reports::{Reports, SupervisorLink};
 
 use super::{CHECKSUM, Database};
 use crate::support::cluster::Up;

@@ -6,8 +6,8 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use quorate_backup::layer::{Layer, Point, Timing};
-use quorate_cluster::restore::WallTime;
 use quorate_core::lsn::Lsn;
+use quorate_spec::restore::WallTime;
 
 use super::{Database, URL};
 use crate::support::s3::S3;

@@ -3,8 +3,8 @@
 use std::fs;
 use std::process::Command;
 
-use quorate_cluster::regions::{REGIONS_FILE, RegionList};
-use quorate_cluster::reports::Reports;
+use quorate_spec::regions::{REGIONS_FILE, RegionList};
+use quorate_spec::reports::Reports;
 
 use super::{ROWS, Region};
 use crate::support::cluster::Up;

@@ -103,7 +103,7 @@ fn with_a_bound_of_zero_commits_wait_and_a_failover_loses_none() {
     west.query("insert into t values (5)");
     assert_eq!(west.query(ROWS), "1 2 3 4 5");
     wait_long_until("the old primary has exited", || {
-        quorate_cluster::cluster::running(&home).unwrap().is_none()
+        quorate_spec::cluster::running(&home).unwrap().is_none()
     });
     let _east = Region::start(home, &[]);
     west.wait_for_peer("main", |peer| peer["is_bounded"] == true);
@@ -170,9 +170,7 @@ fn an_abandoned_switchover_does_not_replace_a_later_failover_of_its_successor() 
     for pid in nodes.iter().filter_map(|node| node.pid) {
         Command::new("kill").args(["-KILL", &pid.to_string()]).output().unwrap();
     }
-    wait_long_until("it has exited", || {
-        quorate_cluster::cluster::running(&west).unwrap().is_none()
-    });
+    wait_long_until("it has exited", || quorate_spec::cluster::running(&west).unwrap().is_none());
     east.run(&["region", "failover"]);
     let east = east.down();
 

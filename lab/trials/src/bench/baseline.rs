@@ -20,8 +20,8 @@ use std::time::Duration;
 
 use mio::net::TcpStream;
 use mio::{Events, Interest, Poll, Token};
-use quorate_cluster::cluster::free_addresses;
 use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_spec::cluster::free_addresses;
 use quorate_volume::cluster_file::NAMES;
 
 use super::harness::{self, BenchError, Options, TIMEOUT};

@@ -13,8 +13,8 @@ use std::time::Duration;
 use std::{io, thread};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use quorate_cluster::cluster::free_addresses;
 use quorate_runtime::clock::Clock;
+use quorate_spec::cluster::free_addresses;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::Value;
 use ureq::Agent;

@@ -6,9 +6,9 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate_cluster::cluster::ClusterError;
 use quorate_core::id::PageId;
 use quorate_runtime::clock::Clock;
+use quorate_spec::cluster::ClusterError;
 use quorate_store::format::FILE_BYTES_MAX;
 use quorate_volume::client::ClientError;
 use quorate_volume::volume::{PageImage, Volume, VolumeConfig, VolumeError};

@@ -7,10 +7,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_cluster::cluster::ClusterError;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::config_file;
 use quorate_server::config_file::NodeFile;
+use quorate_spec::cluster::ClusterError;
 use quorate_volume::cluster_file::ClusterFile;
 use quorate_wire::payload::PAGE_BYTES_MAX;
 use serde::Serialize;

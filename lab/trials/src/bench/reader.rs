@@ -11,13 +11,13 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use quorate_cluster::cluster::free_addresses;
 use quorate_core::id::PageId;
 use quorate_core::lsn::Lsn;
 use quorate_core::rules::Bug;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::config_file;
 use quorate_runtime::tls::FOLDER;
+use quorate_spec::cluster::free_addresses;
 use quorate_volume::client::Client;
 use quorate_volume::config_file::{ReaderFile, WriterFile};
 use quorate_volume::volume::{PageImage, PageVersion};

@@ -12,10 +12,10 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_admin::repair::{self, Goal, NodeProvisioner, Progress, ReplacementError, Task};
-use quorate_cluster::cluster::ClusterError;
 use quorate_core::id::{PageId, PgId, Position, SegmentId};
+use quorate_operations::repair::{self, Goal, NodeProvisioner, Progress, ReplacementError, Task};
 use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_spec::cluster::ClusterError;
 use quorate_volume::client::{Client, ClientError};
 use quorate_wire::payload::PAGE_BYTES_MAX;
 use quorate_wire::placement::Place;

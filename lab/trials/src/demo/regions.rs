@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
-use quorate_cluster::poll::poll_until;
 use quorate_core::id::{PageId, RegionId};
 use quorate_core::lsn::Lsn;
 use quorate_fs::layout::{self, SUPERBLOCK};
 use quorate_regions::{LocalRegion, RegionHost, SessionHost, SessionProgress};
+use quorate_spec::poll::poll_until;
 use quorate_volume::volume::{PageImage, Volume, VolumeConfig};
 use quorate_volume::writer;
 use quorate_wire::consistency::Consistency;

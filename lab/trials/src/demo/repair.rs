@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::thread;
 use std::time::Duration;
 
-use quorate_admin::repair::{self, Goal, NodeProvisioner, ReplacementError, Task};
 use quorate_core::id::{PgId, Position, SegmentId};
+use quorate_operations::repair::{self, Goal, NodeProvisioner, ReplacementError, Task};
 use quorate_runtime::clock::Clock;
 use quorate_volume::client::{Client, ClientError};
 use quorate_wire::placement::Place;

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use quorate_cluster::exit::ExitReason;
 use quorate_core::epoch::VolumeEpoch;
 use quorate_core::id::PageId;
 use quorate_runtime::clock::Clock;
+use quorate_spec::exit::ExitReason;
 use quorate_wire::wire::client::ClientRefusal;
 
 use super::{DemoError, IN_FLIGHT, Scenario, TIMEOUT, shown};

@@ -5,8 +5,8 @@ use std::process::{Child, Stdio};
 use std::thread;
 use std::time::Duration;
 
-use quorate_cluster::restore::WallTime;
 use quorate_postgres::restore_points;
+use quorate_spec::restore::WallTime;
 
 use super::clients::{Clients, READER, Running};
 use super::cluster::{Cluster, HEALTHY_TIMEOUT, Status};

@@ -1,7 +1,7 @@
 //! Compares the database after a round, and what was restored in it, with the clients' record.
 
-use quorate_cluster::restore::WallTime;
 use quorate_postgres::restore_points;
+use quorate_spec::restore::WallTime;
 use serde::Deserialize;
 
 use super::clients::{Clients, KEYS};

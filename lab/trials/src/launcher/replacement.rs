@@ -1,8 +1,8 @@
 //! Adds and removes the nodes of a replacement.
 
-use quorate_admin::repair::{NodeProvisioner, ReplacementError};
-use quorate_cluster::cluster::{ClusterError, ReservedPort, unused_name};
 use quorate_core::id::{Incarnation, Position, SegmentId};
+use quorate_operations::repair::{NodeProvisioner, ReplacementError};
+use quorate_spec::cluster::{ClusterError, ReservedPort, unused_name};
 use quorate_volume::client::{Client, ClientError};
 use quorate_volume::cluster_file::Member;
 use quorate_wire::placement::Place;

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::thread;
 use std::time::Duration;
 
-use quorate_cluster::cluster::process::Running;
-use quorate_cluster::cluster::{ClusterError, WRITER};
-use quorate_cluster::exit::ExitReason;
-use quorate_cluster::process_work;
 use quorate_core::id::Position;
 use quorate_core::lsn::Lsn;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::stall::StallTimer;
+use quorate_spec::cluster::process::Running;
+use quorate_spec::cluster::{ClusterError, WRITER};
+use quorate_spec::exit::ExitReason;
+use quorate_spec::process_work;
 use quorate_volume::client::Client;
 use quorate_volume::status::{self, StatusError};
 use quorate_wire::config::FIRST;

@@ -7,11 +7,11 @@ use std::process::ExitStatus;
 use std::thread;
 use std::time::Duration;
 
-use quorate_cluster::cluster::process::{Running, last_words};
-use quorate_cluster::cluster::{ClusterError, ReservedPort, WRITER, doing};
-use quorate_cluster::exit::ExitReason;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::tls::Access;
+use quorate_spec::cluster::process::{Running, last_words};
+use quorate_spec::cluster::{ClusterError, ReservedPort, WRITER, doing};
+use quorate_spec::exit::ExitReason;
 use quorate_volume::client::Client;
 
 use super::{Cluster, START_TIMEOUT};

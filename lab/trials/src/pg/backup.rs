@@ -7,9 +7,9 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fs, thread};
 
-use quorate_cluster::reports::{CopyReport, Reports};
 use quorate_postgres::{Programs, chown};
 use quorate_runtime::clock::Clock;
+use quorate_spec::reports::{CopyReport, Reports};
 use rustix::process::Signal;
 use serde::Serialize;
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 use std::{io, thread};
 
 use procfs::process::{Stat, all_processes};
-use quorate_cluster::poll::POLL_INTERVAL;
-use quorate_local::signals::{self, Polled, StopSignal};
+use quorate_instance::signals::{self, Polled, StopSignal};
+use quorate_spec::poll::POLL_INTERVAL;
 use rustix::process::{Pid, Signal, getpid, kill_process};
 
 use super::Result;

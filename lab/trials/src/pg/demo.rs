@@ -4,9 +4,9 @@ use std::fs::File;
 use std::thread;
 use std::time::Duration;
 
-use quorate_cluster::database;
-use quorate_cluster::reports::Reports;
 use quorate_postgres::Programs;
+use quorate_spec::database;
+use quorate_spec::reports::Reports;
 use rustix::process::{Signal, kill_process};
 
 use super::database::Database;

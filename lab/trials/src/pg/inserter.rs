@@ -6,9 +6,9 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use quorate_cluster::poll::poll_until;
 use quorate_postgres::restore_points::now;
 use quorate_runtime::clock::Clock;
+use quorate_spec::poll::poll_until;
 
 use super::Result;
 use super::sql::Host;

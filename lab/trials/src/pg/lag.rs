@@ -3,10 +3,10 @@
 use std::thread;
 use std::time::Duration;
 
-use quorate_cluster::database::wait;
-use quorate_local::priority;
+use quorate_instance::priority;
 use quorate_proxy::endpoint::AT_LEAST;
 use quorate_runtime::clock::Clock;
+use quorate_spec::database::wait;
 use rustix::process::{getpriority_process, setpriority_process};
 use serde::Serialize;
 

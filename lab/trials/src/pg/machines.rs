@@ -6,17 +6,16 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use quorate_cluster::database::PASSWORD_FILE;
 use quorate_postgres::Programs;
+use quorate_spec::database::PASSWORD_FILE;
 use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
 use super::sql::Host;
 use super::{Result, Site, children};
-use crate::process;
-use crate::scratch;
 use crate::timing::retry;
+use crate::{process, scratch};
 
 /// The machines, each in a zone of the same name.
 const NAMES: [&str; 3] = ["a", "b", "c"];

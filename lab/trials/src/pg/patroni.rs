@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use quorate_cluster::cluster::free_addresses;
 use quorate_postgres::{Programs, USER};
+use quorate_spec::cluster::free_addresses;
 use rustix::process::{Signal, kill_process};
 use serde_json::{Value, json};
 

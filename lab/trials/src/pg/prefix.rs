@@ -2,13 +2,13 @@
 
 use std::path::PathBuf;
 
-use quorate_cluster::database::PASSWORD_FILE;
 use quorate_fs::files::{Reads, Syncs};
 use quorate_fs::fuse::{KernelCache, Users};
 use quorate_fs::mounting::{MountOptions, Mounting};
 use quorate_fs::overlay::Overlay;
 use quorate_fs::pinned::Pinned;
 use quorate_postgres::{Reporter, Server, ServerPaths};
+use quorate_spec::database::PASSWORD_FILE;
 
 use super::Result;
 use super::database::Database;

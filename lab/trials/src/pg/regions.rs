@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_cluster::database::wait;
-use quorate_cluster::regions::{PeerState, RegionList};
-use quorate_cluster::reports::Reports;
+use quorate_spec::database::wait;
+use quorate_spec::regions::{PeerState, RegionList};
+use quorate_spec::reports::Reports;
 use serde::Serialize;
 
 use super::database::{ClusterOptions, Database};

@@ -3,8 +3,8 @@
 use std::time::Duration;
 use std::{fs, thread};
 
-use quorate_cluster::reports::Reports;
 use quorate_postgres::Programs;
+use quorate_spec::reports::Reports;
 use quorate_volume::cluster_file::ClusterFile;
 use serde::Serialize;
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use parking_lot::Mutex;
-use quorate_cluster::reports::Reports;
 use quorate_postgres::instance::{InstanceStatus, SizeRange};
+use quorate_spec::reports::Reports;
 use serde::Serialize;
 
 use super::database::{ClusterOptions, Database};

@@ -8,14 +8,14 @@ use std::time::Duration;
 use std::{fs, io, thread};
 
 use parking_lot::Mutex;
-use quorate_cluster::database::wait_standby;
-use quorate_cluster::poll::poll_until;
-use quorate_cluster::restore::RESTORE_POINTS_FILE;
 use quorate_core::lsn::Lsn;
 use quorate_fs::pinned::Pinned;
 use quorate_postgres::PostgresError;
 use quorate_postgres::restore_points::RestorePoints;
 use quorate_runtime::clock::Clock;
+use quorate_spec::database::wait_standby;
+use quorate_spec::poll::poll_until;
+use quorate_spec::restore::RESTORE_POINTS_FILE;
 use quorate_volume::client::ClientError;
 use quorate_wire::wire::client::ClientRefusal;
 use rustix::process::{Signal, kill_process};

@@ -7,8 +7,8 @@ use std::thread;
 use std::time::Duration;
 
 use procfs::process::Process;
-use quorate_cluster::reports::Reports;
 use quorate_postgres::Programs;
+use quorate_spec::reports::Reports;
 use quorate_volume::cluster_file::{ClusterFile, Member};
 use quorate_wire::payload::PAGE_BYTES_MAX;
 use rustix::process::{Signal, kill_process};

@@ -6,8 +6,8 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::process::Command;
 
-use quorate_cluster::cluster::free_addresses;
 use quorate_postgres::Programs;
+use quorate_spec::cluster::free_addresses;
 
 use super::Run;
 use crate::pg::Result;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_cluster::database::wait;
+use quorate_spec::database::wait;
 
 use super::systems::{System, Target};
 use super::{Comparison, Run, Unit, Workload};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_core::lsn::Lsn;
 use quorate_fs::layout::BLOCK_BYTES;
-use quorate_local::regions::Promotion;
+use quorate_operations::regions::Promotion;
 use quorate_postgres::restore_points::now;
 use quorate_volume::changes::VolumeLog;
 use serde::Serialize;

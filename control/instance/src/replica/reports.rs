@@ -1,0 +1,52 @@
+//! The reports of a replica's two slots.
+
+use std::io;
+use std::path::PathBuf;
+
+use quorate_postgres::{Reporter, ServerReport};
+use quorate_spec::replicas;
+use quorate_spec::reports::SupervisorLink;
+use quorate_volume::cluster_file::ClusterFile;
+
+pub(super) struct SlotReports {
+    pub(super) link: SupervisorLink,
+    reporters: [Reporter; 2],
+    /// The directory of all replicas' slots.
+    home: PathBuf,
+    name: String,
+}
+
+impl SlotReports {
+    pub(super) fn connect(file: &ClusterFile, name: &str) -> io::Result<Self> {
+        let link = SupervisorLink::connect(&file.mounts(), name)?;
+        let home = replicas::home(file);
+        let [first, second] = replicas::slots(&home, name);
+        let reporters = [link.replica(&first, 0), link.replica(&second, 1)];
+        Ok(Self { link, reporters, home, name: name.into() })
+    }
+
+    pub(super) const fn reporter(&self, slot: usize) -> &Reporter {
+        let [first, second] = &self.reporters;
+        if slot == 0 { first } else { second }
+    }
+
+    /// Reports that the start of the server in `slot` has ended with this `problem`.
+    pub(super) fn fail(&self, slot: usize, problem: Option<&str>) {
+        self.reporter(slot).update(|report| {
+            report.waiting = None;
+            report.problem = problem.map(Into::into);
+        });
+    }
+
+    pub(super) fn clear_problems(&self) {
+        (0..self.reporters.len()).for_each(|slot| self.fail(slot, None));
+    }
+
+    /// Removes the files and the reports of both slots, whose servers have stopped.
+    pub(super) fn clean_up(&self) {
+        replicas::clean_up(&self.home, &self.name);
+        self.reporters
+            .iter()
+            .for_each(|own| own.update(|report| *report = ServerReport::default()));
+    }
+}

@@ -1,0 +1,305 @@
+//! One server of a read replica: following the primary, and deciding when it must be replaced.
+
+use std::io::ErrorKind;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_fs::mounting::Mounting;
+use quorate_fs::overlay::Overlay;
+use quorate_fs::source::{Source, SourceError};
+use quorate_postgres::replica::{Lag, ReadReplica};
+use quorate_postgres::server_notice::ServerNotice;
+use quorate_postgres::wal_relay::WalRelay;
+use quorate_postgres::watchdog::Watchdog;
+use quorate_postgres::{
+    PostgresError, Programs, Reporter, ServerReport, ServerView, sort_versions,
+};
+use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_spec::reports::SupervisorLink;
+use quorate_volume::volume::VolumeError;
+
+use super::{ReplicaLimits, UNCHECKED, WRITER_TIMEOUT};
+use crate::priority;
+use crate::signals::StopSignal;
+
+/// A server that does not follow for this long is replaced: the WAL it needs may be gone.
+const WAL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// If its predecessor still has the other slot after this long, it is stopped. Its sessions, and
+/// new direct ones, would otherwise see ever older data.
+const STUCK_AFTER: Duration = Duration::from_secs(60);
+
+/// After this long, it gets no new clients. Connecting to a new primary takes less.
+const STALE_AFTER: Duration = Duration::from_secs(3);
+
+/// The same if it cannot check for a reload of the primary.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How a server finds its primary.
+pub(super) struct PrimaryLink {
+    pub(super) relay: WalRelay,
+    pub(super) supervisor: SupervisorLink,
+    /// The lineage of the primary that it started with.
+    pub(super) lineage: String,
+    /// Whether that is in another region.
+    pub(super) is_remote: bool,
+}
+
+/// A hot standby server and the snapshot that it started from.
+pub(super) struct ReplicaServer {
+    // Declared first, so that it stops before its files are unmounted.
+    pub(super) replica: ReadReplica,
+    _watchdog: Option<Watchdog>,
+    mounting: Mounting<Overlay<Source>>,
+    /// The index of its slot.
+    pub(super) slot: usize,
+    pub(super) reporter: Reporter,
+    link: PrimaryLink,
+    /// Measures the time since the server began to start.
+    clock: Clock,
+    /// When it last received WAL, or had a reason not to.
+    streamed: Timestamp,
+    /// The highest WAL position that it has replayed.
+    replayed: u64,
+    has_same_settings: bool,
+    /// Whether the primary has restarted since that was checked.
+    is_comparison_due: bool,
+    /// The epoch of the primary that it was streaming from at the last poll.
+    streaming: Option<u64>,
+    is_draining: bool,
+    /// When it last had the primary's configuration, or had no primary.
+    configured: Timestamp,
+    notice: Option<ServerNotice>,
+}
+
+/// Returns whether the snapshot is unavailable, or the volume has a newer writer than `leader`.
+pub(super) fn is_outdated(source: &Source, leader: &ServerView) -> bool {
+    source.problem().is_some() || source.epoch().counter() > leader.epoch()
+}
+
+/// Returns whether the `primary` accepts connections.
+pub(super) fn is_running(primary: &ServerView) -> bool {
+    primary.report.is_started && !primary.report.is_paused()
+}
+
+impl ReplicaServer {
+    pub(super) fn new(
+        replica: ReadReplica,
+        watchdog: Option<Watchdog>,
+        mounting: Mounting<Overlay<Source>>,
+        (slot, reporter): (usize, Reporter),
+        link: PrimaryLink,
+        clock: Clock,
+    ) -> Self {
+        Self {
+            replica,
+            _watchdog: watchdog,
+            mounting,
+            slot,
+            reporter,
+            link,
+            clock,
+            streamed: clock.now(),
+            replayed: 0,
+            has_same_settings: true,
+            is_comparison_due: false,
+            streaming: None,
+            is_draining: false,
+            configured: clock.now(),
+            notice: None,
+        }
+    }
+
+    fn source(&self) -> &Source {
+        self.mounting.files().pages().snapshot()
+    }
+
+    /// Starts to accept connections.
+    pub(super) fn open(&mut self, stop: &StopSignal) -> Result<(), PostgresError> {
+        let (files, leader) = (self.mounting.files(), self.replica.leader().clone());
+        let is_over = || stop.is_over() || is_outdated(files.pages().snapshot(), &leader);
+        self.link.relay.expect_clients();
+        self.replica.open(files, &is_over)?;
+        self.streamed = self.clock.now();
+        self.configured = self.streamed;
+        let startup_ms = self.streamed.since(Timestamp::default()).as_millis();
+        tracing::info!(%startup_ms, "the replica accepts connections");
+        Ok(())
+    }
+
+    /// Refuses new sessions, and keeps the existing ones.
+    pub(super) fn drain(&mut self) {
+        self.is_draining = true;
+        self.replica.drain();
+    }
+
+    pub(super) fn is_disk_full(&self) -> bool {
+        let failure = self.mounting.files().failed();
+        matches!(
+            failure,
+            Some(VolumeError::System(ErrorKind::StorageFull | ErrorKind::QuotaExceeded))
+        )
+    }
+
+    /// Fails if the disk of its overlay is nearly full.
+    pub(super) fn check_disk(&self) -> Result<(), String> {
+        self.mounting.files().pages().check_room(&[]).map_err(|error| error.to_string())
+    }
+
+    /// Returns why the server's data is no longer valid, if so.
+    fn invalidated(&self, last: &ServerReport) -> Option<String> {
+        if self.is_disk_full() {
+            let problem = "cannot store changed pages: the disk of the replica's directory is \
+                           full. Hint: free disk space";
+            return Some(problem.into());
+        }
+        if let Some(error) = self.mounting.files().failed() {
+            return Some(format!("its file system failed: {error}"));
+        }
+        let refusal = last.replica_refusal.clone();
+        if let Some(reason) = refusal.filter(|reason| reason != UNCHECKED) {
+            return Some(reason);
+        }
+        if last.kept_since > self.source().epoch().counter() {
+            return Some(SourceError::Left.to_string());
+        }
+        if self.reporter.report().is_replaced_by(last) {
+            return Some("an import or an upgrade has replaced the database".into());
+        }
+        let problem = self.source().problem().filter(|problem| problem.is_final())?;
+        Some(if matches!(*problem, SourceError::Discarded(_)) {
+            "its snapshot has expired".into()
+        } else {
+            problem.to_string()
+        })
+    }
+
+    /// Follows the primary, also across a failover. Fails with the reason if the server is lost.
+    pub(super) fn follow(&mut self, programs: &Programs, cluster: &Path) -> Result<(), String> {
+        let exit = self.replica.failed().map_err(|error| error.to_string())?;
+        let last = self.link.supervisor.primary();
+        let report = last.as_ref().map(|last| Arc::clone(&last.report)).unwrap_or_default();
+        if let Some(reason) = self.invalidated(&report).or(exit) {
+            return Err(reason);
+        }
+        self.replica.renew_certificate();
+        let (now, epoch) = (self.clock.now(), self.source().epoch().counter());
+        self.replica.join(epoch).map_err(|error| error.to_string())?;
+        // A WAL receiver reports that it streams as soon as it has connected, even if it then gets
+        // an error, as for a timeline history file that has been removed.
+        let is_refused = self.link.relay.is_refused();
+        let Lag { is_following, applied, .. } = self.replica.publish_lag(is_refused);
+        // PostgreSQL reconnects only after it has replayed the WAL that it has.
+        if applied > self.replayed {
+            self.replayed = applied;
+            self.streamed = now;
+        }
+        let followed = self.replica.leader().epoch();
+        let streaming = is_following.then_some(followed);
+        if std::mem::replace(&mut self.streaming, streaming) != streaming && is_following {
+            priority::raise_replay(programs, self.reporter.address());
+        }
+        let primary = last.filter(is_running);
+        if primary.as_ref().is_some_and(|it| it.report.lineage != self.link.lineage) {
+            return Err("the primary region has changed, or was backtracked".into());
+        }
+        // A primary publishes its versions before it starts.
+        sort_versions::check_replica(&self.reporter.report(), &report, cluster)?;
+        // Without a primary there is no WAL to receive.
+        if primary.as_ref().is_none_or(|it| streaming == Some(it.epoch())) {
+            self.streamed = now;
+        }
+        self.check_freshness(primary.is_some())?;
+        self.is_comparison_due |= primary.is_none() || followed != epoch;
+        let Some(primary) = primary.filter(|primary| primary.epoch() == epoch) else {
+            return Ok(());
+        };
+        if followed != epoch {
+            tracing::info!(epoch, "following a new primary");
+            self.replica.follow(primary).map_err(|error| error.to_string())?;
+        }
+        if std::mem::take(&mut self.is_comparison_due) {
+            self.compare_settings();
+        }
+        Ok(())
+    }
+
+    /// Publishes whether the server may get new clients. Fails if it must stop.
+    fn check_freshness(&mut self, has_primary: bool) -> Result<(), String> {
+        let now = self.clock.now();
+        let report = self.replica.primary_report();
+        if report.is_awaited && self.lacks_wal() {
+            return Err("it does not follow the primary, whose commits wait for it".into());
+        }
+        if report.failure.is_none() || !has_primary {
+            self.configured = now;
+        }
+        let mut warning = report.warning;
+        let was_stale = matches!(self.notice, Some(ServerNotice::Stale(_)));
+        let cause = if !has_primary && self.link.is_remote {
+            // A region that is cut off keeps serving reads.
+            None
+        } else if !has_primary || (was_stale && self.streaming.is_none()) {
+            return Ok(());
+        } else if now.since(self.streamed) > STALE_AFTER && self.replica.is_paused() {
+            Some("its replay is paused, by a client or by a higher limit on the primary".into())
+        } else if now.since(self.streamed) > STALE_AFTER {
+            Some(self.link.relay.refusal().unwrap_or_else(|| "it receives no WAL".into()))
+        } else if let Some(limit) = report.exceeded_lag {
+            Some(format!("its lag exceeds quorate.max_replica_lag ({limit:?})"))
+        } else {
+            let failure = report.failure.filter(|_| now.since(self.configured) > RELOAD_TIMEOUT);
+            let mut cause =
+                failure.map(|cause| format!("it cannot read the primary's configuration: {cause}"));
+            // Such a primary could not take the replica's clients.
+            warning = cause.take_if(|_| report.is_primary_full).or(warning);
+            cause
+        };
+        let notice = cause.map(ServerNotice::Stale).or(warning.map(ServerNotice::Warning));
+        if notice != self.notice {
+            notice.iter().for_each(|notice| tracing::warn!(%notice, "the replica has a problem"));
+            // Without its notice, a stale server would keep getting clients.
+            let is_delivered = self.reporter.try_update(|report| report.notice.clone_from(&notice));
+            if !is_delivered && self.reporter.report().is_stale() {
+                return Err("it is stale, and cannot report that to its supervisor".into());
+            }
+            self.notice = notice;
+        }
+        Ok(())
+    }
+
+    pub(super) fn is_primary_paused(&self) -> bool {
+        self.link.supervisor.primary().is_some_and(|primary| primary.report.is_paused())
+    }
+
+    fn compare_settings(&mut self) {
+        if !self.is_draining {
+            let (clock, deadline) = (self.clock, self.clock.now().after(WRITER_TIMEOUT));
+            self.has_same_settings = self.replica.is_configured_alike(&|| clock.now() > deadline);
+        }
+    }
+
+    /// Returns whether it has stopped following. A client's query may be blocking replay.
+    pub(super) fn lacks_wal(&self) -> bool {
+        self.clock.now().since(self.streamed) > WAL_TIMEOUT
+    }
+
+    /// Returns whether it has not followed for so long that it must make way for its replacement.
+    pub(super) fn is_stuck(&self) -> bool {
+        self.clock.now().since(self.streamed) > STUCK_AFTER
+    }
+
+    /// Returns why the server should be replaced, if so. It can keep serving until then.
+    pub(super) fn outdated(&self, limits: ReplicaLimits) -> Option<&'static str> {
+        let overlay = self.mounting.files().pages();
+        let reasons = [
+            (self.lacks_wal(), "it does not follow the primary"),
+            (!self.has_same_settings, "the primary has different settings"),
+            (self.replica.needs_restart(), "its size has changed"),
+            (self.source().age() > limits.snapshot_age, "its snapshot is too old"),
+            (overlay.bytes() > limits.overlay_bytes, "its overlay exceeds the size limit"),
+        ];
+        reasons.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
+    }
+}

@@ -1,0 +1,102 @@
+//! A writer that mounts its volume, and optionally runs the PostgreSQL primary on it.
+
+use std::net::SocketAddr;
+use std::thread;
+
+use procfs::ProcError;
+use procfs::process::Process;
+use quorate_fs::mounting;
+use quorate_postgres::{Programs, Reporter, temporary};
+use quorate_runtime::allocator;
+use quorate_spec::Result;
+use quorate_spec::poll::POLL_INTERVAL;
+use quorate_spec::reports::SupervisorLink;
+use quorate_volume::config_file::MountFile;
+use quorate_volume::volume::{VolumeConfig, VolumeError};
+use quorate_volume::writer::WriterError;
+
+use super::opening::Epoch;
+use super::{WriterOptions, log_opened, return_to_standby};
+use crate::signals::{self, Polled};
+use crate::{mirror, mount, priority};
+
+/// How often binding this process's previous address is retried: for ten seconds.
+const LISTEN_RETRIES: u32 = 500;
+
+/// How an epoch has ended.
+#[derive(Debug)]
+pub(super) enum Ending {
+    /// This process must stop.
+    Stopped,
+    /// This writer has lost the volume.
+    Lost(VolumeError),
+    /// The region's role has changed, which takes a new epoch.
+    Reopen,
+}
+
+/// Opens, mounts and serves the volume, and returns to standby whenever it is lost.
+pub(super) fn serve(
+    mut config: VolumeConfig,
+    listen: SocketAddr,
+    mount: &MountFile,
+    options: &WriterOptions,
+    link: &SupervisorLink,
+    reporter: &Reporter,
+) -> Result<()> {
+    quorate_fs::timeouts::check()?;
+    quorate_fs::mirror::check_size()?;
+    // Without a fixed threshold, the 16 MiB buffers of FUSE threads may be cleared, and resident.
+    allocator::keep_freed_memory();
+    let stop = signals::watch(options.exit_with_parent, Polled)?;
+    if options.exit_with_parent {
+        priority::start_session();
+    }
+    let programs = mount.postgres.then(Programs::find).transpose()?;
+    // Clean up after a predecessor that was killed.
+    mount::release_stuck(config.volume);
+    temporary::tidy(&mount.at);
+    for (at, pid) in mounting::mounts(config.volume).unwrap_or_default() {
+        if at == mount.at && matches!(Process::new(pid.cast_signed()), Err(ProcError::NotFound(_)))
+        {
+            // If this fails, mounting tries again.
+            let _ = mounting::unmount(&at);
+        }
+    }
+    // After the volume is lost, the previous listener may stay open for a moment.
+    let mut retries = 0;
+    loop {
+        let warming = programs.as_ref().and_then(|_| mirror::keep_warm(options.home().join("..")));
+        let opened = mount::open_volume(config.clone(), listen, &stop);
+        drop(warming);
+        let ending = match opened {
+            Ok(None) => Ending::Stopped,
+            Ok(Some(volume)) => {
+                log_opened(&config, listen, volume.opened());
+                retries = LISTEN_RETRIES;
+                Epoch::begin(
+                    (&config, listen),
+                    &volume,
+                    mount,
+                    options,
+                    programs.as_ref(),
+                    (link, reporter),
+                    &stop,
+                )?
+                .serve(volume)?
+            }
+            Err(WriterError::Volume(error)) => Ending::Lost(error),
+            Err(WriterError::Listen { .. }) if retries > 0 => {
+                retries -= 1;
+                thread::sleep(POLL_INTERVAL);
+                continue;
+            }
+            Err(error) => return Err(error.into()),
+        };
+        match ending {
+            Ending::Stopped => return Ok(()),
+            Ending::Reopen if stop.is_over() => return Ok(()),
+            Ending::Lost(error) => return_to_standby(&mut config, error)?,
+            Ending::Reopen => config.takes_over = true,
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! Chooses and prepares the machine to which the primary is switched over.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use quorate_api::operation::Task;
+use quorate_operations::switchover::{self, Switchover};
+use quorate_plane::machine::{Order, WRITER};
+use quorate_plane::standby::WriterState;
+use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_spec::fault::Fault;
+use quorate_spec::poll::{notify_if_slow, poll_until};
+use quorate_spec::{Result, bail, database, fault, waiting};
+
+use crate::compatibility;
+use crate::context::Context;
+
+/// How long another machine may take to become the only standby.
+const STANDBY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Switches the primary over to the standby, whichever that is.
+pub(crate) fn to_standby(context: &Context, drain: Duration, task: &Task) -> Result<Switchover> {
+    let stop_writer = |name: &str| {
+        let runs =
+            !context.published.report().is_leaving && context.processes.lock().contains_key(name);
+        let mut writers = context.config.writers_of(&context.own).into_iter();
+        let Some(writer) = writers.find(|writer| runs && writer.name == name) else {
+            bail!(Refused, "this supervisor does not run it");
+        };
+        context.order(Order::HandOver(writer.slot));
+        Ok(())
+    };
+    let is_cancelled = &|| task.cancellation().load(Ordering::Relaxed);
+    switchover::run(&context.dir, drain, &stop_writer, is_cancelled, &|step| task.notify(step))
+}
+
+/// Switches the primary over to the machine `to`, or else to any that can run it.
+pub(crate) fn run(
+    context: &Context,
+    to: Option<&str>,
+    drain: Duration,
+    task: &Task,
+) -> Result<Switchover> {
+    let switch =
+        &|| task.take_turn().map_err(Into::into).and_then(|()| to_standby(context, drain, task));
+    if context.is_alone() {
+        to.map(|name| context.config.machine(name))
+            .transpose()
+            .map_err(|text| fault!(NotFound, "{text}"))?;
+        return switch();
+    }
+    let step = "checking that the other machines can run the database";
+    let check = || compatibility::check(context);
+    let lacks = notify_if_slow(&|message| task.notify(message), step, check)?;
+    let best = lacks.iter().min_by_key(|(name, lack)| {
+        (lack.is_some(), context.config.machine(name).map(|machine| machine.priority).ok())
+    });
+    // The usual standby does, unless some machine does not.
+    let chosen = best.map(|(name, _)| *name).filter(|_| lacks.values().any(Option::is_some));
+    let Some(to) = to.or(chosen) else { return switch() };
+    let is_open = context.last_writer().is_some_and(|(state, _)| state.is_open);
+    match lacks.get(to) {
+        Some(Some(lack)) if is_open => {
+            bail!(Refused, "cannot switch to `{to}`: {lack}. The primary is unchanged")
+        }
+        _ => switch_to(context, to, switch, task),
+    }
+}
+
+/// Makes the machine `to` the only standby, and then switches over.
+fn switch_to(
+    context: &Context,
+    to: &str,
+    switch: &dyn Fn() -> Result<Switchover>,
+    task: &Task,
+) -> Result<Switchover> {
+    let refuse = |fault: Fault| Err(fault.context(format!("cannot switch to `{to}`")));
+    let machine = context.config.machine(to);
+    if !machine.map_err(|text| fault!(NotFound, "{text}"))?.is_writer {
+        return refuse(fault!(Refused, "it has `writer = false`"));
+    }
+    let dir = &context.dir;
+    database::running(dir)?;
+    let fails_here = dir.reports().problems().contains_key(&context.own.name)
+        && dir.reports().primary().is_none()
+        && to != context.own.name;
+    if !fails_here && dir.reports().require_primary()?.writer == to {
+        return Ok(Switchover { from: to.into(), to: to.into(), downtime_seconds: 0.0 });
+    }
+    let Some(state) = context.state_of(to) else {
+        return refuse(fault!(Unavailable, "it is unreachable. The primary is unchanged"));
+    };
+    if let Some(problem) = &state.postgres_problem {
+        return refuse(fault!(Refused, "{problem}"));
+    }
+    let mut successor = context.successor.lock();
+    if let Some(other) = &*successor {
+        let busy = fault!(Conflict, "a switchover to `{other}` is in progress"; "wait for it");
+        return refuse(busy);
+    }
+    *successor = Some(to.into());
+    drop(successor);
+    context.wake();
+    let is_alone = || {
+        context.peers.iter().all(|peer| {
+            let writer = peer.state().map(|state| state.report.writer).unwrap_or_default();
+            if peer.name == to { writer == WriterState::Ready } else { !writer.is_running() }
+        })
+    };
+    let step = format!("waiting for `{to}` to become the standby");
+    let wait = || poll_until(STANDBY_TIMEOUT, is_alone);
+    let result = match notify_if_slow(&|message| task.notify(message), &step, wait) {
+        false => refuse(fault!(Timeout, "it has not become the only standby"; "see its log")),
+        true if fails_here => move_failed_primary(context, to, task),
+        true => switch(),
+    };
+    *context.successor.lock() = None;
+    context.wake();
+    result
+}
+
+/// Leaves the volume to the standby on `to`, while PostgreSQL does not start here.
+fn move_failed_primary(context: &Context, to: &str, task: &Task) -> Result<Switchover> {
+    let (clock, dir) = (Clock::start(), &context.dir);
+    context.order(Order::HandOver(WRITER));
+    let problem = || dir.reports().problems().remove(to);
+    let is_over = || dir.reports().primary().is_some() || problem().is_some();
+    waiting::for_primary(dir, &|message| task.notify(message), is_over)?;
+    if let Some(problem) = problem() {
+        bail!(Failed, "PostgreSQL does not start on `{to}` either: {problem}");
+    }
+    Ok(Switchover {
+        from: context.own.name.clone(),
+        to: dir.reports().require_primary()?.writer,
+        downtime_seconds: clock.now().since(Timestamp::default()).as_secs_f64(),
+    })
+}
