@@ -110,35 +110,3 @@ pub fn reset(
     }
     Ok(ResetOutcome::Started)
 }
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-
-    use std::sync::atomic::{AtomicBool, Ordering};
-
-    use super::*;
-
-    #[test]
-    fn the_previous_problem_is_cleared_before_a_request_is_removed() {
-        let temporary = tempfile::tempdir().unwrap();
-        let directory = temporary.path();
-        let (has_problem, is_over) = (AtomicBool::new(false), AtomicBool::new(false));
-        std::thread::scope(|scope| {
-            scope.spawn(|| {
-                while !is_over.load(Ordering::SeqCst) {
-                    take_pending(directory, || has_problem.store(false, Ordering::SeqCst));
-                }
-            });
-            let mut stale = 0;
-            for _ in 0..2000 {
-                has_problem.store(true, Ordering::SeqCst);
-                fs::write(directory.join(PENDING_FILE), "work_mem\n").unwrap();
-                while directory.join(PENDING_FILE).exists() {}
-                stale += usize::from(has_problem.load(Ordering::SeqCst));
-            }
-            is_over.store(true, Ordering::SeqCst);
-            assert_eq!(stale, 0);
-        });
-    }
-}

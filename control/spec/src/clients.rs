@@ -2,12 +2,15 @@
 //! certificate they get.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
 use procfs::net::TcpState;
+use quorate_postgres::ServerAddress;
 use quorate_postgres::hba::{self, AddressLimits};
+use quorate_postgres::pause::Hold;
 use quorate_proxy::access::{AddressRange, AddressRules};
 use quorate_proxy::certificate::{ServerCertificate, host_name};
 use quorate_runtime::clock::{Clock, Timestamp};
@@ -101,14 +104,28 @@ fn is_listening_remotely(port: u16) -> bool {
 }
 
 /// Returns what the next start will change in `pg_hba.conf`, or `None` if no primary runs.
+///
+/// An earlier release runs the cluster at that point, so this finds the primary by its sockets.
 pub fn preview_migration(directory: &Path, file: &ClusterFile) -> Result<Option<Vec<String>>> {
-    let dir = &ClusterDir::new(directory);
-    let Some(primary) = dir.reports().primary() else { return Ok(None) };
-    let _hold = database::hold(dir, &primary)?;
-    let clock = Clock::start();
-    let is_late = || clock.now() > Timestamp::new(PREVIEW_TIMEOUT);
-    let is_remote = ClusterDir::new(directory).is_machine()
+    let dir = ClusterDir::new(directory);
+    let is_remote = dir.is_machine()
         || file.postgres.is_some_and(|endpoint| is_listening_remotely(endpoint.port()));
     let remote = limits(directory, &RuleChanges::default()).filter(|_| is_remote);
-    Ok(Some(hba::preview(&primary.server.address(), remote.as_ref(), &is_late)?))
+    let mut outcome = Ok(None);
+    for sockets in database::all_sockets(file).into_iter().filter(|_| !dir.is_stopped()) {
+        let clock = Clock::start();
+        let is_late = || clock.now() > Timestamp::new(database::START_TIMEOUT);
+        // A writer that never pauses takes no holds.
+        let _hold = Hold::at(&sockets).map(|hold| hold.granted(&is_late));
+        if UnixStream::connect(quorate_postgres::socket(&sockets)).is_ok() {
+            let clock = Clock::start();
+            let is_late = || clock.now() > Timestamp::new(PREVIEW_TIMEOUT);
+            outcome = hba::preview(&ServerAddress::new(sockets, None), remote.as_ref(), &is_late)
+                .map(Some);
+            if outcome.is_ok() {
+                break;
+            }
+        }
+    }
+    Ok(outcome?)
 }

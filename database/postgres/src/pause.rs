@@ -7,6 +7,7 @@
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -24,6 +25,8 @@ mod pauser;
 
 /// The socket next to a primary's socket directory, at which its writer accepts holds.
 pub const HOLD_SOCKET: &str = "hold";
+
+const RESUMING: &str = "resuming the primary";
 
 /// What a writer that may pause reports.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -57,15 +60,16 @@ pub enum HoldStatus {
 impl Hold {
     /// Requests a hold, without waiting. Returns `None` if the writer never pauses.
     pub fn request(primary: &ServerView) -> io::Result<Option<Self>> {
-        let ServerView { sockets, report } = primary;
-        if report.pause.is_none() {
-            return Ok(None);
-        }
+        primary.report.pause.map(|_| Self::at(&primary.sockets)).transpose()
+    }
+
+    /// Requests a hold from the writer with the socket directory `sockets`, without waiting.
+    pub fn at(sockets: &Path) -> io::Result<Self> {
         let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
         let socket =
             rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
         rustix::net::connect(&socket, &SocketAddrUnix::new(sockets.with_file_name(HOLD_SOCKET))?)?;
-        Ok(Some(Self { socket, is_granted: AtomicBool::new(false) }))
+        Ok(Self { socket, is_granted: AtomicBool::new(false) })
     }
 
     /// Resumes the primary if it is paused, and waits for the hold until `is_over`. The hold is
@@ -74,17 +78,20 @@ impl Hold {
         primary: &ServerView,
         is_over: &dyn Fn() -> bool,
     ) -> Result<Option<Self>, PostgresError> {
-        let failed = doing("resuming the primary");
-        let hold = match Self::request(primary) {
-            Ok(Some(hold)) => hold,
-            other => return other.map_err(failed),
-        };
+        let hold = Self::request(primary).map_err(doing(RESUMING))?;
+        hold.map(|hold| hold.granted(is_over)).transpose()
+    }
+
+    /// Waits until the hold is granted, or `is_over`.
+    pub fn granted(self, is_over: &dyn Fn() -> bool) -> Result<Self, PostgresError> {
         loop {
-            match hold.wait(SERVER_POLL) {
+            match self.wait(SERVER_POLL) {
                 HoldStatus::Pending if is_over() => return Err(PostgresError::Ended),
                 HoldStatus::Pending => {}
-                HoldStatus::Granted => return Ok(Some(hold)),
-                HoldStatus::Lost => return Err(failed(io::Error::other("its writer was lost"))),
+                HoldStatus::Granted => return Ok(self),
+                HoldStatus::Lost => {
+                    return Err(doing(RESUMING)(io::Error::other("its writer was lost")));
+                }
             }
         }
     }
