@@ -15,7 +15,7 @@ use quorate_runtime::tls::{AUTHORITY_FILE, FOLDER};
 use quorate_spec::cluster::{Absent, Moved};
 use quorate_spec::compute::Optional;
 use quorate_spec::database_settings::{
-    DatabaseSettings, parse_backtrack_window, parse_direct, parse_memory, parse_pause_after,
+    parse_backtrack_window, parse_direct, parse_memory, parse_pause_after,
 };
 use quorate_spec::exit::ExitReason;
 use quorate_spec::listen::{parse_address, parse_ip};
@@ -371,10 +371,10 @@ fn print_startup(
             let add = format!("quorate region add NAME {} --dir PRIMARY", directory.display());
             writeln!(out, "            empty until you run `{add}` in the primary region")?;
         }
-        if let Ok(Some(idle)) = DatabaseSettings::active(directory).map(|it| it.pause_after) {
+        if let Ok(Some(idle)) = dir.settings().map(|it| it.pause_after) {
             writeln!(out, "            pauses after {idle} without a connection")?;
         }
-        if let Some(ReplicaSet { address, names }) = ReplicaSet::load(directory) {
+        if let Some(ReplicaSet { address, names }) = ReplicaSet::of(file) {
             writeln!(out, "Read-only:  {address} (read replicas: {})", names.len())?;
             if let Some(ip) = options.remote {
                 let [writes, reads] = [primary, address].map(|it| SocketAddr::new(ip, it.port()));
@@ -392,8 +392,7 @@ fn print_startup(
             }
         }
     }
-    if let Some(policy) = archive::policy(directory).ok().flatten().filter(|it| it.budget.is_none())
-    {
+    if let Some(policy) = archive::policy(dir).ok().flatten().filter(|it| it.budget.is_none()) {
         let encryption =
             if policy.settings.key_file.is_some() { "encrypted" } else { "not encrypted" };
         let url = &policy.settings.url;

@@ -30,8 +30,7 @@ fn the_primary_avoids_a_missing_time_zone_and_leaves_an_emptied_directory() {
     wait_long_until("the service has exited", || service.exit_status().is_some());
     assert!(!service.exit_status().unwrap().success());
     assert_ne!(deployment.primary(), primary);
-    deployment.machines[primary]
-        .run("mv /var/lib/cluster.toml /var/lib/quorate; rm -f /var/lib/quorate/writers.toml");
+    deployment.machines[primary].run("mv /var/lib/cluster.toml /var/lib/quorate");
     deployment.restart_service(primary);
     deployment.wait_until_healthy();
     assert_eq!(deployment.client().query("show timezone"), "Europe/Berlin");

@@ -198,7 +198,7 @@ fn the_scenarios_pass_on_one_machine() {
 }
 
 fn a_damaged_state_file_is_named(machine: &Machine) {
-    let needed = "cluster.toml database.toml readers.txt postgres.password format.json clone.json \
+    let needed = "cluster.toml database.toml postgres.password format.json clone.json \
                   restore.toml regions.toml founding.toml superseding.toml writer/wal-high-water";
     // The cluster starts without these, after a warning.
     let optional = "operations.json usage.json moments.txt";
@@ -216,9 +216,9 @@ fn a_damaged_state_file_is_named(machine: &Machine) {
         needed.split(' ').for_each(|file| assert!(start(file).ends_with("\n1"), "{file}"));
         assert!(start(optional).ends_with("\n0"));
     }
-    machine.run(&format!("sed -i s/1/2/ {DATA}/format.json"));
+    machine.run(&format!("sed -i s/2/3/ {DATA}/format.json"));
     let refusal = machine.run(&format!("! quorate up --dir {DATA} 2>&1"));
-    assert!(refusal.contains("format.json: it has format 2"), "{refusal}");
+    assert!(refusal.contains("format.json: it has format 3"), "{refusal}");
 }
 
 #[test]

@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use quorate_postgres::restore_points::now;
 use quorate_spec::locate::ClusterDir;
-use quorate_spec::replicas::ReplicaSet;
 use quorate_status::http::{
     MachineProbes, MachineSummary, MachineView, StatusToken, TOKEN_FILE, serve_supervised,
 };
@@ -178,9 +177,9 @@ fn a_browser_renders_the_console_with_names_as_text() {
     }
     (file.nodes[3].name, file.nodes[3].zone) = (hostile("node"), Some(hostile("zone")));
     (file.writer.name, file.postgres) = (hostile("writer"), Some(free_port()));
+    (file.read_only, file.replicas) = (Some(free_port()), vec![hostile("replica")]);
     file.save(&copy).unwrap();
     symlink(up.directory.join("certificates"), copy.join("certificates")).unwrap();
-    ReplicaSet { address: free_port(), names: vec![hostile("replica")] }.save(&copy).unwrap();
     wait_until("all nodes are up", || {
         console(&page)["status"]["nodes"].as_array().unwrap().iter().all(|it| it["up"] == true)
     });

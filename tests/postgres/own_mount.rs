@@ -107,17 +107,16 @@ fn kill_writer_on_its_own_mount(name: &str, is_supervised: bool) {
     let supervisor = Some(up.process.0.id());
     let others = file.nodes.iter().map(|node| node.pid).chain([supervisor]);
     others.clone().for_each(|pid| signal("-STOP", pid));
-    // The writer polls its settings.
-    let [settings, saved] = ["database.active.toml", "saved"].map(|name| home.join(name));
-    fs::rename(&settings, &saved).unwrap();
-    std::os::unix::fs::symlink(uncached, &settings).unwrap();
+    // The writer polls its certificate.
+    let certificate = home.join("certificates/postgres.pem");
+    std::os::unix::fs::symlink(uncached, &certificate).unwrap();
     let is_waiting = || {
         let threads = fs::read_dir(format!("/proc/{}/task", file.writer.pid.unwrap())).unwrap();
         let mut calls = threads.flatten().flat_map(|it| fs::read(it.path().join("wchan")));
         calls.any(|call| call.starts_with(b"request"))
     };
     wait_until("it waits for its mount", || (0..1000).all(|_| is_waiting()));
-    fs::rename(saved, settings).unwrap();
+    fs::remove_file(certificate).unwrap();
     let writer = file.writer.pid.unwrap().to_string();
     if is_supervised {
         let killed =

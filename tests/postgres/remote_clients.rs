@@ -3,11 +3,12 @@
 
 use std::fs;
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
 use quorate_postgres::{Programs, temporary};
+use quorate_volume::cluster_file::ClusterFile;
 use quorate_volume::config_file::{MountFile, WriterFile};
 
 use crate::support::cluster::Up;
@@ -75,8 +76,7 @@ fn remote_clients_use_tls() {
     let word = "0123456789abcdef".repeat(1 << 20);
     let copy = format!("copy words from stdin;\n{word}\n\\.\nselect word from words");
     assert!(answer(port, "require", &copy) == word, "other words came back");
-    let list = fs::read_to_string(home.join("readers.txt")).unwrap();
-    let reads: SocketAddr = list.lines().next().unwrap().parse().unwrap();
+    let reads = ClusterFile::load(&home).unwrap().unwrap().read_only.unwrap();
     let printed = answer(reads.port(), "verify-full", "select length(word) from words");
     assert_eq!(printed, word.len().to_string());
 
@@ -252,8 +252,7 @@ fn channel_binding_follows_password_changes(endpoints: &Endpoints) {
     endpoints.query(&format!("create role \"{name}\" login password 'one'"));
     endpoints.assert_prints(&format!("user={name} password=one"), "admitted");
 
-    let list = fs::read_to_string(endpoints.up.directory.join("readers.txt")).unwrap();
-    let port = list.lines().next().unwrap().parse::<SocketAddr>().unwrap().port();
+    let port = endpoints.up.file().read_only.unwrap().port();
     let replica = format!("port={port} user=app password=three");
     wait_until("a replica answers", || {
         endpoints.run(&replica, "select pg_is_in_recovery()") == "t"

@@ -55,7 +55,7 @@ impl PgClone {
         let (observe, lsn) = (self.copy.observer(CopyKind::Clone, clock), source.lsn);
         let group_pages = match (cluster, &source.archive) {
             (Cluster::Local(dir), None) => {
-                let archive = archive::policy(&dir.directory)?.map(|policy| policy.settings);
+                let archive = archive::policy(&dir)?.map(|policy| policy.settings);
                 clone::create(&dir.directory, archive.as_ref(), &into, lsn, observe).map(Some)
             }
             (Cluster::Machines(config), None) => {

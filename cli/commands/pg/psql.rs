@@ -9,7 +9,6 @@ use quorate_postgres::{USER, psql};
 use quorate_proxy::owner;
 use quorate_spec::database::{self, PASSWORD_FILE};
 use quorate_spec::locate::ClusterDir;
-use quorate_spec::replicas::ReplicaSet;
 use quorate_spec::reports::Reports;
 use quorate_spec::{Result, bail};
 use serde_json::json;
@@ -60,8 +59,7 @@ impl Psql {
                 notice("psql waits for a primary; press Ctrl-C to cancel");
             }
         }
-        let replicas = ReplicaSet::load(&dir.directory).filter(|_| self.read_only);
-        let address = replicas.map_or(address, |replicas| replicas.address);
+        let address = file.read_only.filter(|_| self.read_only).unwrap_or(address);
         let password = database::password(&dir.directory)?;
         let (ip, port) = (address.ip().to_string(), address.port());
         let host = owner::host(port, &dir.directory.join(PASSWORD_FILE)).unwrap_or(&ip);

@@ -1,6 +1,5 @@
 //! Quorate's caches of a server's files, as its scaler resizes them.
 
-use std::path::Path;
 use std::sync::{Arc, Weak};
 
 use quorate_fs::files::Files;
@@ -9,7 +8,8 @@ use quorate_fs::mirror::Mirror;
 use quorate_fs::pages::Pages;
 use quorate_postgres::instance::{Caches, Scaling};
 use quorate_postgres::memory::cache_mib_for;
-use quorate_spec::database_settings::ComputeWatch;
+use quorate_spec::instance::InstanceSpec;
+use quorate_spec::reports::SupervisorLink;
 
 /// The caches of one mount.
 #[derive(Debug)]
@@ -37,11 +37,20 @@ impl<P: Pages> MountCaches<P> {
         }
     }
 
-    /// Returns the scaling of a `replica`, or of the primary, by the settings in `directory`.
-    pub(crate) fn scaling(&self, directory: &Path, replica: Option<&str>) -> Scaling {
-        let (mut watch, replica) = (ComputeWatch::new(directory), replica.map(str::to_string));
+    /// Returns the scaling of a `replica`, or of the primary. It follows the specs that arrive at
+    /// `link`, and otherwise keeps to `spec`.
+    pub(crate) fn scaling(
+        &self,
+        link: &SupervisorLink,
+        spec: &Arc<InstanceSpec>,
+        replica: Option<&str>,
+    ) -> Scaling {
+        let (link, spec, replica) = (link.clone(), Arc::clone(spec), replica.map(str::to_string));
+        let size = move || {
+            link.spec().as_ref().unwrap_or(&spec).settings.compute.size_of(replica.as_deref())
+        };
         Scaling {
-            size: Box::new(move || watch.get().size_of(replica.as_deref())),
+            size: Box::new(size),
             caches: Box::new(Self { files: self.files.clone(), ..*self }),
         }
     }

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use quorate_postgres::handoff::ClientAccess;
 use quorate_postgres::watchdog::Watchdog;
 use quorate_postgres::{Reporter, direct};
-use quorate_spec::database_settings::{DatabaseSettings, RuleChanges};
+use quorate_spec::database_settings::RuleChanges;
+use quorate_spec::instance::InstanceSpec;
 use quorate_spec::{Result, clients};
 use quorate_wire::config::VolumeId;
 
@@ -15,7 +16,8 @@ use crate::priority;
 
 /// A server that is about to start.
 pub(crate) struct ServerSite<'a> {
-    /// The directory with `database.toml`.
+    pub(crate) spec: &'a InstanceSpec,
+    /// The directory with `database.toml`, for its address rules.
     pub(crate) settings: &'a Path,
     /// The directory with the CA, or with a certificate for PostgreSQL.
     pub(crate) certificates: &'a Path,
@@ -35,14 +37,13 @@ impl ServerSite<'_> {
         &self,
         confirm: impl Fn() -> bool + Send + 'static,
     ) -> Result<ClientAccess> {
-        let certificate =
-            clients::certificate(self.settings, self.certificates, self.volume, false)?;
+        let certificate = clients::certificate(self.spec, self.certificates, self.volume, false)?;
         let direct = self.direct_address(confirm);
         direct::report(self.reporter, direct.as_ref().err().map(ToString::to_string).as_deref());
         Ok(ClientAccess {
             certificate: Arc::new(certificate),
             direct: direct.ok().flatten(),
-            remote: clients::remote_limits(self.settings, self.own_listener),
+            remote: clients::remote_limits(self.spec, self.settings, self.own_listener),
         })
     }
 
@@ -50,7 +51,7 @@ impl ServerSite<'_> {
         &self,
         confirm: impl Fn() -> bool + Send + 'static,
     ) -> Result<Option<SocketAddr>> {
-        let first = DatabaseSettings::active(self.settings)?.direct;
+        let first = self.spec.checked_settings()?.direct;
         let Some((first, offset)) = first.zip(self.offset) else { return Ok(None) };
         let address = quorate_spec::direct::address(first, offset)?;
         let watchdog = self.watchdog.ok_or("the server has no watchdog to enforce its lease")?;

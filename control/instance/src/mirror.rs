@@ -21,7 +21,6 @@ use quorate_postgres::working_set;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::tls::Access;
 use quorate_spec::fault::Fault;
-use quorate_spec::locate::ClusterDir;
 use quorate_volume::changes::VolumeLog;
 use quorate_volume::client::Client;
 use quorate_volume::cluster_file::ClusterFile;
@@ -109,10 +108,9 @@ pub fn watch_disk(cluster: &Path) -> Arc<()> {
     running
 }
 
-/// Keeps the mirror in the directory of a machine warm, until the result is dropped. The writers
-/// of a local cluster share one mirror, which is warm anyway.
+/// Keeps the mirror in the directory of a machine warm, until the result is dropped.
 pub(crate) fn keep_warm(cluster: PathBuf) -> Option<Arc<()>> {
-    let running = ClusterDir::new(&cluster).is_machine().then(Arc::default)?;
+    let running = Arc::default();
     let is_running = Arc::downgrade(&running);
     let run = move || {
         priority::lower();

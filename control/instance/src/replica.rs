@@ -19,6 +19,7 @@ use quorate_fs::mounting::{MountOptions, Mounting};
 use quorate_fs::overlay::{Overlay, Snapshot};
 use quorate_fs::pinned::Pinned;
 use quorate_fs::source::Source;
+use quorate_postgres::memory::MemoryShare;
 use quorate_postgres::pause::Hold;
 use quorate_postgres::replica::{self, ReadReplica, ReplicaOptions, Waiting};
 use quorate_postgres::wal_relay::RelayGroup;
@@ -27,12 +28,11 @@ use quorate_regions::stored_role;
 use quorate_runtime::clock::Clock;
 use quorate_runtime::tls::FOLDER;
 use quorate_spec::database::{self, PASSWORD_FILE};
-use quorate_spec::database_settings::memory_share;
 use quorate_spec::direct::replica_offsets;
 use quorate_spec::locate::ClusterDir;
 use quorate_spec::poll::POLL_INTERVAL;
 use quorate_spec::regions::region_of;
-use quorate_spec::replicas::{self, MOUNT_POINT, ReplicaSet};
+use quorate_spec::replicas::{MOUNT_POINT, ReplicaSet};
 use quorate_spec::{Result, bail, fault};
 
 use self::reports::SlotReports;
@@ -97,6 +97,9 @@ impl ReplicaProcess<'_> {
         }
         let programs = Programs::find()?;
         let reports = &SlotReports::connect(&self.dir.running()?, self.name)?;
+        if reports.link.await_spec(|| !stop.is_over()).is_none() {
+            return Ok(());
+        }
         let slots = Mutex::new(Slots::new(self.dir.directory.clone()));
         let publisher = Publisher::new(self.dir.directory.join(self.name));
         thread::scope(|scope| {
@@ -104,14 +107,14 @@ impl ReplicaProcess<'_> {
             // A start can wait for hours, and the running servers need supervision meanwhile.
             scope.spawn(|| {
                 while !stop.is_over() {
-                    slots.lock().poll(&programs, self.limits, self.is_draining());
+                    slots.lock().poll(&programs, self.limits, reports.is_draining());
                     thread::sleep(POLL_INTERVAL);
                 }
             });
             let mut logged = None;
             // A server exits with the thread that started it, so this one starts them all.
             while !stop.is_over() {
-                let is_draining = self.is_draining();
+                let is_draining = reports.is_draining();
                 if is_draining && slots.lock().is_empty() {
                     // This shows the autoscaler that the replica can be removed.
                     reports.clean_up();
@@ -126,7 +129,7 @@ impl ReplicaProcess<'_> {
                         logged = None;
                         reports.clear_problems();
                     }
-                    Err(_) if stop.is_over() || self.is_draining() => {}
+                    Err(_) if stop.is_over() || reports.is_draining() => {}
                     Err(error) => {
                         let problem = Some(error.to_string());
                         if problem != logged {
@@ -142,10 +145,6 @@ impl ReplicaProcess<'_> {
         drop(slots);
         reports.clean_up();
         Ok(())
-    }
-
-    fn is_draining(&self) -> bool {
-        replicas::is_draining(&self.dir.directory, self.name)
     }
 
     /// Starts a server in `slot`, and moves new connections to it.
@@ -197,7 +196,7 @@ impl ReplicaProcess<'_> {
             }
             match open.filter(|_| refusal.is_none()) {
                 Some(leader) => break leader,
-                None if stop.is_over() || self.is_draining() => {
+                None if stop.is_over() || reports.is_draining() => {
                     return Err(PostgresError::Ended.into());
                 }
                 None => thread::sleep(POLL_INTERVAL),
@@ -224,7 +223,8 @@ impl ReplicaProcess<'_> {
             bail!(Unavailable, "this region is catching up with the primary region");
         }
         fs::create_dir_all(&home)?;
-        let memory = memory_share(&directory, file.volume());
+        let spec = link.spec().ok_or("the supervisor has sent no settings")?;
+        let memory = MemoryShare::take(spec.settings.memory, file.volume());
         let options = MountOptions {
             volume: file.volume(),
             at: slot.join(MOUNT_POINT),
@@ -266,6 +266,7 @@ impl ReplicaProcess<'_> {
         let watchdog = mount::start_watchdog(&mounting, places.sockets(), &writers);
         let offset = replica_offsets(self.name).and_then(|offsets| offsets.get(index).copied());
         let site = ServerSite {
+            spec: &spec,
             settings: &directory,
             certificates: &directory.join(FOLDER),
             volume: file.volume(),
@@ -276,9 +277,9 @@ impl ReplicaProcess<'_> {
         };
         // A replica serves without a writer. Its lease shows that this process is running.
         let access = site.set_up(|| true)?;
-        let set = ReplicaSet::load(&directory)
+        let set = ReplicaSet::of(&file)
             .ok_or_else(|| fault!(Refused, "the cluster has no read-only endpoint"))?;
-        let mut scaling = MountCaches::new(files, |_, _| ()).scaling(&directory, Some(self.name));
+        let mut scaling = MountCaches::new(files, |_, _| ()).scaling(link, &spec, Some(self.name));
         let is_remote = matches!(role, Some(Role::Secondary { .. }));
         // It must not acknowledge commits for a replica of the primary's region.
         let standby_name = format!("{}{}", self.name, if is_remote { ".remote" } else { "" });
@@ -292,7 +293,7 @@ impl ReplicaProcess<'_> {
             ReadReplica::launch(programs, &places, files, leader.clone(), &replica, &is_over)
                 .map_err(|error| relay.refusal().unwrap_or_else(|| error.to_string()))?;
         follower.scale(scaling);
-        let link = PrimaryLink { relay, supervisor: link.clone(), lineage, is_remote };
+        let link = PrimaryLink { relay, supervisor: link.clone(), writers, lineage, is_remote };
         let server = ReplicaServer::new(
             follower,
             watchdog,

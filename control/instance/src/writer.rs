@@ -1,6 +1,7 @@
 //! The writer process: it serves a volume and, if configured, mounts it and runs the PostgreSQL
 //! primary.
 
+use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -10,13 +11,14 @@ use quorate_runtime::env::Environment;
 use quorate_runtime::env::real::RealEnvironment;
 use quorate_runtime::hosts;
 use quorate_runtime::tls::FOLDER;
-use quorate_spec::database_settings::RuleChanges;
+use quorate_spec::database_settings::{self, RuleChanges};
 use quorate_spec::reports::SupervisorLink;
 use quorate_spec::{Result, bail};
-use quorate_volume::cluster_file::ClusterFile;
+use quorate_volume::cluster_file;
 use quorate_volume::config_file::{MountFile, WriterFile};
 use quorate_volume::volume::{Opened, VolumeConfig, VolumeError};
 use quorate_volume::writer::{WriterError, WriterProcess};
+use quorate_wire::config::VolumeId;
 
 use crate::rules::with_rules;
 use crate::{priority, signals, warn_if_plain};
@@ -86,26 +88,28 @@ pub fn run(options: &WriterOptions) -> Result<()> {
     let Some(mount) = mount else {
         return with_rules!(options.mutant, serve(config, listen, options));
     };
-    let link = connect(options, &mount)?;
+    let link = connect(options, &mount, config.volume)?;
     let reporter = link.writer(&mount.at);
     if let Some(address) = options.postgres {
         let access = options.rules.clone().watch(&options.home().join(".."))?;
-        remote::serve_while_primary(address, reporter.clone(), options.certificates()?, access)
-            .map_err(|error| error.to_string())?;
+        remote::serve_while_primary(address, reporter.clone(), options.certificates()?, access)?;
     }
     mounted::serve(config, listen, &mount, options, &link, &reporter)
 }
 
-/// Connects to the supervisor, if the `mount` is that of a cluster's writer.
-fn connect(options: &WriterOptions, mount: &MountFile) -> Result<SupervisorLink> {
-    let file = ClusterFile::load(&options.home().join(".."))?;
+/// Connects to the supervisor, if the `mount` of `volume` is among those of a cluster. A writer
+/// with settings of its own belongs to none.
+fn connect(
+    options: &WriterOptions,
+    mount: &MountFile,
+    volume: VolumeId,
+) -> io::Result<SupervisorLink> {
+    let is_separate = !mount.postgres || options.home().join(database_settings::FILE).exists();
     let name = mount.at.parent().and_then(Path::file_name).and_then(|name| name.to_str());
-    let own =
-        file.zip(name).filter(|(file, name)| mount.postgres && file.files_of(name) == mount.at);
-    Ok(own.map_or_else(
-        || Ok(SupervisorLink::detached()),
-        |(file, name)| SupervisorLink::connect(&file.mounts(), name),
-    )?)
+    match name.filter(|name| !is_separate && cluster_file::files(volume, name) == mount.at) {
+        Some(name) => SupervisorLink::connect(&cluster_file::mounts(volume), name),
+        None => Ok(SupervisorLink::detached()),
+    }
 }
 
 /// Serves a volume without mounting it.

@@ -282,7 +282,7 @@ fn prepare(
         let known = writable.as_ref().ok().and_then(|()| Backtracks::of(file).ok());
         known.unwrap_or_default().check_kept(lsn)
     };
-    let found = target::find(&request.target, file, &dir.directory, &is_usable)?;
+    let found = target::find(&request.target, file, dir, &is_usable)?;
     let lsn = found.lsn();
     check_clones(dir, file, leases, lsn)?;
     writable.as_ref().map_err(|text| fault!(Unavailable, "{text}"))?;

@@ -40,10 +40,7 @@ pub fn issue(
     let roles = if roles.is_empty() && postgres_names.is_empty() { &all[..] } else { roles };
     let mut files = tls::issue(folder, volume, roles, valid_for)?;
     if !postgres_names.is_empty() {
-        files.push(
-            quorate_proxy::certificate::issue(folder, postgres_names, valid_for)
-                .map_err(|error| error.to_string())?,
-        );
+        files.push(quorate_proxy::certificate::issue(folder, postgres_names, valid_for)?);
     }
     Ok(files)
 }

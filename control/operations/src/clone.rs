@@ -72,8 +72,7 @@ pub fn prepare(
     // The writer may have stopped serving a point that the nodes have not discarded yet.
     let is_served =
         |lsn| target::pin(&file, lsn).and_then(|_| target::Backtracks::of(&file)?.check_kept(lsn));
-    let found =
-        target.map(|it| target::find(it, &file, &source.directory, &is_served)).transpose()?;
+    let found = target.map(|it| target::find(it, &file, source, &is_served)).transpose()?;
     let (mut lsn, mut archive) = (None, None);
     if let Some(found) = found {
         let point;
@@ -96,7 +95,7 @@ pub fn prepare(
         }
         database::prepare_copy(source, &primary, &|| false)?;
         // Only a restore point of the archive can become the clone's snapshot.
-        if archive::policy(&source.directory)?.is_some() {
+        if archive::policy(source)?.is_some() {
             let clock = Clock::start();
             let is_late = || clock.now() > Timestamp::new(ARCHIVE_TIMEOUT);
             lsn = crate::backup::catch_up(source, &file, &is_late, notify).ok();

@@ -6,7 +6,6 @@ use std::time::Duration;
 use quorate_postgres::pause::Hold;
 use quorate_postgres::replica::Waiting;
 use quorate_runtime::clock::{Clock, Timestamp};
-use quorate_spec::database_settings::ComputeWatch;
 use quorate_spec::fault::Fault;
 use quorate_spec::locate::ClusterDir;
 use quorate_spec::poll::Notify;
@@ -25,7 +24,7 @@ const NOTICE_DELAY: Duration = Duration::from_secs(1);
 /// Returns the cluster file and the configured replicas of a running cluster.
 pub fn configured(dir: &ClusterDir) -> Result<(ClusterFile, ReplicaSet)> {
     let (file, _) = database::running(dir)?;
-    let replicas = ReplicaSet::load(&dir.directory).ok_or_else(|| {
+    let replicas = ReplicaSet::of(&file).ok_or_else(|| {
         let up = dir.command("up");
         fault!(Refused, "this cluster has no read-only endpoint"; "restart it with `{up}`")
     })?;
@@ -34,12 +33,12 @@ pub fn configured(dir: &ClusterDir) -> Result<(ClusterFile, ReplicaSet)> {
 
 /// Fails during an import, or if the autoscaler would remove a further replica at once.
 pub fn check_room(dir: &ClusterDir) -> Result<()> {
-    let (directory, (_, set)) = (&dir.directory, configured(dir)?);
+    let (file, _) = configured(dir)?;
     if dir.reports().is_importing() {
         bail!(Conflict, "cannot add a replica during an import"; "finish or cancel it");
     }
-    let count = set.names.iter().filter(|name| !replicas::is_draining(directory, name)).count();
-    match ComputeWatch::new(directory).get().replica_count.0 {
+    let count = replicas::serving(&file).len();
+    match dir.settings()?.compute.replica_count.0 {
         Some(range) if count >= range.max => {
             bail!(Refused, "cannot add a replica: the cluster has {count}, and its replica count \
                 is set to {range}";

@@ -120,12 +120,12 @@ pub fn describe(dir: &ClusterDir, name: String, port: Option<u16>) -> Result<Reg
     let earlier = list.regions.iter().find(|region| region.volume == file.volume);
     let port = match port.or(earlier.map(|_| list.port)) {
         Some(port) => port,
-        None if dir.is_machine() => MACHINE_PORT,
+        None if file.machines.is_some() => MACHINE_PORT,
         None => free_ports()?,
     };
     let addresses = match earlier.filter(|_| port == list.port) {
         Some(earlier) => earlier.addresses.clone(),
-        None => addresses(dir, &file, port)?,
+        None => addresses(&file, port)?,
     };
     let region = RegionMember {
         name: earlier.map_or(name, |earlier| earlier.name.clone()),
@@ -143,8 +143,8 @@ pub fn describe(dir: &ClusterDir, name: String, port: Option<u16>) -> Result<Reg
 }
 
 /// Returns where the writers of the cluster accept other regions, given its `port`.
-fn addresses(dir: &ClusterDir, file: &ClusterFile, port: u16) -> Result<Vec<String>> {
-    let writers: Vec<_> = if dir.is_machine() {
+fn addresses(file: &ClusterFile, port: u16) -> Result<Vec<String>> {
+    let writers: Vec<_> = if file.machines.is_some() {
         file.all_writers().into_iter().map(|it| (it.name, it.address.ip())).collect()
     } else {
         // A later start may have a standby, even if this one has none.

@@ -9,7 +9,6 @@ use quorate_spec::database_settings::DatabaseSettings;
 use quorate_spec::fault::Fault;
 use quorate_spec::locate::ClusterDir;
 use quorate_spec::poll::poll_until;
-use quorate_spec::replicas::ReplicaSet;
 use quorate_spec::{Result, bail, database, fault};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -66,16 +65,13 @@ pub struct Resized {
     pub primary: Option<InstanceStatus>,
 }
 
-/// Validates and stores the settings of a local cluster. The edits of its file that wait for a
+/// Validates and saves the settings of a local cluster. The edits of its file that wait for a
 /// restart are kept, unless `request` replaces them.
 pub fn store(dir: &ClusterDir, request: &ResizeRequest, compute: &ComputeSettings) -> Result<()> {
     compute.check_locally().map_err(|text| fault!(Invalid, "{text}"))?;
-    let directory = &dir.directory;
-    let (saved, active) =
-        (DatabaseSettings::load(directory)?, DatabaseSettings::active(directory)?);
-    DatabaseSettings { compute: request.changes()?.apply_to(&saved.compute), ..saved }
-        .save(directory)?;
-    Ok(DatabaseSettings { compute: compute.clone(), ..active }.activate(directory)?)
+    let saved = DatabaseSettings::load(&dir.directory)?;
+    let compute = request.changes()?.apply_to(&saved.compute);
+    Ok(DatabaseSettings { compute, ..saved }.save(&dir.directory)?)
 }
 
 /// Changes the settings with `store`, and waits for the primary to apply them. Calls `switch` if
@@ -87,12 +83,11 @@ pub fn run(
     switch: &dyn Fn() -> Result<Switchover>,
 ) -> Result<Resized> {
     let (file, _) = database::running(dir)?;
-    let names = ReplicaSet::load(&dir.directory).map_or_else(Vec::new, |it| it.names);
     let mut sized = request.replica_sizes.iter().filter(|(_, size)| size.0.is_some());
-    if let Some((name, _)) = sized.find(|(name, _)| !names.contains(name)) {
+    if let Some((name, _)) = sized.find(|(name, _)| !file.replicas.contains(name)) {
         return Err(readers::unknown(dir, name));
     }
-    let compute = request.changes()?.apply_to(&DatabaseSettings::active(&dir.directory)?.compute);
+    let compute = request.changes()?.apply_to(&dir.settings()?.compute);
     store(&compute).map_err(|error| error.context("cannot resize"))?;
     // A primary that is down or paused gets the size when it starts.
     let applied = || {

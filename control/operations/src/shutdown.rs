@@ -12,12 +12,11 @@ use quorate_runtime::stall::StallTimer;
 use quorate_spec::archive::RESTORE_FILE;
 use quorate_spec::clones::{self, IncompleteClone};
 use quorate_spec::cluster::{self, Stopped};
-use quorate_spec::database_settings::DatabaseSettings;
 use quorate_spec::fault::Fault;
 use quorate_spec::locate::ClusterDir;
 use quorate_spec::poll::{IDLE_INTERVAL, Notify, notify_if_slow, poll_until};
 use quorate_spec::reports::CopyReport;
-use quorate_spec::{Result, bail, fault, process_work, waiting};
+use quorate_spec::{Result, bail, fault, process_work, started_backup, waiting};
 use quorate_volume::cluster_file::ClusterFile;
 use rustix::process::{Pid, test_kill_process};
 use serde::Serialize;
@@ -65,7 +64,7 @@ pub fn stop(directory: &Path, now: bool, notify: Notify<'_>) -> Result<StoppedCl
         notify(&format!("unmounting {} first: programs that use it will get errors", at.display()));
     }
     let mut shutdown =
-        file.as_ref().map(|it| ShutdownWatch::new(it, directory, dir.reports().state()));
+        file.as_ref().map(|it| ShutdownWatch::new(it, directory, dir.reports().own_state(it)));
     shutdown.iter().for_each(|watch| watch.set_brief(now));
     let request = |pid| Ok(request_stop(dir, pid, notify)?.then_some(pid));
     let requested: Result<_> = supervisor.map_or(Ok(None), request);
@@ -108,7 +107,12 @@ pub fn stop(directory: &Path, now: bool, notify: Notify<'_>) -> Result<StoppedCl
         clones = clones::incomplete(&file, directory);
         poll_until(CLEANUP_TIMEOUT, || !file.mounts().exists());
         shutdown.as_ref().map_or(Ok(()), ShutdownWatch::verdict)?;
-        shutdown.as_ref().map_or(Ok(()), |watch| check_backup(watch, directory, now))?;
+        // The primary of another machine continues the backup.
+        let check = |watch: &ShutdownWatch| match file.machines {
+            Some(_) => Ok(watch.check_archived()?),
+            None => check_backup(watch, directory, now),
+        };
+        shutdown.as_ref().map_or(Ok(()), check)?;
     }
     Ok(StoppedCluster { was_running: pid.is_some(), pid, clones })
 }
@@ -117,7 +121,7 @@ pub fn stop(directory: &Path, now: bool, notify: Notify<'_>) -> Result<StoppedCl
 /// failover, no writer uploads the last ones.
 pub fn check_backup(watch: &ShutdownWatch, directory: &Path, is_brief: bool) -> Result<()> {
     let dir = ClusterDir::new(directory);
-    let has_backup = !dir.is_machine() && DatabaseSettings::active_backup(directory).is_some();
+    let has_backup = started_backup::load(directory).is_some();
     if has_backup && !is_brief && !watch.was_final() {
         bail!(Failed, "the database has stopped and its data is kept, but no primary has confirmed \
             that the backup has every commit"; "run `{}`, and stop it again", dir.command("up"));
@@ -143,7 +147,8 @@ fn request_stop(dir: &ClusterDir, pid: i32, notify: Notify<'_>) -> Result<bool> 
         session.start(&id, &OperationRequest::Stop {})?;
         session.follow::<()>(&id, &|_| ())
     };
-    let session = (!dir.is_machine()).then(|| Session::with_supervisor(dir)).flatten();
+    let is_alone = dir.running().is_ok_and(|file| file.machines.is_none());
+    let session = is_alone.then(|| Session::with_supervisor(dir)).flatten();
     // The supervisor may exit before it has answered.
     if session.is_some_and(|session| stop(session).is_ok()) || dir.is_stopped() {
         return Ok(true);

@@ -80,7 +80,7 @@ pub fn run(
     let standby = file.writers().find(|writer| writer.name != from);
     let _notice = standby.map(|it| SwitchoverNotice::post(&dir.directory.join(&it.name), epoch));
     let clock = Clock::start();
-    let mut shutdown = ShutdownWatch::new(&file, &dir.directory, dir.reports().state());
+    let mut shutdown = ShutdownWatch::new(&file, &dir.directory, dir.reports().own_state(&file));
     stop_writer(&from).map_err(|error| error.context(format!("cannot stop {from}")))?;
     notify_if_slow(notify, "waiting for PostgreSQL to shut down", || {
         while !shutdown.is_finished()

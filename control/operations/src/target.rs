@@ -10,6 +10,7 @@ use quorate_instance::archived_point::{ago, past, too_old};
 use quorate_postgres::restore_points::{DiscardedRange, RestorePoints};
 use quorate_postgres::{Ambiguity, ambiguity, point_covers, wal_search};
 use quorate_spec::fault::{Condition, Fault};
+use quorate_spec::locate::ClusterDir;
 use quorate_spec::poll::poll_until;
 use quorate_spec::restore::{RESTORE_POINTS_FILE, RestorePoint, RestoreTarget, WallTime};
 use quorate_spec::{Result, archive, bail, fault};
@@ -53,7 +54,7 @@ impl Found {
 pub(crate) fn find(
     target: &RestoreTarget,
     file: &ClusterFile,
-    directory: &Path,
+    dir: &ClusterDir,
     is_usable: &dyn Fn(Lsn) -> Result<()>,
 ) -> Result<Found> {
     if let RestoreTarget::Time(WallTime(time)) = target {
@@ -67,7 +68,7 @@ pub(crate) fn find(
     let time = time_of(target);
     let fixed = time.map(|time| RestoreTarget::Time(WallTime(time)));
     let target = fixed.as_ref().unwrap_or(target);
-    let window = Window::of(file, directory);
+    let window = Window::of(file, &dir.directory);
     // The archive has the times of the same clocks.
     time.map(|time| window.check_unambiguous(time)).transpose()?;
     if let (RestoreTarget::Lsn(lsn), Some(end)) = (target, window.end)
@@ -80,7 +81,7 @@ pub(crate) fn find(
     let on_nodes = window.find(target).and_then(|lsn| is_usable(lsn).map(|()| lsn));
     // The nodes may discard an older point at any moment.
     let is_kept = on_nodes.as_ref().is_ok_and(|lsn| *lsn >= window.start());
-    let policy = if is_kept { None } else { archive::policy(directory)? };
+    let policy = if is_kept { None } else { archive::policy(dir)? };
     let Some(policy) = policy else { return on_nodes.map(Found::OnNodes) };
     let archived = ArchivedPoint::find(&policy.settings, Some(target));
     let (on_nodes, error) = match (on_nodes, archived) {

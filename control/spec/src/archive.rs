@@ -2,15 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use quorate_backup::HISTORY_SOCKET;
 use quorate_backup::markers::SnapshotName;
-use quorate_backup::settings::{ArchivePolicy, BackupSettings, Location, RETENTION};
+use quorate_backup::settings::{ArchivePolicy, BackupSettings};
 use quorate_backup::units::Period;
 use quorate_runtime::config_file;
-use quorate_volume::cluster_file::ClusterFile;
 use serde::{Deserialize, Serialize};
 
-use crate::database_settings::DatabaseSettings;
 use crate::locate::ClusterDir;
 use crate::restore::RestoreTarget;
 use crate::{Result, fault};
@@ -24,33 +21,14 @@ pub const HISTORY: &str = "history";
 /// The file in a cluster directory that says what a new volume is restored from.
 pub const RESTORE_FILE: &str = "restore.toml";
 
-/// Returns what the cluster in `directory` archives: a backup if it has one, and otherwise the
-/// backtrack history. Of several machines, one keeps that, and the supervisors lead to it.
-pub fn policy(directory: &Path) -> Result<Option<ArchivePolicy>> {
-    let saved = DatabaseSettings::active(directory)?;
-    if let Some(settings) = saved.backup {
-        let retention = settings.retention.unwrap_or(RETENTION);
-        return Ok(Some(ArchivePolicy { settings, retention, budget: None }));
-    }
-    let retention = saved.backtrack_window.unwrap_or(BACKTRACK_WINDOW);
-    if !ClusterFile::path(directory).exists() || retention == Period(0) {
-        return Ok(None);
-    }
-    let path = match ClusterDir::new(directory).is_machine().then(|| ClusterFile::load(directory)) {
-        Some(file) => file?.map(|file| file.mounts()).unwrap_or_default().join(HISTORY_SOCKET),
-        None => directory.canonicalize()?.join(HISTORY),
-    };
-    let settings = BackupSettings::new(Location::Directory(path));
-    Ok(Some(ArchivePolicy {
-        settings,
-        retention,
-        budget: saved.backtrack_budget.or(Some(Default::default())),
-    }))
+/// Returns what the cluster in `dir` archives, if anything.
+pub fn policy(dir: &ClusterDir) -> Result<Option<ArchivePolicy>> {
+    dir.spec()?.archive_policy()
 }
 
 /// [`policy`], or an error if the cluster archives nothing.
 pub fn require_policy(dir: &ClusterDir) -> Result<ArchivePolicy> {
-    policy(&dir.directory)?.ok_or_else(|| {
+    policy(dir)?.ok_or_else(|| {
         let shown = dir.directory.display();
         fault!(Refused, "there is no cluster with a backup or a backtrack history in {shown}";
             "start it with `--backup`, or add `[backup]` to its quorate.toml")

@@ -1,11 +1,10 @@
 //! What a cluster's endpoints and its servers must agree on: where clients connect, and which
 //! certificate they get.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
-use std::{fs, io};
 
 use procfs::net::TcpState;
 use quorate_postgres::ServerAddress;
@@ -14,49 +13,26 @@ use quorate_postgres::pause::Hold;
 use quorate_proxy::access::{AddressRange, AddressRules};
 use quorate_proxy::certificate::{ServerCertificate, host_name};
 use quorate_runtime::clock::{Clock, Timestamp};
-use quorate_runtime::state_file;
-use quorate_runtime::tls::FOLDER;
 use quorate_volume::cluster_file::ClusterFile;
 use quorate_wire::config::VolumeId;
 
 use crate::database_settings::{DatabaseSettings, RuleChanges};
+use crate::instance::InstanceSpec;
 use crate::locate::ClusterDir;
 use crate::{Result, database};
-
-/// The file in a local cluster's directory with the address of `--listen` in this run.
-const LISTEN_FILE: &str = "endpoints.listen";
 
 /// How long the primary may take to return its rules.
 const PREVIEW_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Records where the endpoints of a starting local cluster accept `remote` clients.
-pub fn begin_run(directory: &Path, remote: Option<IpAddr>) -> io::Result<()> {
-    ServerCertificate::forget_generated(&directory.join(FOLDER));
-    let path = directory.join(LISTEN_FILE);
-    match remote {
-        Some(ip) => state_file::publish(&path, ip.to_string()),
-        None if path.exists() => fs::remove_file(path),
-        None => Ok(()),
-    }
-}
-
-fn listen_address(directory: &Path) -> Option<IpAddr> {
-    fs::read_to_string(directory.join(LISTEN_FILE)).ok()?.parse().ok()
-}
-
-fn direct_address(directory: &Path) -> Option<IpAddr> {
-    Some(DatabaseSettings::active(directory).ok()?.direct?.ip())
-}
-
-/// Returns the certificate in `folder` for the database with its settings in `directory`. If there
+/// Returns the certificate in `folder` for the servers of `spec`. If there
 /// is none, and none can be issued, it is self-signed, unless it `must_be_trusted`.
 pub fn certificate(
-    directory: &Path,
+    spec: &InstanceSpec,
     folder: &Path,
     volume: VolumeId,
     must_be_trusted: bool,
 ) -> Result<ServerCertificate> {
-    let own = [listen_address(directory), direct_address(directory)].into_iter().flatten();
+    let own = [spec.listen, spec.settings.direct.map(|direct| direct.ip())].into_iter().flatten();
     let addresses = own.chain([Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()]);
     let addresses = addresses.map(|ip| ip.to_string());
     let names = Vec::from_iter(addresses.chain(host_name()).chain(["localhost".into()]));
@@ -68,31 +44,30 @@ pub fn certificate(
         }
         result => result,
     }
-    .map_err(|error| error.to_string().into())
+    .map_err(Into::into)
 }
 
 /// Returns which other machines the endpoints of the database with its settings in `directory`
 /// admit, if any. `own_listener` has the address rules of a writer that accepts them itself.
 pub fn remote_limits(
+    spec: &InstanceSpec,
     directory: &Path,
     own_listener: Option<&RuleChanges>,
 ) -> Option<AddressLimits> {
-    let is_remote = own_listener.is_some()
-        || listen_address(directory).is_some()
-        || ClusterDir::new(directory).is_machine();
-    limits(directory, &own_listener.cloned().unwrap_or_default()).filter(|_| is_remote)
+    let is_remote = own_listener.is_some() || spec.listen.is_some() || spec.has_other_machines;
+    // An edit of the address rules applies at once.
+    let edited = DatabaseSettings::load(directory).ok();
+    let settings = edited.as_ref().or(spec.checked_settings().ok()).filter(|_| is_remote)?;
+    Some(limits(settings, &own_listener.cloned().unwrap_or_default()))
 }
 
-fn limits(directory: &Path, changes: &RuleChanges) -> Option<AddressLimits> {
-    let settings =
-        DatabaseSettings::load(directory).or_else(|_| DatabaseSettings::active(directory));
-    let AddressRules { allow, deny } = changes.apply_to(&settings.ok()?);
+fn limits(settings: &DatabaseSettings, changes: &RuleChanges) -> AddressLimits {
+    let AddressRules { allow, deny } = changes.apply_to(settings);
     let text = |ranges: Vec<AddressRange>| ranges.iter().map(ToString::to_string).collect();
-    Some(AddressLimits { allow: text(allow), deny: text(deny) })
+    AddressLimits { allow: text(allow), deny: text(deny) }
 }
 
-/// Returns whether a process listens for other machines at `port`. An earlier release does not
-/// record the address of `--listen`.
+/// Returns whether a process listens for other machines at `port`.
 fn is_listening_remotely(port: u16) -> bool {
     let mut sockets = [procfs::net::tcp(), procfs::net::tcp6()].into_iter().flatten().flatten();
     sockets.any(|socket| {
@@ -108,9 +83,10 @@ fn is_listening_remotely(port: u16) -> bool {
 /// An earlier release runs the cluster at that point, so this finds the primary by its sockets.
 pub fn preview_migration(directory: &Path, file: &ClusterFile) -> Result<Option<Vec<String>>> {
     let dir = ClusterDir::new(directory);
-    let is_remote = dir.is_machine()
+    let is_remote = file.machines.is_some()
         || file.postgres.is_some_and(|endpoint| is_listening_remotely(endpoint.port()));
-    let remote = limits(directory, &RuleChanges::default()).filter(|_| is_remote);
+    let settings = DatabaseSettings::load(directory).ok().filter(|_| is_remote);
+    let remote = settings.map(|settings| limits(&settings, &RuleChanges::default()));
     let mut outcome = Ok(None);
     for sockets in database::all_sockets(file).into_iter().filter(|_| !dir.is_stopped()) {
         let clock = Clock::start();

@@ -2,26 +2,21 @@
 
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_backup::settings::{BackupSettings, Endpoint, Location};
 use quorate_backup::units::{Budget, Period};
-use quorate_postgres::memory::{MemoryShare, MemorySize};
+use quorate_postgres::memory::MemorySize;
 use quorate_proxy::access::{AccessControl, AddressRange, AddressRules};
 use quorate_runtime::config_file::{self, ConfigFileError};
-use quorate_wire::config::VolumeId;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::compute::ComputeSettings;
-use crate::listen;
+use crate::{listen, started_backup};
 
 /// The name of the file in a cluster directory.
 pub const FILE: &str = "database.toml";
-
-/// The copy of the settings with which `quorate up` started.
-const ACTIVE_FILE: &str = "database.active.toml";
 
 /// The settings. `quorate up` changes those for which it has a flag, and keeps the others.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -78,20 +73,13 @@ impl DatabaseSettings {
     /// path keeps its meaning while its file system is missing.
     #[must_use]
     pub fn has_started_with(directory: &Path, url: &Location) -> bool {
-        Self::active_backup(directory).is_some_and(|active| active.url == *url)
+        started_backup::load(directory).is_some_and(|active| active.url == *url)
     }
 
     /// Writes the settings of the cluster in `directory`.
     pub fn save(&self, directory: &Path) -> Result<(), ConfigFileError> {
         let comment = "Settings of the database. The flags of `quorate up` change them.";
         config_file::write(&directory.join(FILE), comment, self)
-    }
-
-    /// Makes these the settings of every server that starts until the cluster is restarted. An
-    /// edit of [`FILE`], which nothing has validated, must not take effect in a failover.
-    pub fn activate(&self, directory: &Path) -> Result<(), ConfigFileError> {
-        let comment = format!("The settings in effect. To change them, edit {FILE} and restart.");
-        config_file::write(&directory.join(ACTIVE_FILE), &comment, self)
     }
 
     /// Returns how long the primary is idle before it pauses, if it ever does.
@@ -102,48 +90,6 @@ impl DatabaseSettings {
                 them to `off`"),
             period => Ok(period.map(|period| Duration::from_secs(period.0.into()))),
         }
-    }
-
-    /// Returns the backup with which the cluster last started, if any.
-    #[must_use]
-    pub fn active_backup(directory: &Path) -> Option<BackupSettings> {
-        config_file::read::<Self>(&directory.join(ACTIVE_FILE)).ok()?.backup
-    }
-
-    /// Returns the activated settings, or those of [`FILE`] if `quorate up` has not run here.
-    pub fn active(directory: &Path) -> Result<Self, ConfigFileError> {
-        config_file::read_generated(&directory.join(ACTIVE_FILE))?
-            .map_or_else(|| Self::load(directory), Ok)
-    }
-}
-
-/// Follows the active [`ComputeSettings`] of a cluster, which `quorate pg resize` changes.
-#[derive(Debug)]
-pub struct ComputeWatch {
-    directory: PathBuf,
-    /// The inode and the modification time of the file that was read.
-    version: Option<(u64, i64, i64)>,
-    settings: ComputeSettings,
-}
-
-impl ComputeWatch {
-    /// Returns a watch on the cluster in `directory`.
-    #[must_use]
-    pub fn new(directory: &Path) -> Self {
-        Self { directory: directory.into(), version: None, settings: ComputeSettings::default() }
-    }
-
-    /// Returns the settings. While their file is invalid, it returns the previous ones.
-    pub fn get(&mut self) -> &ComputeSettings {
-        let file =
-            [ACTIVE_FILE, FILE].iter().find_map(|it| self.directory.join(it).metadata().ok());
-        let version = file.map(|file| (file.ino(), file.mtime(), file.mtime_nsec()));
-        if version != self.version
-            && let Ok(settings) = DatabaseSettings::active(&self.directory)
-        {
-            (self.version, self.settings) = (version, settings.compute);
-        }
-        &self.settings
     }
 }
 
@@ -225,15 +171,6 @@ impl RuleChanges {
             Ok(self.apply_to(&settings))
         }))
     }
-}
-
-/// Takes the share of memory for a server of the cluster in `directory`. A mistake in the file
-/// must not prevent a failover, so it only leads to the default.
-#[must_use]
-pub fn memory_share(directory: &Path, volume: VolumeId) -> MemoryShare {
-    let settings = DatabaseSettings::active(directory)
-        .inspect_err(|error| tracing::warn!(%error, "using the default memory size"));
-    MemoryShare::take(settings.ok().and_then(|settings| settings.memory), volume)
 }
 
 /// Parses a memory size that this machine has, or `auto`.
@@ -350,6 +287,7 @@ mod tests {
     use std::net::Ipv4Addr;
 
     use super::*;
+    use crate::instance::InstanceSpec;
 
     #[test]
     fn direct_addresses_are_parsed() {
@@ -377,7 +315,7 @@ mod tests {
         assert!(write("nas:/shop").unwrap_err().to_string().contains("`url`"));
         let settings = write("./nas:/shop").unwrap();
         assert_eq!(settings.backtrack_window, Some(Period(0)));
-        settings.activate(home).unwrap();
+        started_backup::store(home, settings.backup.as_ref()).unwrap();
         assert_eq!(write("nas:/shop").unwrap(), settings);
         assert!(write("nas:/other").is_err());
     }
@@ -421,9 +359,8 @@ mod tests {
         assert_eq!(settings.direct, parse_direct("6432").unwrap());
         settings.save(home).unwrap();
         assert_eq!(DatabaseSettings::load(home).unwrap(), settings);
-        // A mistake that is made while the cluster runs does not reach its servers.
-        settings.activate(home).unwrap();
-        std::fs::write(home.join(FILE), "direct = off").unwrap();
-        assert_eq!(DatabaseSettings::active(home).unwrap(), settings);
+        let spec = InstanceSpec::load(home).unwrap();
+        let sent = serde_json::to_string(&spec).unwrap();
+        assert_eq!(serde_json::from_str::<InstanceSpec>(&sent).unwrap().settings, settings);
     }
 }

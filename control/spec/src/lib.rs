@@ -1,8 +1,11 @@
-//! A cluster on one machine: its directory, its configuration files and its processes.
+//! What describes a cluster: its settings, its directory, and the values that its processes
+//! exchange.
 //!
-//! [`cluster`] lays the processes out, and [`exit`] is how they report a failure. [`locate`] finds
-//! a running cluster. [`database`], [`replicas`], [`clones`] and [`restore`] read the state that
-//! the processes publish.
+//! - [`database_settings`] and [`compute`] are what users configure, and [`instance`] is what a
+//!   supervisor sends to each PostgreSQL server's process. [`reports`] are the answers.
+//! - [`cluster`] lays a directory out, [`migration`] converts an earlier one, and [`locate`] finds
+//!   a running cluster.
+//! - [`fault::Fault`] is the error of all crates above this one.
 #![forbid(unsafe_code)]
 
 pub mod archive;
@@ -16,9 +19,11 @@ pub mod direct;
 pub mod exit;
 pub mod fault;
 pub mod free_space;
+pub mod instance;
 pub mod listen;
 pub mod locate;
 pub mod logs;
+pub mod migration;
 pub mod poll;
 pub mod privacy;
 pub mod process_files;
@@ -28,6 +33,7 @@ pub mod regions;
 pub mod replicas;
 pub mod reports;
 pub mod restore;
+pub mod started_backup;
 pub mod state_files;
 pub mod superseding;
 pub mod usage;

@@ -12,7 +12,7 @@ use quorate_fs::layout::{self, LayoutError, SUPERBLOCK};
 use quorate_runtime::addresses::AddressMap;
 use quorate_runtime::tls::{Access, Transport};
 use quorate_volume::client::{Client, ClientError};
-use quorate_volume::cluster_file::{ClusterFile, Member, WRITERS_FILE};
+use quorate_volume::cluster_file::{ClusterFile, Member};
 use quorate_volume::config_file::WriterFile;
 use quorate_volume::volume::PageVersion;
 use quorate_wire::consistency::Consistency;
@@ -21,7 +21,9 @@ use quorate_wire::wire::HelloRefusal;
 use quorate_wire::wire::members::MemberView;
 
 use crate::cluster::{self, STANDBY, WRITER};
+use crate::database_settings::DatabaseSettings;
 use crate::fault::Fault;
+use crate::instance::InstanceSpec;
 use crate::reports::{Board, Reports};
 use crate::{Result, bail, fault};
 
@@ -86,18 +88,37 @@ pub struct ClusterDir {
     pub directory: PathBuf,
     /// The reports, if this process is the supervisor.
     board: Option<Arc<Board>>,
+    /// Whether hints name the directory. An operator on another machine needs another selector,
+    /// which the client adds.
+    is_in_hints: bool,
 }
 
 impl ClusterDir {
     /// Refers to the cluster in `directory`, which need not exist.
     pub fn new(directory: impl Into<PathBuf>) -> Self {
-        Self { directory: directory.into(), board: None }
+        Self { directory: directory.into(), board: None, is_in_hints: true }
     }
 
     /// Refers to the cluster in `directory` from within its supervisor.
     #[must_use]
     pub fn supervised(directory: &Path, board: Arc<Board>) -> Self {
-        Self { directory: directory.into(), board: Some(board) }
+        Self { directory: directory.into(), board: Some(board), is_in_hints: true }
+    }
+
+    /// Leaves the directory out of hints if the cluster `has_other_machines`.
+    #[must_use]
+    pub fn for_operators(self, has_other_machines: bool) -> Self {
+        Self { is_in_hints: !has_other_machines, ..self }
+    }
+
+    /// Returns what the cluster's instances run with, or else what they would start with.
+    pub fn spec(&self) -> Result<InstanceSpec> {
+        self.reports().spec.clone().map_or_else(|| InstanceSpec::load(&self.directory), Ok)
+    }
+
+    /// Returns the settings of [`Self::spec`].
+    pub fn settings(&self) -> Result<DatabaseSettings> {
+        self.spec()?.checked_settings().cloned()
     }
 
     /// Returns what the cluster's instances report now.
@@ -110,17 +131,10 @@ impl ClusterDir {
             .map_or_else(|| ask().unwrap_or_default().into(), |board| board.reports())
     }
 
-    /// Returns whether the directory belongs to a cluster of several machines.
-    #[must_use]
-    pub fn is_machine(&self) -> bool {
-        self.directory.join(WRITERS_FILE).exists()
-    }
-
     /// Returns the command line that runs the subcommand `words` on this cluster, for hints.
     #[must_use]
     pub fn command(&self, words: &str) -> String {
-        if self.is_machine() {
-            // The operator may be on another machine, where the client adds its own selector.
+        if !self.is_in_hints {
             return format!("quorate {words}");
         }
         with_option(words, &path_option("--dir", &self.directory))
@@ -140,9 +154,10 @@ impl ClusterDir {
                 self.command(create))
         })?;
         if cluster::running(&self.directory)?.is_none() {
-            let start = if self.is_machine() { "serve" } else { "up" };
+            let start =
+                if file.machines.is_some() { "quorate serve".into() } else { self.command("up") };
             bail!(Stopped, "the cluster in {directory} is not running";
-                "start it with `{}`", self.command(start));
+                "start it with `{start}`");
         }
         Ok(file)
     }
@@ -265,6 +280,10 @@ impl Target {
             writer: member(WRITER.into(), listen),
             standby: others.first().map(|address| member(STANDBY.into(), *address)),
             postgres: None,
+            read_only: None,
+            replicas: Vec::new(),
+            draining: Vec::new(),
+            machines: None,
             mount: None,
             nodes: nodes.into_iter().map(node).collect(),
         })

@@ -11,6 +11,8 @@ use std::path::Path;
 use rustix::fs::Mode;
 use rustix::process::geteuid;
 
+use crate::migration;
+
 /// Others can neither read a file, list a directory nor connect to a socket. They may still pass
 /// through a directory, as PostgreSQL's user must to reach the mount of a writer that runs as root.
 const UMASK: u32 = 0o066;
@@ -30,11 +32,11 @@ const MARKERS: &str = "messages.txt node.toml postgres.log repository.json write
 
 /// Quorate's other entries that may be open to others. One that is missing here only keeps the
 /// directory itself as it is.
-const HARMLESS: &str = "addresses-*.book answer.toml api.txt clone.json clones.txt cluster.lock \
-    cluster.toml database.*toml disk-lost format.json founding.toml hosts lock machine.toml \
-    moments.* node.toml* origin other.writers readers.txt regions.toml request.* \
+const HARMLESS: &str = "addresses-*.book answer.toml api.txt backup.toml clone.json clones.txt \
+    cluster.lock cluster.toml database.toml* disk-lost format.json founding.toml hosts lock \
+    machine.toml moments.* node.toml* origin other.writers regions.toml request.* \
     requirements.json restore.toml reverted rollback.json runs.* scrub-cursor segments.list \
-    steward.lock superseding.* usage.json vote.json witnessed.json writers.toml";
+    steward.lock superseding.* usage.json vote.json witnessed.json";
 
 /// Makes whatever this process and its children create private, whatever umask it has inherited.
 pub fn restrict_umask() {
@@ -57,7 +59,13 @@ pub fn close(directory: &Path) -> io::Result<()> {
     paths.retain(|path| !path.is_symlink());
     let found = directory.metadata()?;
     let is_shared = Mode::from_raw_mode(found.mode()).contains(Mode::SVTX) || !is_owned(&found);
-    if !is_shared && others.iter().all(|path| is_among(HARMLESS, path) || is_private(path)) {
+    if !is_shared
+        && others.iter().all(|path| {
+            is_among(HARMLESS, path)
+                || is_among(&migration::FILES.join(" "), path)
+                || is_private(path)
+        })
+    {
         paths.push(directory.into());
     }
     let outcomes: Vec<_> = paths.iter().map(|path| close_one(path)).collect();

@@ -11,8 +11,10 @@ use quorate_backup::status::ArchiveStatus;
 use quorate_postgres::replica::Waiting;
 use quorate_postgres::{SOCKETS, ServerReport, ServerView, State};
 use quorate_proxy::Routes;
+use quorate_volume::cluster_file::ClusterFile;
 use serde::{Deserialize, Serialize};
 
+use crate::instance::InstanceSpec;
 use crate::regions::RegionReport;
 use crate::{Result, fault, replicas};
 
@@ -85,6 +87,8 @@ pub struct MachineFindings {
 pub struct Reports {
     /// By the instance's name.
     pub instances: BTreeMap<String, InstanceReport>,
+    /// What the instances run with, once the supervisor knows its cluster.
+    pub spec: Option<InstanceSpec>,
     /// The supervisor's own findings.
     pub findings: MachineFindings,
     /// Whether the supervisor has not responded, so that nothing is known.
@@ -131,6 +135,16 @@ impl InstanceReport {
 }
 
 impl Reports {
+    fn without_instances(&self) -> Self {
+        Self {
+            instances: BTreeMap::new(),
+            spec: self.spec.clone(),
+            findings: self.findings.clone(),
+            is_unknown: self.is_unknown,
+            runtime: self.runtime.clone(),
+        }
+    }
+
     /// Returns the instance that has opened the volume last, and its name. Its server is the
     /// primary, whatever frozen or partitioned ones still report.
     #[must_use]
@@ -145,7 +159,13 @@ impl Reports {
         self.active()?.1.state()
     }
 
-    /// Returns that server, whether or not it is open.
+    /// Returns the state of the last primary of the machine that has the cluster `file`.
+    #[must_use]
+    pub fn own_state(&self, file: &ClusterFile) -> Option<State> {
+        file.writers().filter_map(|writer| self.instances.get(&writer.name)?.state()).max()
+    }
+
+    /// Returns the active instance's server, whether or not it is open.
     #[must_use]
     pub fn last_server(&self) -> Option<ServerView> {
         self.writer(self.active()?.0)

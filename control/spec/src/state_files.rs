@@ -17,10 +17,27 @@ use crate::{Result, clones};
 /// The file with the version of all files in a cluster directory that have none of their own.
 const FORMAT_FILE: &str = "format.json";
 
+/// The format that this version writes. [`crate::migration`] converts the earlier one.
+const FORMAT: u32 = 2;
+
+#[derive(serde::Deserialize)]
+struct Format {
+    format: u32,
+}
+
 /// Fails if a later version has written `directory`.
 pub fn check_format(directory: &Path) -> io::Result<()> {
     let path = directory.join(FORMAT_FILE);
-    state_file::load_versioned::<()>(&path)?;
+    if let Some(Format { format }) = state_file::load_json(&path)?
+        && format > FORMAT
+    {
+        let message = format!(
+            "cannot read {}: it has format {format}, not {FORMAT}. Hint: run the later version \
+             again",
+            path.display()
+        );
+        return Err(io::Error::new(io::ErrorKind::Unsupported, message));
+    }
     // A damaged line costs only its own restore point.
     state_file::or_default(state_file::load(&directory.join(RESTORE_POINTS_FILE)));
     Ok(())
@@ -29,9 +46,10 @@ pub fn check_format(directory: &Path) -> io::Result<()> {
 /// Records the format of `directory`, which this process has locked.
 pub fn record_format(directory: &Path) {
     let path = directory.join(FORMAT_FILE);
-    if !path.exists() {
-        // A cluster must start on a full disk, and a missing file means the first format.
-        let _ = state_file::store_versioned(&path, &());
+    if !matches!(state_file::load_json(&path), Ok(Some(Format { format: FORMAT }))) {
+        // A cluster must start on a full disk. An earlier release also refuses the cluster file.
+        let _ =
+            state_file::store_private(&path, format!(r#"{{"format":{FORMAT},"contents":null}}"#));
     }
 }
 

@@ -1,13 +1,10 @@
 //! The connection strings and problems of a cluster's direct path.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 
 use quorate_postgres::{ServerView, USER};
 use quorate_proxy::certificate::host_name;
-use quorate_spec::database_settings::DatabaseSettings;
 use quorate_spec::direct::{address, replica_offsets, writer_offset};
-use quorate_spec::replicas::ReplicaSet;
 use quorate_spec::reports::Reports;
 use quorate_volume::cluster_file::ClusterFile;
 use serde::{Deserialize, Serialize};
@@ -24,16 +21,16 @@ pub struct DirectStatus {
 }
 
 impl DirectStatus {
-    /// Returns the status of the cluster in `directory`, if its direct path is on.
-    pub(crate) fn collect(file: &ClusterFile, reports: &Reports, directory: &Path) -> Option<Self> {
-        let first = DatabaseSettings::active(directory).ok()?.direct?;
+    /// Returns the status of the cluster of `file`, if its direct path is on.
+    pub(crate) fn collect(file: &ClusterFile, reports: &Reports) -> Option<Self> {
+        let first = reports.spec.as_ref()?.settings.direct?;
         let host = if first.ip().is_unspecified() {
             host_name().unwrap_or_else(|| "localhost".into())
         } else {
             first.ip().to_string()
         };
         let server = |offset| Some((host.clone(), address(first, offset).ok()?.port()));
-        let names = ReplicaSet::load(directory).map(|set| set.names).unwrap_or_default();
+        let names = file.replicas.clone();
         let writers = file.writers().filter_map(|writer| server(writer_offset(&writer.name)));
         let readers = names.iter().filter_map(|name| replica_offsets(name)).flatten();
         let [read_write, read_only] = connection_strings(writers, readers.filter_map(server));

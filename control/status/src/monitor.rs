@@ -14,10 +14,9 @@ use quorate_postgres::{ServerReport, ServerView};
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_spec::locate::{self, ClusterDir};
 use quorate_spec::regions::{RegionReport, RegionRole};
-use quorate_spec::replicas::{self, ReplicaSet};
 use quorate_spec::reports::Reports;
 use quorate_spec::restore::{RESTORE_POINTS_FILE, RestorePoint};
-use quorate_spec::{Result, clones};
+use quorate_spec::{Result, clones, replicas};
 use quorate_volume::cluster_file::ClusterFile;
 use quorate_volume::config_file::WriterFile;
 
@@ -161,7 +160,7 @@ impl Monitor {
             && let Some(address) = file.postgres
         {
             let (reports, directory) = (dir.reports(), &dir.directory);
-            let database = self.local_database(&dir, &reports, address, &status.writer);
+            let database = self.local_database(&dir, &file, &reports, address, &status.writer);
             status.postgres = Some(database);
             oldest = base.and_then(|base| {
                 RestorePoints::since(&directory.join(RESTORE_POINTS_FILE), Lsn::new(base))
@@ -172,8 +171,6 @@ impl Monitor {
             let last = reports.last_server().map(|server| server.report).unwrap_or_default();
             server_warnings.splice(..0, reports.findings.warnings.iter().cloned());
             server_warnings.extend(last.order_warning.clone());
-            server_warnings
-                .extend(ReplicaSet::read(directory).err().map(|error| error.to_string()));
             server_warnings.extend(last.notice.iter().map(ToString::to_string));
             status.region = reports.region().filter(|_| status.writer.up);
         }
@@ -210,6 +207,7 @@ impl Monitor {
     fn local_database(
         &mut self,
         dir: &ClusterDir,
+        file: &ClusterFile,
         reports: &Reports,
         address: SocketAddr,
         writer: &ActiveWriter,
@@ -223,8 +221,7 @@ impl Monitor {
         let target = |server: &ServerView, proxy| Target::Local { server: server.address(), proxy };
         let primary = current.as_ref().filter(|_| report.is_started && !report.is_paused());
         let primary = primary.map(|server| target(server, Some(address)));
-        let mut names = ReplicaSet::load(directory).map_or_else(Vec::new, |it| it.names);
-        names.retain(|name| !replicas::is_draining(directory, name));
+        let names = replicas::serving(file);
         let open =
             names.iter().map(|name| reports.open_replica(name).filter(|_| !report.is_paused()));
         let open = Vec::from_iter(open);
@@ -362,9 +359,10 @@ fn remote_database(
 fn is_origin_down(directory: &Path) -> bool {
     let is_down = |directory: PathBuf| {
         let dir = ClusterDir::new(directory);
-        let responds = |file: ClusterFile| file.connect(ORIGIN_TIMEOUT).is_ok();
-        let file = || ClusterFile::load(&dir.directory).ok().flatten();
-        if dir.is_machine() { !file().is_some_and(responds) } else { dir.running().is_err() }
+        // A supervisor on this machine runs the origin, or the directory only describes it.
+        let remote =
+            ClusterFile::load(&dir.directory).ok().flatten().filter(|file| file.machines.is_some());
+        remote.map_or_else(|| dir.running().is_err(), |file| file.connect(ORIGIN_TIMEOUT).is_err())
     };
     clones::origin(directory).is_ok_and(|origin| origin.is_some_and(|it| is_down(it.directory)))
 }

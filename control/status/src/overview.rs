@@ -7,10 +7,9 @@ use quorate_backup::units;
 use quorate_core::quorum::QuorumSet;
 use quorate_postgres::USER;
 use quorate_runtime::hosts;
-use quorate_spec::database_settings::DatabaseSettings;
-use quorate_spec::free_space;
 use quorate_spec::locate::ClusterDir;
 use quorate_spec::restore::{rounded_age, wal_position};
+use quorate_spec::{free_space, started_backup};
 use quorate_volume::cluster_file::ClusterFile;
 use quorate_wire::memory::Memory;
 use serde::{Deserialize, Serialize};
@@ -114,7 +113,7 @@ impl Overview {
         let history = self.history.take().into_iter().chain(reports.findings.history.clone());
         self.history = history.reduce(|state, place| format!("{state}, {place}"));
         self.postgres_version = reports.last_server().and_then(|server| server.report.major());
-        self.backup.get_or_insert_with(|| match DatabaseSettings::active_backup(&dir.directory) {
+        self.backup.get_or_insert_with(|| match started_backup::load(&dir.directory) {
             Some(backup) => format!("not running ({})", backup.url),
             None => "none is configured".into(),
         });

@@ -2,17 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use quorate_postgres::instance::InstanceStatus;
 use quorate_postgres::pause::PauseState;
 use quorate_runtime::hosts;
 use quorate_spec::compute::ComputeSettings;
 use quorate_spec::database::{self, PASSWORD_FILE};
-use quorate_spec::database_settings::DatabaseSettings;
 use quorate_spec::locate::ClusterDir;
 use quorate_spec::regions::RegionReport;
-use quorate_spec::replicas::{self, ReplicaSet};
 use quorate_spec::reports::Reports;
 use quorate_spec::restore::{RestorePoint, WallTime};
 use quorate_spec::usage::{UsageLog, UsageReport};
@@ -227,11 +225,11 @@ impl PostgresStatus {
             archive: status.archive,
             oldest: status.oldest,
             disk_bytes: disk_bytes(directory),
-            readers: ReplicaList::new(&reports, directory, health),
-            direct: DirectStatus::collect(&file, &reports, directory),
+            readers: ReplicaList::new(&reports, &file, health),
+            direct: DirectStatus::collect(&file, &reports),
             is_stopped: false,
             pause: health.pause,
-            compute: DatabaseSettings::active(directory).map(|it| it.compute).unwrap_or_default(),
+            compute: dir.settings().map_or_default(|settings| settings.compute),
             instance: health.primary.instance.clone(),
             usage: UsageLog::load(directory).report(quorate_backup::now()),
             storage,
@@ -249,10 +247,10 @@ impl ReplicaList {
     #[must_use]
     pub fn collect(file: &ClusterFile, dir: &ClusterDir) -> Option<Self> {
         let health = Monitor::local(dir).observe(file).postgres?;
-        Self::new(&dir.reports(), &dir.directory, &health)
+        Self::new(&dir.reports(), file, &health)
     }
 
-    fn new(reports: &Reports, directory: &Path, database: &DatabaseHealth) -> Option<Self> {
+    fn new(reports: &Reports, file: &ClusterFile, database: &DatabaseHealth) -> Option<Self> {
         let report = |replica: &ReplicaHealth| ReplicaReport {
             name: replica.name.clone(),
             machine: None,
@@ -274,8 +272,6 @@ impl ReplicaList {
                 }),
         };
         let servers = database.replicas.iter().map(report).collect();
-        let ReplicaSet { address, names: mut draining } = ReplicaSet::load(directory)?;
-        draining.retain(|name| replicas::is_draining(directory, name));
-        Some(Self { address, servers, draining })
+        Some(Self { address: file.read_only?, servers, draining: file.draining.clone() })
     }
 }

@@ -10,7 +10,6 @@ use std::time::Duration;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_spec::Result;
 use quorate_spec::compute::CountRange;
-use quorate_spec::database_settings::ComputeWatch;
 use quorate_spec::reports::Reports;
 use quorate_spec::usage::{self, UsageLog};
 
@@ -38,7 +37,6 @@ impl Autoscaler {
         let (sender, stop) = mpsc::channel();
         let thread = thread::Builder::new().name("autoscaler".into()).spawn(move || {
             let mut watch = Watch {
-                settings: ComputeWatch::new(&context.dir.directory),
                 usage: UsageLog::load(&context.dir.directory),
                 unsaved: None,
                 policy: CountPolicy::default(),
@@ -69,7 +67,6 @@ impl Drop for Autoscaler {
 
 struct Watch {
     context: Arc<Context>,
-    settings: ComputeWatch,
     usage: UsageLog,
     /// Measures the age of the oldest usage that is not saved.
     unsaved: Option<Clock>,
@@ -85,7 +82,12 @@ impl Watch {
             Vec::from_iter(chosen.map(|replica| replica.name.clone()))
         };
         let (draining, serving) = (named(true), named(false));
-        let settings = self.settings.get();
+        let settings = context
+            .dir
+            .reports()
+            .spec
+            .as_ref()
+            .map_or_default(|spec| spec.settings.compute.clone());
         let (range, is_sized) = (settings.replica_count.0, !settings.is_empty());
         if is_sized || !draining.is_empty() {
             let reports = context.dir.reports();

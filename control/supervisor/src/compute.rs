@@ -1,4 +1,4 @@
-//! Instance sizes on several machines.
+//! Instance sizes in the metadata.
 
 use quorate_postgres::instance::Capacity;
 use quorate_spec::compute::ComputeSettings;
@@ -24,6 +24,12 @@ pub(crate) fn store(owner: &Owner, compute: &ComputeSettings) -> Result<()> {
                 .map_err(|text| fault!(Invalid, "{text}"))?;
         }
     }
+    apply(owner, compute)
+}
+
+/// Makes `compute` the settings in effect.
+pub(crate) fn apply(owner: &Owner, compute: &ComputeSettings) -> Result<()> {
+    let context = &*owner.context;
     let resize = Resize { from: context.config.database.compute.clone(), to: compute.clone() };
     owner.update(&|metadata| metadata.resize = Some(resize.clone()))?;
     Ok(())

@@ -68,6 +68,8 @@ pub struct ClusterConfig {
     pub(crate) has_postgres: bool,
     /// Whether the processes use no TLS.
     pub(crate) is_plain: bool,
+    /// The address at which a local cluster's endpoints also accept remote clients.
+    pub(crate) remote_listen: Option<IpAddr>,
     /// The port of a second writer on each machine.
     pub(crate) standby_port: Option<u16>,
 }

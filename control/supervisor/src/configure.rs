@@ -15,7 +15,6 @@ use quorate_runtime::tls::{AUTHORITY_FILE, FOLDER, VALID_FOR};
 use quorate_spec::database::{self, PASSWORD_FILE};
 use quorate_spec::database_settings::DatabaseSettings;
 use quorate_spec::fault::Fault;
-use quorate_spec::replicas::ReplicaSet;
 use quorate_spec::{Result, bail, fault};
 use quorate_status::http::{StatusToken, TOKEN_FILE};
 use quorate_volume::volume::BACKTRACK_WINDOW_LSNS;
@@ -137,8 +136,7 @@ fn inherit(local: &Path) -> Result<(VolumeId, String)> {
     let mut tables = Table::new();
     tables.extend(["compute", "backup"].into_iter().filter_map(|key| database.remove_entry(key)));
     tables.insert("database".into(), database.into());
-    let read_only = ReplicaSet::read(local)?.map(|replicas| replicas.address);
-    let ports = [("postgres", file.postgres), ("read_only", read_only)].into_iter();
+    let ports = [("postgres", file.postgres), ("read_only", file.read_only)].into_iter();
     let ports = BTreeMap::from_iter(ports.filter_map(|(key, at)| Some((key, at?.port()))));
     tables.insert("ports".into(), Table::try_from(ports)?.into());
     let storage = BTreeMap::from([("backtrack_window_lsns", file.backtrack_window_lsns)]);

@@ -19,6 +19,7 @@ use quorate_runtime::clock::Timestamp;
 use quorate_runtime::env::real::random;
 use quorate_spec::Result;
 use quorate_spec::cluster::ReservedPort;
+use quorate_spec::instance::InstanceSpec;
 use quorate_spec::locate::ClusterDir;
 use quorate_spec::reports::Board;
 use quorate_status::http::MachineSummary;
@@ -49,6 +50,10 @@ pub(crate) struct Context {
     pub(crate) config: ClusterConfig,
     pub(crate) own: Machine,
     pub(crate) dir: ClusterDir,
+    /// Its path without links.
+    real_directory: PathBuf,
+    /// The machines whose writers are not needed.
+    pub(crate) idle: Mutex<Vec<String>>,
     /// The directory of all mounts and sockets.
     pub(crate) runtime: PathBuf,
     /// The random number of this process.
@@ -92,10 +97,7 @@ pub(crate) struct Context {
 
 /// Returns the directory of a machine's mounts and sockets.
 pub(crate) fn runtime_directory(config: &ClusterConfig) -> PathBuf {
-    let mut runtime = cluster_file::files(config.volume, "any");
-    runtime.pop();
-    runtime.pop();
-    runtime
+    cluster_file::mounts(config.volume)
 }
 
 impl Context {
@@ -124,7 +126,10 @@ impl Context {
         let runtime = runtime_directory(&config);
         let board = Arc::new(Board::new(&runtime));
         Ok(Self {
-            dir: ClusterDir::supervised(directory, Arc::clone(&board)),
+            dir: ClusterDir::supervised(directory, Arc::clone(&board))
+                .for_operators(!config.is_alone()),
+            real_directory: directory.canonicalize()?,
+            idle: Mutex::default(),
             board,
             runtime,
             process,
@@ -228,11 +233,19 @@ impl Context {
         self.write_directory();
     }
 
+    /// Sends the instances their spec, and brings the generated files up to date.
     pub(crate) fn write_directory(&self) {
+        self.board.assign(|| {
+            let settings = directory::active_settings(&self.config, &self.store.chosen()?.value);
+            let file = self.cluster_file()?;
+            let spec = InstanceSpec::new(settings, &self.real_directory, Some(&file));
+            Some((InstanceSpec { listen: self.config.remote_listen, ..spec }, file))
+        });
         let mut directory = self.directory.lock();
         let is_open = !directory.is_closed && self.disks.root().is_ok();
         let Some(entry) = self.store.chosen().filter(|_| is_open) else { return };
         directory.pids = self.pids();
+        directory.idle.clone_from(&self.idle.lock());
         let written = directory.update(&entry.value, &self.usable_nodes(&entry.value));
         if let (false, Err(error)) =
             (self.is_stale.swap(written.is_err(), Ordering::Relaxed), written)
@@ -251,7 +264,8 @@ impl Context {
     pub(crate) fn cluster_file(&self) -> Option<ClusterFile> {
         let Self { dir, config, own, .. } = self;
         let metadata = &self.store.chosen()?.value;
-        Some(directory::cluster_file(&dir.directory, config, own, metadata, &self.pids()))
+        let idle = self.idle.lock().clone();
+        Some(directory::cluster_file(&dir.directory, config, own, metadata, (&self.pids(), &idle)))
     }
 
     /// Returns the nodes that this machine can run: those whose disks it has.

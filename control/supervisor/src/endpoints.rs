@@ -64,8 +64,7 @@ impl ClientSockets {
             })
         };
         Ok(Self {
-            certificate: ServerCertificate::load(config.certificates.clone())
-                .map_err(|error| error.to_string())?,
+            certificate: ServerCertificate::load(config.certificates.clone())?,
             read_write: listen("postgres", config.ports.postgres)?,
             read_only: listen("read_only", config.ports.read_only)?,
         })

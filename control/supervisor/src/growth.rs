@@ -17,8 +17,7 @@ use quorate_spec::cluster::{STANDBY, WRITER, has_no_log};
 use quorate_spec::database::{self, PASSWORD_FILE};
 use quorate_spec::database_settings::DatabaseSettings;
 use quorate_spec::regions::RegionList;
-use quorate_spec::replicas::ReplicaSet;
-use quorate_spec::{Result, bail, clones, fault, state_files};
+use quorate_spec::{Result, bail, clones, fault, migration, state_files};
 use quorate_volume::cluster_file::ClusterFile;
 
 use crate::config::digest::SettingsDigest;
@@ -36,13 +35,13 @@ pub(crate) fn has_local_file(directory: &Path) -> bool {
 
 /// Returns the file of the local cluster in `directory`, if it has one.
 pub(crate) fn local_file(directory: &Path) -> Result<Option<ClusterFile>> {
-    Ok(if is_generated(directory) { None } else { ClusterFile::load(directory)? })
+    Ok(if is_generated(directory) { None } else { migration::read(directory)? })
 }
 
 /// Fails unless the local cluster in `directory` can become one of several machines.
 pub(crate) fn check(directory: &Path, file: &ClusterFile) -> Result<()> {
     let lacks_log = file.nodes.iter().any(|node| has_no_log(&directory.join(&node.name)));
-    let replicas = ReplicaSet::read(directory)?.map_or(0, |list| list.names.len());
+    let replicas = file.replicas.len();
     let fault = if file.postgres.is_none() {
         fault!(Refused, "it does not run PostgreSQL"; "run a plain volume as separate processes")
     } else if file.nodes.len() != NODES || lacks_log {
@@ -101,8 +100,7 @@ pub(crate) fn take_over(
         })?;
     }
     // The local cluster's own endpoints can be checked only once it has stopped.
-    let replicas = ReplicaSet::read(directory)?.map(|list| list.address);
-    let is_held = |port| file.postgres.iter().chain(&replicas).any(|own| own.port() == port);
+    let is_held = |port| file.postgres.iter().chain(&file.read_only).any(|own| own.port() == port);
     let others =
         [("postgres", ports.postgres), ("read_only", ports.read_only), ("status", ports.status)];
     let bind = |&(key, port): &(&str, u16)| endpoints::bind(own, key, port).map(drop);

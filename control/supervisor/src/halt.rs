@@ -102,7 +102,7 @@ pub(crate) fn stop(owner: &Owner, task: &Task) -> Result<()> {
     if let Some(refresh) = compatibility::refresh(&owner.context) {
         poll_until(compatibility::REFRESH_TIMEOUT, || refresh.is_finished());
     }
-    let shutdown = ShutdownWatch::new(&file, &dir.directory, dir.reports().state());
+    let shutdown = ShutdownWatch::new(&file, &dir.directory, dir.reports().own_state(&file));
     let is_secondary =
         dir.reports().region().is_some_and(|report| report.role != RegionRole::Primary);
     let has_backup = context.config.backup().is_ok() && !is_secondary;

@@ -15,8 +15,7 @@ use quorate_proxy::certificate::{CERTIFICATE_FILE, ServerCertificate};
 use quorate_runtime::tls::{self, AUTHORITY_FILE};
 use quorate_spec::database_settings::parse_memory;
 use quorate_spec::fault::Fault;
-use quorate_spec::{Result, clients, cluster, fault};
-use quorate_volume::cluster_file::ClusterFile;
+use quorate_spec::{Result, clients, cluster, fault, migration};
 use quorate_wire::identity::CertifiedRole;
 use serde::Serialize;
 
@@ -91,7 +90,7 @@ pub fn check_local(directory: &Path) -> Vec<Finding> {
 
 /// Returns each change that the next start makes in the `pg_hba.conf` of an existing database.
 fn access_rules(directory: &Path) -> Vec<Finding> {
-    let file = ClusterFile::load(directory).ok().flatten();
+    let file = migration::read(directory).ok().flatten();
     let Some(file) = file.filter(|file| file.postgres.is_some()) else { return Vec::new() };
     let verdicts = match clients::preview_migration(directory, &file) {
         Err(error) => vec![Err(error)],
@@ -181,7 +180,7 @@ fn certificates(config: &ClusterConfig) -> Result<CheckVerdict> {
     for role in roles {
         config.credentials(role).map_err(|text| fault!(Denied, "{text}"))?;
     }
-    ServerCertificate::load(config.certificates.clone()).map_err(|error| error.to_string())?;
+    ServerCertificate::load(config.certificates.clone())?;
     // The machine's nodes and its writer can do without it.
     if let Err(text) = config.credentials(CertifiedRole::Reader) {
         return Ok(CheckVerdict::Warning(fault!(Denied, "no read replica can run: {text}")));

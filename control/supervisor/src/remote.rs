@@ -16,13 +16,13 @@ use quorate_operations::clone::{self, CloneEvent, CloneSource};
 use quorate_operations::{API_PORT_FILE, HistoryLink};
 use quorate_postgres::{USER, psql};
 use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_runtime::state_file;
 use quorate_runtime::tls::AUTHORITY_FILE;
-use quorate_runtime::{config_file, state_file};
 use quorate_spec::fault::{Fault, FaultCode};
 use quorate_spec::locate::ClusterDir;
 use quorate_spec::{Result, fault};
 use quorate_status::http::MachineSummary;
-use quorate_volume::cluster_file::{ClusterFile, WRITERS_FILE, WritersFile};
+use quorate_volume::cluster_file::{ClusterFile, MachineWriters};
 use quorate_wire::identity::CertifiedRole;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -167,10 +167,9 @@ impl ClusterConfig {
         let directory = clone.directory.join(clone::REMOTE_ORIGIN);
         fs::create_dir_all(&directory)?;
         link_secrets(&directory, self)?;
-        source.cluster.save(&directory)?;
+        let machines = Some(MachineWriters { idle: Vec::new(), writers: source.writers });
+        ClusterFile { machines, ..source.cluster }.save(&directory)?;
         state_file::store(&directory.join(API_PORT_FILE), self.ports.api.to_string())?;
-        let writers = WritersFile { idle: Vec::new(), writers: source.writers };
-        config_file::write(&directory.join(WRITERS_FILE), "The origin's writers.", &writers)?;
         // The clone's writer reports that it has none.
         let archive = self.archive(&directory).ok().map(|(settings, _)| settings);
         clone::create(&directory, archive.as_ref(), clone, source.lsn, observe)

@@ -10,7 +10,6 @@ use quorate_instance::priority;
 use quorate_runtime::config_file;
 use quorate_spec::cluster::lock::ClusterLock;
 use quorate_spec::fault::FaultCode;
-use quorate_spec::locate::ClusterDir;
 use quorate_spec::{Result, bail, fault, privacy, state_files};
 use quorate_status::http;
 use runtime_lock::RuntimeLock;
@@ -26,7 +25,7 @@ use crate::{directory, growth, preflight, replicas};
 mod runtime_lock;
 
 /// The file that ties a directory to its machine.
-const OWNER_FILE: &str = "machine.toml";
+pub(crate) const OWNER_FILE: &str = "machine.toml";
 
 const ELSEWHERE: &str = "choose another data directory";
 
@@ -78,7 +77,7 @@ pub fn run(options: &ServeOptions) -> Result<()> {
     let _runtime_lock = RuntimeLock::take(&runtime)?;
     privacy::close_or_warn(&directory);
     privacy::claim_runtime(&runtime)?;
-    directory::install(&directory, &config, &own)?;
+    directory::install(&directory, &config)?;
     if options.exit_with_parent {
         priority::start_session();
     } else {
@@ -126,7 +125,7 @@ pub(crate) fn check_owner(
         checked => checked?,
     }
     let found = config_file::read_generated::<Owner>(&directory.join(OWNER_FILE))?;
-    let is_claimed = found.is_some() || ClusterDir::new(directory).is_machine();
+    let is_claimed = found.is_some() || directory::is_generated(directory);
     if !is_claimed && !grows && growth::has_local_file(directory) {
         bail!(Invalid, "{shown} holds a local cluster";
             "{ELSEWHERE}, or grow that cluster with `quorate configure --from {shown}`");

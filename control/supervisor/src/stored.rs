@@ -6,7 +6,6 @@ use std::path::Path;
 
 use quorate_plane::register::Voter;
 use quorate_runtime::state_file;
-use quorate_spec::replicas::ReplicaSet;
 use quorate_spec::{Result, fault};
 use quorate_volume::cluster_file::ClusterFile;
 
@@ -47,14 +46,11 @@ pub(crate) fn load(directory: &Path, file: &ClusterFile, machine: &Machine) -> R
             is_new: !node.has_started,
         });
     }
-    let replicas = file.postgres.map_or(Ok(None), |_| ReplicaSet::read(directory))?;
-    metadata.replicas.extend(replicas.into_iter().flat_map(|list| list.names).map(|name| {
-        Replica {
-            name,
-            machine: machine.name.clone(),
-            operation: Some(INHERITED.into()),
-            is_draining: false,
-        }
+    metadata.replicas.extend(file.replicas.iter().cloned().map(|name| Replica {
+        name,
+        machine: machine.name.clone(),
+        operation: Some(INHERITED.into()),
+        is_draining: false,
     }));
     let journal = state_file::load_versioned(&directory.join(JOURNAL_FILE));
     metadata.operations = state_file::or_default(journal);
@@ -63,11 +59,8 @@ pub(crate) fn load(directory: &Path, file: &ClusterFile, machine: &Machine) -> R
 
 /// Makes the change from `before` to `after` durable. After an error, it must not take effect.
 pub(crate) fn store(directory: &mut Directory, before: &Metadata, after: &Metadata) -> Result<()> {
-    if before.nodes != after.nodes {
+    if before.nodes != after.nodes || before.replicas != after.replicas {
         directory.write_cluster_file(after)?;
-    }
-    if before.replicas != after.replicas {
-        directory.write_replicas(after)?;
     }
     if before.operations != after.operations {
         store_journal(directory.path(), after);

@@ -20,14 +20,16 @@ use quorate_spec::cluster::{Absent, Layout, LayoutOptions, Moved};
 use quorate_spec::database_settings::DatabaseSettings;
 use quorate_spec::fault::FaultCode;
 use quorate_spec::locate::ClusterDir;
-use quorate_spec::{Result, bail, logs, state_files, waiting};
+use quorate_spec::{Result, bail, logs, migration, state_files, waiting};
 use quorate_status::http;
 use quorate_volume::cluster_file::ClusterFile;
 use start::{Events, Findings, Start};
 
 use crate::config::{self, ClusterConfig, Machine, Ports, RepairSettings, Storage};
+use crate::directory::is_generated;
 use crate::events::{Observer, SupervisorEvent};
 use crate::metadata::NODES;
+use crate::serve::OWNER_FILE;
 use crate::stored;
 use crate::supervisor::{ChildLogs, Message, Spec, Supervisor};
 
@@ -154,12 +156,16 @@ pub fn run(
 /// Returns the file of the cluster in `directory`, if it has one that this command can run.
 fn check(directory: &Path) -> Result<Option<ClusterFile>> {
     quorate_fs::mirror::check_size()?;
-    if ClusterDir::new(directory).is_machine() {
+    let is_shared = |file: ClusterFile| file.machines.is_some();
+    if directory.join(OWNER_FILE).exists()
+        || is_generated(directory)
+        || migration::read(directory).is_ok_and(|file| file.is_some_and(is_shared))
+    {
         let shown = directory.display();
         bail!(Refused, "{shown} belongs to one machine of a cluster"; "`quorate serve` runs it");
     }
     state_files::check_local(directory)?;
-    Ok(ClusterFile::load(directory)?)
+    migration::read(directory)
 }
 
 /// Binds all ports, claims `directory`, and describes its cluster.
@@ -188,13 +194,14 @@ fn prepare(
         has_standby: !options.no_standby,
         repairs_paused: options.no_repair,
         postgres: endpoints.as_ref().map(|endpoints| endpoints.address),
+        replicas: endpoints.as_ref().map(|endpoints| endpoints.replicas.clone()),
     };
-    let layout = Layout::prepare(directory, wanted)?;
+    let layout = Layout::prepare(directory, &wanted)?;
+    migration::convert(&directory.join(REMOTE_ORIGIN))?;
     let directory = std::path::absolute(directory)?;
-    let read_only = endpoints.as_ref().map_or(0, |endpoints| endpoints.replicas.address.port());
-    let (config, own) =
-        describe(&directory, &layout.file, read_only, settings.unwrap_or_default())?;
-    let clients = endpoints.map(|endpoints| endpoints.into_sockets(&directory, config.volume));
+    let (mut config, own) = describe(&directory, &layout.file, settings.unwrap_or_default())?;
+    config.remote_listen = options.remote;
+    let clients = endpoints.map(|endpoints| endpoints.into_sockets(&directory, &config));
     let spec = Spec {
         clients: clients.transpose()?,
         stored: Some(stored::load(&directory, &layout.file, &own)?),
@@ -218,7 +225,6 @@ fn prepare(
 fn describe(
     directory: &Path,
     file: &ClusterFile,
-    read_only: u16,
     database: DatabaseSettings,
 ) -> Result<(ClusterConfig, Machine)> {
     let own = Machine {
@@ -232,6 +238,7 @@ fn describe(
         listen: Some(Ipv4Addr::LOCALHOST.into()),
     };
     let postgres = file.postgres.map_or(0, |endpoint| endpoint.port());
+    let read_only = file.read_only.map_or(0, |endpoint| endpoint.port());
     let writer = file.writer.address.port();
     let backtrack_window_lsns = file.backtrack_window_lsns.try_into().ok();
     let config = ClusterConfig {
@@ -254,6 +261,7 @@ fn describe(
         },
         has_postgres: file.postgres.is_some(),
         is_plain: file.plain,
+        remote_listen: None,
         standby_port: file.standby.as_ref().map(|standby| standby.address.port()),
     };
     Ok((config, own))

@@ -19,6 +19,7 @@ use quorate_runtime::state_file;
 use quorate_volume::cluster_file::ClusterFile;
 use quorate_volume::volume::VolumeError;
 
+use crate::watchdog::Epochs;
 use crate::{Reporter, SOCKETS, State};
 
 pub(super) const HEARTBEAT: &str = "stopping";
@@ -152,16 +153,19 @@ pub struct ShutdownWatch {
 }
 
 impl ShutdownWatch {
-    /// Starts watching the writers of the cluster in `directory`, whose `last` primary has this
-    /// state.
+    /// Starts watching the writers of the cluster in `directory` on this machine. `last` is the
+    /// state of their last primary.
     #[must_use]
     pub fn new(file: &ClusterFile, directory: &Path, last: Option<State>) -> Self {
         let writers = file.writers().map(|writer| {
             (directory.join(&writer.name), file.files_of(&writer.name).with_file_name(SOCKETS))
         });
-        let epoch = last.map_or(u64::MAX, |state| state.epoch);
+        let writers = Vec::from_iter(writers);
+        // A supervisor that is frozen or has just exited reports no state.
+        let stored =
+            || Epochs::newest(writers.iter().map(|(_, sockets)| sockets)).map(|last| last.epoch);
+        let epoch = last.map(|state| state.epoch).or_else(stored).unwrap_or(u64::MAX);
         let expects_outcome = last.is_some_and(|state| state.is_open);
-        let writers = writers.collect();
         let mut watch = Self { writers, epoch, expects_outcome, heartbeats: Vec::new() };
         watch.is_progressing();
         watch

@@ -52,6 +52,11 @@ impl Epochs {
         state_file::publish(&sockets.with_file_name(EPOCHS_FILE), text)
     }
 
+    /// Returns those of the server that has opened the volume last, among these socket directories.
+    pub fn newest<'a>(writers: impl IntoIterator<Item = &'a PathBuf>) -> Option<Self> {
+        writers.into_iter().filter_map(|sockets| Self::load(sockets)).max()
+    }
+
     fn load(sockets: &Path) -> Option<Self> {
         let text = std::fs::read_to_string(sockets.with_file_name(EPOCHS_FILE)).ok()?;
         let (epoch, kept_since) = text.split_once(' ')?;
@@ -198,7 +203,7 @@ pub fn run(sockets: &Path, writers: &[PathBuf]) {
 fn is_superseded(sockets: &Path, writers: &[PathBuf]) -> bool {
     let Some(own) = Epochs::load(sockets) else { return false };
     let is_primary = writers.iter().any(|writer| writer == sockets);
-    let last = writers.iter().filter_map(|writer| Epochs::load(writer)).max();
+    let last = Epochs::newest(writers);
     last.is_some_and(|last| own.epoch < if is_primary { last.epoch } else { last.kept_since })
 }
 

@@ -2,15 +2,14 @@
 
 use std::error::Error;
 use std::fs;
-use std::io::Write;
+use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_postgres::handoff::{self, CertificateSource};
-use quorate_runtime::tls::pem_problem;
-use quorate_runtime::tls::{self, VALID_FOR};
+use quorate_runtime::tls::{self, VALID_FOR, pem_problem};
 use quorate_runtime::{state_file, user_file};
 use quorate_wire::config::VolumeId;
 use rcgen::{
@@ -60,7 +59,7 @@ impl ServerCertificate {
         folder: PathBuf,
         volume: VolumeId,
         names: Vec<String>,
-    ) -> Result<Self, Box<dyn Error>> {
+    ) -> io::Result<Self> {
         if folder.join(CERTIFICATE_FILE).exists() {
             return Self::load(folder);
         }
@@ -72,12 +71,12 @@ impl ServerCertificate {
     }
 
     /// Uses the certificate in `folder`. Fails if it is missing or invalid.
-    pub fn load(folder: PathBuf) -> Result<Self, Box<dyn Error>> {
-        read(&folder).map(|initial| Self::watch(folder, initial))
+    pub fn load(folder: PathBuf) -> io::Result<Self> {
+        read(&folder).map(|initial| Self::watch(folder, initial)).map_err(to_io)
     }
 
     /// Uses a self-signed certificate for `names` until `folder` has a valid one.
-    pub fn self_signed(folder: PathBuf, names: Vec<String>) -> Result<Self, Box<dyn Error>> {
+    pub fn self_signed(folder: PathBuf, names: Vec<String>) -> io::Result<Self> {
         Self::generated(folder, names, "self", |_, names| {
             let key = KeyPair::generate()?;
             Ok((CertificateParams::new(names)?.self_signed(&key)?, key))
@@ -91,7 +90,7 @@ impl ServerCertificate {
         names: Vec<String>,
         signer: &str,
         generate: impl FnOnce(&Path, Vec<String>) -> Result<(Certificate, KeyPair), Box<dyn Error>>,
-    ) -> Result<Self, Box<dyn Error>> {
+    ) -> io::Result<Self> {
         // In a directory that cannot be written, each process keeps a certificate of its own.
         let _ = fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder);
         let _lock = fs::File::open(&folder).and_then(|lock| lock.lock().map(|()| lock));
@@ -102,10 +101,10 @@ impl ServerCertificate {
         {
             Some(shared) => shared,
             None => {
-                let (certificate, key) = generate(&folder, names)?;
+                let (certificate, key) = generate(&folder, names).map_err(to_io)?;
                 let pem = certificate.pem() + &key.serialize_pem();
                 let _ = state_file::store_private(&path, label + &pem);
-                identity(pem)?
+                identity(pem).map_err(to_io)?
             }
         };
         Ok(Self::watch(folder, initial))
@@ -137,6 +136,11 @@ impl CertificateSource for ServerCertificate {
     fn certificate(&self) -> Arc<handoff::Certificate> {
         Arc::clone(&self.current().certificate)
     }
+}
+
+/// Keeps the kind of an I/O error, from which a command derives its code.
+fn to_io(error: Box<dyn Error>) -> io::Error {
+    error.downcast().map_or_else(|other| io::Error::other(other.to_string()), |own| *own)
 }
 
 fn read(folder: &Path) -> Result<Identity, Box<dyn Error>> {
@@ -199,13 +203,9 @@ fn generate(
 
 /// Writes [`CERTIFICATE_FILE`] for `names`, signed by the CA in `folder`, and returns its path.
 /// Renews the CA if the certificate would outlive it.
-pub fn issue(
-    folder: &Path,
-    names: Vec<String>,
-    valid_for: Duration,
-) -> Result<PathBuf, Box<dyn Error>> {
-    tls::renew_authority(folder, valid_for)?;
-    let (certificate, key) = generate(folder, names, valid_for)?;
+pub fn issue(folder: &Path, names: Vec<String>, valid_for: Duration) -> io::Result<PathBuf> {
+    tls::renew_authority(folder, valid_for).map_err(io::Error::other)?;
+    let (certificate, key) = generate(folder, names, valid_for).map_err(to_io)?;
     let path = folder.join(CERTIFICATE_FILE);
     let draft = path.with_extension("new");
     // A leftover file may be readable by other users.

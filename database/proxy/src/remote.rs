@@ -1,6 +1,5 @@
 //! Listeners for PostgreSQL clients on other machines.
 
-use std::error::Error;
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -51,10 +50,10 @@ pub fn serve_while_primary(
     reporter: Reporter,
     folder: PathBuf,
     access: AccessControl,
-) -> Result<(), Box<dyn Error>> {
+) -> io::Result<()> {
     let certificate = ServerCertificate::load(folder)?;
     // Fail now rather than at a failover if the address is unusable.
-    drop(listen(address, "--postgres")?);
+    drop(listen(address, "--postgres").map_err(io::Error::other)?);
     let source = Arc::new(reporter.clone());
     let endpoint = Endpoint::new(source, EndpointKind::ReadWrite, certificate, access)?;
     let is_open = move || reporter.report().is_open();
@@ -73,5 +72,5 @@ pub fn serve_while_primary(
             thread::sleep(POLL_INTERVAL);
         }
     };
-    Ok(thread::Builder::new().name("remote".into()).spawn(run).map(drop)?)
+    thread::Builder::new().name("remote".into()).spawn(run).map(drop)
 }

@@ -125,7 +125,7 @@ impl Cluster {
             executable: executable.into(),
             directory: directory.into(),
             mutant,
-            layout: Layout::prepare(directory, options)?,
+            layout: Layout::prepare(directory, &options)?,
             addresses: Vec::new(),
             ports: Vec::new(),
         };

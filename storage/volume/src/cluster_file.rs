@@ -23,9 +23,6 @@ pub const MOUNT: &str = "mount";
 /// The file's name in the cluster's directory.
 pub const CLUSTER_FILE: &str = "cluster.toml";
 
-/// The name of the [`WritersFile`] in the directory of one machine of a cluster.
-pub const WRITERS_FILE: &str = "writers.toml";
-
 /// The environment variable that overrides where mounts and sockets are created.
 const RUNTIME_VARIABLE: &str = "QUORATE_RUNTIME_DIR";
 
@@ -80,9 +77,9 @@ const fn nobody() -> Transport {
     Transport::Plain
 }
 
-/// The writers of a cluster of several machines, whose `cluster.toml` has only the local one.
+/// The writers of a cluster with several machines.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct WritersFile {
+pub struct MachineWriters {
     /// The names of the writers that are not needed as a standby, and so do not run.
     pub idle: Vec<String>,
     /// One writer for each machine that may run the primary, with that machine's name.
@@ -124,6 +121,18 @@ pub struct ClusterFile {
     /// The PostgreSQL client endpoint, if PostgreSQL runs on the volume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub postgres: Option<SocketAddr>,
+    /// Its read-only endpoint.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub read_only: Option<SocketAddr>,
+    /// The names of the read replicas, which are also the names of their directories.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replicas: Vec<String>,
+    /// Those of them that are removed after their last sessions.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub draining: Vec<String>,
+    /// The writers of all machines, if there are several.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub machines: Option<MachineWriters>,
     /// The process that has mounted the volume, if any. It is also a writer.
     #[serde(skip)]
     pub mount: Option<Member>,
@@ -165,9 +174,9 @@ pub fn mount(directory: &Path) -> Option<Member> {
     Some(Member::writer(MOUNT, listen, None))
 }
 
-/// Returns the directory under which a cluster's processes mount `volume`. The database server,
-/// which runs as another user, must be able to reach it, and no other user may create it first.
-fn mounts(volume: VolumeId) -> PathBuf {
+/// Returns the directory in which the processes of a cluster mount `volume`.
+#[must_use]
+pub fn mounts(volume: VolumeId) -> PathBuf {
     let system = Path::new("/run");
     let is_root = rustix::process::geteuid().is_root() && system.is_dir();
     let place = if is_root { system.to_path_buf() } else { std::env::temp_dir() };
@@ -261,23 +270,17 @@ impl ClusterFile {
     /// Returns the writers of all machines. In a local cluster, those are [`Self::writers`].
     #[must_use]
     pub fn all_writers(&self) -> Vec<Member> {
-        self.machines().map_or_else(|| self.writers().cloned().collect(), |it| it.writers)
+        self.machines.clone().map_or_else(|| self.writers().cloned().collect(), |it| it.writers)
     }
 
     /// Returns [`Self::all_writers`] without those that are deliberately not running.
     #[must_use]
     pub fn running_writers(&self) -> Vec<Member> {
-        let Some(WritersFile { mut writers, idle }) = self.machines() else {
+        let Some(MachineWriters { mut writers, idle }) = self.machines.clone() else {
             return self.writers().cloned().collect();
         };
         writers.retain(|writer| !idle.contains(&writer.name));
         writers
-    }
-
-    /// Reads the file beside the certificates, which a cluster of several machines always has.
-    fn machines(&self) -> Option<WritersFile> {
-        let Transport::Tls(credentials) = &self.transport else { return None };
-        config_file::read(&credentials.folder().with_file_name(WRITERS_FILE)).ok()
     }
 
     /// Returns where its processes mount the volume, each in a directory of its own.

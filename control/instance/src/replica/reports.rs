@@ -30,6 +30,11 @@ impl SlotReports {
         if slot == 0 { first } else { second }
     }
 
+    /// Returns whether the replica is to stop after its last session.
+    pub(super) fn is_draining(&self) -> bool {
+        self.link.spec().is_some_and(|spec| !spec.serves_reads)
+    }
+
     /// Reports that the start of the server in `slot` has ended with this `problem`.
     pub(super) fn fail(&self, slot: usize, problem: Option<&str>) {
         self.reporter(slot).update(|report| {

@@ -1,7 +1,7 @@
 //! One server of a read replica: following the primary, and deciding when it must be replaced.
 
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use quorate_fs::source::{Source, SourceError};
 use quorate_postgres::replica::{Lag, ReadReplica};
 use quorate_postgres::server_notice::ServerNotice;
 use quorate_postgres::wal_relay::WalRelay;
-use quorate_postgres::watchdog::Watchdog;
+use quorate_postgres::watchdog::{Epochs, Watchdog};
 use quorate_postgres::{
     PostgresError, Programs, Reporter, ServerReport, ServerView, sort_versions,
 };
@@ -40,6 +40,8 @@ const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) struct PrimaryLink {
     pub(super) relay: WalRelay,
     pub(super) supervisor: SupervisorLink,
+    /// The socket directories of all writers.
+    pub(super) writers: Vec<PathBuf>,
     /// The lineage of the primary that it started with.
     pub(super) lineage: String,
     /// Whether that is in another region.
@@ -70,6 +72,8 @@ pub(super) struct ReplicaServer {
     is_draining: bool,
     /// When it last had the primary's configuration, or had no primary.
     configured: Timestamp,
+    /// When the supervisor had last reported the newest primary.
+    informed: Timestamp,
     notice: Option<ServerNotice>,
 }
 
@@ -107,6 +111,7 @@ impl ReplicaServer {
             streaming: None,
             is_draining: false,
             configured: clock.now(),
+            informed: clock.now(),
             notice: None,
         }
     }
@@ -123,6 +128,7 @@ impl ReplicaServer {
         self.replica.open(files, &is_over)?;
         self.streamed = self.clock.now();
         self.configured = self.streamed;
+        self.informed = self.streamed;
         let startup_ms = self.streamed.since(Timestamp::default()).as_millis();
         tracing::info!(%startup_ms, "the replica accepts connections");
         Ok(())
@@ -182,6 +188,12 @@ impl ReplicaServer {
         let report = last.as_ref().map(|last| Arc::clone(&last.report)).unwrap_or_default();
         if let Some(reason) = self.invalidated(&report).or(exit) {
             return Err(reason);
+        }
+        if Epochs::newest(&self.link.writers).map(|newest| newest.epoch) <= report.epoch {
+            self.informed = self.clock.now();
+        } else if self.clock.now().since(self.informed) > WAL_TIMEOUT {
+            // Its sessions would read ever older data.
+            return Err("its supervisor has not reported the new primary".into());
         }
         self.replica.renew_certificate();
         let (now, epoch) = (self.clock.now(), self.source().epoch().counter());

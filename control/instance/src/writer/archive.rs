@@ -19,8 +19,8 @@ use quorate_fs::pages::{MountedVolume, Pages};
 use quorate_postgres::{Reporter, activity};
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_spec::archive::RestoreSource;
-use quorate_spec::database_settings::DatabaseSettings;
 use quorate_spec::fault::Fault;
+use quorate_spec::instance::InstanceSpec;
 use quorate_spec::locate::ClusterDir;
 use quorate_spec::poll::poll_until;
 use quorate_spec::reports::SupervisorLink;
@@ -76,7 +76,7 @@ pub(super) struct Unmounted<'a> {
     pub(super) id: VolumeId,
     pub(super) policy: Option<&'a ArchivePolicy>,
     pub(super) cluster: &'a Path,
-    pub(super) settings: &'a Path,
+    pub(super) spec: &'a InstanceSpec,
     pub(super) link: &'a SupervisorLink,
     pub(super) reporter: &'a Reporter,
     pub(super) is_over: &'a dyn Fn() -> bool,
@@ -161,7 +161,7 @@ impl Unmounted<'_> {
         };
         let url = &policy.settings.url;
         let source = RestoreSource::load(self.cluster)?;
-        if DatabaseSettings::active(self.settings)?.secondary
+        if self.spec.checked_settings()?.secondary
             || source.as_ref().is_some_and(|source| source.from.url == *url)
         {
             return Ok(());
@@ -271,7 +271,7 @@ impl Unmounted<'_> {
                 bail!(Invalid, "{url} is not the backup of volume {}", origin.volume);
             }
             (Some(origin), _) => ArchivedPoint::resume(&source.from, repository, origin.at)?,
-            (None, target) if ClusterDir::new(self.cluster).is_machine() => {
+            (None, target) if self.spec.has_other_machines => {
                 ArchivedPoint::find(&source.from, target.as_ref())?
             }
             // `prepare_restore` has recorded a point that was already found.

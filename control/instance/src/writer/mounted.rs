@@ -9,6 +9,7 @@ use quorate_fs::mounting;
 use quorate_postgres::{Programs, Reporter, temporary};
 use quorate_runtime::allocator;
 use quorate_spec::Result;
+use quorate_spec::locate::ClusterDir;
 use quorate_spec::poll::POLL_INTERVAL;
 use quorate_spec::reports::SupervisorLink;
 use quorate_volume::config_file::MountFile;
@@ -62,10 +63,14 @@ pub(super) fn serve(
             let _ = mounting::unmount(&at);
         }
     }
+    let cluster = ClusterDir::new(options.home().join(".."));
+    let spec = link.await_spec(|| !stop.is_over() && !cluster.is_stopped());
+    // The writers of one machine share a mirror, which is warm anyway.
+    let warms_mirror = spec.is_some_and(|spec| spec.has_other_machines);
     // After the volume is lost, the previous listener may stay open for a moment.
     let mut retries = 0;
     loop {
-        let warming = programs.as_ref().and_then(|_| mirror::keep_warm(options.home().join("..")));
+        let warming = warms_mirror.then(|| mirror::keep_warm(cluster.directory.clone()));
         let opened = mount::open_volume(config.clone(), listen, &stop);
         drop(warming);
         let ending = match opened {

@@ -15,8 +15,9 @@ use quorate_fs::source::{Source, SourceError};
 use quorate_postgres::shutdown::ShutdownReport;
 use quorate_postgres::{Programs, Reporter, activity};
 use quorate_spec::direct::writer_offset;
+use quorate_spec::instance::InstanceSpec;
 use quorate_spec::reports::SupervisorLink;
-use quorate_spec::{Result, archive, clones, database_settings};
+use quorate_spec::{Result, clones, database_settings};
 use quorate_volume::config_file::MountFile;
 use quorate_volume::volume::{Opened, Volume, VolumeConfig, VolumeError};
 use quorate_wire::config::VolumeId;
@@ -46,6 +47,7 @@ pub(super) struct Epoch<'a> {
     pub(super) reporter: &'a Reporter,
     /// The directory of the database's settings.
     pub(super) settings: PathBuf,
+    pub(super) spec: Arc<InstanceSpec>,
     /// The offset of this writer's direct port.
     pub(super) offset: u64,
     pub(super) origin: Option<Origin>,
@@ -74,9 +76,10 @@ impl<'a> Epoch<'a> {
             reporter.expect(epoch, opened.kept_since.counter());
         }
         let (settings, offset) = find_settings(writer)?;
+        let spec = link.spec().map_or_else(|| InstanceSpec::load(&settings).map(Arc::new), Ok)?;
         // A mistake in the settings must not prevent a failover.
-        let policy = archive::policy(&settings)
-            .inspect_err(|error| tracing::error!(%error, "cannot archive"));
+        let policy =
+            spec.archive_policy().inspect_err(|error| tracing::error!(%error, "cannot archive"));
         let policy = policy.ok().flatten().filter(|_| mount.postgres);
         ShutdownReport::reset(reporter.sockets());
         let report = programs.map(|_| ShutdownReport::new(writer.home(), reporter, epoch));
@@ -93,6 +96,7 @@ impl<'a> Epoch<'a> {
             link,
             reporter,
             settings,
+            spec,
             offset,
             origin,
             policy,
@@ -104,7 +108,7 @@ impl<'a> Epoch<'a> {
     pub(super) fn serve(&self, volume: Volume) -> Result<Ending> {
         let Self { config, listen, mount, programs, stop, opened, offset, link, reporter, .. } =
             *self;
-        let Self { cluster, settings, origin, policy, report, .. } = self;
+        let Self { cluster, settings, spec, origin, policy, report, .. } = self;
         let volume = MountedVolume::new(volume);
         let is_over = &|| stop.is_over();
         let unmounted = Unmounted {
@@ -112,7 +116,7 @@ impl<'a> Epoch<'a> {
             id: config.volume,
             policy: policy.as_ref(),
             cluster,
-            settings,
+            spec,
             link,
             reporter,
             is_over,
@@ -130,6 +134,7 @@ impl<'a> Epoch<'a> {
             listen,
             offset,
             directory: settings.clone(),
+            spec: Arc::clone(spec),
             link: link.clone(),
             reporter: reporter.clone(),
             has_postgres: mount.postgres,

@@ -19,11 +19,14 @@ use quorate_postgres::{
 };
 use quorate_runtime::allocator;
 use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_spec::instance::InstanceSpec;
 use quorate_spec::locate::ClusterDir;
 use quorate_spec::poll::{IDLE_INTERVAL, POLL_INTERVAL};
+use quorate_spec::reports::SupervisorLink;
 use quorate_wire::config::VolumeId;
 
 use super::heap::HeapTrimmer;
+use super::opening::Epoch;
 use super::operations::Operations;
 use crate::caches::MountCaches;
 use crate::priority;
@@ -89,8 +92,8 @@ pub(super) struct Primary<'a> {
     /// During a pause, when freed memory is returned next, and the interval before that.
     trim: Option<(Timestamp, Duration)>,
     heap: HeapTrimmer,
-    /// The directory of the database's settings.
-    settings: &'a Path,
+    link: &'a SupervisorLink,
+    spec: &'a Arc<InstanceSpec>,
     caches: MountCaches<WritableVolume>,
     // Declared last, so that the server is killed before they are waited for.
     operations: Operations,
@@ -98,10 +101,9 @@ pub(super) struct Primary<'a> {
 
 impl<'a> Primary<'a> {
     pub(super) fn new(
+        epoch: &'a Epoch<'a>,
         programs: &'a Programs,
         places: &'a ServerPaths,
-        [cluster, settings]: [&'a Path; 2],
-        volume: VolumeId,
         launch: Launch,
         caches: MountCaches<WritableVolume>,
         operations: Operations,
@@ -117,9 +119,9 @@ impl<'a> Primary<'a> {
             lockout_due: due,
             senders: WalSenders::default(),
             senders_due: due,
-            volume,
+            volume: epoch.config.volume,
             working_set: None,
-            cluster,
+            cluster: &epoch.cluster,
             clock,
             server: None,
             due,
@@ -127,7 +129,8 @@ impl<'a> Primary<'a> {
             pauser: None,
             trim: None,
             heap: HeapTrimmer::default(),
-            settings,
+            link: epoch.link,
+            spec: &epoch.spec,
             caches,
             operations,
         }
@@ -324,7 +327,7 @@ impl<'a> Primary<'a> {
         }
         // A recovery has the whole caches.
         self.caches.resize(None);
-        let mut scaling = self.caches.scaling(self.settings, None);
+        let mut scaling = self.caches.scaling(self.link, self.spec, None);
         let launch = self.launch.clone().with_size((scaling.size)());
         let mut server = Server::launch(self.programs, self.places, files, &launch, is_over)?;
         server.scale(scaling);
@@ -340,7 +343,8 @@ impl<'a> Primary<'a> {
         } else {
             (false, Vec::new())
         };
-        let dir = ClusterDir::new(self.cluster.canonicalize().unwrap_or(self.cluster.into()));
+        let dir = ClusterDir::new(self.cluster.canonicalize().unwrap_or(self.cluster.into()))
+            .for_operators(self.spec.has_other_machines);
         let reset = |name: &str| dir.command(&format!("pg reset {name}"));
         // Values are left out: connection strings and commands may hold passwords.
         let names: Vec<&str> = found.iter().map(|(name, _)| name.as_str()).collect();

@@ -23,7 +23,7 @@ use quorate_postgres::forwarded::RemotePrimary;
 use quorate_postgres::{REGION_SOCKET, Reporter};
 use quorate_regions::{Channels, LagGate, LocalRegion, stored_role};
 use quorate_runtime::tls::{Access, Settings, Transport};
-use quorate_spec::database_settings::DatabaseSettings;
+use quorate_spec::instance::InstanceSpec;
 use quorate_spec::region_founding::RegionFounding;
 use quorate_spec::regions::{PeerState, RegionList, RegionMember, region_of};
 use quorate_spec::reports::SupervisorLink;
@@ -64,6 +64,7 @@ pub(super) struct RegionSetup {
     pub(super) offset: u64,
     /// The cluster directory.
     pub(super) directory: PathBuf,
+    pub(super) spec: Arc<InstanceSpec>,
     pub(super) link: SupervisorLink,
     pub(super) reporter: Reporter,
     /// Whether it runs PostgreSQL. Without that, no region can be added.
@@ -159,7 +160,7 @@ impl Regions {
     pub(super) fn start(setup: RegionSetup, volume: &MountedVolume) -> Result<Self> {
         let (id, list) = (region_of(setup.access.volume), RegionList::load(&setup.directory)?);
         let stored = stored_role(id, &volume.read(&[SUPERBLOCK])?.concat())?;
-        let is_empty = volume.is_new() && DatabaseSettings::active(&setup.directory)?.secondary;
+        let is_empty = volume.is_new() && setup.spec.checked_settings()?.secondary;
         let role = stored.or(is_empty.then_some(Role::Empty));
         let is_primary = matches!(role, None | Some(Role::Primary { .. }));
         let (socket, has_regions) =

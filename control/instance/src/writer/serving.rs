@@ -1,6 +1,5 @@
 //! Runs the primary, the archiver and the copy of a clone on a mounted volume.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -11,6 +10,7 @@ use quorate_fs::mounting::Mounting;
 use quorate_plane::SOUND;
 use quorate_plane::stall_guard::StallGuard;
 use quorate_postgres::handoff::ClientAccess;
+use quorate_postgres::memory::MemoryShare;
 use quorate_postgres::pause::{Hold, Pauser};
 use quorate_postgres::restore_points::RestorePoints;
 use quorate_postgres::watchdog::{LEASE, Watchdog};
@@ -20,8 +20,7 @@ use quorate_postgres::{
 };
 use quorate_runtime::clock::{Timestamp, since_boot};
 use quorate_spec::database::{self, PASSWORD_FILE};
-use quorate_spec::database_settings::{self, DatabaseSettings};
-use quorate_spec::locate::ClusterDir;
+use quorate_spec::instance::InstanceSpec;
 use quorate_spec::poll::POLL_INTERVAL;
 use quorate_spec::restore::RESTORE_POINTS_FILE;
 use quorate_spec::{Result, logs};
@@ -179,11 +178,12 @@ impl Epoch<'_> {
         file: Option<ClusterFile>,
         watchdog: Option<&Watchdog>,
     ) -> Result<Option<Primary<'a>>> {
-        let Self { writer, cluster, settings, opened, .. } = self;
+        let Self { writer, spec, opened, .. } = self;
         let Some(programs) = self.programs else { return Ok(None) };
         let id = self.config.volume;
         // The writers of a local cluster see each other's epochs.
-        let needs_lease = file.is_none() || ClusterDir::new(cluster).is_machine();
+        let needs_lease =
+            file.as_ref().is_none_or(|file| file.machines.is_some()) || spec.has_other_machines;
         // Without an endpoint, the server is reached only through its socket.
         let port = writer.postgres.or(file.and_then(|it| it.postgres)).map_or(PORT, |it| it.port());
         let access = self.set_up_clients(mounting, watchdog, needs_lease)?;
@@ -191,15 +191,14 @@ impl Epoch<'_> {
             .with_port(port)
             .with_history(self.wal_history().with_region_failover(regions.has_failed_over()))
             .with_clients(access);
-        let launch = launch.with_memory(database_settings::memory_share(settings, id));
+        let launch = launch.with_memory(MemoryShare::take(spec.settings.memory, id));
         let database = MountedDatabase::new(programs, places, mounting.files());
         let operations = Operations::start(database, id, places);
         let caches = MountCaches::new(mounting.files(), |pages, mib| {
             pages.own().volume().limit_images(images_max(mib));
         });
-        let primary =
-            Primary::new(programs, places, [cluster, settings], id, launch, caches, operations);
-        Ok(Some(primary.with_pauser(start_pauser(settings, self.reporter))))
+        let primary = Primary::new(self, programs, places, launch, caches, operations);
+        Ok(Some(primary.with_pauser(start_pauser(spec, self.reporter))))
     }
 
     /// Starts the primary's lease too, if it has a direct port or `needs_lease` anyway.
@@ -222,6 +221,7 @@ impl Epoch<'_> {
             read.is_some_and(|read| read.wait(LEASE).is_ok())
         };
         let site = ServerSite {
+            spec: &self.spec,
             settings,
             certificates,
             volume,
@@ -240,9 +240,9 @@ impl Epoch<'_> {
 }
 
 /// Returns the pauser of a primary that is to pause. A failure only keeps the primary running.
-fn start_pauser(settings: &Path, reporter: &Reporter) -> Option<Pauser> {
+fn start_pauser(spec: &InstanceSpec, reporter: &Reporter) -> Option<Pauser> {
     let start = || -> Result<Option<Pauser>> {
-        let idle = DatabaseSettings::active(settings)?.idle_time()?;
+        let idle = spec.checked_settings()?.idle_time()?;
         Ok(idle.map(|idle| Pauser::start(reporter, idle)).transpose()?)
     };
     start().inspect_err(|error| tracing::warn!(%error, "the primary will not pause")).ok()?

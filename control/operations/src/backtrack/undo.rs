@@ -54,7 +54,7 @@ impl Undo {
         if is_waived {
             return Ok(Self(None));
         }
-        let Some(policy) = archive::policy(&dir.directory)? else {
+        let Some(policy) = archive::policy(dir)? else {
             bail!(Refused, "the backtrack could not be undone: the cluster has neither a backup \
                 nor a backtrack history"; "add `--no-undo` to discard the later commits for good");
         };

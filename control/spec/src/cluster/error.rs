@@ -11,6 +11,7 @@ use quorate_volume::client::ClientError;
 use quorate_volume::cluster_file::{CLUSTER_FILE, NAMES};
 use quorate_wire::config::VolumeId;
 
+use crate::fault::Fault;
 use crate::locate::ClusterDir;
 
 /// A node that did not start with its cluster.
@@ -111,6 +112,9 @@ pub enum ClusterError {
         /// The cluster directory.
         directory: PathBuf,
     },
+    /// The directory of an earlier release cannot be converted.
+    #[error(transparent)]
+    Migration(#[from] Fault),
     /// No ports are free.
     #[error(
         "no free ports on 127.0.0.1 between 20000 and 32000. Hint: stop some of the \

@@ -18,7 +18,8 @@ use quorate_wire::identity::CertifiedRole;
 use super::lock::{ClusterLock, VolumeLock};
 use super::{ClusterError, ReservedPort, STANDBY, WRITER, doing, is_locked};
 use crate::poll::{poll_until, retry};
-use crate::privacy;
+use crate::replicas::ReplicaSet;
+use crate::{migration, privacy};
 
 /// How long the nodes of a killed cluster may take to exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -30,7 +31,7 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 const UNASSIGNED: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
 /// What a start asks of the volume and its processes.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct LayoutOptions {
     /// The required number of pages per protection group, if any. Zero means that the volume never
     /// grows.
@@ -45,6 +46,8 @@ pub struct LayoutOptions {
     pub repairs_paused: bool,
     /// The PostgreSQL client endpoint, if PostgreSQL is to run on the volume.
     pub postgres: Option<SocketAddr>,
+    /// Its read replicas.
+    pub replicas: Option<ReplicaSet>,
 }
 
 /// A process whose address has changed since the previous start, because its port was in use.
@@ -79,10 +82,11 @@ impl Layout {
     ///
     /// # Errors
     /// The cluster or a copy of it is running, or it does not fit the `options`.
-    pub fn prepare(directory: &Path, options: LayoutOptions) -> Result<Self, ClusterError> {
+    pub fn prepare(directory: &Path, options: &LayoutOptions) -> Result<Self, ClusterError> {
         std::fs::create_dir_all(directory).map_err(doing("creating the cluster directory"))?;
         let lock = ClusterLock::take(directory)?;
         privacy::close_or_warn(directory);
+        migration::convert(directory)?;
         let earlier = ClusterFile::load(directory)?;
         let mut file = earlier.clone().map_or_else(|| new_cluster(directory, options), Ok)?;
         let volume = file.volume();
@@ -131,7 +135,7 @@ impl Layout {
 }
 
 /// Returns the file of a new cluster, without addresses.
-fn new_cluster(directory: &Path, options: LayoutOptions) -> Result<ClusterFile, ClusterError> {
+fn new_cluster(directory: &Path, options: &LayoutOptions) -> Result<ClusterFile, ClusterError> {
     if NAMES.iter().any(|(name, _)| cluster_file::has_log(directory, name)) {
         return Err(ClusterError::Lost { directory: directory.into() });
     }
@@ -152,6 +156,10 @@ fn new_cluster(directory: &Path, options: LayoutOptions) -> Result<ClusterFile, 
         writer: Member::writer(WRITER, UNASSIGNED, None),
         standby: None,
         postgres: None,
+        read_only: None,
+        replicas: Vec::new(),
+        draining: Vec::new(),
+        machines: None,
         mount: None,
         nodes: NAMES.iter().map(node).collect(),
     })
@@ -161,7 +169,7 @@ fn new_cluster(directory: &Path, options: LayoutOptions) -> Result<ClusterFile, 
 fn apply(
     file: &mut ClusterFile,
     directory: &Path,
-    options: LayoutOptions,
+    options: &LayoutOptions,
 ) -> Result<(), ClusterError> {
     if options.group_pages.is_some_and(|wanted| wanted != file.group_pages) {
         return Err(ClusterError::GroupPages { found: file.group_pages });
@@ -172,6 +180,9 @@ fn apply(
     file.transport = cluster_file::transport(directory, file.volume(), options.is_plain);
     file.repairs_paused = options.repairs_paused;
     file.postgres = options.postgres;
+    file.read_only = options.replicas.as_ref().map(|replicas| replicas.address);
+    file.replicas = options.replicas.clone().map_or_default(|replicas| replicas.names);
+    file.draining.clear();
     file.writer.pid = None;
     let standby = file.standby.as_ref().map_or(UNASSIGNED, |standby| standby.address);
     file.standby = options.has_standby.then(|| Member::writer(STANDBY, standby, None));

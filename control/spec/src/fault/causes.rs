@@ -104,6 +104,9 @@ impl Cause for BackupError {
 
 impl Cause for ClusterError {
     fn code(&self) -> FaultCode {
+        if let Self::Migration(fault) = self {
+            return fault.code;
+        }
         if matches!(self, Self::Live { .. }) { FaultCode::Conflict } else { code_of_source(self) }
     }
 

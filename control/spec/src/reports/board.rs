@@ -13,12 +13,15 @@ use std::time::Duration;
 use std::{fs, io, thread};
 
 use parking_lot::Mutex;
+use quorate_postgres::ServerReport;
 use quorate_proxy::{RouteSource, Routes};
 use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_volume::cluster_file::ClusterFile;
 use rustix::event::{PollFd, PollFlags, Timespec};
 
 use super::channel::{self, Channel, Downward, Upward};
 use super::{InstanceReport, MachineFindings, Reports};
+use crate::instance::InstanceSpec;
 
 /// How often the socket is checked, because a cleaner of temporary files may remove it.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -39,10 +42,13 @@ pub struct Board {
 #[derive(Debug, Default)]
 struct Table {
     connections: Vec<Connection>,
-    /// The instances of this machine.
-    local: BTreeMap<String, InstanceReport>,
+    /// The last reports of this machine's writers that have exited. An epoch stands until a
+    /// restarted writer has another.
+    exited: BTreeMap<String, InstanceReport>,
     remote: BTreeMap<String, InstanceReport>,
-    /// Both together.
+    /// Whether each configured read replica takes new sessions.
+    serving: BTreeMap<String, bool>,
+    /// The instances of all machines.
     reports: Arc<Reports>,
 }
 
@@ -51,8 +57,11 @@ struct Connection {
     channel: Channel,
     /// The instance at its other end.
     name: Option<String>,
+    report: InstanceReport,
     /// What that was last sent.
     sent: Option<Downward>,
+    /// A replica that has drained must not start again while it is being removed.
+    serves_reads: bool,
 }
 
 impl Table {
@@ -63,21 +72,17 @@ impl Table {
             match connection.channel.receive() {
                 Some(Upward::Query) => queries.push(index),
                 Some(Upward::Report(name, report)) => {
-                    let own = self.local.entry(name.clone()).or_default();
-                    // A restarted writer's epoch stands until it has another.
-                    if report.state().is_some() || own.state().is_none() {
-                        *own = *report;
-                    } else {
-                        own.replicas = report.replicas;
-                    }
                     connection.name = Some(name);
+                    connection.report = *report;
                     has_changed = true;
                 }
                 None => {}
             }
             if let Some(name) = connection.name.take_if(|_| connection.channel.is_closed) {
-                let closed = self.local.remove(&name).and_then(InstanceReport::closed);
-                self.local.extend(closed.map(|report| (name, report)));
+                let last = std::mem::take(&mut connection.report).closed();
+                let earlier = self.exited.get(&name).and_then(InstanceReport::state);
+                let last = last.filter(|last| last.state().is_some() && last.state() >= earlier);
+                self.exited.extend(last.map(|last| (name, last)));
                 has_changed = true;
             }
         }
@@ -90,12 +95,29 @@ impl Table {
         self.connections.retain(|connection| !connection.channel.is_closed);
     }
 
+    /// Returns the instances of this machine. A process that was started by mistake, under the name
+    /// of a running one, does not replace that.
+    fn local(&self) -> BTreeMap<String, InstanceReport> {
+        let mut local = self.exited.clone();
+        for Connection { name, report, .. } in &self.connections {
+            let Some(name) = name else { continue };
+            let own = local.entry(name.clone()).or_default();
+            let replicas = [&report.replicas, &own.replicas].into_iter();
+            let replicas =
+                replicas.max_by_key(|slots| slots.iter().flatten().map(ServerReport::state).max());
+            let replicas = replicas.cloned().unwrap_or_default();
+            if report.state() >= own.state() {
+                own.clone_from(report);
+            }
+            own.replicas = replicas;
+        }
+        local
+    }
+
     fn merge(&mut self) {
-        let all = self.remote.iter().chain(&self.local);
-        let instances = all.map(|(name, report)| (name.clone(), report.clone())).collect();
-        let Reports { findings, runtime, .. } = &*self.reports;
-        let (findings, runtime) = (findings.clone(), runtime.clone());
-        self.reports = Arc::new(Reports { instances, findings, runtime, is_unknown: false });
+        let mut instances = self.remote.clone();
+        instances.extend(self.local());
+        self.reports = Arc::new(Reports { instances, ..self.reports.without_instances() });
         self.inform();
     }
 
@@ -103,10 +125,13 @@ impl Table {
     fn inform(&mut self) {
         let active = self.reports.active();
         let primary = active.and_then(|(name, last)| Some((name.to_owned(), last.writer.clone()?)));
-        let message = Downward { primary };
-        for Connection { channel, name, sent } in &mut self.connections {
-            let is_due = name.is_some() && sent.as_ref() != Some(&message);
-            if channel.flush() && is_due && channel.send(&message) {
+        let mut message = Downward { spec: self.reports.spec.clone(), primary };
+        for Connection { channel, name, sent, serves_reads, .. } in &mut self.connections {
+            let is_flushed = channel.flush();
+            let Some(name) = name else { continue };
+            *serves_reads = self.serving.get(name).copied().unwrap_or(*serves_reads);
+            message.spec.iter_mut().for_each(|spec| spec.serves_reads = *serves_reads);
+            if is_flushed && sent.as_ref() != Some(&message) && channel.send(&message) {
                 *sent = Some(message.clone());
             }
         }
@@ -138,7 +163,7 @@ impl Board {
 
     /// Returns those of this machine's.
     pub fn local(&self) -> BTreeMap<String, InstanceReport> {
-        self.with_table(|table| table.local.clone())
+        self.with_table(|table| table.local())
     }
 
     /// Replaces those of the other machines'.
@@ -148,6 +173,19 @@ impl Board {
             table.remote = remote;
             table.merge();
         }
+    }
+
+    /// Sends the instances the spec that `current` returns, with their cluster file. That is called
+    /// under a lock, so an older spec never replaces a newer one.
+    pub fn assign(&self, current: impl FnOnce() -> Option<(InstanceSpec, ClusterFile)>) {
+        let mut table = self.table.lock();
+        let Some((spec, file)) = current() else { return };
+        let serves = |name: &String| (name.clone(), !file.draining.contains(name));
+        table.serving = file.replicas.iter().map(serves).collect();
+        if table.reports.spec.as_ref() != Some(&spec) {
+            Arc::make_mut(&mut table.reports).spec = Some(spec);
+        }
+        table.inform();
     }
 
     /// Replaces the supervisor's own findings.
@@ -162,7 +200,7 @@ impl Board {
     pub fn forget(&self, name: &str) {
         self.with_table(|table| {
             table.connections.retain(|connection| connection.name.as_deref() != Some(name));
-            table.local.remove(name);
+            table.exited.remove(name);
             table.merge();
         });
     }
@@ -214,8 +252,13 @@ impl Board {
         rustix::event::poll(&mut polled, Timespec::try_from(CHECK_INTERVAL).ok().as_ref())?;
         match listener.map(UnixListener::accept) {
             Some(Ok((stream, _))) if is_trusted(&stream) => {
-                let connection =
-                    Connection { channel: Channel::new(stream)?, name: None, sent: None };
+                let connection = Connection {
+                    channel: Channel::new(stream)?,
+                    name: None,
+                    report: InstanceReport::default(),
+                    sent: None,
+                    serves_reads: true,
+                };
                 self.table.lock().connections.push(connection);
                 Ok(())
             }

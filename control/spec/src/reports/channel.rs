@@ -15,6 +15,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::{InstanceReport, Reports};
+use crate::instance::InstanceSpec;
 
 /// How long a supervisor may take to send its reports to a command.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -37,6 +38,7 @@ pub(super) enum Upward {
 /// A message to an instance.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 pub(super) struct Downward {
+    pub(super) spec: Option<InstanceSpec>,
     /// The instance that has opened the volume last, and its server.
     pub(super) primary: Option<(String, ServerReport)>,
 }

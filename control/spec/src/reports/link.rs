@@ -10,9 +10,13 @@ use quorate_postgres::{Reporter, SOCKETS, ServerView};
 
 use super::channel::{Channel, Downward, Upward};
 use super::{InstanceReport, view, writer_sockets};
+use crate::instance::InstanceSpec;
 
 /// How often a report that did not fit is sent again, or a lost supervisor is looked for.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How often a starting instance looks for its spec.
+const SPEC_POLL: Duration = Duration::from_millis(2);
 
 /// Owns the report of an instance, and sends each change. It never waits for the supervisor.
 #[derive(Clone, Debug)]
@@ -27,6 +31,7 @@ struct Connection {
     /// Whether the channel lacks that report.
     is_outdated: bool,
     primary: Option<ServerView>,
+    spec: Option<Arc<InstanceSpec>>,
 }
 
 impl Connection {
@@ -35,7 +40,8 @@ impl Connection {
         let (Some(channel), Some((runtime, name))) = (&mut self.channel, &self.identity) else {
             return true;
         };
-        if let Some(Downward { primary }) = channel.receive() {
+        if let Some(Downward { spec, primary }) = channel.receive() {
+            self.spec = spec.map(Arc::new).or(self.spec.take());
             self.primary =
                 primary.map(|(name, report)| view(writer_sockets(runtime, &name), &report));
         }
@@ -121,6 +127,23 @@ impl SupervisorLink {
                 report.replicas.get_mut(index).into_iter().for_each(|own| own.clone_from(&server))
             })
         })
+    }
+
+    /// Returns the last spec that the supervisor has sent.
+    #[must_use]
+    pub fn spec(&self) -> Option<Arc<InstanceSpec>> {
+        let mut connection = self.0.lock();
+        connection.exchange();
+        connection.spec.clone()
+    }
+
+    /// Waits for the first spec while `is_expected`.
+    pub fn await_spec(&self, is_expected: impl Fn() -> bool) -> Option<Arc<InstanceSpec>> {
+        let is_connected = self.0.lock().identity.is_some();
+        while is_connected && self.spec().is_none() && is_expected() {
+            thread::sleep(SPEC_POLL);
+        }
+        self.spec()
     }
 
     /// Returns the server of the writer that has opened the volume last, as far as the supervisor

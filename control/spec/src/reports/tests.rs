@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quorate_postgres::Reporter;
 use quorate_postgres::server_notice::ServerNotice;
+use quorate_volume::cluster_file::ClusterFile;
 
 use super::*;
 use crate::poll::poll_until;
@@ -122,4 +123,49 @@ fn an_instance_finds_the_next_supervisor_and_a_removed_socket_returns() {
     std::fs::remove_file(channel::socket(runtime.path())).unwrap();
     assert!(poll_until(TIMEOUT, || Reports::ask_at(runtime.path()).state().is_some()));
     board.close();
+}
+
+#[test]
+fn a_drained_replica_stays_so_while_it_is_removed() {
+    let machine = Machine::start();
+    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden/2");
+    let mut file = ClusterFile::load(&golden).unwrap().unwrap();
+    let assign = |file: &ClusterFile| {
+        machine.board.assign(|| Some((InstanceSpec::load(&golden).unwrap(), file.clone())));
+    };
+    let [first, other] = ["reader1", "reader3"].map(|name| machine.link(name));
+    let serves_reads = || [&first, &other].map(|link| link.spec().unwrap().serves_reads);
+    assert_eq!(first.await_spec(|| false), None);
+    assign(&file);
+    assert_eq!(serves_reads(), [true, true]);
+    file.draining.push("reader1".into());
+    assign(&file);
+    assert_eq!(serves_reads(), [false, true]);
+    file.draining.clear();
+    file.replicas.remove(0);
+    assign(&file);
+    assert_eq!(serves_reads(), [false, true]);
+}
+
+#[test]
+fn a_second_process_under_a_name_leaves_the_first_alone() {
+    let machine = Machine::start();
+    let _running = machine.open_writer("writer", 1);
+    let mistake = SupervisorLink::connect(machine.runtime.path(), "writer").unwrap();
+    // The board has then accepted it.
+    assert!(poll_until(TIMEOUT, || mistake.primary().is_some()));
+    drop(mistake);
+    assert!(!poll_until(Duration::from_secs(1), || machine.primary().is_none()));
+}
+
+/// It reads the outcome of the shutdown from its own writers.
+#[test]
+fn a_machine_does_not_take_the_primary_of_another_for_its_own() {
+    let machine = Machine::start();
+    let file = ClusterFile::load(&Path::new(env!("CARGO_MANIFEST_DIR")).join("golden/2"));
+    let file = file.unwrap().unwrap();
+    let _other = machine.open_writer("db2", 2);
+    assert_eq!(machine.board.reports().own_state(&file), None);
+    let _own = machine.open_writer("writer", 1);
+    assert_eq!(machine.board.reports().own_state(&file).map(|state| state.epoch), Some(1));
 }

@@ -200,6 +200,7 @@ pub(super) fn config(path: &Path, text: &str) -> Result<ClusterConfig> {
         ambiguous_backup,
         has_postgres: true,
         is_plain: false,
+        remote_listen: None,
         standby_port: None,
     };
     if let Some(first) = &file.grow_from {

@@ -103,7 +103,7 @@ fn an_ambiguous_backup_path_is_refused_unless_the_machine_has_used_it() {
     let directory = tempfile::tempdir().unwrap();
     let error = config.check_backup_path(Some(directory.path())).unwrap_err();
     assert!(error.to_string().contains("line 14"), "{error}");
-    config.database.activate(directory.path()).unwrap();
+    quorate_spec::started_backup::store(directory.path(), config.database.backup.as_ref()).unwrap();
     config.check_backup_path(Some(directory.path())).unwrap();
     config.check_backup_path(None).unwrap_err();
 }

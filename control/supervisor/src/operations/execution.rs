@@ -161,7 +161,8 @@ fn resize(owner: &Owner, request: &ResizeRequest, task: &Task) -> Result<Value> 
     let context = &*owner.context;
     task.take_turn()?;
     let store = |compute: &ComputeSettings| match context.is_alone() {
-        true => resize::store(&context.dir, request, compute),
+        true => resize::store(&context.dir, request, compute)
+            .and_then(|()| compute::apply(owner, compute)),
         false => compute::store(owner, compute),
     };
     let switch = || {

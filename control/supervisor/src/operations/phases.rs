@@ -11,7 +11,6 @@ use quorate_plane::attendance::{Permit, SILENCE_MAX};
 use quorate_plane::operation::Phase;
 use quorate_spec::fault::Fault;
 use quorate_spec::locate::ClusterDir;
-use quorate_spec::replicas::ReplicaSet;
 use quorate_spec::{Result, fault};
 use quorate_volume::cluster_file::ClusterFile;
 use serde::{Deserialize, Serialize};
@@ -50,7 +49,7 @@ impl Observation {
             version: primary.as_ref().and_then(|primary| primary.server.report.major()),
             primary: primary.map(|primary| primary.writer),
             segments: segments(&file, member),
-            replicas: ReplicaSet::load(&dir.directory).map(|list| list.names).unwrap_or_default(),
+            replicas: file.replicas.clone(),
             generation: dir.reports().region().map(|report| report.generation),
             ..Self::default()
         }

@@ -16,7 +16,6 @@ use quorate_operations::{backtrack, backup, import, readers, settings, upgrade};
 use quorate_plane::SOUND;
 use quorate_plane::attendance::takeover_delay;
 use quorate_plane::operation::Phase;
-use quorate_spec::database_settings::DatabaseSettings;
 use quorate_spec::fault::{Fault, FaultCode};
 use quorate_spec::locate::ClusterDir;
 use quorate_spec::poll::{IDLE_INTERVAL, Notify};
@@ -123,7 +122,7 @@ fn finish(
                 .transpose();
         }
         Request::Resize(resize) => {
-            let active = DatabaseSettings::active(&dir.directory)?.compute;
+            let active = dir.settings()?.compute;
             resize.changes()?.apply_to(&active) == active
         }
         Request::StartImport(_) => {

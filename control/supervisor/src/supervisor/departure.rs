@@ -41,11 +41,8 @@ pub(crate) struct Shutdown {
 
 /// Returns a watch on the heartbeats of a primary that is about to shut down.
 pub(super) fn watch_primary(context: &Context) -> Option<ShutdownWatch> {
-    Some(ShutdownWatch::new(
-        &context.cluster_file()?,
-        &context.dir.directory,
-        context.dir.reports().state(),
-    ))
+    let file = context.cluster_file()?;
+    Some(ShutdownWatch::new(&file, &context.dir.directory, context.dir.reports().own_state(&file)))
 }
 
 impl Departure {

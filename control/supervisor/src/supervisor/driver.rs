@@ -170,7 +170,7 @@ impl Driver {
         if std::mem::take(&mut self.has_new_pids) && context.is_alone() {
             context.write_directory();
         }
-        // The status of one machine needs no help from its supervisor.
+        // One machine has no tunnels, and no other machine to inform.
         if !context.is_alone() {
             self.servers.update(context, |name| self.children.contains_key(name));
             if context.published.set_instances(self.servers.read(context)) {

@@ -292,7 +292,7 @@ impl Host {
         });
     }
 
-    /// Records in the directory which writers are meant to run, for status queries.
+    /// Records which writers are meant to run, for status queries.
     fn record_idle_writers(&self) {
         let context = &*self.context;
         let peers =
@@ -301,11 +301,7 @@ impl Host {
         let is_halted = context.halt().is_some();
         let idle = writers.filter(|(_, it)| *it == WriterState::Idle && !is_halted);
         let absent = context.config.repair.optional.iter().filter(|name| context.is_absent(name));
-        let idle: Vec<String> = idle.map(|(name, _)| name).chain(absent).cloned().collect();
-        // The maintenance thread writes the files, and may be doing so now.
-        if let Some(mut directory) = context.directory.try_lock() {
-            directory.idle = idle;
-        }
+        *context.idle.lock() = idle.map(|(name, _)| name).chain(absent).cloned().collect();
     }
 
     fn find_problem(&self) -> Option<String> {

@@ -10,7 +10,7 @@ use quorate_instance::mount;
 use quorate_spec::database_settings::DatabaseSettings;
 use quorate_spec::fault::Fault;
 use quorate_spec::locate::{self, ClusterDir};
-use quorate_spec::{Result, bail, fault};
+use quorate_spec::{Result, bail, fault, started_backup};
 use quorate_volume::cluster_file::ClusterFile;
 
 use super::UpOptions;
@@ -27,7 +27,6 @@ pub(super) fn prepare(
 ) -> Result<(Endpoints, DatabaseSettings)> {
     let is_new = earlier.is_none();
     let volume = earlier.map(ClusterFile::volume);
-    let address = earlier.and_then(|file| file.postgres);
     let saved = DatabaseSettings::load(directory)?;
     let settings = options.apply_to(&saved)?;
     settings.idle_time().map_err(|text| fault!(Invalid, "{text}"))?;
@@ -42,9 +41,9 @@ pub(super) fn prepare(
         fault!(Invalid, "{error}";
             "set `--size` and `--replica-size`, or `[compute]` in database.toml")
     })?;
-    let endpoints = Endpoints::bind(directory, address, options, &settings)?;
+    let endpoints = Endpoints::bind(directory, earlier, options, &settings)?;
     // Once a repository has worked, its outage must not keep the database down.
-    let active = DatabaseSettings::active_backup(directory);
+    let active = started_backup::load(directory);
     if let Some(backup) = settings.backup.as_ref().filter(|it| active.as_ref() != Some(it)) {
         Repository::check(backup, volume)
             .map_err(|error| Fault::of(&error).context("cannot set up the backup"))?;
@@ -61,11 +60,11 @@ pub(super) fn prepare(
                 "create a new volume with `quorate up --postgres --dir ANOTHER`");
         }
     }
-    endpoints.save(directory)?;
+    super::endpoints::prepare_secrets(directory)?;
     if settings != saved {
         settings.save(directory)?;
     }
-    settings.activate(directory)?;
+    started_backup::store(directory, settings.backup.as_ref())?;
     Ok((endpoints, settings))
 }
 

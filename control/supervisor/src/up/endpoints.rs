@@ -10,16 +10,19 @@ use std::{fs, io};
 use procfs::net::TcpState;
 use procfs::process::{FDTarget, Process, all_processes};
 use quorate_postgres::{PORT, Programs};
+use quorate_proxy::certificate::ServerCertificate;
 use quorate_proxy::{owner, remote};
 use quorate_runtime::tls::FOLDER;
 use quorate_spec::cluster::{self, ClusterError};
 use quorate_spec::database_settings::{DatabaseSettings, direct_ports};
+use quorate_spec::instance::InstanceSpec;
 use quorate_spec::poll::retry;
 use quorate_spec::replicas::ReplicaSet;
 use quorate_spec::{Result, bail, clients, database, fault};
-use quorate_wire::config::VolumeId;
+use quorate_volume::cluster_file::ClusterFile;
 
 use super::UpOptions;
+use crate::config::ClusterConfig;
 use crate::endpoints::{ClientSockets, Listeners};
 
 /// How many ports a new database tries.
@@ -116,12 +119,19 @@ fn port_owner(port: u16) -> Option<String> {
     Some(format!(" (used by process {}, `{}`)", owner.pid, owner.comm))
 }
 
+/// Creates the password file, and has a new certificate generated.
+pub(super) fn prepare_secrets(directory: &Path) -> io::Result<()> {
+    fs::create_dir_all(directory)?;
+    ServerCertificate::forget_generated(&directory.join(FOLDER));
+    database::create_password(directory)
+}
+
 impl Endpoints {
     /// Checks the prerequisites of PostgreSQL and binds the endpoints, without changing any file.
-    /// `earlier` is the read-write endpoint of the previous run.
+    /// `earlier` is the file of the previous run.
     pub(super) fn bind(
         directory: &Path,
-        earlier: Option<SocketAddr>,
+        earlier: Option<&ClusterFile>,
         options: &UpOptions,
         settings: &DatabaseSettings,
     ) -> Result<Self> {
@@ -136,8 +146,9 @@ impl Endpoints {
         Programs::find()?;
         quorate_fs::timeouts::check()?;
         quorate_fs::mounting::check()?;
-        let (reader, names) = ReplicaSet::read(directory)?.map(|it| (it.address, it.names)).unzip();
-        let names = names.unwrap_or_default();
+        let names = earlier.map_or_default(|file| file.replicas.clone());
+        let reader = earlier.and_then(|file| file.read_only);
+        let earlier = earlier.and_then(|file| file.postgres);
         let count = options.replicas.unwrap_or(names.len());
         let direct = settings.direct.map(|first| direct_ports(first, count)).transpose();
         let direct = direct.map_err(|error| fault!(Invalid, "invalid `direct`: {error}"))?;
@@ -172,19 +183,17 @@ impl Endpoints {
         Ok(Self { address, local, remote, owner, replicas })
     }
 
-    /// Writes the password file, the listen address and the replica list.
-    pub(super) fn save(&self, directory: &Path) -> io::Result<()> {
-        fs::create_dir_all(directory)?;
-        database::create_password(directory)?;
-        let remote = self.remote.as_ref().map(|[listener, _]| listener.local_addr()).transpose()?;
-        clients::begin_run(directory, remote.map(|address| address.ip()))?;
-        self.replicas.save(directory)
-    }
-
-    /// Returns the sockets, with the certificate of the cluster of `volume` in `directory`.
-    pub(super) fn into_sockets(self, directory: &Path, volume: VolumeId) -> Result<ClientSockets> {
+    /// Returns the sockets, with the certificate of the cluster of `config` in `directory`.
+    pub(super) fn into_sockets(
+        self,
+        directory: &Path,
+        config: &ClusterConfig,
+    ) -> Result<ClientSockets> {
         let folder = directory.join(FOLDER);
-        let certificate = clients::certificate(directory, &folder, volume, self.remote.is_some())?;
+        let spec = InstanceSpec::new(config.database.clone(), directory, None);
+        let spec = InstanceSpec { listen: config.remote_listen, ..spec };
+        let certificate =
+            clients::certificate(&spec, &folder, config.volume, self.remote.is_some())?;
         let mut remote = self.remote.into_iter().flatten();
         let mut local = self.local.into_iter().flatten();
         let [read_write, read_only] = self.owner.map(|owner| Listeners {

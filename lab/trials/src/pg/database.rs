@@ -265,7 +265,10 @@ impl Database {
 
     /// Returns the configured read replicas and their endpoint.
     pub(super) fn replicas(&self) -> Result<(ReplicaSet, Host)> {
-        let set = ReplicaSet::load(&self.site.directory).ok_or("the replica list is missing")?;
+        let set = ClusterFile::load(&self.site.directory)?
+            .as_ref()
+            .and_then(ReplicaSet::of)
+            .ok_or("the replica list is missing")?;
         let endpoint = Host::tcp(&self.programs, &[set.address], &self.password);
         Ok((set, endpoint))
     }

@@ -10,7 +10,6 @@ use quorate_fs::layout::BLOCK_BYTES;
 use quorate_fs::pages::capacity_pages;
 use quorate_postgres::requirements::{Requirements, pause_after};
 use quorate_runtime::clock::{Clock, Timestamp};
-use quorate_spec::locate::ClusterDir;
 use quorate_spec::regions::{PeerState, RegionMember};
 use quorate_volume::client::Client;
 
@@ -156,7 +155,7 @@ impl Shared {
 
     fn store_needs(&self, needs: &Requirements) {
         // On several machines, the supervisor writes the file from the metadata.
-        if !ClusterDir::new(&self.setup.directory).is_machine()
+        if !self.setup.spec.has_other_machines
             && let Err(error) = needs.store(&self.setup.directory)
         {
             tracing::warn!(%error, "cannot store what the database needs");

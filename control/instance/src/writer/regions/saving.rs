@@ -11,7 +11,7 @@ use quorate_backup::repository::Repository;
 use quorate_backup::settings::{ArchivePolicy, BackupSettings, Location, RETENTION};
 use quorate_core::lsn::Lsn;
 use quorate_spec::regions::LostCommits;
-use quorate_spec::{Result, archive, bail};
+use quorate_spec::{Result, bail};
 
 use super::{RegionSetup, Shared};
 
@@ -79,7 +79,7 @@ impl Shared {
     }
 
     fn is_deleted(&self, lost: &LostCommits) -> Result<bool> {
-        let policy = archive::policy(&self.setup.directory)?;
+        let policy = self.setup.spec.archive_policy()?;
         let policy = policy.filter(|policy| policy.settings.url.to_string() == lost.repository);
         let Some(policy) = policy else { return Ok(false) };
         let snapshots = Repository::browse(&policy.settings)?.snapshots()?;
