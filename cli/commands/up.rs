@@ -107,6 +107,11 @@ pub(crate) struct Up {
     #[arg(long, value_name = "COUNT")]
     #[arg(help_heading = "Capacity")]
     readers: Option<usize>,
+    /// Serve reads from the standby writer too [default: unchanged; false if new]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true", conflicts_with = "no_standby")]
+    #[arg(help_heading = "Capacity")]
+    standby_reads: Option<bool>,
     /// The port of the read-only endpoint [default: unchanged; if new, 5433 or a free port]
     #[arg(long, value_name = "PORT")]
     #[arg(help_heading = "Connections")]
@@ -196,6 +201,7 @@ impl Up {
             port: self.port.or(self.postgres.flatten()),
             read_only_port: self.readers_port,
             replicas: self.readers,
+            standby_reads: self.standby_reads,
             remote: self.listen,
             rules: self.rules.changes(),
             memory: self.memory,
@@ -375,7 +381,9 @@ fn print_startup(
             writeln!(out, "            pauses after {idle} without a connection")?;
         }
         if let Some(ReplicaSet { address, names }) = ReplicaSet::of(file) {
-            writeln!(out, "Read-only:  {address} (read replicas: {})", names.len())?;
+            let has_more = !options.no_standby && dir.settings().is_ok_and(|it| it.standby_reads);
+            let more = if has_more { ", and the standby" } else { "" };
+            writeln!(out, "Read-only:  {address} (read replicas: {}{more})", names.len())?;
             if let Some(ip) = options.remote {
                 let [writes, reads] = [primary, address].map(|it| SocketAddr::new(ip, it.port()));
                 writeln!(out, "Remote:     {writes}, read-only {reads} (TLS required by default)")?;

@@ -1,4 +1,4 @@
-//! Instance sizes and replica autoscaling on several machines.
+//! Instance sizes, replica autoscaling and reads on the standby, on several machines.
 
 use super::deployment::Deployment;
 use crate::support::machines::Family;
@@ -31,4 +31,28 @@ fn a_resize_outlasts_a_failover() {
     wait_long_until("the usage is known", || {
         deployment.json("pg status")["usage"]["day"]["cpu_seconds"].as_f64() > Some(0.0)
     });
+}
+
+#[test]
+#[ignore = "long: needs PostgreSQL, FUSE, root and dnsmasq"]
+fn the_standby_of_each_primary_serves_reads() {
+    let settings = "[database]\nstandby_reads = true";
+    let mut deployment = Deployment::start_with("machines-standby-reads", Family::V4, settings);
+    deployment.client_of(&[0], 5432).try_query("create table rows as select 1 id").unwrap();
+    let serves_reads = |deployment: &Deployment| {
+        let primary = deployment.primary();
+        wait_long_until("the standby serves reads", || {
+            let list = deployment.json("pg reader list");
+            let standby = &list["servers"][0];
+            let query = "select count(*), pg_is_in_recovery() from rows";
+            let rows = deployment.client_of(&[primary], 5433).try_query(query);
+            standby["machine"] == standby["name"] && rows.is_some_and(|rows| rows == "1|t")
+        });
+        primary
+    };
+    let first = serves_reads(&deployment);
+    deployment.machines[first].power_off();
+    let survivor = deployment.client_of(&[(first + 1) % 3], 5432);
+    assert_eq!(survivor.try_query("select id from rows").unwrap(), "1");
+    assert_ne!(serves_reads(&deployment), first);
 }

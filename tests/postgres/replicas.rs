@@ -1,7 +1,9 @@
-//! Crashed backends, replicas that wait to start, long transactions on replaced servers, and the
-//! working set that a replica passes to a new primary.
+//! Crashed backends, replicas that wait to start, long transactions on replaced servers, the
+//! working set that a replica passes to a new primary, and reads on the standby.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing)]
 
+use quorate_postgres::State;
+use quorate_spec::reports::Reports;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -14,7 +16,7 @@ use crate::support::postgres::{
     Psql, active_writer, kill_primary, query, query_replica, restore_point, status,
 };
 use crate::support::{
-    PROGRAM, Process, TIMEOUT, directory, require, signal, succeed, text, wait_until,
+    PROGRAM, Process, TIMEOUT, directory, require, run, signal, succeed, text, wait_until,
 };
 
 /// Kills a backend, and waits until its server has been started again.
@@ -60,6 +62,40 @@ fn crashes_are_not_delayed_and_a_waiting_replica_is_explained() {
 }
 
 #[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
+fn one_process_serves_reads_becomes_the_primary_and_serves_reads_again() {
+    require::postgres();
+    let up = Up::start_as(&directory("pg-standby-reads"), &["--postgres", "--standby-reads"]);
+    let home = up.directory.clone();
+    let pid = || up.file().writers().find(|writer| writer.name == "standby").unwrap().pid;
+    let serves_reads = |name: &str, rows: &str| {
+        wait_until(&format!("{name} serves reads"), || {
+            let servers = status(&home)["readers"]["servers"].clone();
+            let own = query_replica(&home, "select count(*), pg_is_in_recovery() from rows");
+            servers[0]["name"] == name && servers[1].is_null() && own == format!("{rows}|t")
+        });
+    };
+    query(&home, "create table rows as select 1 id");
+    serves_reads("standby", "1");
+    let first = pid();
+    let removal = run(&["pg", "reader", "remove", "standby", "--dir", text(&home)]);
+    assert!(String::from_utf8_lossy(&removal.stderr).contains("`standby_reads`"), "{removal:?}");
+
+    kill_primary(&up);
+    query(&home, "insert into rows values (2)");
+    assert_eq!(active_writer(&home).unwrap(), "standby");
+    serves_reads("writer", "2");
+
+    signal("-STOP", first);
+    wait_until("it is fenced", || active_writer(&home).is_some_and(|name| name == "writer"));
+    query(&home, "insert into rows values (3)");
+    signal("-CONT", first);
+    serves_reads("standby", "3");
+    assert_eq!(pid(), first);
+    up.down();
+}
+
+#[test]
 #[ignore = "long: needs PostgreSQL and FUSE"]
 fn a_transaction_outlives_the_replacement_of_its_server() {
     require::postgres();
@@ -96,9 +132,9 @@ fn a_transaction_outlives_the_replacement_of_its_server() {
     wait_until("the draining server follows the new primary", || {
         long.query("select count(*) from cold").unwrap() == "100001"
     });
-    let state = |slot: &str| fs::read_to_string(up.file().mounts().join(slot).join("state"));
-    let current = state("readers/own.next").unwrap();
-    assert_eq!(state("readers/own").unwrap(), current.replace("open", "starting"));
+    let servers = Reports::ask(&up.file()).replica_servers("own");
+    let states = Vec::from_iter(servers.iter().map(|server| server.report.state().unwrap()));
+    assert_eq!(states, [State { is_open: false, ..states[1] }, State { is_open: true, ..states[0] }]);
 
     // A crash of the current server leaves the draining one alone.
     crash_backend(&home, &["--read-only"]);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use quorate_api::route::Route;
-use quorate_instance::replica::{self, ReplicaLimits, ReplicaProcess};
+use quorate_instance::replica::{self, Replica, ReplicaLimits};
 use quorate_operations::api::{AddedReplica, OperationRequest};
 use quorate_status::postgres_status::ReplicaList;
 use serde_json::json;
@@ -16,6 +16,8 @@ use crate::commands::args::{ClusterArgs, DirArgs};
 use crate::commands::operation;
 use crate::log::Log;
 use crate::ui::{print_json, print_result};
+
+const LIMITS: ReplicaLimits = ReplicaLimits::DEFAULT;
 
 /// Add, remove and list read replicas.
 ///
@@ -74,17 +76,16 @@ enum Command {
         #[arg(long)]
         leashed: bool,
         /// The size of the local changes, in MiB, at which the replica takes a new snapshot
-        #[arg(long, value_name = "MIB", default_value_t = 8192)]
+        #[arg(long, value_name = "MIB", default_value_t = LIMITS.overlay_bytes >> 20)]
         #[arg(value_parser = crate::commands::values::mebibytes::<u64>)]
         overlay: u64,
         /// The age of its snapshot, in LSNs, at which the replica takes a new one
-        #[arg(long, value_name = "LSNS", default_value_t = replica::SNAPSHOT_AGE_MAX)]
+        #[arg(long, value_name = "LSNS", default_value_t = LIMITS.snapshot_age)]
         #[arg(value_parser = clap::value_parser!(u64).range(1..=replica::SNAPSHOT_AGE_MAX))]
         snapshot_age: u64,
         /// How long a replaced server keeps its idle sessions
-        #[arg(long, value_name = "SECONDS", default_value_t = 60)]
-        #[arg(value_parser = crate::commands::values::seconds)]
-        drain_grace: u32,
+        #[arg(long, value_name = "SECONDS", value_parser = crate::commands::values::seconds)]
+        drain_grace: Option<u32>,
         #[command(flatten)]
         log: Log,
     },
@@ -121,9 +122,9 @@ impl PgReader {
                 let limits = ReplicaLimits {
                     overlay_bytes: overlay.saturating_mul(1 << 20),
                     snapshot_age: *snapshot_age,
-                    drain_grace: Duration::from_secs((*drain_grace).into()),
+                    drain_grace: drain_grace.map_or(LIMITS.drain_grace, |it| Duration::from_secs(it.into())),
                 };
-                Ok(ReplicaProcess { dir, name, exit_with_parent: *leashed, limits }.run()?)
+                Ok(Replica { dir, name, limits }.run(*leashed)?)
             }
         }
     }

@@ -1,10 +1,12 @@
-//! The process that runs a read replica.
+//! An instance as a read replica.
 //!
 //! A replica has no copy of the database. It mounts a snapshot of the volume, keeps later changes
 //! in an overlay on its own disk, and replays the primary's WAL. When the overlay is too large, a
 //! new server on a fresh snapshot replaces the current one, which keeps running until
 //! its sessions have finished their transactions.
 
+use quorate_runtime::allocator;
+use quorate_spec::reports::SupervisorLink;
 use std::path::Path;
 use std::time::Duration;
 use std::{fs, thread};
@@ -48,6 +50,7 @@ mod reports;
 mod server;
 mod slots;
 mod snapshot;
+pub(crate) mod standby;
 mod working_set;
 
 /// The only refusal of a primary that lets a running replica continue: it was checked when it
@@ -64,15 +67,13 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Only a pin that cannot be moved gets so old.
 pub const SNAPSHOT_AGE_MAX: u64 = quorate_volume::volume::PINNED_LSNS_MAX / 2;
 
-/// The process that runs one read replica.
+/// One read replica.
 #[derive(Debug)]
-pub struct ReplicaProcess<'a> {
+pub struct Replica<'a> {
     /// The cluster.
     pub dir: &'a ClusterDir,
-    /// The name of the replica.
+    /// The name of its instance.
     pub name: &'a str,
-    /// Stop when standard input closes.
-    pub exit_with_parent: bool,
     /// When its server is replaced, and how.
     pub limits: ReplicaLimits,
 }
@@ -88,26 +89,43 @@ pub struct ReplicaLimits {
     pub drain_grace: Duration,
 }
 
-impl ReplicaProcess<'_> {
-    /// Runs the replica until the process is asked to stop.
-    pub fn run(&self) -> Result<()> {
-        let stop = signals::watch(self.exit_with_parent, Polled)?;
-        if self.exit_with_parent {
+impl ReplicaLimits {
+    /// Those of a supervised instance.
+    pub const DEFAULT: Self = Self {
+        overlay_bytes: 8 << 30,
+        snapshot_age: SNAPSHOT_AGE_MAX,
+        drain_grace: Duration::from_secs(60),
+    };
+}
+
+impl Replica<'_> {
+    /// Runs an instance that is never a writer, until the process is asked to stop.
+    pub fn run(&self, exit_with_parent: bool) -> Result<()> {
+        let stop = signals::watch(exit_with_parent, Polled)?;
+        if exit_with_parent {
             priority::start_session();
         }
+        // Each start of a server allocates large buffers, which must return to the system.
+        allocator::keep_freed_memory();
         let programs = Programs::find()?;
-        let reports = &SlotReports::connect(&self.dir.running()?, self.name)?;
-        if reports.link.await_spec(|| !stop.is_over()).is_none() {
-            return Ok(());
+        let runtime = self.dir.running()?.mounts();
+        let link = SupervisorLink::connect(&runtime, self.name)?;
+        if link.await_spec(|| !stop.is_over()).is_some() {
+            self.serve(&programs, &SlotReports::new(link, &runtime, self.name), &stop);
         }
+        Ok(())
+    }
+
+    /// Keeps a server running until `stop`.
+    fn serve(&self, programs: &Programs, reports: &SlotReports, stop: &StopSignal) {
         let slots = Mutex::new(Slots::new(self.dir.directory.clone()));
         let publisher = Publisher::new(self.dir.directory.join(self.name));
         thread::scope(|scope| {
-            scope.spawn(|| publisher.run(&stop));
+            scope.spawn(|| publisher.run(stop));
             // A start can wait for hours, and the running servers need supervision meanwhile.
             scope.spawn(|| {
                 while !stop.is_over() {
-                    slots.lock().poll(&programs, self.limits, reports.is_draining());
+                    slots.lock().poll(programs, self.limits, reports.is_draining());
                     thread::sleep(POLL_INTERVAL);
                 }
             });
@@ -124,7 +142,7 @@ impl ReplicaProcess<'_> {
                     thread::sleep(POLL_INTERVAL);
                     continue;
                 };
-                match self.replace(&programs, &stop, &slots, &publisher, reports, slot) {
+                match self.replace(programs, stop, &slots, &publisher, reports, slot) {
                     Ok(()) => {
                         logged = None;
                         reports.clear_problems();
@@ -144,7 +162,6 @@ impl ReplicaProcess<'_> {
         });
         drop(slots);
         reports.clean_up();
-        Ok(())
     }
 
     /// Starts a server in `slot`, and moves new connections to it.

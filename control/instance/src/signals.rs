@@ -29,6 +29,12 @@ pub struct StopSignal<W = Polled> {
 }
 
 impl<W: Waker> StopSignal<W> {
+    /// Returns a signal that only [`Self::trigger`] triggers.
+    pub(crate) const fn new(waker: W) -> Self {
+        let (is_over, is_orphaned) = (AtomicBool::new(false), AtomicBool::new(false));
+        Self { is_over, is_orphaned, waker: Mutex::new(waker), triggered: Condvar::new() }
+    }
+
     /// Returns whether this process must stop.
     pub fn is_over(&self) -> bool {
         self.is_over.load(Ordering::SeqCst)
@@ -50,7 +56,7 @@ impl<W: Waker> StopSignal<W> {
         *self.waker.lock() = waker;
     }
 
-    fn trigger(&self) {
+    pub(crate) fn trigger(&self) {
         self.is_over.store(true, Ordering::SeqCst);
         self.waker.lock().wake();
         self.triggered.notify_all();
@@ -67,13 +73,7 @@ fn stopping() -> &'static [i32] {
 /// Returns a stop signal that SIGINT and SIGTERM trigger, and SIGHUP unless it is ignored. With
 /// `exit_with_parent`, so does the end of standard input.
 pub fn watch<W: Waker>(exit_with_parent: bool, waker: W) -> io::Result<Arc<StopSignal<W>>> {
-    let (is_over, is_orphaned) = (AtomicBool::new(false), AtomicBool::new(false));
-    let stop = Arc::new(StopSignal {
-        is_over,
-        is_orphaned,
-        waker: Mutex::new(waker),
-        triggered: Condvar::new(),
-    });
+    let stop = Arc::new(StopSignal::new(waker));
     let mut signals = Signals::new(stopping())?;
     let signalled = Arc::clone(&stop);
     thread::spawn(move || {

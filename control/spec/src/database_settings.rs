@@ -45,6 +45,9 @@ pub struct DatabaseSettings {
     /// Whether a new volume waits to become a secondary region, instead of getting a database.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub secondary: bool,
+    /// Whether a standby writer also serves reads.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub standby_reads: bool,
     /// The sizes of the servers, and the number of replicas.
     #[serde(skip_serializing_if = "ComputeSettings::is_empty")]
     pub compute: ComputeSettings,

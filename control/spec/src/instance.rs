@@ -28,7 +28,7 @@ pub struct InstanceSpec {
     pub has_other_machines: bool,
     /// The address at which a local cluster's endpoints also accept remote clients.
     pub listen: Option<IpAddr>,
-    /// Whether a read replica takes new sessions. Otherwise it stops after its last one.
+    /// Whether it takes new read-only sessions, unless it is the active writer.
     pub serves_reads: bool,
 }
 

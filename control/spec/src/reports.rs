@@ -38,6 +38,8 @@ pub struct InstanceReport {
     pub writer: Option<ServerReport>,
     /// Its servers as a read replica. A replacement starts while its predecessor is running.
     pub replicas: [Option<ServerReport>; 2],
+    /// Whether it is a standby writer that is meant to run those.
+    pub is_reading_standby: bool,
     /// The active writer's archiver.
     pub archive: Option<ArchiveStatus>,
     /// The active writer's region, if the database has several.
@@ -128,7 +130,7 @@ impl InstanceReport {
     /// Returns what remains once its process is gone or unreachable.
     #[must_use]
     pub fn closed(mut self) -> Option<Self> {
-        self.replicas = [None, None];
+        (self.replicas, self.is_reading_standby) = Default::default();
         self.writer.as_mut()?.close();
         Some(self)
     }
@@ -242,6 +244,12 @@ impl Reports {
         let (_, instance) = self.active()?;
         let epoch = instance.state()?.epoch;
         instance.region.clone().filter(|region| region.epoch == epoch)
+    }
+
+    /// Returns the names of the standby writers that serve reads.
+    pub fn reading_standbys(&self) -> impl Iterator<Item = String> {
+        let standbys = self.instances.iter().filter(|(_, instance)| instance.is_reading_standby);
+        standbys.map(|(name, _)| name.clone())
     }
 
     /// Returns the servers of the read replica `name` that are starting, running or stopping.

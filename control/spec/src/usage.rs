@@ -57,11 +57,13 @@ pub struct UsageLog {
     hours: BTreeMap<i64, Usage>,
 }
 
-/// Returns the status of the primary and of each replica of `names`, if it runs and has a size.
+/// Returns the status of the primary, of the standbys and of each replica of `names`, if it runs
+/// and has a size.
 #[must_use]
 pub fn instances(reports: &Reports, names: &[String]) -> Vec<InstanceStatus> {
     let primary = reports.primary().map(|primary| primary.server);
-    let servers = names.iter().filter_map(|name| reports.open_replica(name)).chain(primary);
+    let names = names.iter().cloned().chain(reports.reading_standbys());
+    let servers = names.filter_map(|name| reports.open_replica(&name)).chain(primary);
     let all = servers.filter_map(|server| server.report.instance.clone());
     all.filter(|status| status.size.is_some()).collect()
 }

@@ -221,7 +221,8 @@ impl Monitor {
         let target = |server: &ServerView, proxy| Target::Local { server: server.address(), proxy };
         let primary = current.as_ref().filter(|_| report.is_started && !report.is_paused());
         let primary = primary.map(|server| target(server, Some(address)));
-        let names = replicas::serving(file);
+        let mut names = replicas::serving(file);
+        names.extend(reports.reading_standbys());
         let open =
             names.iter().map(|name| reports.open_replica(name).filter(|_| !report.is_paused()));
         let open = Vec::from_iter(open);

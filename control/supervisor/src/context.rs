@@ -1,5 +1,6 @@
 //! The state that the threads of a machine's supervisor share.
 
+use crate::compatibility;
 use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
@@ -235,8 +236,11 @@ impl Context {
 
     /// Sends the instances their spec, and brings the generated files up to date.
     pub(crate) fn write_directory(&self) {
+        let may_read = !compatibility::forbids_replicas(self, &self.own.name);
         self.board.assign(|| {
-            let settings = directory::active_settings(&self.config, &self.store.chosen()?.value);
+            let mut settings =
+                directory::active_settings(&self.config, &self.store.chosen()?.value);
+            settings.standby_reads &= may_read;
             let file = self.cluster_file()?;
             let spec = InstanceSpec::new(settings, &self.real_directory, Some(&file));
             Some((InstanceSpec { listen: self.config.remote_listen, ..spec }, file))

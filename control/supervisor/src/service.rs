@@ -246,7 +246,9 @@ fn place(context: &Context, list: &mut ReplicaList, metadata: &Metadata) {
     publish(context, &mut list.address);
     for server in &mut list.servers {
         let replica = metadata.replicas.iter().find(|replica| replica.name == server.name);
-        server.machine = replica.map(|replica| replica.machine.clone());
+        // A standby has the name of its machine.
+        let standby = context.config.machine(&server.name).ok().map(|machine| &machine.name);
+        server.machine = replica.map(|replica| &replica.machine).or(standby).cloned();
         if let Some(machine) = server.machine.as_ref().filter(|name| !context.is_reachable(name)) {
             let message =
                 format!("`{machine}` is unreachable. Hint: start it, or remove the replica");

@@ -1,12 +1,10 @@
 //! The reports of a replica's two slots.
 
-use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use quorate_postgres::{Reporter, ServerReport};
 use quorate_spec::replicas;
 use quorate_spec::reports::SupervisorLink;
-use quorate_volume::cluster_file::ClusterFile;
 
 pub(super) struct SlotReports {
     pub(super) link: SupervisorLink,
@@ -17,12 +15,11 @@ pub(super) struct SlotReports {
 }
 
 impl SlotReports {
-    pub(super) fn connect(file: &ClusterFile, name: &str) -> io::Result<Self> {
-        let link = SupervisorLink::connect(&file.mounts(), name)?;
-        let home = replicas::home(file);
+    pub(super) fn new(link: SupervisorLink, runtime: &Path, name: &str) -> Self {
+        let home = runtime.join(replicas::HOME);
         let [first, second] = replicas::slots(&home, name);
         let reporters = [link.replica(&first, 0), link.replica(&second, 1)];
-        Ok(Self { link, reporters, home, name: name.into() })
+        Self { link, reporters, home, name: name.into() }
     }
 
     pub(super) const fn reporter(&self, slot: usize) -> &Reporter {

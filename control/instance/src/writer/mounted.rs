@@ -1,5 +1,8 @@
 //! A writer that mounts its volume, and optionally runs the PostgreSQL primary on it.
 
+use std::panic::{self, AssertUnwindSafe};
+use std::sync::atomic::{AtomicBool, Ordering};
+use crate::replica::standby::StandbyReads;
 use std::net::SocketAddr;
 use std::thread;
 
@@ -48,7 +51,7 @@ pub(super) fn serve(
     quorate_fs::mirror::check_size()?;
     // Without a fixed threshold, the 16 MiB buffers of FUSE threads may be cleared, and resident.
     allocator::keep_freed_memory();
-    let stop = signals::watch(options.exit_with_parent, Polled)?;
+    let stop = &signals::watch(options.exit_with_parent, Polled)?;
     if options.exit_with_parent {
         priority::start_session();
     }
@@ -67,15 +70,22 @@ pub(super) fn serve(
     let spec = link.await_spec(|| !stop.is_over() && !cluster.is_stopped());
     // The writers of one machine share a mirror, which is warm anyway.
     let warms_mirror = spec.is_some_and(|spec| spec.has_other_machines);
+    let is_active = &AtomicBool::new(true);
+    // A writer that was started by hand may have the name of a running one, and must not touch
+    // the servers of that.
+    let reads = programs.as_ref().filter(|_| options.exit_with_parent);
+    let reads = reads.map(|programs| StandbyReads { dir: &cluster, programs, link, is_active });
     // After the volume is lost, the previous listener may stay open for a moment.
     let mut retries = 0;
-    loop {
+    let write = || loop {
+        is_active.store(config.takes_over || !config.is_standby, Ordering::Relaxed);
         let warming = warms_mirror.then(|| mirror::keep_warm(cluster.directory.clone()));
-        let opened = mount::open_volume(config.clone(), listen, &stop);
+        let opened = mount::open_volume(config.clone(), listen, stop);
         drop(warming);
         let ending = match opened {
             Ok(None) => Ending::Stopped,
             Ok(Some(volume)) => {
+                is_active.store(true, Ordering::Relaxed);
                 log_opened(&config, listen, volume.opened());
                 retries = LISTEN_RETRIES;
                 Epoch::begin(
@@ -85,7 +95,7 @@ pub(super) fn serve(
                     options,
                     programs.as_ref(),
                     (link, reporter),
-                    &stop,
+                    stop,
                 )?
                 .serve(volume)?
             }
@@ -103,5 +113,12 @@ pub(super) fn serve(
             Ending::Lost(error) => return_to_standby(&mut config, error)?,
             Ending::Reopen => config.takes_over = true,
         }
-    }
+    };
+    thread::scope(|scope| {
+        reads.map(|reads| scope.spawn(move || reads.run(stop)));
+        // A panic must end the process too.
+        let outcome = panic::catch_unwind(AssertUnwindSafe(write));
+        stop.trigger();
+        outcome.unwrap_or_else(|panicked| panic::resume_unwind(panicked))
+    })
 }

@@ -46,7 +46,7 @@ struct Table {
     /// restarted writer has another.
     exited: BTreeMap<String, InstanceReport>,
     remote: BTreeMap<String, InstanceReport>,
-    /// Whether each configured read replica takes new sessions.
+    /// Whether each configured instance takes new read-only sessions.
     serving: BTreeMap<String, bool>,
     /// The instances of all machines.
     reports: Arc<Reports>,
@@ -106,10 +106,11 @@ impl Table {
             let replicas =
                 replicas.max_by_key(|slots| slots.iter().flatten().map(ServerReport::state).max());
             let replicas = replicas.cloned().unwrap_or_default();
+            let is_reading_standby = own.is_reading_standby || report.is_reading_standby;
             if report.state() >= own.state() {
                 own.clone_from(report);
             }
-            own.replicas = replicas;
+            (own.replicas, own.is_reading_standby) = (replicas, is_reading_standby);
         }
         local
     }
@@ -181,7 +182,8 @@ impl Board {
         let mut table = self.table.lock();
         let Some((spec, file)) = current() else { return };
         let serves = |name: &String| (name.clone(), !file.draining.contains(name));
-        table.serving = file.replicas.iter().map(serves).collect();
+        let writers = file.writers().map(|own| (own.name.clone(), spec.settings.standby_reads));
+        table.serving = file.replicas.iter().map(serves).chain(writers).collect();
         if table.reports.spec.as_ref() != Some(&spec) {
             Arc::make_mut(&mut table.reports).spec = Some(spec);
         }

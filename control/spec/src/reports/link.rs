@@ -89,6 +89,12 @@ impl SupervisorLink {
         Self(Arc::default())
     }
 
+    /// Returns the supervisor's runtime directory and the instance's name, unless it is detached.
+    #[must_use]
+    pub fn identity(&self) -> Option<(PathBuf, String)> {
+        self.0.lock().identity.clone()
+    }
+
     /// Returns the instance's report.
     #[must_use]
     pub fn report(&self) -> InstanceReport {

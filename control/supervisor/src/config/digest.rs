@@ -29,6 +29,7 @@ impl SettingsDigest {
             ("backtrack_window_lsns", json!(backtrack_window_lsns)),
             ("backtrack_budget", json!(settings.backtrack_budget.unwrap_or_default())),
             ("pause_after", json!(settings.pause_after)),
+            ("standby_reads", json!(settings.standby_reads)),
             ("compute", json!(settings.compute)),
             ("backup", json!(backup)),
         ];

@@ -93,6 +93,7 @@ struct DatabaseText {
     backtrack_window: Option<Period>,
     backtrack_budget: Option<Budget>,
     secondary: bool,
+    standby_reads: bool,
     allow: Vec<Spanned<String>>,
     deny: Vec<Spanned<String>>,
 }
@@ -285,6 +286,7 @@ impl Source<'_> {
             backtrack_window: text.backtrack_window,
             backtrack_budget: text.backtrack_budget,
             secondary: text.secondary,
+            standby_reads: text.standby_reads,
             allow: ranges(&text.allow, "allow")?,
             deny: ranges(&text.deny, "deny")?,
             ..DatabaseSettings::default()

@@ -189,15 +189,17 @@ impl Driver {
         let name = directory_of(context, &slot.name);
         self.children.remove(&slot.name).into_iter().for_each(Child::release);
         self.has_new_pids |= context.processes.lock().remove(name).is_some();
+        if slot.role != Role::Node {
+            replicas::clean_up(&context.runtime.join(HOME), name);
+        }
         match slot.role {
-            Role::Replica => replicas::clean_up(&context.runtime.join(HOME), name),
             Role::Node if reason == Some(ExitReason::DiskLost) => context.disks.forget(name),
             // A frozen writer on the same machine must still find the epoch of its successor.
             Role::Writer if !context.is_alone() => {
                 context.board.forget(name);
                 quorate_postgres::tidy(&cluster_file::files(context.config.volume, name));
             }
-            Role::Node | Role::Standby | Role::Writer => {}
+            Role::Node | Role::Replica | Role::Standby | Role::Writer => {}
         }
     }
 }

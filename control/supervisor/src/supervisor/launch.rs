@@ -15,11 +15,6 @@ use quorate_spec::replicas::{self, HOME};
 use super::child::Launch;
 use crate::context::Context;
 
-/// Makes glibc return large buffers to the system. Each start of a replica's server allocates
-/// several, and the process would otherwise keep hundreds of megabytes of freed ones.
-const ALLOCATOR: [(&str, &str); 2] =
-    [("MALLOC_MMAP_THRESHOLD_", "4194304"), ("MALLOC_TRIM_THRESHOLD_", "4194304")];
-
 /// How a supervisor's processes log.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ChildLogs {
@@ -106,6 +101,7 @@ impl ChildLogs {
         takes_over: bool,
     ) -> Result<Launch, ClusterError> {
         restore_config(context, "writer", name);
+        replicas::clean_up(&context.runtime.join(HOME), name);
         let mut launch = self.configured(context, "writer", name)?;
         launch.command.args(takes_over.then_some("--take-over"));
         Ok(launch)
@@ -118,7 +114,7 @@ impl ChildLogs {
         if !launch.home.is_dir() {
             fs::create_dir_all(&launch.home).map_err(doing("starting a read replica"))?;
         }
-        launch.command.arg("--dir").arg(&context.dir.directory).envs(ALLOCATOR);
+        launch.command.arg("--dir").arg(&context.dir.directory);
         Ok(launch)
     }
 }

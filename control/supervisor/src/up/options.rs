@@ -37,6 +37,8 @@ pub struct UpOptions {
     pub read_only_port: Option<u16>,
     /// The number of read replicas.
     pub replicas: Option<usize>,
+    /// Whether the standby writer serves reads.
+    pub standby_reads: Option<bool>,
     /// The address at which remote clients connect with TLS. It is not persisted.
     pub remote: Option<IpAddr>,
     /// The memory from which caches are sized; `Some(None)` for that of the machine or its cgroup.
@@ -68,6 +70,7 @@ impl UpOptions {
             direct: self.direct.unwrap_or(saved.direct),
             pause_after: self.pause_after.unwrap_or(saved.pause_after),
             secondary: self.secondary || saved.secondary,
+            standby_reads: self.standby_reads.unwrap_or(saved.standby_reads),
             compute: self.compute.apply_to(&saved.compute),
             backtrack_window: self.backtrack_period.or(saved.backtrack_window),
             backtrack_budget: self.backtrack_budget.or(saved.backtrack_budget),
@@ -79,6 +82,7 @@ impl UpOptions {
     pub(super) fn check_without_postgres(&self) -> Result<()> {
         let features = [
             ("read replicas", self.replicas.is_some() || self.read_only_port.is_some()),
+            ("reads on the standby", self.standby_reads.is_some()),
             ("remote clients", self.remote.is_some()),
             ("memory settings", self.memory.is_some()),
             ("direct connections", self.direct.is_some()),
