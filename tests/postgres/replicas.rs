@@ -2,13 +2,13 @@
 //! working set that a replica passes to a new primary, and reads on the standby.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing)]
 
-use quorate_postgres::State;
-use quorate_spec::reports::Reports;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::Command;
 
+use quorate_postgres::State;
+use quorate_spec::reports::Reports;
 use serde_json::json;
 
 use crate::support::cluster::Up;
@@ -134,7 +134,10 @@ fn a_transaction_outlives_the_replacement_of_its_server() {
     });
     let servers = Reports::ask(&up.file()).replica_servers("own");
     let states = Vec::from_iter(servers.iter().map(|server| server.report.state().unwrap()));
-    assert_eq!(states, [State { is_open: false, ..states[1] }, State { is_open: true, ..states[0] }]);
+    assert_eq!(
+        states,
+        [State { is_open: false, ..states[1] }, State { is_open: true, ..states[0] }]
+    );
 
     // A crash of the current server leaves the draining one alone.
     crash_backend(&home, &["--read-only"]);

@@ -122,7 +122,8 @@ impl PgReader {
                 let limits = ReplicaLimits {
                     overlay_bytes: overlay.saturating_mul(1 << 20),
                     snapshot_age: *snapshot_age,
-                    drain_grace: drain_grace.map_or(LIMITS.drain_grace, |it| Duration::from_secs(it.into())),
+                    drain_grace: drain_grace
+                        .map_or(LIMITS.drain_grace, |it| Duration::from_secs(it.into())),
                 };
                 Ok(Replica { dir, name, limits }.run(*leashed)?)
             }

@@ -14,7 +14,6 @@ mod clients;
 pub mod control_socket;
 pub mod copy;
 pub mod jobs;
-pub mod mirror;
 pub mod mount;
 pub mod priority;
 pub mod replica;
@@ -22,6 +21,7 @@ pub mod resets;
 mod restart_delay;
 mod rules;
 pub mod servers;
+pub mod shared_mirror;
 pub mod signals;
 pub mod writer;
 

@@ -5,8 +5,6 @@
 //! new server on a fresh snapshot replaces the current one, which keeps running until
 //! its sessions have finished their transactions.
 
-use quorate_runtime::allocator;
-use quorate_spec::reports::SupervisorLink;
 use std::path::Path;
 use std::time::Duration;
 use std::{fs, thread};
@@ -27,6 +25,7 @@ use quorate_postgres::replica::{self, ReadReplica, ReplicaOptions, Waiting};
 use quorate_postgres::wal_relay::RelayGroup;
 use quorate_postgres::{PostgresError, Programs, ServerPaths, activity, ownership};
 use quorate_regions::stored_role;
+use quorate_runtime::allocator;
 use quorate_runtime::clock::Clock;
 use quorate_runtime::tls::FOLDER;
 use quorate_spec::database::{self, PASSWORD_FILE};
@@ -35,6 +34,7 @@ use quorate_spec::locate::ClusterDir;
 use quorate_spec::poll::POLL_INTERVAL;
 use quorate_spec::regions::region_of;
 use quorate_spec::replicas::{MOUNT_POINT, ReplicaSet};
+use quorate_spec::reports::SupervisorLink;
 use quorate_spec::{Result, bail, fault};
 
 use self::reports::SlotReports;
@@ -267,7 +267,7 @@ impl Replica<'_> {
         };
         let files = mounting.files();
         if let Some(borrowed) = borrowed {
-            crate::mirror::lend(borrowed, files, point, file.clone());
+            crate::shared_mirror::lend(borrowed, files, point, file.clone());
         }
         ownership::adopt(programs, files)?;
         publisher.watch(files, &memory);

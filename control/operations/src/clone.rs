@@ -111,7 +111,7 @@ pub fn check_empty(into: &ClusterDir) -> Result<()> {
         return Ok(());
     }
     let mut hint = "choose another directory".to_string();
-    if ClusterFile::load(directory).is_ok_and(|found| found.is_some()) {
+    if into.file().is_ok_and(|found| found.is_some()) {
         hint += &format!(", or start the cluster there with `{}`", into.command("up"));
     }
     bail!(Invalid, "{} is not empty", directory.display(); "{hint}")
@@ -140,7 +140,8 @@ pub fn create(
     lsn: Option<u64>,
     observe: impl Fn(CloneEvent<'_>, &ClusterFile) + Send + Sync + 'static,
 ) -> Result<u64> {
-    let file = ClusterFile::load(source)?
+    let file = ClusterDir::new(source)
+        .file()?
         .ok_or_else(|| fault!(NotFound, "the source has no cluster.toml"))?;
     let (directory, client) = (into.directory.clone(), file.connect(SOURCE_TIMEOUT)?);
     let pinned = match lsn {
@@ -185,11 +186,11 @@ pub fn watch(
     held: impl Send + 'static,
     observe: impl Fn(CloneEvent<'_>, &ClusterFile) + Send + Sync + 'static,
 ) {
-    let directory = dir.directory.clone();
+    let dir = dir.clone();
     thread::spawn(move || {
         let file = loop {
             thread::sleep(POLL_INTERVAL);
-            if let Ok(Some(file)) = ClusterFile::load(&directory) {
+            if let Ok(Some(file)) = dir.file() {
                 break file;
             }
         };
@@ -197,7 +198,7 @@ pub fn watch(
         let (mut held, mut shown, mut problem) =
             (Some(held), Percentage::new("copying", &notify), None);
         loop {
-            let file = ClusterFile::load(&directory).ok().flatten().unwrap_or_else(|| file.clone());
+            let file = dir.file().ok().flatten().unwrap_or_else(|| file.clone());
             // After a failover, another writer finishes the copy.
             let reports = Reports::ask(&file);
             let copied =

@@ -5,13 +5,12 @@ use std::process::{Command, Stdio};
 
 use quorate_spec::locate::ClusterDir;
 use quorate_spec::{Result, bail, waiting};
-use quorate_volume::cluster_file::ClusterFile;
 
 /// Starts a new cluster in a child process, waits until PostgreSQL accepts connections, and stops
 /// the cluster. The ports of the two endpoints are saved for later starts.
 pub fn create(dir: &ClusterDir, port: Option<u16>, read_only_port: Option<u16>) -> Result<()> {
     let (directory, start) = (&dir.directory, dir.command("pg start"));
-    if ClusterFile::load(directory)?.is_some() {
+    if dir.file()?.is_some() {
         bail!(Refused, "{} already holds a volume", directory.display();
             "start it with `{start}`, or choose another --dir");
     }
@@ -24,7 +23,7 @@ pub fn create(dir: &ClusterDir, port: Option<u16>, read_only_port: Option<u16>) 
     let mut first = String::new();
     events.read_line(&mut first)?;
     let first: serde_json::Value = serde_json::from_str(&first).unwrap_or_default();
-    let opened = match ClusterFile::load(directory)? {
+    let opened = match dir.file()? {
         Some(_) if first.get("event").is_some() => waiting::until_open(dir, &waiting::log),
         _ => bail!(Failed, "cannot create the database: the cluster did not start"),
     };

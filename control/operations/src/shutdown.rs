@@ -48,7 +48,7 @@ pub struct StoppedCluster {
 /// to be forced.
 pub fn stop(directory: &Path, now: bool, notify: Notify<'_>) -> Result<StoppedCluster> {
     let dir = &ClusterDir::new(directory);
-    let file = ClusterFile::load(directory).ok().flatten();
+    let file = dir.file().ok().flatten();
     let step = format!("cannot stop the cluster in {}", directory.display());
     // A stop that is already waiting may end as soon as it is made brief.
     let supervisor = cluster::running(directory).ok().flatten();

@@ -123,6 +123,12 @@ pub enum PlaneBug {
     FreezeCounts,
     /// A machine starts processes before the others have checked its identity and its disks.
     RunsUnadmitted,
+    /// It counts as checked before it has compared its disks with what the others remember.
+    AdmittedUnchecked,
+    /// No machine takes over an operation while its database is stopped.
+    HaltedOrphans,
+    /// An operation counts as running while any supervisor answers for its machine.
+    RestartUnnoticed,
     /// A machine whose disk hangs keeps its primary.
     HungDiskKept,
     /// A cluster's only machine keeps a hung postmaster.

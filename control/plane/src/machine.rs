@@ -1,5 +1,6 @@
 //! The decisions of one machine's supervisor, as one state machine: which processes run, when the
-//! machine gives up or takes over the primary, when it repairs a node, and how it shuts down.
+//! machine gives up or takes over a primary or an operation, when it repairs a node, and how it
+//! shuts down.
 //!
 //! Facts arrive as whole values, and replace earlier ones. [`Input::Decide`] then decides on all of
 //! them. Whatever may block is an [`Effect`], whose result is a later input.
@@ -9,38 +10,51 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use database::Database;
+use departure::Departure;
+use election::Election;
+use maintenance::Maintenance;
+use processes::Processes;
+use repair::Repairs;
+
 use crate::agent::{self, Agent, Phase, Slot};
 use crate::healing::VolumeView;
 use crate::tenure::Symptom;
 use crate::{PlaneBug, Seeded};
 
+mod admission;
+mod database;
 mod departure;
+mod election;
 mod facts;
 mod health;
+mod maintenance;
 mod placement;
 mod processes;
 mod repair;
+mod report;
 mod takeover;
 mod view;
 
-use departure::Departure;
+pub use database::DatabaseId;
 pub use facts::{
-    ClusterState, Contact, MachineReport, MachineSpec, NodeState, Postmaster, Probes, ReplicaState,
-    ServerState, Spec,
+    ClusterState, DatabaseProbes, DatabaseState, MachineSpec, NodeState, OperationState,
+    Postmaster, Probes, ReplicaState, ServerState, Spec,
 };
-use health::Health;
 pub use health::{HUNG_DISK, OUTNUMBERED};
+pub use maintenance::{Chore, Findings};
 pub use placement::NoRoom;
-use processes::Processes;
-use repair::Repairs;
-use takeover::Takeover;
+pub use report::{Contact, DatabaseReport, MachineReport};
 pub use view::{View, is_disputed};
 
-/// The slot of a machine's writer.
+/// A machine's writer of a database.
 pub const WRITER: &str = "writer";
 
-/// The slot of the second writer on a cluster's only machine.
+/// The second writer on a cluster's only machine.
 pub const STANDBY: &str = "standby";
+
+/// A machine that has not responded for this long is unreachable.
+pub const UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
 
 /// The most time that one round counts for. The supervisor may have been frozen.
 const ELAPSED_MAX: Duration = Duration::from_secs(1);
@@ -70,6 +84,8 @@ pub enum Input {
     Progress,
     /// The result of [`Effect::Examine`].
     Examined {
+        /// Its database.
+        database: DatabaseId,
         /// The machine whose writer is active, if any responds.
         active: Option<String>,
         /// Whether most nodes respond.
@@ -82,6 +98,8 @@ pub enum Input {
         /// The node that an interrupted automatic repair has partly replaced.
         interrupted: Option<String>,
     },
+    /// The round of [`Effect::Maintain`] has ended.
+    Maintained(Findings),
     /// The repair of [`Effect::Repair`] has ended. One that was cancelled has not failed.
     Repaired {
         /// Whether it has failed.
@@ -94,9 +112,9 @@ pub enum Input {
 pub enum Order {
     /// Shut down.
     Leave,
-    /// Stop the writer of this slot, so that a standby takes over.
-    HandOver(&'static str),
-    /// Run the writer of this slot, which a start has withheld.
+    /// Stop this writer of the database, so that a standby takes over.
+    HandOver(DatabaseId, &'static str),
+    /// Run a writer of the main database, which a start has withheld.
     Release {
         /// Its slot.
         slot: &'static str,
@@ -107,8 +125,6 @@ pub enum Order {
     EndStart,
     /// Start this node even while restarts are paused, or no longer any.
     Await(Option<String>),
-    /// Stop this node if the others run. Its log has been deleted.
-    LogMissing(String),
 }
 
 /// How a process has ended.
@@ -139,11 +155,13 @@ pub enum Effect {
     /// Kill the process of this slot.
     Kill(String),
     /// Kill the writer of this slot for a symptom, without waiting for any earlier effect.
-    Abort(&'static str, Symptom),
+    Abort(String, Symptom),
     /// Prepare the shutdown, while all processes still run.
     Depart,
-    /// Ask the nodes and the writers which writer is active.
-    Examine,
+    /// Ask the nodes and the writers which writer of this database is active.
+    Examine(DatabaseId),
+    /// Do these chores in order, whether or not one fails.
+    Maintain(Vec<Chore>),
     /// Ask the active writer for the members of the volume.
     Query,
     /// Replace this node, or else add the missing members.
@@ -184,12 +202,14 @@ pub struct Machine {
     elapsed: Duration,
     view: View,
     probes: Probes,
-    /// The last known server of each machine's writer.
-    servers: BTreeMap<String, ServerState>,
+    /// The time since its start, up to [`UNREACHABLE_AFTER`].
+    age: Duration,
+    /// None of the machines that this one reaches can connect to it.
+    unreached: Streak,
+    databases: BTreeMap<DatabaseId, Database>,
     agent: Agent,
     processes: Processes,
-    health: Health,
-    takeover: Takeover,
+    maintenance: Maintenance,
     repairs: Repairs,
     departure: Departure,
 }
@@ -204,6 +224,11 @@ impl Streak {
         self.0 = holds.then(|| self.0.map_or(Duration::ZERO, |time| (time + elapsed).min(limit)));
         self.0 == Some(limit)
     }
+
+    /// The same, but then it starts to count again.
+    fn has_lapsed(&mut self, holds: bool, elapsed: Duration, limit: Duration) -> bool {
+        self.has_lasted(holds, elapsed, limit) && self.0.take().is_some()
+    }
 }
 
 impl Machine {
@@ -212,18 +237,22 @@ impl Machine {
     pub fn new(bug: Seeded, spec: Spec) -> Self {
         let own = MachineReport {
             process: spec.process,
+            is_admitted: spec.is_alone(),
             is_starting: spec.withholds_writers,
             ..MachineReport::default()
         };
+        let main =
+            Database::new(DatabaseId::MAIN, Election::new(spec.takes_over, spec.withholds_writers));
         Self {
             bug,
             elapsed: Duration::ZERO,
             probes: Probes::default(),
-            servers: BTreeMap::new(),
+            age: Duration::ZERO,
+            unreached: Streak::default(),
+            databases: [(DatabaseId::MAIN, main)].into(),
             agent: Agent::default(),
-            processes: Processes::new(&spec),
-            health: Health::default(),
-            takeover: Takeover::default(),
+            processes: Processes::default(),
+            maintenance: Maintenance::default(),
             repairs: Repairs::new(spec.grace),
             departure: Departure::default(),
             view: View { spec, cluster: None, own, peers: BTreeMap::new() },
@@ -235,7 +264,7 @@ impl Machine {
         match input {
             Input::Elapsed(elapsed) => self.pass(elapsed),
             Input::Decide => self.decide(effects),
-            Input::Cluster(cluster) => self.view.cluster = Some(cluster),
+            Input::Cluster(cluster) => self.set_cluster(cluster),
             Input::Peer(name, contact) => drop(self.view.peers.insert(name, contact)),
             Input::Probes(probes) => self.set_probes(probes),
             Input::Order(order) => self.obey(order, effects),
@@ -243,7 +272,10 @@ impl Machine {
             Input::Exited(name, ending) => self.exited(&name, ending),
             Input::Prepared => self.departure.set_prepared(),
             Input::Progress => self.departure.note_progress(),
-            Input::Examined { active, has_quorum } => self.examined(active, has_quorum, effects),
+            Input::Examined { database, active, has_quorum } => {
+                self.examined(&database, active, has_quorum, effects);
+            }
+            Input::Maintained(findings) => self.maintained(findings, effects),
             Input::Queried { volume, interrupted } => self.queried(volume, interrupted, effects),
             Input::Repaired { has_failed } => self.repairs.end(has_failed),
         }
@@ -252,11 +284,15 @@ impl Machine {
     fn obey(&mut self, order: Order, effects: &mut Vec<Effect>) {
         match order {
             Order::Leave => self.depart(false, effects),
-            Order::HandOver(slot) => self.act(agent::Input::HandOver(slot), effects),
-            Order::Release { slot, takes_over } => self.processes.release(slot, takes_over),
+            Order::HandOver(id, writer) => {
+                self.act(agent::Input::HandOver(&id.slot(writer)), effects)
+            }
+            Order::Release { slot, takes_over } => {
+                let main = self.databases.get_mut(&DatabaseId::MAIN);
+                main.into_iter().for_each(|main| main.election.release(slot, takes_over));
+            }
             Order::EndStart => self.view.own.is_starting = false,
             Order::Await(node) => self.processes.awaited = node,
-            Order::LogMissing(node) => self.stop_without_log(node, effects),
         }
     }
 
@@ -272,14 +308,17 @@ impl Machine {
 
     fn decide(&mut self, effects: &mut Vec<Effect>) {
         let elapsed = core::mem::take(&mut self.elapsed);
+        self.admit(elapsed);
         self.update_report();
-        self.remember_servers();
+        self.databases.values_mut().for_each(|own| own.remember_servers(self.bug, &self.view));
         self.watch_health(elapsed, effects);
-        self.watch_primary(elapsed, effects);
+        self.report_databases();
+        self.watch_primaries(elapsed, effects);
         let is_leaving = self.advance_departure(elapsed, effects);
         self.run_processes(elapsed, is_leaving, effects);
         self.update_report();
         self.watch_nodes(elapsed, effects);
+        self.maintain(elapsed, effects);
         if is_leaving && self.agent.alive().next().is_none() {
             effects.push(Effect::Exit { is_duplicate: self.departure.is_duplicate() });
         }
@@ -287,58 +326,63 @@ impl Machine {
 
     /// Copies into the report what other parts of the state own.
     fn update_report(&mut self) {
-        let Self { view, agent, .. } = self;
+        let Self { view, agent, databases, .. } = self;
         let is_outnumbered = view.is_outnumbered(self.bug);
         let reached = view.others().map(|(name, report)| (name.into(), report.process));
         let processes: BTreeMap<String, u64> = reached.collect();
         let names = view.spec.machines.iter().map(|machine| &machine.name);
         let unreachable = names.filter(|name| !view.is_reachable(name)).cloned().collect();
-        let is_writer = view.spec.machine(&view.spec.own).is_some_and(|own| own.is_writer);
+        for Database { id, report, .. } in databases.values_mut().filter(|_| view.spec.is_writer())
+        {
+            report.writer = agent.phase(&id.slot(WRITER)).into();
+        }
         let own = &mut view.own;
-        own.writer = if is_writer { agent.phase(WRITER).into() } else { Default::default() };
         own.troubles = agent.troubles();
         own.processes = processes;
         own.unreachable = unreachable;
         own.is_outnumbered = is_outnumbered;
+        self.report_databases();
+    }
+
+    fn report_databases(&mut self) {
+        let report = |database: &Database| (database.id.clone(), database.report.clone());
+        self.view.own.databases = self.databases.values().map(report).collect();
+    }
+
+    /// Calls `work` with each database, which is not in the machine meanwhile.
+    fn for_each_database(&mut self, mut work: impl FnMut(&mut Self, &mut Database)) {
+        let mut databases = core::mem::take(&mut self.databases);
+        databases.values_mut().for_each(|database| work(self, database));
+        self.databases = databases;
+    }
+
+    fn set_cluster(&mut self, cluster: ClusterState) {
+        self.databases.retain(|id, _| cluster.databases.contains_key(id));
+        for id in cluster.databases.keys() {
+            let new = || Database::new(id.clone(), Election::default());
+            self.databases.entry(id.clone()).or_insert_with(new);
+        }
+        self.view.cluster = Some(cluster);
     }
 
     /// The report shows them at once, because the first is published before any decision.
-    fn set_probes(&mut self, probes: Probes) {
+    fn set_probes(&mut self, mut probes: Probes) {
         let own = &mut self.view.own;
         own.has_data = probes.has_data;
         own.disks.clone_from(&probes.disks);
-        own.server = probes.server;
-        own.successor.clone_from(&probes.successor);
         own.is_repairing = probes.is_repairing;
         own.is_disk_full = probes.is_disk_full;
         own.is_runtime_full = probes.is_runtime_full;
-        own.is_incompatible = probes.is_incompatible;
-        self.probes = probes;
-    }
-
-    /// The server of an unreachable machine stays, as closed. Without its epoch, a fenced primary
-    /// could appear to be the current one.
-    fn remember_servers(&mut self) {
-        for MachineSpec { name, .. } in &self.view.spec.machines {
-            let remembered =
-                self.servers.get(name).filter(|_| self.bug != Some(PlaneBug::EpochForgotten));
-            let closed = remembered.map(|server| ServerState { is_open: false, ..*server });
-            match self.view.report(name).map_or(closed, |report| report.server) {
-                Some(server) if remembered == Some(&server) => {}
-                Some(server) => drop(self.servers.insert(name.clone(), server)),
-                None => drop(self.servers.remove(name)),
-            }
+        for (id, database) in &mut self.databases {
+            database.set_probes(probes.databases.remove(id).unwrap_or_default());
         }
-    }
-
-    /// Returns the server that has opened the volume last, and its machine.
-    fn last_writer(&self) -> Option<(ServerState, &str)> {
-        self.servers.iter().map(|(machine, server)| (*server, &**machine)).max()
+        self.probes = probes;
+        self.report_databases();
     }
 
     /// Returns the metadata, once the machine may act on it.
     fn admitted(&self) -> Option<&ClusterState> {
-        let is_admitted = self.probes.is_admitted || self.bug == Some(PlaneBug::RunsUnadmitted);
+        let is_admitted = self.view.own.is_admitted || self.bug == Some(PlaneBug::RunsUnadmitted);
         self.view.cluster.as_ref().filter(|_| is_admitted)
     }
 

@@ -121,11 +121,21 @@ impl ClusterDir {
         self.spec()?.checked_settings().cloned()
     }
 
+    /// Returns the cluster's processes and addresses, if it exists. Only a process other than the
+    /// supervisor of a database reads them from `cluster.toml`.
+    pub fn file(&self) -> Result<Option<ClusterFile>> {
+        // A volume without a database can be mounted, which only its directory shows.
+        let own = self.board.as_ref().and_then(|board| board.file());
+        match own.filter(|file| file.postgres.is_some()) {
+            None => Ok(ClusterFile::load(&self.directory)?),
+            own => Ok(own),
+        }
+    }
+
     /// Returns what the cluster's instances report now.
     #[must_use]
     pub fn reports(&self) -> Arc<Reports> {
-        let ask =
-            || ClusterFile::load(&self.directory).ok().flatten().map(|file| Reports::ask(&file));
+        let ask = || self.file().ok().flatten().map(|file| Reports::ask(&file));
         self.board
             .as_ref()
             .map_or_else(|| ask().unwrap_or_default().into(), |board| board.reports())
@@ -148,7 +158,7 @@ impl ClusterDir {
     /// [`Self::running`], with the subcommand that the error suggests for creating a cluster.
     pub(crate) fn running_or_hint(&self, create: &str) -> Result<ClusterFile> {
         let directory = self.directory.display();
-        let file = ClusterFile::load(&self.directory)?.ok_or_else(|| {
+        let file = self.file()?.ok_or_else(|| {
             fault!(NotFound, "there is no cluster in {directory}";
                 "start one with `{}`, or select another directory with `--dir`",
                 self.command(create))
@@ -214,7 +224,7 @@ impl Target {
     #[must_use]
     pub fn writer_file(&self) -> PathBuf {
         let own = || {
-            let file = ClusterFile::load(&self.dir.directory).ok().flatten();
+            let file = self.dir.file().ok().flatten();
             let name = file.as_ref().map_or(WRITER, |file| &file.writer.name);
             self.dir.directory.join(name).join("writer.toml")
         };

@@ -22,7 +22,7 @@ const WRITERS_FILE: &str = "writers.toml";
 /// The settings of the last start.
 const ACTIVE_FILE: &str = "database.active.toml";
 
-pub(crate) const FILES: [&str; 3] = [REPLICAS_FILE, WRITERS_FILE, ACTIVE_FILE];
+pub(crate) const OLD_FILES: [&str; 3] = [REPLICAS_FILE, WRITERS_FILE, ACTIVE_FILE];
 
 /// Reads the cluster file in `directory` as it is after the conversion, and changes nothing.
 pub fn read(directory: &Path) -> Result<Option<ClusterFile>> {
@@ -72,7 +72,7 @@ pub fn convert_machine(directory: &Path) -> Result<()> {
     if directory.join(ACTIVE_FILE).exists() {
         started_backup::store(directory, started_backup::load(directory).as_ref())?;
     }
-    FILES.iter().try_for_each(|name| remove(&directory.join(name)))
+    OLD_FILES.iter().try_for_each(|name| remove(&directory.join(name)))
 }
 
 /// Removes the file that [`backup`] reads, which must not outlast a later start without a backup.
@@ -120,7 +120,7 @@ mod tests {
             let temporary = tempfile::tempdir().unwrap();
             let directory = temporary.path();
             copy("1", &["cluster.toml"], directory);
-            copy("1", FILES.get(removed..).unwrap(), directory);
+            copy("1", OLD_FILES.get(removed..).unwrap(), directory);
             copy("2", new.get(..written).unwrap(), directory);
             convert(directory).unwrap();
             assert_eq!(contents(directory), expected, "{written} written, {removed} removed");

@@ -62,7 +62,7 @@ pub fn close(directory: &Path) -> io::Result<()> {
     if !is_shared
         && others.iter().all(|path| {
             is_among(HARMLESS, path)
-                || is_among(&migration::FILES.join(" "), path)
+                || is_among(&migration::OLD_FILES.join(" "), path)
                 || is_private(path)
         })
     {

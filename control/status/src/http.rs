@@ -97,9 +97,8 @@ pub fn serve_supervised(
     probes: MachineProbes,
 ) -> Result<SocketAddr> {
     let monitor = Monitor::local(dir);
-    let directory = dir.directory.clone();
-    let locate =
-        move || ClusterFile::load(&directory)?.ok_or_else(|| fault!(Stopped, "no cluster yet"));
+    let dir = dir.clone();
+    let locate = move || dir.file()?.ok_or_else(|| fault!(Stopped, "no cluster yet"));
     let mut sampler = Sampler::new(monitor, locate, machine);
     sampler.operations = Box::new(operations);
     listen(listener, token, sampler, probes)

@@ -107,10 +107,10 @@ impl Monitor {
             return Ok(Self::with(Deployment::VolumeOnly));
         }
         // The file may belong to a writer of `quorate up`, which has no listener of its own.
-        let directory = config.with_file_name("..");
-        let cluster = ClusterFile::load(&directory).ok().flatten();
+        let dir = ClusterDir::new(config.with_file_name(".."));
+        let cluster = dir.file().ok().flatten();
         if cluster.is_some_and(|it| it.postgres.is_some() && it.volume() == file.volume()) {
-            return Ok(Self::with(Deployment::LocalByConfig(ClusterDir::new(directory))));
+            return Ok(Self::with(Deployment::LocalByConfig(dir)));
         }
         let addresses = file.writers().map(|it| SocketAddr::new(it.address.ip(), DEFAULT_PORT));
         Ok(Self::with(Deployment::Remote(addresses.collect())))
@@ -139,7 +139,7 @@ impl Monitor {
             Deployment::VolumeOnly => None,
             Deployment::Local(dir) => Some((file.clone(), dir.clone())),
             Deployment::LocalByConfig(dir) => {
-                ClusterFile::load(&dir.directory).ok().flatten().map(|file| (file, dir.clone()))
+                dir.file().ok().flatten().map(|file| (file, dir.clone()))
             }
             Deployment::Remote(addresses) => {
                 status.postgres = remote_database(&mut self.prober, addresses, &status.writer);
@@ -361,8 +361,7 @@ fn is_origin_down(directory: &Path) -> bool {
     let is_down = |directory: PathBuf| {
         let dir = ClusterDir::new(directory);
         // A supervisor on this machine runs the origin, or the directory only describes it.
-        let remote =
-            ClusterFile::load(&dir.directory).ok().flatten().filter(|file| file.machines.is_some());
+        let remote = dir.file().ok().flatten().filter(|file| file.machines.is_some());
         remote.map_or_else(|| dir.running().is_err(), |file| file.connect(ORIGIN_TIMEOUT).is_err())
     };
     clones::origin(directory).is_ok_and(|origin| origin.is_some_and(|it| is_down(it.directory)))

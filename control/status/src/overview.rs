@@ -93,7 +93,7 @@ impl Overview {
             ..Self::default()
         };
         if let Some(dir) = dir
-            && let Ok(Some(file)) = ClusterFile::load(&dir.directory)
+            && let Ok(Some(file)) = dir.file()
         {
             overview.add_local_facts(dir, &file);
         }

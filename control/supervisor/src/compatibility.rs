@@ -2,6 +2,7 @@
 //! metadata, and each machine checks itself.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -10,7 +11,6 @@ use parking_lot::Mutex;
 use quorate_postgres::ServerReport;
 use quorate_postgres::requirements::{CHECK_INTERVAL, Requirements, pause_after};
 use quorate_runtime::clock::{Clock, Timestamp};
-use quorate_spec::poll::poll_until;
 use quorate_spec::regions::RegionRole;
 use quorate_spec::{Result, fault};
 use serde::{Deserialize, Serialize};
@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::context::Context;
 use crate::inspection::Inspection;
 use crate::peers::Peer;
+use crate::supervisor::Periodic;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -166,12 +167,19 @@ pub(crate) fn refresh(context: &Arc<Context>) -> Option<JoinHandle<()>> {
         let lacks =
             |peer: &&Peer| ask(peer, &requirements).is_some_and(|found| found.lack.is_some());
         for peer in writers(&context).filter(lacks) {
-            poll_until(REFRESH_TIMEOUT, || {
+            context.wait_until(REFRESH_TIMEOUT, || {
                 peer.state().is_none_or(|state| state.condition.incompatibility.is_some())
             });
         }
     };
     thread::Builder::new().name("compatibility".into()).spawn(run).ok()
+}
+
+/// Runs [`refresh`] to its end, unless that takes too long.
+pub(crate) fn await_refresh(context: &Arc<Context>) {
+    if let Some(refresh) = refresh(context) {
+        context.wait_until(REFRESH_TIMEOUT, || refresh.is_finished());
+    }
 }
 
 /// Publishes what this machine lacks, and returns when to check again.
@@ -211,14 +219,15 @@ pub(crate) fn forbids_replicas(context: &Context, machine: &str) -> bool {
 }
 
 /// Keeps the record and this machine's verdict up to date.
-pub(crate) fn watch(context: &Context) {
+pub(crate) fn watch(context: &Arc<Context>) -> io::Result<Periodic> {
+    let owned = Arc::clone(context);
     let clock = Clock::start();
     let mut checked = None;
     let mut check_due = Timestamp::default();
     let mut gathered = None;
     let mut gather_due = Timestamp::default();
-    loop {
-        thread::sleep(POLL_INTERVAL);
+    Periodic::spawn("compatibility", POLL_INTERVAL, move || {
+        let context = &*owned;
         let current = own_epoch(context).map(|epoch| {
             (
                 epoch,
@@ -248,5 +257,5 @@ pub(crate) fn watch(context: &Context) {
             check_due = started.after(check_own(context));
             checked = requirements;
         }
-    }
+    })
 }

@@ -1,13 +1,13 @@
 //! The state that the threads of a machine's supervisor share.
 
-use crate::compatibility;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, OnceLock};
 use std::thread::Thread;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_api::operation::{Journal, Operations, Record};
@@ -36,8 +36,8 @@ use crate::history::HistorySockets;
 use crate::metadata::{Metadata, Node};
 use crate::peers::{MachineState, Peer, Published};
 use crate::store::{Store, Update};
-use crate::stored;
 use crate::supervisor::Message;
+use crate::{compatibility, stored};
 
 /// A node or a writer that the supervisor runs.
 #[derive(Debug)]
@@ -74,8 +74,9 @@ pub(crate) struct Context {
     /// The position whose replacement node was last given up, and the machine of that.
     pub(crate) failed_placement: Mutex<Option<(usize, String)>>,
     pub(crate) condition: Mutex<Condition>,
-    /// Whether the reachable machines have been asked about this one's identity and disks. It
-    /// neither votes nor starts a process before.
+    /// The machines with whose memory the watch on the disks has last compared them.
+    pub(crate) checked: Mutex<Option<BTreeSet<String>>>,
+    /// The same as in the machine's report.
     pub(crate) is_admitted: AtomicBool,
     /// When the watch on the disks, if there is one, last began a round after a good write.
     pub(crate) disk_polled: Mutex<Option<Timestamp>>,
@@ -145,6 +146,7 @@ impl Context {
             elsewhere: Mutex::default(),
             failed_placement: Mutex::default(),
             condition: Mutex::new(Condition { settings: config.digest(), ..Condition::default() }),
+            checked: Mutex::default(),
             is_admitted,
             disk_polled: Mutex::default(),
             processes: Mutex::default(),
@@ -295,6 +297,11 @@ impl Context {
     pub(crate) fn wake(&self) {
         self.send(Message::Wake);
         self.driver.get().inspect(|thread| thread.unpark());
+    }
+
+    /// See [`Published::wait_until`].
+    pub(crate) fn wait_until(&self, timeout: Duration, condition: impl FnMut() -> bool) -> bool {
+        self.published.wait_until(timeout, condition)
     }
 
     pub(crate) fn peer(&self, name: &str) -> Option<&Peer> {

@@ -4,9 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
-use std::{fs, io, thread};
+use std::{fs, io};
 
 use quorate_plane::SOUND;
 use quorate_plane::disk_history::{DiskHistory, Mark};
@@ -20,7 +19,7 @@ use serde::de::DeserializeOwned;
 use crate::context::Context;
 use crate::disks::{REVERTED_FILE, has_disk};
 use crate::identity;
-use crate::peers::{MachineState, UNREACHABLE_AFTER};
+use crate::peers::MachineState;
 
 /// The file in a node's directory.
 const HISTORY_FILE: &str = "runs.json";
@@ -30,8 +29,6 @@ const NEXT_HISTORY_FILE: &str = "runs.next";
 
 /// The file in the machine's directory.
 const WITNESSED_FILE: &str = "witnessed.json";
-
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How often the histories advance. A revert by less than this may go unnoticed.
 const TICK_INTERVAL: Duration = Duration::from_secs(5);
@@ -46,6 +43,9 @@ pub(crate) struct DiskWatch {
     /// The nodes that it has given up.
     reverted: BTreeSet<String>,
     witnessed: BTreeMap<Voter, Mark>,
+    next_tick: Timestamp,
+    /// Whether the last write has failed with an I/O error.
+    is_failing: bool,
 }
 
 /// Reads a file. A missing or damaged one counts as empty.
@@ -90,51 +90,48 @@ impl DiskWatch {
             unreadable: BTreeSet::new(),
             reverted: BTreeSet::new(),
             witnessed,
+            next_tick: Timestamp::default(),
+            is_failing: false,
         })
     }
 
-    pub(crate) fn run(mut self) {
+    pub(crate) fn check(&mut self) {
         let context = &*Arc::clone(&self.context);
-        let started = since_boot();
-        let mut next_tick = Timestamp::default();
-        let mut is_failing = false;
-        loop {
-            let now = since_boot();
-            if !is_failing {
-                *context.disk_polled.lock() = Some(now);
-            }
-            let others = context.others();
-            let has_found = self.find_reverts(&others);
-            let has_new_marks = self.witness(&others);
-            let is_due = now >= next_tick || has_found;
-            if is_due {
-                next_tick = now.after(TICK_INTERVAL);
-                self.tick();
-                let warnings = self.warnings();
-                let nodes = context.disks.states().into_keys();
-                let free = free_space::of_nodes(nodes.map(|name| context.dir.directory.join(name)));
-                let mut condition = context.condition.lock();
-                condition.disk_warnings = warnings;
-                condition.free_space = free;
-            }
-            if is_due || has_new_marks {
-                // A full disk is reported elsewhere, and the marks in memory still count.
-                let write = |root: &Path| {
-                    state_file::store_versioned(&root.join(WITNESSED_FILE), &self.witnessed)
-                };
-                is_failing = context.disks.root().and_then(write).is_err_and(|error| {
-                    matches!(Errno::from_io_error(&error), Some(Errno::IO | Errno::ROFS))
-                });
-                let mut condition = context.condition.lock();
-                condition.histories = self.excerpts(&others);
-                condition.witnessed.clone_from(&self.witnessed);
-            }
-            let is_informed =
-                others.len() == context.peers.len() || now.since(started) > UNREACHABLE_AFTER;
-            if is_informed && !identity::is_disputed(context, &others) {
-                context.is_admitted.store(true, Ordering::Release);
-            }
-            thread::sleep(POLL_INTERVAL);
+        let now = since_boot();
+        if !self.is_failing {
+            *context.disk_polled.lock() = Some(now);
+        }
+        let others = context.others();
+        let has_found = self.find_reverts(&others);
+        let has_new_marks = self.witness(&others);
+        let is_due = now >= self.next_tick || has_found;
+        if is_due {
+            self.next_tick = now.after(TICK_INTERVAL);
+            self.tick();
+            let warnings = self.warnings();
+            let nodes = context.disks.states().into_keys();
+            let free = free_space::of_nodes(nodes.map(|name| context.dir.directory.join(name)));
+            let mut condition = context.condition.lock();
+            condition.disk_warnings = warnings;
+            condition.free_space = free;
+        }
+        if is_due || has_new_marks {
+            // A full disk is reported elsewhere, and the marks in memory still count.
+            let write = |root: &Path| {
+                state_file::store_versioned(&root.join(WITNESSED_FILE), &self.witnessed)
+            };
+            self.is_failing = context.disks.root().and_then(write).is_err_and(|error| {
+                matches!(Errno::from_io_error(&error), Some(Errno::IO | Errno::ROFS))
+            });
+            let mut condition = context.condition.lock();
+            condition.histories = self.excerpts(&others);
+            condition.witnessed.clone_from(&self.witnessed);
+        }
+        // No disk is compared with the memory of machines that take this one for a copy.
+        let names = others.iter().map(|state| state.name.clone()).collect();
+        let checked = (!identity::is_disputed(context, &others)).then_some(names);
+        if std::mem::replace(&mut *context.checked.lock(), checked.clone()) != checked {
+            context.wake();
         }
     }
 

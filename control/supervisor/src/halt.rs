@@ -8,7 +8,7 @@ use quorate_fs::timeouts;
 use quorate_plane::machine::Order;
 use quorate_postgres::shutdown::ShutdownWatch;
 use quorate_spec::fault::Fault;
-use quorate_spec::poll::{notify_if_slow, poll_until};
+use quorate_spec::poll::notify_if_slow;
 use quorate_spec::regions::RegionRole;
 use quorate_spec::{Result, bail, database, fault, waiting};
 use serde::{Deserialize, Serialize};
@@ -99,9 +99,7 @@ pub(crate) fn stop(owner: &Owner, task: &Task) -> Result<()> {
     }
     let dir = &context.dir;
     let file = dir.running()?;
-    if let Some(refresh) = compatibility::refresh(&owner.context) {
-        poll_until(compatibility::REFRESH_TIMEOUT, || refresh.is_finished());
-    }
+    compatibility::await_refresh(&owner.context);
     let shutdown = ShutdownWatch::new(&file, &dir.directory, dir.reports().own_state(&file));
     let is_secondary =
         dir.reports().region().is_some_and(|report| report.role != RegionRole::Primary);
@@ -112,7 +110,7 @@ pub(crate) fn stop(owner: &Owner, task: &Task) -> Result<()> {
     })?;
     let is_stopped = || {
         let mut states = context.config.machines.iter().filter_map(|it| context.state_of(&it.name));
-        states.all(|state| !state.report.writer.is_running() && state.instances.is_empty())
+        states.all(|state| !state.report.main().writer.is_running() && state.instances.is_empty())
     };
     let notify = &|message: &str| task.notify(message);
     // The writer forces a stalled shutdown first, which the verdict then explains.

@@ -2,7 +2,6 @@
 //! operation. Both wait for the writer, so they have a thread of their own.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
@@ -16,7 +15,7 @@ use quorate_plane::machine::Input;
 use quorate_policy::replacement::in_flight;
 use quorate_runtime::env::real::random;
 use quorate_spec::Result;
-use quorate_volume::cluster_file::ClusterFile;
+use quorate_spec::locate::ClusterDir;
 use quorate_wire::wire::members::GroupMembers;
 
 use crate::events::{RepairProgress, SupervisorEvent};
@@ -78,7 +77,7 @@ impl AutomaticRepair {
 
     fn query(&self) {
         let context = &*self.operator.context;
-        let (volume, leaving) = query(&context.dir.directory).unzip();
+        let (volume, leaving) = query(&context.dir).unzip();
         // An operator may have interrupted any other repair on purpose.
         let records = context.records();
         let last = records.iter().rfind(|record| record.operation.kind == REPAIR);
@@ -141,8 +140,8 @@ impl AutomaticRepair {
 }
 
 /// Asks the active writer for the members of all groups. Also returns a partly replaced node.
-fn query(directory: &Path) -> Option<(VolumeView<String>, Option<String>)> {
-    let file = ClusterFile::load(directory).ok()??;
+fn query(dir: &ClusterDir) -> Option<(VolumeView<String>, Option<String>)> {
+    let file = dir.file().ok()??;
     let groups = file.connect(MEMBERS_TIMEOUT).ok()?.members().ok()?.groups;
     let mut members = BTreeMap::new();
     for segment in groups.iter().flat_map(|group| &group.members) {

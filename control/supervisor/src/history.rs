@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fs, io, thread};
+use std::{fs, io};
 
 use machines::Machines;
 use parking_lot::Mutex;
@@ -17,6 +17,7 @@ use quorate_decisions::custody::Roster;
 use quorate_spec::archive::BACKTRACK_WINDOW;
 
 use crate::context::Context;
+use crate::supervisor::Periodic;
 
 mod machines;
 mod status;
@@ -80,19 +81,15 @@ pub(crate) fn destination(context: &Context) -> Result<Destination, ApiError> {
 }
 
 /// Starts this machine's part in the history, if the cluster has one.
-pub(crate) fn start(context: &Arc<Context>) -> io::Result<()> {
+pub(crate) fn start(context: &Arc<Context>) -> io::Result<Option<Periodic>> {
     if window(context).is_none() {
-        return Ok(());
+        return Ok(None);
     }
     let context = Arc::clone(context);
     let service = Arc::new(HistoryService::new(Arc::new(Machines(Arc::clone(&context)))));
-    thread::Builder::new().name("history".into()).spawn(move || run(&context, &service)).map(drop)
-}
-
-fn run(context: &Context, service: &Arc<HistoryService>) {
     let mut has_failed = false;
-    loop {
-        let opened = context.history.open(context, service);
+    let tend = move || {
+        let opened = context.history.open(&context, &service);
         if let (Err(error), false) = (&opened, has_failed) {
             tracing::warn!(%error, "cannot open the sockets of the backtrack history");
         }
@@ -101,8 +98,8 @@ fn run(context: &Context, service: &Arc<HistoryService>) {
         context.condition.lock().can_copy_history = is_open;
         let report = is_open.then(|| service.tend()).flatten();
         context.condition.lock().history = report;
-        thread::sleep(INTERVAL);
-    }
+    };
+    Periodic::spawn("history", INTERVAL, tend).map(Some)
 }
 
 impl HistorySockets {

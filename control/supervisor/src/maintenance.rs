@@ -1,17 +1,15 @@
-//! A machine's periodic tasks. They may wait for other machines, so they have their own thread.
+//! Does the chores that the machine decides on. They may wait for other machines, so they have
+//! their own thread.
 
-use std::collections::BTreeMap;
-use std::thread;
-use std::time::Duration;
+use std::sync::mpsc::Receiver;
 
-use quorate_plane::machine::Order;
+use quorate_plane::machine::{Chore, Findings, Input, UNREACHABLE_AFTER};
 use quorate_plane::register::Voters;
 use quorate_postgres::WalHistory;
 use quorate_postgres::restore_points::RestorePoints;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_spec::Result;
 use quorate_spec::cluster::{has_no_log, is_locked};
-use quorate_spec::poll::POLL_INTERVAL;
 use quorate_spec::region_founding::RegionFounding;
 use quorate_spec::regions::RegionList;
 use quorate_spec::superseding::SupersedingRegions;
@@ -20,26 +18,16 @@ use crate::context::Context;
 use crate::identity::is_foreign;
 use crate::metadata::{Metadata, Node, node_name, node_port};
 use crate::operations::Operator;
-use crate::peers::UNREACHABLE_AFTER;
 use crate::restore_points::{self, Cursor};
 use crate::store::Update;
+use crate::supervisor::Message;
 use crate::{growth, nodes, replicas};
-
-const INTERVAL: Duration = Duration::from_millis(500);
-
-/// How long an update may be accepted but not known to be chosen, before this machine finishes it.
-const UNFINISHED_MAX: Duration = Duration::from_secs(5);
-
-/// How long a running node's log must be missing. Its directory may just be moved with it.
-const MISSING_LOG_AFTER: Duration = Duration::from_secs(1);
 
 /// How many discarded ranges the metadata keeps. The restore point files keep all.
 const DISCARDED_MAX: usize = 32;
 
 pub(crate) struct Maintenance {
     clock: Clock,
-    /// Since when each condition has held, by name.
-    conditions: BTreeMap<&'static str, Timestamp>,
     /// The machine whose restore points are followed.
     followed: (String, Cursor),
     /// The restore point file's inode and the epoch at the last search for discarded ranges.
@@ -98,47 +86,50 @@ fn update_if_changed(context: &Context, change: &dyn Fn(&mut Metadata)) -> Resul
 
 impl Maintenance {
     pub(crate) fn new() -> Self {
-        let (conditions, followed) = (BTreeMap::new(), Default::default());
-        Self {
-            clock: Clock::start(),
-            conditions,
-            followed,
-            searched: None,
-            hba_changes: Vec::new(),
-        }
+        let followed = Default::default();
+        Self { clock: Clock::start(), followed, searched: None, hba_changes: Vec::new() }
     }
 
-    pub(crate) fn run(mut self, operator: &Operator) {
+    pub(crate) fn run(mut self, operator: &Operator, rounds: &Receiver<Vec<Chore>>) {
         let context = &*operator.context;
         let mut logged = Vec::new();
-        while !context.is_admitted() {
-            thread::sleep(POLL_INTERVAL);
-        }
-        loop {
-            let mut results = vec![self.finish_update(context)];
-            if context.store.chosen().is_none() {
-                // The other machines may have a cluster, and have not had time to respond.
-                let is_early = self.clock.now() < Timestamp::new(UNREACHABLE_AFTER);
-                let founded = found_cluster(context);
-                results.extend((!is_early).then_some(founded));
-            } else {
-                results.push(nodes::record_logs(context));
-                context.write_directory();
-                self.log_hba_changes(context);
-                results.push(share_local_state(context));
-                results.push(operator.take_over_orphans());
-                results.push(match context.is_alone() {
-                    true => self.inspect_nodes(context),
-                    false => self.share_restore_points(context),
-                });
-            }
+        for chores in rounds {
+            let results =
+                Vec::from_iter(chores.into_iter().flat_map(|it| self.perform(operator, it)));
             let problems: Vec<_> =
                 results.iter().flat_map(|it| it.as_ref().err()).map(ToString::to_string).collect();
             for problem in problems.iter().filter(|problem| !logged.contains(*problem)) {
                 tracing::warn!(problem, "waiting");
             }
             logged = problems;
-            thread::sleep(INTERVAL);
+            let has_unfinished_update = has_unfinished_update(context);
+            let missing_log = context.is_alone().then(|| inspect_nodes(context)).flatten();
+            let findings = Findings { has_unfinished_update, missing_log };
+            context.send(Message::Input(Input::Maintained(findings)));
+        }
+    }
+
+    /// Returns the result of each step of `chore`.
+    fn perform(&mut self, operator: &Operator, chore: Chore) -> Vec<Result<()>> {
+        let context = &*operator.context;
+        match chore {
+            Chore::FinishUpdate => vec![context.update(&|_| ()).map(drop).map_err(Into::into)],
+            Chore::Found => {
+                // The other machines may have a cluster, and have not had time to respond.
+                let is_early = self.clock.now() < Timestamp::new(UNREACHABLE_AFTER);
+                let founded = found_cluster(context);
+                Vec::from_iter((!is_early).then_some(founded))
+            }
+            Chore::Share => {
+                let recorded = nodes::record_logs(context);
+                context.write_directory();
+                self.log_hba_changes(context);
+                let mut results = vec![recorded, share_local_state(context)];
+                operator.settle();
+                results.extend((!context.is_alone()).then(|| self.share_restore_points(context)));
+                results
+            }
+            Chore::Adopt(orphan) => vec![operator.adopt(&orphan)],
         }
     }
 
@@ -150,47 +141,6 @@ impl Maintenance {
             changes.iter().for_each(|change| tracing::warn!(change, "pg_hba.conf migrated"));
             self.hba_changes = changes;
         }
-    }
-
-    /// Returns whether a condition has held for `duration`, and then starts timing it again.
-    fn has_held(&mut self, name: &'static str, holds: bool, duration: Duration) -> bool {
-        let now = self.clock.now();
-        let has_held = holds && now.since(*self.conditions.entry(name).or_insert(now)) >= duration;
-        if has_held || !holds {
-            self.conditions.remove(name);
-        }
-        has_held
-    }
-
-    /// Finds the nodes that another process has stopped running, and one whose log is gone.
-    fn inspect_nodes(&mut self, context: &Context) -> Result<()> {
-        let nodes = context.metadata()?.nodes;
-        let home = |name: &str| context.dir.directory.join(name);
-        let mut elsewhere = context.elsewhere.lock().clone();
-        elsewhere.retain(|name| is_locked(&home(name)).unwrap_or(true));
-        *context.elsewhere.lock() = elsewhere;
-        let is_running = |node: &&Node| context.processes.lock().contains_key(&node.name);
-        let mut running = nodes.iter().filter(is_running);
-        let missing = running.find(|node| !node.is_new && has_no_log(&home(&node.name)));
-        let has_lasted = self.has_held("log", missing.is_some(), MISSING_LOG_AFTER);
-        if let Some(node) = missing.filter(|_| has_lasted) {
-            context.order(Order::LogMissing(node.name.clone()));
-        }
-        Ok(())
-    }
-
-    /// Completes an update whose proposer has failed, so that all machines agree on its outcome.
-    fn finish_update(&mut self, context: &Context) -> Result<()> {
-        let chosen = context.store.chosen().map(|entry| entry.version);
-        let own = context.store.founding();
-        let mut disks = context.disks.states();
-        let foundings = context.disks.foundings();
-        disks.retain(|name, _| !is_foreign(own.as_ref(), foundings.get(name)));
-        let is_unfinished = disks.values().any(|disk| disk.accepted > chosen);
-        if self.has_held("unfinished", is_unfinished, UNFINISHED_MAX) {
-            context.update(&|_| ())?;
-        }
-        Ok(())
     }
 
     fn share_restore_points(&mut self, context: &Context) -> Result<()> {
@@ -220,6 +170,26 @@ impl Maintenance {
         self.followed.1 = restore_points::pull(context, primary, &self.followed.1)?;
         Ok(())
     }
+}
+
+/// Forgets the nodes that another process has stopped running. Returns one whose log is gone.
+fn inspect_nodes(context: &Context) -> Option<String> {
+    let home = |name: &str| context.dir.directory.join(name);
+    let mut elsewhere = context.elsewhere.lock().clone();
+    elsewhere.retain(|name| is_locked(&home(name)).unwrap_or(true));
+    *context.elsewhere.lock() = elsewhere;
+    let is_running = |node: &Node| context.processes.lock().contains_key(&node.name);
+    let mut running = context.metadata().ok()?.nodes.into_iter().filter(is_running);
+    running.find(|node| !node.is_new && has_no_log(&home(&node.name))).map(|node| node.name)
+}
+
+fn has_unfinished_update(context: &Context) -> bool {
+    let chosen = context.store.chosen().map(|entry| entry.version);
+    let (own, foundings) = (context.store.founding(), context.disks.foundings());
+    let mut disks = context.disks.states().into_iter();
+    disks.any(|(name, disk)| {
+        disk.accepted > chosen && !is_foreign(own.as_ref(), foundings.get(&name))
+    })
 }
 
 /// Creates the directories of this machine's first nodes. The first storage machine then creates

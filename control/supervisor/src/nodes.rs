@@ -10,7 +10,6 @@ use quorate_plane::machine::{NoRoom, Order};
 use quorate_spec::cluster::process::last_words;
 use quorate_spec::cluster::{ReservedPort, unused_name};
 use quorate_spec::fault::Fault;
-use quorate_spec::poll::poll_until;
 use quorate_spec::{Result, fault, logs};
 use quorate_volume::cluster_file::has_log;
 
@@ -75,7 +74,7 @@ fn retire(owner: &Owner, keep: &[SegmentId]) -> Result<()> {
     })?;
     let retired = before.into_iter().filter(|node| !is_kept(node));
     let names = Vec::from_iter(retired.map(|node| node.name));
-    poll_until(PROCESS_TIMEOUT, || {
+    context.wait_until(PROCESS_TIMEOUT, || {
         names.iter().all(|name| !context.processes.lock().contains_key(name))
     });
     let is_used = |port: &ReservedPort| after.nodes.iter().any(|it| it.address() == port.address);
@@ -94,7 +93,7 @@ fn provide(owner: &Owner, old: usize, new: SegmentId) -> Result<Node, Unprovided
         await_log(context, &node)?;
     } else {
         // Until the machine has published its new disk, the node would look lost.
-        poll_until(CREATE_TIMEOUT, || !context.is_lost(&node.name));
+        context.wait_until(CREATE_TIMEOUT, || !context.is_lost(&node.name));
     }
     if is_added {
         context.emit(SupervisorEvent::Provided(node.name.clone()));
@@ -114,7 +113,7 @@ fn await_log(context: &Context, node: &Node) -> Result<(), Unprovided> {
         has_log && context.processes.lock().contains_key(name) && !(node.is_new && is_starting)
     };
     context.order(Order::Await(Some(name.clone())));
-    let has_ended = poll_until(PROCESS_TIMEOUT, || context.is_lost(name) || is_ready());
+    let has_ended = context.wait_until(PROCESS_TIMEOUT, || context.is_lost(name) || is_ready());
     context.order(Order::Await(None));
     if context.is_lost(name) {
         return Err(Unprovided::Lost(name.clone()));

@@ -8,6 +8,7 @@ use quorate_api::operation::{Journal, OperationReport, Record, State, Task};
 use quorate_api::route::Call;
 use quorate_operations::api::{OperationRequest, fail, to_json};
 use quorate_operations::crash_point;
+use quorate_plane::machine::OperationState;
 use quorate_spec::{Result, logs};
 use serde_json::Value;
 
@@ -62,25 +63,20 @@ impl Operator {
         records.iter().filter_map(report).collect()
     }
 
-    /// Finishes or rolls back the operations whose supervisors are lost. That needs the active
-    /// writer's machine.
-    pub(crate) fn take_over_orphans(&self) -> Result<()> {
-        let context = &*self.context;
-        let is_starting = context.published.report().is_starting;
-        let is_in_charge = !is_starting && (context.is_in_charge() || context.halt().is_some());
-        let records = context.records();
-        for record in records.iter().filter(|record| record.operation.state == State::Running) {
-            context.operations.settle(&record.operation.id);
-            let state = context.state_of(&record.operation.machine);
-            let is_lost = state.is_none_or(|state| state.report.process != record.process);
-            // Its own record has no task if the entry seemed to fail.
-            if is_in_charge && (is_lost || record.process == context.process) {
-                let own = self.clone();
-                let work = move |task: &Task| run(task, || resumption::run(&own, task));
-                context.operations.adopt(self.context.clone(), record, work)?;
-            }
-        }
-        Ok(())
+    /// Records the results that this supervisor has failed to.
+    pub(crate) fn settle(&self) {
+        let records = self.context.records();
+        let running = records.iter().filter(|record| record.operation.state == State::Running);
+        running.for_each(|record| self.context.operations.settle(&record.operation.id));
+    }
+
+    /// Finishes or rolls back an operation whose supervisor is lost.
+    pub(crate) fn adopt(&self, orphan: &OperationState) -> Result<()> {
+        let is_it = |it: &Record| it.operation.id == orphan.id && it.process == orphan.process;
+        let Some(record) = self.context.records().into_iter().find(is_it) else { return Ok(()) };
+        let own = self.clone();
+        let work = move |task: &Task| run(task, || resumption::run(&own, task));
+        Ok(self.context.operations.adopt(self.context.clone(), &record, work)?)
     }
 
     /// The healer cancels only the repairs that it has started itself.

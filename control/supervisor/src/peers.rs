@@ -1,7 +1,6 @@
 //! What each machine publishes about itself, and the watch on the other machines.
 
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
@@ -9,10 +8,10 @@ use quorate_api::client::Client;
 use quorate_api::route::{Call, Route};
 use quorate_api::tunnel::Tunnels;
 use quorate_plane::founding::Founding;
-use quorate_plane::machine::{Contact, MachineReport};
+use quorate_plane::machine::{Contact, MachineReport, UNREACHABLE_AFTER};
 use quorate_plane::register::{Entry, Version};
 use quorate_postgres::restore_points::now as wall_time;
-use quorate_runtime::clock::{Clock, Timestamp};
+use quorate_runtime::clock::{Clock, Timestamp, since_boot};
 use quorate_wire::identity::CertifiedRole;
 use serde::{Deserialize, Serialize};
 
@@ -32,17 +31,14 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most by which the clocks of two machines may differ without a warning.
 pub(crate) const SKEW_MS_MAX: i64 = 1000;
 
-/// A machine that has not responded for this long is unreachable.
-pub(crate) const UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
-
 /// After this long, the tunnels to and from it are closed, which ends their sessions.
 const LOST_AFTER: Duration = Duration::from_secs(15);
 
-/// The pause after a failed request.
-const RETRY_DELAY: Duration = Duration::from_millis(250);
+/// How often a machine that does not respond is asked again.
+pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The same for an optional machine that is not running.
-const ABSENT_RETRY_DELAY: Duration = Duration::from_millis(1500);
+const ABSENT_RETRY_INTERVAL: Duration = Duration::from_millis(1500);
 
 /// The state of a machine. Machines of adjacent versions exchange it, so every field has a default.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
@@ -96,6 +92,9 @@ pub(crate) fn skew(sent: i64, time: i64) -> i64 {
 pub(crate) struct Published {
     current: Mutex<(u64, MachineState)>,
     changed: Condvar,
+    /// The number of the loop's rounds.
+    rounds: Mutex<u64>,
+    next_round: Condvar,
 }
 
 impl Published {
@@ -116,6 +115,26 @@ impl Published {
             self.changed.notify_all();
         }
         *current = MachineState { instances, ..state };
+        *self.rounds.lock() += 1;
+        self.next_round.notify_all();
+    }
+
+    /// Waits until `condition` holds after a round of the loop, and returns whether that was within
+    /// the `timeout`. Each change of the metadata, of a process or of another machine causes one.
+    pub(crate) fn wait_until(
+        &self,
+        timeout: Duration,
+        mut condition: impl FnMut() -> bool,
+    ) -> bool {
+        let started = since_boot();
+        loop {
+            let seen = *self.rounds.lock();
+            if condition() {
+                return true;
+            }
+            let Some(left) = timeout.checked_sub(since_boot().since(started)) else { return false };
+            self.next_round.wait_while_for(&mut self.rounds.lock(), |round| *round == seen, left);
+        }
     }
 
     /// Returns whether that is a change.
@@ -152,6 +171,22 @@ pub(crate) struct Peer {
     warning: Mutex<Option<String>>,
     /// When it last showed another founding, unless it has shown the same one since.
     foreign: Mutex<Option<Clock>>,
+}
+
+/// What [`Peer::follow`] keeps from one call to the next.
+#[derive(Debug)]
+pub(crate) struct PeerWatch {
+    /// When the machine last responded, or else when the watch began.
+    heard: Timestamp,
+    /// Whether its silence has been reported.
+    is_reported: bool,
+    due: Timestamp,
+}
+
+impl Default for PeerWatch {
+    fn default() -> Self {
+        Self { heard: since_boot(), is_reported: false, due: Timestamp::default() }
+    }
 }
 
 impl Peer {
@@ -197,22 +232,22 @@ impl Peer {
         self.state.lock().clone()
     }
 
-    /// Follows the machine's state forever. `changed` is called after each change, with any
-    /// metadata that is newer than that in `store`.
-    pub(crate) fn watch(
+    /// Follows the machine's state until a request fails. `changed` is called after each change,
+    /// with any metadata that is newer than that in `store`.
+    pub(crate) fn follow(
         &self,
+        PeerWatch { heard, is_reported, due }: &mut PeerWatch,
         store: &Store,
         is_absent: impl Fn() -> bool,
         changed: impl Fn(Option<Entry<Metadata>>),
     ) {
-        let (clock, machine) = (Clock::start(), &self.name);
-        let (mut after, mut heard, mut is_reported) = ((0, 0), clock.now(), false);
-        loop {
+        let (machine, mut after) = (&self.name, (0, 0));
+        while since_boot() >= *due {
             let known = store.chosen().map(|entry| entry.version);
             let call = Call::with(&StateRequest { after, known });
             let sent = wall_time();
             // A second attempt must not delay the verdict.
-            let left = UNREACHABLE_AFTER.checked_sub(clock.now().since(heard));
+            let left = UNREACHABLE_AFTER.checked_sub(since_boot().since(*heard));
             let timeout = left.unwrap_or(RESPONSE_TIMEOUT).clamp(WAIT_MAX, RESPONSE_TIMEOUT);
             let response = self.client.call_with_path(Route::PeerState, &call, timeout);
             let error = match response {
@@ -225,8 +260,8 @@ impl Peer {
                 Ok((StateResponse { sequence, state, metadata, time }, path))
                     if state.name == *machine =>
                 {
-                    (after, heard, is_reported) =
-                        ((state.report.process, sequence), clock.now(), false);
+                    after = (state.report.process, sequence);
+                    (*heard, *is_reported) = (since_boot(), false);
                     *self.foreign.lock() = None;
                     self.tunnels.set_path(Some(path));
                     let skew = time.map_or(0, |time| skew(sent, time));
@@ -248,25 +283,25 @@ impl Peer {
                 Ok((response, _)) => format!("machine `{}` has its address", response.state.name),
                 Err(error) => error.error,
             };
-            let silence = clock.now().since(heard);
+            let silence = since_boot().since(*heard);
             let has_left = self.state().is_some_and(|state| state.report.is_leaving);
-            if (silence >= UNREACHABLE_AFTER || has_left)
-                && !std::mem::replace(&mut is_reported, true)
-            {
+            if (silence >= UNREACHABLE_AFTER || has_left) && !std::mem::replace(is_reported, true) {
                 if !is_absent() {
                     tracing::warn!(machine, error, "machine unreachable");
                 }
                 *self.state.lock() = None;
                 changed(None);
             }
-            if is_reported {
+            if *is_reported {
                 *self.warning.lock() = Some(format!("`{machine}` is unavailable: {error}"));
             }
             if silence > LOST_AFTER {
                 self.tunnels.set_path(None);
             }
-            after = (0, 0);
-            thread::sleep(if is_absent() { ABSENT_RETRY_DELAY } else { RETRY_DELAY });
+            if is_absent() {
+                *due = since_boot().after(ABSENT_RETRY_INTERVAL);
+            }
+            return;
         }
     }
 }

@@ -1,9 +1,9 @@
 //! Whether a machine does all that it is meant to, so that the next one may be restarted.
 
 use std::collections::BTreeMap;
-use std::thread;
 use std::time::Duration;
 
+use backon::{BlockingRetryable, ConstantBuilder};
 use quorate_core::id::PgId;
 use quorate_core::lsn::Lsn;
 use quorate_plane::standby::WriterState;
@@ -46,10 +46,10 @@ impl Readiness {
         }
         let file = context.dir.running()?;
         self.marks.retain(|_, (_, at)| since_boot().since(*at) <= LAG_MAX);
-        if self.marks.is_empty() && self.check_nodes(context, &metadata, &file).is_err() {
-            thread::sleep(SAMPLE_INTERVAL);
-        }
-        self.check_nodes(context, &metadata, &file)?;
+        let samples = ConstantBuilder::new()
+            .with_delay(SAMPLE_INTERVAL)
+            .with_max_times(self.marks.is_empty().into());
+        (|| self.check_nodes(context, &metadata, &file)).retry(samples).call()?;
         // A secondary region has no server until it is added.
         let is_empty = context.config.database.secondary && metadata.regions.is_none();
         if context.own.runs_postgres() && !is_empty {
@@ -109,7 +109,7 @@ impl Readiness {
             if let Some(lack) = lack.filter(|_| !has_primary) {
                 bail!(Unavailable, "the machine cannot run the database: {lack}");
             }
-            let writer = context.published.report().writer;
+            let writer = context.published.report().main().writer;
             if context.own.is_writer && !matches!(writer, WriterState::Idle | WriterState::Ready) {
                 bail!(Unavailable, "the standby is starting");
             }

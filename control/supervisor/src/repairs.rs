@@ -1,6 +1,5 @@
 //! Runs repairs, one in the cluster at a time.
 
-use std::thread;
 use std::time::Duration;
 
 use quorate_api::operation::{Journal, Operation, Record, Task};
@@ -14,7 +13,6 @@ use quorate_plane::register::Voters;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::hosts;
 use quorate_spec::locate::Target;
-use quorate_spec::poll::poll_until;
 use quorate_spec::{Result, bail};
 use quorate_volume::membership::in_flight;
 use quorate_wire::config::FIRST;
@@ -46,8 +44,8 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a machine may take to respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The pause before the other machines' states are read again.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How often a cancellation is repeated.
+const CANCEL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Runs the repair that `options` describe.
 pub(crate) fn run(owner: &Owner, options: RepairOptions, task: &Task) -> Result<Vec<RepairReport>> {
@@ -85,7 +83,7 @@ pub(crate) fn run(owner: &Owner, options: RepairOptions, task: &Task) -> Result<
 pub(crate) fn pause(owner: &Owner, is_paused: bool) -> Result<()> {
     let context = &*owner.context;
     owner.update(&|metadata| metadata.repairs_paused = is_paused)?;
-    poll_until(PAUSE_TIMEOUT, || {
+    context.wait_until(PAUSE_TIMEOUT, || {
         let running = context.operations.running(REPAIR);
         let mut automatic = running.iter().filter(|id| is_paused && id.starts_with(AUTOMATIC));
         automatic.all(|id| context.operations.cancel(id).is_none())
@@ -125,9 +123,10 @@ fn take_turn(context: &Context, own: &str, options: &RepairOptions) -> Result<()
                 "wait for it to finish, or interrupt its command");
         }
         if must_yield {
-            cancel(context, machine, id);
+            cancel(context, machine, id.clone());
         }
-        thread::sleep(POLL_INTERVAL);
+        let has_ended = || running(context).iter().all(|(_, other)| *other != id);
+        context.wait_until(CANCEL_INTERVAL, has_ended);
     }
     Ok(())
 }
@@ -153,7 +152,7 @@ fn check_reachable(context: &Context, node: &Node) -> Result<()> {
     let Node { name, machine, .. } = node;
     let Some(peer) = context.peer(machine) else { return Ok(()) };
     // A machine that has just started may not have been polled yet.
-    if poll_until(RESPONSE_TIMEOUT, || peer.state().is_some()) {
+    if context.wait_until(RESPONSE_TIMEOUT, || peer.state().is_some()) {
         return Ok(());
     }
     bail!(Unavailable, "cannot declare {name} lost: its machine `{machine}` is unreachable, and \

@@ -5,7 +5,6 @@ use quorate_operations::api::AddedReplica;
 use quorate_operations::readers;
 use quorate_runtime::hosts;
 use quorate_spec::fault::{Fault, FaultCode};
-use quorate_spec::poll::poll_until;
 use quorate_spec::{Result, bail, fault};
 
 use crate::autoscaler::AUTOSCALER;
@@ -19,9 +18,7 @@ use crate::ownership::Owner;
 pub(crate) fn add(owner: &Owner, named: Option<&str>, task: &Task) -> Result<AddedReplica> {
     let context = &owner.context;
     // The database may have begun to use a collation since the last check.
-    if let Some(refresh) = compatibility::refresh(context) {
-        poll_until(compatibility::REFRESH_TIMEOUT, || refresh.is_finished());
-    }
+    compatibility::await_refresh(context);
     let (machine, operation) = (choose(context, named)?, Some(task.id()));
     let find = |it: &Metadata| it.replicas.iter().find(|it| it.operation == operation).cloned();
     if find(&context.metadata()?).is_none() {

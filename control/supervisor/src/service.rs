@@ -90,7 +90,7 @@ impl Operator {
             Route::Version => Ok(json!({
                 "version": env!("CARGO_PKG_VERSION"),
                 "machine": context.own.name,
-                "is_cut_off": context.published.report().cut_off.is_some(),
+                "is_cut_off": context.published.report().main().cut_off.is_some(),
                 "is_stopped": context.halt().is_some(),
                 HALT: context.halt(),
                 HISTORY: history::roster(context).map(|roster| roster.keeper),

@@ -5,6 +5,7 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use std::{io, mem, thread};
 
+use backon::{BlockingRetryable, ConstantBuilder};
 use parking_lot::Mutex;
 use quorate_api::client::Client;
 use quorate_api::route::{Call, Route};
@@ -30,8 +31,8 @@ const VOTE_TIMEOUT: Duration = Duration::from_secs(3);
 /// For how long an update is attempted.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The longest pause between attempts, in milliseconds. It is random, so that one proposer wins.
-const PAUSE_MS_MAX: u64 = 100;
+/// The pause between attempts is at random up to twice this, so that one proposer wins.
+const PAUSE: Duration = Duration::from_millis(40);
 
 /// An update of the metadata. An attempt that seems to fail may take effect, so `change` must have
 /// no further effect when it is applied again.
@@ -135,27 +136,25 @@ impl Store {
     /// Makes `update` durable on a quorum, and returns the resulting metadata.
     pub(crate) fn update(&self, update: &Update<'_>) -> Result<Metadata, ApiError> {
         let (clock, mut round) = (Clock::start(), self.round.lock());
-        loop {
+        let attempt = || {
             // Another machine may have made several updates during the pause.
             *round = self.chosen().map_or(0, |entry| entry.version.ballot.round).max(*round) + 1;
             let proposer = random().map_err(|error| ErrorCode::Failed.error(error))?;
-            match self.attempt(Ballot { round: *round, proposer }, update) {
-                Ok(entry) => {
-                    let metadata = entry.value.clone();
-                    self.learn(entry);
-                    return Ok(metadata);
-                }
-                Err(highest) => *round = highest.round,
-            }
-            if clock.now() > Timestamp::new(UPDATE_TIMEOUT) {
-                return Err(ErrorCode::Unavailable.error(
+            self.attempt(Ballot { round: *round, proposer }, update).map_err(|highest| {
+                *round = highest.round;
+                ErrorCode::Unavailable.error(
                     "cannot update the cluster metadata: fewer than four of the six storage \
                      nodes' disks can store it. Hint: `quorate status` shows which are down or \
                      full. Only if they are permanently lost, run `quorate repair --lost`",
-                ));
-            }
-            thread::sleep(Duration::from_millis(proposer % PAUSE_MS_MAX));
-        }
+                )
+            })
+        };
+        let pauses = ConstantBuilder::new().with_delay(PAUSE).with_jitter().without_max_times();
+        let is_timely = |_: &_| clock.now() <= Timestamp::new(UPDATE_TIMEOUT);
+        let entry = attempt.retry(pauses).when(is_timely).call()?;
+        let metadata = entry.value.clone();
+        self.learn(entry);
+        Ok(metadata)
     }
 
     /// Returns the chosen entry, or else the highest ballot that was seen.

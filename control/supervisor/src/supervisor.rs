@@ -33,6 +33,7 @@ use crate::healing::AutomaticRepair;
 use crate::maintenance::Maintenance;
 use crate::metadata::Metadata;
 use crate::operations::Operator;
+use crate::peers::{PeerWatch, RETRY_INTERVAL};
 use crate::readiness::Readiness;
 use crate::{compatibility, history};
 
@@ -42,12 +43,14 @@ mod directory_watch;
 mod driver;
 mod host;
 mod launch;
+mod periodic;
 mod probes;
 mod servers;
 
 pub(crate) use departure::Shutdown;
-pub(crate) use host::Message;
+pub(crate) use host::{Message, TICK};
 pub(crate) use launch::{ChildLogs, own_executable};
+pub(crate) use periodic::Periodic;
 
 /// How often to check for killed writers that are stuck on their own mount.
 const STUCK_INTERVAL: Duration = Duration::from_secs(1);
@@ -114,11 +117,11 @@ impl Supervisor {
         own_executable()?;
         let api = ApiAddress(directory.join(ADDRESS_FILE));
         let _ = fs::remove_file(&api.0);
-        let directory_watch = directory_watch::start(&directory)?;
+        let (sender, inbox) = mpsc::channel();
+        let directory_watch = directory_watch::start(&directory, sender.clone())?;
         state_files::record_format(&directory);
         logs::keep_in(&directory)?;
         hosts::remember_in(&directory.join(HOSTS_FILE));
-        let (sender, inbox) = mpsc::channel();
         let stop = signals::watch(spec.exit_with_parent, InboxWaker(sender.clone()))?;
         let context = Arc::new(Context::open(config, own, &directory, stored, observer, sender)?);
         *context.elsewhere.lock() = spec.elsewhere;
@@ -129,13 +132,15 @@ impl Supervisor {
         let Spec { takes_over, withholds_writers, .. } = spec;
         let decided = machine::Spec { takes_over, withholds_writers, ..context.spec() };
         let (healing, tasks) = mpsc::channel();
+        let (maintenance, chores) = mpsc::channel();
         let mut host = Host {
             context: Arc::clone(&context),
             machine: machine::Machine::new(SOUND, decided),
             inbox,
             healing,
             stop,
-            directory_watch,
+            maintenance,
+            workers: vec![directory_watch],
             endpoints: Vec::new(),
             postgres_problem: spec.postgres_problem,
             capacity: Capacity::of_machine(),
@@ -153,17 +158,15 @@ impl Supervisor {
             serve_board(&context)?;
             host.endpoints = clients.serve(&context)?;
             let volume = context.config.volume;
-            spawn("stuck", move || {
-                loop {
-                    mount::release_stuck(volume);
-                    thread::sleep(STUCK_INTERVAL);
-                }
-            })?;
+            let release = move || mount::release_stuck(volume);
+            host.workers.push(Periodic::spawn("stuck", STUCK_INTERVAL, release)?);
             autoscaler = Some(Autoscaler::start(Arc::clone(&context))?);
         }
-        disk_watch.map(|watch| join_machines(&context, watch)).transpose()?;
+        if let Some(watch) = disk_watch {
+            host.workers.extend(join_machines(&context, watch)?);
+        }
         let maintained = operator.clone();
-        spawn("maintenance", move || Maintenance::new().run(&maintained))?;
+        spawn("maintenance", move || Maintenance::new().run(&maintained, &chores))?;
         let repair = AutomaticRepair::new(operator.clone());
         spawn("healing", move || repair.run(&tasks))?;
         Ok(Self { operator, api, page, host, driver, autoscaler })
@@ -172,7 +175,7 @@ impl Supervisor {
     /// Runs the processes until the machine has shut down. An error has killed them.
     pub(crate) fn run(self) -> Result<Shutdown> {
         let context = &*self.operator.context;
-        let _watching = quorate_instance::mirror::watch_disk(&context.dir.directory);
+        let _watching = quorate_instance::shared_mirror::watch_disk(&context.dir.directory);
         let shutdown = self.host.run(self.driver);
         drop(self.autoscaler);
         if shutdown.is_ok() {
@@ -215,12 +218,12 @@ fn serve_page(
     let Context { config, dir, .. } = &*operator.context;
     let context = Arc::clone(&operator.context);
     let view = move || {
-        let cut_off = context.published.report().cut_off;
+        let cut_off = context.published.report().main().cut_off.clone();
         let problem = problem.lock().clone().or(cut_off);
         MachineView { name: context.own.name.clone(), problem, machines: context.summaries() }
     };
     let context = Arc::clone(&operator.context);
-    let refusal = move || context.published.report().cut_off;
+    let refusal = move || context.published.report().main().cut_off.clone();
     let context = Arc::clone(&operator.context);
     let readiness = Mutex::new(Readiness::default());
     let awaited = move || readiness.lock().check(&context).err().map(|error| error.to_string());
@@ -238,22 +241,22 @@ fn serve_page(
     http::serve_supervised(listener, token, dir, view, operations, probes)
 }
 
-/// Starts the threads that watch the other machines, and share state with them.
-fn join_machines(context: &Arc<Context>, disk_watch: DiskWatch) -> io::Result<()> {
+/// Starts the workers that watch the other machines, and share state with them.
+fn join_machines(context: &Arc<Context>, mut disks: DiskWatch) -> io::Result<Vec<Periodic>> {
+    let mut workers = vec![Periodic::spawn("disks", TICK, move || disks.check())?];
     for index in 0..context.peers.len() {
-        let context = Arc::clone(context);
-        spawn("peer", move || watch_peer(&context, index))?;
+        let (context, mut watch) = (Arc::clone(context), PeerWatch::default());
+        let follow = move || follow_peer(&context, index, &mut watch);
+        // A late poll would make a healthy machine look unreachable.
+        workers.push(priority::raised(|| Periodic::spawn("peer", RETRY_INTERVAL, follow))?);
     }
-    spawn("disks", || disk_watch.run())?;
-    let checked = Arc::clone(context);
-    spawn("compatibility", move || compatibility::watch(&checked))?;
-    history::start(context)
+    workers.push(compatibility::watch(context)?);
+    workers.extend(history::start(context)?);
+    Ok(workers)
 }
 
-fn watch_peer(context: &Context, index: usize) {
-    // A late poll would make a healthy machine look unreachable.
-    priority::raise();
+fn follow_peer(context: &Context, index: usize, watch: &mut PeerWatch) {
     let changed = |newer: Option<_>| newer.map_or_else(|| context.wake(), |it| context.learn(it));
     let Some(peer) = context.peers.get(index) else { return };
-    peer.watch(&context.store, || context.is_absent(&peer.name), changed);
+    peer.follow(watch, &context.store, || context.is_absent(&peer.name), changed);
 }

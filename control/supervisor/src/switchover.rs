@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use quorate_api::operation::Task;
 use quorate_operations::switchover::{self, Switchover};
-use quorate_plane::machine::{Order, WRITER};
+use quorate_plane::machine::{DatabaseId, Order, WRITER};
 use quorate_plane::standby::WriterState;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_spec::fault::Fault;
-use quorate_spec::poll::{notify_if_slow, poll_until};
+use quorate_spec::poll::notify_if_slow;
 use quorate_spec::{Result, bail, database, fault, waiting};
 
 use crate::compatibility;
@@ -27,7 +27,7 @@ pub(crate) fn to_standby(context: &Context, drain: Duration, task: &Task) -> Res
         let Some(writer) = writers.find(|writer| runs && writer.name == name) else {
             bail!(Refused, "this supervisor does not run it");
         };
-        context.order(Order::HandOver(writer.slot));
+        context.order(Order::HandOver(DatabaseId::MAIN, writer.slot));
         Ok(())
     };
     let is_cancelled = &|| task.cancellation().load(Ordering::Relaxed);
@@ -103,12 +103,12 @@ fn switch_to(
     context.wake();
     let is_alone = || {
         context.peers.iter().all(|peer| {
-            let writer = peer.state().map(|state| state.report.writer).unwrap_or_default();
+            let writer = peer.state().map(|state| state.report.main().writer).unwrap_or_default();
             if peer.name == to { writer == WriterState::Ready } else { !writer.is_running() }
         })
     };
     let step = format!("waiting for `{to}` to become the standby");
-    let wait = || poll_until(STANDBY_TIMEOUT, is_alone);
+    let wait = || context.wait_until(STANDBY_TIMEOUT, is_alone);
     let result = match notify_if_slow(&|message| task.notify(message), &step, wait) {
         false => refuse(fault!(Timeout, "it has not become the only standby"; "see its log")),
         true if fails_here => move_failed_primary(context, to, task),
@@ -122,7 +122,7 @@ fn switch_to(
 /// Leaves the volume to the standby on `to`, while PostgreSQL does not start here.
 fn move_failed_primary(context: &Context, to: &str, task: &Task) -> Result<Switchover> {
     let (clock, dir) = (Clock::start(), &context.dir);
-    context.order(Order::HandOver(WRITER));
+    context.order(Order::HandOver(DatabaseId::MAIN, WRITER));
     let problem = || dir.reports().problems().remove(to);
     let is_over = || dir.reports().primary().is_some() || problem().is_some();
     waiting::for_primary(dir, &|message| task.notify(message), is_over)?;

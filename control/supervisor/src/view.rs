@@ -1,6 +1,10 @@
 //! The configuration, the metadata and the reports, as the decisions in `quorate_plane` take them.
 
-use quorate_plane::machine::{ClusterState, MachineSpec, NodeState, ReplicaState, Spec, View};
+use quorate_api::operation::{Record, State};
+use quorate_plane::machine::{
+    ClusterState, DatabaseId, DatabaseState, MachineSpec, NodeState, OperationState, ReplicaState,
+    Spec, View,
+};
 use quorate_volume::cluster_file::NAMES;
 
 use crate::config::{ClusterConfig, Machine};
@@ -26,10 +30,21 @@ impl Metadata {
             name: name.clone(),
             machine: machine.clone(),
         };
-        ClusterState {
-            nodes: self.nodes.iter().map(node).collect(),
+        let operation = |Record { operation, process, .. }: &Record| OperationState {
+            id: operation.id.clone(),
+            database: DatabaseId::MAIN,
+            machine: operation.machine.clone(),
+            process: *process,
+        };
+        let running = self.operations.iter().filter(|it| it.operation.state == State::Running);
+        let main = DatabaseState {
             replicas: self.replicas.iter().map(replica).collect(),
             is_halted: self.halt(config).is_some(),
+        };
+        ClusterState {
+            nodes: self.nodes.iter().map(node).collect(),
+            databases: [(DatabaseId::MAIN, main)].into(),
+            operations: running.map(operation).collect(),
             is_paused: self.repairs_paused,
         }
     }

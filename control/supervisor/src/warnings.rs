@@ -77,6 +77,7 @@ fn of_machine(context: &Context, state: &MachineState) -> Vec<String> {
     }
     let incompatibility = condition.incompatibility.iter();
     warnings.extend(incompatibility.map(|why| format!("`{name}` cannot run {what}: {why}")));
-    warnings.extend(report.cut_off.iter().map(|why| format!("`{name}` refuses clients: {why}")));
+    warnings
+        .extend(report.main().cut_off.iter().map(|why| format!("`{name}` refuses clients: {why}")));
     warnings
 }

@@ -2,10 +2,11 @@
 //! [`quorate_plane::attendance`] has the rules.
 
 use std::sync::atomic::Ordering;
+use std::thread;
 use std::time::Duration;
 
 use quorate_plane::SOUND;
-use quorate_plane::attendance::{Permit, Presence, Sighting};
+use quorate_plane::attendance::{Permit, Presence, Sighting, takeover_delay};
 use quorate_runtime::clock::{Timestamp, since_boot};
 
 use super::{Progress, Record, Task};
@@ -53,6 +54,11 @@ pub fn now() -> Duration {
 }
 
 impl Task {
+    /// After a takeover, waits until no permit of the lost supervisor is valid.
+    pub fn outwait_predecessor(&self) {
+        thread::sleep(takeover_delay(SOUND));
+    }
+
     /// Waits until the client has shown that it attends, and checks that this supervisor owns the
     /// operation. Call this when nothing but the action is left. The permit is valid on return.
     pub fn confirm(&self) -> Result<Permit, Unconfirmed> {

@@ -60,10 +60,8 @@ pub struct RegionFacts {
 #[serde(deny_unknown_fields)]
 pub struct AddRegion {
     /// The primary region's database.
-    /// The volume of the database's first region.
     pub database: String,
     /// Its generation.
-    /// The number of promotions so far.
     pub generation: u64,
     /// The primary region.
     pub primary: RegionMember,

@@ -1,9 +1,8 @@
 //! A writer that mounts its volume, and optionally runs the PostgreSQL primary on it.
 
+use std::net::SocketAddr;
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::atomic::{AtomicBool, Ordering};
-use crate::replica::standby::StandbyReads;
-use std::net::SocketAddr;
 use std::thread;
 
 use procfs::ProcError;
@@ -21,8 +20,9 @@ use quorate_volume::writer::WriterError;
 
 use super::opening::Epoch;
 use super::{WriterOptions, log_opened, return_to_standby};
+use crate::replica::standby::StandbyReads;
 use crate::signals::{self, Polled};
-use crate::{mirror, mount, priority};
+use crate::{mount, priority, shared_mirror};
 
 /// How often binding this process's previous address is retried: for ten seconds.
 const LISTEN_RETRIES: u32 = 500;
@@ -79,7 +79,7 @@ pub(super) fn serve(
     let mut retries = 0;
     let write = || loop {
         is_active.store(config.takes_over || !config.is_standby, Ordering::Relaxed);
-        let warming = warms_mirror.then(|| mirror::keep_warm(cluster.directory.clone()));
+        let warming = warms_mirror.then(|| shared_mirror::keep_warm(cluster.clone()));
         let opened = mount::open_volume(config.clone(), listen, stop);
         drop(warming);
         let ending = match opened {

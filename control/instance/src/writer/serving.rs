@@ -21,6 +21,7 @@ use quorate_postgres::{
 use quorate_runtime::clock::{Timestamp, since_boot};
 use quorate_spec::database::{self, PASSWORD_FILE};
 use quorate_spec::instance::InstanceSpec;
+use quorate_spec::locate::ClusterDir;
 use quorate_spec::poll::POLL_INTERVAL;
 use quorate_spec::restore::RESTORE_POINTS_FILE;
 use quorate_spec::{Result, logs};
@@ -30,10 +31,10 @@ use quorate_wire::consistency::Consistency;
 
 use super::archiving::Archiving;
 use super::coverage::ArchiveCoverage;
-use super::mirroring;
 use super::mounted::Ending;
 use super::opening::Epoch;
 use super::operations::Operations;
+use super::own_mirror;
 use super::primary::Primary;
 use super::regions::Regions;
 use crate::caches::MountCaches;
@@ -53,7 +54,7 @@ impl Epoch<'_> {
         let Self { config, listen, programs, stop, opened, opened_at, link, reporter, .. } = *self;
         let Self { cluster, origin, policy, .. } = self;
         let id = config.volume;
-        let file = ClusterFile::load(cluster)?.filter(|it| it.volume() == id);
+        let file = ClusterDir::new(cluster).file()?.filter(|it| it.volume() == id);
         let writers = file.as_ref().map(database::all_sockets).unwrap_or_default();
         let watchdog =
             programs.and_then(|_| mount::start_watchdog(&mounting, reporter.sockets(), &writers));
@@ -144,7 +145,7 @@ impl Epoch<'_> {
         }
         let files = Arc::clone(mounting.files());
         let ending = self.close(mounting, regions, archiving, primary)?;
-        mirroring::save(&files);
+        own_mirror::save(&files);
         // Clients commit until PostgreSQL has stopped.
         if has_points && matches!(ending, Ending::Stopped) && files.failed().is_none() {
             let _ = restore_points.finish(files.pages().own().volume().vdl());

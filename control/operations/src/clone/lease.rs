@@ -16,8 +16,8 @@ use quorate_api::route::{Call, Route};
 use quorate_core::lsn::Lsn;
 use quorate_runtime::clock::Timestamp;
 use quorate_runtime::tls::Transport;
+use quorate_spec::locate::ClusterDir;
 use quorate_spec::{Result, bail, clones, fault};
-use quorate_volume::cluster_file::ClusterFile;
 use serde::{Deserialize, Serialize};
 
 /// The file with the port of the origin's API, in the directory that describes the origin.
@@ -88,7 +88,8 @@ impl Renewal {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(renewal),
             port => port?.trim().parse()?,
         };
-        let file = ClusterFile::load(&origin.directory)?
+        let file = ClusterDir::new(&origin.directory)
+            .file()?
             .ok_or_else(|| fault!(NotFound, "the origin has no cluster.toml"))?;
         let Transport::Tls(credentials) = &file.transport else { return Ok(renewal) };
         let host = rustix::system::uname().nodename().to_string_lossy().into_owned();

@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::{Effect, Machine, Streak, is_disputed};
+use super::{Effect, Machine, MachineReport, Streak};
 use crate::PlaneBug;
 
 /// How long the other machines may take to learn that this one is shutting down.
@@ -64,11 +64,9 @@ impl Machine {
         elapsed: Duration,
         effects: &mut Vec<Effect>,
     ) -> bool {
-        let Self { view, probes, departure, .. } = self;
+        let Self { view, departure, .. } = self;
         if !view.own.is_leaving {
-            let is_disputed =
-                is_disputed(&view.spec.own, view.spec.process, probes.is_admitted, view.reports());
-            if departure.disputed.has_lasted(is_disputed, elapsed, DISPUTED_MAX) {
+            if departure.disputed.has_lasted(view.is_disputed(), elapsed, DISPUTED_MAX) {
                 self.depart(true, effects);
             }
             return false;
@@ -82,9 +80,11 @@ impl Machine {
 
     /// Returns whether the storage nodes are to wait for a primary on another machine.
     pub(super) fn lingers(&self) -> bool {
+        let runs_writer =
+            |other: &MachineReport| other.databases.values().any(|own| own.writer.is_running());
         self.view.own.is_leaving
             && self.departure.stalled < LINGER_MAX
-            && self.view.reports().any(|other| other.is_leaving && other.writer.is_running())
+            && self.view.reports().any(|other| other.is_leaving && runs_writer(other))
             && self.bug != Some(PlaneBug::NodesLeaveFirst)
     }
 }

@@ -1,4 +1,4 @@
-//! What a machine knows: its configuration, the metadata, its probes and the others' reports.
+//! What a machine knows: its configuration, the metadata and its probes.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -7,11 +7,9 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::WRITER;
-use crate::healing::{Grace, Trouble};
+use super::DatabaseId;
+use crate::healing::Grace;
 use crate::register::Voter;
-use crate::standby::WriterState;
-use crate::tenure::Fitness;
 
 /// What does not change while a supervisor runs.
 #[derive(Clone, Debug)]
@@ -28,7 +26,7 @@ pub struct Spec {
     pub has_postgres: bool,
     /// When a node is replaced.
     pub grace: Grace,
-    /// Whether the first writer fences any active one.
+    /// Whether the main database's first writer fences any active one.
     pub takes_over: bool,
     /// Whether the writers wait for [`Order::Release`](super::Order::Release).
     pub withholds_writers: bool,
@@ -56,6 +54,10 @@ impl Spec {
         self.machines.len() == 1
     }
 
+    pub(super) fn is_writer(&self) -> bool {
+        self.machine(&self.own).is_some_and(|own| own.is_writer)
+    }
+
     pub(super) fn machine(&self, name: &str) -> Option<&MachineSpec> {
         self.machines.iter().find(|machine| machine.name == name)
     }
@@ -66,12 +68,34 @@ impl Spec {
 pub struct ClusterState {
     /// The storage nodes.
     pub nodes: Vec<NodeState>,
-    /// The read replicas.
-    pub replicas: Vec<ReplicaState>,
-    /// Whether no machine is to run PostgreSQL.
-    pub is_halted: bool,
+    /// The databases, which share them.
+    pub databases: BTreeMap<DatabaseId, DatabaseState>,
+    /// The operations that have no result yet.
+    pub operations: Vec<OperationState>,
     /// Whether automatic repair is paused.
     pub is_paused: bool,
+}
+
+/// What a database is meant to run.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct DatabaseState {
+    /// Its read replicas.
+    pub replicas: Vec<ReplicaState>,
+    /// Whether no machine is to run it.
+    pub is_halted: bool,
+}
+
+/// A running operation.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct OperationState {
+    /// Its ID.
+    pub id: String,
+    /// The database whose primary's machine takes it over.
+    pub database: DatabaseId,
+    /// The machine that runs it.
+    pub machine: String,
+    /// The random number of the supervisor that does.
+    pub process: u64,
 }
 
 /// A storage node.
@@ -127,15 +151,15 @@ pub struct Postmaster {
 }
 
 /// What a machine has measured of itself.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Probes {
-    /// Whether the reachable machines have been asked about its identity and its disks.
-    pub is_admitted: bool,
+    /// The machines with whose memory it has compared its disks, once it has read those.
+    pub checked: Option<BTreeSet<String>>,
     /// Whether the files that its processes read have been written.
     pub has_files: bool,
     /// Whether its data belongs to a founding.
     pub has_data: bool,
-    /// The IDs of its usable node directories, by name.
+    /// The IDs of its usable node directories, by name. They are no older than `checked`.
     pub disks: BTreeMap<String, Voter>,
     /// The nodes that a process other than its supervisor's runs.
     pub elsewhere: Vec<String>,
@@ -145,129 +169,27 @@ pub struct Probes {
     pub is_driver_stalled: bool,
     /// Whether a node's disk is full.
     pub is_disk_full: bool,
-    /// Whether its runtime directory has no room for the state files of a server.
+    /// Whether its runtime directory has no room for the sockets of a server.
     pub is_runtime_full: bool,
+    /// Whether it runs a repair.
+    pub is_repairing: bool,
+    /// What it has measured of each database.
+    pub databases: BTreeMap<DatabaseId, DatabaseProbes>,
+}
+
+/// What a machine has measured of one database.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct DatabaseProbes {
     /// Whether it lacks something that the database needs.
     pub is_incompatible: bool,
     /// Whether a replica here would miss rows that the primary finds.
     pub forbids_replicas: bool,
-    /// Whether it runs a repair.
-    pub is_repairing: bool,
     /// The machine to which it is about to hand over the primary.
     pub successor: Option<String>,
-    /// The slot of its writer that has opened the volume last.
-    pub writer: &'static str,
-    /// That writer's server.
-    pub server: Option<ServerState>,
+    /// Its writer that has opened the volume last, and that writer's server.
+    pub server: Option<(&'static str, ServerState)>,
     /// That server's postmaster.
     pub postmaster: Postmaster,
     /// The highest server, on any machine, that its endpoints know.
     pub routed: Option<ServerState>,
-}
-
-impl Default for Probes {
-    fn default() -> Self {
-        Self {
-            is_admitted: false,
-            has_files: false,
-            has_data: false,
-            disks: BTreeMap::new(),
-            elsewhere: Vec::new(),
-            disk_wait: Duration::ZERO,
-            is_driver_stalled: false,
-            is_disk_full: false,
-            is_runtime_full: false,
-            is_incompatible: false,
-            forbids_replicas: false,
-            is_repairing: false,
-            successor: None,
-            writer: WRITER,
-            server: None,
-            postmaster: Postmaster::default(),
-            routed: None,
-        }
-    }
-}
-
-/// What a machine publishes. Machines of adjacent versions exchange it, so every field has a
-/// default, which is that of a healthy machine.
-#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
-#[serde(default)]
-pub struct MachineReport {
-    /// The random number of its supervisor.
-    pub process: u64,
-    /// Those of the supervisors that it reaches, by machine.
-    pub processes: BTreeMap<String, u64>,
-    /// The machines that it cannot reach.
-    pub unreachable: BTreeSet<String>,
-    /// Whether its data belongs to a founding.
-    pub has_data: bool,
-    /// The IDs of its usable node directories, by name.
-    pub disks: BTreeMap<String, Voter>,
-    /// What is wrong with its nodes.
-    pub troubles: BTreeMap<String, Trouble>,
-    /// The state of its writer.
-    pub writer: WriterState,
-    /// That writer's server.
-    pub server: Option<ServerState>,
-    /// The epoch and the machine of the active writer, if it reaches that.
-    pub primary: Option<(u64, String)>,
-    /// The machine to which it is about to hand over the primary.
-    pub successor: Option<String>,
-    /// Whether it is starting its cluster, so that nothing is repaired or taken over yet.
-    pub is_starting: bool,
-    /// Whether it is shutting down.
-    pub is_leaving: bool,
-    /// Whether it runs a repair. The metadata has that only while it has a quorum.
-    pub is_repairing: bool,
-    /// The nodes that count as lost if its repair waits for them.
-    pub abandoned: Vec<String>,
-    /// Whether PostgreSQL has recently failed to start there.
-    pub has_failed: bool,
-    /// Whether it has not started there since it last failed to.
-    pub last_start_failed: bool,
-    /// Whether none of the machines that it reaches can connect to it.
-    pub is_unreachable: bool,
-    /// Whether the nodes that it reaches may be a quorum of another founding.
-    pub is_outnumbered: bool,
-    /// Whether its runtime directory has no room for the state files of a server.
-    pub is_runtime_full: bool,
-    /// Whether it lacks something that the database needs.
-    pub is_incompatible: bool,
-    /// Whether the machines that it reaches have no write quorum of disks.
-    pub lacks_quorum: bool,
-    /// Whether a node's disk is full.
-    pub is_disk_full: bool,
-    /// Whether its last write to its data directory has taken unusually long so far.
-    pub is_disk_slow: bool,
-    /// Whether it answers no request until that write completes.
-    pub has_withdrawn: bool,
-    /// Why its endpoints do not lead to the primary.
-    pub cut_off: Option<String>,
-}
-
-impl MachineReport {
-    /// Returns how well the machine would run the primary.
-    #[must_use]
-    pub const fn fitness(&self) -> Fitness {
-        if self.has_failed || self.is_unreachable || self.is_runtime_full {
-            Fitness::Failed
-        } else if self.is_incompatible {
-            Fitness::Incompatible
-        } else {
-            Fitness::Fit
-        }
-    }
-}
-
-/// What one machine hears of another.
-#[derive(Clone, Debug, Eq, PartialEq)]
-#[expect(clippy::large_enum_variant, reason = "nearly all are reports")]
-pub enum Contact {
-    /// Nothing.
-    Silent,
-    /// That it runs with the data of another founding.
-    Foreign,
-    /// Its report.
-    Reachable(MachineReport),
 }

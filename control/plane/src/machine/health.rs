@@ -1,11 +1,12 @@
-//! Whether a machine can run the primary and lead clients to it, and what it does if it cannot.
+//! Whether a machine can run a primary and lead clients to it, and what it does if it cannot.
 
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::{Effect, Event, Machine, MachineReport, STANDBY, Streak, WRITER};
+use super::database::Database;
+use super::{DatabaseId, Effect, Event, Machine, MachineReport, STANDBY, Streak, WRITER};
 use crate::standby::WriterState;
 use crate::tenure::{Observation, Symptom, Tenure};
 use crate::{PlaneBug, agent};
@@ -36,70 +37,11 @@ pub(super) struct Health {
     tenure: Tenure,
     /// Another machine reaches a primary that this one does not.
     bypassed: Streak,
-    /// None of the machines that this one reaches can connect to it.
-    unreached: Streak,
     /// A postmaster runs that accepts no connections yet.
     starting: Streak,
 }
 
-impl Machine {
-    pub(super) fn watch_health(&mut self, elapsed: Duration, effects: &mut Vec<Effect>) {
-        let active = self.last_writer().filter(|(_, name)| self.view.is_reachable(name));
-        let is_active = active.is_some_and(|(_, name)| name == self.view.spec.own);
-        let is_open = active.is_some_and(|(server, _)| server.is_open);
-        let primary = active.map(|(server, name)| (server.epoch, String::from(name)));
-        let is_disk_slow =
-            self.probes.disk_wait > DISK_SLOW_AFTER && self.bug != Some(PlaneBug::HungDiskKept);
-        let lacks_quorum =
-            self.admitted().is_some() && self.view.lacks_majority(|node| !self.view.is_lost(node));
-        let is_unreached = self.is_unreached();
-        let is_unreachable =
-            self.health.unreached.has_lasted(is_unreached, elapsed, UNREACHED_AFTER);
-        let symptom = match (is_disk_slow, is_active) {
-            (true, _) => Some(Symptom::HungDisk),
-            (false, true) if lacks_quorum => Some(Symptom::NoQuorum),
-            (false, true) => self
-                .server_symptom(is_open, elapsed)
-                .or(is_unreachable.then_some(Symptom::Unreachable)),
-            (false, false) => None,
-        };
-        let has_successor = symptom.is_some_and(|symptom| self.is_relieved(symptom));
-        let observation = Observation { elapsed, symptom, has_successor, is_open };
-        let own = &mut self.view.own;
-        own.has_withdrawn &= is_disk_slow;
-        let reason = self.health.tenure.step(self.bug, observation).filter(|_| !own.has_withdrawn);
-        own.has_withdrawn |= reason == Some(Symptom::HungDisk);
-        own.has_failed = self.health.tenure.has_failed();
-        own.last_start_failed &= !(is_active && is_open);
-        own.last_start_failed |= symptom == Some(Symptom::FailedStart);
-        own.is_unreachable = is_unreachable;
-        own.lacks_quorum = lacks_quorum;
-        own.is_disk_slow = is_disk_slow;
-        own.primary = primary;
-        self.view.own.cut_off = self.cut_off(elapsed);
-        match reason {
-            Some(reason @ Symptom::Incompatible) => {
-                effects.push(Effect::Event(Event::HandingOver(reason)));
-                self.act(agent::Input::HandOver(self.probes.writer), effects);
-            }
-            // The writer may be unable to act.
-            Some(reason) => effects.push(Effect::Abort(self.probes.writer, reason)),
-            None => {}
-        }
-    }
-
-    /// Returns whether it reaches other machines, and none of them reaches it.
-    fn is_unreached(&self) -> bool {
-        let own = &self.view.spec.own;
-        // A machine whose configuration lacks this one lists it nowhere. One without metadata
-        // reaches no other yet.
-        let misses = |other: &MachineReport| {
-            other.unreachable.contains(own)
-                || (other.has_data && !other.processes.contains_key(own))
-        };
-        self.view.reports().next().is_some() && self.view.reports().all(misses)
-    }
-
+impl Database {
     fn server_symptom(&mut self, is_open: bool, elapsed: Duration) -> Option<Symptom> {
         let postmaster = self.probes.postmaster;
         let is_starting = !is_open && postmaster.is_running;
@@ -115,30 +57,103 @@ impl Machine {
         };
         symptom.filter(|_| !postmaster.is_attended)
     }
+}
+
+impl Machine {
+    pub(super) fn watch_health(&mut self, elapsed: Duration, effects: &mut Vec<Effect>) {
+        let lacks_quorum =
+            self.admitted().is_some() && self.view.lacks_majority(|node| !self.view.is_lost(node));
+        let is_unreached = self.is_unreached();
+        let own = &mut self.view.own;
+        own.lacks_quorum = lacks_quorum;
+        own.is_unreachable = self.unreached.has_lasted(is_unreached, elapsed, UNREACHED_AFTER);
+        own.is_disk_slow =
+            self.probes.disk_wait > DISK_SLOW_AFTER && self.bug != Some(PlaneBug::HungDiskKept);
+        own.has_withdrawn &= own.is_disk_slow;
+        let had_withdrawn = own.has_withdrawn;
+        self.for_each_database(|machine, database| {
+            let slot = database.own_writer();
+            match machine.watch_server(database, elapsed).filter(|_| !had_withdrawn) {
+                Some(Symptom::HungDisk) => machine.view.own.has_withdrawn = true,
+                Some(reason @ Symptom::Incompatible) => {
+                    effects.push(Effect::Event(Event::HandingOver(reason)));
+                    machine.act(agent::Input::HandOver(&slot), effects);
+                }
+                // The writer may be unable to act.
+                Some(reason) => effects.push(Effect::Abort(slot, reason)),
+                None => {}
+            }
+        });
+        self.for_each_database(|machine, database| {
+            database.report.cut_off = machine.cut_off(database, elapsed);
+            // A machine that answers no request can keep no primary.
+            if machine.view.own.has_withdrawn && !had_withdrawn {
+                effects.push(Effect::Abort(database.own_writer(), Symptom::HungDisk));
+            }
+        });
+    }
+
+    /// Returns why the machine is to give up the primary of `database` now, if it is.
+    fn watch_server(&self, database: &mut Database, elapsed: Duration) -> Option<Symptom> {
+        let own = &self.view.own;
+        let active = database.last_writer().filter(|(_, name)| self.view.is_reachable(name));
+        let is_active = active.is_some_and(|(_, name)| name == self.view.spec.own);
+        let is_open = active.is_some_and(|(server, _)| server.is_open);
+        database.report.primary = active.map(|(server, name)| (server.epoch, String::from(name)));
+        let symptom = match (own.is_disk_slow, is_active) {
+            (true, _) => Some(Symptom::HungDisk),
+            (false, true) if own.lacks_quorum => Some(Symptom::NoQuorum),
+            (false, true) => database
+                .server_symptom(is_open, elapsed)
+                .or(own.is_unreachable.then_some(Symptom::Unreachable)),
+            (false, false) => None,
+        };
+        let has_successor = symptom.is_some_and(|symptom| self.is_relieved(&database.id, symptom));
+        let Database { health, report, .. } = database;
+        let reason =
+            health.tenure.step(self.bug, Observation { elapsed, symptom, has_successor, is_open });
+        report.has_failed = health.tenure.has_failed();
+        report.last_start_failed &= !(is_active && is_open);
+        report.last_start_failed |= symptom == Some(Symptom::FailedStart);
+        reason
+    }
+
+    /// Returns whether it reaches other machines, and none of them reaches it.
+    fn is_unreached(&self) -> bool {
+        let own = &self.view.spec.own;
+        // A machine whose configuration lacks this one lists it nowhere. One without metadata
+        // reaches no other yet.
+        let misses = |other: &MachineReport| {
+            other.unreachable.contains(own)
+                || (other.has_data && !other.processes.contains_key(own))
+        };
+        self.view.reports().next().is_some() && self.view.reports().all(misses)
+    }
 
     /// Returns whether a primary with `symptom` would run better after this writer has stopped.
-    fn is_relieved(&self, symptom: Symptom) -> bool {
+    fn is_relieved(&self, id: &DatabaseId, symptom: Symptom) -> bool {
         if self.view.spec.is_alone() {
             let has_standby =
-                [WRITER, STANDBY].iter().all(|slot| self.agent.phase(slot).is_alive());
+                [WRITER, STANDBY].iter().all(|slot| self.agent.phase(&id.slot(slot)).is_alive());
             return symptom == Symptom::HungPostmaster
                 && (has_standby || !self.holds_restarts())
                 && self.bug != Some(PlaneBug::HungPostmasterKept);
         }
         self.view.reports().any(|other| {
-            other.writer != WriterState::Unavailable
+            let database = other.database(id);
+            database.writer != WriterState::Unavailable
                 && !other.is_leaving
                 && !(other.lacks_quorum || other.is_disk_slow || other.is_runtime_full)
-                && symptom.is_relieved_by(self.bug, other.fitness(), other.last_start_failed)
+                && symptom.is_relieved_by(self.bug, other.fitness(id), database.last_start_failed)
         })
     }
 
     /// Returns why clients should try another machine, instead of waiting here for the primary.
-    fn cut_off(&mut self, elapsed: Duration) -> Option<String> {
-        let last = self.last_writer().map(|(server, name)| (server, String::from(name)));
+    fn cut_off(&self, database: &mut Database, elapsed: Duration) -> Option<String> {
+        let last = database.last_writer().map(|(server, name)| (server, String::from(name)));
         let is_admitted = self.admitted().is_some();
-        let Self { view, probes, health, .. } = self;
-        let newest = view.reports().filter_map(|other| other.primary.as_ref()).max();
+        let (view, Database { id, probes, health, .. }) = (&self.view, database);
+        let newest = view.reports().filter_map(|other| other.database(id).primary.as_ref()).max();
         let beyond = newest.filter(|(epoch, machine)| {
             last.as_ref().is_none_or(|(server, _)| server.epoch <= *epoch)
                 && !view.is_reachable(machine)
@@ -153,20 +168,20 @@ impl Machine {
         if let Some((_, machine)) = beyond.filter(|_| is_bypassed) {
             return Some(format!("the machine cannot reach the primary on `{machine}`"));
         }
-        // The endpoints find another machine's primary through copies of its state files.
+        // The endpoints find another machine's primary through tunnels, which need sockets.
         let is_unknown = |(epoch, machine): &(u64, String)| {
             *machine != view.spec.own
                 && probes
                     .routed
                     .is_none_or(|server| (server.epoch, server.is_open) < (*epoch, true))
         };
-        if newest.is_some_and(is_unknown) && probes.is_runtime_full {
+        if newest.is_some_and(is_unknown) && view.own.is_runtime_full {
             return Some("the machine's runtime directory is full".into());
         }
         // A primary that is not suspended has its lease, and so is still the current one.
         let is_served = |name: &String| match *name == view.spec.own {
             true => probes.postmaster.is_running,
-            false => view.report(name).is_some_and(|other| other.cut_off.is_none()),
+            false => view.report(name).is_some_and(|other| other.database(id).cut_off.is_none()),
         };
         (is_admitted
             && view.lacks_majority(|_| true)

@@ -4,7 +4,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::{Effect, Event, Machine, NodeState};
+use super::{DatabaseId, Effect, Event, Machine, NodeState};
 use crate::healing::{Grace, Healer, NodeView, Remedy, StorageView, Trouble, VolumeView};
 
 /// How often the writer is asked for the members of its groups, while nothing changes.
@@ -78,8 +78,7 @@ impl Machine {
     /// Returns whether a repair is running, or whether this machine is not the one to start any.
     fn is_busy(&self) -> bool {
         let Self { view, .. } = self;
-        let has_primary = self.last_writer().is_some_and(|(_, name)| name == view.spec.own);
-        !(has_primary || view.spec.is_alone())
+        !self.databases.get(&DatabaseId::MAIN).is_some_and(|main| main.is_in_charge(view))
             || view.own.is_leaving
             || self.repairs.running.is_some()
             || view.reports().chain([&view.own]).any(|report| report.is_repairing)

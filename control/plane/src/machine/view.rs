@@ -3,7 +3,9 @@
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 
-use super::{ClusterState, Contact, MachineReport, NodeState, Spec};
+use super::{
+    ClusterState, Contact, DatabaseId, DatabaseState, MachineReport, NodeState, ReplicaState, Spec,
+};
 use crate::Seeded;
 use crate::founding::Census;
 use crate::healing::Trouble;
@@ -55,12 +57,31 @@ impl View {
         }
     }
 
+    pub(super) fn is_disputed(&self) -> bool {
+        is_disputed(&self.spec.own, self.spec.process, self.own.is_admitted, self.reports())
+    }
+
     pub(super) fn is_reachable(&self, name: &str) -> bool {
         self.report(name).is_some()
     }
 
     pub(super) fn nodes(&self) -> impl Iterator<Item = &NodeState> + Clone {
         self.cluster.iter().flat_map(|cluster| &cluster.nodes)
+    }
+
+    fn database(&self, id: &DatabaseId) -> Option<&DatabaseState> {
+        self.cluster.as_ref()?.databases.get(id)
+    }
+
+    pub(super) fn replicas(
+        &self,
+        id: &DatabaseId,
+    ) -> impl Iterator<Item = &ReplicaState> + use<'_> {
+        self.database(id).into_iter().flat_map(|database| &database.replicas)
+    }
+
+    pub(super) fn is_halted(&self, id: &DatabaseId) -> bool {
+        self.database(id).is_some_and(|database| database.is_halted)
     }
 
     /// Returns whether the machine of `node` is reachable, and does not have the node's disk. A

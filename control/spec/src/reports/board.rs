@@ -48,6 +48,7 @@ struct Table {
     remote: BTreeMap<String, InstanceReport>,
     /// Whether each configured instance takes new read-only sessions.
     serving: BTreeMap<String, bool>,
+    file: Option<ClusterFile>,
     /// The instances of all machines.
     reports: Arc<Reports>,
 }
@@ -187,7 +188,13 @@ impl Board {
         if table.reports.spec.as_ref() != Some(&spec) {
             Arc::make_mut(&mut table.reports).spec = Some(spec);
         }
+        table.file = Some(file);
         table.inform();
+    }
+
+    /// Returns the cluster file that was last assigned.
+    pub(crate) fn file(&self) -> Option<ClusterFile> {
+        self.table.lock().file.clone()
     }
 
     /// Replaces the supervisor's own findings.

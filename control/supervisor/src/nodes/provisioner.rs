@@ -49,8 +49,7 @@ impl Provisioner {
     }
 
     fn file(&self) -> Result<ClusterFile, ClientError> {
-        let directory = &self.owner.context.dir.directory;
-        ClusterFile::load(directory).ok().flatten().ok_or(ClientError::Unexpected)
+        self.owner.context.dir.file().ok().flatten().ok_or(ClientError::Unexpected)
     }
 
     fn look(&self) -> Result<(ClusterFile, VolumeMembers), ReplacementError> {

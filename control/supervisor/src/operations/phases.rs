@@ -12,7 +12,6 @@ use quorate_plane::operation::Phase;
 use quorate_spec::fault::Fault;
 use quorate_spec::locate::ClusterDir;
 use quorate_spec::{Result, fault};
-use quorate_volume::cluster_file::ClusterFile;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -37,7 +36,7 @@ pub(super) struct Observation {
 
 impl Observation {
     pub(super) fn of(dir: &ClusterDir, request: &OperationRequest) -> Self {
-        let Ok(Some(file)) = ClusterFile::load(&dir.directory) else { return Self::default() };
+        let Ok(Some(file)) = dir.file() else { return Self::default() };
         let primary = dir.reports().primary();
         let member = if let OperationRequest::Repair(repair) = request {
             repair.member.as_deref()

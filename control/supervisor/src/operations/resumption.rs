@@ -4,7 +4,6 @@
 //! have run without it for a long time. Only changes of a setting are repeated.
 
 use std::sync::atomic::Ordering;
-use std::thread;
 use std::time::Duration;
 
 use quorate_api::operation::Task;
@@ -13,20 +12,22 @@ use quorate_operations::regions::{self, Promotion};
 use quorate_operations::switchover::Switchover;
 use quorate_operations::volume_state::{segments, unfinished_repair};
 use quorate_operations::{backtrack, backup, import, readers, settings, upgrade};
-use quorate_plane::SOUND;
-use quorate_plane::attendance::takeover_delay;
 use quorate_plane::operation::Phase;
 use quorate_spec::fault::{Fault, FaultCode};
 use quorate_spec::locate::ClusterDir;
-use quorate_spec::poll::{IDLE_INTERVAL, Notify};
+use quorate_spec::poll::Notify;
 use quorate_spec::{Result, bail, fault, waiting};
 use serde_json::Value;
 
 use super::Operator;
 use super::phases::{Observation, rolled_back};
+use crate::context::Context;
 use crate::repairs::AUTOMATIC;
 
 const WRITER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How often a writer is looked for. One without PostgreSQL sends no reports.
+const WRITER_RETRY: Duration = Duration::from_millis(250);
 
 /// Finishes the operation of `task`, or fails with the code `rolled_back`.
 pub(super) fn run(operator: &Operator, task: &Task) -> Result<Value> {
@@ -44,7 +45,7 @@ pub(super) fn run(operator: &Operator, task: &Task) -> Result<Value> {
         Phase::Unknown => return Err(unknown()),
         Phase::Checking | Phase::Fencing => None,
         Phase::Applying | Phase::Rewinding if kind == "backtrack" => {
-            await_writer(dir, task)?;
+            await_writer(&operator.context, task)?;
             let attempt = serde_json::from_value(facts).map_err(|_| unknown())?;
             backtrack::resume(dir, phase, &attempt, notify)?.map(to_json).transpose()?
         }
@@ -77,12 +78,12 @@ fn finish(
     let notify = &|message: &str| task.notify(message);
     let seconds = || (quorate_backup::now() - before.time).max(0) as f64 / 1000.0;
     if request.is_attended() {
-        thread::sleep(takeover_delay(SOUND));
+        task.outwait_predecessor();
     }
     if !matches!(request, Request::Stop {} | Request::Start {} | Request::PauseRepairs { .. })
         && operator.context.halt().is_none()
     {
-        await_writer(dir, task)?;
+        await_writer(&operator.context, task)?;
     }
     let now = Observation::of(dir, &request);
     let has_begun = match &request {
@@ -202,13 +203,15 @@ fn finish_repair(
 }
 
 /// Waits for an active writer, without which the outcome cannot be known.
-fn await_writer(dir: &ClusterDir, task: &Task) -> Result<()> {
-    while dir.running()?.connect(WRITER_TIMEOUT).is_err() {
-        if task.cancellation().load(Ordering::Relaxed) {
+fn await_writer(context: &Context, task: &Task) -> Result<()> {
+    let is_cancelled = || task.cancellation().load(Ordering::Relaxed);
+    while context.dir.running()?.connect(WRITER_TIMEOUT).is_err() {
+        let known = context.last_writer();
+        context.wait_until(WRITER_RETRY, || context.last_writer() != known || is_cancelled());
+        if is_cancelled() {
             bail!(Interrupted, "the operation was cancelled, and may have taken effect";
                 "check `quorate status`");
         }
-        thread::sleep(IDLE_INTERVAL);
     }
     Ok(())
 }

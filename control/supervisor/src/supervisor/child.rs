@@ -10,6 +10,7 @@ use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Duration;
 
+use backon::{BlockingRetryable, ConstantBuilder};
 use quorate_core::id::Position;
 use quorate_plane::agent::{Role, Slot};
 use quorate_postgres::shutdown::ShutdownWatch;
@@ -181,13 +182,15 @@ fn await_node(
     (address, access, position): &(SocketAddr, Access, Position),
     flag: &Weak<AtomicBool>,
 ) {
-    while let Some(flag) = flag.upgrade() {
-        let response = status::ask(*address, access, FIRST, *position, PROBE_TIMEOUT);
-        if !matches!(response, Err(StatusError::Connection(_) | StatusError::TimedOut)) {
-            return flag.store(true, Ordering::Relaxed);
-        }
-        thread::sleep(POLL_INTERVAL);
-    }
+    let ask = || status::ask(*address, access, FIRST, *position, PROBE_TIMEOUT);
+    let is_silent = |error: &_| {
+        matches!(error, StatusError::Connection(_) | StatusError::TimedOut)
+            && flag.strong_count() > 0
+    };
+    let pauses = ConstantBuilder::new().with_delay(POLL_INTERVAL).without_max_times();
+    // A refusal is a response too.
+    let _ = ask.retry(pauses).when(is_silent).call();
+    flag.upgrade().inspect(|flag| flag.store(true, Ordering::Relaxed));
 }
 
 /// Copies a child's log, with the child's name in each line.

@@ -5,25 +5,25 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use std::sync::mpsc::Sender;
 
 use quorate_spec::cluster::lock::LOCK_NAME;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+use super::{Message, Periodic, TICK};
 
-/// Starts a thread that exits once the lock file in `directory` is no longer the one that this
-/// process holds open. A hung disk blocks only that thread.
-pub(super) fn start(directory: &Path) -> io::Result<JoinHandle<()>> {
+/// Tells the loop once the lock file in `directory` is no longer the one that this process holds
+/// open.
+pub(super) fn start(directory: &Path, inbox: Sender<Message>) -> io::Result<Periodic> {
     let identity = |file: fs::Metadata| (file.dev(), file.ino());
     let path = directory.join(LOCK_NAME);
     let first = identity(path.metadata()?);
-    thread::Builder::new().name("directory".into()).spawn(move || {
-        while match fs::metadata(&path) {
-            Ok(file) => identity(file) == first,
-            Err(error) => error.kind() != ErrorKind::NotFound,
-        } {
-            thread::sleep(POLL_INTERVAL);
+    Periodic::spawn("directory", TICK, move || {
+        let is_lost = match fs::metadata(&path) {
+            Ok(file) => identity(file) != first,
+            Err(error) => error.kind() == ErrorKind::NotFound,
+        };
+        if is_lost {
+            let _ = inbox.send(Message::DirectoryLost);
         }
     })
 }

@@ -3,6 +3,7 @@
 //! disk.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -11,7 +12,9 @@ use parking_lot::Mutex;
 use quorate_instance::signals::StopSignal;
 use quorate_plane::agent::{Phase, Role, Slot};
 use quorate_plane::healing::Trouble;
-use quorate_plane::machine::{Effect, Ending, Event, Input, Machine, OUTNUMBERED, Order};
+use quorate_plane::machine::{
+    Chore, DatabaseId, Effect, Ending, Event, Input, Machine, OUTNUMBERED, Order,
+};
 use quorate_plane::standby::WriterState;
 use quorate_postgres::instance::Capacity;
 use quorate_proxy::endpoint::Endpoint;
@@ -26,6 +29,7 @@ use rustix::process::{Signal, pidfd_send_signal};
 use super::departure::Shutdown;
 use super::driver::{Driver, ProcessEvent};
 use super::launch::{config_path, directory_of};
+use super::periodic::Periodic;
 use super::probes;
 use crate::context::{Context, Process};
 use crate::events::{ProcessExit, SupervisorEvent};
@@ -34,8 +38,8 @@ use crate::healing::HealingTask;
 use crate::peers::MachineState;
 use crate::repairs::REPAIR;
 
-/// The longest time between two rounds.
-const INTERVAL: Duration = Duration::from_millis(100);
+/// The time between two ticks. A message causes a further round.
+pub(crate) const TICK: Duration = Duration::from_millis(100);
 
 /// A node that has run for this long counts as up.
 const READY_AFTER: Duration = Duration::from_secs(1);
@@ -47,6 +51,8 @@ pub(crate) enum Message {
     Process(Slot, ProcessEvent),
     /// The shared state has changed.
     Wake,
+    /// The data directory was emptied or replaced.
+    DirectoryLost,
     /// Kill all processes, and end.
     Abort,
 }
@@ -67,8 +73,8 @@ pub(super) struct Host {
     pub(super) inbox: Receiver<Message>,
     pub(super) healing: Sender<HealingTask>,
     pub(super) stop: Arc<StopSignal<InboxWaker>>,
-    /// Finishes when the data directory is emptied or replaced.
-    pub(super) directory_watch: JoinHandle<()>,
+    pub(super) maintenance: Sender<Vec<Chore>>,
+    pub(super) workers: Vec<Periodic>,
     pub(super) endpoints: Vec<Endpoint>,
     pub(super) postgres_problem: Option<String>,
     pub(super) capacity: Capacity,
@@ -109,17 +115,11 @@ impl Host {
         let context = &*Arc::clone(&self.context);
         let mut postmaster = probes::HangWatch::default();
         let mut last = since_boot();
+        let mut tick = last;
         while !driver.is_finished() {
             let mut effects = Vec::new();
-            let first = self.inbox.recv_timeout(INTERVAL).ok();
+            let first = self.inbox.recv_timeout(tick.since(since_boot())).ok();
             let messages = Vec::from_iter(first.into_iter().chain(self.inbox.try_iter()));
-            // An orderly stop would write to the directory.
-            if self.directory_watch.is_finished() {
-                bail!(Damaged,
-                    "the data directory {} was emptied or replaced while the machine was running",
-                    context.dir.directory.display();
-                    "check its mount, and start the service again");
-            }
             // A machine is reachable only once its metadata is known, so that is read after it.
             let peers =
                 context.peers.iter().map(|peer| Input::Peer(peer.name.clone(), peer.contact()));
@@ -136,11 +136,22 @@ impl Host {
                     Message::Input(input) => self.machine.step(input, &mut effects),
                     Message::Process(slot, event) => self.observe(slot, event, &mut effects),
                     Message::Wake => {}
+                    // An orderly stop would write to the directory.
+                    Message::DirectoryLost => bail!(Damaged,
+                        "the data directory {} was emptied or replaced while the machine was \
+                        running", context.dir.directory.display();
+                        "check its mount, and start the service again"),
                     Message::Abort => bail!(Cancelled, "the start was abandoned"),
                 }
             }
             self.machine.step(Input::Decide, &mut effects);
             self.publish();
+            if now >= tick {
+                // Ticks are evenly spaced, unless one was missed.
+                tick = if now >= tick.after(TICK) { now } else { tick };
+                self.workers.iter_mut().for_each(|worker| worker.tick(tick));
+                tick = tick.after(TICK);
+            }
             for effect in effects {
                 let exit = if let Effect::Exit { is_duplicate } = effect {
                     Some(is_duplicate)
@@ -224,19 +235,20 @@ impl Host {
             }
             Effect::Abort(slot, reason) => {
                 if let Some(Process { pidfd: Some(pidfd), .. }) =
-                    context.processes.lock().get(directory_of(context, slot))
+                    context.processes.lock().get(directory_of(context, &slot))
                 {
                     let _ = pidfd_send_signal(pidfd, Signal::KILL);
                 }
                 tracing::error!(?reason, "giving up the primary");
             }
-            Effect::Examine => {
+            Effect::Examine(database) => {
                 let context = Arc::clone(context);
                 // Without a thread, the machine asks again later.
                 let _ = thread::Builder::new()
                     .name("examine".into())
-                    .spawn(move || find_active(&context));
+                    .spawn(move || find_active(&context, database));
             }
+            Effect::Maintain(chores) => drop(self.maintenance.send(chores)),
             Effect::Query => drop(self.healing.send(HealingTask::Query)),
             Effect::Repair(node) => drop(self.healing.send(HealingTask::Repair(node))),
             Effect::CancelRepair => drop(self.healing.send(HealingTask::Cancel)),
@@ -262,7 +274,9 @@ impl Host {
             // A backtrack is a writer within this process, and may be waiting for the disk.
             context.backtracks.close_volume();
         }
+        context.is_admitted.store(report.is_admitted, Ordering::Release);
         let elsewhere = report
+            .main()
             .cut_off
             .as_ref()
             .map(|why| format!("{why}. Hint: connect through another machine"));
@@ -295,9 +309,11 @@ impl Host {
     /// Records which writers are meant to run, for status queries.
     fn record_idle_writers(&self) {
         let context = &*self.context;
-        let peers =
-            context.peers.iter().filter_map(|it| Some((&it.name, it.state()?.report.writer)));
-        let writers = peers.chain([(&context.own.name, self.machine.report().writer)]);
+        let peers = context
+            .peers
+            .iter()
+            .filter_map(|it| Some((&it.name, it.state()?.report.main().writer)));
+        let writers = peers.chain([(&context.own.name, self.machine.report().main().writer)]);
         let is_halted = context.halt().is_some();
         let idle = writers.filter(|(_, it)| *it == WriterState::Idle && !is_halted);
         let absent = context.config.repair.optional.iter().filter(|name| context.is_absent(name));
@@ -321,10 +337,10 @@ impl Host {
 }
 
 /// Answers [`Effect::Examine`].
-fn find_active(context: &Context) {
+fn find_active(context: &Context, database: DatabaseId) {
     let Some(file) = context.cluster_file() else { return };
     let status = examine(&file);
     let has_quorum = 2 * status.nodes.iter().filter(|node| node.up).count() > status.nodes.len();
     let active = status.writer.up.then_some(status.writer.name);
-    context.send(Message::Input(Input::Examined { active, has_quorum }));
+    context.send(Message::Input(Input::Examined { database, active, has_quorum }));
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use quorate_plane::machine::{Postmaster, Probes, ServerState};
+use quorate_plane::machine::{DatabaseId, DatabaseProbes, Postmaster, Probes, ServerState};
 use quorate_postgres::postmaster::{self, PostmasterWatch};
 use quorate_postgres::{ServerView, State};
 use quorate_runtime::clock::{Timestamp, since_boot};
@@ -80,8 +80,20 @@ pub(super) fn measure(context: &Context, watch: &mut HangWatch) -> Probes {
     let driver_polled = *context.driver_polled.lock();
     let elsewhere = context.elsewhere.lock().clone();
     let successor = context.successor.lock().clone();
+    let main = DatabaseProbes {
+        is_incompatible,
+        forbids_replicas: compatibility::forbids_replicas(context, &context.own.name),
+        successor,
+        server: state.map(|state| (writer.slot, server(state))),
+        postmaster: postmaster.unwrap_or_default(),
+        routed: is_runtime_full
+            .then(|| context.last_writer())
+            .flatten()
+            .map(|(state, _)| server(state)),
+    };
+    let checked = context.checked.lock().clone();
     Probes {
-        is_admitted: context.is_admitted(),
+        checked,
         has_files: context.has_files.load(Ordering::Relaxed),
         has_data: context.store.founding().is_some(),
         disks: context.disks.states().into_iter().map(|(name, disk)| (name, disk.id)).collect(),
@@ -90,16 +102,7 @@ pub(super) fn measure(context: &Context, watch: &mut HangWatch) -> Probes {
         is_driver_stalled: now.since(driver_polled) > STALLED_AFTER,
         is_disk_full,
         is_runtime_full,
-        is_incompatible,
-        forbids_replicas: compatibility::forbids_replicas(context, &context.own.name),
         is_repairing: is_running(&REPAIR),
-        successor,
-        writer: writer.slot,
-        server: state.map(server),
-        postmaster: postmaster.unwrap_or_default(),
-        routed: is_runtime_full
-            .then(|| context.last_writer())
-            .flatten()
-            .map(|(state, _)| server(state)),
+        databases: [(DatabaseId::MAIN, main)].into(),
     }
 }

@@ -17,7 +17,7 @@ use super::UpOptions;
 use super::endpoints::Endpoints;
 use crate::supervisor::own_executable;
 
-const FILES: &str = "files of `quorate mount`";
+const MOUNTED: &str = "files of `quorate mount`";
 
 /// Checks and saves the settings of the database, and binds its endpoints.
 pub(super) fn prepare(
@@ -52,7 +52,7 @@ pub(super) fn prepare(
         // The check would unmount them.
         let contents = match mount::user_mounts(file).is_empty() {
             true => find_contents(directory, options)?,
-            false => Some(FILES),
+            false => Some(MOUNTED),
         };
         if let Some(contents) = contents {
             bail!(Refused, "cannot create a database: the volume in {} holds {contents}",
@@ -90,7 +90,7 @@ fn find_contents(directory: &Path, options: &UpOptions) -> Result<Option<&'stati
         bail!(Failed, "cannot check that the volume is empty: {cause}");
     }
     Ok(match found? {
-        Ok(true) => Some(FILES),
+        Ok(true) => Some(MOUNTED),
         Ok(false) | Err(LayoutError::Incomplete(_)) => None,
         Err(LayoutError::Foreign) => Some("raw pages"),
         Err(error @ (LayoutError::Damaged { .. } | LayoutError::Version { .. })) => {

@@ -1,5 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
+use quorate_spec::locate::ClusterDir;
+
 use super::*;
 use crate::context::Context;
 
@@ -20,7 +22,7 @@ pub(crate) fn open(directory: &Path) -> (Arc<Context>, Layout) {
 fn the_metadata_reproduces_the_cluster_file() {
     let directory = tempfile::tempdir().unwrap();
     let (_context, layout) = open(directory.path());
-    assert_eq!(ClusterFile::load(directory.path()).unwrap().unwrap(), layout.file);
+    assert_eq!(ClusterDir::new(directory.path()).file().unwrap().unwrap(), layout.file);
     assert!(crate::growth::has_local_file(directory.path()));
 }
 
@@ -33,6 +35,6 @@ fn a_failed_start_returns_to_the_previous_addresses() {
     let (_context, layout) = open(directory.path());
     assert_eq!(Vec::from_iter(layout.moved.iter().map(|moved| moved.from)), [taken]);
     layout.revert().unwrap();
-    let node = ClusterFile::load(directory.path()).unwrap().unwrap().nodes.pop().unwrap();
+    let node = ClusterDir::new(directory.path()).file().unwrap().unwrap().nodes.pop().unwrap();
     assert_eq!((node.address, node.revision), (taken, 2));
 }

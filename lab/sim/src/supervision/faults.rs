@@ -1,13 +1,16 @@
 //! The faults, and what heals each.
 
-use quorate_plane::machine::{Ending, Input, Order};
+use quorate_plane::machine::{ClusterState, Ending, Input, Order};
 
+use super::operations::Kind;
 use super::world::{Shape, World};
 
-/// The number in a fault is the index of its machine.
+/// Unless a fault says otherwise, its number is the index of its machine.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Fault {
     PowerLoss(usize),
+    /// The supervisor crashes, and is replaced at once.
+    Crash(usize),
     /// The service is stopped in order.
     Stop(usize),
     /// All services are, at once.
@@ -20,20 +23,27 @@ pub(super) enum Fault {
     Unreachable(usize),
     Isolate(usize),
     HungDisk(usize),
+    FullDisk(usize),
     FullRuntime(usize),
     /// PostgreSQL does not start there, and the active writer is killed.
     FailingStart(usize),
-    HungPostmaster,
-    KillWriter,
-    Switchover,
+    /// The primary of this database hangs.
+    HungPostmaster(usize),
+    /// Its active writer is killed.
+    KillWriter(usize),
+    /// An operator requests an operation on this database.
+    Operate(Kind, usize),
+    /// The clients of all operations leave.
+    ClientsLeave,
     /// The node at this position is killed.
     KillNode(usize),
     /// Its disk is erased, unless two others are.
     LoseDisk(usize),
+    /// Its machine restarts with an older copy of its disk.
+    RevertDisk(usize),
     /// Its log is deleted while it runs.
     DeleteLog(usize),
     PauseRepairs,
-    StopDatabase,
     /// A process outside the cluster opens the volume.
     Mount,
     /// The other machines start on the disks of another founding.
@@ -43,7 +53,8 @@ pub(super) enum Fault {
 impl Fault {
     /// Returns a fault that the cluster of `world` can have.
     pub(super) fn any(random: &mut fastrand::Rng, world: &World) -> Self {
-        let mut host = || match world.active() {
+        let database = random.usize(world.databases());
+        let mut host = || match world.active(database) {
             Some((active, _)) if random.bool() => active,
             Some(_) | None => random.usize(world.all()),
         };
@@ -51,27 +62,49 @@ impl Fault {
         let position = random.usize(..world.cluster().nodes.len());
         let mut faults = vec![
             Self::PowerLoss(host),
+            Self::Crash(host),
             Self::Stop(host),
             Self::StopAll,
             Self::Freeze(host),
             Self::HungDisk(host),
+            Self::FullDisk(host),
             Self::FullRuntime(host),
             Self::FailingStart(host),
-            Self::HungPostmaster,
-            Self::KillWriter,
-            Self::Switchover,
+            Self::HungPostmaster(database),
+            Self::KillWriter(database),
+            Self::ClientsLeave,
             Self::KillNode(position),
             Self::LoseDisk(position),
             Self::PauseRepairs,
         ];
+        faults.extend(Kind::all(world.shape).iter().map(|kind| Self::Operate(*kind, database)));
         if world.is_alone() {
             faults.extend([Self::DeleteLog(position), Self::Mount]);
         } else {
-            faults.extend([Self::Unreachable(host), Self::Isolate(host), Self::StopDatabase]);
+            faults.extend([
+                Self::Unreachable(host),
+                Self::Isolate(host),
+                Self::RevertDisk(position),
+            ]);
             faults.extend((host != other).then_some(Self::Cut(host, other)));
             faults.extend((world.shape == Shape::Three).then_some(Self::Outnumber(host)));
         }
-        random.choice(faults).unwrap_or(Self::KillWriter)
+        random.choice(faults).unwrap_or(Self::StopAll)
+    }
+
+    /// Returns what can befall an operation of this `kind` on `database`, which `host` runs.
+    pub(super) fn mishaps(world: &World, kind: Kind, database: usize, host: usize) -> Vec<Self> {
+        let mut faults = vec![
+            Self::Freeze(host),
+            Self::PowerLoss(host),
+            Self::Crash(host),
+            Self::Stop(host),
+            Self::HungDisk(host),
+            Self::ClientsLeave,
+            Self::Operate(kind, database),
+        ];
+        faults.extend((!world.is_alone()).then_some(Self::Isolate(host)));
+        faults
     }
 
     /// Returns whether its outcome is defined only without other faults.
@@ -100,48 +133,62 @@ impl World {
         self.send(host, Input::Order(Order::Leave));
     }
 
-    fn kill_writer(&mut self) {
-        self.active().into_iter().for_each(|(host, slot)| self.end(host, slot, Ending::Failed));
+    fn kill_writer(&mut self, database: usize) {
+        let active = self.active(database).into_iter();
+        active.for_each(|(host, slot)| self.end(host, &slot, Ending::Failed));
     }
 
-    /// Erases the disk at `position` unless two are lost. Returns its machine and its node.
-    fn erase(&mut self, position: usize) -> Option<(usize, String)> {
+    fn crash(&mut self, host: usize) {
+        if self.hosts[host].supervisor.is_some() {
+            self.power_off(host);
+            self.boot(host);
+        }
+    }
+
+    /// Returns the machine and the name of the node at `position`, unless two disks are lost.
+    fn spare_node(&self, position: usize) -> Option<(usize, String)> {
         let nodes = &self.cluster().nodes;
-        let lost = nodes
-            .iter()
-            .filter(|node| !self.hosts[self.host_of(&node.machine)].disks.contains_key(&node.name));
-        let node = (lost.count() < 2).then(|| nodes[position].clone())?;
-        let host = self.host_of(&node.machine);
-        self.hosts[host].disks.remove(&node.name).map(|_| (host, node.name))
+        let lost = nodes.iter().filter(|node| {
+            let host = &self.hosts[self.host_of(&node.machine)];
+            !host.disks.contains_key(&node.name) || host.reverted.contains(&node.name)
+        });
+        let node = (lost.count() < 2).then_some(&nodes[position])?;
+        Some((self.host_of(&node.machine), node.name.clone()))
+    }
+
+    /// Erases the disk of that node.
+    fn erase(&mut self, position: usize) -> Option<(usize, String)> {
+        let (host, node) = self.spare_node(position)?;
+        self.hosts[host].disks.remove(&node).map(|_| (host, node))
     }
 
     pub(super) fn inject(&mut self, fault: Fault) {
         self.log_line(format!("fault {fault:?}"));
-        self.volume.has_forced_shutdown = false;
+        self.volumes.iter_mut().for_each(|volume| volume.has_forced_shutdown = false);
         self.cuts.extend(self.links(fault));
         match fault {
             Fault::PowerLoss(host) => self.power_off(host),
+            Fault::Crash(host) => self.crash(host),
             Fault::Stop(host) => self.stop(host),
             Fault::StopAll => self.all().for_each(|host| self.stop(host)),
             Fault::Freeze(host) => self.hosts[host].is_frozen = true,
             Fault::Cut(..) | Fault::Unreachable(_) | Fault::Isolate(_) => {}
             Fault::HungDisk(host) => self.hosts[host].disk_hangs_since = Some(self.now),
+            Fault::FullDisk(host) => self.hosts[host].is_disk_full = true,
             Fault::FullRuntime(host) => self.hosts[host].is_runtime_full = true,
             Fault::FailingStart(host) => {
                 self.hosts[host].fails_to_start = true;
-                self.kill_writer();
+                self.databases().for_each(|database| self.kill_writer(database));
             }
-            Fault::HungPostmaster => {
+            Fault::HungPostmaster(database) => {
+                let active = self.active(database);
                 let server =
-                    self.active().and_then(|(host, slot)| self.hosts[host].servers.get_mut(slot));
+                    active.and_then(|(host, slot)| self.hosts[host].servers.get_mut(&slot));
                 server.into_iter().for_each(|server| server.is_hung = server.state.is_open);
             }
-            Fault::KillWriter => self.kill_writer(),
-            Fault::Switchover => {
-                let active = self.active().into_iter();
-                active
-                    .for_each(|(host, slot)| self.send(host, Input::Order(Order::HandOver(slot))));
-            }
+            Fault::KillWriter(database) => self.kill_writer(database),
+            Fault::Operate(kind, database) => self.request(kind, database),
+            Fault::ClientsLeave => self.dismiss_clients(),
             Fault::KillNode(position) => {
                 let node = self.cluster().nodes[position].clone();
                 self.end(self.host_of(&node.machine), &node.name, Ending::Failed);
@@ -150,11 +197,16 @@ impl World {
                 let erased = self.erase(position).into_iter();
                 erased.for_each(|(host, node)| self.end(host, &node, Ending::Failed));
             }
+            Fault::RevertDisk(position) => {
+                if let Some((host, node)) = self.spare_node(position) {
+                    self.hosts[host].reverted.insert(node);
+                    self.crash(host);
+                }
+            }
             // The supervisor finds that itself.
             Fault::DeleteLog(position) => drop(self.erase(position)),
-            Fault::PauseRepairs => self.update_everywhere(true, None),
-            Fault::StopDatabase => self.update_everywhere(self.cluster().is_paused, Some(true)),
-            Fault::Mount => self.volume.mount(),
+            Fault::PauseRepairs => self.update_everywhere(|cluster| cluster.is_paused = true),
+            Fault::Mount => self.volumes[0].mount(),
             Fault::Outnumber(own) => {
                 for host in self.all().filter(|host| *host != own) {
                     self.power_off(host);
@@ -164,11 +216,8 @@ impl World {
         }
     }
 
-    fn update_everywhere(&mut self, is_paused: bool, is_halted: Option<bool>) {
-        self.update(0, |cluster| {
-            cluster.is_paused = is_paused;
-            cluster.is_halted = is_halted.unwrap_or(cluster.is_halted);
-        });
+    pub(super) fn update_everywhere(&mut self, change: impl FnOnce(&mut ClusterState)) {
+        self.update(0, change);
         let newest = self.metadata.len() - 1;
         self.hosts.iter_mut().for_each(|host| host.known = newest);
     }
@@ -188,12 +237,12 @@ impl World {
             }
             Fault::Freeze(host) => self.hosts[host].is_frozen = false,
             Fault::HungDisk(host) => self.hosts[host].disk_hangs_since = None,
+            Fault::FullDisk(host) => self.hosts[host].is_disk_full = false,
             Fault::FullRuntime(host) => self.hosts[host].is_runtime_full = false,
             Fault::FailingStart(host) => self.hosts[host].fails_to_start = false,
-            Fault::PauseRepairs => self.update_everywhere(false, None),
-            Fault::StopDatabase => self.update_everywhere(self.cluster().is_paused, Some(false)),
+            Fault::PauseRepairs => self.update_everywhere(|cluster| cluster.is_paused = false),
             Fault::Mount => {
-                self.volume.is_mounted = false;
+                self.volumes[0].is_mounted = false;
                 // A lone writer stays down until its cluster is restarted.
                 if self.shape == Shape::LoneWriter {
                     self.send(0, Input::Order(Order::Leave));
@@ -202,9 +251,12 @@ impl World {
             Fault::Cut(..)
             | Fault::Unreachable(_)
             | Fault::Isolate(_)
-            | Fault::HungPostmaster
-            | Fault::KillWriter
-            | Fault::Switchover
+            | Fault::Crash(_)
+            | Fault::HungPostmaster(_)
+            | Fault::KillWriter(_)
+            | Fault::Operate(..)
+            | Fault::ClientsLeave
+            | Fault::RevertDisk(_)
             | Fault::KillNode(_)
             | Fault::LoseDisk(_)
             | Fault::DeleteLog(_) => {}

@@ -1,17 +1,18 @@
 //! One simulated machine: what its supervisor measures, and how its effects turn out.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use quorate_plane::agent::Role;
 use quorate_plane::machine::{
-    Effect, Ending, Input, Machine, MachineReport, NodeState, Order, Postmaster, Probes, STANDBY,
-    WRITER,
+    Chore, Contact, DatabaseId, DatabaseProbes, Effect, Ending, Findings, Input, Machine,
+    MachineReport, NodeState, Order, Postmaster, Probes, STANDBY, WRITER,
 };
 
+use super::operations::Task;
 use super::oracle::Observed;
 use super::volume::{Process, Server};
-use super::world::{TICK, UNREACHABLE_AFTER, World};
+use super::world::{DATABASES, TICK, World};
 
 /// How long a replacement takes.
 const REPAIR_TIME: Duration = Duration::from_secs(2);
@@ -22,15 +23,18 @@ pub(super) struct Host {
     pub(super) supervisor: Option<Supervisor>,
     /// By slot.
     pub(super) processes: BTreeMap<String, Process>,
-    /// The state files of its writers' servers, by slot.
+    /// Its writers' servers, by slot.
     pub(super) servers: BTreeMap<String, Server>,
     pub(super) disks: BTreeMap<String, u64>,
+    /// Those that are older copies. Any other machine knows that.
+    pub(super) reverted: BTreeSet<String>,
     /// The index of the newest metadata that it knows.
     pub(super) known: usize,
     /// Whether the service manager starts the supervisor when there is none.
     pub(super) is_enabled: bool,
     pub(super) is_frozen: bool,
     pub(super) disk_hangs_since: Option<Duration>,
+    pub(super) is_disk_full: bool,
     pub(super) is_runtime_full: bool,
     pub(super) fails_to_start: bool,
     /// Whether a machine of another founding answers in its place.
@@ -39,9 +43,10 @@ pub(super) struct Host {
 
 pub(super) struct Supervisor {
     pub(super) machine: Machine,
-    started: Duration,
+    pub(super) started: Duration,
     pub(super) last_round: Duration,
-    pub(super) is_admitted: bool,
+    /// The machines with whose memory it has compared its disks.
+    pub(super) checked: Option<BTreeSet<String>>,
     /// When each machine last responded.
     pub(super) heard: Vec<Option<Duration>>,
     /// The index of the last metadata that the machine was given.
@@ -52,6 +57,7 @@ pub(super) struct Supervisor {
     queue: VecDeque<Effect>,
     /// The node that it is replacing, and when that is done.
     repair: Option<(Option<String>, Duration)>,
+    pub(super) tasks: Vec<Task>,
     pub(super) observed: Observed,
 }
 
@@ -67,8 +73,8 @@ impl Host {
     }
 
     /// Returns the writer whose server has the highest state.
-    fn last_server(&self) -> Option<(&'static str, &Server)> {
-        let server = |slot| Some((slot, self.servers.get(slot)?));
+    fn last_server(&self, id: &DatabaseId) -> Option<(&'static str, &Server)> {
+        let server = |writer| Some((writer, self.servers.get(&id.slot(writer))?));
         [WRITER, STANDBY].into_iter().filter_map(server).max_by_key(|(_, server)| server.state)
     }
 }
@@ -81,7 +87,7 @@ impl World {
             return;
         }
         let spec = self.spec(host);
-        let is_mounted = self.volume.is_mounted;
+        let is_mounted = self.volumes[0].is_mounted;
         // The orders with which `quorate up` follows a start.
         let start = [
             Order::Release { slot: WRITER, takes_over: !is_mounted },
@@ -94,12 +100,13 @@ impl World {
             machine: Machine::new(self.bug, spec),
             started: self.now,
             last_round: self.now,
-            is_admitted: self.is_alone(),
+            checked: None,
             heard: vec![None; self.hosts.len()],
             told: None,
             inbox,
             queue: VecDeque::new(),
             repair: None,
+            tasks: Vec::new(),
             observed: Observed::default(),
         });
     }
@@ -118,39 +125,76 @@ impl World {
         self.hosts[host].supervisor.iter_mut().for_each(|own| own.inbox.push((due, input.clone())));
     }
 
+    /// Compares the disks of `host` with what the machines remember that it has heard earlier.
+    fn check_disks(&mut self, host: usize) {
+        let names = Vec::from_iter(self.hosts.iter().map(|host| host.name.clone()));
+        let Host { supervisor: Some(own), disks, reverted, disk_hangs_since: None, .. } =
+            &mut self.hosts[host]
+        else {
+            return;
+        };
+        let is_known = |name: &String| {
+            matches!(own.machine.view().peers.get(name), Some(Contact::Reachable(_)))
+        };
+        let checked = BTreeSet::from_iter(names.into_iter().filter(is_known));
+        if !checked.is_empty() {
+            std::mem::take(reverted).iter().for_each(|node| _ = disks.remove(node));
+        }
+        own.checked = Some(checked);
+    }
+
     pub(super) fn probe(&mut self, host: usize) -> Probes {
-        let has_lease = self.has_quorum(host);
-        let (now, count) = (self.now, self.hosts.len());
-        let own = &mut self.hosts[host];
+        self.check_disks(host);
+        let own = &self.hosts[host];
         let mut probes = Probes { has_files: true, has_data: true, ..Probes::default() };
-        if let Some(supervisor) = &mut own.supervisor {
-            let is_informed = supervisor.heard.iter().flatten().count() + 1 == count
-                || now - supervisor.started > UNREACHABLE_AFTER;
-            supervisor.is_admitted |= is_informed && own.disk_hangs_since.is_none();
-            probes.is_admitted = supervisor.is_admitted;
+        if let Some(supervisor) = &own.supervisor {
+            probes.checked.clone_from(&supervisor.checked);
             probes.is_driver_stalled = !supervisor.queue.is_empty();
             probes.is_repairing = supervisor.repair.is_some();
         }
         // A cluster's only machine has no watch on its disks.
-        if count > 1 {
+        if !self.is_alone() {
             probes.disks.clone_from(&own.disks);
-            probes.disk_wait = own.disk_hangs_since.map_or(Duration::ZERO, |since| now - since);
+            probes.disk_wait =
+                own.disk_hangs_since.map_or(Duration::ZERO, |since| self.now - since);
+            probes.is_disk_full = own.is_disk_full;
         }
         probes.is_runtime_full = own.is_runtime_full;
-        if let Some((writer, server)) = own.last_server() {
-            probes.writer = writer;
-            probes.server = Some(server.state);
-            probes.postmaster = Postmaster {
-                is_running: server.state.is_open && has_lease,
-                is_hung: server.is_hung,
-                has_problem: server.has_problem,
-                is_attended: false,
-            };
-        }
-        let routed = self.hosts.iter().filter(|_| !probes.is_runtime_full);
-        let routed = routed.filter_map(Host::last_server).map(|(_, server)| server.state);
-        probes.routed = routed.max().max(probes.server);
+        let ids = DATABASES.into_iter().take(self.volumes.len());
+        probes.databases.extend(ids.map(|id| (id.clone(), self.probe_database(host, &id))));
         probes
+    }
+
+    fn probe_database(&self, host: usize, id: &DatabaseId) -> DatabaseProbes {
+        let own = &self.hosts[host];
+        let last = own.last_server(id);
+        let postmaster = last.map(|(_, server)| Postmaster {
+            is_running: server.state.is_open && self.has_quorum(host),
+            is_hung: server.is_hung,
+            has_problem: server.has_problem,
+            is_attended: false,
+        });
+        let routed = self.hosts.iter().filter(|_| !own.is_runtime_full);
+        let routed = routed.filter_map(|other| other.last_server(id)).chain(last);
+        DatabaseProbes {
+            server: last.map(|(writer, server)| (writer, server.state)),
+            postmaster: postmaster.unwrap_or_default(),
+            routed: routed.map(|(_, server)| server.state).max(),
+            ..DatabaseProbes::default()
+        }
+    }
+
+    fn maintain(&mut self, host: usize, chores: Vec<Chore>) {
+        for chore in chores {
+            if let Chore::Adopt(operation) = chore {
+                self.adopt(host, &operation);
+            }
+        }
+        let Host { processes, disks, .. } = &self.hosts[host];
+        let mut nodes = processes.iter().filter(|(_, it)| it.role == Role::Node && self.is_alone());
+        let missing = nodes.find(|(name, _)| !disks.contains_key(*name));
+        let missing_log = missing.map(|(name, _)| name.clone());
+        self.send(host, Input::Maintained(Findings { missing_log, ..Findings::default() }));
     }
 
     pub(super) fn perform(&mut self, host: usize, effect: Effect) {
@@ -167,7 +211,8 @@ impl World {
             }
             Effect::Exit { .. } => self.log(host, "exit"),
             Effect::Depart
-            | Effect::Examine
+            | Effect::Examine(_)
+            | Effect::Maintain(_)
             | Effect::Query
             | Effect::CancelRepair
             | Effect::Event(_) => {}
@@ -178,8 +223,9 @@ impl World {
             Effect::Spawn { .. } | Effect::Stop(_) | Effect::Kill(_) | Effect::Depart => {
                 supervisor.queue.push_back(effect);
             }
-            Effect::Abort(slot, _) => self.end(host, slot, Ending::Failed),
-            Effect::Examine => self.send(host, self.examine(host)),
+            Effect::Abort(slot, _) => self.end(host, &slot, Ending::Failed),
+            Effect::Examine(database) => self.send(host, self.examine(host, database)),
+            Effect::Maintain(chores) => self.maintain(host, chores),
             Effect::Query => self.send(host, self.query(host)),
             Effect::Repair(node) => supervisor.repair = Some((node, now + REPAIR_TIME)),
             Effect::CancelRepair => {
@@ -236,7 +282,7 @@ impl World {
         let view = supervisor.machine.view().clone();
         let old =
             self.cluster().nodes.iter().find(|node| Some(&node.name) == name.as_ref()).cloned();
-        let is_possible = self.has_quorum(host) && self.active().is_some();
+        let is_possible = self.has_quorum(host) && self.active(0).is_some();
         let placed = old.filter(|_| is_possible).and_then(|old| {
             let (machine, zone) = view.place(self.bug, old.position, None).ok()?;
             Some((old, machine.to_owned(), zone.to_owned()))

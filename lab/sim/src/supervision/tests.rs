@@ -31,6 +31,13 @@ fn a_seed_reproduces_its_trace() {
 fn each_seeded_bug_violates_its_property() {
     for (bug, property) in [
         (PlaneBug::RunsUnadmitted, Property::AdmittedFirst),
+        (PlaneBug::AdmittedUnchecked, Property::RevertedDiskUnused),
+        (PlaneBug::PermitNeverExpires, Property::ActsOnlyAttended),
+        (PlaneBug::ArrivalAttends, Property::ActsOnlyAttended),
+        (PlaneBug::PermitNeverExpires, Property::RollbackIsTrue),
+        (PlaneBug::OperationsOverlap, Property::OperationsTakeTurns),
+        (PlaneBug::HaltedOrphans, Property::Settles),
+        (PlaneBug::RestartUnnoticed, Property::Settles),
         (PlaneBug::FreezeCounts, Property::SymptomObserved),
         (PlaneBug::ShutdownUnordered, Property::NodesStopLast),
         (PlaneBug::KillsBelowQuorum, Property::LoglessNodeSpared),
@@ -50,10 +57,71 @@ fn each_seeded_bug_violates_its_property() {
 
 /// Returns a cluster at its full strength, with an empty trace.
 fn settled(shape: Shape, bug: Seeded) -> World {
-    let mut world = World::new(shape, bug);
+    let mut world = World::new(shape, 1, bug);
     world.settle().unwrap();
     world.take_trace();
     world
+}
+
+#[test]
+fn every_operation_ends_after_every_mishap_in_every_step() {
+    for shape in [Shape::One, Shape::Three] {
+        let start = settled(shape, SOUND);
+        for (kind, steps) in
+            Kind::all(shape).iter().flat_map(|kind| (0..STEPS).map(move |it| (*kind, it)))
+        {
+            for mishap in Fault::mishaps(&start, kind, 0, start.coordinator(0)) {
+                let (world, duration) = (&mut settled(shape, SOUND), Duration::from_secs(20));
+                interrupt(world, Fault::Operate(kind, 0), steps, &[mishap], duration)
+                    .unwrap_or_else(|violation| panic!("{violation}"));
+            }
+        }
+    }
+}
+
+/// Returns the trace of an operation with `mishaps` that follow so many `steps`, and last 20 s.
+fn interrupted(kind: Kind, steps: u32, mishaps: &[Fault]) -> String {
+    let world = &mut settled(Shape::Three, SOUND);
+    interrupt(world, Fault::Operate(kind, 0), steps, mishaps, Duration::from_secs(20)).unwrap();
+    let mut trace = world.take_trace();
+    trace.retain(|line| ["operation", "fault", "heal"].iter().any(|word| line.contains(word)));
+    trace.join("\n")
+}
+
+#[test]
+fn a_supervisor_that_freezes_with_a_permit_does_not_act_later() {
+    insta::assert_snapshot!(interrupted(Kind::Backtrack, 5, &[Fault::Freeze(0)]), @"");
+}
+
+#[test]
+fn the_next_supervisor_reports_a_stop_that_has_taken_effect() {
+    insta::assert_snapshot!(interrupted(Kind::Stop, 6, &[Fault::PowerLoss(0)]), @"");
+}
+
+#[test]
+fn an_operation_without_a_client_is_given_up() {
+    insta::assert_snapshot!(interrupted(Kind::Backtrack, 1, &[Fault::ClientsLeave]), @"");
+}
+
+#[test]
+fn the_second_of_two_operators_is_refused() {
+    let second = Fault::Operate(Kind::Backtrack, 0);
+    insta::assert_snapshot!(interrupted(Kind::Backtrack, 2, &[second]), @"");
+}
+
+#[test]
+fn a_failover_of_one_database_leaves_the_other_alone() {
+    let mut world = World::new(Shape::Three, 2, SOUND);
+    world.settle().unwrap();
+    world.take_trace();
+    world.inject(Fault::HungPostmaster(1));
+    world.advance(Duration::from_secs(20)).unwrap();
+    insta::assert_snapshot!(world.take_trace().join("\n"), @"");
+}
+
+#[test]
+fn a_node_on_an_older_copy_of_its_disk_is_replaced() {
+    insta::assert_snapshot!(script(Shape::Three, &[(Fault::RevertDisk(5), 20)]), @"");
 }
 
 /// Injects each fault, and then lets that many seconds pass. Returns the trace.
@@ -68,9 +136,9 @@ fn script(shape: Shape, steps: &[(Fault, u64)]) -> String {
 
 #[test]
 fn a_hung_postmaster_fails_over_on_one_machine() {
-    let trace = script(Shape::One, &[(Fault::HungPostmaster, 20)]);
+    let trace = script(Shape::One, &[(Fault::HungPostmaster(0), 20)]);
     insta::assert_snapshot!(trace, @"
-    00.0 fault HungPostmaster
+    00.0 fault HungPostmaster(0)
     12.1 m1: abort writer: HungPostmaster
     12.4 m1: spawn writer
     13.2 m1: the primary is open under standby
@@ -79,9 +147,9 @@ fn a_hung_postmaster_fails_over_on_one_machine() {
 
 #[test]
 fn a_hung_postmaster_without_a_standby_is_restarted() {
-    let trace = script(Shape::LoneWriter, &[(Fault::HungPostmaster, 20)]);
+    let trace = script(Shape::LoneWriter, &[(Fault::HungPostmaster(0), 20)]);
     insta::assert_snapshot!(trace, @"
-    00.0 fault HungPostmaster
+    00.0 fault HungPostmaster(0)
     12.1 m1: abort writer: HungPostmaster
     12.4 m1: spawn writer
     13.5 m1: the primary is open under writer
@@ -90,9 +158,9 @@ fn a_hung_postmaster_without_a_standby_is_restarted() {
 
 #[test]
 fn a_hung_postmaster_fails_over_on_three_machines() {
-    let trace = script(Shape::Three, &[(Fault::HungPostmaster, 20)]);
+    let trace = script(Shape::Three, &[(Fault::HungPostmaster(0), 20)]);
     insta::assert_snapshot!(trace, @"
-    00.0 fault HungPostmaster
+    00.0 fault HungPostmaster(0)
     12.1 m1: abort writer: HungPostmaster
     12.2 m3: spawn writer
     12.4 m1: spawn writer
@@ -219,7 +287,7 @@ fn a_fenced_primary_does_not_become_current_when_its_successor_is_cut_off() {
         world.advance(Duration::from_secs(2)).unwrap();
         world.inject(Fault::Cut(2, 1));
         world.advance(Duration::from_secs(4)).unwrap();
-        world.hosts[2].report().unwrap().primary.clone()
+        world.hosts[2].report().unwrap().main().primary.clone()
     };
     assert_eq!(primary_for_the_third(SOUND), None);
     assert_eq!(primary_for_the_third(Some(PlaneBug::EpochForgotten)), Some((1, "m1".into())));

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use quorate_plane::agent::Role;
 use quorate_plane::healing::VolumeView;
-use quorate_plane::machine::{Ending, Input, NodeState, STANDBY, ServerState, WRITER};
+use quorate_plane::machine::{DatabaseId, Ending, Input, NodeState, STANDBY, ServerState, WRITER};
 
 use super::oracle::Property;
-use super::world::{Shape, World};
+use super::world::{DATABASES, Shape, World};
 
 const WRITE_QUORUM: usize = 4;
 
@@ -20,7 +20,7 @@ const SERVER_TIME: Duration = Duration::from_secs(1);
 /// How long a process that does not stop is waited for.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Volume {
     epoch: u64,
     /// When a quorum of nodes last heard the writer of that epoch.
@@ -36,6 +36,17 @@ impl Volume {
         self.epoch += 1;
         self.is_mounted = true;
     }
+
+    /// Opens it, and closes it again.
+    pub(super) const fn fence(&mut self) {
+        self.epoch += 1;
+    }
+}
+
+/// Returns the index of the database of `slot`. A node counts as the first one's.
+pub(super) fn database_of(slot: &str) -> usize {
+    let (id, _) = DatabaseId::of(slot);
+    DATABASES.iter().position(|other| *other == id).unwrap_or_default()
 }
 
 pub(super) struct Process {
@@ -67,6 +78,7 @@ impl World {
         let own = &self.hosts[host];
         self.is_linked(from, host)
             && own.disk_hangs_since.is_none()
+            && !own.is_disk_full
             && own.processes.contains_key(&node.name)
     }
 
@@ -75,24 +87,23 @@ impl World {
     }
 
     /// Returns the machine and the slot of the writer with the newest epoch, if it still runs.
-    pub(super) fn active(&self) -> Option<(usize, &'static str)> {
-        let mut slots = self.all().flat_map(|host| [(host, WRITER), (host, STANDBY)]);
-        slots.find(|(host, slot)| {
-            self.hosts[*host]
-                .processes
-                .get(*slot)
-                .is_some_and(|writer| writer.epoch == Some(self.volume.epoch))
+    pub(super) fn active(&self, database: usize) -> Option<(usize, String)> {
+        let epoch = Some(self.volumes[database].epoch);
+        self.hosts.iter().enumerate().find_map(|(index, host)| {
+            let mut writers = host.processes.iter().filter(|(_, writer)| writer.epoch == epoch);
+            Some((index, writers.find(|(slot, _)| database_of(slot) == database)?.0.clone()))
         })
     }
 
-    pub(super) fn examine(&self, host: usize) -> Input {
-        let active = self.active().filter(|(other, _)| self.is_linked(host, *other));
+    pub(super) fn examine(&self, host: usize, database: DatabaseId) -> Input {
+        let active = self.active(database_of(&database.slot(WRITER)));
+        let active = active.filter(|(other, _)| self.is_linked(host, *other));
         let active = active.map(|(other, _)| self.hosts[other].name.clone());
-        Input::Examined { active, has_quorum: self.has_quorum(host) }
+        Input::Examined { database, active, has_quorum: self.has_quorum(host) }
     }
 
     pub(super) fn query(&self, host: usize) -> Input {
-        let active = self.active().filter(|(other, _)| self.is_linked(host, *other));
+        let active = self.active(0).filter(|(other, _)| self.is_linked(host, *other));
         let volume = active.map(|(writer, _)| {
             let member = |node: &NodeState| (node.name.clone(), self.serves(node, writer));
             VolumeView {
@@ -110,10 +121,11 @@ impl World {
         let own = &mut self.hosts[host];
         let Some(process) = own.processes.remove(slot) else { return };
         // Its connections close, so the nodes need no timeout.
-        if process.epoch == Some(self.volume.epoch) {
-            self.volume.heard = self.now.saturating_sub(SILENCE);
+        let volume = &mut self.volumes[database_of(slot)];
+        if process.epoch == Some(volume.epoch) {
+            volume.heard = self.now.saturating_sub(SILENCE);
         }
-        // A cluster's only machine keeps the state files, for the epoch in them.
+        // A cluster's only machine keeps the report, for the epoch in it.
         if let Some(Server { state, .. }) = own.servers.remove(slot).filter(|_| is_alone) {
             let state = ServerState { is_open: false, ..state };
             own.servers.insert(slot.into(), Server { state, is_hung: false, has_problem: false });
@@ -130,20 +142,22 @@ impl World {
             if !is_primary || (has_quorum && time >= SERVER_TIME) {
                 self.end(host, &slot, Ending::Clean);
             } else if time >= STOP_TIMEOUT {
-                self.volume.has_forced_shutdown = true;
+                self.volumes[database_of(&slot)].has_forced_shutdown = true;
                 self.end(host, &slot, Ending::Failed);
             }
         }
-        if has_quorum {
-            [WRITER, STANDBY].into_iter().for_each(|slot| self.run_writer(host, slot));
-        }
+        let writers = self.hosts[host].processes.iter().filter(|(_, it)| it.role == Role::Writer);
+        let mut slots =
+            Vec::from_iter(writers.filter(|_| has_quorum).map(|(slot, _)| slot.clone()));
+        slots.sort_by_key(|slot| slot.ends_with(STANDBY));
+        slots.iter().for_each(|slot| self.run_writer(host, slot));
     }
 
     /// Advances a writer that reaches a write quorum.
-    fn run_writer(&mut self, host: usize, slot: &'static str) {
+    fn run_writer(&mut self, host: usize, slot: &str) {
         let is_lone = self.shape == Shape::LoneWriter;
-        let Self { hosts, volume, now, .. } = self;
-        let own = &mut hosts[host];
+        let Self { hosts, volumes, now, .. } = self;
+        let (own, volume) = (&mut hosts[host], &mut volumes[database_of(slot)]);
         let Some(writer) = own.processes.get_mut(slot) else { return };
         let server = own.servers.get_mut(slot);
         match writer.epoch {

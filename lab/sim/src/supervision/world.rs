@@ -1,23 +1,25 @@
 //! The machines of a simulated cluster, their links and their metadata.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_plane::Seeded;
-use quorate_plane::agent::Role;
 use quorate_plane::healing::{Grace, REPLACE_AFTER};
 use quorate_plane::machine::{
-    ClusterState, Contact, Effect, Input, MachineSpec, NodeState, Order, ReplicaState, Spec,
+    ClusterState, Contact, DatabaseId, DatabaseState, Effect, Input, MachineSpec, NodeState,
+    ReplicaState, Spec, UNREACHABLE_AFTER,
 };
 
 use super::host::Host;
+use super::operations::Operation;
 use super::oracle::Violation;
 use super::volume::Volume;
 
 pub(super) const TICK: Duration = Duration::from_millis(100);
 
-/// A machine that has not responded for this long is unreachable.
-pub(super) const UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
+pub(super) const DATABASES: [DatabaseId; 2] =
+    [DatabaseId::MAIN, DatabaseId(Cow::Borrowed("other"))];
 
 pub(super) const ZONES: [&str; 3] = ["a", "b", "c"];
 
@@ -40,7 +42,10 @@ pub(super) struct World {
     pub(super) cuts: BTreeSet<(usize, usize)>,
     /// Every chosen value of the metadata, oldest first.
     pub(super) metadata: Vec<ClusterState>,
-    pub(super) volume: Volume,
+    /// That of each of the first [`DATABASES`].
+    pub(super) volumes: Vec<Volume>,
+    /// All that were requested. The index is the ID.
+    pub(super) operations: Vec<Operation>,
     /// The last ID of a process or a disk.
     pub(super) last_id: u64,
     pub(super) violation: Option<Violation>,
@@ -67,7 +72,7 @@ fn machines(shape: Shape) -> Vec<MachineSpec> {
 
 impl World {
     /// Returns a cluster whose supervisors have just started.
-    pub(super) fn new(shape: Shape, bug: Seeded) -> Self {
+    pub(super) fn new(shape: Shape, databases: usize, bug: Seeded) -> Self {
         let specs = machines(shape);
         let mut hosts = Vec::from_iter(specs.iter().map(|spec| Host::new(&spec.name)));
         let mut cluster = ClusterState::default();
@@ -87,9 +92,11 @@ impl World {
             });
         }
         let last = specs.iter().rev().take(1).map(|machine| machine.name.clone());
+        let replicas = last.map(|machine| ReplicaState { name: "reader1".into(), machine });
+        let database = DatabaseState { replicas: replicas.collect(), is_halted: false };
         cluster
-            .replicas
-            .extend(last.map(|machine| ReplicaState { name: "reader1".into(), machine }));
+            .databases
+            .extend(DATABASES.map(|id| (id, database.clone())).into_iter().take(databases));
         let mut world = Self {
             shape,
             bug,
@@ -98,7 +105,8 @@ impl World {
             cuts: BTreeSet::new(),
             last_id: cluster.nodes.len() as u64,
             metadata: vec![cluster],
-            volume: Volume::default(),
+            volumes: vec![Volume::default(); databases],
+            operations: Vec::new(),
             violation: None,
             trace: Vec::new(),
             traced_since: Duration::ZERO,
@@ -109,6 +117,10 @@ impl World {
 
     pub(super) fn all(&self) -> std::ops::Range<usize> {
         0..self.hosts.len()
+    }
+
+    pub(super) fn databases(&self) -> std::ops::Range<usize> {
+        0..self.volumes.len()
     }
 
     pub(super) const fn is_alone(&self) -> bool {
@@ -144,6 +156,20 @@ impl World {
             takes_over: false,
             withholds_writers: self.is_alone(),
         }
+    }
+
+    /// Returns whether `host` reaches enough voters to update the metadata.
+    pub(super) fn can_update(&self, host: usize) -> bool {
+        let votes = |node: &&NodeState| {
+            let voter = self.host_of(&node.machine);
+            let own = &self.hosts[voter];
+            let is_writable = own.disks.contains_key(&node.name) && !own.is_disk_full;
+            // A cluster's only machine has no votes, and runs operations on a full disk.
+            self.responds(host, voter)
+                && own.disk_hangs_since.is_none()
+                && (is_writable || self.is_alone())
+        };
+        2 * self.cluster().nodes.iter().filter(votes).count() > self.cluster().nodes.len()
     }
 
     /// Chooses new metadata, which `host` knows first.
@@ -215,33 +241,26 @@ impl World {
             inputs.extend(self.poll(host, peer).map(|contact| Input::Peer(name, contact)));
         }
         let probes = self.probe(host);
-        let is_alone = self.is_alone();
-        let Host { supervisor: Some(own), known, processes, disks, .. } = &mut self.hosts[host]
-        else {
-            return;
-        };
+        let Host { supervisor: Some(own), known, .. } = &mut self.hosts[host] else { return };
         if own.told.replace(*known) != Some(*known) {
             inputs.push(Input::Cluster(self.metadata[*known].clone()));
         }
         inputs.push(Input::Probes(probes));
         inputs
             .extend(own.inbox.extract_if(.., |(due, _)| *due <= self.now).map(|(_, input)| input));
-        // Maintenance finds a running node without its log.
-        let missing =
-            processes.iter().find(|(name, it)| it.role == Role::Node && !disks.contains_key(*name));
-        let missing = missing.filter(|_| is_alone).map(|(name, _)| Order::LogMissing(name.clone()));
-        inputs.extend(missing.map(Input::Order));
         let elapsed = self.now - std::mem::replace(&mut own.last_round, self.now);
         inputs.insert(0, Input::Elapsed(elapsed));
         inputs.push(Input::Decide);
+        let was_admitted = own.machine.report().is_admitted;
         let mut effects: Vec<Effect> = Vec::new();
         inputs.into_iter().for_each(|input| own.machine.step(input, &mut effects));
-        self.observe_round(host, elapsed);
+        self.observe_round(host, elapsed, was_admitted);
         for effect in effects {
             self.check_effect(host, &effect);
             self.perform(host, effect);
         }
         self.drive(host);
         self.continue_repair(host);
+        self.run_tasks(host);
     }
 }

@@ -1,7 +1,7 @@
 //! The mirror of a cluster directory, for the processes that do not run the primary: the standby
 //! writer keeps it warm, read replicas borrow from it, and the supervisor watches its disk.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Duration;
@@ -21,6 +21,7 @@ use quorate_postgres::working_set;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::tls::Access;
 use quorate_spec::fault::Fault;
+use quorate_spec::locate::ClusterDir;
 use quorate_volume::changes::VolumeLog;
 use quorate_volume::client::Client;
 use quorate_volume::cluster_file::ClusterFile;
@@ -109,7 +110,7 @@ pub fn watch_disk(cluster: &Path) -> Arc<()> {
 }
 
 /// Keeps the mirror in the directory of a machine warm, until the result is dropped.
-pub(crate) fn keep_warm(cluster: PathBuf) -> Option<Arc<()>> {
+pub(crate) fn keep_warm(cluster: ClusterDir) -> Option<Arc<()>> {
     let running = Arc::default();
     let is_running = Arc::downgrade(&running);
     let run = move || {
@@ -134,8 +135,13 @@ pub(crate) fn keep_warm(cluster: PathBuf) -> Option<Arc<()>> {
 
 /// Brings the mirror to the volume's current point, unless it is already `warm_at` that. Returns
 /// the point, or `None` if there is more to fetch at once.
-fn warm(cluster: &Path, warm_at: Option<Lsn>, is_running: &Weak<()>) -> Result<Option<Lsn>, Fault> {
-    let file = ClusterFile::load(cluster)?.ok_or("the cluster file is missing")?;
+fn warm(
+    dir: &ClusterDir,
+    warm_at: Option<Lsn>,
+    is_running: &Weak<()>,
+) -> Result<Option<Lsn>, Fault> {
+    let cluster = &dir.directory;
+    let file = dir.file()?.ok_or("the cluster file is missing")?;
     // This precedes the pin, so that its stamp is not the later of the two.
     let (mirror, stamp) = Mirror::open(&cluster.join(DIRECTORY), file.volume())?;
     mirror.maintain();

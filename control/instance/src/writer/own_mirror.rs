@@ -13,7 +13,7 @@ use quorate_spec::fault::Fault;
 use quorate_volume::client::Client;
 
 use super::opening::Epoch;
-use crate::mirror::{REQUEST_TIMEOUT, changes_since};
+use crate::shared_mirror::{REQUEST_TIMEOUT, changes_since};
 
 const POLL: Duration = Duration::from_secs(1);
 
