@@ -159,9 +159,8 @@ fn clients_find_the_primary_among_several_hosts() {
     query("create table rows as select 8 id");
     let mut second = start(hosts[1], &[]);
     // A standby does not listen, so that clients move on to the next host at once.
-    wait_until("there is a standby writer", || {
-        fs::read_to_string(places.join(hosts[1]).join("state")).is_ok()
-    });
+    let (_, standby) = WriterFile::load(&home.join(hosts[1]).join("writer.toml")).unwrap();
+    wait_until("there is a standby writer", || TcpStream::connect(standby).is_ok());
     assert!(TcpStream::connect((hosts[1], port)).is_err());
     first.0.kill().unwrap();
     first.0.wait().unwrap();
