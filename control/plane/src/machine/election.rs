@@ -1,6 +1,7 @@
 //! Which of a database's instances a machine is meant to run.
 
-use alloc::vec::{self, Vec};
+use alloc::vec;
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::database::Database;

@@ -2,7 +2,8 @@
 //! supervisors are lost. It may wait for other machines, so one round runs at a time.
 
 use alloc::string::String;
-use alloc::vec::{self, Vec};
+use alloc::vec;
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::{Effect, Machine, OperationState, Streak};
