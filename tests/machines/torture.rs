@@ -78,12 +78,3 @@ fn regions_keep_what_they_claim() {
         region-switchover:1+power-loss@300,region-isolate:1,empty-boot";
     passes("regions", &["--regions=3", "--schedule", schedule]);
 }
-
-#[test]
-#[ignore = "long: needs PostgreSQL, FUSE, root and the tools of the torture test"]
-fn the_last_running_supervisor_gets_the_primary() {
-    passes(
-        "unattended",
-        &["--schedule=freeze-supervisor+isolate:1,freeze-supervisor+freeze-supervisor:2"],
-    );
-}

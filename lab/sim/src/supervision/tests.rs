@@ -32,12 +32,6 @@ fn each_seeded_bug_violates_its_property() {
     for (bug, property) in [
         (PlaneBug::RunsUnadmitted, Property::AdmittedFirst),
         (PlaneBug::AdmittedUnchecked, Property::RevertedDiskUnused),
-        (PlaneBug::PermitNeverExpires, Property::ActsOnlyAttended),
-        (PlaneBug::ArrivalAttends, Property::ActsOnlyAttended),
-        (PlaneBug::PermitNeverExpires, Property::RollbackIsTrue),
-        (PlaneBug::OperationsOverlap, Property::OperationsTakeTurns),
-        (PlaneBug::HaltedOrphans, Property::Settles),
-        (PlaneBug::RestartUnnoticed, Property::Settles),
         (PlaneBug::FreezeCounts, Property::SymptomObserved),
         (PlaneBug::ShutdownUnordered, Property::NodesStopLast),
         (PlaneBug::KillsBelowQuorum, Property::LoglessNodeSpared),
@@ -79,6 +73,37 @@ fn every_operation_ends_after_every_mishap_in_every_step() {
     }
 }
 
+#[test]
+fn each_seeded_bug_of_operations_violates_its_property() {
+    use Fault::{ClientsLeave, Crash, Freeze, Operate, PowerLoss};
+    use Kind::{Backtrack, Stop};
+    use PlaneBug::*;
+
+    let abandoned = [Freeze(0), ClientsLeave];
+    for (bug, property, kind, steps, mishaps, seconds) in [
+        (PermitNeverExpires, Property::RollbackIsTrue, Backtrack, 5, &[Freeze(0)][..], 20),
+        (PermitNeverExpires, Property::ActsOnlyAttended, Stop, 5, &abandoned, 5),
+        (ArrivalAttends, Property::ActsOnlyAttended, Backtrack, 2, &abandoned, 5),
+        (
+            OperationsOverlap,
+            Property::OperationsTakeTurns,
+            Backtrack,
+            2,
+            &[Operate(Backtrack, 0)],
+            5,
+        ),
+        (HaltedOrphans, Property::Settles, Stop, 6, &[PowerLoss(0)], 20),
+        (RestartUnnoticed, Property::Settles, Backtrack, 2, &[Crash(0)], 5),
+    ] {
+        let violated = |bug| {
+            let (world, duration) = (&mut settled(Shape::Three, bug), Duration::from_secs(seconds));
+            let outcome = interrupt(world, Operate(kind, 0), steps, mishaps, duration);
+            outcome.err().map(|violation| violation.property)
+        };
+        assert_eq!((violated(SOUND), violated(Some(bug))), (None, Some(property)), "{bug:?}");
+    }
+}
+
 /// Returns the trace of an operation with `mishaps` that follow so many `steps`, and last 20 s.
 fn interrupted(kind: Kind, steps: u32, mishaps: &[Fault]) -> String {
     let world = &mut settled(Shape::Three, SOUND);
@@ -90,23 +115,48 @@ fn interrupted(kind: Kind, steps: u32, mishaps: &[Fault]) -> String {
 
 #[test]
 fn a_supervisor_that_freezes_with_a_permit_does_not_act_later() {
-    insta::assert_snapshot!(interrupted(Kind::Backtrack, 5, &[Fault::Freeze(0)]), @"");
+    insta::assert_snapshot!(interrupted(Kind::Backtrack, 5, &[Fault::Freeze(0)]), @"
+    00.0 fault Operate(Backtrack, 0)
+    00.5 fault Freeze(0)
+    14.3 m2: take over operation 0
+    17.4 m2: operation 0: RolledBack
+    20.5 heal Freeze(0)
+    ");
 }
 
 #[test]
 fn the_next_supervisor_reports_a_stop_that_has_taken_effect() {
-    insta::assert_snapshot!(interrupted(Kind::Stop, 6, &[Fault::PowerLoss(0)]), @"");
+    insta::assert_snapshot!(interrupted(Kind::Stop, 6, &[Fault::PowerLoss(0)]), @"
+    00.0 fault Operate(Stop, 0)
+    00.6 m1: operation 0 acts
+    00.6 fault PowerLoss(0)
+    03.8 m2: take over operation 0
+    06.9 m2: operation 0: Succeeded
+    20.6 heal PowerLoss(0)
+    ");
 }
 
 #[test]
 fn an_operation_without_a_client_is_given_up() {
-    insta::assert_snapshot!(interrupted(Kind::Backtrack, 1, &[Fault::ClientsLeave]), @"");
+    insta::assert_snapshot!(interrupted(Kind::Backtrack, 1, &[Fault::ClientsLeave]), @"
+    00.0 fault Operate(Backtrack, 0)
+    00.1 fault ClientsLeave
+    10.3 m1: operation 0: RolledBack
+    20.1 heal ClientsLeave
+    ");
 }
 
 #[test]
 fn the_second_of_two_operators_is_refused() {
     let second = Fault::Operate(Kind::Backtrack, 0);
-    insta::assert_snapshot!(interrupted(Kind::Backtrack, 2, &[second]), @"");
+    insta::assert_snapshot!(interrupted(Kind::Backtrack, 2, &[second]), @"
+    00.0 fault Operate(Backtrack, 0)
+    00.2 fault Operate(Backtrack, 0)
+    00.5 m1: operation 1: RolledBack
+    00.6 m1: operation 0 acts
+    02.2 m1: operation 0: Succeeded
+    20.2 heal Operate(Backtrack, 0)
+    ");
 }
 
 #[test]
@@ -116,12 +166,25 @@ fn a_failover_of_one_database_leaves_the_other_alone() {
     world.take_trace();
     world.inject(Fault::HungPostmaster(1));
     world.advance(Duration::from_secs(20)).unwrap();
-    insta::assert_snapshot!(world.take_trace().join("\n"), @"");
+    insta::assert_snapshot!(world.take_trace().join("\n"), @"
+    00.0 fault HungPostmaster(1)
+    12.1 m1: abort other.writer: HungPostmaster
+    12.2 m3: spawn other.writer
+    12.4 m1: spawn other.writer
+    13.1 m2: the primary is open under other.writer
+    13.5 m3: stop other.writer
+    ");
 }
 
 #[test]
 fn a_node_on_an_older_copy_of_its_disk_is_replaced() {
-    insta::assert_snapshot!(script(Shape::Three, &[(Fault::RevertDisk(5), 20)]), @"");
+    insta::assert_snapshot!(script(Shape::Three, &[(Fault::RevertDisk(5), 20)]), @"
+    00.0 fault RevertDisk(5)
+    00.2 m3: spawn c1
+    00.2 m3: spawn reader1
+    10.5 m1: replace c2
+    12.5 m3: spawn c3
+    ");
 }
 
 /// Injects each fault, and then lets that many seconds pass. Returns the trace.
@@ -191,6 +254,12 @@ fn the_primary_of_a_frozen_supervisor_is_fenced() {
     13.3 m2: spawn writer, which takes over
     14.4 m2: the primary is open under writer
     ");
+}
+
+#[test]
+fn the_last_running_supervisor_gets_the_primary() {
+    let trace = script(Shape::Three, &[(Fault::Freeze(0), 0), (Fault::Freeze(1), 40)]);
+    insta::assert_snapshot!(trace, @"");
 }
 
 #[test]
@@ -270,10 +339,10 @@ fn a_spare_takes_the_nodes_of_a_lost_machine() {
     00.0 fault PowerLoss(0)
     01.5 m2: the primary is open under writer
     03.0 m3: spawn writer
-    602.0 m2: replace a1
-    604.0 m4: spawn a3
-    604.2 m2: replace a2
-    606.2 m4: spawn a4
+    602.1 m2: replace a1
+    604.1 m4: spawn a3
+    604.3 m2: replace a2
+    606.3 m4: spawn a4
     ");
 }
 
