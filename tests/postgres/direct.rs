@@ -200,3 +200,26 @@ fn a_primary_that_may_be_fenced_stops_answering() {
     quorate_postgres::tidy(&file.files_of("own"));
     up.down();
 }
+
+#[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
+fn a_failover_completes_while_the_supervisor_is_frozen() {
+    require::postgres();
+    let first = free_ports(DIRECT_PORTS).to_string();
+    let up = Up::start_as(&directory("pg-direct-frozen"), &["--postgres", "--direct", &first]);
+    query(&up.directory, "create table rows as select 7 id");
+    wait_until("there is a standby", || has_standby(&up));
+    let mut insert = psql(&up, "read_write", "");
+    insert.args(["-qAtX", "-c", "insert into rows select max(id) + 1 from rows returning id"]);
+    let (supervisor, writer) = (Some(up.process.0.id()), up.file().writer.pid);
+    assert_eq!(active_writer(&up.directory).unwrap(), "writer");
+
+    let (_session, backend) = session(&up, "read_write");
+    signal("-STOP", supervisor);
+    signal("-KILL", writer);
+    wait_until("the server has exited", || has_exited(backend));
+    wait_until("the next primary commits", || insert.output().unwrap().stdout == b"8\n");
+    signal("-CONT", supervisor);
+    assert_eq!(query(&up.directory, "select max(id) from rows"), "8");
+    up.down();
+}

@@ -148,6 +148,20 @@ fn a_drained_replica_stays_so_while_it_is_removed() {
 }
 
 #[test]
+fn a_writer_serves_reads_only_if_the_settings_say_so() {
+    let machine = Machine::start();
+    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden/2");
+    let file = ClusterFile::load(&golden).unwrap().unwrap();
+    let link = machine.link(&file.writer.name);
+    for standby_reads in [false, true, false] {
+        let mut spec = InstanceSpec::load(&golden).unwrap();
+        spec.settings.standby_reads = standby_reads;
+        machine.board.assign(|| Some((spec, file.clone())));
+        assert_eq!(link.spec().unwrap().serves_reads, standby_reads);
+    }
+}
+
+#[test]
 fn a_second_process_under_a_name_leaves_the_first_alone() {
     let machine = Machine::start();
     let _running = machine.open_writer("writer", 1);

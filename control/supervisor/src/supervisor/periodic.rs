@@ -35,3 +35,23 @@ impl Periodic {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    #[test]
+    fn a_blocked_worker_delays_no_tick_and_ends_with_the_loop() {
+        let (interval, start) = (Duration::from_secs(1), Timestamp::default());
+        let (runs, ran) = mpsc::sync_channel(0);
+        let mut worker = Periodic::spawn("test", interval, move || runs.send(()).unwrap()).unwrap();
+        while worker.due == start {
+            worker.tick(start);
+        }
+        (1..5).for_each(|seconds| worker.tick(start.after(interval * seconds)));
+        drop(worker);
+        assert_eq!(ran.iter().count(), 1);
+    }
+}
