@@ -133,6 +133,8 @@ pub enum PlaneBug {
     HungDiskKept,
     /// A cluster's only machine keeps a hung postmaster.
     HungPostmasterKept,
+    /// A postmaster that waits for a write quorum counts as hung.
+    StallCountsAsHang,
     /// The nodes of a machine stop while another machine's primary is still shutting down.
     NodesLeaveFirst,
     /// A writer whose supervisor does not respond is never fenced.

@@ -100,11 +100,14 @@ impl Machine {
         let is_active = active.is_some_and(|(_, name)| name == self.view.spec.own);
         let is_open = active.is_some_and(|(server, _)| server.is_open);
         database.report.primary = active.map(|(server, name)| (server.epoch, String::from(name)));
+        // A server waits for stalled nodes, or is suspended without its lease. So would the next.
+        let is_stalled = self.repairs.is_stalled && self.bug != Some(PlaneBug::StallCountsAsHang);
         let symptom = match (own.is_disk_slow, is_active) {
             (true, _) => Some(Symptom::HungDisk),
             (false, true) if own.lacks_quorum => Some(Symptom::NoQuorum),
             (false, true) => database
                 .server_symptom(is_open, elapsed)
+                .filter(|symptom| !(is_stalled && *symptom == Symptom::HungPostmaster))
                 .or(own.is_unreachable.then_some(Symptom::Unreachable)),
             (false, false) => None,
         };

@@ -24,6 +24,8 @@ pub(super) struct Repairs {
     /// The node of this machine's automatic repair, while that runs.
     running: Option<Option<String>>,
     is_blocked: bool,
+    /// Whether the active writer had no write quorum at the last query.
+    pub(super) is_stalled: bool,
     /// The lost disks that were last reported to block writes.
     reported: Vec<String>,
 }
@@ -38,6 +40,7 @@ impl Repairs {
             query: None,
             running: None,
             is_blocked: false,
+            is_stalled: false,
             reported: Vec::new(),
         }
     }
@@ -118,6 +121,7 @@ impl Machine {
             node.must_leave |= interrupted.as_ref() == Some(&node.name);
         }
         let repairs = &mut self.repairs;
+        repairs.is_stalled = volume.as_ref().is_some_and(|volume| volume.is_blocked);
         let storage = StorageView { nodes, volume, is_paused, is_busy };
         let remedy = repairs.healer.step(self.bug, repairs.uncounted, &storage);
         self.view.own.abandoned = repairs.healer.abandoned();

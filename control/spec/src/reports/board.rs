@@ -100,6 +100,10 @@ impl Table {
     /// of a running one, does not replace that.
     fn local(&self) -> BTreeMap<String, InstanceReport> {
         let mut local = self.exited.clone();
+        // Of a writer that has been restarted, only the epoch still counts.
+        for name in self.connections.iter().flat_map(|connection| &connection.name) {
+            local.get_mut(name).and_then(|last| last.writer.as_mut()?.problem.take());
+        }
         for Connection { name, report, .. } in &self.connections {
             let Some(name) = name else { continue };
             let own = local.entry(name.clone()).or_default();

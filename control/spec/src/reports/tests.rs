@@ -162,6 +162,20 @@ fn a_writer_serves_reads_only_if_the_settings_say_so() {
 }
 
 #[test]
+fn the_problem_of_a_writer_ends_with_its_restart() {
+    let machine = Machine::start();
+    let failing = machine.link("writer");
+    let reporter = failing.writer(&machine.runtime.path().join("writer/files"));
+    reporter.expect(1, 0);
+    reporter.explain(Some("a setting is wrong"));
+    drop((failing, reporter));
+    assert_eq!(machine.board.reports().problems().len(), 1);
+    let _restarted = machine.link("writer");
+    let reports = machine.board.reports();
+    assert_eq!((reports.problems().len(), reports.state().unwrap().epoch), (0, 1));
+}
+
+#[test]
 fn a_second_process_under_a_name_leaves_the_first_alone() {
     let machine = Machine::start();
     let _running = machine.open_writer("writer", 1);

@@ -35,6 +35,8 @@ pub(super) enum Fault {
     Operate(Kind, usize),
     /// The clients of all operations leave.
     ClientsLeave,
+    /// No node responds, so every primary waits.
+    FreezeNodes,
     /// The node at this position is killed.
     KillNode(usize),
     /// Its disk is erased, unless two others are.
@@ -73,6 +75,7 @@ impl Fault {
             Self::HungPostmaster(database),
             Self::KillWriter(database),
             Self::ClientsLeave,
+            Self::FreezeNodes,
             Self::KillNode(position),
             Self::LoseDisk(position),
             Self::PauseRepairs,
@@ -109,7 +112,7 @@ impl Fault {
 
     /// Returns whether its outcome is defined only without other faults.
     pub(super) const fn must_be_alone(self) -> bool {
-        matches!(self, Self::Mount | Self::Outnumber(_))
+        matches!(self, Self::Mount | Self::Outnumber(_) | Self::FreezeNodes)
     }
 }
 
@@ -189,6 +192,7 @@ impl World {
             Fault::KillWriter(database) => self.kill_writer(database),
             Fault::Operate(kind, database) => self.request(kind, database),
             Fault::ClientsLeave => self.dismiss_clients(),
+            Fault::FreezeNodes => self.are_nodes_frozen = true,
             Fault::KillNode(position) => {
                 let node = self.cluster().nodes[position].clone();
                 self.end(self.host_of(&node.machine), &node.name, Ending::Failed);
@@ -236,6 +240,7 @@ impl World {
                 }
             }
             Fault::Freeze(host) => self.hosts[host].is_frozen = false,
+            Fault::FreezeNodes => self.are_nodes_frozen = false,
             Fault::HungDisk(host) => self.hosts[host].disk_hangs_since = None,
             Fault::FullDisk(host) => self.hosts[host].is_disk_full = false,
             Fault::FullRuntime(host) => self.hosts[host].is_runtime_full = false,

@@ -170,7 +170,7 @@ impl World {
         let last = own.last_server(id);
         let postmaster = last.map(|(_, server)| Postmaster {
             is_running: server.state.is_open && self.has_quorum(host),
-            is_hung: server.is_hung,
+            is_hung: server.is_hung || (server.state.is_open && self.are_nodes_frozen),
             has_problem: server.has_problem,
             is_attended: false,
         });

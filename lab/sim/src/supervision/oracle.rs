@@ -186,6 +186,7 @@ impl World {
             }
             Fault::Outnumber(host) => (Property::OutnumberedRunsNothing, is_stopped(host)),
             Fault::Mount => (Property::MountKeepsVolume, self.volumes[0].is_mounted),
+            Fault::FreezeNodes => return Ok(()),
             Fault::PowerLoss(_)
             | Fault::Stop(_)
             | Fault::Freeze(_)

@@ -32,6 +32,7 @@ fn each_seeded_bug_violates_its_property() {
     for (bug, property) in [
         (PlaneBug::RunsUnadmitted, Property::AdmittedFirst),
         (PlaneBug::AdmittedUnchecked, Property::RevertedDiskUnused),
+        (PlaneBug::StallCountsAsHang, Property::SymptomObserved),
         (PlaneBug::FreezeCounts, Property::SymptomObserved),
         (PlaneBug::ShutdownUnordered, Property::NodesStopLast),
         (PlaneBug::KillsBelowQuorum, Property::LoglessNodeSpared),

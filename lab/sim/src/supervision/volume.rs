@@ -78,7 +78,7 @@ impl World {
         let own = &self.hosts[host];
         self.is_linked(from, host)
             && own.disk_hangs_since.is_none()
-            && !own.is_disk_full
+            && !(own.is_disk_full || self.are_nodes_frozen)
             && own.processes.contains_key(&node.name)
     }
 

@@ -40,6 +40,7 @@ pub(super) struct World {
     pub(super) hosts: Vec<Host>,
     /// The machine that cannot connect, and the one to which it cannot.
     pub(super) cuts: BTreeSet<(usize, usize)>,
+    pub(super) are_nodes_frozen: bool,
     /// Every chosen value of the metadata, oldest first.
     pub(super) metadata: Vec<ClusterState>,
     /// That of each of the first [`DATABASES`].
@@ -103,6 +104,7 @@ impl World {
             now: Duration::ZERO,
             hosts,
             cuts: BTreeSet::new(),
+            are_nodes_frozen: false,
             last_id: cluster.nodes.len() as u64,
             metadata: vec![cluster],
             volumes: vec![Volume::default(); databases],
