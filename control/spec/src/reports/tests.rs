@@ -171,8 +171,8 @@ fn the_problem_of_a_writer_ends_with_its_restart() {
     drop((failing, reporter));
     assert_eq!(machine.board.reports().problems().len(), 1);
     let _restarted = machine.link("writer");
-    let reports = machine.board.reports();
-    assert_eq!((reports.problems().len(), reports.state().unwrap().epoch), (0, 1));
+    assert!(poll_until(TIMEOUT, || machine.board.reports().problems().is_empty()));
+    assert_eq!(machine.board.reports().state().unwrap().epoch, 1);
 }
 
 #[test]
