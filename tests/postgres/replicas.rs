@@ -85,6 +85,7 @@ fn one_process_serves_reads_becomes_the_primary_and_serves_reads_again() {
     query(&home, "insert into rows values (2)");
     assert_eq!(active_writer(&home).unwrap(), "standby");
     serves_reads("writer", "2");
+    assert_eq!(query(&home, "select application_name from pg_stat_replication"), "standby");
 
     signal("-STOP", first);
     wait_until("it is fenced", || active_writer(&home).is_some_and(|name| name == "writer"));

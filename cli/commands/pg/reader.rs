@@ -125,7 +125,7 @@ impl PgReader {
                     drain_grace: drain_grace
                         .map_or(LIMITS.drain_grace, |it| Duration::from_secs(it.into())),
                 };
-                Ok(Replica { dir, name, limits }.run(*leashed)?)
+                Ok(Replica { dir, name, standby_name: name, limits }.run(*leashed)?)
             }
         }
     }

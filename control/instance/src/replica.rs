@@ -74,6 +74,8 @@ pub struct Replica<'a> {
     pub dir: &'a ClusterDir,
     /// The name of its instance.
     pub name: &'a str,
+    /// Its name in the primary's `synchronous_standby_names`.
+    pub standby_name: &'a str,
     /// When its server is replaced, and how.
     pub limits: ReplicaLimits,
 }
@@ -299,7 +301,8 @@ impl Replica<'_> {
         let mut scaling = MountCaches::new(files, |_, _| ()).scaling(link, &spec, Some(self.name));
         let is_remote = matches!(role, Some(Role::Secondary { .. }));
         // It must not acknowledge commits for a replica of the primary's region.
-        let standby_name = format!("{}{}", self.name, if is_remote { ".remote" } else { "" });
+        let standby_name =
+            format!("{}{}", self.standby_name, if is_remote { ".remote" } else { "" });
         let replica = ReplicaOptions::new(&standby_name, set.address.port())
             .in_cluster(&directory)
             .with_relay(&slot)

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use quorate_postgres::Programs;
+use quorate_spec::cluster::STANDBY;
 use quorate_spec::locate::ClusterDir;
 use quorate_spec::poll::{IDLE_INTERVAL, POLL_INTERVAL};
 use quorate_spec::reports::SupervisorLink;
@@ -26,7 +27,9 @@ impl StandbyReads<'_> {
     pub(crate) fn run(&self, stop: &StopSignal) {
         let Self { dir, programs, link, .. } = *self;
         let Some((runtime, name)) = link.identity() else { return };
-        let replica = Replica { dir, name: &name, limits: ReplicaLimits::DEFAULT };
+        // Synchronous commits must find it under the same name after a failover.
+        let (standby_name, limits) = (STANDBY, ReplicaLimits::DEFAULT);
+        let replica = Replica { dir, name: &name, standby_name, limits };
         let reports = SlotReports::new(link.clone(), &runtime, &name);
         while !stop.wait(IDLE_INTERVAL) {
             if !self.is_wanted() {
