@@ -107,9 +107,10 @@ pub(crate) struct Up {
     #[arg(long, value_name = "COUNT")]
     #[arg(help_heading = "Capacity")]
     readers: Option<usize>,
-    /// Serve reads from the standby writer too [default: unchanged; false if new]
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
-    #[arg(default_missing_value = "true", conflicts_with = "no_standby")]
+    /// Serve reads from the standby writer too [default: unchanged; off if new]
+    #[arg(long, value_name = "on|off", num_args = 0..=1, default_missing_value = "on")]
+    #[arg(value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true)]
+    #[arg(conflicts_with = "no_standby")]
     #[arg(help_heading = "Capacity")]
     standby_reads: Option<bool>,
     /// The port of the read-only endpoint [default: unchanged; if new, 5433 or a free port]

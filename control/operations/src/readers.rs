@@ -105,9 +105,14 @@ fn start_progress(dir: &ClusterDir, file: &ClusterFile, name: &str) -> Option<St
     }
 }
 
-/// Returns the error for a replica `name` that does not exist.
+/// Returns the error for a replica `name` that is not among the configured ones.
 #[must_use]
 pub fn unknown(dir: &ClusterDir, name: &str) -> Fault {
+    if dir.reports().reading_standbys().any(|standby| standby == name) {
+        return fault!(Refused, "{name} is the standby writer, which has no settings of its own";
+            "to stop its reads, restart with `--standby-reads off`, or without `standby_reads` in \
+            quorate.toml");
+    }
     fault!(NotFound, "there is no replica `{name}`"; "`{}` lists them", dir.command("pg status"))
 }
 

@@ -43,10 +43,6 @@ pub(crate) fn add(owner: &Owner, named: Option<&str>, task: &Task) -> Result<Add
 pub(crate) fn remove(owner: &Owner, name: &str) -> Result<()> {
     let context = &*owner.context;
     readers::configured(&context.dir)?;
-    if context.dir.reports().reading_standbys().any(|standby| standby == name) {
-        bail!(Refused, "{name} is the standby writer";
-            "to stop its reads, turn `standby_reads` off and restart the cluster");
-    }
     let found = context.metadata()?.replicas.into_iter().find(|replica| replica.name == name);
     let found = found.ok_or_else(|| readers::unknown(&context.dir, name))?;
     let is_gone = context.config.machine(&found.machine).is_err()

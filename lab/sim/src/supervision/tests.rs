@@ -27,26 +27,27 @@ fn a_seed_reproduces_its_trace() {
     assert_ne!(run(7, SOUND).unwrap(), run(8, SOUND).unwrap());
 }
 
+/// Each search begins at a seed that is known to succeed, which saves minutes.
 #[test]
 fn each_seeded_bug_violates_its_property() {
-    for (bug, property) in [
-        (PlaneBug::RunsUnadmitted, Property::AdmittedFirst),
-        (PlaneBug::AdmittedUnchecked, Property::RevertedDiskUnused),
-        (PlaneBug::StallCountsAsHang, Property::SymptomObserved),
-        (PlaneBug::FreezeCounts, Property::SymptomObserved),
-        (PlaneBug::ShutdownUnordered, Property::NodesStopLast),
-        (PlaneBug::KillsBelowQuorum, Property::LoglessNodeSpared),
-        (PlaneBug::NodesLeaveFirst, Property::CleanStop),
-        (PlaneBug::FencedRestarted, Property::MountKeepsVolume),
-        (PlaneBug::RunsAmongForeign, Property::OutnumberedRunsNothing),
-        (PlaneBug::HungDiskKept, Property::Available),
-        (PlaneBug::HungPostmasterKept, Property::Available),
-        (PlaneBug::UnattendedKept, Property::Available),
-        (PlaneBug::FailedStartKept, Property::Available),
-        (PlaneBug::ZoneIgnored, Property::Settles),
+    for (bug, property, first) in [
+        (PlaneBug::RunsUnadmitted, Property::AdmittedFirst, 0),
+        (PlaneBug::AdmittedUnchecked, Property::RevertedDiskUnused, 56),
+        (PlaneBug::StallCountsAsHang, Property::SymptomObserved, 2),
+        (PlaneBug::FreezeCounts, Property::SymptomObserved, 94),
+        (PlaneBug::ShutdownUnordered, Property::NodesStopLast, 1),
+        (PlaneBug::KillsBelowQuorum, Property::LoglessNodeSpared, 424),
+        (PlaneBug::NodesLeaveFirst, Property::CleanStop, 1),
+        (PlaneBug::FencedRestarted, Property::MountKeepsVolume, 40),
+        (PlaneBug::RunsAmongForeign, Property::OutnumberedRunsNothing, 63),
+        (PlaneBug::HungDiskKept, Property::Available, 39),
+        (PlaneBug::HungPostmasterKept, Property::Available, 28),
+        (PlaneBug::UnattendedKept, Property::Available, 64),
+        (PlaneBug::FailedStartKept, Property::Available, 131),
+        (PlaneBug::ZoneIgnored, Property::Settles, 32),
     ] {
         let violated = |seed| run(seed, Some(bug)).is_err_and(|found| found.property == property);
-        println!("{bug:?} {:?}", (0..1000).find(|seed| violated(*seed)));
+        assert!((first..first + 1000).any(violated), "{bug:?}");
     }
 }
 
