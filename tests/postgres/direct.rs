@@ -10,7 +10,7 @@ use std::{fs, thread};
 use crate::support::cluster::{Up, has_standby};
 use crate::support::postgres::{Psql, active_writer, client, query, restore_point, status};
 use crate::support::{
-    Process, directory, free_port, free_ports, require, signal, succeed, text, wait_until,
+    Process, directory, free_port, free_ports, require, run, signal, succeed, text, wait_until,
 };
 
 /// The ports of the servers of two writers and the replicas.
@@ -219,6 +219,8 @@ fn a_failover_completes_while_the_supervisor_is_frozen() {
     signal("-KILL", writer);
     wait_until("the server has exited", || has_exited(backend));
     wait_until("the next primary commits", || insert.output().unwrap().stdout == b"8\n");
+    let shown = run(&["pg", "status", "--dir", text(&up.directory)]);
+    assert!(String::from_utf8_lossy(&shown.stdout).contains("The supervisor"), "{shown:?}");
     signal("-CONT", supervisor);
     assert_eq!(query(&up.directory, "select max(id) from rows"), "8");
     up.down();

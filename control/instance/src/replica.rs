@@ -23,6 +23,7 @@ use quorate_postgres::memory::MemoryShare;
 use quorate_postgres::pause::Hold;
 use quorate_postgres::replica::{self, ReadReplica, ReplicaOptions, Waiting};
 use quorate_postgres::wal_relay::RelayGroup;
+use quorate_postgres::working_set::WorkingSet;
 use quorate_postgres::{PostgresError, Programs, ServerPaths, activity, ownership};
 use quorate_regions::stored_role;
 use quorate_runtime::allocator;
@@ -114,6 +115,8 @@ impl Replica<'_> {
         let link = SupervisorLink::connect(&runtime, self.name)?;
         if link.await_spec(|| !stop.is_over()).is_some() {
             self.serve(&programs, &SlotReports::new(link, &runtime, self.name), &stop);
+            // That of a standby remains, because it may be about to start the primary.
+            WorkingSet::remove(&self.dir.directory.join(self.name));
         }
         Ok(())
     }

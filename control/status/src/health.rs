@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::probe::{REPLY_TIMEOUT, Reply, Vitals};
 
+const NO_SUPERVISOR: &str = "its supervisor does not respond";
+
 /// A one-line summary of a cluster's health.
 #[derive(Debug, Deserialize, Serialize)]
 pub struct Verdict {
@@ -147,7 +149,12 @@ impl ServerHealth {
 
     /// The supervisor has the endpoints, so their clients wait too.
     pub(crate) fn without_supervisor() -> Self {
-        Self::new(ServerState::Unresponsive, Some("its supervisor does not respond".into()))
+        Self::new(ServerState::Unresponsive, Some(NO_SUPERVISOR.into()))
+    }
+
+    /// Returns whether it is [`Self::without_supervisor`].
+    pub(crate) fn lacks_supervisor(&self) -> bool {
+        self.problem.as_deref() == Some(NO_SUPERVISOR)
     }
 
     /// Returns the health of a server that its supervisor has not opened to clients.

@@ -204,6 +204,8 @@ fn advice(status: &ClusterStatus) -> String {
         "Start the cluster that this one was cloned from".into()
     } else if !status.writer.takes_writes {
         "A failover takes seconds. If this lasts, see `quorate logs`".into()
+    } else if primary.is_some_and(|primary| primary.lacks_supervisor()) {
+        "The supervisor, which has the endpoints, does not respond. Resume or restart it".into()
     } else if !is_up {
         "If this lasts, see `quorate logs --postgres`".into()
     } else if status.repairs_paused && !down.is_empty() {

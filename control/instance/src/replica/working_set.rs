@@ -47,7 +47,7 @@ impl Publisher {
         state.servers.push((files.install(ReadRecorder::default()), Arc::downgrade(files)));
     }
 
-    /// Keeps the published set up to date, and removes it when the replica stops.
+    /// Keeps the published set up to date.
     pub(super) fn run(&self, stop: &StopSignal) {
         let clock = Clock::start();
         let mut published = clock.now();
@@ -58,7 +58,6 @@ impl Publisher {
             }
             thread::sleep(POLL_INTERVAL);
         }
-        WorkingSet::remove(&self.home);
     }
 
     fn publish(&self) {
