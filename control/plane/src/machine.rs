@@ -275,7 +275,7 @@ impl Machine {
             Input::Examined { database, active, has_quorum } => {
                 self.examined(&database, active, has_quorum, effects);
             }
-            Input::Maintained(findings) => self.maintained(findings, effects),
+            Input::Maintained(findings) => self.maintained(findings),
             Input::Queried { volume, interrupted } => self.queried(volume, interrupted, effects),
             Input::Repaired { has_failed } => self.repairs.end(has_failed),
         }

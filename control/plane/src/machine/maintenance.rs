@@ -40,7 +40,7 @@ pub struct Findings {
     pub missing_log: Option<String>,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Maintenance {
     is_running: bool,
     /// The time since the last round has ended.
@@ -48,17 +48,22 @@ pub(super) struct Maintenance {
     unfinished: Streak,
     must_finish: bool,
     missing_log: Streak,
+    /// The node to stop for that. The decision waits for the exits that arrive in the same round.
+    must_stop: Option<String>,
 }
 
 impl Default for Maintenance {
     fn default() -> Self {
-        let (unfinished, missing_log) = Default::default();
-        Self { is_running: false, since: INTERVAL, unfinished, must_finish: false, missing_log }
+        let (unfinished, must_finish, missing_log, must_stop) = Default::default();
+        Self { is_running: false, since: INTERVAL, unfinished, must_finish, missing_log, must_stop }
     }
 }
 
 impl Machine {
     pub(super) fn maintain(&mut self, elapsed: Duration, effects: &mut Vec<Effect>) {
+        if let Some(node) = self.maintenance.must_stop.take() {
+            self.stop_without_log(node, effects);
+        }
         let own = &mut self.maintenance;
         own.since = own.since.saturating_add(elapsed);
         if own.is_running || own.since < INTERVAL || !self.view.own.is_admitted {
@@ -88,16 +93,13 @@ impl Machine {
             && (is_lost || operation.process == view.spec.process)
     }
 
-    pub(super) fn maintained(&mut self, findings: Findings, effects: &mut Vec<Effect>) {
+    pub(super) fn maintained(&mut self, findings: Findings) {
         let Findings { has_unfinished_update, missing_log } = findings;
         let own = &mut self.maintenance;
         let elapsed = core::mem::take(&mut own.since);
         own.is_running = false;
         own.must_finish = own.unfinished.has_lapsed(has_unfinished_update, elapsed, UNFINISHED_MAX);
-        if own.missing_log.has_lapsed(missing_log.is_some(), elapsed, MISSING_LOG_AFTER)
-            && let Some(node) = missing_log
-        {
-            self.stop_without_log(node, effects);
-        }
+        let is_gone = own.missing_log.has_lapsed(missing_log.is_some(), elapsed, MISSING_LOG_AFTER);
+        own.must_stop = missing_log.filter(|_| is_gone);
     }
 }

@@ -18,7 +18,10 @@ fn a_sample_of_seeds_passes() {
 #[test]
 #[ignore = "long: takes minutes"]
 fn ten_thousand_seeds_pass() {
-    run_seeds(0..10_000);
+    std::thread::scope(|scope| {
+        scope.spawn(|| run_seeds(0..5000));
+        run_seeds(5000..10_000);
+    });
 }
 
 #[test]
@@ -320,6 +323,17 @@ fn nodes_wait_for_the_primary_of_another_machine() {
     01.7 m2: exit
     01.7 m3: exit
     ");
+}
+
+#[test]
+fn a_node_without_a_log_is_spared_whenever_another_exits() {
+    for ticks in 0..25 {
+        let mut world = settled(Shape::One, SOUND);
+        world.inject(Fault::DeleteLog(0));
+        world.advance(TICK * ticks).unwrap();
+        world.inject(Fault::KillNode(2));
+        world.advance(TICK * 2).unwrap();
+    }
 }
 
 #[test]
