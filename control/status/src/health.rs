@@ -257,7 +257,7 @@ pub struct DatabaseHealth {
     /// The size of the primary's mirror.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mirror_bytes: Option<u64>,
-    /// The epoch of the last backtrack, or zero, if the primary's state files are readable.
+    /// The epoch of the last backtrack, or zero, if the primary has reported it.
     #[serde(skip)]
     pub(crate) backtrack_epoch: Option<u64>,
 }

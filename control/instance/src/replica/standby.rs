@@ -18,7 +18,7 @@ pub(crate) struct StandbyReads<'a> {
     pub(crate) dir: &'a ClusterDir,
     pub(crate) programs: &'a Programs,
     pub(crate) link: &'a SupervisorLink,
-    /// Whether this is the active writer, or is about to fence that.
+    /// Whether this is the active writer, or is about to become it.
     pub(crate) is_active: &'a AtomicBool,
 }
 
