@@ -25,7 +25,7 @@ const STALLED_AFTER: Duration = Duration::from_millis(500);
 /// The operations that handle a failed start themselves.
 const RESTARTING: [&str; 3] = ["backtrack", "resize", "upgrade"];
 
-/// Returns whether the file system that has, or will have, `directory` has no room for a server's files.
+/// Returns whether the file system that has, or will have, `directory` is too full for a server.
 fn is_full(directory: &Path) -> bool {
     let space = directory.ancestors().find_map(|path| rustix::fs::statvfs(path).ok());
     space.is_some_and(|space| {
