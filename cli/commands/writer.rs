@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::{ArgGroup, Args};
 use quorate_core::rules::Bug;
-use quorate_instance::writer::{self, WriterOptions};
+use quorate_instance::writer::{Writer, WriterOptions};
 use quorate_spec::fault::Condition;
 
 use super::mutant;
@@ -75,7 +75,7 @@ impl WriterArguments {
         mutant.into_iter().for_each(mutant::warn);
         let options =
             WriterOptions { config, exit_with_parent, postgres, rules, take_over, mutant };
-        writer::run(&options).map_err(|error| {
+        Writer::load(options).and_then(Writer::run).map_err(|error| {
             if take_over || !error.is(Condition::HistoryFull) {
                 return error.into();
             }

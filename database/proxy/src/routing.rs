@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use std::{fmt, thread};
 
@@ -83,6 +84,8 @@ pub(crate) struct Router {
     replica_seen: Mutex<Option<Timestamp>>,
     /// The replicas that did not respond, and when.
     unresponsive: Mutex<HashMap<PathBuf, Timestamp>>,
+    /// The turn of the next client that needs a server.
+    turn: AtomicU64,
     /// By their numbers.
     clients: Mutex<HashMap<u64, Client>>,
     pub(crate) hold: SharedHold,
@@ -120,6 +123,7 @@ impl Router {
             clock: Clock::start(),
             replica_seen,
             unresponsive,
+            turn: AtomicU64::new(0),
             clients,
             hold,
             cut_off,
@@ -182,10 +186,16 @@ impl Router {
         self.source.routes().primary
     }
 
-    /// Returns the servers to try for client `number`, best first. On a read-only endpoint, these
-    /// are the replicas that have replayed up to `lsn`. The primary comes first if no replica is
-    /// responsive, or if the client has `waited` too long.
-    pub(crate) fn candidates(&self, number: u64, lsn: Option<u64>, waited: Duration) -> Vec<Route> {
+    /// Returns a client's turn among the replicas. Connections that send nothing must take none:
+    /// if a port check preceded each client, all clients would get the same one of two replicas.
+    pub(crate) fn take_turn(&self) -> u64 {
+        self.turn.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Returns the servers to try for the client with this `turn`, best first. On a read-only
+    /// endpoint, these are the replicas that have replayed up to `lsn`. The primary comes first if
+    /// no replica is responsive, or if the client has `waited` too long.
+    pub(crate) fn candidates(&self, turn: u64, lsn: Option<u64>, waited: Duration) -> Vec<Route> {
         let Routes { primary: Some(primary), replicas: mut open } = self.routes() else {
             return Vec::new();
         };
@@ -206,7 +216,7 @@ impl Router {
             return Vec::new();
         }
         drop(seen);
-        let turn = number.checked_rem(open.len() as u64).unwrap_or_default();
+        let turn = turn.checked_rem(open.len() as u64).unwrap_or_default();
         open.rotate_left(usize::try_from(turn).unwrap_or_default());
         let mut unresponsive = self.unresponsive.lock();
         unresponsive.retain(|_, since| now.since(*since) < UNRESPONSIVE_PENALTY);

@@ -88,6 +88,8 @@ enum Session {
 pub(crate) struct Startup {
     shared: Arc<Shared>,
     number: u64,
+    /// Its turn among the replicas, once it has needed a server.
+    turn: Option<u64>,
     origin: Origin,
     client: Stream,
     /// The certificate of the client's TLS connection, if the endpoint has terminated that.
@@ -117,7 +119,8 @@ impl Startup {
         } else {
             "no primary was ready"
         };
-        Self { shared, number, origin, client, identity: None, termination, record, packets: 0 }
+        let (turn, identity) = (None, None);
+        Self { shared, number, turn, origin, client, identity, termination, record, packets: 0 }
     }
 
     pub(crate) fn socket(&self) -> RawFd {

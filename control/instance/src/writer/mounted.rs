@@ -8,18 +8,20 @@ use std::thread;
 use procfs::ProcError;
 use procfs::process::Process;
 use quorate_fs::mounting;
-use quorate_postgres::{Programs, Reporter, temporary};
+use quorate_postgres::{Programs, temporary};
+use quorate_proxy::remote;
 use quorate_runtime::allocator;
 use quorate_spec::Result;
 use quorate_spec::locate::ClusterDir;
 use quorate_spec::poll::POLL_INTERVAL;
 use quorate_spec::reports::SupervisorLink;
-use quorate_volume::config_file::MountFile;
+use quorate_volume::cluster_file;
 use quorate_volume::volume::{VolumeConfig, VolumeError};
 use quorate_volume::writer::WriterError;
 
 use super::opening::Epoch;
-use super::{WriterOptions, log_opened, return_to_standby};
+use super::setup::MountSetup;
+use super::{log_opened, return_to_standby};
 use crate::replica::standby::StandbyReads;
 use crate::signals::{self, Polled};
 use crate::{mount, priority, shared_mirror};
@@ -42,17 +44,25 @@ pub(super) enum Ending {
 pub(super) fn serve(
     mut config: VolumeConfig,
     listen: SocketAddr,
-    mount: &MountFile,
-    options: &WriterOptions,
-    link: &SupervisorLink,
-    reporter: &Reporter,
+    setup: &MountSetup,
+    exit_with_parent: bool,
 ) -> Result<()> {
+    let mount = &setup.mount;
+    let link = &match &setup.instance {
+        Some(name) => SupervisorLink::connect(&cluster_file::mounts(config.volume), name)?,
+        None => SupervisorLink::detached(),
+    };
+    let reporter = &link.writer(&mount.at);
+    if let Some((address, rules)) = setup.listener.clone() {
+        let access = rules.watch(&setup.cluster)?;
+        remote::serve_while_primary(address, reporter.clone(), setup.certificates.clone(), access)?;
+    }
     quorate_fs::timeouts::check()?;
     quorate_fs::mirror::check_size()?;
     // Without a fixed threshold, the 16 MiB buffers of FUSE threads may be cleared, and resident.
     allocator::keep_freed_memory();
-    let stop = &signals::watch(options.exit_with_parent, Polled)?;
-    if options.exit_with_parent {
+    let stop = &signals::watch(exit_with_parent, Polled)?;
+    if exit_with_parent {
         priority::start_session();
     }
     let programs = mount.postgres.then(Programs::find).transpose()?;
@@ -66,14 +76,14 @@ pub(super) fn serve(
             let _ = mounting::unmount(&at);
         }
     }
-    let cluster = ClusterDir::new(options.home().join(".."));
+    let cluster = ClusterDir::new(&setup.cluster);
     let spec = link.await_spec(|| !stop.is_over() && !cluster.is_stopped());
     // The writers of one machine share a mirror, which is warm anyway.
     let warms_mirror = spec.is_some_and(|spec| spec.has_other_machines);
     let is_active = &AtomicBool::new(true);
     // A writer that was started by hand may have the name of a running one, and must not touch
     // the servers of that.
-    let reads = programs.as_ref().filter(|_| options.exit_with_parent);
+    let reads = programs.as_ref().filter(|_| exit_with_parent);
     let reads = reads.map(|programs| StandbyReads { dir: &cluster, programs, link, is_active });
     // After the volume is lost, the previous listener may stay open for a moment.
     let mut retries = 0;
@@ -91,8 +101,7 @@ pub(super) fn serve(
                 Epoch::begin(
                     (&config, listen),
                     &volume,
-                    mount,
-                    options,
+                    setup,
                     programs.as_ref(),
                     (link, reporter),
                     stop,

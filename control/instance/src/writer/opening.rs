@@ -1,7 +1,7 @@
 //! The start of an epoch: finishes what the last one has left, learns the role, and mounts.
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use quorate_backup::settings::ArchivePolicy;
@@ -14,18 +14,17 @@ use quorate_fs::pages::MountedVolume;
 use quorate_fs::source::{Source, SourceError};
 use quorate_postgres::shutdown::ShutdownReport;
 use quorate_postgres::{Programs, Reporter, activity};
-use quorate_spec::direct::writer_offset;
 use quorate_spec::instance::InstanceSpec;
 use quorate_spec::reports::SupervisorLink;
-use quorate_spec::{Result, clones, database_settings};
+use quorate_spec::{Result, clones};
 use quorate_volume::config_file::MountFile;
 use quorate_volume::volume::{Opened, Volume, VolumeConfig, VolumeError};
 use quorate_wire::config::VolumeId;
 
-use super::WriterOptions;
 use super::archive::{Restore, Settled, Unmounted};
 use super::mounted::Ending;
 use super::regions::{self, RegionSetup, Regions};
+use super::setup::MountSetup;
 use crate::copy::CopySource;
 use crate::copy::safeguard::Safeguard;
 use crate::signals::StopSignal;
@@ -35,21 +34,16 @@ use crate::{mount, priority};
 pub(super) struct Epoch<'a> {
     pub(super) config: &'a VolumeConfig,
     pub(super) listen: SocketAddr,
-    pub(super) mount: &'a MountFile,
-    pub(super) writer: &'a WriterOptions,
+    pub(super) setup: &'a MountSetup,
     pub(super) programs: Option<&'a Programs>,
     pub(super) stop: &'a Arc<StopSignal>,
     pub(super) opened: Opened,
     /// In Unix milliseconds.
     pub(super) opened_at: i64,
-    pub(super) cluster: PathBuf,
+    pub(super) cluster: &'a Path,
     pub(super) link: &'a SupervisorLink,
     pub(super) reporter: &'a Reporter,
-    /// The directory of the database's settings.
-    pub(super) settings: PathBuf,
     pub(super) spec: Arc<InstanceSpec>,
-    /// The offset of this writer's direct port.
-    pub(super) offset: u64,
     pub(super) origin: Option<Origin>,
     pub(super) policy: Option<ArchivePolicy>,
     pub(super) report: Option<ShutdownReport>,
@@ -60,8 +54,7 @@ impl<'a> Epoch<'a> {
     pub(super) fn begin(
         (config, listen): (&'a VolumeConfig, SocketAddr),
         volume: &Volume,
-        mount: &'a MountFile,
-        writer: &'a WriterOptions,
+        setup: &'a MountSetup,
         programs: Option<&'a Programs>,
         (link, reporter): (&'a SupervisorLink, &'a Reporter),
         stop: &'a Arc<StopSignal>,
@@ -69,25 +62,23 @@ impl<'a> Epoch<'a> {
         let opened_at = quorate_backup::now();
         let opened = *volume.opened();
         let epoch = opened.epoch.counter();
-        let cluster = writer.home().join("..");
-        let origin = clones::origin(&cluster)?;
+        let MountSetup { mount, home, cluster, settings, .. } = setup;
+        let origin = clones::origin(cluster)?;
         link.update(|report| report.archive = None);
         if mount.postgres {
             reporter.expect(epoch, opened.kept_since.counter());
         }
-        let (settings, offset) = find_settings(writer)?;
-        let spec = link.spec().map_or_else(|| InstanceSpec::load(&settings).map(Arc::new), Ok)?;
+        let spec = link.spec().map_or_else(|| InstanceSpec::load(settings).map(Arc::new), Ok)?;
         // A mistake in the settings must not prevent a failover.
         let policy =
             spec.archive_policy().inspect_err(|error| tracing::error!(%error, "cannot archive"));
         let policy = policy.ok().flatten().filter(|_| mount.postgres);
         ShutdownReport::reset(reporter.sockets());
-        let report = programs.map(|_| ShutdownReport::new(writer.home(), reporter, epoch));
+        let report = programs.map(|_| ShutdownReport::new(home, reporter, epoch));
         Ok(Self {
             config,
             listen,
-            mount,
-            writer,
+            setup,
             programs,
             stop,
             opened,
@@ -95,9 +86,7 @@ impl<'a> Epoch<'a> {
             cluster,
             link,
             reporter,
-            settings,
             spec,
-            offset,
             origin,
             policy,
             report,
@@ -106,9 +95,9 @@ impl<'a> Epoch<'a> {
 
     /// Serves the open `volume` until the epoch ends.
     pub(super) fn serve(&self, volume: Volume) -> Result<Ending> {
-        let Self { config, listen, mount, programs, stop, opened, offset, link, reporter, .. } =
-            *self;
-        let Self { cluster, settings, spec, origin, policy, report, .. } = self;
+        let Self { config, listen, programs, stop, opened, cluster, link, reporter, .. } = *self;
+        let Self { spec, origin, policy, report, .. } = self;
+        let MountSetup { mount, settings, offset, .. } = self.setup;
         let volume = MountedVolume::new(volume);
         let is_over = &|| stop.is_over();
         let unmounted = Unmounted {
@@ -132,7 +121,7 @@ impl<'a> Epoch<'a> {
             opened,
             access: config.access(),
             listen,
-            offset,
+            offset: *offset,
             directory: settings.clone(),
             spec: Arc::clone(spec),
             link: link.clone(),
@@ -228,18 +217,6 @@ fn mount_volume(
         Ok((Source::archived(origin.clone(), Arc::clone(snapshot) as _), snapshot.end()))
     })?;
     Mounting::copying(pages, options)
-}
-
-/// Returns the directory of a writer's database settings, and the offset of its direct port.
-fn find_settings(writer: &WriterOptions) -> Result<(PathBuf, u64)> {
-    let home = Path::new(".").join(writer.home()).canonicalize()?;
-    // The writers of a cluster directory share its file, and so need different ports.
-    Ok(match home.parent().zip(home.file_name()) {
-        Some((cluster, name)) if !home.join(database_settings::FILE).exists() => {
-            (cluster.to_path_buf(), writer_offset(&name.to_string_lossy()))
-        }
-        Some(_) | None => (home, 0),
-    })
 }
 
 #[cfg(test)]

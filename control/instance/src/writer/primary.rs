@@ -121,7 +121,7 @@ impl<'a> Primary<'a> {
             senders_due: due,
             volume: epoch.config.volume,
             working_set: None,
-            cluster: &epoch.cluster,
+            cluster: epoch.cluster,
             clock,
             server: None,
             due,

@@ -37,6 +37,7 @@ use super::operations::Operations;
 use super::own_mirror;
 use super::primary::Primary;
 use super::regions::Regions;
+use super::setup::MountSetup;
 use crate::caches::MountCaches;
 use crate::clients::ServerSite;
 use crate::copy::{CopyMonitor, CopySource};
@@ -52,7 +53,7 @@ impl Epoch<'_> {
         is_rewound: bool,
     ) -> Result<Ending> {
         let Self { config, listen, programs, stop, opened, opened_at, link, reporter, .. } = *self;
-        let Self { cluster, origin, policy, .. } = self;
+        let (cluster, Self { origin, policy, .. }) = (self.cluster, self);
         let id = config.volume;
         let file = ClusterDir::new(cluster).file()?.filter(|it| it.volume() == id);
         let writers = file.as_ref().map(database::all_sockets).unwrap_or_default();
@@ -64,7 +65,7 @@ impl Epoch<'_> {
         let places = ServerPaths {
             files: mounting.at().to_path_buf(),
             reporter: reporter.clone(),
-            log: self.writer.home().join(logs::POSTGRES_FILE),
+            log: self.setup.home.join(logs::POSTGRES_FILE),
             password: cluster.join(PASSWORD_FILE),
         };
         let is_over =
@@ -154,7 +155,7 @@ impl Epoch<'_> {
     }
 
     fn wal_history(&self) -> WalHistory {
-        WalHistory::new(self.writer.home(), self.config.volume, self.opened.kept_since.counter())
+        WalHistory::new(&self.setup.home, self.config.volume, self.opened.kept_since.counter())
     }
 
     /// Empties freed pages once the archive has the states that need them.
@@ -179,14 +180,15 @@ impl Epoch<'_> {
         file: Option<ClusterFile>,
         watchdog: Option<&Watchdog>,
     ) -> Result<Option<Primary<'a>>> {
-        let Self { writer, spec, opened, .. } = self;
+        let Self { setup, spec, opened, .. } = self;
         let Some(programs) = self.programs else { return Ok(None) };
         let id = self.config.volume;
         // The writers of a local cluster see each other's epochs.
         let needs_lease =
             file.as_ref().is_none_or(|file| file.machines.is_some()) || spec.has_other_machines;
         // Without an endpoint, the server is reached only through its socket.
-        let port = writer.postgres.or(file.and_then(|it| it.postgres)).map_or(PORT, |it| it.port());
+        let own = setup.listener.as_ref().map(|(address, _)| *address);
+        let port = own.or(file.and_then(|it| it.postgres)).map_or(PORT, |it| it.port());
         let access = self.set_up_clients(mounting, watchdog, needs_lease)?;
         let launch = Launch::new(opened.epoch.counter())
             .with_port(port)
@@ -209,9 +211,8 @@ impl Epoch<'_> {
         watchdog: Option<&Watchdog>,
         needs_lease: bool,
     ) -> Result<ClientAccess> {
-        let Self { writer, ref settings, reporter, offset, .. } = *self;
+        let MountSetup { settings, offset, certificates, listener, .. } = self.setup;
         let volume = self.config.volume;
-        let certificates = &writer.certificates()?;
         let files = Arc::downgrade(mounting.files());
         // A strict read succeeds only if a read quorum knows of no newer writer. Waiting for it
         // does not keep the volume open.
@@ -226,9 +227,9 @@ impl Epoch<'_> {
             settings,
             certificates,
             volume,
-            offset: Some(offset),
-            own_listener: writer.postgres.map(|_| &writer.rules),
-            reporter,
+            offset: Some(*offset),
+            own_listener: listener.as_ref().map(|(_, rules)| rules),
+            reporter: self.reporter,
             watchdog,
         };
         let access = site.set_up(confirm.clone())?;

@@ -220,6 +220,28 @@ fn an_unresponsive_replica_is_skipped() {
     assert_eq!(callers(&frozen), 0);
 }
 
+#[test]
+fn port_checks_between_clients_do_not_lead_them_all_to_one_replica() {
+    let stage = Stage::new();
+    let _primary = stage.server("writer", 1);
+    let replicas = ["readers/a", "readers/b"].map(|name| stage.server(name, 1));
+    replicas.iter().for_each(|replica| replica.offers.set_nonblocking(true).unwrap());
+    let [first, second] = [(); 2].map(|()| {
+        drop(stage.client());
+        let client = stage.negotiate();
+        send(&client, STARTUP);
+        let deadline = Deadline::after(TIMEOUT);
+        loop {
+            deadline.left().unwrap();
+            if let Some(index) = replicas.iter().position(|it| it.offers.accept().is_ok()) {
+                break index;
+            }
+            thread::yield_now();
+        }
+    });
+    assert_ne!(first, second);
+}
+
 /// Otherwise Ctrl-C would do nothing for clients of a replica that has been replaced, or for any
 /// client while some replica is frozen.
 #[test]

@@ -92,6 +92,7 @@ impl Startup {
         };
         let lsn = packet.map(Packet::at_least).transpose()?.flatten();
         let router = Arc::clone(&self.shared.router);
+        let turn = *self.turn.get_or_insert_with(|| router.take_turn());
         let mut why = "no database server responded within 60 seconds. Hint: run `quorate pg \
             status` to see why"
             .to_string();
@@ -112,7 +113,7 @@ impl Startup {
                 Some(_) | None => search.hold_primary(&router, primary.as_ref()),
             };
             let is_paused = || router.primary().is_some_and(|primary| primary.report.is_paused());
-            for route in router.candidates(self.number, lsn, waited) {
+            for route in router.candidates(turn, lsn, waited) {
                 let is_replica = route.is_replica;
                 // A replica serves without a writer, but stops when the primary pauses.
                 if !is_held && (!is_replica || is_paused()) {
