@@ -233,13 +233,16 @@ fn port_checks_between_clients_do_not_lead_them_all_to_one_replica() {
         let deadline = Deadline::after(TIMEOUT);
         loop {
             deadline.left().unwrap();
-            if let Some(index) = replicas.iter().position(|it| it.offers.accept().is_ok()) {
-                break index;
+            let offer = |(index, mock): (usize, &Mock)| Some((index, mock.offers.accept().ok()?.0));
+            if let Some((index, connection)) = replicas.iter().enumerate().find_map(offer) {
+                accept(&connection).unwrap();
+                // While these stay open, the client is offered to no other server.
+                break (index, connection, client);
             }
             thread::yield_now();
         }
     });
-    assert_ne!(first, second);
+    assert_ne!(first.0, second.0);
 }
 
 /// Otherwise Ctrl-C would do nothing for clients of a replica that has been replaced, or for any
