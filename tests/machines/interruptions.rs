@@ -398,7 +398,7 @@ fn a_backtrack_reports_what_it_has_changed() {
             site.run(&format!(
                 "echo wait {point} >{CRASH_FILE}; {start} & command=$!
                  while [ -e {CRASH_FILE} ]; do sleep 0.1; done
-                 {interrupt}; wait $command || :; : >{CRASH_FILE}; pkill -CONT -f '^quorate up'"
+                 {interrupt}; wait $command || :; : >{CRASH_FILE}"
             ));
             site.settle();
             site.on_all("cat output")
@@ -410,12 +410,17 @@ fn a_backtrack_reports_what_it_has_changed() {
         assert!(printed.contains("empties unlogged tables"), "{printed}");
         assert!(!site.output(effect).status.success());
 
-        // Without a supervisor, the command runs the backtrack itself.
-        let alone = format!(
-            "pkill -STOP -f '^quorate up'; QUORATE_TEST_CRASH_FILE={CRASH_FILE} {command} 2>output"
-        );
-        let printed = run(site, "applied", &alone, "kill -INT $command");
-        assert!(printed.contains("may have taken effect"), "{printed}");
+        // Only the supervisor runs a backtrack, and a suspended one finds no request later.
+        let suspended = format!("pkill -STOP -f '^quorate up'; ! {command} 2>output");
+        site.run(&format!("{suspended}; pkill -CONT -f '^quorate up'"));
+        site.settle();
+        let printed = site.on_all("cat output");
+        assert!(printed.contains("does not respond. Nothing has changed"), "{printed}");
+        assert!(!site.output(effect).status.success());
+
+        // The command is interrupted after the backtrack has taken effect.
+        let printed = run(site, "applied", &format!("{command} 2>output"), "kill -TERM $command");
+        assert!(printed.contains("otherwise continues in the cluster"), "{printed}");
         site.run(effect);
 
         site.run(&format!("{}; {command} >/dev/full; {effect}", BACKTRACK.setup));
