@@ -199,3 +199,26 @@ fn a_new_primary_loads_the_working_set_of_a_replica() {
     assert!(cold >= 400 && hot < 200, "cold: {cold}, hot: {hot}");
     up.down();
 }
+
+#[test]
+#[ignore = "long: needs PostgreSQL, FUSE and root"]
+fn a_replica_that_starts_on_a_full_disk_says_so() {
+    require::root();
+    require::postgres();
+    let up = Up::start_as(&directory("pg-replica-full"), &["--postgres"]);
+    let home = up.directory.clone();
+    let disk = home.join("reader1");
+    let shell = |script: &str| Command::new("sh").args(["-c", script]).arg(&disk).status().unwrap();
+    assert!(shell("mkdir \"$0\" && mount -t tmpfs -o size=1m,mode=700 tmpfs \"$0\"").success());
+    assert!(!shell("cat /dev/zero >\"$0/ballast\" 2>/dev/null").success());
+    let add = Process::start(&["pg", "reader", "add", "--dir", text(&home)]);
+    let mut problem = json!(null);
+    wait_until("its start fails", || {
+        problem = status(&home)["readers"]["servers"][0]["problem"].clone();
+        !problem.is_null()
+    });
+    drop(add);
+    up.down();
+    assert!(shell("umount \"$0\"").success());
+    assert!(problem.to_string().contains("replica's directory is full"), "{problem}");
+}

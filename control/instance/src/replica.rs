@@ -39,7 +39,7 @@ use quorate_spec::reports::SupervisorLink;
 use quorate_spec::{Result, bail, fault};
 
 use self::reports::SlotReports;
-use self::server::{PrimaryLink, ReplicaServer, is_outdated, is_running};
+use self::server::{DISK_FULL, PrimaryLink, ReplicaServer, is_disk_full, is_outdated, is_running};
 use self::slots::Slots;
 use self::working_set::Publisher;
 use crate::caches::MountCaches;
@@ -185,7 +185,7 @@ impl Replica<'_> {
         slots.lock().close_current();
         if let Err(error) = next.open(stop) {
             slots.lock().reopen_current()?;
-            return Err(error.into());
+            return Err(if next.is_disk_full() { DISK_FULL.into() } else { error.into() });
         }
         slots.lock().install(next);
         Ok(())
@@ -314,7 +314,10 @@ impl Replica<'_> {
             .with_size((scaling.size)());
         let mut follower =
             ReadReplica::launch(programs, &places, files, leader.clone(), &replica, &is_over)
-                .map_err(|error| relay.refusal().unwrap_or_else(|| error.to_string()))?;
+                .map_err(|error| match is_disk_full(files) {
+                    true => DISK_FULL.into(),
+                    false => relay.refusal().unwrap_or_else(|| error.to_string()),
+                })?;
         follower.scale(scaling);
         let link = PrimaryLink { relay, supervisor: link.clone(), writers, lineage, is_remote };
         let server = ReplicaServer::new(

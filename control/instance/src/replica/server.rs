@@ -19,6 +19,7 @@ use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_spec::reports::SupervisorLink;
 use quorate_volume::volume::VolumeError;
 
+use super::snapshot::ReplicaFiles;
 use super::{ReplicaLimits, UNCHECKED, WRITER_TIMEOUT};
 use crate::priority;
 use crate::signals::StopSignal;
@@ -35,6 +36,15 @@ const STALE_AFTER: Duration = Duration::from_secs(3);
 
 /// The same if it cannot check for a reload of the primary.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(super) const DISK_FULL: &str = "cannot store changed pages: the disk of the replica's \
+    directory is full. Hint: free disk space";
+
+/// Returns whether `files` have failed for that reason. PostgreSQL sees only an I/O error.
+pub(super) fn is_disk_full(files: &ReplicaFiles) -> bool {
+    let failure = files.failed();
+    matches!(failure, Some(VolumeError::System(ErrorKind::StorageFull | ErrorKind::QuotaExceeded)))
+}
 
 /// How a server finds its primary.
 pub(super) struct PrimaryLink {
@@ -141,11 +151,7 @@ impl ReplicaServer {
     }
 
     pub(super) fn is_disk_full(&self) -> bool {
-        let failure = self.mounting.files().failed();
-        matches!(
-            failure,
-            Some(VolumeError::System(ErrorKind::StorageFull | ErrorKind::QuotaExceeded))
-        )
+        is_disk_full(self.mounting.files())
     }
 
     /// Fails if the disk of its overlay is nearly full.
@@ -156,9 +162,7 @@ impl ReplicaServer {
     /// Returns why the server's data is no longer valid, if so.
     fn invalidated(&self, last: &ServerReport) -> Option<String> {
         if self.is_disk_full() {
-            let problem = "cannot store changed pages: the disk of the replica's directory is \
-                           full. Hint: free disk space";
-            return Some(problem.into());
+            return Some(DISK_FULL.into());
         }
         if let Some(error) = self.mounting.files().failed() {
             return Some(format!("its file system failed: {error}"));
