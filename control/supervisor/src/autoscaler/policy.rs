@@ -14,6 +14,9 @@ const CALM: f64 = 0.4;
 /// The steps for which that must hold.
 const CALM_STEPS: u32 = 60;
 
+/// A replica that has not run for this many steps is no longer expected to take load.
+const DOWN_STEPS: u32 = 30;
+
 /// What to do with the replicas.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Change {
@@ -21,23 +24,26 @@ pub(super) enum Change {
     Remove,
 }
 
-/// For how many steps the replicas have been busy, and calm.
+/// For how many steps the replicas have been busy, calm, and not all running.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct CountPolicy {
     busy: u32,
     calm: u32,
+    down: u32,
 }
 
 impl CountPolicy {
     /// `loads` has the share of its maximum CPUs that each replica uses, if it is running.
     pub(super) fn step(self, range: CountRange, loads: &[Option<f64>]) -> (Self, Option<Change>) {
         let count = loads.len();
-        // While a replica is starting, the load says nothing about the next one.
-        let total: Option<f64> = loads.iter().copied().sum();
-        let is_busy = total.is_some_and(|total| total > BUSY * count as f64);
-        let is_calm = total.is_some_and(|total| total < CALM * count.saturating_sub(1) as f64);
+        let (running, total) =
+            (loads.iter().flatten().count(), loads.iter().flatten().sum::<f64>());
         let held = |holds, steps: u32| if holds { steps.saturating_add(1) } else { 0 };
-        let next = Self { busy: held(is_busy, self.busy), calm: held(is_calm, self.calm) };
+        let down = held(running < count, self.down);
+        // While a replica is starting, the load says nothing about the next one.
+        let is_busy = (down == 0 || down > DOWN_STEPS) && total > BUSY * running as f64;
+        let is_calm = down == 0 && total < CALM * count.saturating_sub(1) as f64;
+        let next = Self { busy: held(is_busy, self.busy), calm: held(is_calm, self.calm), down };
         if count < range.min || (count < range.max && next.busy >= BUSY_STEPS) {
             (Self::default(), Some(Change::Add))
         } else if count > range.max || (count > range.min && next.calm >= CALM_STEPS) {
@@ -75,8 +81,23 @@ mod tests {
         assert_eq!(play(&mut count, steady(9.0)), [1, 6, 11, 16].map(|it| (it, Change::Add)));
         assert_eq!(play(&mut count, steady(0.0)), [60, 120, 180].map(|it| (it, Change::Remove)));
         let starting = [Some(1.0), None];
-        let busy = CountPolicy { busy: BUSY_STEPS, calm: 0 };
+        let busy = CountPolicy { busy: BUSY_STEPS, ..CountPolicy::default() };
         assert_eq!(busy.step(CountRange { min: 1, max: 4 }, &starting).1, None);
+    }
+
+    #[test]
+    fn a_replica_that_stays_down_does_not_keep_the_others_overloaded() {
+        let first_change = |loads: &[Option<f64>]| {
+            let mut policy = CountPolicy::default();
+            (1..600).find_map(|second| {
+                let change;
+                (policy, change) = policy.step(CountRange { min: 1, max: 4 }, loads);
+                Some((second, change?))
+            })
+        };
+        assert_eq!(first_change(&[Some(1.0), None]), Some((35, Change::Add)));
+        assert_eq!(first_change(&[Some(0.0), None]), None);
+        assert_eq!(first_change(&[None, None]), None);
     }
 
     #[test]
