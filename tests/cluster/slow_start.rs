@@ -95,12 +95,25 @@ fn up_waits_for_a_node_that_loads_slowly() {
 #[test]
 #[ignore = "long: needs a C compiler, and waits for a timeout of 20 s"]
 fn up_gives_up_on_a_node_that_only_polls() {
+    let stalled = "no progress for 20 s (loading segments: ";
     let disk = SlowDisk::new("hung-node", "/a1/");
+    fs::write(&disk.hung, "").unwrap();
+    let up = Up::spawn(&disk.home, disk.up());
+    let absent = &up.ready["absent"];
+    assert!(
+        absent[0]["name"] == "a1" && absent[0]["why"].to_string().contains(stalled),
+        "{absent}"
+    );
+    fs::remove_file(&disk.hung).unwrap();
+    up.down();
+
+    // This hangs `a1`, `b1` and `c1`, which leaves no write quorum.
+    let disk = SlowDisk::new("hung-nodes", "1/s");
     fs::write(&disk.hung, "").unwrap();
     let output = disk.up().output().unwrap();
     assert_eq!(output.status.code(), Some(1));
     let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-    assert!(printed.contains("no progress for 20 s (loading segments: "), "{printed}");
+    assert!(printed.contains(stalled), "{printed}");
 }
 
 #[test]
