@@ -8,7 +8,7 @@ use std::process::Command;
 use crate::support::cluster::{Up, has_standby};
 use crate::support::postgres::{Psql, kill_primary, query, query_replica, restore_point, status};
 use crate::support::{PROGRAM, TIMEOUT, directory, require, signal, succeed, text};
-use crate::support::{wait_long_until, wait_until};
+use crate::support::{unused_path, wait_long_until, wait_until};
 
 const PAGES: u64 = 2000;
 
@@ -210,7 +210,7 @@ fn torture_with_a_small_and_with_a_damaged_mirror() {
     for (mirror, prefixes) in [("small", "100"), ("damaged", "6")] {
         let mut command = Command::new(PROGRAM);
         command.args(["pg", "torture", "--reads=0", "--mirror", mirror, "--prefixes", prefixes]);
-        let output = command.arg("--dir").arg(directory("pg-mirror-torture")).output().unwrap();
+        let output = command.arg("--dir").arg(unused_path("pg-mirror-torture")).output().unwrap();
         assert!(output.status.success(), "{output:?}");
     }
 }
