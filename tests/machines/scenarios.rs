@@ -201,7 +201,7 @@ fn a_damaged_state_file_is_named(machine: &Machine) {
     let needed = "cluster.toml database.toml postgres.password format.json clone.json \
                   restore.toml regions.toml founding.toml superseding.toml writer/wal-high-water";
     // The cluster starts without these, after a warning.
-    let optional = "operations.json usage.json moments.txt";
+    let optional = "metadata.json usage.json moments.txt";
     for damage in ["", r"\377\0{"] {
         let start = |files: &str| {
             let script = format!(

@@ -13,6 +13,7 @@ use hyper::upgrade::Upgraded;
 use hyper::{Method, Request, Response};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
+use quorate_plane::machine::DatabaseId;
 use quorate_runtime::clock::{Clock, Timestamp, since_boot};
 use quorate_runtime::hosts;
 use quorate_runtime::tls::{Credentials, TlsError};
@@ -211,7 +212,11 @@ impl Connection {
         route: &str,
         call: &Call,
     ) -> io::Result<Response<Incoming>> {
-        let query = call.after.map(|step| format!("?after={step}")).unwrap_or_default();
+        let database = (call.database != DatabaseId::MAIN).then_some(&call.database);
+        let parameters = database.map(|name| format!("database={name}")).into_iter();
+        let parameters = parameters.chain(call.after.map(|step| format!("after={step}")));
+        let query = parameters.reduce(|first, next| format!("{first}&{next}"));
+        let query = query.map_or_default(|query| format!("?{query}"));
         let mut request = Request::builder()
             .method(method)
             .uri(route.replace("{id}", &call.id) + &query)

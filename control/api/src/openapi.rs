@@ -32,7 +32,12 @@ pub fn document<Request: JsonSchema>() -> Value {
             json!({"type": if route == Route::Members { "array" } else { "object" }})
         };
         let error = schemas.subschema_for::<ApiError>().into();
-        let parameters = [(has_id, id()), (route == Route::Operation, after()), (has_id, client())];
+        let parameters = [
+            (has_id, id()),
+            (true, database()),
+            (route == Route::Operation, after()),
+            (has_id, client()),
+        ];
         let parameters = parameters.into_iter().filter(|(applies, _)| *applies).map(|(_, it)| it);
         let mut entry = json!({
             "operationId": format!("{route:?}"),
@@ -85,6 +90,15 @@ fn client() -> Value {
         "in": "header",
         "description": "If an operation is started with it, only requests with the same attend it",
         "schema": {"type": "string"},
+    })
+}
+
+fn database() -> Value {
+    json!({
+        "name": "database",
+        "in": "query",
+        "description": "The cluster's database, which is one PostgreSQL instance with its volume",
+        "schema": {"type": "string", "default": "main"},
     })
 }
 

@@ -13,6 +13,7 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex};
 use quorate_plane::SOUND;
 use quorate_plane::attendance::Attendance;
+use quorate_plane::machine::DatabaseId;
 use quorate_plane::operation::{Entry, Phase, RECORD_TIMEOUT, is_timely, may_advance};
 use quorate_runtime::clock::{Timestamp, since_boot};
 use schemars::JsonSchema;
@@ -111,6 +112,12 @@ pub struct Record {
 }
 
 impl Record {
+    /// Returns the database that it changes.
+    #[must_use]
+    pub const fn database(&self) -> &DatabaseId {
+        &self.details.database
+    }
+
     /// Returns whether a supervisor has taken it over, so that it may have no client.
     #[must_use]
     pub const fn is_adopted(&self) -> bool {

@@ -1,6 +1,7 @@
 //! The routes. The server, the client and the OpenAPI description all derive from this table.
 
 use hyper::Method;
+use quorate_plane::machine::DatabaseId;
 use quorate_runtime::clock::Timestamp;
 use quorate_wire::identity::CertifiedRole;
 
@@ -111,6 +112,8 @@ impl Route {
 pub struct Call {
     /// The `{id}` of the path, if it has one.
     pub id: String,
+    /// The query parameter `database`.
+    pub database: DatabaseId,
     /// The query parameter `after`: wait briefly for progress beyond this step.
     pub after: Option<u64>,
     /// Whether another machine has forwarded the request, which is then not forwarded again.

@@ -21,6 +21,7 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use parking_lot::Mutex;
+use quorate_plane::machine::DatabaseId;
 use quorate_runtime::clock::{Timestamp, since_boot};
 use quorate_runtime::env::real::random;
 use quorate_runtime::tls::Credentials;
@@ -200,9 +201,11 @@ async fn handle(
 ) -> Result<Response, ApiError> {
     let upgrade = hyper::upgrade::on(&mut request);
     let (mut parts, body) = request.into_parts();
+    let (database, after) = query(&parts)?;
     let call = Call {
         id: id(&mut parts).await?,
-        after: after(&parts)?,
+        database,
+        after,
         is_forwarded: parts.headers.contains_key(transport::FORWARDED),
         client: header(&parts, transport::CLIENT)?.map(Into::into),
         sent_after: sent_after(&parts)?,
@@ -293,18 +296,27 @@ async fn id(parts: &mut request::Parts) -> Result<String, ApiError> {
     };
     let parameters = RawPathParams::from_request_parts(parts, &()).await.map_err(|_| invalid())?;
     let Some((_, id)) = parameters.iter().next() else { return Ok(String::new()) };
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
-    let is_valid = (1..=ID_BYTES_MAX).contains(&id.len()) && id.bytes().all(is_allowed);
-    if is_valid { Ok(id.into()) } else { Err(invalid()) }
+    if is_name(id) { Ok(id.into()) } else { Err(invalid()) }
 }
 
-fn after(parts: &request::Parts) -> Result<Option<u64>, ApiError> {
-    let parse = |query: &str| {
-        let step = query.strip_prefix("after=").and_then(|step| step.parse().ok());
-        let rule = "invalid query: the only parameter is `after`, a number";
-        step.ok_or_else(|| ErrorCode::Invalid.error(rule))
-    };
-    parts.uri.query().map(parse).transpose()
+fn is_name(text: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
+    (1..=ID_BYTES_MAX).contains(&text.len()) && text.bytes().all(is_allowed)
+}
+
+/// Returns the parameters `database` and `after`.
+fn query(parts: &request::Parts) -> Result<(DatabaseId, Option<u64>), ApiError> {
+    let rule = "invalid query: the only parameters are `database`, a name, and `after`, a number";
+    let invalid = || ErrorCode::Invalid.error(rule);
+    let (mut database, mut after) = Default::default();
+    for parameter in parts.uri.query().into_iter().flat_map(|query| query.split('&')) {
+        match parameter.split_once('=').ok_or_else(invalid)? {
+            ("database", name) if is_name(name) => database = DatabaseId(name.to_owned().into()),
+            ("after", step) => after = Some(step.parse().map_err(|_| invalid())?),
+            _ => return Err(invalid()),
+        }
+    }
+    Ok((database, after))
 }
 
 async fn read(body: Body, limit: usize) -> Result<Vec<u8>, ApiError> {

@@ -60,6 +60,11 @@ impl<T> Entry<T> {
     pub fn unreplicated(value: T) -> Self {
         Self { version: Version { ballot: Ballot::default(), step: 0 }, previous: None, value }
     }
+
+    /// Returns whether voters have been asked for it.
+    pub fn is_replicated(&self) -> bool {
+        self.version.ballot != Ballot::default()
+    }
 }
 
 /// A proposer's message to a voter.

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_backup::HISTORY_SOCKET;
 use quorate_backup::settings::{ArchivePolicy, BackupSettings, Location, RETENTION};
+use quorate_plane::machine::DatabaseId;
 use quorate_volume::cluster_file::ClusterFile;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 
@@ -16,6 +17,8 @@ use crate::fault::Fault;
 /// The configuration of an instance.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub struct InstanceSpec {
+    /// The database that it serves.
+    pub database: DatabaseId,
     /// The settings in effect. An edit of their file, which nothing has validated, does not reach a
     /// supervised instance, and so cannot take effect in a failover.
     #[serde(serialize_with = "to_toml", deserialize_with = "from_toml")]
@@ -52,6 +55,7 @@ impl InstanceSpec {
         });
         let has_other_machines = file.is_some_and(|file| file.machines.is_some());
         Self {
+            database: DatabaseId::MAIN,
             settings,
             problem: None,
             history,

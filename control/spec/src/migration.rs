@@ -1,4 +1,4 @@
-//! Converts a cluster directory of format 1, which had three further files.
+//! Converts a cluster directory of format 1, which had four further files.
 //!
 //! Their contents are stored in the new place before they are removed, and the new place takes
 //! precedence. A conversion that is interrupted at any step is therefore repeated without harm.
@@ -10,6 +10,7 @@ use quorate_backup::settings::BackupSettings;
 use quorate_runtime::{config_file, state_file};
 use quorate_volume::cluster_file::ClusterFile;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 
 use crate::{Result, fault, started_backup};
 
@@ -21,6 +22,9 @@ const WRITERS_FILE: &str = "writers.toml";
 
 /// The settings of the last start.
 const ACTIVE_FILE: &str = "database.active.toml";
+
+/// The operations of a local cluster, which its metadata now has.
+pub const JOURNAL_FILE: &str = "operations.json";
 
 pub(crate) const OLD_FILES: [&str; 3] = [REPLICAS_FILE, WRITERS_FILE, ACTIVE_FILE];
 
@@ -55,6 +59,17 @@ pub(crate) fn backup(directory: &Path) -> Option<BackupSettings> {
         backup: Option<BackupSettings>,
     }
     config_file::read::<Active>(&directory.join(ACTIVE_FILE)).ok()?.backup
+}
+
+/// Returns the operations that an earlier release has recorded in `directory`.
+#[must_use]
+pub fn journal<T: DeserializeOwned>(directory: &Path) -> Vec<T> {
+    state_file::or_default(state_file::load_versioned(&directory.join(JOURNAL_FILE)))
+}
+
+/// Removes the file that [`journal`] reads, once the metadata has changed.
+pub fn forget_journal(directory: &Path) {
+    let _ = remove(&directory.join(JOURNAL_FILE));
 }
 
 /// Converts the directory of a stopped local cluster, or a clone's description of its origin.

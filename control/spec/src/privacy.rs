@@ -23,8 +23,7 @@ const OTHERS: u32 = 0o077;
 /// The entries of a cluster directory, or of a node's, that may hold rows, statements or secrets.
 /// `*` stands for any text.
 const SENSITIVE: &str = "certificates certificates.local damaged-* group-*-*-* messages.txt* \
-    metadata.json mirror operations.json postgres.password* postgres.reset segment*.log \
-    status.token store.*";
+    metadata.json mirror postgres.password* postgres.reset segment*.log status.token store.*";
 
 /// So may a subdirectory with one of these files: that of a process, whose name varies, or a
 /// history.
@@ -112,7 +111,9 @@ fn is_private(path: &Path) -> bool {
 }
 
 fn is_sensitive(path: &Path) -> bool {
-    is_among(SENSITIVE, path) || MARKERS.split(' ').any(|marker| path.join(marker).is_file())
+    is_among(SENSITIVE, path)
+        || is_among(migration::JOURNAL_FILE, path)
+        || MARKERS.split(' ').any(|marker| path.join(marker).is_file())
 }
 
 /// Returns whether one of `patterns` matches the name of `path`, or of which it is the draft.

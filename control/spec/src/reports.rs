@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quorate_backup::status::ArchiveStatus;
+use quorate_plane::machine::DatabaseId;
 use quorate_postgres::replica::Waiting;
 use quorate_postgres::{SOCKETS, ServerReport, ServerView, State};
 use quorate_proxy::Routes;
@@ -34,6 +35,8 @@ pub(crate) const NO_PRIMARY: &str = "no primary accepts connections. Hint: see `
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(default)]
 pub struct InstanceReport {
+    /// The database that it serves.
+    pub database: DatabaseId,
     /// Its server as the active writer, if it has been that.
     pub writer: Option<ServerReport>,
     /// Its servers as a read replica. A replacement starts while its predecessor is running.
@@ -83,10 +86,12 @@ pub struct MachineFindings {
     pub free_bytes: Option<u64>,
 }
 
-/// The reports of a cluster's instances at one moment, as one machine has them.
+/// The reports of a database's instances at one moment, as one machine has them.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(default)]
 pub struct Reports {
+    /// That database.
+    pub database: DatabaseId,
     /// By the instance's name.
     pub instances: BTreeMap<String, InstanceReport>,
     /// What the instances run with, once the supervisor knows its cluster.
@@ -139,6 +144,7 @@ impl InstanceReport {
 impl Reports {
     fn without_instances(&self) -> Self {
         Self {
+            database: self.database.clone(),
             instances: BTreeMap::new(),
             spec: self.spec.clone(),
             findings: self.findings.clone(),

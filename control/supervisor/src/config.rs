@@ -107,6 +107,8 @@ pub struct Ports {
 pub struct Storage {
     /// The backtrack window, in LSNs.
     pub backtrack_window_lsns: Option<std::num::NonZeroU64>,
+    /// The pages per protection group of a new volume.
+    pub group_pages: Option<u64>,
     /// The memory limit of each node.
     pub memory_mib: Option<u32>,
     /// The interval between scrubs.

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use quorate_api::operation::{Journal, Operations, Record};
 use quorate_api::{ApiError, ErrorCode};
 use quorate_operations::backtrack;
-use quorate_plane::machine::{Input, Order};
+use quorate_plane::machine::{DatabaseId, Input, Order};
 use quorate_plane::register::{Entry, Voters};
 use quorate_postgres::{ServerView, State};
 use quorate_runtime::clock::Timestamp;
@@ -26,6 +26,7 @@ use quorate_spec::reports::Board;
 use quorate_status::http::MachineSummary;
 use quorate_volume::cluster_file::{self, ClusterFile};
 
+use crate::compatibility;
 use crate::condition::Condition;
 use crate::config::{ClusterConfig, Machine, Writer};
 use crate::directory::{self, Directory, Pids};
@@ -37,7 +38,6 @@ use crate::metadata::{Metadata, Node};
 use crate::peers::{MachineState, Peer, Published};
 use crate::store::{Store, Update};
 use crate::supervisor::Message;
-use crate::{compatibility, stored};
 
 /// A node or a writer that the supervisor runs.
 #[derive(Debug)]
@@ -126,7 +126,7 @@ impl Context {
         };
         let process = random()?;
         let runtime = runtime_directory(&config);
-        let board = Arc::new(Board::new(&runtime));
+        let board = Arc::new(Board::new(DatabaseId::MAIN, &runtime));
         Ok(Self {
             dir: ClusterDir::supervised(directory, Arc::clone(&board))
                 .for_operators(!config.is_alone()),
@@ -226,8 +226,13 @@ impl Context {
         let before = self.metadata()?;
         let mut after = before.clone();
         change(&mut after);
-        stored::store(&mut directory, &before, &after)?;
-        self.store.replace(after.clone());
+        // The next start takes these from the cluster file.
+        if before.nodes != after.nodes || before.replicas != after.replicas {
+            directory.write_cluster_file(&after)?;
+        }
+        if before != after {
+            self.store.replace(after.clone());
+        }
         Ok(after)
     }
 

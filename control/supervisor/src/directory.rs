@@ -174,10 +174,6 @@ impl Directory {
         }
     }
 
-    pub(crate) fn path(&self) -> &Path {
-        &self.path
-    }
-
     /// Makes the next update write the configuration at `path` again. Without this, a missing one
     /// stays missing: an operator may be removing its directory.
     pub(crate) fn forget(&mut self, path: &Path) {

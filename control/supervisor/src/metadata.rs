@@ -31,7 +31,7 @@ pub(crate) struct Metadata {
     pub(crate) founding: Option<u64>,
     /// The pages per protection group, unless they are those of version 0.1.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    group_pages: Option<u64>,
+    pub(crate) group_pages: Option<u64>,
     pub(crate) nodes: Vec<Node>,
     /// The highest incarnation that each position has had.
     pub(crate) incarnations: [u32; SEGMENTS_MAX],
@@ -145,8 +145,8 @@ impl Metadata {
         config: &ClusterConfig,
         disk: impl Fn(&str) -> Option<Voter>,
     ) -> Option<Self> {
-        let mut metadata =
-            Self { awaits_init: true, ..Self::with_group_pages(DEFAULT_GROUP_PAGES) };
+        let group_pages = Some(config.storage.group_pages.unwrap_or(DEFAULT_GROUP_PAGES));
+        let mut metadata = Self { awaits_init: true, group_pages, ..Self::default() };
         // The quorum rules expect the nodes of a zone at adjacent positions.
         let mut machines: Vec<&Machine> = config.machines.iter().collect();
         machines.sort_by_key(|machine| &machine.zone);
@@ -158,10 +158,6 @@ impl Metadata {
         metadata.nodes.iter_mut().for_each(|node| node.is_voter = true);
         metadata.name_founding();
         Some(metadata)
-    }
-
-    pub(crate) fn with_group_pages(pages: u64) -> Self {
-        Self { group_pages: Some(pages), ..Self::default() }
     }
 
     /// Returns why no writer is to run, if so. That of a secondary region creates no database, and

@@ -53,6 +53,7 @@ impl Service for Operator {
         if self.context.published.report().has_withdrawn && route != Route::Logs {
             return Err(ErrorCode::Unavailable.error(HUNG_DISK));
         }
+        self.check_database(call)?;
         Ok(self.respond(route, call)?)
     }
 
@@ -61,6 +62,7 @@ impl Service for Operator {
         if context.is_alone() {
             return Err(no_other_machines());
         }
+        self.check_database(call)?;
         if call.id == HISTORY {
             return history::destination(context);
         }
@@ -80,6 +82,16 @@ impl Service for Operator {
 }
 
 impl Operator {
+    fn check_database(&self, call: &Call) -> Result<(), ApiError> {
+        let known = &self.context.board.reports().database;
+        if call.database == *known {
+            return Ok(());
+        }
+        let problem =
+            format!("the cluster has no database `{}`. Hint: use `{known}`", call.database);
+        Err(ErrorCode::NotFound.error(problem))
+    }
+
     fn respond(&self, route: Route, call: &Call) -> Result<Value> {
         let context = &*self.context;
         match route {

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
-use std::{io, mem, thread};
+use std::{fs, io, mem, thread};
 
 use backon::{BlockingRetryable, ConstantBuilder};
 use parking_lot::Mutex;
@@ -16,13 +16,14 @@ use quorate_plane::register::{Acceptor, Ballot, Entry, Next, Proposer, Request, 
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::env::real::random;
 use quorate_runtime::state_file;
+use quorate_spec::migration;
 
 use crate::disks::Disks;
 use crate::identity::is_foreign;
 use crate::metadata::Metadata;
 
 /// The file with the newest metadata that this machine knows to be chosen. It lets a machine start
-/// its processes without a quorum.
+/// its processes without a quorum. A cluster of one machine has no other copy.
 const FILE: &str = "metadata.json";
 
 /// How long a voter may take to respond.
@@ -58,20 +59,25 @@ pub(crate) struct Store {
 }
 
 impl Store {
+    /// Returns the entry that was last saved in `directory`.
+    pub(crate) fn read(directory: &Path) -> io::Result<Option<Entry<Metadata>>> {
+        state_file::load_versioned(&directory.join(FILE))
+    }
+
     pub(crate) fn open(
         directory: &Path,
         disks: Arc<Disks>,
         peers: Vec<Arc<Client>>,
     ) -> io::Result<Self> {
-        let path = directory.join(FILE);
-        let chosen = match state_file::load_versioned(&path) {
+        let chosen = match Self::read(directory) {
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 tracing::warn!(%error, "fetching the cluster metadata from the other machines");
                 None
             }
             other => other?,
         };
-        let chosen = Mutex::new(chosen.map(Arc::new));
+        // A local cluster that grows has yet to found the register.
+        let chosen = Mutex::new(chosen.filter(Entry::is_replicated).map(Arc::new));
         let founding_of_disks = disks.foundings().into_values().next();
         Ok(Self {
             disks,
@@ -96,7 +102,24 @@ impl Store {
     }
 
     pub(crate) fn replace(&self, metadata: Metadata) {
-        *self.chosen.lock() = Some(Arc::new(Entry::unreplicated(metadata)));
+        let mut is_unsaved = self.is_unsaved.lock();
+        self.choose(&Entry::unreplicated(metadata), &mut is_unsaved);
+        // Operations must work on a full disk, and no other machine corrects an outdated phase.
+        if *is_unsaved && let Ok(root) = self.disks.root() {
+            let _ = fs::remove_file(root.join(FILE));
+        }
+    }
+
+    fn choose(&self, entry: &Entry<Metadata>, is_unsaved: &mut bool) {
+        *self.chosen.lock() = Some(Arc::new(entry.clone()));
+        let saved = self.disks.root().and_then(|root| {
+            let saved = state_file::store_versioned(&root.join(FILE), entry);
+            migration::forget_journal(root);
+            saved
+        });
+        if let (false, Err(error)) = (mem::replace(is_unsaved, saved.is_err()), saved) {
+            tracing::warn!(%error, "cannot save the cluster metadata");
+        }
     }
 
     /// Returns the newest entry that this machine knows to be chosen.
@@ -121,14 +144,7 @@ impl Store {
         {
             return;
         }
-        *self.chosen.lock() = Some(Arc::new(entry.clone()));
-        let saved = self
-            .disks
-            .root()
-            .and_then(|root| state_file::store_versioned(&root.join(FILE), &entry));
-        if let (false, Err(error)) = (mem::replace(&mut *is_unsaved, saved.is_err()), saved) {
-            tracing::warn!(%error, "cannot save the cluster metadata");
-        }
+        self.choose(&entry, &mut is_unsaved);
         // This brings a voter up to date that missed the update.
         self.disks.vote(&Request::Accept(entry));
     }

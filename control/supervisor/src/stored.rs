@@ -1,19 +1,16 @@
-//! The metadata of a cluster with one machine. Votes would share one disk and one owner, so the
-//! files of its directory hold it.
+//! The metadata with which a cluster of one machine starts. Votes would share one disk and one
+//! owner, so it has none.
 
-use std::fs;
 use std::path::Path;
 
 use quorate_plane::register::Voter;
 use quorate_runtime::state_file;
-use quorate_spec::{Result, fault};
+use quorate_spec::{Result, fault, migration};
 use quorate_volume::cluster_file::ClusterFile;
 
 use crate::config::Machine;
-use crate::directory::Directory;
 use crate::metadata::{Metadata, NODES_PER_ZONE, Node, Replica};
-
-const JOURNAL_FILE: &str = "operations.json";
+use crate::store::Store;
 
 /// Stands for the operation that has added a replica before this start.
 const INHERITED: &str = "inherited";
@@ -23,9 +20,17 @@ pub(crate) fn disk(position: usize, incarnation: u32) -> Voter {
     (position as u64) << u32::BITS | u64::from(incarnation)
 }
 
-/// Reads the metadata of the cluster with this `file` in `directory`, which runs on `machine`.
+/// Reads the metadata in `directory`, and applies what this start on `machine` has decided: the
+/// cluster `file`, and the sizes in `database.toml`.
 pub(crate) fn load(directory: &Path, file: &ClusterFile, machine: &Machine) -> Result<Metadata> {
-    let mut metadata = Metadata::with_group_pages(file.group_pages);
+    let saved = Store::read(directory).map(|entry| entry.map(|entry| entry.value));
+    let mut metadata: Metadata = state_file::or_default(saved);
+    if metadata.operations.is_empty() {
+        metadata.operations = migration::journal(directory);
+    }
+    metadata.group_pages = Some(file.group_pages);
+    metadata.resize = None;
+    metadata.nodes.clear();
     metadata.incarnations.iter_mut().zip(&file.disks).for_each(|(own, disk)| *own = *disk);
     metadata.repairs_paused = file.repairs_paused;
     for (index, node) in file.nodes.iter().enumerate() {
@@ -46,40 +51,20 @@ pub(crate) fn load(directory: &Path, file: &ClusterFile, machine: &Machine) -> R
             is_new: !node.has_started,
         });
     }
-    metadata.replicas.extend(file.replicas.iter().cloned().map(|name| Replica {
+    metadata.replicas = Vec::from_iter(file.replicas.iter().cloned().map(|name| Replica {
         name,
         machine: machine.name.clone(),
         operation: Some(INHERITED.into()),
         is_draining: false,
     }));
-    let journal = state_file::load_versioned(&directory.join(JOURNAL_FILE));
-    metadata.operations = state_file::or_default(journal);
     Ok(metadata)
-}
-
-/// Makes the change from `before` to `after` durable. After an error, it must not take effect.
-pub(crate) fn store(directory: &mut Directory, before: &Metadata, after: &Metadata) -> Result<()> {
-    if before.nodes != after.nodes || before.replicas != after.replicas {
-        directory.write_cluster_file(after)?;
-    }
-    if before.operations != after.operations {
-        store_journal(directory.path(), after);
-    }
-    Ok(())
-}
-
-fn store_journal(directory: &Path, metadata: &Metadata) {
-    let path = directory.join(JOURNAL_FILE);
-    // Operations must work on a full disk, and an outdated phase would mislead.
-    if let Err(error) = state_file::store_versioned(&path, &metadata.operations) {
-        tracing::warn!(%error, path = %path.display(), "cannot record an operation");
-        let _ = fs::remove_file(&path);
-    }
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+
+    use std::fs;
 
     use quorate_api::operation::State;
 
@@ -87,17 +72,33 @@ mod tests {
     use crate::up::tests::open;
 
     #[test]
-    fn the_golden_journal_is_read_whole() {
+    fn the_journal_of_format_1_moves_whole_into_the_metadata() {
         let golden = include_str!("../golden/operations-1.json");
         let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join(JOURNAL_FILE);
-        fs::write(&path, golden).unwrap();
-        let metadata = open(directory.path()).0.metadata().unwrap();
-        assert_eq!(metadata.operations.last().unwrap().operation.state, State::Running);
-        fs::remove_file(&path).unwrap();
-        store_journal(directory.path(), &metadata);
-        let json = |text: &str| text.parse::<serde_json::Value>().unwrap();
-        assert_eq!(json(&fs::read_to_string(path).unwrap()), json(golden));
+        let old = directory.path().join(migration::JOURNAL_FILE);
+        fs::write(&old, golden).unwrap();
+        let (context, layout) = open(directory.path());
+        let operations = context.metadata().unwrap().operations;
+        assert_eq!(operations.last().unwrap().operation.state, State::Running);
+        let golden: serde_json::Value = golden.parse().unwrap();
+        assert_eq!(Some(&serde_json::to_value(&operations).unwrap()), golden.get("contents"));
+        context.update(&|metadata| metadata.repairs_paused = true).unwrap();
+        assert!(!old.exists());
+        drop((context, layout));
+        let restarted = open(directory.path()).0.metadata().unwrap();
+        assert_eq!((restarted.operations, restarted.repairs_paused), (operations, false));
+    }
+
+    #[test]
+    fn metadata_that_cannot_be_saved_takes_effect_and_leaves_no_older_version() {
+        let directory = tempfile::tempdir().unwrap();
+        let (context, _layout) = open(directory.path());
+        context.update(&|metadata| metadata.repairs_paused = true).unwrap();
+        assert!(Store::read(directory.path()).unwrap().is_some());
+        fs::create_dir(directory.path().join("metadata.json.new")).unwrap();
+        context.update(&|metadata| metadata.repairs_paused = false).unwrap();
+        assert!(!context.metadata().unwrap().repairs_paused);
+        assert_eq!(Store::read(directory.path()).unwrap(), None);
     }
 
     /// The next start would not know the node, or would start it empty.

@@ -30,11 +30,11 @@ impl Metadata {
             name: name.clone(),
             machine: machine.clone(),
         };
-        let operation = |Record { operation, process, .. }: &Record| OperationState {
-            id: operation.id.clone(),
-            database: DatabaseId::MAIN,
-            machine: operation.machine.clone(),
-            process: *process,
+        let operation = |record: &Record| OperationState {
+            id: record.operation.id.clone(),
+            database: record.database().clone(),
+            machine: record.operation.machine.clone(),
+            process: record.process,
         };
         let running = self.operations.iter().filter(|it| it.operation.state == State::Running);
         let main = DatabaseState {

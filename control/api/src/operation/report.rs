@@ -1,5 +1,6 @@
 //! An operation as the API reports it.
 
+use quorate_plane::machine::DatabaseId;
 use quorate_plane::operation::Phase;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -9,6 +10,10 @@ use super::Operation;
 /// What is known of an operation besides its state.
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema, PartialEq, Serialize)]
 pub struct Details {
+    /// Its database, unless that is `main`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(with = "String")]
+    pub database: DatabaseId,
     /// When it started, in Unix milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started_ms: Option<i64>,

@@ -58,7 +58,8 @@ impl Operations {
         let digest = hex::encode(Sha256::digest(request.to_string()));
         let check = |record: &Record| {
             let problem = format!("operation {id} has another request. Hint: use a new ID");
-            if record.digest == digest { Ok(()) } else { Err(ErrorCode::Conflict.error(problem)) }
+            let is_same = record.digest == digest && record.details.database == call.database;
+            if is_same { Ok(()) } else { Err(ErrorCode::Conflict.error(problem)) }
         };
         if let Some(task) = self.task(id) {
             check(&task.progress.lock().record)?;
@@ -79,7 +80,9 @@ impl Operations {
             steps: Vec::new(),
         };
         let started_ms = UNIX_EPOCH.elapsed().ok().and_then(|now| now.as_millis().try_into().ok());
-        let details = Details { started_ms, phase: Phase::Checking, ..Details::default() };
+        let database = call.database.clone();
+        let details =
+            Details { database, started_ms, phase: Phase::Checking, ..Details::default() };
         let new = Record {
             operation,
             digest: digest.clone(),

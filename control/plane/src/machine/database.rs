@@ -4,6 +4,7 @@ use alloc::borrow::Cow;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
+use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
@@ -16,6 +17,18 @@ use crate::{PlaneBug, Seeded};
 /// The name of a database. It has no dot.
 #[derive(Clone, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub struct DatabaseId(pub Cow<'static, str>);
+
+impl Default for DatabaseId {
+    fn default() -> Self {
+        Self::MAIN
+    }
+}
+
+impl fmt::Display for DatabaseId {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(&self.0)
+    }
+}
 
 impl DatabaseId {
     /// The database that every cluster has. The machine of its primary repairs the nodes.

@@ -13,6 +13,7 @@ use std::time::Duration;
 use std::{fs, io, thread};
 
 use parking_lot::Mutex;
+use quorate_plane::machine::DatabaseId;
 use quorate_postgres::ServerReport;
 use quorate_proxy::{RouteSource, Routes};
 use quorate_runtime::clock::{Clock, Timestamp};
@@ -29,8 +30,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause after a failed `accept` or `poll`: the process may be out of file descriptors.
 const FAILURE_DELAY: Duration = Duration::from_millis(20);
 
-/// The newest report of each instance of a cluster. No method but [`Self::serve`] and
-/// [`Self::close`] blocks or touches a disk.
+/// The newest report of each instance of a database, and so its routing table. No method but
+/// [`Self::serve`] and [`Self::close`] blocks or touches a disk.
 #[derive(Debug)]
 pub struct Board {
     table: Mutex<Table>,
@@ -123,6 +124,8 @@ impl Table {
     fn merge(&mut self) {
         let mut instances = self.remote.clone();
         instances.extend(self.local());
+        // The epochs of another database could make its writer appear to be this one's primary.
+        instances.retain(|_, instance| instance.database == self.reports.database);
         self.reports = Arc::new(Reports { instances, ..self.reports.without_instances() });
         self.inform();
     }
@@ -132,9 +135,10 @@ impl Table {
         let active = self.reports.active();
         let primary = active.and_then(|(name, last)| Some((name.to_owned(), last.writer.clone()?)));
         let mut message = Downward { spec: self.reports.spec.clone(), primary };
-        for Connection { channel, name, sent, serves_reads, .. } in &mut self.connections {
+        for Connection { channel, name, report, sent, serves_reads } in &mut self.connections {
             let is_flushed = channel.flush();
-            let Some(name) = name else { continue };
+            let is_own = report.database == self.reports.database;
+            let Some(name) = name.as_ref().filter(|_| is_own) else { continue };
             *serves_reads = self.serving.get(name).copied().unwrap_or(*serves_reads);
             message.spec.iter_mut().for_each(|spec| spec.serves_reads = *serves_reads);
             if is_flushed && sent.as_ref() != Some(&message) && channel.send(&message) {
@@ -145,10 +149,10 @@ impl Table {
 }
 
 impl Board {
-    /// Returns the empty board of a machine with the directory `runtime`.
+    /// Returns the empty board of the `database` with the directory `runtime`.
     #[must_use]
-    pub fn new(runtime: &Path) -> Self {
-        let reports = Arc::new(Reports { runtime: runtime.into(), ..Reports::default() });
+    pub fn new(database: DatabaseId, runtime: &Path) -> Self {
+        let reports = Arc::new(Reports { database, runtime: runtime.into(), ..Reports::default() });
         Self {
             table: Mutex::new(Table { reports, ..Table::default() }),
             socket: Mutex::new(channel::socket(runtime)),
@@ -186,6 +190,7 @@ impl Board {
     pub fn assign(&self, current: impl FnOnce() -> Option<(InstanceSpec, ClusterFile)>) {
         let mut table = self.table.lock();
         let Some((spec, file)) = current() else { return };
+        let spec = InstanceSpec { database: table.reports.database.clone(), ..spec };
         let serves = |name: &String| (name.clone(), !file.draining.contains(name));
         let writers = file.writers().map(|own| (own.name.clone(), spec.settings.standby_reads));
         table.serving = file.replicas.iter().map(serves).chain(writers).collect();

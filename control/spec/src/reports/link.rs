@@ -6,6 +6,7 @@ use std::time::Duration;
 use std::{io, thread};
 
 use parking_lot::Mutex;
+use quorate_plane::machine::DatabaseId;
 use quorate_postgres::{Reporter, SOCKETS, ServerView};
 
 use super::channel::{Channel, Downward, Upward};
@@ -72,10 +73,12 @@ fn tend(connection: &Weak<Mutex<Connection>>) {
 }
 
 impl SupervisorLink {
-    /// Connects the instance `name` to the supervisor in `runtime`, now or once that runs.
-    pub fn connect(runtime: &Path, name: &str) -> io::Result<Self> {
+    /// Connects the instance of `slot` to the supervisor in `runtime`, now or once that runs.
+    pub fn connect(runtime: &Path, slot: &str) -> io::Result<Self> {
+        let (database, name) = DatabaseId::of(slot);
         let identity = Some((runtime.into(), name.into()));
-        let mut connection = Connection { identity, ..Connection::default() };
+        let report = InstanceReport { database, ..InstanceReport::default() };
+        let mut connection = Connection { identity, report, ..Connection::default() };
         connection.reconnect();
         let link = Self(Arc::new(Mutex::new(connection)));
         let weak = Arc::downgrade(&link.0);

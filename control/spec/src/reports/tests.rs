@@ -50,7 +50,7 @@ impl Drop for Machine {
 }
 
 fn serve(runtime: &Path) -> Arc<Board> {
-    let board = Arc::new(Board::new(runtime));
+    let board = Arc::new(Board::new(DatabaseId::MAIN, runtime));
     let (served, listener) = (Arc::clone(&board), board.listen().ok());
     thread::spawn(move || served.serve(listener, || ()));
     board
@@ -96,7 +96,7 @@ fn replicas_and_commands_learn_of_the_primary() {
 #[test]
 fn a_frozen_supervisor_blocks_no_instance_and_gets_the_newest_report_afterwards() {
     let runtime = tempfile::tempdir().unwrap();
-    let board = Arc::new(Board::new(runtime.path()));
+    let board = Arc::new(Board::new(DatabaseId::MAIN, runtime.path()));
     let listener = board.listen().ok();
     let server =
         SupervisorLink::connect(runtime.path(), "reader1").unwrap().replica(Path::new("slot"), 1);
@@ -196,4 +196,17 @@ fn a_machine_does_not_take_the_primary_of_another_for_its_own() {
     assert_eq!(machine.board.reports().own_state(&file), None);
     let _own = machine.open_writer("writer", 1);
     assert_eq!(machine.board.reports().own_state(&file).map(|state| state.epoch), Some(1));
+}
+
+#[test]
+fn the_writer_of_another_database_never_becomes_the_primary() {
+    let machine = Machine::start();
+    let _own = machine.open_writer("writer", 1);
+    let other = SupervisorLink::connect(machine.runtime.path(), "branch.standby").unwrap();
+    let server = other.writer(Path::new("files"));
+    server.update(|report| (report.epoch, report.is_started) = (Some(9), true));
+    assert!(poll_until(TIMEOUT, || machine.board.local().contains_key("standby")));
+    machine.board.set_remote([("db2".into(), other.report())].into());
+    assert_eq!(machine.primary(), Some((1, "writer".into())));
+    assert_eq!(other.primary(), None);
 }
