@@ -27,6 +27,7 @@ mod backup;
 mod blips;
 mod failover;
 mod first_query;
+mod fresh_reads;
 mod full;
 mod groups;
 mod growth;
@@ -135,6 +136,7 @@ enum Benchmark {
     Regions(regions::Regions),
     Repair(repair::Repair),
     Replicas(replicas::Replicas),
+    FreshReads(fresh_reads::FreshReads),
     Slow(slow::Slow),
     Start(start::Start),
     Takeover(takeover::Takeover),
@@ -168,6 +170,7 @@ impl Bench {
             Some(Benchmark::Regions(it)) => it.execute(),
             Some(Benchmark::Repair(it)) => it.execute(),
             Some(Benchmark::Replicas(it)) => it.execute(),
+            Some(Benchmark::FreshReads(it)) => it.execute(),
             Some(Benchmark::Slow(it)) => it.execute(),
             Some(Benchmark::Start(it)) => it.execute(),
             Some(Benchmark::Takeover(it)) => it.execute(),

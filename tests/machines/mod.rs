@@ -8,6 +8,7 @@ mod commands;
 mod deployment;
 mod differential;
 mod disasters;
+mod fresh_reads;
 mod growth;
 mod history;
 mod interruptions;

@@ -5,6 +5,7 @@ mod backup;
 mod benchmark;
 mod clones;
 mod direct;
+mod fresh_reads;
 mod handoff;
 mod health;
 mod import;

@@ -6,6 +6,7 @@ use std::process::Command;
 use clap::Args;
 use quorate_operations::api::OperationRequest;
 use quorate_postgres::{USER, psql};
+use quorate_proxy::endpoint::REPLICA;
 use quorate_proxy::owner;
 use quorate_spec::database::{self, PASSWORD_FILE};
 use quorate_spec::locate::ClusterDir;
@@ -23,6 +24,7 @@ use crate::ui::{notice, print_result};
 #[command(after_help = "\
 Example: quorate pg psql
 Example: quorate pg psql -c 'select version()'
+Example: quorate pg psql --on reader1
 Restore a pg_dumpall: quorate pg psql -X -f dump.sql")]
 pub(super) struct Psql {
     #[command(flatten)]
@@ -30,17 +32,24 @@ pub(super) struct Psql {
     /// Connect to the read-only endpoint
     #[arg(long)]
     read_only: bool,
+    /// Connect to this read replica, such as reader1
+    #[arg(long, value_name = "REPLICA")]
+    on: Option<String>,
     /// Arguments for psql; they must follow the options of this command
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "ARGUMENTS")]
     arguments: Vec<String>,
 }
 
 impl Psql {
-    pub(super) fn execute(self) -> Outcome {
+    pub(super) fn execute(mut self) -> Outcome {
+        self.read_only |= self.on.is_some();
         let mut psql = match self.cluster.select()? {
             Cluster::Local(dir) => self.local(&dir)?,
             Cluster::Machines(config) => config.psql(self.read_only)?,
         };
+        if let Some(name) = &self.on {
+            psql::set(&mut psql, REPLICA, name)?;
+        }
         let error = psql.args(self.arguments).exec();
         Err(format!("cannot run psql: {error}. Hint: install it (Debian: postgresql-client)")
             .into())

@@ -176,6 +176,7 @@ pub(super) fn print_replicas(
         }
     }
     let mut draining = list.draining.iter();
-    draining
-        .try_for_each(|name| writeln!(out, "  {name}: draining; removed after its last session"))
+    draining.try_for_each(|name| {
+        writeln!(out, "  {name}: draining; removed or moved after its last session")
+    })
 }

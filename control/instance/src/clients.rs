@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
+use quorate_postgres::fresh_reads::FreshReads;
 use quorate_postgres::handoff::ClientAccess;
 use quorate_postgres::watchdog::Watchdog;
 use quorate_postgres::{Reporter, direct};
@@ -35,6 +36,7 @@ impl ServerSite<'_> {
     /// path is published, and leaves the server to the endpoint's clients.
     pub(crate) fn set_up(
         &self,
+        reads: Option<FreshReads>,
         confirm: impl Fn() -> bool + Send + 'static,
     ) -> Result<ClientAccess> {
         let certificate = clients::certificate(self.spec, self.certificates, self.volume, false)?;
@@ -44,6 +46,7 @@ impl ServerSite<'_> {
             certificate: Arc::new(certificate),
             direct: direct.ok().flatten(),
             remote: clients::remote_limits(self.spec, self.settings, self.own_listener),
+            reads,
         })
     }
 

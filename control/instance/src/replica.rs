@@ -278,7 +278,10 @@ impl Replica<'_> {
         publisher.watch(files, &memory);
         priority::raised(|| snapshot::keep_pinned(files, link.clone()))?;
         snapshot::keep_sliding(files, &home, reporter)?;
-        let relay = priority::raised(|| relays.listen(programs, &slot))?;
+        let is_remote = matches!(role, Some(Role::Secondary { .. }));
+        // A secondary region keeps serving reads while it is cut off.
+        let reads = (!is_remote).then(|| snapshot::fresh_reads(files)).transpose()?;
+        let relay = priority::raised(|| relays.listen(programs, &slot, reads.clone()))?;
         let is_over = || {
             stop.is_over()
                 || is_outdated(files.pages().snapshot(), &leader)
@@ -298,15 +301,15 @@ impl Replica<'_> {
             watchdog: watchdog.as_ref(),
         };
         // A replica serves without a writer. Its lease shows that this process is running.
-        let access = site.set_up(|| true)?;
+        let access = site.set_up(reads, || true)?;
         let set = ReplicaSet::of(&file)
             .ok_or_else(|| fault!(Refused, "the cluster has no read-only endpoint"))?;
         let mut scaling = MountCaches::new(files, |_, _| ()).scaling(link, &spec, Some(self.name));
-        let is_remote = matches!(role, Some(Role::Secondary { .. }));
         // It must not acknowledge commits for a replica of the primary's region.
         let standby_name =
             format!("{}{}", self.standby_name, if is_remote { ".remote" } else { "" });
         let replica = ReplicaOptions::new(&standby_name, set.address.port())
+            .of_instance(self.name)
             .in_cluster(&directory)
             .with_relay(&slot)
             .with_clients(access)

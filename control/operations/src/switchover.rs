@@ -51,6 +51,9 @@ pub struct Switchover {
     pub to: String,
     /// The time from the stop request until the new primary accepted connections.
     pub downtime_seconds: f64,
+    /// The read replica whose place the primary has taken, if the request has named one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replica: Option<String>,
 }
 
 /// Switches the primary over, after waiting up to `drain` for open transactions. Fails if the
@@ -104,7 +107,7 @@ pub fn run(
         None => fault!(Timeout, "no new primary has started yet: see `quorate status`"),
     })?;
     let downtime_seconds = clock.now().since(Timestamp::default()).as_secs_f64();
-    Ok(Switchover { from, to, downtime_seconds })
+    Ok(Switchover { from, to, downtime_seconds, replica: None })
 }
 
 fn writer_pid(file: &ClusterFile, name: &str) -> Result<Pid> {

@@ -284,10 +284,11 @@ impl Reports {
     /// Returns why a replica fails to start, gets no new clients or cannot keep its snapshot.
     #[must_use]
     pub fn replica_problem(&self, name: &str) -> Option<String> {
-        let notice = self.open_replica(name).and_then(|server| server.report.notice.clone());
-        let failure =
-            self.replica_servers(name).iter().find_map(|server| server.report.problem.clone());
-        let problems = Vec::from_iter(notice.iter().map(ToString::to_string).chain(failure));
+        let servers = self.replica_servers(name);
+        let mut notices = Vec::from_iter(servers.iter().filter_map(ServerView::notice));
+        notices.dedup();
+        let failure = servers.iter().find_map(|server| server.report.problem.clone());
+        let problems = Vec::from_iter(notices.into_iter().chain(failure));
         (!problems.is_empty()).then(|| problems.join("; "))
     }
 

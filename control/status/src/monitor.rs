@@ -250,8 +250,9 @@ impl Monitor {
             server.instance.clone_from(&own.instance);
             // The report of an unresponsive replica is out of date.
             let lag = own.lag.filter(|_| server.up);
+            let has_notice = reports.replica_servers(&name).iter().any(|it| it.notice().is_some());
             let mut health = self.replica(name, server, lag, primary.vitals);
-            health.healthy &= own.notice.is_none();
+            health.healthy &= !has_notice;
             health
         });
         let replicas = replicas.collect();

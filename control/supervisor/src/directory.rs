@@ -134,7 +134,7 @@ pub(crate) fn cluster_file(
     };
     let (writer, standby) = config.writer_pair(own);
     let writers = config.writers().map(|(machine, writer)| writer_member(machine, writer, pids));
-    let draining = metadata.replicas.iter().filter(|replica| replica.is_draining);
+    let draining = metadata.replicas.iter().filter(|it| it.is_draining || it.destination.is_some());
     let postgres = own.local(config.ports.postgres);
     ClusterFile {
         volume: config.volume.to_string(),

@@ -35,6 +35,7 @@ mod operations;
 mod ownership;
 mod peers;
 mod preflight;
+mod promotion;
 mod readiness;
 pub mod remote;
 mod repairs;

@@ -21,7 +21,7 @@ use crate::operations::Operator;
 use crate::restore_points::{self, Cursor};
 use crate::store::Update;
 use crate::supervisor::Message;
-use crate::{growth, nodes, replicas};
+use crate::{growth, nodes, promotion, replicas};
 
 /// How many discarded ranges the metadata keeps. The restore point files keep all.
 const DISCARDED_MAX: usize = 32;
@@ -60,6 +60,7 @@ pub(crate) fn share_local_state(context: &Context) -> Result<()> {
         metadata.wal_marks = WalHistory::merged(&metadata.wal_marks, &marks);
         metadata.resets.retain(|reset| !taken.contains(reset));
         replicas::apply_configuration(context, metadata);
+        promotion::advance(context, metadata);
         let own = &context.own;
         // A machine that has missed an edit of the configuration must not undo a later resize.
         let has_primary = context.is_in_charge();

@@ -79,6 +79,12 @@ pub(crate) struct Metadata {
     /// machine. `synchronous_standby_names` may list them, so they return with it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) withdrawn: BTreeMap<String, String>,
+    /// The machine of the primary, until a replica has been chosen to take its place there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) primary_machine: Option<String>,
+    /// The replica that a switchover has named.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) promoted: Option<String>,
     /// The fields of later versions, which an update during a rolling upgrade must keep.
     #[serde(flatten)]
     unknown: serde_json::Map<String, serde_json::Value>,
@@ -107,7 +113,7 @@ pub(crate) struct Node {
 }
 
 /// A read replica.
-#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 pub(crate) struct Replica {
     pub(crate) name: String,
     pub(crate) machine: String,
@@ -116,6 +122,19 @@ pub(crate) struct Replica {
     /// Whether it is removed after its last session.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_draining: bool,
+    /// The machine to which it moves after its last session.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) destination: Option<String>,
+    /// The machine on which it was added, if it has moved.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) home: Option<String>,
+}
+
+impl Replica {
+    /// Returns the machine whose configuration counts it.
+    pub(crate) fn home(&self) -> &str {
+        self.home.as_ref().unwrap_or(&self.machine)
+    }
 }
 
 /// The other fields of a [`Roster`].

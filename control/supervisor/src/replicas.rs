@@ -45,13 +45,15 @@ pub(crate) fn remove(owner: &Owner, name: &str) -> Result<()> {
     readers::configured(&context.dir)?;
     let found = context.metadata()?.replicas.into_iter().find(|replica| replica.name == name);
     let found = found.ok_or_else(|| readers::unknown(&context.dir, name))?;
-    let is_gone = context.config.machine(&found.machine).is_err()
-        || (context.is_optional(&found.machine) && !context.is_reachable(&found.machine));
+    let is_gone =
+        [&found.machine, found.home()].iter().any(|it| context.config.machine(it).is_err())
+            || (context.is_optional(&found.machine) && !context.is_reachable(&found.machine));
     if found.operation.is_none() && !is_gone {
         bail!(Refused, "{name} is required by the configuration";
-            "lower `replicas` of machine `{}` there, and restart it", found.machine);
+            "lower `replicas` of machine `{}` there, and restart it", found.home());
     }
-    owner.update(&|metadata| metadata.replicas.retain(|replica| *replica != found))?;
+    let is_found = |it: &Replica| (&it.name, &it.operation) == (&found.name, &found.operation);
+    owner.update(&|metadata| metadata.replicas.retain(|replica| !is_found(replica)))?;
     readers::wait_until_stopped(&context.dir, name)
 }
 
@@ -62,7 +64,7 @@ pub(crate) fn apply_configuration(context: &Context, metadata: &mut Metadata) {
     }
     let (own, mut count) = (&context.own, 0);
     metadata.replicas.retain(|replica| {
-        let is_configured = replica.machine == own.name && replica.operation.is_none();
+        let is_configured = replica.home() == own.name && replica.operation.is_none();
         count += usize::from(is_configured);
         !is_configured || count <= own.replicas
     });
@@ -110,19 +112,24 @@ pub(crate) fn push(
         name,
         machine: machine.name.clone(),
         operation,
-        is_draining: false,
+        ..Replica::default()
     }));
 }
 
-pub(crate) fn choose<'a>(context: &'a Context, named: Option<&str>) -> Result<&'a Machine> {
-    let metadata = context.metadata()?;
-    let problem = |machine: &Machine| match context.state_of(&machine.name) {
+/// Returns why the machine `name` cannot start a replica now, if so.
+pub(crate) fn problem(context: &Context, name: &str) -> Option<String> {
+    match context.state_of(name) {
         Some(state) if !state.report.is_leaving => state.postgres_problem.clone().or_else(|| {
             compatibility::forbids_replicas(context, &state.name)
                 .then(|| "its version of glibc or ICU differs from the primary's".into())
         }),
         Some(_) | None => Some("it is unreachable".into()),
-    };
+    }
+}
+
+pub(crate) fn choose<'a>(context: &'a Context, named: Option<&str>) -> Result<&'a Machine> {
+    let metadata = context.metadata()?;
+    let problem = |machine: &Machine| problem(context, &machine.name);
     if let Some(name) = named {
         let machine = context.config.machine(name).map_err(|text| fault!(NotFound, "{text}"))?;
         let code = if context.state_of(name).is_some() {

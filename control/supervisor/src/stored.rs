@@ -55,7 +55,7 @@ pub(crate) fn load(directory: &Path, file: &ClusterFile, machine: &Machine) -> R
         name,
         machine: machine.name.clone(),
         operation: Some(INHERITED.into()),
-        is_draining: false,
+        ..Replica::default()
     }));
     Ok(metadata)
 }

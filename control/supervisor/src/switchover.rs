@@ -14,6 +14,7 @@ use quorate_spec::{Result, bail, database, fault, waiting};
 
 use crate::compatibility;
 use crate::context::Context;
+use crate::ownership::Owner;
 
 /// How long another machine may take to become the only standby.
 const STANDBY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -34,8 +35,41 @@ pub(crate) fn to_standby(context: &Context, drain: Duration, task: &Task) -> Res
     switchover::run(&context.dir, drain, &stop_writer, is_cancelled, &|step| task.notify(step))
 }
 
-/// Switches the primary over to the machine `to`, or else to any that can run it.
+/// Switches the primary over to the machine or the read replica `to`.
 pub(crate) fn run(
+    owner: &Owner,
+    to: Option<&str>,
+    drain: Duration,
+    task: &Task,
+) -> Result<Switchover> {
+    let context = &*owner.context;
+    let replicas = context.metadata()?.replicas;
+    let Some(replica) = replicas.iter().find(|replica| Some(&*replica.name) == to) else {
+        if let Some(name) =
+            to.filter(|name| name.is_empty() || context.config.machine(name).is_err())
+        {
+            let machines = context.config.machines.iter().map(|machine| &*machine.name);
+            let names = machines.chain(replicas.iter().map(|replica| &*replica.name));
+            let names = Vec::from_iter(names.filter(|name| !name.is_empty()));
+            let hint = match *names {
+                [] => "leave the target out".into(),
+                _ => format!("choose one of {}", names.join(", ")),
+            };
+            bail!(NotFound, "there is no machine `{name}`, and no such read replica"; "{hint}");
+        }
+        return to_machine(context, to, drain, task);
+    };
+    let machine = Some(&*replica.machine).filter(|_| !context.is_alone());
+    if machine.is_some_and(|machine| machine != context.coordinator()) {
+        owner.update(&|metadata| metadata.promoted = Some(replica.name.clone()))?;
+    }
+    let switchover = to_machine(context, machine, drain, task)?;
+    let is_promoted = machine.is_none_or(|machine| machine == switchover.to);
+    Ok(Switchover { replica: is_promoted.then(|| replica.name.clone()), ..switchover })
+}
+
+/// Switches the primary over to the machine `to`, or else to any that can run it.
+fn to_machine(
     context: &Context,
     to: Option<&str>,
     drain: Duration,
@@ -44,9 +78,6 @@ pub(crate) fn run(
     let switch =
         &|| task.take_turn().map_err(Into::into).and_then(|()| to_standby(context, drain, task));
     if context.is_alone() {
-        to.map(|name| context.config.machine(name))
-            .transpose()
-            .map_err(|text| fault!(NotFound, "{text}"))?;
         return switch();
     }
     let step = "checking that the other machines can run the database";
@@ -85,7 +116,12 @@ fn switch_to(
         && dir.reports().primary().is_none()
         && to != context.own.name;
     if !fails_here && dir.reports().require_primary()?.writer == to {
-        return Ok(Switchover { from: to.into(), to: to.into(), downtime_seconds: 0.0 });
+        return Ok(Switchover {
+            from: to.into(),
+            to: to.into(),
+            downtime_seconds: 0.0,
+            replica: None,
+        });
     }
     let Some(state) = context.state_of(to) else {
         return refuse(fault!(Unavailable, "it is unreachable. The primary is unchanged"));
@@ -133,5 +169,6 @@ fn move_failed_primary(context: &Context, to: &str, task: &Task) -> Result<Switc
         from: context.own.name.clone(),
         to: dir.reports().require_primary()?.writer,
         downtime_seconds: clock.now().since(Timestamp::default()).as_secs_f64(),
+        replica: None,
     })
 }

@@ -101,6 +101,22 @@ pub enum DatabaseBug {
     ReplacedPageStaysDeferred,
     /// An inode is logged before its new pages.
     NewPageNotEmptied,
+    /// A read waits only for the commits that have reached its replica.
+    MissingWalIgnored,
+    /// A read does not wait for the replay of what has arrived.
+    ReceiptSuffices,
+    /// The lease of a new primary covers the answers of a fenced one.
+    AnyLeaseCounts,
+    /// A fenced primary's answers count for ever.
+    ReadLeaseNeverEnds,
+    /// A new primary commits before the leases of its predecessor have ended.
+    SuccessorCommitsAtOnce,
+    /// A lease counts from the end of its confirmation.
+    LeaseFromResponse,
+    /// A request joins a round whose question is already in flight.
+    JoinsRoundInFlight,
+    /// A replica's new server is taken to have replayed what its predecessor has.
+    ReplayInherited,
     /// The cut-over of an import leaves this step out.
     CutoverSkips(cutover::CutoverStep),
     /// That of a physical import ignores this condition.

@@ -16,6 +16,7 @@ pub mod handoff;
 pub mod mirror;
 pub mod offers;
 pub mod point_coverage;
+pub mod read_index;
 pub mod reclaiming;
 pub mod sliding;
 pub mod succession;

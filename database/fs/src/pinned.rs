@@ -53,6 +53,8 @@ struct Shared {
     patience: Duration,
     /// Set once the writer has named the nodes. `None` if this process cannot connect to nodes.
     nodes: OnceLock<Option<SnapshotReader>>,
+    /// The connection for strict reads.
+    confirming: Mutex<Option<Client>>,
     state: Mutex<State>,
     returned: Condvar,
 }
@@ -133,6 +135,7 @@ impl Pinned {
             access: access.clone(),
             patience,
             nodes: OnceLock::new(),
+            confirming: Mutex::default(),
             state: Mutex::default(),
             returned: Condvar::new(),
         });
@@ -163,6 +166,24 @@ impl Pinned {
     #[must_use]
     pub fn age(&self) -> u64 {
         self.shared.vdl.load(Ordering::Relaxed).saturating_sub(self.shared.point.get())
+    }
+
+    /// Returns whether a read quorum confirms that the pin's writer had no successor when this was
+    /// called.
+    #[must_use]
+    pub fn confirm(&self) -> bool {
+        let Shared { writer, access, patience, confirming, .. } = &*self.shared;
+        let confirm = || -> Result<VolumeEpoch, ClientError> {
+            let idle = confirming.lock().take();
+            let mut client =
+                idle.map_or_else(|| Client::connect(*writer, access, *patience), Ok)?;
+            client.read_now(SUPERBLOCK, Consistency::Strict)?;
+            // A later writer may have the same address.
+            let epoch = client.status()?.epoch;
+            *confirming.lock() = Some(client);
+            Ok(epoch)
+        };
+        confirm().is_ok_and(|epoch| epoch == self.epoch())
     }
 
     /// Marks the snapshot as lost. Used when the caller has learned of a newer writer.

@@ -252,6 +252,12 @@ impl Source {
         self.state().epoch
     }
 
+    /// [`Pinned::confirm`] for the writer whose epoch has this `counter`.
+    #[must_use]
+    pub fn confirm(&self, counter: u64) -> bool {
+        self.present().is_some_and(|pinned| pinned.epoch().counter() == counter && pinned.confirm())
+    }
+
     /// Returns how many LSNs the volume has advanced since the snapshot, or `u64::MAX` once it is
     /// released.
     #[must_use]

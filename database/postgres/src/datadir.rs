@@ -42,9 +42,16 @@ allow_in_place_tablespaces = on
 pub(super) const DEFAULTS_FILE: &str = "quorate.conf";
 
 /// The volume writes each page atomically, so recovery needs no full-page images. Before version
-/// 17, `ALTER SYSTEM` accepts only a custom setting that is defined already.
-const DEFAULTS: [(&str, &str); 2] =
-    [("full_page_writes", "off"), ("quorate.max_replica_lag", "30s")];
+/// 17, `ALTER SYSTEM` accepts only a custom setting that is defined already. Fresh reads wait for
+/// the replay, so no query may hold that up for as long as they wait.
+const DEFAULTS: [(&str, &str); 6] = [
+    ("full_page_writes", "off"),
+    ("hot_standby_feedback", "on"),
+    ("max_standby_streaming_delay", "3s"),
+    ("quorate.max_replica_lag", "30s"),
+    ("quorate.read_timeout", "5s"),
+    ("quorate.reads", "fresh"),
+];
 
 /// The file with the defaults of the memory settings, which depend on the server's size or machine.
 /// It is next to the mount point, so that no other server inherits it.

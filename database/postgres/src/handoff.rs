@@ -13,6 +13,7 @@ use std::{fmt, fs};
 
 use quorate_preload::message::{DIRECTORY, LINK, LOADED, PROBE_VARIABLE};
 
+use crate::fresh_reads::FreshReads;
 use crate::hba::AddressLimits;
 use crate::mounted::refusal;
 use crate::storage::Storage;
@@ -56,6 +57,8 @@ pub struct ClientAccess {
     pub direct: Option<SocketAddr>,
     /// Which other machines the endpoints admit, if any. A migration must not admit more.
     pub remote: Option<AddressLimits>,
+    /// What its read-only sessions wait for, unless their reads are eventual.
+    pub reads: Option<FreshReads>,
 }
 
 /// Returns the socket at which the server with these `sockets` takes clients, while it is open.

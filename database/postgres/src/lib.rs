@@ -20,6 +20,7 @@ mod fail_stop;
 mod fault_matrix;
 pub mod file_access;
 pub mod forwarded;
+pub mod fresh_reads;
 mod full_pages;
 mod guard;
 pub mod handoff;

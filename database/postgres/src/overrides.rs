@@ -76,13 +76,21 @@ const OVERRIDES: &[Override] = &[
     replica("external_pid_file", "external.pid"),
     replica("wal_receiver_create_temp_slot", "off"),
     replica("hot_standby", "on"),
+    // Fresh reads need the status updates, and old feedback would bloat the primary's tables.
+    replica("wal_receiver_status_interval", "1s"),
     // Reconnect as soon as there is a new primary.
     replica("wal_retrieve_retry_interval", "100ms"),
 ];
 
 /// Settings whose values are computed for each server.
-const COMPUTED: [&str; 5] =
-    ["data_directory", "log_destination", "log_directory", "port", "unix_socket_directories"];
+const COMPUTED: [&str; 6] = [
+    "cluster_name",
+    "data_directory",
+    "log_destination",
+    "log_directory",
+    "port",
+    "unix_socket_directories",
+];
 
 /// What is appended once to a clone's `postgresql.auto.conf`. The user may change it afterwards.
 pub(super) const CLONE: &str = "

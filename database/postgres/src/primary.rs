@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::thread;
 
+use quorate_decisions::read_index::SUCCESSOR_DELAY;
 use quorate_fs::files::Files;
 use quorate_fs::pages::Pages;
+use quorate_runtime::clock::{Clock, Timestamp};
 use rustix::process::Signal;
 
 use crate::control::ControlFile;
@@ -35,6 +37,8 @@ pub struct Launch {
     memory: Option<Arc<MemoryShare>>,
     size: Option<SizeRange>,
     access: Option<ClientAccess>,
+    /// Measures the time since the volume was opened.
+    opened: Option<Clock>,
     /// Only tests run without the recovery guard.
     pub(super) is_guarded: bool,
 }
@@ -50,6 +54,7 @@ impl Launch {
             memory: None,
             size: None,
             access: None,
+            opened: None,
             is_guarded: true,
         }
     }
@@ -66,6 +71,19 @@ impl Launch {
     pub fn with_clients(mut self, access: ClientAccess) -> Self {
         self.access = Some(access);
         self
+    }
+
+    /// Keeps clients out until no server can trust the last primary any more. The clock has
+    /// started after the volume was `opened`.
+    #[must_use]
+    pub const fn succeeding(mut self, opened: Clock) -> Self {
+        self.opened = Some(opened);
+        self
+    }
+
+    fn outlast_leases(&self) {
+        let left = |opened: Clock| Timestamp::new(SUCCESSOR_DELAY).since(opened.now());
+        thread::sleep(self.opened.map_or_default(left));
     }
 
     /// Sizes the server's buffers from `share`, which is held until these options are dropped.
@@ -146,7 +164,11 @@ impl Server {
             // A direct client could connect before they are detached.
             run(&Launch { access: None, ..launch.clone() })?.end()?;
         }
+        if is_direct {
+            launch.outlast_leases();
+        }
         let mut server = run(launch)?;
+        launch.outlast_leases();
         server.base_backup_gate = Some(base_backup_gate);
         server.memory = launch.memory_settings();
         server.open()?;

@@ -52,6 +52,17 @@ pub fn command(host: &str, port: u16, password: &str) -> Command {
     psql
 }
 
+/// Makes the session of `psql` start with a `setting` whose value is this `name`.
+pub fn set(psql: &mut Command, setting: &str, name: &str) -> Result<(), String> {
+    if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
+        return Err(format!("invalid name {name:?}: expected letters, digits and `-`"));
+    }
+    let mut options = std::env::var_os("PGOPTIONS").unwrap_or_default();
+    options.push(format!(" -c {setting}={name}"));
+    psql.env("PGOPTIONS", options);
+    Ok(())
+}
+
 /// Returns whether these arguments of psql choose a server, and so override that of [`command`].
 #[must_use]
 pub fn chooses_server(arguments: &[String]) -> bool {

@@ -12,6 +12,7 @@ use std::{fs, thread};
 
 use quorate_fs::files::Files;
 use quorate_fs::pages::Pages;
+use quorate_preload::rounds::READ_INDEX;
 use quorate_runtime::clock::Timestamp;
 use quorate_runtime::stall::StallTimer;
 use serde::{Deserialize, Serialize};
@@ -19,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use self::configuration::ReplicaFiles;
 use self::monitor::{Monitor, Sample};
 use self::primary_watch::{PrimaryReport, PrimaryWatch};
+use self::startup_settings::Loaded;
 use self::waiting::Diagnosis;
 use crate::control::ControlFile;
 use crate::file_access::FileAccess;
@@ -27,10 +29,10 @@ use crate::handoff::ClientAccess;
 use crate::instance::{MemorySettings, Scaling, SizeRange};
 use crate::memory::MemoryShare;
 use crate::mounted::refusal;
-use crate::overrides::{self, Role};
+use crate::overrides::Role;
 use crate::server::{self, Spawn};
 use crate::sort_versions::{self, SortVersions};
-use crate::sql::Session;
+use crate::sql::{self, Session};
 use crate::storage::Storage;
 use crate::wal::{self, Position};
 use crate::{
@@ -39,11 +41,13 @@ use crate::{
     orphans, prefetch, put, replication_settings,
 };
 
+pub use self::startup_settings::Difference;
 pub use self::waiting::Waiting;
 
 mod configuration;
 mod monitor;
 pub(crate) mod primary_watch;
+mod startup_settings;
 mod waiting;
 
 /// How long a starting replica may neither read, wait for storage, nor replay anything.
@@ -58,19 +62,6 @@ pub(crate) const LEADER: &str = "leader";
 
 /// How long a lag sample stays valid.
 const LAG_AGE_MAX: Duration = Duration::from_secs(5);
-
-/// Returns a query that hashes the settings that a server loads only when it starts.
-/// Settings that Quorate overrides by role, or sizes for each server, are excluded.
-fn configured() -> String {
-    let overridden: Vec<&str> = overrides::names().collect();
-    format!(
-        "select md5(string_agg(name || '=' || setting, ' ' order by name)) from pg_settings \
-         where context = 'postmaster' and source = 'configuration file' and name <> all('{{{}}}') \
-         and sourcefile not like '%/{}'",
-        overridden.join(","),
-        datadir::MEMORY_FILE
-    )
-}
 
 /// The replication lag of a read replica.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -120,12 +111,15 @@ pub struct ReadReplica {
     _gate: Arc<NoLastingState>,
     _memory: Option<Arc<MemoryShare>>,
     leader: ServerView,
+    programs: Programs,
+    loaded: Loaded,
 }
 
 /// How a replica is started.
 #[derive(Clone, Debug)]
 pub struct ReplicaOptions {
     name: String,
+    instance: Option<String>,
     port: u16,
     access: Option<ClientAccess>,
     memory: Option<Arc<MemoryShare>>,
@@ -143,6 +137,7 @@ impl ReplicaOptions {
     pub fn new(name: &str, port: u16) -> Self {
         Self {
             name: name.to_string(),
+            instance: None,
             port,
             access: None,
             memory: None,
@@ -151,6 +146,13 @@ impl ReplicaOptions {
             relay: None,
             settings: Vec::new(),
         }
+    }
+
+    /// Makes the `name` of its instance its `cluster_name`.
+    #[must_use]
+    pub fn of_instance(mut self, name: &str) -> Self {
+        self.instance = Some(name.into());
+        self
     }
 
     /// Refuses the start if the replica would misread the indexes of the cluster in `directory`.
@@ -265,6 +267,7 @@ impl ReadReplica {
         reporter.update(|report| {
             report.database = Some(database);
             report.versions = Some(versions);
+            report.replica.clone_from(&options.instance);
         });
         if let Some(cluster) = &options.cluster {
             sort_versions::check_replica(&reporter.report(), &leader.report, cluster)
@@ -278,6 +281,8 @@ impl ReadReplica {
         let _ = FileAccess::OWN.remove(&[&data.join(PROCESS)]);
         replication_settings::remove_slots(programs, &data)?;
         let _prefetching = prefetch::start(programs.major(), files);
+        let own = (&*places.files, &**files as &dyn Storage);
+        startup_settings::withhold_pending(programs, own, &leader.address(), is_over)?;
         put(programs, &data.join(STANDBY), "")?;
         let _memory = options.memory.clone();
         let memory = _memory.as_ref().map(|it| MemorySettings::new(options.size, it.buffers_mib()));
@@ -286,12 +291,17 @@ impl ReadReplica {
         }
         let mut settings = options.settings.clone();
         let link = point_at(&leader, places.sockets())?;
+        let mut session =
+            Vec::from_iter((programs.major() >= 14).then(|| "idle_session_timeout=0".into()));
+        let reads = options.access.as_ref().and_then(|access| access.reads.as_ref());
+        session.extend(reads.map(|_| format!("{}=on", READ_INDEX.to_string_lossy())));
+        settings.extend(options.instance.iter().map(|name| format!("cluster_name={name}")));
         settings.push(format!(
             "primary_conninfo=host={} port={PORT} user={} application_name={} options={}",
             quoted(&options.relay.as_ref().unwrap_or(&link).to_string_lossy()),
             internal_role::ROLE,
             quoted(&options.name),
-            quoted(if programs.major() >= 14 { "-c idle_session_timeout=0" } else { "" }),
+            quoted(&sql::command_line(session.into_iter())),
         ));
         let _gate = files.install(NoLastingState);
         Waiting::Replay.publish(reporter);
@@ -310,12 +320,22 @@ impl ReadReplica {
             Ok(diagnosis.poll(reporter, &|| is_over() || is_ready()))
         })?;
         Waiting::Replay.publish(reporter);
+        let loaded = Loaded::of(&places.address(), is_over)?;
         let storage = Arc::<Files<P>>::downgrade(files);
         let own = ReplicaFiles { programs: programs.clone(), mount: places.files.clone(), storage };
         let primary_watch = PrimaryWatch::start(&server, &options.name, own)
             .map_err(doing("watching the primary"))?;
-        let mut follower =
-            Self { primary_watch, monitor: None, is_open: false, server, _gate, _memory, leader };
+        let mut follower = Self {
+            primary_watch,
+            monitor: None,
+            is_open: false,
+            server,
+            _gate,
+            _memory,
+            leader,
+            programs: programs.clone(),
+            loaded,
+        };
         // Do most of the catching up before any client waits for it.
         follower.catch_up(files, is_over)?;
         Ok(follower)
@@ -407,14 +427,17 @@ impl ReadReplica {
         Ok(())
     }
 
-    /// Returns whether the replica has the same settings as its primary, which may have restarted
-    /// with new ones. Stops waiting for either once `is_over` returns true.
-    pub fn is_configured_alike(&self, is_over: &dyn Fn() -> bool) -> bool {
-        let question = configured();
-        let ask = |server| internal_role::query_while(&server, &question, is_over).ok();
-        let (own, other) = (ask(self.server.places.address()), ask(self.leader.address()));
-        // An unresponsive server is detected elsewhere.
-        own.is_none() || other.is_none() || own == other
+    /// Compares the replica with its primary, which may have restarted since.
+    ///
+    /// # Errors
+    /// Returns [`PostgresError`] if the primary has not responded before `is_over`.
+    pub fn difference(
+        &self,
+        is_over: &dyn Fn() -> bool,
+    ) -> Result<Option<Difference>, PostgresError> {
+        let data = self.server.places.files.join(DATA);
+        let installed = || datadir::configured(&self.programs, &data, "server_version");
+        Ok(self.loaded.difference(&Loaded::of(&self.leader.address(), is_over)?, installed))
     }
 
     /// Returns why the replica has exited, if it has.

@@ -66,6 +66,8 @@ pub struct ServerReport {
     /// The needs that a secondary region has received. It cannot gather them itself, because some
     /// are those of the primary's machine.
     pub received_needs: Option<Requirements>,
+    /// The name of a replica's instance.
+    pub replica: Option<String>,
     /// A replica's lag.
     pub lag: Option<Lag>,
     /// What a starting replica is waiting for.
@@ -166,6 +168,17 @@ impl ServerView {
     #[must_use]
     pub fn epoch(&self) -> u64 {
         self.report.epoch.unwrap_or_default()
+    }
+
+    /// Describes a problem that it has while it has sessions.
+    #[must_use]
+    pub fn notice(&self) -> Option<String> {
+        Some(match self.report.notice.as_ref()? {
+            ServerNotice::Stale(cause) if !self.report.is_started => {
+                format!("a replaced server still has sessions, and {cause}")
+            }
+            notice @ (ServerNotice::Stale(_) | ServerNotice::Warning(_)) => notice.to_string(),
+        })
     }
 
     /// Returns how Quorate's sessions reach it.

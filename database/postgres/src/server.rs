@@ -1,6 +1,6 @@
 //! A running postmaster: spawning it, and noticing its exit.
 
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ExitStatus, Stdio};
@@ -11,6 +11,7 @@ use std::{fs, thread};
 use quorate_fs::files::Files;
 use quorate_fs::mounting;
 use quorate_fs::pages::Pages;
+use quorate_preload::message::Attachment;
 use quorate_runtime::clock::{Clock, Timestamp};
 use rustix::process::{Pid, Signal};
 
@@ -150,9 +151,13 @@ impl Server {
             quorate_preload::preload(&mut command).map_err(doing("starting the server"))?;
         }
         command.stdin(Stdio::null());
-        if let Some(mirror) = mirror {
-            quorate_preload::pass_mirror(&mut command, mirror)
-                .map_err(doing("starting the server"))?;
+        let reads = access.and_then(|access| access.reads.as_ref());
+        let mirror =
+            [Attachment::Mirror, Attachment::Index].into_iter().zip(mirror.iter().flatten());
+        let mut attached = Vec::from_iter(mirror.map(|(kind, file)| (kind, file.as_fd())));
+        attached.extend(reads.map(|reads| (Attachment::Rounds, reads.as_fd())));
+        if !attached.is_empty() {
+            quorate_preload::pass(&mut command, &attached).map_err(doing("starting the server"))?;
         }
         let address = [format!("port={port}"), format!("unix_socket_directories={sockets}")];
         command.arg("-D").arg(&data);

@@ -21,7 +21,7 @@ pub const ROLE: &str = "quorate";
 pub(super) const MAKE: &str = "create role quorate superuser replication login";
 
 /// What a session sets, whatever users have configured, with the first version that has it.
-const SETTINGS: [(&str, u32); 19] = [
+const SETTINGS: [(&str, u32); 20] = [
     ("statement_timeout=0", 0),
     ("lock_timeout=0", 0),
     ("idle_in_transaction_session_timeout=0", 0),
@@ -31,6 +31,8 @@ const SETTINGS: [(&str, u32); 19] = [
     ("synchronous_commit=local", 0),
     ("default_transaction_isolation=read committed", 0),
     ("default_transaction_read_only=off", 0),
+    // It observes a replica that is behind, or has no primary.
+    ("quorate.reads=eventual", 0),
     // No code of a user's runs with its rights.
     ("role=none", 0),
     ("search_path=pg_catalog", 0),

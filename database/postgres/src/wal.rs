@@ -22,7 +22,7 @@ use crate::wal_blocks::{self, Block};
 /// The WAL directory in the volume.
 pub(super) const DIRECTORY: &str = "data/pg_wal";
 
-const PAGE: u64 = 8192;
+pub(super) const PAGE: u64 = 8192;
 
 /// How much is read at once. It divides every segment size.
 const CHUNK: u64 = 1 << 20;
@@ -36,10 +36,10 @@ const CRC: usize = 20;
 const KEPT_MAX: usize = 2048;
 
 /// `XLP_FIRST_IS_CONTRECORD`.
-const CONTINUES: u16 = 1;
+pub(super) const CONTINUES: u16 = 1;
 
 /// `XLP_LONG_HEADER`.
-const LONG_HEADER: u16 = 2;
+pub(super) const LONG_HEADER: u16 = 2;
 
 /// A position in the WAL (`pg_lsn`), as opposed to an LSN of the volume.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]

@@ -4,9 +4,15 @@
 //! acknowledges WAL, and it reports the lower of their replay positions. The other reports no flush
 //! position, which keeps PostgreSQL from counting it as a synchronous standby.
 //!
+//! The stream also carries the questions of [fresh reads](crate::fresh_reads). A question is a
+//! status update that asks for a reply, and the primary's library adds the answer to its keepalive.
+//!
 //! ```text
 //! status update:  0 'd'   1 length   5 'r'   6 written   14 flushed   22 replayed   30 time
 //!                 38 whether it asks for a reply
+//! WAL:            0 'd'   1 length   5 'w'   6 start     14 end       22 time       30 bytes
+//! keepalive:      0 'd'   1 length   5 'k'   6 sent      14 time      22 whether it asks
+//!                 23 the end of the durable WAL, in an answer
 //! ```
 
 use std::collections::BTreeMap;
@@ -20,11 +26,18 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use parking_lot::{Mutex, MutexGuard};
+use quorate_decisions::SOUND;
+use quorate_decisions::read_index::ReadIndex;
+use quorate_preload::rounds::KEEPALIVE_BYTES;
 use tokio_postgres::error::SqlState;
 
+use self::commits::CommitScanner;
+use crate::fresh_reads::FreshReads;
 use crate::replica::LEADER;
 use crate::storage::field;
 use crate::{Programs, forwarded, socket};
+
+mod commits;
 
 /// A primary that accepts no message for this long is disconnected.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -57,45 +70,92 @@ struct Member {
     refusals: (u32, String),
     /// Whether no stream has started since the last of them.
     is_refused: bool,
+    reads: Option<FreshReads>,
+    /// Whether the server itself waits for a keepalive.
+    expects_keepalive: bool,
+}
+
+/// A connection of a server to a primary.
+#[derive(Debug)]
+struct Connection {
+    /// The server's ID.
+    id: u64,
+    /// The primary's epoch.
+    epoch: u64,
+    primary: UnixStream,
 }
 
 #[derive(Debug)]
 struct Stream {
-    primary: Arc<UnixStream>,
+    connection: Arc<Connection>,
     update: StatusUpdate,
 }
 
+fn position(message: &[u8], at: usize) -> u64 {
+    field(message, at).map_or(0, u64::from_be_bytes)
+}
+
 fn replayed(update: &StatusUpdate) -> u64 {
-    field(update, 22).map_or(0, u64::from_be_bytes)
+    position(update, 22)
 }
 
 impl Group {
-    /// Passes on a message of the server `id`.
-    fn forward(&mut self, id: u64, primary: &Arc<UnixStream>, message: &[u8]) -> io::Result<()> {
-        let Ok(update @ [b'd', _, _, _, _, b'r', ..]) = StatusUpdate::try_from(message) else {
+    /// Passes on a message of a server.
+    fn forward(&mut self, connection: &Arc<Connection>, message: &[u8]) -> io::Result<()> {
+        let Ok(mut update @ [b'd', _, _, _, _, b'r', ..]) = StatusUpdate::try_from(message) else {
             if message.first() != Some(&b'd') {
-                self.end_stream(primary);
+                self.end_stream(connection);
             }
-            return (&**primary).write_all(message);
+            return (&connection.primary).write_all(message);
         };
-        self.members.entry(id).and_modify(|member| member.replayed = replayed(&update));
-        match self.streams.iter_mut().find(|stream| Arc::ptr_eq(&stream.primary, primary)) {
-            Some(stream) => stream.update = update,
-            None => self.streams.push(Stream { primary: Arc::clone(primary), update }),
+        let Some(member) = self.members.get_mut(&connection.id) else { return Ok(()) };
+        member.replayed = replayed(&update);
+        let mut must_ask = false;
+        if let Some(reads) = &member.reads {
+            reads.update(|index| index.replay(member.replayed));
+            // Every request for a reply is a round, so that no answer is taken for another's.
+            must_ask = std::mem::take(&mut update[38]) != 0;
+            member.expects_keepalive |= must_ask;
         }
-        self.acknowledge();
+        match self.streams.iter_mut().find(|it| Arc::ptr_eq(&it.connection, connection)) {
+            Some(stream) => stream.update = update,
+            None => {
+                self.streams.push(Stream { connection: Arc::clone(connection), update });
+                // An earlier stream may have left sessions waiting.
+                must_ask = true;
+            }
+        }
+        self.acknowledge(|_| true);
+        if must_ask {
+            self.ask(connection.id);
+        }
         Ok(())
     }
 
-    fn end_stream(&mut self, primary: &Arc<UnixStream>) {
-        self.streams.retain(|stream| !Arc::ptr_eq(&stream.primary, primary));
-        self.acknowledge();
+    /// Begins a round of the server `id`, unless it has no stream or a question is in flight.
+    fn ask(&mut self, id: u64) {
+        let reads = self.members.get(&id).and_then(|member| member.reads.as_ref());
+        let stream = self.streams.iter_mut().find(|stream| stream.connection.id == id);
+        if let Some((reads, stream)) = reads.zip(stream)
+            && reads.ask(stream.connection.epoch)
+        {
+            stream.update[38] = 1;
+            self.acknowledge(|connection| connection.id == id);
+        }
     }
 
-    fn acknowledge(&mut self) {
+    fn end_stream(&mut self, connection: &Arc<Connection>) {
+        self.streams.retain(|stream| !Arc::ptr_eq(&stream.connection, connection));
+        self.acknowledge(|_| true);
+    }
+
+    /// Sends a status update on each connection that `is_due`.
+    fn acknowledge(&mut self, is_due: impl Fn(&Connection) -> bool) {
         let serving = self.members.values().filter(|member| member.has_clients);
         let slowest = serving.map(|member| member.replayed).min().unwrap_or(u64::MAX);
-        for (index, Stream { primary, update }) in self.streams.iter_mut().enumerate() {
+        let streams = self.streams.iter_mut().enumerate();
+        for (index, Stream { connection, update }) in streams.filter(|it| is_due(&it.1.connection))
+        {
             let mut sent = *update;
             update[38] = 0;
             if index == 0 {
@@ -103,8 +163,35 @@ impl Group {
             } else {
                 sent[14..22].fill(0);
             }
-            if (&**primary).write_all(&sent).is_err() {
-                let _ = primary.shutdown(Shutdown::Both);
+            if (&connection.primary).write_all(&sent).is_err() {
+                let _ = connection.primary.shutdown(Shutdown::Both);
+            }
+        }
+    }
+
+    /// Takes what a `message` of the primary means for the reads of the server `id`. Removes an
+    /// answer from it, or empties it if the server has not asked.
+    fn advance_reads(&mut self, id: u64, scanner: &mut CommitScanner, message: &mut Vec<u8>) {
+        let Some(Member { reads: Some(reads), expects_keepalive, .. }) = self.members.get_mut(&id)
+        else {
+            return;
+        };
+        const KEEPALIVE_END: usize = 5 + KEEPALIVE_BYTES;
+        let (wal, answer) = match message[..] {
+            [b'd', _, _, _, _, b'w', ..] => (message.get(30..).unwrap_or_default(), None),
+            [b'd', _, _, _, _, b'k', ..] => (&[][..], field(message, KEEPALIVE_END)),
+            _ => return,
+        };
+        scanner.feed(position(message, 6), wal);
+        reads.update(|index| {
+            answer.into_iter().for_each(|end| index.answer(u64::from_be_bytes(end)));
+            index.receive(SOUND, scanner.received, scanner.committed);
+        });
+        if answer.is_some() {
+            message.truncate(if std::mem::take(expects_keepalive) { KEEPALIVE_END } else { 0 });
+            message.iter_mut().skip(4).take(1).for_each(|length| *length -= 8);
+            if reads.is_wanted() {
+                self.ask(id);
             }
         }
     }
@@ -153,7 +240,12 @@ impl RelayGroup {
     }
 
     /// Listens in `directory`, which holds the socket directory of a server that is about to start.
-    pub fn listen(&self, programs: &Programs, directory: &Path) -> io::Result<WalRelay> {
+    pub fn listen(
+        &self,
+        programs: &Programs,
+        directory: &Path,
+        reads: Option<FreshReads>,
+    ) -> io::Result<WalRelay> {
         let path = socket(directory);
         let _ = fs::remove_file(&path);
         let listener = UnixListener::bind(&path)?;
@@ -162,15 +254,27 @@ impl RelayGroup {
         let id = {
             let Group { members, next_id, .. } = &mut *self.lock();
             *next_id += 1;
-            members.insert(*next_id, Member::default());
+            members.insert(*next_id, Member { reads: reads.clone(), ..Member::default() });
             *next_id
         };
         let relay = WalRelay { group: self.clone(), id, listener, path };
         let group = self.clone();
-        let target = socket(&directory.join(LEADER));
+        let ask = move |reads: &FreshReads| {
+            let mut group = group.lock();
+            if reads.is_wanted() {
+                group.ask(id);
+            }
+        };
+        reads.map(|reads| reads.on_demand(ask)).transpose()?;
+        let (group, link) = (self.clone(), directory.join(LEADER));
+        let turn = Arc::new(Mutex::new(()));
         let serve = move |server| {
-            let (group, target) = (group.clone(), target.clone());
-            let _ = thread::Builder::new().spawn(move || group.relay(id, &server, &target));
+            let (group, link, turn) = (group.clone(), link.clone(), Arc::clone(&turn));
+            let _ = thread::Builder::new().spawn(move || {
+                // An answer on the server's last connection must not meet a question on this one.
+                let _turn = turn.lock();
+                group.relay(id, &server, &link)
+            });
         };
         // The primary trusts these connections as it does this process.
         let users = [programs.owner().user];
@@ -179,43 +283,51 @@ impl RelayGroup {
         Ok(relay)
     }
 
-    fn relay(&self, id: u64, server: &UnixStream, target: &Path) -> io::Result<()> {
-        let primary = &Arc::new(UnixStream::connect(target)?);
+    fn relay(&self, id: u64, server: &UnixStream, link: &Path) -> io::Result<()> {
+        // The sockets of a primary are in a directory that is named after its epoch.
+        let target = fs::read_link(link)?;
+        let epoch = target.file_name().and_then(|name| name.to_str()?.parse().ok());
+        let epoch = epoch.ok_or(io::ErrorKind::InvalidData)?;
+        let primary = UnixStream::connect(socket(&target))?;
         primary.set_write_timeout(Some(WRITE_TIMEOUT))?;
-        thread::scope(|scope| {
+        let connection = &Arc::new(Connection { id, epoch, primary });
+        let outcome = thread::scope(|scope| {
             thread::Builder::new().spawn_scoped(scope, || {
-                let _ = self.relay_wal(id, primary, server);
+                let _ = self.relay_wal(connection, server);
                 server.shutdown(Shutdown::Both)
             })?;
-            let _ = self.relay_feedback(id, server, primary);
-            let closed = primary.shutdown(Shutdown::Both);
-            self.lock().end_stream(primary);
+            let _ = self.relay_feedback(server, connection);
+            let closed = connection.primary.shutdown(Shutdown::Both);
+            self.lock().end_stream(connection);
             closed
-        })
+        });
+        let group = self.lock();
+        let reads = group.members.get(&id).and_then(|member| member.reads.as_ref());
+        reads.inspect(|reads| reads.update(ReadIndex::disconnect));
+        outcome
     }
 
-    fn relay_wal(&self, id: u64, primary: &UnixStream, mut server: &UnixStream) -> io::Result<()> {
-        let mut primary = BufReader::new(primary);
+    fn relay_wal(&self, connection: &Connection, mut server: &UnixStream) -> io::Result<()> {
+        let mut primary = BufReader::new(&connection.primary);
+        let mut scanner = CommitScanner::default();
         let mut message = Vec::new();
         loop {
             read_message(&mut primary, 1, &mut message)?;
+            let mut group = self.lock();
+            group.observe(connection.id, &message);
+            group.advance_reads(connection.id, &mut scanner, &mut message);
+            drop(group);
             server.write_all(&message)?;
-            self.lock().observe(id, &message);
         }
     }
 
-    fn relay_feedback(
-        &self,
-        id: u64,
-        server: &UnixStream,
-        primary: &Arc<UnixStream>,
-    ) -> io::Result<()> {
+    fn relay_feedback(&self, server: &UnixStream, connection: &Arc<Connection>) -> io::Result<()> {
         let mut server = BufReader::new(server);
         let mut message = Vec::new();
         // The startup message has no type.
         read_message(&mut server, 0, &mut message)?;
         loop {
-            self.lock().forward(id, primary, &message)?;
+            self.lock().forward(connection, &message)?;
             read_message(&mut server, 1, &mut message)?;
         }
     }
@@ -257,7 +369,7 @@ impl Drop for WalRelay {
         let _ = rustix::net::shutdown(&self.listener, rustix::net::Shutdown::Both);
         let mut group = self.group.lock();
         group.members.remove(&self.id);
-        group.acknowledge();
+        group.acknowledge(|_| true);
     }
 }
 
@@ -286,13 +398,13 @@ mod tests {
             group.members.insert(id, Member { has_clients: id == 0, ..Member::default() });
             let (own, primary) = UnixStream::pair().unwrap();
             primary.set_nonblocking(true).unwrap();
-            (Arc::new(own), primary)
+            (Arc::new(Connection { id, epoch: 1, primary: own }), primary)
         });
         // Returns the flush and the replay position that the primary has last got from each.
         let report = |group: &mut Group, id: u8, position: u8| {
             let mut update: StatusUpdate = [0; 39];
             (update[0], update[5], update[21], update[29]) = (b'd', b'r', position, position);
-            group.forward(id.into(), &pairs[usize::from(id)].0, &update).unwrap();
+            group.forward(&pairs[usize::from(id)].0, &update).unwrap();
             pairs.each_ref().map(|(_, primary)| {
                 let mut bytes = Vec::new();
                 let _ = (&*primary).read_to_end(&mut bytes);

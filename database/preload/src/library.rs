@@ -1,25 +1,35 @@
 //! The shared library that runs inside PostgreSQL. It neither allocates nor locks.
 //!
 //! It replaces a few functions of the C library, so that the postmaster accepts an endpoint's
-//! client as if it had connected over TCP, and so that relation files are read from the writer's
-//! mirror. In other programs it changes nothing.
+//! client as if it had connected over TCP, relation files are read from the writer's mirror, and
+//! reads on a replica are fresh. In other programs it changes nothing.
 #![no_std]
 
 #[path = "library/client.rs"]
 mod client;
+#[path = "library/freshness.rs"]
+mod freshness;
 #[path = "library/handoff.rs"]
 mod handoff;
 #[allow(dead_code, reason = "the rest is for the writer")]
 mod index;
 #[allow(dead_code, reason = "the rest is for the endpoints")]
 mod message;
+#[path = "library/postgres.rs"]
+mod postgres;
 #[path = "library/reading.rs"]
 mod reading;
+#[allow(dead_code, reason = "the rest is for the instance")]
+mod rounds;
+#[path = "library/session.rs"]
+mod session;
 #[path = "library/system.rs"]
 mod system;
 
 use core::ffi::CStr;
 use core::sync::atomic::{AtomicBool, Ordering};
+
+use message::Attachment;
 
 static IS_POSTGRES: AtomicBool = AtomicBool::new(false);
 
@@ -34,7 +44,11 @@ extern "C" fn start() {
         return;
     }
     hide();
-    reading::attach();
+    if postgres::resolve().is_none() || attach().is_none() {
+        // Without its rounds, a replica would serve old rows.
+        system::abort();
+    }
+    session::install();
     // SAFETY: the handlers only make system calls, and the library is never unloaded.
     if unsafe { system::pthread_atfork(client::check, client::release, client::keep) } != 0 {
         return;
@@ -46,6 +60,25 @@ extern "C" fn start() {
             system::write(1, message::LOADED.as_ptr(), message::LOADED.len());
         }
     }
+}
+
+/// Takes the files that the instance has sent to the standard input.
+fn attach() -> Option<()> {
+    let mut files = [const { None }; 3];
+    let mut kind = [0];
+    while let Some((_, Some(file))) = system::receive(0, &mut kind) {
+        *files.get_mut(usize::from(kind[0]))? = Some(file);
+    }
+    if files.iter().any(Option::is_some) {
+        drop(system::Descriptor(0));
+        // SAFETY: the path is a C string. The file gets the lowest free descriptor.
+        unsafe { system::open(c"/dev/null".as_ptr(), 0) };
+    }
+    let mut take = |kind: Attachment| files.get_mut(kind as usize)?.take();
+    if let Some((mirror, index)) = take(Attachment::Mirror).zip(take(Attachment::Index)) {
+        reading::attach(mirror, &index);
+    }
+    take(Attachment::Rounds).map_or(Some(()), |rounds| freshness::attach(&rounds))
 }
 
 /// Keeps the library from the server's children, such as `archive_command`. It is the last entry of

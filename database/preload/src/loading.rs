@@ -6,7 +6,7 @@
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Write};
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::process::Command;
 use std::sync::OnceLock;
@@ -14,6 +14,7 @@ use std::sync::OnceLock;
 use rustix::fs::{MemfdFlags, SealFlags};
 use rustix::io::FdFlags;
 
+use crate::message::Attachment;
 use crate::socket;
 
 const LIBRARY: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/library.so"));
@@ -37,11 +38,13 @@ pub fn preload(command: &mut Command) -> io::Result<()> {
     Ok(())
 }
 
-/// Lets the library in `command` read the writer's mirror, by the `descriptors` of its file and of
-/// its index. They are queued on the standard input, which no other child of this process inherits.
-pub fn pass_mirror(command: &mut Command, descriptors: [OwnedFd; 2]) -> io::Result<()> {
+/// Gives the library in `command` these `files`. They are queued on the standard input, which no
+/// other child of this process inherits.
+pub fn pass(command: &mut Command, files: &[(Attachment, BorrowedFd<'_>)]) -> io::Result<()> {
     let (own, input) = UnixStream::pair()?;
-    descriptors.iter().try_for_each(|file| socket::send_bytes(&own, &[0], Some(file.as_fd())))?;
+    files
+        .iter()
+        .try_for_each(|&(kind, file)| socket::send_bytes(&own, &[kind as u8], Some(file)))?;
     command.stdin(OwnedFd::from(input));
     Ok(())
 }

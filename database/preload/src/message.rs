@@ -19,6 +19,17 @@ pub const PROBE_VARIABLE: &CStr = c"QUORATE_PRELOAD_PROBE";
 /// See [`PROBE_VARIABLE`].
 pub const LOADED: &str = "quorate library loaded\n";
 
+/// A file that a server gets when it starts.
+#[derive(Clone, Copy, Debug)]
+pub enum Attachment {
+    /// The pages of the writer's mirror.
+    Mirror,
+    /// Their index.
+    Index,
+    /// The rounds of its fresh reads.
+    Rounds,
+}
+
 /// As a startup packet, this has the invalid length 0, so a server without the library refuses it.
 const MAGIC: [u8; 8] = *b"\0\0\0\0QHO1";
 

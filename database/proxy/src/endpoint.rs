@@ -38,6 +38,9 @@ use crate::verifiers::Verifiers;
 /// The connection setting with which a client names the minimum WAL LSN that it must see.
 pub const AT_LEAST: &str = "quorate.at_least";
 
+/// The setting by which a read-only client names its replica.
+pub const REPLICA: &str = "quorate.replica";
+
 /// The listen backlog, which the kernel reduces to `net.core.somaxconn`.
 const BACKLOG: i32 = 65_535;
 

@@ -1,10 +1,11 @@
 //! The messages of PostgreSQL's frontend/backend protocol that occur during startup.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io::{self, ErrorKind};
 
 use quorate_postgres::internal_role::ROLE;
 
-use crate::endpoint::AT_LEAST;
+use crate::endpoint::{AT_LEAST, REPLICA};
 
 /// The maximum size of a startup packet, as in PostgreSQL.
 pub(crate) const PACKET_BYTES_MAX: usize = 10_004;
@@ -212,21 +213,38 @@ impl Packet {
         Self::new(self.code, self.parameters().chain([(name.as_bytes(), value.as_bytes())]))
     }
 
-    /// Returns the minimum LSN that the client requests, if any. A value that is not an LSN is
-    /// refused, because ignoring it could return stale data.
-    pub(crate) fn at_least(&self) -> Result<Option<u64>, Refusal> {
+    /// Returns the value that the client gives a setting whose `name` is in lower case.
+    fn setting(&self, name: &str) -> Option<String> {
         let last = |name: &str| {
             let found = self.parameters().filter(|it| it.0.eq_ignore_ascii_case(name.as_bytes()));
             found.last().map(|(_, value)| String::from_utf8_lossy(value).to_lowercase())
         };
         let in_options = || {
-            let options = last("options")?.replace('-', "_");
-            let (_, rest) = options.rsplit_once(AT_LEAST)?;
-            Some(rest.trim_start_matches([' ', '=']).to_string())
+            let options = last("options")?;
+            let end = options.replace('-', "_").rfind(name)? + name.len();
+            Some(options.get(end..)?.trim_start_matches([' ', '=']).to_string())
         };
         // As in PostgreSQL, a startup parameter overrides `options`.
-        let Some(rest) = last(AT_LEAST).or_else(in_options) else { return Ok(None) };
-        let value = rest.split([' ', '\\']).next().unwrap_or_default();
+        last(name).or_else(in_options)?.split([' ', '\\']).next().map(Into::into)
+    }
+
+    /// Returns the name of the only replica that the client accepts, if any.
+    pub(crate) fn replica(&self) -> Option<String> {
+        self.setting(REPLICA).filter(|name| !name.is_empty())
+    }
+
+    /// Returns a number that all connections of a parallel dump have in common. They share a
+    /// snapshot, which exists on one server only.
+    pub(crate) fn affinity(&self) -> Option<u64> {
+        let hash =
+            || BuildHasherDefault::<DefaultHasher>::new().hash_one((self.user(), self.database()));
+        (self.value("application_name") == Some(b"pg_dump")).then(hash)
+    }
+
+    /// Returns the minimum LSN that the client requests, if any. A value that is not an LSN is
+    /// refused, because ignoring it could return stale data.
+    pub(crate) fn at_least(&self) -> Result<Option<u64>, Refusal> {
+        let Some(value) = self.setting(AT_LEAST) else { return Ok(None) };
         let lsn = value.split_once('/').and_then(|(high, low)| {
             let [high, low] = [high, low].map(|part| u32::from_str_radix(part, 16).ok());
             Some((u64::from(high?) << 32) | u64::from(low?))

@@ -7,6 +7,8 @@
 
 use std::io::{self, ErrorKind};
 
+use quorate_preload::rounds::READER_SESSION;
+
 use crate::protocol::{Message, Packet};
 
 mod statements;
@@ -35,9 +37,11 @@ const DISCONNECTION: &str = "terminating connection because it has left read-onl
 const LARGE_OBJECT_WRITES: [u32; 10] = [715, 764, 767, 955, 957, 964, 1004, 3172, 3457, 3460];
 
 /// Returns the startup packet of a session whose transactions are read-only. The last parameter
-/// overrides the client's own, and the settings of its role and database.
+/// overrides the client's own, and the settings of its role and database. The primary may be
+/// fenced, so such a session needs fresh reads too.
 pub(crate) fn restrict(packet: &Packet) -> Packet {
-    packet.with_parameter(SESSION_SETTING, "on")
+    let marked = packet.with_parameter(&READER_SESSION.to_string_lossy(), "on");
+    marked.with_parameter(SESSION_SETTING, "on")
 }
 
 /// The end of a session whose messages are filtered.

@@ -1,6 +1,6 @@
 //! Chooses the server for a client, and disconnects clients that can no longer be served.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
@@ -17,6 +17,7 @@ use quorate_runtime::hosts;
 use rustix::net::Shutdown;
 
 use crate::addresses::{MissingAddresses, local_address};
+use crate::endpoint::REPLICA;
 use crate::holds::SharedHold;
 
 /// How often the proxy checks for a new primary.
@@ -235,6 +236,33 @@ impl Router {
         first.into_iter().chain(replicas).collect()
     }
 
+    /// Returns the server of the replica `name`, unless it is about to have one. Fails with the
+    /// reason if it is not expected to, or the client has `waited` too long.
+    pub(crate) fn named(&self, name: &str, waited: Duration) -> Result<Option<Route>, String> {
+        let Routes { primary, replicas } = self.routes();
+        let is_named = |server: &&ServerView| server.report.replica.as_deref() == Some(name);
+        if !replicas.iter().any(|server| is_named(&server)) {
+            let names =
+                BTreeSet::from_iter(replicas.iter().flat_map(|it| it.report.replica.clone()));
+            let names = names.into_iter().reduce(|list, name| format!("{list}, {name}"));
+            let hint = names.map_or("none runs".into(), |names| format!("these run: {names}"));
+            return Err(format!("no replica with the name in {REPLICA} is running. Hint: {hint}"));
+        }
+        let open = replicas.iter().filter(is_named).find(|server| {
+            server.report.is_open()
+                && primary.as_ref().is_some_and(|it| it.epoch() == server.epoch())
+        });
+        match open {
+            Some(server) if server.report.is_stale() => {
+                Err(format!("{name} is out of date: {}", server.notice().unwrap_or_default()))
+            }
+            _ if waited >= REPLICA_WAIT => {
+                Err(format!("{name} takes no connections. Hint: see `quorate pg reader list`"))
+            }
+            open => Ok(open.map(|server| Route { server: server.clone(), is_replica: true })),
+        }
+    }
+
     /// Closes connections to fenced servers, which may never close them themselves. Read replicas
     /// get a grace period to follow the new primary, unless the database was backtracked.
     ///
@@ -305,6 +333,29 @@ mod tests {
 
     use super::*;
     use crate::mock::Table;
+
+    #[test]
+    fn a_client_that_names_a_replica_gets_no_other_server() {
+        let table = Arc::new(Table::default());
+        let router = Router::new(Arc::clone(&table) as _, EndpointKind::ReadOnly);
+        table.publish("writer".into(), 3, true);
+        for (slot, name, is_open) in [("a", "a", true), ("b", "b", false), ("b.next", "b", true)] {
+            let sockets = PathBuf::from("readers").join(slot);
+            table.publish(sockets.clone(), 3, is_open);
+            table.update(sockets, |report| report.replica = Some(name.into()));
+        }
+        let named = |name, waited| {
+            router.named(name, waited).map(|route| route.map(|route| route.server.sockets))
+        };
+        assert_eq!(named("b", Duration::ZERO), Ok(Some("readers/b.next".into())));
+        assert!(named("c", Duration::ZERO).unwrap_err().ends_with("these run: a, b"));
+        let stale = Some(ServerNotice::Stale("it is paused".into()));
+        table.update("readers/a".into(), |report| report.notice = stale);
+        assert!(named("a", Duration::ZERO).unwrap_err().ends_with("it is paused"));
+        table.publish("standby".into(), 4, true);
+        assert_eq!(named("b", Duration::ZERO), Ok(None), "it is about to follow");
+        assert!(named("b", REPLICA_WAIT).is_err());
+    }
 
     /// Connections to a replica that is gone would fail, and those to a replica of an earlier
     /// writer could see data that was never committed.

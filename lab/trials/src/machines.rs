@@ -11,6 +11,7 @@
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::os::fd::AsFd;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -122,6 +123,12 @@ impl Login {
         let mut command = self.enter();
         command.args(["env", "--chdir", HOME, program]);
         command
+    }
+
+    /// Moves the calling thread into the machine's network. Its host names stay those of the host.
+    pub fn join_network(&self) {
+        let namespace = File::open(format!("/proc/{}/ns/net", self.pid)).unwrap();
+        rustix::thread::move_into_link_name_space(namespace.as_fd(), None).unwrap();
     }
 
     fn enter(&self) -> Command {

@@ -16,6 +16,7 @@ pub(crate) mod demo;
 pub mod failover;
 mod files;
 pub mod first_query;
+pub mod fresh_reads;
 mod inserter;
 mod lag;
 mod machines;

@@ -17,6 +17,7 @@ mod mirror;
 mod offers;
 mod operation;
 mod point_coverage;
+mod read_index;
 mod reclaiming;
 mod region_failover;
 mod register;
@@ -36,7 +37,7 @@ pub use report::{DetectedBug, PlaneReport};
 pub type Check = fn(&mut PlaneReport);
 
 /// All models, by name.
-pub const MODELS: [(&str, Check); 25] = [
+pub const MODELS: [(&str, Check); 26] = [
     ("register", register::check),
     ("supervision", supervision::check),
     ("standby", standby::check),
@@ -60,6 +61,7 @@ pub const MODELS: [(&str, Check); 25] = [
     ("point-coverage", point_coverage::check),
     ("stall-guard", stall_guard::check),
     ("handoff", handoff::check),
+    ("read-index", read_index::check),
     ("mirror", mirror::check),
     ("deferral", deferral::check),
 ];

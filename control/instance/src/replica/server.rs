@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_fs::mounting::Mounting;
 use quorate_fs::overlay::Overlay;
 use quorate_fs::source::{Source, SourceError};
-use quorate_postgres::replica::{Lag, ReadReplica};
+use quorate_postgres::replica::{Difference, Lag, ReadReplica};
 use quorate_postgres::server_notice::ServerNotice;
 use quorate_postgres::wal_relay::WalRelay;
 use quorate_postgres::watchdog::{Epochs, Watchdog};
@@ -36,6 +36,13 @@ const STALE_AFTER: Duration = Duration::from_secs(3);
 
 /// The same if it cannot check for a reload of the primary.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A server that is older than its primary for longer than this is reported: its replacement is
+/// blocked, or it is kept by a session.
+const REPLACEMENT_TIME: Duration = Duration::from_secs(10);
+
+/// How often a comparison with the primary is repeated, if it has failed or a release is missing.
+const COMPARISON_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) const DISK_FULL: &str = "cannot store changed pages: the disk of the replica's \
     directory is full. Hint: free disk space";
@@ -74,12 +81,12 @@ pub(super) struct ReplicaServer {
     streamed: Timestamp,
     /// The highest WAL position that it has replayed.
     replayed: u64,
-    has_same_settings: bool,
-    /// Whether the primary has restarted since that was checked.
-    is_comparison_due: bool,
+    /// How it is older than its primary, and since when.
+    difference: Option<(Difference, Timestamp)>,
+    /// When that is checked next.
+    comparison_due: Option<Timestamp>,
     /// The epoch of the primary that it was streaming from at the last poll.
     streaming: Option<u64>,
-    is_draining: bool,
     /// When it last had the primary's configuration, or had no primary.
     configured: Timestamp,
     /// When the supervisor had last reported the newest primary.
@@ -95,6 +102,13 @@ pub(super) fn is_outdated(source: &Source, leader: &ServerView) -> bool {
 /// Returns whether the `primary` accepts connections.
 pub(super) fn is_running(primary: &ServerView) -> bool {
     primary.report.is_started && !primary.report.is_paused()
+}
+
+impl Drop for ReplicaServer {
+    fn drop(&mut self) {
+        self.replica.close();
+        self.reporter.update(|report| report.notice = None);
+    }
 }
 
 impl ReplicaServer {
@@ -116,10 +130,9 @@ impl ReplicaServer {
             clock,
             streamed: clock.now(),
             replayed: 0,
-            has_same_settings: true,
-            is_comparison_due: false,
+            difference: None,
+            comparison_due: Some(clock.now()),
             streaming: None,
-            is_draining: false,
             configured: clock.now(),
             informed: clock.now(),
             notice: None,
@@ -142,12 +155,6 @@ impl ReplicaServer {
         let startup_ms = self.streamed.since(Timestamp::default()).as_millis();
         tracing::info!(%startup_ms, "the replica accepts connections");
         Ok(())
-    }
-
-    /// Refuses new sessions, and keeps the existing ones.
-    pub(super) fn drain(&mut self) {
-        self.is_draining = true;
-        self.replica.drain();
     }
 
     pub(super) fn is_disk_full(&self) -> bool {
@@ -227,7 +234,9 @@ impl ReplicaServer {
             self.streamed = now;
         }
         self.check_freshness(primary.is_some())?;
-        self.is_comparison_due |= primary.is_none() || followed != epoch;
+        if primary.is_none() || followed != epoch {
+            self.comparison_due = Some(now);
+        }
         let Some(primary) = primary.filter(|primary| primary.epoch() == epoch) else {
             return Ok(());
         };
@@ -235,8 +244,8 @@ impl ReplicaServer {
             tracing::info!(epoch, "following a new primary");
             self.replica.follow(primary).map_err(|error| error.to_string())?;
         }
-        if std::mem::take(&mut self.is_comparison_due) {
-            self.compare_settings();
+        if self.comparison_due.is_some_and(|due| due <= now) {
+            self.compare();
         }
         Ok(())
     }
@@ -251,12 +260,12 @@ impl ReplicaServer {
         if report.failure.is_none() || !has_primary {
             self.configured = now;
         }
-        let mut warning = report.warning;
-        let was_stale = matches!(self.notice, Some(ServerNotice::Stale(_)));
+        let lasting = self.difference.as_ref().filter(|it| now.since(it.1) > REPLACEMENT_TIME);
+        let mut warning = lasting.map(|(difference, _)| difference.to_string()).or(report.warning);
         let cause = if !has_primary && self.link.is_remote {
             // A region that is cut off keeps serving reads.
             None
-        } else if !has_primary || (was_stale && self.streaming.is_none()) {
+        } else if !has_primary || (self.is_stale() && self.streaming.is_none()) {
             return Ok(());
         } else if now.since(self.streamed) > STALE_AFTER && self.replica.is_paused() {
             Some("its replay is paused, by a client or by a higher limit on the primary".into())
@@ -289,11 +298,21 @@ impl ReplicaServer {
         self.link.supervisor.primary().is_some_and(|primary| primary.report.is_paused())
     }
 
-    fn compare_settings(&mut self) {
-        if !self.is_draining {
-            let (clock, deadline) = (self.clock, self.clock.now().after(WRITER_TIMEOUT));
-            self.has_same_settings = self.replica.is_configured_alike(&|| clock.now() > deadline);
+    fn compare(&mut self) {
+        let (clock, now) = (self.clock, self.clock.now());
+        let found = self.replica.difference(&|| clock.now().since(now) > WRITER_TIMEOUT);
+        let is_final =
+            found.as_ref().is_ok_and(|it| it.as_ref().is_none_or(Difference::needs_restart));
+        self.comparison_due = (!is_final).then(|| clock.now().after(COMPARISON_INTERVAL));
+        if let Ok(difference) = found {
+            let since = self.difference.as_ref().map_or(now, |(_, since)| *since);
+            self.difference = difference.map(|difference| (difference, since));
         }
+    }
+
+    /// Returns whether its data or its rules are out of date.
+    pub(super) const fn is_stale(&self) -> bool {
+        matches!(self.notice, Some(ServerNotice::Stale(_)))
     }
 
     /// Returns whether it has stopped following. A client's query may be blocking replay.
@@ -309,9 +328,10 @@ impl ReplicaServer {
     /// Returns why the server should be replaced, if so. It can keep serving until then.
     pub(super) fn outdated(&self, limits: ReplicaLimits) -> Option<&'static str> {
         let overlay = self.mounting.files().pages();
+        let is_older = self.difference.as_ref().is_some_and(|(it, _)| it.needs_restart());
         let reasons = [
             (self.lacks_wal(), "it does not follow the primary"),
-            (!self.has_same_settings, "the primary has different settings"),
+            (is_older, "the primary has different settings, or a later release"),
             (self.replica.needs_restart(), "its size has changed"),
             (self.source().age() > limits.snapshot_age, "its snapshot is too old"),
             (overlay.bytes() > limits.overlay_bytes, "its overlay exceeds the size limit"),

@@ -71,7 +71,7 @@ impl Slots {
         {
             let reason = if is_leaving { "it is being removed" } else { "the primary is paused" };
             tracing::info!(reason, "draining the replica");
-            server.drain();
+            server.replica.drain();
             (self.draining, self.outdated) = (Some((server, now)), None);
         }
         let Some((server, since)) = &mut self.draining else { return };
@@ -87,9 +87,12 @@ impl Slots {
             self.draining = None;
         } else if elapsed > limits.drain_grace {
             // A busy pool's sessions are never idle for long, and would occupy the slot forever.
-            let is_urgent = self.outdated.is_some() || server.lacks_wal();
+            let is_urgent = is_leaving || self.outdated.is_some() || server.lacks_wal();
             let idle_max = if is_urgent { Duration::ZERO } else { IDLE_MAX };
             server.replica.close_idle_sessions(Some(idle_max));
+        } else {
+            // Their reads fail here, and would succeed on the current server.
+            server.replica.close_idle_sessions(server.is_stale().then_some(IDLE_MAX));
         }
     }
 
@@ -125,7 +128,7 @@ impl Slots {
         let now = self.clock.now();
         self.outdated = None;
         if let Some((mut previous, _)) = self.current.replace((next, now)) {
-            previous.drain();
+            previous.replica.drain();
             self.draining = Some((previous, now));
         }
     }

@@ -10,6 +10,7 @@ use quorate_fs::files::Files;
 use quorate_fs::overlay::Overlay;
 use quorate_fs::source::Source;
 use quorate_postgres::Reporter;
+use quorate_postgres::fresh_reads::FreshReads;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_spec::Result;
 use quorate_spec::poll::POLL_INTERVAL;
@@ -38,6 +39,14 @@ pub(super) fn keep_pinned(files: &Arc<ReplicaFiles>, supervisor: SupervisorLink)
         }
     };
     thread::Builder::new().name("pin".into()).spawn(keep).map(drop)
+}
+
+/// Returns the rounds of a server, whose leases come from the writer that holds its pin.
+pub(super) fn fresh_reads(files: &Arc<ReplicaFiles>) -> io::Result<FreshReads> {
+    let files = Arc::downgrade(files);
+    FreshReads::of_replica(move |epoch| {
+        files.upgrade().is_some_and(|files| files.pages().snapshot().confirm(epoch))
+    })
 }
 
 /// Keeps moving the pin forward. The old versions of changed pages go to the overlay in `home`.

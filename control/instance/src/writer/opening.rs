@@ -14,6 +14,7 @@ use quorate_fs::pages::MountedVolume;
 use quorate_fs::source::{Source, SourceError};
 use quorate_postgres::shutdown::ShutdownReport;
 use quorate_postgres::{Programs, Reporter, activity};
+use quorate_runtime::clock::Clock;
 use quorate_spec::instance::InstanceSpec;
 use quorate_spec::reports::SupervisorLink;
 use quorate_spec::{Result, clones};
@@ -40,6 +41,8 @@ pub(super) struct Epoch<'a> {
     pub(super) opened: Opened,
     /// In Unix milliseconds.
     pub(super) opened_at: i64,
+    /// Measures the time since then.
+    pub(super) clock: Clock,
     pub(super) cluster: &'a Path,
     pub(super) link: &'a SupervisorLink,
     pub(super) reporter: &'a Reporter,
@@ -60,6 +63,7 @@ impl<'a> Epoch<'a> {
         stop: &'a Arc<StopSignal>,
     ) -> Result<Self> {
         let opened_at = quorate_backup::now();
+        let clock = Clock::start();
         let opened = *volume.opened();
         let epoch = opened.epoch.counter();
         let MountSetup { mount, home, cluster, settings, .. } = setup;
@@ -83,6 +87,7 @@ impl<'a> Epoch<'a> {
             stop,
             opened,
             opened_at,
+            clock,
             cluster,
             link,
             reporter,

@@ -9,6 +9,7 @@ use quorate_fs::layout::SUPERBLOCK;
 use quorate_fs::mounting::Mounting;
 use quorate_plane::SOUND;
 use quorate_plane::stall_guard::StallGuard;
+use quorate_postgres::fresh_reads::FreshReads;
 use quorate_postgres::handoff::ClientAccess;
 use quorate_postgres::memory::MemoryShare;
 use quorate_postgres::pause::{Hold, Pauser};
@@ -191,6 +192,7 @@ impl Epoch<'_> {
         let port = own.or(file.and_then(|it| it.postgres)).map_or(PORT, |it| it.port());
         let access = self.set_up_clients(mounting, watchdog, needs_lease)?;
         let launch = Launch::new(opened.epoch.counter())
+            .succeeding(self.clock)
             .with_port(port)
             .with_history(self.wal_history().with_region_failover(regions.has_failed_over()))
             .with_clients(access);
@@ -232,7 +234,9 @@ impl Epoch<'_> {
             reporter: self.reporter,
             watchdog,
         };
-        let access = site.set_up(confirm.clone())?;
+        let epoch = self.opened.epoch.counter();
+        let reads = priority::raised(|| FreshReads::of_primary(epoch, confirm.clone()))?;
+        let access = site.set_up(Some(reads), confirm.clone())?;
         if needs_lease && access.direct.is_none() {
             let watchdog = watchdog.ok_or("the primary has no watchdog to enforce its lease")?;
             priority::raised(|| watchdog.require_lease(confirm))?;

@@ -25,7 +25,8 @@ const NAME_BYTES_MAX: usize = 128;
 pub enum OperationRequest {
     /// Move the primary to the standby writer.
     Switchover {
-        /// The machine that is to run the primary. The default is the current standby.
+        /// The machine that is to run the primary, or the read replica whose place that is to take.
+        /// The default is the current standby.
         to: Option<String>,
         /// How long to wait for open transactions.
         #[serde(default = "default_drain")]

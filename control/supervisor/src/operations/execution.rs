@@ -64,7 +64,7 @@ impl Operator {
         match request {
             OperationRequest::Switchover { to, drain_seconds } => {
                 let drain = Duration::from_secs(drain_seconds.into());
-                to_json(switchover::run(context, to.as_deref(), drain, task)?)
+                to_json(switchover::run(owner, to.as_deref(), drain, task)?)
             }
             OperationRequest::Backtrack(options) => backtrack(context, &options, task),
             OperationRequest::PrepareClone(options) => {

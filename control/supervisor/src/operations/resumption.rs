@@ -89,10 +89,13 @@ fn finish(
     let has_begun = match &request {
         Request::Switchover { to, .. } => {
             let primary = await_primary(dir, notify)?;
+            let replica = to.clone().filter(|name| before.replicas.contains(name));
+            let machine = to.as_ref().filter(|_| replica.is_none());
             let moved = before.primary.clone().zip(primary).filter(|(from, primary)| {
-                to.as_ref().map_or(from != primary, |wanted| wanted == primary)
+                machine.map_or(from != primary, |wanted| wanted == primary)
             });
-            let done = |(from, to)| to_json(Switchover { from, to, downtime_seconds: seconds() });
+            let done =
+                |(from, to)| to_json(Switchover { from, to, downtime_seconds: seconds(), replica });
             return moved.map(done).transpose();
         }
         Request::Upgrade(upgrade) if upgrade.check => false,

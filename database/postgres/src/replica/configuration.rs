@@ -159,7 +159,7 @@ fn own_lines(path: &str, replica: &str, primary: &str) -> String {
 }
 
 /// Returns the path that `relative` has in the volume, unless it leaves that.
-fn resolve(directory: &str, relative: &str) -> Option<String> {
+pub(super) fn resolve(directory: &str, relative: &str) -> Option<String> {
     let mut parts = Vec::new();
     for part in directory.split('/').chain(relative.split('/')) {
         match part {

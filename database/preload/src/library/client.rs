@@ -57,7 +57,9 @@ pub(crate) extern "C" fn release() {
 
 /// Runs in the child of a fork.
 pub(crate) extern "C" fn keep() {
-    IS_BACKEND.store(true, Relaxed);
+    if !IS_BACKEND.swap(true, Relaxed) && SOCKET.load(Relaxed) != NONE {
+        super::freshness::await_login();
+    }
 }
 
 fn cookie(socket: c_int) -> [u32; 2] {

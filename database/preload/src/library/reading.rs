@@ -18,26 +18,9 @@ static INDEX_WORDS: AtomicUsize = AtomicUsize::new(0);
 /// The sum of the file and the block at which this process would continue a scan.
 static NEXT: AtomicU64 = AtomicU64::new(0);
 
-/// Takes the mirror and its index, if the writer has sent them to the standard input.
-pub(crate) fn attach() -> Option<()> {
-    let mirror = system::receive(0, &mut [0])?.1?;
-    let index = system::receive(0, &mut [0])?.1?;
-    drop(Descriptor(0));
-    // SAFETY: the path is a C string. The file gets the lowest free descriptor.
-    unsafe { system::open(c"/dev/null".as_ptr(), 0) };
-    let bytes = usize::try_from(Statx::of(index.0, system::STATX_SIZE)?.size).ok()?;
-    // SAFETY: this makes a new mapping. The file is sealed, so it stays accessible.
-    let address = unsafe {
-        system::mmap(
-            ptr::null_mut(),
-            bytes,
-            system::PROT_READ_WRITE,
-            system::MAP_SHARED,
-            index.0,
-            0,
-        )
-    };
-    (address.addr() != usize::MAX).then_some(())?;
+/// Starts to read from the `mirror`.
+pub(crate) fn attach(mirror: Descriptor, index: &Descriptor) -> Option<()> {
+    let (address, bytes) = index.map()?;
     // SAFETY: that is the new mapping. A core dump would allocate all of it.
     unsafe { system::madvise(address, bytes, system::MADV_DONTDUMP) };
     MIRROR.store(Descriptor::into_raw(mirror), Ordering::Relaxed);

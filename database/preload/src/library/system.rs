@@ -1,9 +1,10 @@
 //! The declarations of the C library that the preload library uses.
 
-use core::ffi::{CStr, c_char, c_int, c_uint, c_ulong, c_void};
+use core::ffi::{CStr, c_char, c_int, c_long, c_uint, c_ulong, c_void};
 use core::net::SocketAddr;
 use core::ptr::{self, NonNull};
-use core::sync::atomic::{AtomicPtr, Ordering};
+use core::sync::atomic::{AtomicPtr, AtomicU32, Ordering};
+use core::time::Duration;
 
 use super::message::collect;
 
@@ -29,12 +30,16 @@ const AT_EMPTY_PATH: c_int = 0x1000;
 const AT_STATX_DONT_SYNC: c_int = 0x4000;
 pub(crate) const STATX_INO: c_uint = 0x100;
 pub(crate) const STATX_SIZE: c_uint = 0x200;
-pub(crate) const PROT_READ_WRITE: c_int = 3;
-pub(crate) const MAP_SHARED: c_int = 1;
+const PROT_READ_WRITE: c_int = 3;
+const MAP_SHARED: c_int = 1;
 pub(crate) const MADV_DONTDUMP: c_int = 16;
 pub(crate) const SEEK_SET: c_int = 0;
 pub(crate) const SEEK_END: c_int = 2;
 pub(crate) const WILLNEED: c_int = 3;
+const CLOCK_MONOTONIC: c_int = 1;
+const SYS_FUTEX: c_long = if cfg!(target_arch = "x86_64") { 202 } else { 98 };
+const FUTEX_WAKE: c_int = 1;
+const FUTEX_WAIT_BITSET: c_int = 9;
 
 #[repr(C)]
 pub(crate) struct PollFd {
@@ -119,11 +124,12 @@ unsafe extern "C" {
     ) -> c_int;
     pub(crate) fn accept4(socket: c_int, _: *mut u8, _: *mut c_uint, flags: c_int) -> c_int;
     pub(crate) fn access(path: *const c_char, mode: c_int) -> c_int;
+    safe fn clock_gettime(clock: c_int, time: &mut [u64; 2]) -> c_int;
     fn close(descriptor: c_int) -> c_int;
     fn dlsym(handle: *mut c_void, name: *const c_char) -> *mut c_void;
     pub(crate) fn getenv(name: *const c_char) -> *mut c_char;
     pub(crate) fn madvise(address: *mut c_void, length: usize, advice: c_int) -> c_int;
-    pub(crate) fn mmap(
+    fn mmap(
         address: *mut c_void,
         length: usize,
         protection: c_int,
@@ -142,6 +148,7 @@ unsafe extern "C" {
     pub(crate) fn send(socket: c_int, bytes: *const u8, length: usize, flags: c_int) -> isize;
     pub(crate) fn statfs(path: *const c_char, result: *mut [u64; 32]) -> c_int;
     fn statx(at: c_int, path: *const c_char, flags: c_int, _: c_uint, _: &mut Statx) -> c_int;
+    fn syscall(number: c_long, ...) -> c_long;
     pub(crate) fn unsetenv(name: *const c_char) -> c_int;
     pub(crate) fn write(descriptor: c_int, bytes: *const u8, length: usize) -> isize;
 }
@@ -153,6 +160,15 @@ impl Descriptor {
     /// Takes the result of a call that opens a file.
     pub(crate) fn new(result: c_int) -> Option<Self> {
         (result >= 0).then(|| Self(result))
+    }
+
+    /// Maps all of a file that cannot shrink, for good. Returns its address and its size.
+    pub(crate) fn map(&self) -> Option<(*mut c_void, usize)> {
+        let bytes = usize::try_from(Statx::of(self.0, STATX_SIZE)?.size).ok()?;
+        // SAFETY: this makes a new mapping.
+        let address =
+            unsafe { mmap(ptr::null_mut(), bytes, PROT_READ_WRITE, MAP_SHARED, self.0, 0) };
+        (address.addr() != usize::MAX).then_some((address, bytes))
     }
 
     pub(crate) fn into_raw(self) -> c_int {
@@ -167,11 +183,38 @@ impl Drop for Descriptor {
     }
 }
 
+/// Returns the time of the monotonic clock.
+pub(crate) fn now() -> Duration {
+    let mut time = [0; 2];
+    clock_gettime(CLOCK_MONOTONIC, &mut time);
+    let [seconds, nanoseconds] = time;
+    Duration::from_secs(seconds) + Duration::from_nanos(nanoseconds)
+}
+
+/// Sleeps while `word` is `expected`, until a wake with one of the `bits`, a signal or `deadline`.
+pub(crate) fn futex_wait(word: &AtomicU32, expected: u32, bits: u32, deadline: Duration) {
+    let time = [deadline.as_secs(), deadline.subsec_nanos().into()];
+    let unused = ptr::null::<u32>();
+    // SAFETY: the kernel only reads the word and the time.
+    unsafe { syscall(SYS_FUTEX, word.as_ptr(), FUTEX_WAIT_BITSET, expected, &time, unused, bits) };
+}
+
+/// Wakes one process that sleeps on `word`.
+pub(crate) fn futex_wake(word: &AtomicU32) {
+    // SAFETY: the kernel uses only the word's address.
+    unsafe { syscall(SYS_FUTEX, word.as_ptr(), FUTEX_WAKE, 1) };
+}
+
+/// Returns the address of a function or a variable of the program.
+pub(crate) fn symbol(name: &CStr) -> Option<NonNull<c_void>> {
+    // SAFETY: a null handle is RTLD_DEFAULT, and `name` is a C string.
+    NonNull::new(unsafe { dlsym(ptr::null_mut(), name.as_ptr()) })
+}
+
 /// Returns a global integer of PostgreSQL, if the program has one of this `name`.
 pub(crate) fn variable(name: &CStr) -> Option<c_int> {
-    // SAFETY: a null handle is RTLD_DEFAULT. Callers name only variables of type `int`, which only
-    // this thread changes.
-    unsafe { NonNull::new(dlsym(ptr::null_mut(), name.as_ptr())).map(|found| found.cast().read()) }
+    // SAFETY: callers name only variables of type `int`, which only this thread changes.
+    symbol(name).map(|found| unsafe { found.cast().read() })
 }
 
 /// Defines a function that calls the one that this library has replaced.
@@ -198,6 +241,7 @@ original!(getsockopt = c"getsockopt",
     (socket: c_int, level: c_int, name: c_int, value: *mut c_void, length: *mut c_uint) -> c_int);
 original!(setsockopt = c"setsockopt",
     (socket: c_int, level: c_int, name: c_int, value: *const c_void, length: c_uint) -> c_int);
+original!(recv = c"recv", (socket: c_int, bytes: *mut u8, length: usize, flags: c_int) -> isize);
 original!(lseek = c"lseek", (file: c_int, offset: i64, whence: c_int) -> i64);
 original!(pread = c"pread", (file: c_int, bytes: *mut u8, length: usize, offset: i64) -> isize);
 original!(preadv = c"preadv",

@@ -19,6 +19,9 @@ use crate::stream::{ClientWait, Deadline, Stream};
 /// How long a connection waits for a server.
 const SERVER_WAIT: Duration = Duration::from_secs(60);
 
+/// How long a client waits for the replica that it names, if the database may have been paused.
+const RESUME_WAIT: Duration = Duration::from_secs(10);
+
 /// How often a waiting connection polls for a server.
 const SERVER_POLL: Duration = Duration::from_millis(20);
 
@@ -92,7 +95,9 @@ impl Startup {
         };
         let lsn = packet.map(Packet::at_least).transpose()?.flatten();
         let router = Arc::clone(&self.shared.router);
-        let turn = *self.turn.get_or_insert_with(|| router.take_turn());
+        let name = packet.and_then(Packet::replica).filter(|_| router.is_read_only());
+        let turn = packet.and_then(Packet::affinity);
+        let turn = turn.unwrap_or_else(|| *self.turn.get_or_insert_with(|| router.take_turn()));
         let mut why = "no database server responded within 60 seconds. Hint: run `quorate pg \
             status` to see why"
             .to_string();
@@ -113,7 +118,17 @@ impl Startup {
                 Some(_) | None => search.hold_primary(&router, primary.as_ref()),
             };
             let is_paused = || router.primary().is_some_and(|primary| primary.report.is_paused());
-            for route in router.candidates(turn, lsn, waited) {
+            let candidates = match &name {
+                // The replicas of a paused primary start after it.
+                Some(name) if pause.is_some() && waited < RESUME_WAIT => {
+                    Vec::from_iter(router.named(name, waited).unwrap_or_default())
+                }
+                Some(name) => Vec::from_iter(
+                    router.named(name, waited).map_err(|why| Refusal::new("57P03", why))?,
+                ),
+                None => router.candidates(turn, lsn, waited),
+            };
+            for route in candidates {
                 let is_replica = route.is_replica;
                 // A replica serves without a writer, but stops when the primary pauses.
                 if !is_held && (!is_replica || is_paused()) {

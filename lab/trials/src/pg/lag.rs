@@ -16,11 +16,11 @@ use crate::process;
 use crate::stats::Distribution;
 use crate::timing::elapsed;
 
+/// The options of a session that does not wait for the latest commits.
+pub(super) const EVENTUAL: &str = "-c quorate.reads=eventual";
+
 /// The pause between seeing one commit and making the next.
 const PAUSE: Duration = Duration::from_millis(3);
-
-/// The poll interval while waiting for a replica to replay a commit.
-const POLL: Duration = Duration::from_millis(1);
 
 /// The poll interval while lag is timed. Without any pause, the high-priority poller would starve
 /// the processes that it waits for.
@@ -32,7 +32,7 @@ const HIGHEST_PRIORITY: i32 = -20;
 /// Concurrent clients of [`read_back`], so that many commits share a sync.
 const CLIENTS: u64 = 25;
 
-/// Commits that are read back over one connection.
+/// One of so many commits is read back over a new connection.
 const READS_PER_CONNECTION: u64 = 200;
 
 /// The time from a commit on the primary until a replica shows it.
@@ -60,7 +60,7 @@ pub(super) fn measure(
     arguments: &str,
     rate: Option<f64>,
 ) -> Result<Vec<Duration>> {
-    let (mut writing, mut reading) = (primary.connect("")?, replica.connect("")?);
+    let (mut writing, mut reading) = (primary.connect("")?, replica.connect(EVENTUAL)?);
     writing.query(
         "create table if not exists beat(n bigint); \
          insert into beat select 0 where not exists (select from beat)",
@@ -95,34 +95,27 @@ pub(super) fn measure(
     Ok(lags)
 }
 
-/// Makes `reads` commits on `primary` and checks that `replica` shows each once it has replayed
-/// that far. New connections wait with `quorate.at_least`, and existing ones poll.
+/// Makes `reads` commits on `primary` and checks that `replica` shows each at once: by default
+/// on an open connection, and with `quorate.at_least` on a new one whose reads are eventual.
 pub(super) fn read_back(primary: &Host, replica: &Host, reads: u64) -> Result {
     primary.query(&format!(
         "create table if not exists seen(id bigint primary key, n bigint); \
          insert into seen select id, 0 from generate_series(0, {CLIENTS}) id on conflict do nothing"
     ))?;
     in_parallel(CLIENTS, |id| {
-        let (mut writing, mut connection) = (primary.connect("")?, None);
+        let (mut writing, mut reading) = (primary.connect("")?, replica.connect("")?);
         for trial in 0..reads.div_ceil(CLIENTS) {
             let update = format!("update seen set n = n + 1 where id = {id} returning n");
             let written: u64 = writing.query(&update)?.parse()?;
-            let lsn = writing.query("select pg_current_wal_lsn()")?;
-            let has_replayed =
-                format!("select not pg_is_in_recovery() or pg_last_wal_replay_lsn() >= '{lsn}'");
-            let is_new = trial % READS_PER_CONNECTION == 0;
-            let reading = match &mut connection {
-                Some(reading) if !is_new => reading,
-                slot => slot.insert(replica.connect(&format!("-c {AT_LEAST}={lsn}"))?),
+            let select = format!("select n from seen where id = {id}");
+            let found = if trial % READS_PER_CONNECTION == 0 {
+                let lsn = writing.query("select pg_current_wal_lsn()")?;
+                replica.connect(&format!("{EVENTUAL} -c {AT_LEAST}={lsn}"))?.query(&select)?
+            } else {
+                reading.query(&select)?
             };
-            // A statement that waited in the server could block the replay that it waits for.
-            while !is_new && reading.query(&has_replayed)? != "t" {
-                thread::sleep(POLL);
-            }
-            let found: u64 =
-                reading.query(&format!("select n from seen where id = {id}"))?.parse()?;
-            if found != written {
-                return Err(format!("stale read at WAL LSN {lsn}: {found}, not {written}").into());
+            if found.parse::<u64>()? != written {
+                return Err(format!("stale read: {found}, not {written}").into());
             }
         }
         Ok(())

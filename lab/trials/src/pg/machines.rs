@@ -136,12 +136,16 @@ impl Machines {
         Ok(())
     }
 
-    /// Runs `quorate pg reader` as an operator does.
     fn reader(&self, arguments: &[&str]) -> Result<String> {
+        self.run(&[&["reader"], arguments].concat())
+    }
+
+    /// Runs `quorate pg` as an operator does.
+    pub(super) fn run(&self, arguments: &[&str]) -> Result<String> {
         children::check_interrupt()?;
         let config = self.directory.path().join("operator/quorate.toml");
         let mut command = Command::new(&self.executable);
-        command.args(["pg", "reader"]).args(arguments).arg("--config").arg(config);
+        command.arg("pg").args(arguments).arg("--config").arg(config);
         Ok(process::output(&mut command)?)
     }
 }

@@ -225,11 +225,11 @@ impl ReplicaBenchmark {
     }
 }
 
-fn initialize(primary: &Host, scale: u32) -> Result {
+pub(super) fn initialize(primary: &Host, scale: u32) -> Result {
     primary.pgbench(&format!("-i -q -I dtGvp -s {scale}")).map(drop)
 }
 
-fn throttle(rate: f64) -> String {
+pub(super) fn throttle(rate: f64) -> String {
     format!("-R {:.0}", rate.max(1.0))
 }
 

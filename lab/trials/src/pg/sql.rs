@@ -41,6 +41,8 @@ pub(super) struct Host {
     is_read_only: bool,
     /// Whether client programs use TLS. A [`Session`] never does.
     has_tls: bool,
+    /// The `PGOPTIONS` of client programs.
+    options: &'static str,
 }
 
 impl Host {
@@ -48,7 +50,15 @@ impl Host {
     pub(super) fn tcp(programs: &Programs, addresses: &[SocketAddr], password: &str) -> Self {
         let servers = addresses.iter().map(|it| (it.ip().to_string(), it.port())).collect();
         let (programs, password) = (programs.clone(), password.into());
-        Self { programs, servers, password, database: USER, is_read_only: false, has_tls: false }
+        Self {
+            programs,
+            servers,
+            password,
+            database: USER,
+            is_read_only: false,
+            has_tls: false,
+            options: "",
+        }
     }
 
     /// Returns the replica among the same addresses.
@@ -59,6 +69,11 @@ impl Host {
     /// Returns the same server for client programs that require TLS.
     pub(super) fn with_tls(&self) -> Self {
         Self { has_tls: true, ..self.clone() }
+    }
+
+    /// Returns the same server for client programs whose sessions start with these `options`.
+    pub(super) fn with_options(&self, options: &'static str) -> Self {
+        Self { options, ..self.clone() }
     }
 
     /// Returns another `database` of the same server.
@@ -107,7 +122,7 @@ impl Host {
         command.env("PGUSER", USER).env("PGPASSWORD", &self.password);
         command.env("PGDATABASE", self.database);
         command.env("PGSSLMODE", if self.has_tls { "require" } else { "disable" });
-        command.env("PGGSSENCMODE", "disable");
+        command.env("PGGSSENCMODE", "disable").env("PGOPTIONS", self.options);
         if self.servers.len() > 1 {
             let role = if self.is_read_only { "read-only" } else { "read-write" };
             command.env("PGTARGETSESSIONATTRS", role);
@@ -162,6 +177,13 @@ impl Host {
         let arguments = arguments.join(" ");
         Err(format!("`pgbench {arguments}` completed no transaction. Hint: use longer turns")
             .into())
+    }
+
+    /// Runs `pgbench`, and returns the progress reports that `arguments` ask for.
+    pub(super) fn pgbench_progress(&self, arguments: &str) -> Result<String> {
+        let output = self.command("pgbench").args(arguments.split(' ')).output()?;
+        let progress = String::from_utf8_lossy_owned(output.stderr);
+        if output.status.success() { Ok(progress) } else { Err(progress.into()) }
     }
 
     /// Starts `pgbench` in the background, without its initial vacuum.

@@ -84,7 +84,12 @@ impl Stock {
     }
 
     /// Starts `count` standbys that stream from `source`, and waits until they do.
-    fn add_standbys(&mut self, programs: &Programs, count: usize, source: &str) -> super::Result {
+    pub(super) fn add_standbys(
+        &mut self,
+        programs: &Programs,
+        count: usize,
+        source: &str,
+    ) -> super::Result {
         standby_names(count).try_for_each(|name| self.add_standby(programs, &name, source))?;
         let streaming = "select count(*) from pg_stat_replication where state = 'streaming'";
         let host = self.socket_host(programs);
@@ -128,7 +133,7 @@ impl Stock {
     }
 
     /// Returns the connection string of the primary's Unix socket.
-    fn socket_source(&self) -> String {
+    pub(super) fn socket_source(&self) -> String {
         format!("host={} port={} user={USER}", self.sockets().display(), self.port())
     }
 

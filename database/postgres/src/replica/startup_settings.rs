@@ -1,0 +1,166 @@
+//! What a server loads only when it starts: some settings, and its release of PostgreSQL.
+
+use std::fmt;
+use std::path::Path;
+
+use serde::Deserialize;
+
+use super::configuration::resolve;
+use crate::sql::Session;
+use crate::storage::Storage;
+use crate::{DATA, PostgresError, Programs, ServerAddress, datadir, doing, overrides, put, store};
+
+/// What a running server has loaded.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq)]
+pub(super) struct Loaded {
+    /// The hash of its settings, without those that Quorate overrides or sizes for each server.
+    settings: Option<String>,
+    /// Its `server_version`.
+    release: String,
+}
+
+/// How a replica's server is older than its primary.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Difference {
+    /// The primary has restarted with other settings.
+    Settings,
+    /// The server runs an earlier release of PostgreSQL.
+    Release {
+        /// Its own.
+        own: String,
+        /// The primary's.
+        primary: String,
+        /// Whether a new server would run another one.
+        is_installed: bool,
+    },
+}
+
+impl Difference {
+    /// Returns whether a new server would not have it.
+    #[must_use]
+    pub const fn needs_restart(&self) -> bool {
+        matches!(self, Self::Settings | Self::Release { is_installed: true, .. })
+    }
+}
+
+impl fmt::Display for Difference {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Settings => out.write_str("a server still runs with the primary's old settings"),
+            Self::Release { own, primary, is_installed } => {
+                let advice = if *is_installed { "" } else { ". Install that on its machine" };
+                write!(out, "a server runs PostgreSQL {own}, and the primary {primary}{advice}")
+            }
+        }
+    }
+}
+
+fn overridden() -> String {
+    format!("'{{{}}}'", Vec::from_iter(overrides::names()).join(","))
+}
+
+/// Returns the version in a `server_version`, without the name of the build.
+fn version(release: &str) -> &str {
+    release.split(' ').next().unwrap_or_default()
+}
+
+impl Loaded {
+    pub(super) fn of(
+        server: &ServerAddress,
+        is_over: &dyn Fn() -> bool,
+    ) -> Result<Self, PostgresError> {
+        let query = format!(
+            "select json_build_object('release', current_setting('server_version'),
+               'settings', md5(string_agg(name || '=' || setting, ' ' order by name)))
+             from pg_settings where context = 'postmaster' and source = 'configuration file'
+               and name <> all({}) and sourcefile not like '%/{}'",
+            overridden(),
+            datadir::MEMORY_FILE
+        );
+        Session::connect(server, is_over)?.json(&query, is_over)
+    }
+
+    /// Compares a replica with its `primary`. `installed` returns the release of a new server.
+    pub(super) fn difference(
+        &self,
+        primary: &Self,
+        installed: impl FnOnce() -> Option<String>,
+    ) -> Option<Difference> {
+        if self.settings != primary.settings {
+            return Some(Difference::Settings);
+        }
+        let (own, other) = (version(&self.release), version(&primary.release));
+        let minor = |version: &str| version.split_once('.')?.1.parse::<u32>().ok();
+        (minor(own) < minor(other)).then(|| Difference::Release {
+            own: own.into(),
+            primary: other.into(),
+            is_installed: installed().is_some_and(|new| minor(version(&new)) > minor(own)),
+        })
+    }
+}
+
+/// What the primary's configuration files have, and its running server has not taken from them.
+#[derive(Debug, Deserialize)]
+struct Pending {
+    /// The files, from the data directory, and the numbers of their lines with errors.
+    errors: Vec<(String, usize)>,
+    /// The running values of the settings that those lines, or the next start, would change.
+    running: Vec<(String, String)>,
+}
+
+/// Makes the configuration of a replica, which is mounted at `mount`, what the `primary` runs with.
+/// A pending change could keep it from starting, or be below a limit of the primary.
+pub(super) fn withhold_pending(
+    programs: &Programs,
+    (mount, storage): (&Path, &dyn Storage),
+    primary: &ServerAddress,
+    is_over: &dyn Fn() -> bool,
+) -> Result<(), PostgresError> {
+    let query = format!(
+        "with lines as (select * from pg_file_settings) select json_build_object(
+           'errors', array(select json_build_array(
+               replace(sourcefile, current_setting('data_directory') || '/', ''), sourceline)
+             from lines where error is not null and sourcefile is not null and sourceline > 0),
+           'running', array(select json_build_array(name, setting) from pg_settings
+             where name <> all({}) and (context = 'postmaster' and source = 'configuration file'
+               or lower(name) in (select lower(name) from lines where error is not null))
+             and source in ('default', 'configuration file')
+             and coalesce(sourcefile, '') not like '%/{}'))",
+        overridden(),
+        datadir::MEMORY_FILE
+    );
+    let Pending { errors, running } = Session::connect(primary, is_over)?.json(&query, is_over)?;
+    let inside = errors.iter().filter_map(|(file, line)| Some((resolve(DATA, file)?, *line)));
+    for (file, number) in inside {
+        let text = storage.read_at(&file, 0, usize::MAX).map_err(doing("reading the settings"))?;
+        let lines = text.split_inclusive(|byte| *byte == b'\n').zip(1..);
+        let kept = lines.map(|(line, own)| if own == number { b"\n" } else { line });
+        store(programs, &mount.join(file), Vec::from_iter(kept).concat())?;
+    }
+    let line = |(name, value): &(String, String)| {
+        format!("\n{name} = '{}'\n", value.replace('\\', "\\\\").replace('\'', "''"))
+    };
+    let lines = String::from_iter(running.iter().map(line));
+    put(programs, &mount.join(DATA).join("postgresql.auto.conf"), &lines)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replica_is_replaced_only_if_that_brings_it_closer_to_its_primary() {
+        let loaded = |release: &str| Loaded { settings: None, release: release.into() };
+        let restarts = |own, installed: &str| {
+            let difference =
+                loaded(own).difference(&loaded("18.10 (a)"), || Some(installed.into()));
+            difference.map(|difference| difference.needs_restart())
+        };
+        assert_eq!(restarts("18.10 (b)", "18.11"), None);
+        assert_eq!(restarts("18.11", "18.11"), None);
+        assert_eq!(restarts("18.9", "18.10 (a)"), Some(true));
+        assert_eq!(restarts("18.9", "18.9 (b)"), Some(false));
+        let other = Loaded { settings: Some(String::new()), ..loaded("18.9") };
+        assert_eq!(loaded("18.9").difference(&other, || None), Some(Difference::Settings));
+    }
+}

@@ -1,0 +1,135 @@
+//! Holds a session's transactions until the server shows every commit that preceded them.
+//!
+//! Any input may hold the start of a transaction, so each one must be followed by a round before
+//! the next first snapshot. A transaction without that round runs, but gets no result to its client.
+
+use core::ptr;
+use core::sync::atomic::Ordering::{Relaxed, SeqCst};
+use core::sync::atomic::{AtomicBool, AtomicPtr};
+use core::time::Duration;
+
+use super::postgres;
+use super::rounds::{self, READER_SESSION, Reads, Rounds};
+use super::system::{self, Descriptor};
+
+/// How long a later statement of a transaction waits. Its own locks may be what blocks the replay.
+const STATEMENT_WAIT: Duration = Duration::from_millis(500);
+
+/// How long a login waits, for a new role or database. Its settings are not known yet.
+const LOGIN_WAIT: Duration = Duration::from_millis(250);
+
+/// How often a waiting session looks for an interrupt whose signal has come just before its sleep.
+const INTERRUPT_POLL: Duration = Duration::from_millis(100);
+
+static ROUNDS: AtomicPtr<Rounds> = AtomicPtr::new(ptr::null_mut());
+
+/// Whether no round has followed the last input.
+static IS_OWED: AtomicBool = AtomicBool::new(false);
+
+/// Whether the transaction has begun without its round.
+static IS_STALE: AtomicBool = AtomicBool::new(false);
+
+/// Whether a wait of this transaction has failed. It is not delayed again.
+static HAS_TIMED_OUT: AtomicBool = AtomicBool::new(false);
+
+pub(crate) fn attach(file: &Descriptor) -> Option<()> {
+    let (address, _) = file.map().filter(|(_, bytes)| *bytes >= size_of::<Rounds>())?;
+    ROUNDS.store(address.cast(), Relaxed);
+    Some(())
+}
+
+fn shared() -> Option<&'static Rounds> {
+    // SAFETY: `attach` has mapped the words, and they are never unmapped.
+    unsafe { ROUNDS.load(Relaxed).as_ref() }
+}
+
+fn is_replica() -> bool {
+    shared().is_some_and(|rounds| rounds.is_replica.load(Relaxed) != 0)
+}
+
+/// Returns whether this session, which has just logged in, is one that waits.
+pub(crate) fn applies() -> bool {
+    is_replica() || (shared().is_some() && postgres::setting(READER_SESSION).is_some())
+}
+
+/// Runs in a new backend, before PostgreSQL's own code.
+pub(crate) fn await_login() {
+    if is_replica() {
+        await_round(LOGIN_WAIT, || false);
+    }
+}
+
+/// Runs after input has been read from the client, and before PostgreSQL sees it.
+pub(crate) fn after_input() {
+    IS_OWED.store(true, Relaxed);
+    if !postgres::has_snapshot() {
+        before_snapshot();
+    } else if postgres::is_read_committed()
+        && let Reads::Fresh(timeout) = Reads::of(postgres::setting)
+    {
+        IS_OWED.store(!wait(timeout.min(STATEMENT_WAIT)), Relaxed);
+    }
+}
+
+/// Runs at the end of a statement. The input that has been read may continue with a transaction.
+pub(crate) fn after_statement() {
+    if IS_OWED.load(Relaxed) && !postgres::has_snapshot() {
+        before_snapshot();
+    }
+}
+
+/// Runs when the session is outside a transaction, and ready for the next request.
+pub(crate) fn after_transaction() {
+    HAS_TIMED_OUT.store(false, Relaxed);
+}
+
+fn before_snapshot() {
+    let reads = Reads::of(postgres::setting);
+    // An interrupt may end the wait with an error.
+    IS_STALE.store(reads != Reads::Eventual, Relaxed);
+    if let Reads::Fresh(timeout) = reads {
+        IS_OWED.store(false, Relaxed);
+        IS_STALE.store(!wait(timeout), Relaxed);
+    }
+}
+
+/// Returns the session's settings, if they forbid it to get a result now.
+pub(crate) fn refusal() -> Option<Reads> {
+    let reads = IS_STALE.load(Relaxed).then(|| Reads::of(postgres::setting));
+    reads.filter(|reads| *reads != Reads::Eventual)
+}
+
+fn wait(timeout: Duration) -> bool {
+    // PostgreSQL ignores a cancel request that has arrived while the session was idle.
+    let was_cancelled = postgres::is_cancelled();
+    let is_over = || {
+        // The replay may itself be waiting for this process, as for `DROP DATABASE`.
+        postgres::check_for_interrupts();
+        postgres::is_cancelled() && !was_cancelled
+    };
+    let is_granted = !HAS_TIMED_OUT.load(Relaxed) && await_round(timeout, is_over);
+    HAS_TIMED_OUT.store(!is_granted, Relaxed);
+    is_granted
+}
+
+/// Returns whether a round that begins after this call is granted in time.
+fn await_round(timeout: Duration, is_over: impl Fn() -> bool) -> bool {
+    let Some(words) = shared() else { return false };
+    let (round, must_ring) = words.request();
+    if must_ring {
+        words.bell.fetch_add(1, SeqCst);
+        system::futex_wake(&words.bell);
+    }
+    let deadline = system::now().saturating_add(timeout);
+    loop {
+        let (granted, now) = (words.granted.load(SeqCst), system::now());
+        if rounds::is_granted(round, granted) {
+            return true;
+        }
+        if now >= deadline || is_over() {
+            return false;
+        }
+        let until = deadline.min(now + INTERRUPT_POLL);
+        system::futex_wait(&words.granted, granted, rounds::bit(round), until);
+    }
+}

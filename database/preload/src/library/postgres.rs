@@ -1,0 +1,137 @@
+//! The functions and variables of PostgreSQL that the library uses. Each has had its type since
+//! version 14, and none has a structure that depends on the version.
+
+use core::ffi::{CStr, c_char, c_int, c_void};
+use core::ptr;
+use core::sync::atomic::AtomicPtr;
+use core::sync::atomic::Ordering::Relaxed;
+
+use super::system;
+
+/// The level `ERROR`.
+const ERROR: c_int = 21;
+
+/// `XACT_READ_COMMITTED`.
+const READ_COMMITTED: c_int = 1;
+
+/// `PQcommMethods`: the functions by which a process sends messages to its client.
+#[derive(Clone, Copy)]
+#[repr(C)]
+pub(crate) struct Output {
+    _buffering: [*const c_void; 4],
+    pub(crate) put: unsafe extern "C" fn(u8, *const u8, usize) -> c_int,
+    pub(crate) put_without_blocking: unsafe extern "C" fn(u8, *const u8, usize),
+}
+
+/// Defines a function that returns each symbol's address, and [`resolve`].
+macro_rules! symbols {
+    ($($name:ident = $symbol:literal: $type:ty,)*) => {
+        #[allow(non_camel_case_types)]
+        enum Symbol { $($name,)* }
+
+        const NAMES: &[&CStr] = &[$($symbol,)*];
+
+        $(fn $name() -> $type {
+            let address = ADDRESSES.get(Symbol::$name as usize).map(|it| it.load(Relaxed));
+            // SAFETY: `resolve` has found the symbol, which has this type.
+            unsafe { core::mem::transmute::<*mut c_void, $type>(address.unwrap_or_default()) }
+        })*
+    };
+}
+
+symbols! {
+    methods = c"PqCommMethods": *mut *const Output,
+    first_snapshot_set = c"FirstSnapshotSet": *const bool,
+    isolation = c"XactIsoLevel": *const c_int,
+    am_walsender = c"am_walsender": *const bool,
+    interrupt_pending = c"InterruptPending": *const c_int,
+    cancel_pending = c"QueryCancelPending": *const c_int,
+    process_interrupts = c"ProcessInterrupts": extern "C" fn(),
+    reading_message = c"pq_is_reading_msg": extern "C" fn() -> bool,
+    in_recovery = c"RecoveryInProgress": extern "C" fn() -> bool,
+    flush_position = c"GetFlushRecPtr": extern "C" fn(Option<&mut u32>) -> u64,
+    option = c"GetConfigOption": unsafe extern "C" fn(*const c_char, bool, bool) -> *const c_char,
+    errstart = c"errstart": unsafe extern "C" fn(c_int, *const c_char) -> bool,
+    errcode = c"errcode": extern "C" fn(c_int) -> c_int,
+    errmsg = c"errmsg_internal": unsafe extern "C" fn(*const c_char, ...) -> c_int,
+    errfinish = c"errfinish": unsafe extern "C" fn(*const c_char, c_int, *const c_char),
+}
+
+static ADDRESSES: [AtomicPtr<c_void>; NAMES.len()] = [const { AtomicPtr::new(ptr::null_mut()) }; _];
+
+/// Finds the symbols. No other function of this module may be called unless this has succeeded.
+pub(crate) fn resolve() -> Option<()> {
+    let mut pairs = NAMES.iter().zip(&ADDRESSES);
+    pairs.try_for_each(|(name, address)| {
+        Some(address.store(system::symbol(name)?.as_ptr(), Relaxed))
+    })
+}
+
+fn read<T>(variable: *const T) -> T {
+    // SAFETY: it is a variable of PostgreSQL, which only this thread and its signal handlers write.
+    unsafe { variable.read_volatile() }
+}
+
+pub(crate) fn output() -> &'static Output {
+    // SAFETY: every table is a static variable.
+    unsafe { &*read(methods()) }
+}
+
+pub(crate) fn set_output(output: &'static Output) {
+    // SAFETY: only this thread uses the variable.
+    unsafe { methods().write(output) }
+}
+
+/// Returns whether the transaction has taken a snapshot.
+pub(crate) fn has_snapshot() -> bool {
+    read(first_snapshot_set())
+}
+
+/// Returns whether each statement of the transaction takes its own snapshot.
+pub(crate) fn is_read_committed() -> bool {
+    read(isolation()) <= READ_COMMITTED
+}
+
+pub(crate) fn is_wal_sender() -> bool {
+    read(am_walsender())
+}
+
+/// Returns whether the process is reading a message of its client.
+pub(crate) fn is_reading_message() -> bool {
+    reading_message()()
+}
+
+pub(crate) fn is_cancelled() -> bool {
+    read(cancel_pending()) != 0
+}
+
+/// `CHECK_FOR_INTERRUPTS`. It may not return, so no caller may hold a value with a destructor.
+pub(crate) fn check_for_interrupts() {
+    if read(interrupt_pending()) != 0 {
+        process_interrupts()();
+    }
+}
+
+/// Returns the end of the durable WAL, which is unknown during a recovery.
+pub(crate) fn durable_end() -> Option<u64> {
+    (!in_recovery()()).then(|| flush_position()(None))
+}
+
+/// Returns the text of a custom setting. It is valid until the next statement.
+pub(crate) fn setting<'a>(name: &CStr) -> Option<&'a [u8]> {
+    // SAFETY: the argument is a C string, and so is the result unless it is null.
+    unsafe { option()(name.as_ptr(), true, false).as_ref().map(|it| CStr::from_ptr(it).to_bytes()) }
+}
+
+/// Aborts the statement, as `ereport(ERROR)` does. No caller may hold a value with a destructor.
+pub(crate) fn raise(sqlstate: &[u8; 5], message: &CStr) {
+    let code = sqlstate.iter().rev().fold(0, |code, digit| code << 6 | c_int::from(digit - b'0'));
+    // SAFETY: each pointer is null where that is allowed, or a static C string.
+    unsafe {
+        if errstart()(ERROR, ptr::null()) {
+            errcode()(code);
+            errmsg()(c"%s".as_ptr(), message.as_ptr());
+            errfinish()(c"quorate".as_ptr(), 0, c"fresh reads".as_ptr());
+        }
+    }
+}
