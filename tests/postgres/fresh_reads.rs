@@ -123,6 +123,7 @@ fn no_request_gets_old_rows(up: &Up) {
     assert_eq!(extended.map_err(|error| code(&error)), LATE);
     assert_eq!(fresh.ask(&format!("set quorate.reads = eventual; {COUNT}")), before);
     assert_eq!(fresh.ask(&format!("reset quorate.reads; {COUNT}")), LATE);
+    fresh.ask("reset quorate.reads").unwrap();
 
     // With TLS, and with the default timeout.
     let mut psql = client(up, "psql");

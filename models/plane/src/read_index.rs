@@ -219,7 +219,7 @@ impl Model for Replica {
 }
 
 pub(crate) fn check(report: &mut PlaneReport) {
-    report.verify(Replica(SOUND), 1);
+    report.verify(Replica(SOUND), 1_952_518);
     for bug in [
         DatabaseBug::MissingWalIgnored,
         DatabaseBug::ReceiptSuffices,

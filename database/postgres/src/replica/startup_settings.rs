@@ -104,7 +104,8 @@ impl Loaded {
 struct Pending {
     /// The files, from the data directory, and the numbers of their lines with errors.
     errors: Vec<(String, usize)>,
-    /// The running values of the settings that those lines, or the next start, would change.
+    /// The running values of the settings that the files have, or had at the start. A later line
+    /// also hides an invalid value, which PostgreSQL does not report beside another error.
     running: Vec<(String, String)>,
 }
 
@@ -121,11 +122,13 @@ pub(super) fn withhold_pending(
            'errors', array(select json_build_array(
                replace(sourcefile, current_setting('data_directory') || '/', ''), sourceline)
              from lines where error is not null and sourcefile is not null and sourceline > 0),
-           'running', array(select json_build_array(name, setting) from pg_settings
-             where name <> all({}) and (context = 'postmaster' and source = 'configuration file'
-               or lower(name) in (select lower(name) from lines where error is not null))
-             and source in ('default', 'configuration file')
-             and coalesce(sourcefile, '') not like '%/{}'))",
+           'running', array(select json_build_array(coalesce(l.name, s.name), s.setting)
+             from pg_settings s left join lines l
+               on lower(l.name) = lower(s.name) and l.sourcefile not like '%/{1}'
+             where s.name <> all({0}) and s.name not in ('config_file', 'hba_file', 'ident_file')
+               and context <> 'internal' and source in ('default', 'configuration file', 'override')
+               and (l.name is not null
+                 or context = 'postmaster' and s.sourcefile not like '%/{1}')))",
         overridden(),
         datadir::MEMORY_FILE
     );
