@@ -92,6 +92,7 @@ fn a_read_sees_every_commit_or_fails() {
     no_request_gets_old_rows(&up);
     a_transaction_that_follows_another_in_one_request_is_fresh(&up);
     a_waiting_session_can_be_interrupted(&up);
+    each_statement_is_fresh_unless_its_transaction_may_block_the_replay(&up);
     other_sessions_hold_no_read_up(&up);
     a_mistyped_setting_is_refused(&up);
     one_replica_can_be_reached(&up);
@@ -170,6 +171,21 @@ fn a_waiting_session_can_be_interrupted(up: &Up) {
         other.ask(&terminate.unwrap()).unwrap();
         assert!(read.join().unwrap());
     });
+}
+
+fn each_statement_is_fresh_unless_its_transaction_may_block_the_replay(up: &Up) {
+    let home = &up.directory;
+    let mut reader = Reader::connect(up, "");
+    reader.ask(&format!("begin; set local quorate.read_timeout = 200; {COUNT}")).unwrap();
+    let stopped = StoppedReplay::new(up);
+    let after = insert(home);
+    assert_eq!(reader.ask(COUNT), LATE);
+    drop(stopped);
+    reader.ask("rollback").unwrap();
+    assert_eq!(reader.ask(&format!("begin; {COUNT}")), after);
+    query(home, "begin; lock rows; insert into rows values (1); commit");
+    assert_eq!(reader.ask(COUNT), after, "it is not cancelled");
+    assert_eq!(reader.ask(&format!("commit; {COUNT}")), Ok(query(home, COUNT)));
 }
 
 /// The default timeout applies to each of these reads.

@@ -185,7 +185,7 @@ fn a_stalled_or_frozen_replica_is_reported() {
     wait_caught_up();
 
     let mut session = crate::support::postgres::Psql::connect_as(&home, &["--read-only"]);
-    session.query("select pg_wal_replay_pause()");
+    session.query("set quorate.reads = eventual; select pg_wal_replay_pause()");
     wait_until("the pause shows", || replica("streaming") == Some(0.0));
     session.query("select pg_wal_replay_resume()");
     wait_caught_up();

@@ -97,6 +97,11 @@ impl FreshReads {
         thread::Builder::new().name("rounds".into()).spawn(serve).map(drop)
     }
 
+    /// Publishes whether the replay waits for a transaction. No transaction then waits for it.
+    pub(crate) fn set_blocked(&self, is_blocked: bool) {
+        self.0.rounds.is_blocked.store(is_blocked.into(), Ordering::SeqCst);
+    }
+
     /// Returns whether a session needs another round.
     pub(crate) fn is_wanted(&self) -> bool {
         self.0.rounds.is_wanted()

@@ -24,6 +24,7 @@ use self::startup_settings::Loaded;
 use self::waiting::Diagnosis;
 use crate::control::ControlFile;
 use crate::file_access::FileAccess;
+use crate::fresh_reads::FreshReads;
 use crate::guard::NoLastingState;
 use crate::handoff::ClientAccess;
 use crate::instance::{MemorySettings, Scaling, SizeRange};
@@ -113,6 +114,7 @@ pub struct ReadReplica {
     leader: ServerView,
     programs: Programs,
     loaded: Loaded,
+    reads: Option<FreshReads>,
 }
 
 /// How a replica is started.
@@ -335,6 +337,7 @@ impl ReadReplica {
             leader,
             programs: programs.clone(),
             loaded,
+            reads: reads.cloned(),
         };
         // Do most of the catching up before any client waits for it.
         follower.catch_up(files, is_over)?;
@@ -352,7 +355,7 @@ impl ReadReplica {
         is_over: &dyn Fn() -> bool,
     ) -> Result<(), PostgresError> {
         self.catch_up(files, is_over)?;
-        self.monitor = Some(Monitor::start(self.server.places.address())?);
+        self.monitor = Some(Monitor::start(self.server.places.address(), self.reads.clone())?);
         self.server.places.reporter.update(|report| report.waiting = None);
         self.reopen()?;
         // Warm the cache last, because that delays other reads.

@@ -41,6 +41,8 @@ const ASKING: u32 = 2;
 pub struct Rounds {
     /// Not zero if all sessions wait.
     pub is_replica: AtomicU32,
+    /// Not zero while the replay waits for a transaction.
+    pub is_blocked: AtomicU32,
     demand: AtomicU32,
     begun: AtomicU32,
     /// The futex on which the instance sleeps. Each ring changes it.

@@ -79,6 +79,7 @@ fn remote_apply_gives_no_stale_read() {
     let db = Database::start("remote-apply");
     db.query("create table counters as select generate_series(0, 3) id, 0 n");
     db.succeed(&["pg", "reader", "add"]);
+    db.query("alter role postgres set quorate.reads = 'eventual'");
     db.reload("synchronous_commit = remote_apply");
     db.configure(&["synchronous_standby_names = 'ANY 1 (reader1)'"]);
     let [reads, stale, switchovers] = [0; 3].map(AtomicU32::new);

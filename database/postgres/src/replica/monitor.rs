@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use quorate_runtime::clock::{Clock, Timestamp};
 
 use super::Lag;
+use crate::fresh_reads::FreshReads;
 use crate::sql::{ROLE, Session};
 use crate::{PostgresError, ServerAddress, doing};
 
@@ -15,8 +16,8 @@ use crate::{PostgresError, ServerAddress, doing};
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns whether the replica is streaming and replaying, the bytes of WAL left to replay, the
-/// replay delay in milliseconds, the replayed LSN, [`Sample::reached`], and whether replay is
-/// paused.
+/// replay delay in milliseconds, the replayed LSN, [`Sample::reached`], whether replay waits for a
+/// transaction, and whether it is paused.
 const LAG_QUERY: &str = "select \
     (select count(*) from pg_stat_wal_receiver \
     where status = 'streaming' and not pg_is_wal_replay_paused()), \
@@ -24,7 +25,10 @@ const LAG_QUERY: &str = "select \
     pg_last_wal_replay_lsn()), 0), \
     case when pg_last_wal_receive_lsn() <= reached then 0 else \
     coalesce((1000 * extract(epoch from now() - pg_last_xact_replay_timestamp()))::bigint, 0) end, \
-    pg_wal_lsn_diff(pg_last_wal_replay_lsn(), '0/0'), reached - '0/0', pg_is_wal_replay_paused() \
+    pg_wal_lsn_diff(pg_last_wal_replay_lsn(), '0/0'), reached - '0/0', \
+    exists(select from pg_stat_get_activity(null) where backend_type = 'startup' and \
+    (wait_event_type in ('Lock', 'BufferPin') or wait_event like 'RecoveryConflict%')), \
+    pg_is_wal_replay_paused() \
     from greatest(pg_last_wal_replay_lsn(), (select received from pg_stat_get_activity(null), \
     pg_last_wal_receive_lsn() received \
     where wait_event = 'RecoveryWalStream' and (received - '0/0') % 8192 = 0)) reached";
@@ -60,6 +64,7 @@ pub(super) struct Sample {
     /// The position up to which nothing is left to replay. A primary flushes full pages even if
     /// they end inside a record.
     pub(super) reached: u64,
+    is_blocked: bool,
     pub(super) is_paused: bool,
     /// The number of client sessions. It is known only while the server is draining.
     pub(super) clients: Option<u64>,
@@ -81,11 +86,16 @@ pub(super) struct Monitor {
 }
 
 impl Monitor {
-    pub(super) fn start(server: ServerAddress) -> Result<Self, PostgresError> {
+    pub(super) fn start(
+        server: ServerAddress,
+        reads: Option<FreshReads>,
+    ) -> Result<Self, PostgresError> {
         let (clock, shared) = (Clock::start(), Arc::default());
         let weak = Arc::downgrade(&shared);
         let spawned = thread::Builder::new().name("lag".into());
-        spawned.spawn(move || run(&server, clock, &weak)).map_err(doing("starting the monitor"))?;
+        spawned
+            .spawn(move || run(&server, clock, &weak, reads.as_ref()))
+            .map_err(doing("starting the monitor"))?;
         Ok(Self { clock, shared })
     }
 
@@ -106,14 +116,22 @@ impl Monitor {
     }
 }
 
-fn run(server: &ServerAddress, clock: Clock, shared: &Weak<Mutex<Shared>>) {
+fn run(
+    server: &ServerAddress,
+    clock: Clock,
+    shared: &Weak<Mutex<Shared>>,
+    reads: Option<&FreshReads>,
+) {
     let is_over = || shared.strong_count() == 0;
     let (mut session, mut caught_up) = (None, None);
     while let Some(drain) = shared.upgrade().map(|shared| shared.lock().drain.clone()) {
         // A user may have terminated the session.
         session = session.or_else(|| Session::connect(server, &is_over).ok());
         shared.upgrade().inspect(|shared| shared.lock().is_disconnected = session.is_none());
-        match session.as_ref().map(|session| poll(session, drain.as_deref(), &is_over)) {
+        let polled = session.as_ref().map(|session| poll(session, drain.as_deref(), &is_over));
+        let is_blocked = matches!(polled, Some(Ok(Some(Sample { is_blocked: true, .. }))));
+        reads.inspect(|reads| reads.set_blocked(is_blocked));
+        match polled {
             Some(Ok(Some(mut sample))) => {
                 let now = clock.now();
                 sample.lag = sample.lag.since_level(&mut caught_up, now);
@@ -136,5 +154,6 @@ fn poll(
     let counts = drain.map(|query| session.ask(query, is_over)).transpose()?;
     let clients = counts.and_then(|counts| counts.split('|').next()?.parse().ok());
     let reached = row.split('|').nth(4).and_then(|text| text.parse().ok()).unwrap_or_default();
-    Ok(Lag::parse(&row).map(|lag| Sample { lag, reached, is_paused: row.ends_with("|t"), clients }))
+    let [is_blocked, is_paused] = [5, 6].map(|column| row.split('|').nth(column) == Some("t"));
+    Ok(Lag::parse(&row).map(|lag| Sample { lag, reached, is_blocked, is_paused, clients }))
 }

@@ -1,8 +1,9 @@
 //! Holds a session's transactions until the server shows every commit that preceded them.
 //!
 //! Any input may hold the start of a transaction, so each one must be followed by a round before
-//! the next first snapshot. A transaction without that round runs, but gets no result to its client.
+//! the next first snapshot. A statement without that round runs, but gets no result to its client.
 
+use core::cell::Cell;
 use core::ptr;
 use core::sync::atomic::Ordering::{Relaxed, SeqCst};
 use core::sync::atomic::{AtomicBool, AtomicPtr};
@@ -11,9 +12,6 @@ use core::time::Duration;
 use super::postgres;
 use super::rounds::{self, READER_SESSION, Reads, Rounds};
 use super::system::{self, Descriptor};
-
-/// How long a later statement of a transaction waits. Its own locks may be what blocks the replay.
-const STATEMENT_WAIT: Duration = Duration::from_millis(500);
 
 /// How long a login waits, for a new role or database. Its settings are not known yet.
 const LOGIN_WAIT: Duration = Duration::from_millis(250);
@@ -26,7 +24,7 @@ static ROUNDS: AtomicPtr<Rounds> = AtomicPtr::new(ptr::null_mut());
 /// Whether no round has followed the last input.
 static IS_OWED: AtomicBool = AtomicBool::new(false);
 
-/// Whether the transaction has begun without its round.
+/// Whether the current snapshot was taken without its round.
 static IS_STALE: AtomicBool = AtomicBool::new(false);
 
 /// Whether a wait of this transaction has failed. It is not delayed again.
@@ -62,12 +60,8 @@ pub(crate) fn await_login() {
 /// Runs after input has been read from the client, and before PostgreSQL sees it.
 pub(crate) fn after_input() {
     IS_OWED.store(true, Relaxed);
-    if !postgres::has_snapshot() {
+    if !postgres::has_snapshot() || postgres::is_read_committed() {
         before_snapshot();
-    } else if postgres::is_read_committed()
-        && let Reads::Fresh(timeout) = Reads::of(postgres::setting)
-    {
-        IS_OWED.store(!wait(timeout.min(STATEMENT_WAIT)), Relaxed);
     }
 }
 
@@ -86,10 +80,27 @@ pub(crate) fn after_transaction() {
 fn before_snapshot() {
     let reads = Reads::of(postgres::setting);
     // An interrupt may end the wait with an error.
-    IS_STALE.store(reads != Reads::Eventual, Relaxed);
-    if let Reads::Fresh(timeout) = reads {
-        IS_OWED.store(false, Relaxed);
-        IS_STALE.store(!wait(timeout), Relaxed);
+    let was_stale = IS_STALE.swap(reads != Reads::Eventual, Relaxed);
+    let Reads::Fresh(timeout) = reads else { return };
+    // PostgreSQL ignores a cancel request that has arrived while the session was idle.
+    let was_cancelled = postgres::is_cancelled();
+    let is_yielding = Cell::new(false);
+    let is_over = || {
+        // The replay may itself be waiting for this process, as for `DROP DATABASE`.
+        postgres::check_for_interrupts();
+        // It may also be waiting for this transaction, which must then be allowed to finish.
+        let is_blocked = shared().is_some_and(|words| words.is_blocked.load(Relaxed) != 0);
+        is_yielding.set(is_blocked && postgres::has_snapshot());
+        is_yielding.get() || (postgres::is_cancelled() && !was_cancelled)
+    };
+    IS_OWED.store(false, Relaxed);
+    let is_granted = !HAS_TIMED_OUT.load(Relaxed) && await_round(timeout, is_over);
+    if !is_granted && is_yielding.get() {
+        IS_OWED.store(true, Relaxed);
+        IS_STALE.store(was_stale, Relaxed);
+    } else {
+        HAS_TIMED_OUT.store(!is_granted, Relaxed);
+        IS_STALE.store(!is_granted, Relaxed);
     }
 }
 
@@ -97,19 +108,6 @@ fn before_snapshot() {
 pub(crate) fn refusal() -> Option<Reads> {
     let reads = IS_STALE.load(Relaxed).then(|| Reads::of(postgres::setting));
     reads.filter(|reads| *reads != Reads::Eventual)
-}
-
-fn wait(timeout: Duration) -> bool {
-    // PostgreSQL ignores a cancel request that has arrived while the session was idle.
-    let was_cancelled = postgres::is_cancelled();
-    let is_over = || {
-        // The replay may itself be waiting for this process, as for `DROP DATABASE`.
-        postgres::check_for_interrupts();
-        postgres::is_cancelled() && !was_cancelled
-    };
-    let is_granted = !HAS_TIMED_OUT.load(Relaxed) && await_round(timeout, is_over);
-    HAS_TIMED_OUT.store(!is_granted, Relaxed);
-    is_granted
 }
 
 /// Returns whether a round that begins after this call is granted in time.
