@@ -130,7 +130,8 @@ fn count_stale_reads(deployment: &Deployment, reads: u64, failovers: u64) -> u64
     let settings = format!(
         "[databases]\npostgres = host={} port=5433 user=postgres password={}\n[pgbouncer]\n\
          listen_addr = 127.0.0.1\nunix_socket_dir =\nauth_type = any\npool_mode = transaction\n\
-         default_pool_size = 3\nserver_login_retry = 1\nserver_connect_timeout = 2\nquery_timeout = 10\n",
+         default_pool_size = 3\nserver_login_retry = 1\nserver_connect_timeout = 2\n\
+         query_timeout = 10\n",
         addresses.join(","),
         password.trim()
     );

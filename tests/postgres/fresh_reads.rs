@@ -96,6 +96,7 @@ fn a_read_sees_every_commit_or_fails() {
     other_sessions_hold_no_read_up(&up);
     a_mistyped_setting_is_refused(&up);
     one_replica_can_be_reached(&up);
+    a_mistyped_default_is_reported(&up);
     a_session_outlasts_the_loss_of_the_primary(&up);
     up.down();
 }
@@ -219,6 +220,19 @@ fn a_mistyped_setting_is_refused(up: &Up) {
     for options in ["-c quorate.reads=eventaul", "-c quorate.read_timeout=soon"] {
         assert_eq!(Reader::connect(up, options).ask(COUNT), Err(SqlState::INVALID_PARAMETER_VALUE));
     }
+}
+
+fn a_mistyped_default_is_reported(up: &Up) {
+    let home = &up.directory;
+    for (change, is_invalid) in [("set quorate.reads = 'eventaul'", true), ("reset all", false)] {
+        query(home, &format!("alter system {change}"));
+        query(home, "select pg_reload_conf()");
+        wait_until(change, || {
+            let problem = status(home)["readers"]["servers"][0]["problem"].to_string();
+            problem.contains("quorate.reads is invalid") == is_invalid
+        });
+    }
+    wait_until("reads work again", || Reader::connect(up, "").ask(COUNT).is_ok());
 }
 
 fn one_replica_can_be_reached(up: &Up) {

@@ -44,6 +44,9 @@ pub(crate) fn run(
 ) -> Result<Switchover> {
     let context = &*owner.context;
     let replicas = context.metadata()?.replicas;
+    // On several machines, a standby that serves reads has the name of its machine.
+    let is_standby = |name: &&str| context.dir.reports().reading_standbys().any(|it| it == *name);
+    let to = to.filter(|name| !(context.is_alone() && is_standby(name)));
     let Some(replica) = replicas.iter().find(|replica| Some(&*replica.name) == to) else {
         if let Some(name) =
             to.filter(|name| name.is_empty() || context.config.machine(name).is_err())

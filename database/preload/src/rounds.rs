@@ -89,8 +89,8 @@ pub enum Reads {
     Fresh(Duration),
     /// It never waits.
     Eventual,
-    /// A setting is invalid.
-    Invalid,
+    /// The setting of this name is invalid.
+    Invalid(&'static CStr),
 }
 
 impl Reads {
@@ -99,10 +99,10 @@ impl Reads {
         let value = |name| setting(name).map(<[u8]>::trim_ascii).filter(|text| !text.is_empty());
         match value(READS) {
             Some(text) if text.eq_ignore_ascii_case(b"eventual") => Self::Eventual,
-            Some(text) if !text.eq_ignore_ascii_case(b"fresh") => Self::Invalid,
+            Some(text) if !text.eq_ignore_ascii_case(b"fresh") => Self::Invalid(READS),
             Some(_) | None => {
                 let timeout = value(READ_TIMEOUT).map_or(Some(DEFAULT_TIMEOUT), timeout);
-                timeout.map_or(Self::Invalid, Self::Fresh)
+                timeout.map_or(Self::Invalid(READ_TIMEOUT), Self::Fresh)
             }
         }
     }
@@ -110,19 +110,18 @@ impl Reads {
 
 /// As in `statement_timeout`, a plain number is in milliseconds, and zero means no limit.
 fn timeout(text: &[u8]) -> Option<Duration> {
-    let digits = text.iter().take_while(|byte| byte.is_ascii_digit()).count();
+    let digits = text.iter().take_while(|byte| byte.is_ascii_digit() || **byte == b'.').count();
     let (number, unit) = text.split_at_checked(digits)?;
-    let milliseconds = match unit.trim_ascii() {
-        b"" | b"ms" => 1,
-        b"s" => 1000,
-        b"min" => 60_000,
-        b"h" => 3_600_000,
+    let seconds = match unit.trim_ascii() {
+        b"" | b"ms" => 0.001,
+        b"s" => 1.0,
+        b"min" => 60.0,
+        b"h" => 3600.0,
         _ => return None,
     };
-    Some(match str::from_utf8(number).ok()?.parse::<u32>().ok()? {
-        0 => Duration::MAX,
-        count => Duration::from_millis(u64::from(count) * milliseconds),
-    })
+    let number = str::from_utf8(number).ok()?.parse::<f64>().ok()?;
+    let timeout = Duration::try_from_secs_f64(number * seconds).ok()?;
+    Some(if timeout.is_zero() { Duration::MAX } else { timeout })
 }
 
 #[cfg(test)]
@@ -139,14 +138,14 @@ mod tests {
         assert_eq!(of("", ""), fresh(5000));
         assert_eq!(of(" Eventual", "soon"), Reads::Eventual);
         assert_eq!(
-            ["250", "2 s", "1min"].map(|text| of("FRESH", text)),
-            [250, 2000, 60_000].map(fresh)
+            ["250", "1.5 s", "1min"].map(|text| of("FRESH", text)),
+            [250, 1500, 60_000].map(fresh)
         );
         assert_eq!(of("fresh", "0"), Reads::Fresh(Duration::MAX));
-        assert_eq!(of("eventaul", ""), Reads::Invalid);
+        assert_eq!(of("eventaul", ""), Reads::Invalid(READS));
         assert_eq!(
-            ["s", "-1", "5 sec", "99999999999"].map(|text| of("", text)),
-            [Reads::Invalid; 4]
+            ["s", "-1", "5 sec", "1.2.3"].map(|text| of("", text)),
+            [Reads::Invalid(READ_TIMEOUT); 4]
         );
     }
 

@@ -221,8 +221,11 @@ impl Packet {
         };
         let in_options = || {
             let options = last("options")?;
-            let end = options.replace('-', "_").rfind(name)? + name.len();
-            Some(options.get(end..)?.trim_start_matches([' ', '=']).to_string())
+            let normal = options.replace('-', "_");
+            let mut rests =
+                normal.rmatch_indices(name).flat_map(|(at, _)| options.get(at + name.len()..));
+            let rest = rests.find(|rest| rest.is_empty() || rest.starts_with([' ', '=']));
+            Some(rest?.trim_start_matches([' ', '=']).to_string())
         };
         // As in PostgreSQL, a startup parameter overrides `options`.
         last(name).or_else(in_options)?.split([' ', '\\']).next().map(Into::into)
@@ -297,6 +300,13 @@ mod tests {
         assert_eq!(own.at_least(), Ok(Some(3)));
         assert!(of("-c quorate.at_least=now").is_err());
         assert_eq!(of("-c work_mem=1MB"), Ok(None));
+    }
+
+    #[test]
+    fn a_replica_is_named_only_by_its_own_setting() {
+        let of = |options: &str| packet(&format!("options\0{options}\0\0")).replica();
+        assert_eq!(of("-c quorate.replica=DB-2 -c quorate.replicas=x").as_deref(), Some("db-2"));
+        assert_eq!(of("-c quorate.replica_name=reader1"), None);
     }
 
     /// If the server and the proxy run as the same user, peer authentication would admit any

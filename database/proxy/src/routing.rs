@@ -17,7 +17,6 @@ use quorate_runtime::hosts;
 use rustix::net::Shutdown;
 
 use crate::addresses::{MissingAddresses, local_address};
-use crate::endpoint::REPLICA;
 use crate::holds::SharedHold;
 
 /// How often the proxy checks for a new primary.
@@ -246,21 +245,19 @@ impl Router {
                 BTreeSet::from_iter(replicas.iter().flat_map(|it| it.report.replica.clone()));
             let names = names.into_iter().reduce(|list, name| format!("{list}, {name}"));
             let hint = names.map_or("none runs".into(), |names| format!("these run: {names}"));
-            return Err(format!("no replica with the name in {REPLICA} is running. Hint: {hint}"));
+            return Err(format!("no replica named {name:?} is running. Hint: {hint}"));
         }
         let open = replicas.iter().filter(is_named).find(|server| {
             server.report.is_open()
                 && primary.as_ref().is_some_and(|it| it.epoch() == server.epoch())
         });
-        match open {
-            Some(server) if server.report.is_stale() => {
-                Err(format!("{name} is out of date: {}", server.notice().unwrap_or_default()))
-            }
-            _ if waited >= REPLICA_WAIT => {
-                Err(format!("{name} takes no connections. Hint: see `quorate pg reader list`"))
-            }
-            open => Ok(open.map(|server| Route { server: server.clone(), is_replica: true })),
+        let stale = open.filter(|server| server.report.is_stale());
+        if waited >= REPLICA_WAIT {
+            let cause = stale.and_then(ServerView::notice).map_or_default(|it| format!(": {it}"));
+            return Err(format!("{name} takes no connections{cause}"));
         }
+        let usable = open.filter(|_| stale.is_none());
+        Ok(usable.map(|server| Route { server: server.clone(), is_replica: true }))
     }
 
     /// Closes connections to fenced servers, which may never close them themselves. Read replicas
@@ -351,7 +348,8 @@ mod tests {
         assert!(named("c", Duration::ZERO).unwrap_err().ends_with("these run: a, b"));
         let stale = Some(ServerNotice::Stale("it is paused".into()));
         table.update("readers/a".into(), |report| report.notice = stale);
-        assert!(named("a", Duration::ZERO).unwrap_err().ends_with("it is paused"));
+        assert_eq!(named("a", Duration::ZERO), Ok(None), "it is about to be replaced");
+        assert!(named("a", REPLICA_WAIT).unwrap_err().ends_with("it is paused"));
         table.publish("standby".into(), 4, true);
         assert_eq!(named("b", Duration::ZERO), Ok(None), "it is about to follow");
         assert!(named("b", REPLICA_WAIT).is_err());

@@ -267,7 +267,7 @@ impl ReplicaServer {
             None
         } else if !has_primary || (self.is_stale() && self.streaming.is_none()) {
             return Ok(());
-        } else if now.since(self.streamed) > STALE_AFTER && self.replica.is_paused() {
+        } else if self.replica.is_paused() {
             Some("its replay is paused, by a client or by a higher limit on the primary".into())
         } else if now.since(self.streamed) > STALE_AFTER {
             Some(self.link.relay.refusal().unwrap_or_else(|| "it receives no WAL".into()))

@@ -2,7 +2,7 @@
 //!
 //! Each poll has its own session. Lasting ones would take many of the primary's connections.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -10,6 +10,7 @@ use std::{io, thread};
 
 use parking_lot::Mutex;
 use postgres_protocol::escape::escape_literal;
+use quorate_preload::rounds::Reads;
 use quorate_runtime::clock::{Clock, Timestamp};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use tokio_postgres::error::SqlState;
@@ -45,6 +46,10 @@ const LAG_MAX: &str = "select coalesce(to_json((1000 * extract(epoch from replac
     nullif(current_setting('quorate.max_replica_lag', true), '')), 'off', '0')::interval))::int8), \
     'null')";
 
+/// Returns the custom settings of the configuration files. The last value of each counts.
+const CUSTOM: &str = "select coalesce(json_object_agg(lower(name), setting order by seqno), '{}') \
+    from pg_file_settings where name ilike 'quorate.%'";
+
 /// What a replica knows from its primary.
 #[derive(Clone, Debug, Default)]
 pub struct PrimaryReport {
@@ -54,7 +59,7 @@ pub struct PrimaryReport {
     pub failure: Option<String>,
     /// Whether that is because the primary has no free connection.
     pub is_primary_full: bool,
-    /// Why the configured limit of the lag is ignored.
+    /// What is wrong with one of Quorate's settings.
     pub warning: Option<String>,
     /// Whether the replica is a synchronous standby, and a commit has been waiting for one.
     pub is_awaited: bool,
@@ -165,11 +170,17 @@ impl Poller {
         let is_late = after(COPY_TIMEOUT);
         let is_over = &|| is_late() || self.shared.strong_count() == 0;
         let limit = primary.json::<Option<u64>>(LAG_MAX, is_over);
+        let custom: HashMap<String, String> = primary.json(CUSTOM, is_over)?;
+        let reads = Reads::of(|name| custom.get(name.to_str().ok()?).map(String::as_bytes));
         self.files.copy_from(primary, is_over)?;
         self.update(|shared| {
             shared.report.warning = limit.is_err().then(|| {
                 format!("quorate.max_replica_lag is not a duration, so {DEFAULT_LAG_MAX:?} applies")
             });
+            if let Reads::Invalid(name) = reads {
+                let name = name.to_string_lossy();
+                shared.report.warning = Some(format!("its reads fail, because {name} is invalid"));
+            }
             shared.lag_max = limit.ok().flatten().map_or(DEFAULT_LAG_MAX, Duration::from_millis);
         });
         pidfd_send_signal(&self.postmaster, Signal::HUP)

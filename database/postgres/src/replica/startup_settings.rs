@@ -46,7 +46,9 @@ impl Difference {
 impl fmt::Display for Difference {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Settings => out.write_str("a server still runs with the primary's old settings"),
+            Self::Settings => {
+                out.write_str("a server has old settings until it is replaced and drained")
+            }
             Self::Release { own, primary, is_installed } => {
                 let advice = if *is_installed { "" } else { ". Install that on its machine" };
                 write!(out, "a server runs PostgreSQL {own}, and the primary {primary}{advice}")

@@ -101,10 +101,14 @@ mod tests {
         (wal, ends)
     }
 
+    fn lengths() -> impl Strategy<Value = usize> {
+        prop_oneof![24..200_usize, 24..20_000_usize]
+    }
+
     proptest! {
         #[test]
         fn no_commit_is_missed_and_replay_can_reach_the_result(
-            records in prop::collection::vec((prop_oneof![24..200_usize, 24..20_000_usize], any::<bool>()), 1..60),
+            records in prop::collection::vec((lengths(), any::<bool>()), 1..60),
             chunk in 1..20_000_usize,
             start in prop_oneof![Just(0), Just(SIZE), 1..SIZE],
         ) {
@@ -117,7 +121,8 @@ mod tests {
                 let committed = usize::try_from(scanner.committed).unwrap();
                 let commits = ends.iter().zip(&records).filter(|(end, it)| it.1 && **end <= at);
                 prop_assert!(commits.map(|(end, _)| *end).max().unwrap_or(0) <= committed);
-                prop_assert!(committed <= at && (committed <= SIZE && start > 0 || committed == 0 || ends.contains(&committed)));
+                let is_assumed = committed <= start.next_multiple_of(SIZE);
+                prop_assert!(committed <= at && (is_assumed || ends.contains(&committed)));
             }
         }
     }

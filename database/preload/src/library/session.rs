@@ -12,7 +12,7 @@ use core::{ptr, slice};
 
 use super::message::collect;
 use super::postgres::{self, Output};
-use super::rounds::{KEEPALIVE_BYTES, READ_INDEX, Reads};
+use super::rounds::{KEEPALIVE_BYTES, READ_INDEX, READS, Reads};
 use super::{freshness, system};
 
 /// The types of the messages that have, or announce, the rows of a statement.
@@ -34,10 +34,16 @@ const LATE: Refusal = (
     "Retry the transaction. To accept older data, set quorate.reads to 'eventual'.",
 );
 
-const INVALID: Refusal = (
+const INVALID_READS: Refusal = (
     b"22023",
-    c"invalid value for quorate.reads or quorate.read_timeout",
-    "The first is 'fresh' or 'eventual', and the second a duration such as '5s' or '250ms'.",
+    c"invalid value for parameter \"quorate.reads\"",
+    "Set it to 'fresh' or 'eventual'.",
+);
+
+const INVALID_TIMEOUT: Refusal = (
+    b"22023",
+    c"invalid value for parameter \"quorate.read_timeout\"",
+    "Set it to a duration such as '5s' or '250ms'.",
 );
 
 struct OwnOutput(UnsafeCell<MaybeUninit<Output>>);
@@ -113,8 +119,11 @@ unsafe extern "C" fn put(kind: u8, start: *const u8, length: usize) -> c_int {
         }
         return send(kind, body);
     }
-    let refusal =
-        freshness::refusal().map(|reads| if reads == Reads::Invalid { INVALID } else { LATE });
+    let refusal = freshness::refusal().map(|reads| match reads {
+        Reads::Invalid(name) if name == READS => INVALID_READS,
+        Reads::Invalid(_) => INVALID_TIMEOUT,
+        Reads::Fresh(_) | Reads::Eventual => LATE,
+    });
     match (kind, refusal) {
         (b'E', Some(refusal)) if may_be_due_to_old_data(body) => return send_error(refusal),
         (_, Some((sqlstate, message, _))) if is_result(kind, body) => {
