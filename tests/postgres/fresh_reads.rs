@@ -116,11 +116,17 @@ fn no_request_gets_old_rows(up: &Up) {
         "table later",
         "copy rows to stdout",
         "do $$ begin end $$",
+        "select pg_advisory_lock(1)",
+        "declare held cursor with hold for table rows",
         "begin isolation level repeatable read; table rows",
     ] {
         assert_eq!(fresh.ask(sql), LATE, "{sql}");
     }
     fresh.ask("rollback").unwrap();
+    let effects = "set quorate.reads = eventual; select count(*) from (select from pg_cursors \
+        union all select from pg_locks where locktype = 'advisory') effects";
+    assert_eq!(fresh.ask(effects).unwrap(), "0", "no refused statement has run");
+    fresh.ask("reset quorate.reads").unwrap();
     let extended = fresh.0.query_one(&prepared, &[]).map(|_| String::new());
     assert_eq!(extended.map_err(|error| code(&error)), LATE);
     assert_eq!(fresh.ask(&format!("set quorate.reads = eventual; {COUNT}")), before);
@@ -165,7 +171,7 @@ fn a_waiting_session_can_be_interrupted(up: &Up) {
         wait_until("the read is cancelled", || {
             token.cancel_query(NoTls).is_ok() && read.is_finished()
         });
-        assert!(read.join().unwrap().is_err());
+        assert_eq!(read.join().unwrap(), Err(SqlState::QUERY_CANCELED));
     });
     thread::scope(|scope| {
         let read = scope.spawn(|| reader.0.simple_query(COUNT).is_err());
@@ -182,8 +188,8 @@ fn each_statement_is_fresh_unless_its_transaction_may_block_the_replay(up: &Up) 
     let after = insert(home);
     assert_eq!(reader.ask(COUNT), LATE);
     drop(stopped);
-    reader.ask("rollback").unwrap();
-    assert_eq!(reader.ask(&format!("begin; {COUNT}")), after);
+    assert_eq!(Reader::connect(up, "").ask(COUNT), after);
+    assert_eq!(reader.ask(&format!("rollback and chain; {COUNT}")), after);
     query(home, "begin; lock rows; insert into rows values (1); commit");
     assert_eq!(reader.ask(COUNT), after, "it is not cancelled");
     assert_eq!(reader.ask(&format!("commit; {COUNT}")), Ok(query(home, COUNT)));
@@ -284,6 +290,7 @@ fn a_replica_starts_with_pending_settings_and_is_reported_while_it_keeps_old_one
         |name: &str, on: &str| Psql::connect_as(home, &["--on", on]).query(&format!("show {name}"));
     let limit = query(home, "show max_connections");
     query(home, "alter system set max_connections = 50");
+    query(home, "alter system set max_prepared_transactions = 10");
     query(home, "alter system set shared_preload_libraries = 'missing'");
     let append = |line: &str| {
         query(home, &format!("copy (select '{line}') to program 'cat >>postgresql.conf'"))
@@ -292,6 +299,10 @@ fn a_replica_starts_with_pending_settings_and_is_reported_while_it_keeps_old_one
     append("work_mem = lots");
     succeed(&["pg", "reader", "add", "--dir", text(home)]);
     assert_eq!(setting("max_connections", "reader2").unwrap(), limit);
+    let log = || fs::read_to_string(home.join("reader2/messages.txt")).unwrap();
+    query(home, "alter system reset max_prepared_transactions");
+    wait_until("it follows", || status(home)["readers"]["servers"][1]["is_following"] == true);
+    assert!(!log().contains("replacing the server"), "{}", log());
 
     query(
         home,

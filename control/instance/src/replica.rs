@@ -144,6 +144,10 @@ impl Replica<'_> {
                 }
                 let vacancy = slots.lock().vacancy().filter(|_| !is_draining);
                 let Some(slot) = vacancy else {
+                    // The old server has recovered while its replacement failed.
+                    if logged.take_if(|_| slots.lock().is_settled()).is_some() {
+                        reports.clear_problems();
+                    }
                     thread::sleep(POLL_INTERVAL);
                     continue;
                 };

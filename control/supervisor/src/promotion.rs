@@ -11,8 +11,8 @@ use crate::replicas;
 /// What a machine knows besides the metadata.
 struct Observed<'a> {
     own: &'a str,
-    /// Whether the primary accepts connections here.
-    has_primary: bool,
+    /// The machine on which the primary accepts connections, unless this one is shutting down.
+    primary: Option<&'a str>,
     /// Whether a machine is in the configuration, and is not optional.
     is_permanent: &'a dyn Fn(&str) -> bool,
     /// Whether it could start a replica now.
@@ -24,10 +24,11 @@ struct Observed<'a> {
 /// Takes the next step of an exchange, if this machine has one to take.
 pub(crate) fn advance(context: &Context, metadata: &mut Metadata) {
     let own = &context.own.name;
-    let is_primary = context.last_writer().is_some_and(|(it, name)| it.is_open && name == own);
+    let is_leaving = context.published.report().is_leaving;
+    let primary = context.last_writer().filter(|(state, _)| state.is_open && !is_leaving);
     let observed = Observed {
         own,
-        has_primary: is_primary && !context.published.report().is_leaving,
+        primary: primary.map(|(_, machine)| machine),
         is_permanent: &|name| context.config.machine(name).is_ok() && !context.is_optional(name),
         is_usable: &|name| replicas::problem(context, name).is_none(),
         is_drained: &|name| context.board.reports().replica_servers(name).is_empty(),
@@ -36,16 +37,16 @@ pub(crate) fn advance(context: &Context, metadata: &mut Metadata) {
 }
 
 fn step(metadata: &mut Metadata, observed: &Observed<'_>) {
-    let Observed { own, has_primary, is_permanent, is_usable, is_drained } = *observed;
+    let Observed { own, primary, is_permanent, is_usable, is_drained } = *observed;
     for replica in metadata.replicas.iter_mut().filter(|replica| replica.machine == own) {
-        replica.destination.take_if(|machine| !is_usable(machine));
+        replica.destination.take_if(|machine| !is_usable(machine) || primary == Some(machine));
         if let Some(machine) = replica.destination.take_if(|_| is_drained(&replica.name)) {
             let home = replica.home.take().unwrap_or(own.into());
             replica.home = Some(home).filter(|home| *home != machine);
             replica.machine = machine;
         }
     }
-    if !has_primary || metadata.primary_machine.as_deref() == Some(own) {
+    if primary != Some(own) || metadata.primary_machine.as_deref() == Some(own) {
         return;
     }
     let vacated =
@@ -91,7 +92,7 @@ mod tests {
     fn run(metadata: &mut Metadata, own: &str, down: &str, is_drained: bool) -> String {
         let observed = Observed {
             own,
-            has_primary: true,
+            primary: Some(own),
             is_permanent: &|name| name != "optional",
             is_usable: &|name| name != down,
             is_drained: &|_| is_drained,
@@ -112,6 +113,20 @@ mod tests {
         run(&mut metadata, "a", "", true);
         run(&mut metadata, "a", "", true);
         assert_eq!(metadata, cluster("bc"));
+    }
+
+    #[test]
+    fn a_replica_stays_if_the_primary_returns_while_it_drains() {
+        let mut metadata = cluster("b");
+        assert_eq!(run(&mut metadata, "b", "", false), "ba");
+        run(&mut metadata, "a", "", false);
+        let is_so = &|_: &str| true;
+        let (is_permanent, is_usable, is_drained) = (is_so, is_so, is_so);
+        step(
+            &mut metadata,
+            &Observed { own: "b", primary: Some("a"), is_permanent, is_usable, is_drained },
+        );
+        assert_eq!(metadata, cluster("b"));
     }
 
     #[test]

@@ -16,7 +16,7 @@ use quorate_fs::files::lease_clock;
 use quorate_preload::SharedRounds;
 
 /// How often the lease is renewed. One renewal may be late without delaying a read.
-const RENEW_INTERVAL: Duration = Duration::from_millis(LEASE.as_millis() as u64 / 3);
+const RENEW_INTERVAL: Duration = Duration::from_millis(LEASE.subsec_millis() as u64 / 3);
 
 /// For how long after the last round that continues.
 const RENEW_FOR: Duration = Duration::from_secs(10);

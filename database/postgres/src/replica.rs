@@ -284,7 +284,7 @@ impl ReadReplica {
         replication_settings::remove_slots(programs, &data)?;
         let _prefetching = prefetch::start(programs.major(), files);
         let own = (&*places.files, &**files as &dyn Storage);
-        startup_settings::withhold_pending(programs, own, &leader.address(), is_over)?;
+        let loaded = startup_settings::withhold_pending(programs, own, &leader.address(), is_over)?;
         put(programs, &data.join(STANDBY), "")?;
         let _memory = options.memory.clone();
         let memory = _memory.as_ref().map(|it| MemorySettings::new(options.size, it.buffers_mib()));
@@ -322,7 +322,7 @@ impl ReadReplica {
             Ok(diagnosis.poll(reporter, &|| is_over() || is_ready()))
         })?;
         Waiting::Replay.publish(reporter);
-        let loaded = Loaded::of(&places.address(), is_over)?;
+        let loaded = loaded.of_replica(&places.address(), is_over)?;
         let storage = Arc::<Files<P>>::downgrade(files);
         let own = ReplicaFiles { programs: programs.clone(), mount: places.files.clone(), storage };
         let primary_watch = PrimaryWatch::start(&server, &options.name, own)

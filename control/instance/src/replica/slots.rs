@@ -96,6 +96,11 @@ impl Slots {
         }
     }
 
+    /// Returns whether it has a server that needs no replacement.
+    pub(super) const fn is_settled(&self) -> bool {
+        self.current.is_some() && self.outdated.is_none()
+    }
+
     pub(super) const fn is_empty(&self) -> bool {
         self.current.is_none() && self.draining.is_none()
     }

@@ -71,6 +71,19 @@ impl Loaded {
         server: &ServerAddress,
         is_over: &dyn Fn() -> bool,
     ) -> Result<Self, PostgresError> {
+        Self::ask(&Session::connect(server, is_over)?, is_over)
+    }
+
+    /// Returns that of a replica which has started with the settings of this primary.
+    pub(super) fn of_replica(
+        self,
+        replica: &ServerAddress,
+        is_over: &dyn Fn() -> bool,
+    ) -> Result<Self, PostgresError> {
+        Ok(Self { release: Self::of(replica, is_over)?.release, ..self })
+    }
+
+    fn ask(session: &Session, is_over: &dyn Fn() -> bool) -> Result<Self, PostgresError> {
         let query = format!(
             "select json_build_object('release', current_setting('server_version'),
                'settings', md5(string_agg(name || '=' || setting, ' ' order by name)))
@@ -79,7 +92,7 @@ impl Loaded {
             overridden(),
             datadir::MEMORY_FILE
         );
-        Session::connect(server, is_over)?.json(&query, is_over)
+        session.json(&query, is_over)
     }
 
     /// Compares a replica with its `primary`. `installed` returns the release of a new server.
@@ -113,12 +126,13 @@ struct Pending {
 
 /// Makes the configuration of a replica, which is mounted at `mount`, what the `primary` runs with.
 /// A pending change could keep it from starting, or be below a limit of the primary.
+/// Returns what the primary has loaded.
 pub(super) fn withhold_pending(
     programs: &Programs,
     (mount, storage): (&Path, &dyn Storage),
     primary: &ServerAddress,
     is_over: &dyn Fn() -> bool,
-) -> Result<(), PostgresError> {
+) -> Result<Loaded, PostgresError> {
     let query = format!(
         "with lines as (select * from pg_file_settings) select json_build_object(
            'errors', array(select json_build_array(
@@ -134,7 +148,8 @@ pub(super) fn withhold_pending(
         overridden(),
         datadir::MEMORY_FILE
     );
-    let Pending { errors, running } = Session::connect(primary, is_over)?.json(&query, is_over)?;
+    let session = Session::connect(primary, is_over)?;
+    let Pending { errors, running } = session.json(&query, is_over)?;
     let inside = errors.iter().filter_map(|(file, line)| Some((resolve(DATA, file)?, *line)));
     for (file, number) in inside {
         let text = storage.read_at(&file, 0, usize::MAX).map_err(doing("reading the settings"))?;
@@ -146,7 +161,8 @@ pub(super) fn withhold_pending(
         format!("\n{name} = '{}'\n", value.replace('\\', "\\\\").replace('\'', "''"))
     };
     let lines = String::from_iter(running.iter().map(line));
-    put(programs, &mount.join(DATA).join("postgresql.auto.conf"), &lines)
+    put(programs, &mount.join(DATA).join("postgresql.auto.conf"), &lines)?;
+    Loaded::ask(&session, is_over)
 }
 
 #[cfg(test)]

@@ -1,12 +1,12 @@
 //! Holds a session's transactions until the server shows every commit that preceded them.
 //!
 //! Any input may hold the start of a transaction, so each one must be followed by a round before
-//! the next first snapshot. A statement without that round runs, but gets no result to its client.
+//! the next first snapshot. A statement without that round is refused.
 
 use core::cell::Cell;
 use core::ptr;
 use core::sync::atomic::Ordering::{Relaxed, SeqCst};
-use core::sync::atomic::{AtomicBool, AtomicPtr};
+use core::sync::atomic::{AtomicBool, AtomicPtr, AtomicU32};
 use core::time::Duration;
 
 use super::postgres;
@@ -27,8 +27,14 @@ static IS_OWED: AtomicBool = AtomicBool::new(false);
 /// Whether the current snapshot was taken without its round.
 static IS_STALE: AtomicBool = AtomicBool::new(false);
 
-/// Whether a wait of this transaction has failed. It is not delayed again.
+/// Whether a cancel request has ended the last wait.
+static WAS_CANCELLED: AtomicBool = AtomicBool::new(false);
+
+/// Whether a wait of this transaction has failed. Until that round is granted, it waits no more.
 static HAS_TIMED_OUT: AtomicBool = AtomicBool::new(false);
+
+/// The round of the last wait.
+static AWAITED: AtomicU32 = AtomicU32::new(0);
 
 pub(crate) fn attach(file: &Descriptor) -> Option<()> {
     let (address, _) = file.map().filter(|(_, bytes)| *bytes >= size_of::<Rounds>())?;
@@ -87,14 +93,21 @@ fn before_snapshot() {
     let is_yielding = Cell::new(false);
     let is_over = || {
         // The replay may itself be waiting for this process, as for `DROP DATABASE`.
+        postgres::set_waiting(true);
         postgres::check_for_interrupts();
         // It may also be waiting for this transaction, which must then be allowed to finish.
         let is_blocked = shared().is_some_and(|words| words.is_blocked.load(Relaxed) != 0);
         is_yielding.set(is_blocked && postgres::has_snapshot());
-        is_yielding.get() || (postgres::is_cancelled() && !was_cancelled)
+        WAS_CANCELLED.store(postgres::is_cancelled() && !was_cancelled, Relaxed);
+        is_yielding.get() || WAS_CANCELLED.load(Relaxed)
     };
     IS_OWED.store(false, Relaxed);
-    let is_granted = !HAS_TIMED_OUT.load(Relaxed) && await_round(timeout, is_over);
+    WAS_CANCELLED.store(false, Relaxed);
+    let granted = shared().map_or(0, |words| words.granted.load(SeqCst));
+    let is_futile =
+        HAS_TIMED_OUT.load(Relaxed) && !rounds::is_granted(AWAITED.load(Relaxed), granted);
+    let is_granted = !is_futile && await_round(timeout, is_over);
+    postgres::set_waiting(false);
     if !is_granted && is_yielding.get() {
         IS_OWED.store(true, Relaxed);
         IS_STALE.store(was_stale, Relaxed);
@@ -104,16 +117,21 @@ fn before_snapshot() {
     }
 }
 
-/// Returns the session's settings, if they forbid it to get a result now.
+/// Returns the session's settings, if they forbid it to read now.
 pub(crate) fn refusal() -> Option<Reads> {
     let reads = IS_STALE.load(Relaxed).then(|| Reads::of(postgres::setting));
     reads.filter(|reads| *reads != Reads::Eventual)
+}
+
+pub(crate) fn was_cancelled() -> bool {
+    WAS_CANCELLED.load(Relaxed)
 }
 
 /// Returns whether a round that begins after this call is granted in time.
 fn await_round(timeout: Duration, is_over: impl Fn() -> bool) -> bool {
     let Some(words) = shared() else { return false };
     let (round, must_ring) = words.request();
+    AWAITED.store(round, Relaxed);
     if must_ring {
         words.bell.fetch_add(1, SeqCst);
         system::futex_wake(&words.bell);

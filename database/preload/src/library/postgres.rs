@@ -2,6 +2,7 @@
 //! version 14, and none has a structure that depends on the version.
 
 use core::ffi::{CStr, c_char, c_int, c_void};
+use core::mem::transmute;
 use core::ptr;
 use core::sync::atomic::AtomicPtr;
 use core::sync::atomic::Ordering::Relaxed;
@@ -13,6 +14,17 @@ const ERROR: c_int = 21;
 
 /// `XACT_READ_COMMITTED`.
 const READ_COMMITTED: c_int = 1;
+
+/// `PG_WAIT_EXTENSION`.
+const WAIT_EVENT: u32 = 0x0700_0000;
+
+type Word = usize;
+
+/// `ExecutorStart_hook_type`.
+type StartQuery = unsafe extern "C" fn(Word, c_int);
+
+/// `ProcessUtility_hook_type`.
+type RunUtility = unsafe extern "C" fn(Word, Word, bool, c_int, Word, Word, Word, Word);
 
 /// `PQcommMethods`: the functions by which a process sends messages to its client.
 #[derive(Clone, Copy)]
@@ -34,7 +46,7 @@ macro_rules! symbols {
         $(fn $name() -> $type {
             let address = ADDRESSES.get(Symbol::$name as usize).map(|it| it.load(Relaxed));
             // SAFETY: `resolve` has found the symbol, which has this type.
-            unsafe { core::mem::transmute::<*mut c_void, $type>(address.unwrap_or_default()) }
+            unsafe { transmute::<*mut c_void, $type>(address.unwrap_or_default()) }
         })*
     };
 }
@@ -42,6 +54,15 @@ macro_rules! symbols {
 symbols! {
     methods = c"PqCommMethods": *mut *const Output,
     first_snapshot_set = c"FirstSnapshotSet": *const bool,
+    active_snapshot_set = c"ActiveSnapshotSet": extern "C" fn() -> bool,
+    is_aborted = c"IsAbortedTransactionBlockState": extern "C" fn() -> bool,
+    query_hook = c"ExecutorStart_hook": *mut Option<StartQuery>,
+    standard_query = c"standard_ExecutorStart": StartQuery,
+    utility_hook = c"ProcessUtility_hook": *mut Option<RunUtility>,
+    standard_utility = c"standard_ProcessUtility": RunUtility,
+    wait_event = c"my_wait_event_info": *const *mut u32,
+    idle_timeout_pending = c"IdleSessionTimeoutPending": *mut c_int,
+    open_timeout_pending = c"IdleInTransactionSessionTimeoutPending": *mut c_int,
     isolation = c"XactIsoLevel": *const c_int,
     am_walsender = c"am_walsender": *const bool,
     interrupt_pending = c"InterruptPending": *const c_int,
@@ -61,10 +82,10 @@ static ADDRESSES: [AtomicPtr<c_void>; NAMES.len()] = [const { AtomicPtr::new(ptr
 
 /// Finds the symbols. No other function of this module may be called unless this has succeeded.
 pub(crate) fn resolve() -> Option<()> {
-    let mut pairs = NAMES.iter().zip(&ADDRESSES);
-    pairs.try_for_each(|(name, address)| {
-        Some(address.store(system::symbol(name)?.as_ptr(), Relaxed))
-    })
+    for (name, address) in NAMES.iter().zip(&ADDRESSES) {
+        address.store(system::symbol(name)?.as_ptr(), Relaxed);
+    }
+    Some(())
 }
 
 fn read<T>(variable: *const T) -> T {
@@ -80,6 +101,69 @@ pub(crate) fn output() -> &'static Output {
 pub(crate) fn set_output(output: &'static Output) {
     // SAFETY: only this thread uses the variable.
     unsafe { methods().write(output) }
+}
+
+/// The hooks that ours have displaced.
+static NEXT_HOOKS: [AtomicPtr<c_void>; 2] = [const { AtomicPtr::new(ptr::null_mut()) }; _];
+
+/// Calls [`super::session::before_execution`] before each query, and each command that reads data.
+pub(crate) fn install_hooks() {
+    unsafe extern "C" fn query(description: Word, flags: c_int) {
+        super::session::before_execution();
+        // SAFETY: `install_hooks` has stored a function of this type.
+        unsafe {
+            let next = transmute::<*mut c_void, StartQuery>(NEXT_HOOKS[0].load(Relaxed));
+            next(description, flags);
+        }
+    }
+
+    unsafe extern "C" fn utility(
+        statement: Word,
+        text: Word,
+        is_read_only: bool,
+        context: c_int,
+        parameters: Word,
+        environment: Word,
+        receiver: Word,
+        completion: Word,
+    ) {
+        // The commands that control transactions and settings run without a snapshot, unless
+        // an error has left one behind.
+        if active_snapshot_set()() && !is_aborted()() {
+            super::session::before_execution();
+        }
+        // SAFETY: `install_hooks` has stored a function of this type.
+        unsafe {
+            let next = transmute::<*mut c_void, RunUtility>(NEXT_HOOKS[1].load(Relaxed));
+            next(
+                statement,
+                text,
+                is_read_only,
+                context,
+                parameters,
+                environment,
+                receiver,
+                completion,
+            );
+        }
+    }
+
+    // SAFETY: only this thread uses the variables.
+    let (next_query, next_utility) =
+        unsafe { (query_hook().replace(Some(query)), utility_hook().replace(Some(utility))) };
+    NEXT_HOOKS[0].store(next_query.unwrap_or(standard_query()) as *mut c_void, Relaxed);
+    NEXT_HOOKS[1].store(next_utility.unwrap_or(standard_utility()) as *mut c_void, Relaxed);
+}
+
+/// Shows in `pg_stat_activity` whether the session waits. PostgreSQL takes it for idle meanwhile,
+/// so this also withdraws the timeouts of idle sessions.
+pub(crate) fn set_waiting(is_waiting: bool) {
+    // SAFETY: only this thread and its signal handlers write these, and the pointer is never null.
+    unsafe {
+        read(wait_event()).write_volatile(if is_waiting { WAIT_EVENT } else { 0 });
+        idle_timeout_pending().write_volatile(0);
+        open_timeout_pending().write_volatile(0);
+    }
 }
 
 /// Returns whether the transaction has taken a snapshot.

@@ -15,13 +15,6 @@ use super::postgres::{self, Output};
 use super::rounds::{KEEPALIVE_BYTES, READ_INDEX, READS, Reads};
 use super::{freshness, system};
 
-/// The types of the messages that have, or announce, the rows of a statement.
-const RESULTS: &[u8] = b"DHTVs";
-
-/// The starts of the tags of the commands that read no data.
-const DATALESS: &str = "BEGIN CLOSE COMMIT DEALLOCATE DISCARD PREPARE RELEASE RESET ROLLBACK \
-    SAVEPOINT SET START UNLISTEN";
-
 /// The first bytes of a TLS record with application data. Its length follows.
 const TLS_DATA: [u8; 3] = [23, 3, 3];
 
@@ -33,6 +26,8 @@ const LATE: Refusal = (
     c"cannot confirm within quorate.read_timeout that this server has the latest commits",
     "Retry the transaction. To accept older data, set quorate.reads to 'eventual'.",
 );
+
+const CANCELLED: Refusal = (b"57014", c"canceling statement due to user request", "");
 
 const INVALID_READS: Refusal = (
     b"22023",
@@ -119,17 +114,13 @@ unsafe extern "C" fn put(kind: u8, start: *const u8, length: usize) -> c_int {
         }
         return send(kind, body);
     }
-    let refusal = freshness::refusal().map(|reads| match reads {
-        Reads::Invalid(name) if name == READS => INVALID_READS,
-        Reads::Invalid(_) => INVALID_TIMEOUT,
-        Reads::Fresh(_) | Reads::Eventual => LATE,
-    });
-    match (kind, refusal) {
-        (b'E', Some(refusal)) if may_be_due_to_old_data(body) => return send_error(refusal),
-        (_, Some((sqlstate, message, _))) if is_result(kind, body) => {
-            postgres::raise(sqlstate, message);
+    match kind {
+        b'E' if let Some(refusal) = refusal().filter(|_| may_be_due_to_old_data(body)) => {
+            return send_error(refusal);
         }
-        (b'C' | b'Z', _) => freshness::after_statement(),
+        // The result of a function call, which has passed no hook.
+        b'V' => before_execution(),
+        b'C' | b'Z' => freshness::after_statement(),
         _ => {}
     }
     if (kind, body) == (b'Z', b"I") {
@@ -143,14 +134,26 @@ fn after_login() {
         ANSWERS.store(true, Relaxed);
     } else if !postgres::is_wal_sender() && freshness::applies() {
         WAITS.store(true, Relaxed);
+        postgres::install_hooks();
     } else {
         postgres::set_output(original());
     }
 }
 
-fn is_result(kind: u8, body: &[u8]) -> bool {
-    let is_dataless = || DATALESS.split(' ').any(|tag| body.starts_with(tag.as_bytes()));
-    RESULTS.contains(&kind) || (kind == b'C' && !is_dataless())
+fn refusal() -> Option<Refusal> {
+    Some(match freshness::refusal()? {
+        Reads::Invalid(name) if name == READS => INVALID_READS,
+        Reads::Invalid(_) => INVALID_TIMEOUT,
+        _ if freshness::was_cancelled() => CANCELLED,
+        Reads::Fresh(_) | Reads::Eventual => LATE,
+    })
+}
+
+/// Aborts a statement that would read old data.
+pub(crate) fn before_execution() {
+    if let Some((sqlstate, message, _)) = refusal() {
+        postgres::raise(sqlstate, message);
+    }
 }
 
 /// A table that has not arrived yet must not appear to be missing.
