@@ -62,7 +62,7 @@ pub(crate) fn run(
         }
         return to_machine(context, to, drain, task);
     };
-    let machine = Some(&*replica.machine).filter(|_| !context.is_alone());
+    let machine = (!context.is_alone()).then_some(&*replica.machine);
     if machine.is_some_and(|machine| machine != context.coordinator()) {
         owner.update(&|metadata| metadata.promoted = Some(replica.name.clone()))?;
     }
