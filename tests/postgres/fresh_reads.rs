@@ -142,7 +142,7 @@ fn no_request_gets_old_rows(up: &Up) {
     assert_eq!(fresh.ask(COUNT), LATE);
     drop(stopped);
     assert_eq!(waiting.query("").ok_or(SqlState::WARNING), after);
-    assert_eq!(fresh.ask(&format!("set quorate.read_timeout = '20s'")), Ok(String::new()));
+    fresh.ask("set quorate.read_timeout = '20s'").unwrap();
     assert_eq!(fresh.ask(COUNT), after);
 }
 
