@@ -211,8 +211,9 @@ impl<R: Rules> Segment<R> {
         if self.durable.history.epoch() != epoch {
             self.floor = GarbageFloor::ZERO;
             let history = &self.durable.history;
-            self.hydration
-                .take_if(|it| history.lowered(it.base, epoch) < it.base || epoch < history.cut());
+            self.hydration.take_if(|copy| {
+                history.valid_vdl(self.rules, copy.base, epoch) < copy.base || epoch < history.cut()
+            });
         }
         if self.hydration.is_some_and(|hydration| hydration.base <= self.durable.scl().lsn()) {
             self.hydration = None;

@@ -182,3 +182,29 @@ fn refused_part_of_a_base_does_not_count_as_received() {
         assert!(is_unchanged);
     }
 }
+
+/// A history may contain a backtrack that is older than the segment's own history, and yet new to
+/// it. The backtrack revokes the VDL, so it must not be accepted with a base above its target: the
+/// write would be durable, and no restart could replay it.
+#[test]
+fn an_older_backtrack_below_the_base_is_refused_before_it_is_written() {
+    let later = VolumeEpoch::new(2, InstanceId::new(1));
+    let back = TruncationRange::backtrack(E, Lsn::new(2), Lsn::new(3), Lsn::new(8)).unwrap();
+    let recovery = TruncationRange::new(later, Lsn::new(8), Lsn::new(12)).unwrap();
+    let history = History::new().with(back).with(recovery);
+    let membership = membership().adopted_by(later);
+    let base = Lsn::new(7);
+    let vdl = Vdl::deserialize(U64Deserializer::<Error>::new(7)).unwrap();
+    let ToSegment::Pulled(plain) = pulled(record(7, 7)) else { unreachable!() };
+    let with_base = Pulled { vdl, base, ..plain };
+    let backtracked = Pulled { history, membership, records: Vec::new(), ..with_base.clone() };
+
+    let mut segment = segment(limits());
+    let effects = give(&mut segment, ToSegment::Pulled(backtracked.clone()));
+    assert_eq!(effects, [SegmentEffect::Unusable(Refusal::Malformed)]);
+
+    give(&mut segment, ToSegment::Pulled(with_base));
+    sync(&mut segment);
+    let effects = give(&mut segment, ToSegment::Pulled(Pulled { base: Lsn::ZERO, ..backtracked }));
+    assert_eq!(effects, [SegmentEffect::Unusable(Refusal::Collected { base })]);
+}

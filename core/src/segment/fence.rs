@@ -154,11 +154,13 @@ impl<R: Rules> Segment<R> {
 
     /// Checks that `history` does not backtrack below this segment's base.
     pub(super) fn check_base(&self, history: &History) -> Result<(), Refusal> {
-        let in_flight = self.pending.iter().map(|pending| pending.write.base);
-        let base = in_flight.fold(self.durable.base(), Lsn::max);
-        let own = self.durable.history.epoch();
-        let vdl = self.durable.vdl.lsn().max(base);
-        if history.lowered(vdl, own) < base && !self.rules.has(Bug::BacktrackBelowBase) {
+        let (mut base, mut vdl) = (self.durable.base(), self.durable.vdl.lsn());
+        for pending in self.pending.iter().filter(|pending| pending.write.base > Lsn::ZERO) {
+            base = base.max(pending.write.base);
+            vdl = vdl.max(pending.write.vdl.lsn());
+        }
+        let valid = history.valid_vdl(self.rules, vdl.max(base), self.durable.history.epoch());
+        if valid < base && !self.rules.has(Bug::BacktrackBelowBase) {
             return Err(Refusal::Collected { base });
         }
         Ok(())

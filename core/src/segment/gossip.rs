@@ -180,7 +180,8 @@ impl<R: Rules> Segment<R> {
         }
         self.check_reach(epoch)?;
         self.check_base(&pulled.history)?;
-        let vdl = pulled.history.lowered(pulled.vdl.lsn(), self.durable.history.epoch());
+        let own = self.durable.history.epoch();
+        let vdl = pulled.history.valid_vdl(self.rules, pulled.vdl.lsn(), own);
         if pulled.base > vdl && !self.rules.has(Bug::CollectAboveVdl) {
             return Err(Refusal::Malformed);
         }
